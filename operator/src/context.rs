@@ -32,6 +32,8 @@ pub struct Options {
     pub identity: String,
     /// The operator's own namespace. Its pods may reach the brokers' admin port.
     pub operator_namespace: String,
+    /// Whether the first address of a pod is one of IPv6. The kubelet and the operator reach brokers at that address.
+    pub pods_use_ipv6: bool,
 }
 
 /// Shared by all reconciliations.

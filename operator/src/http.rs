@@ -1,8 +1,10 @@
 //! The operator's own HTTP server: `/livez`, `/readyz`, `/metrics`.
 
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use anyhow::Context as _;
 use axum::Router;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
@@ -11,6 +13,27 @@ use axum::routing::get;
 use tokio::net::TcpListener;
 
 use crate::metrics::Metrics;
+
+const DEFAULT_PORT: u16 = 8080;
+
+/// Binds this address, or else the default port of all addresses.
+pub async fn listen(address: Option<SocketAddr>) -> anyhow::Result<TcpListener> {
+    match address {
+        Some(address) => {
+            TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))
+        }
+        None => listen_everywhere(DEFAULT_PORT)
+            .await
+            .with_context(|| format!("cannot listen on port {DEFAULT_PORT}")),
+    }
+}
+
+/// In a pod, the wildcard address of IPv6 accepts IPv4 as well. The other one is for kernels without IPv6.
+async fn listen_everywhere(port: u16) -> std::io::Result<TcpListener> {
+    let addresses: [SocketAddr; 2] =
+        [(Ipv6Addr::UNSPECIFIED, port).into(), (Ipv4Addr::UNSPECIFIED, port).into()];
+    TcpListener::bind(addresses.as_slice()).await
+}
 
 /// The state of the HTTP server.
 pub struct Server {
@@ -97,6 +120,15 @@ mod tests {
                 .filter(|line| !line.starts_with('#'))
                 .eq(classic.lines().filter(|line| !line.starts_with('#')))
         );
+    }
+
+    #[tokio::test]
+    async fn the_default_port_accepts_each_ip_family_of_the_machine() {
+        let listener = listen_everywhere(0).await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap();
+        let has_ipv6 = TcpListener::bind("[::1]:0").await.is_ok();
+        assert_eq!(TcpStream::connect((Ipv6Addr::LOCALHOST, port)).await.is_ok(), has_ipv6);
     }
 
     #[tokio::test]

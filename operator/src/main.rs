@@ -5,7 +5,7 @@
 #![recursion_limit = "256"]
 
 use std::future::Future;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -14,13 +14,12 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail};
 use chronik_operator::context::{Context, Options};
 use chronik_operator::crd::{ChronikLink, ChronikTopic, ChronikUser};
-use chronik_operator::http::Server;
+use chronik_operator::http::{self, Server};
 use chronik_operator::leader::Leader;
 use chronik_operator::metrics::Metrics;
 use chronik_operator::{cluster, dependent, plugin, seccomp, unwatched};
 use chronik_service::panic::ExitOnPanic;
 use clap::{Args, Parser, Subcommand};
-use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tracing_subscriber::EnvFilter;
@@ -56,9 +55,9 @@ struct RunArgs {
     /// DNS domain of the Kubernetes cluster
     #[arg(long, env = "CHRONIK_OPERATOR_CLUSTER_DOMAIN", default_value = "cluster.local")]
     cluster_domain: String,
-    /// Address of the HTTP server with /livez, /readyz and /metrics
-    #[arg(long, env = "CHRONIK_OPERATOR_LISTEN", default_value = "0.0.0.0:8080")]
-    listen: SocketAddr,
+    /// Address of the HTTP server with /livez, /readyz and /metrics [default: port 8080 on IPv4 and IPv6]
+    #[arg(long, env = "CHRONIK_OPERATOR_LISTEN")]
+    listen: Option<SocketAddr>,
     /// Name of the Lease for leader election
     #[arg(long, env = "CHRONIK_OPERATOR_LEASE_NAME", default_value = "chronik-operator")]
     lease_name: String,
@@ -71,6 +70,9 @@ struct RunArgs {
     /// Name of this replica in leader election and Events
     #[arg(long, env = "POD_NAME")]
     identity: Option<String>,
+    /// The first address of the operator's own pod; if it is one of IPv6, all brokers listen on IPv6
+    #[arg(long, env = "POD_IP")]
+    pod_ip: Option<IpAddr>,
     /// Run without leader election; only for a single process outside of Kubernetes
     #[arg(long, env = "CHRONIK_OPERATOR_NO_LEADER_ELECTION")]
     no_leader_election: bool,
@@ -121,8 +123,7 @@ async fn run(args: RunArgs) -> Result<()> {
     };
     let metrics = Arc::new(Metrics::default());
     let server = Server::new(metrics.clone());
-    let listener =
-        TcpListener::bind(args.listen).await.with_context(|| format!("cannot listen on {}", args.listen))?;
+    let listener = http::listen(args.listen).await?;
     tracing::info!("serving health and metrics on http://{}/metrics", listener.local_addr()?);
     tokio::spawn(server.clone().serve(listener));
     lead_and_reconcile(args, metrics, &server, stopped).await
@@ -171,6 +172,7 @@ async fn lead_and_reconcile(
         resync: Duration::from_secs(args.resync_seconds),
         identity,
         operator_namespace: namespace,
+        pods_use_ipv6: args.pod_ip.is_some_and(|address| address.is_ipv6()),
     };
     let ctx = Arc::new(Context::new(client, options, metrics.clone()));
     let mut controllers = JoinSet::new();

@@ -58,6 +58,24 @@ fn lists_have_size_limits_and_map_keys() {
     assert!(storage["properties"]["size"]["x-kubernetes-validations"][0]["rule"].is_string());
 }
 
+/// `kubectl apply` copies an object into one of its annotations, which may have 256 KiB together.
+#[test]
+fn the_definitions_are_small_enough_for_kubectl_apply() {
+    for (name, text) in crd::definitions().unwrap() {
+        let bytes = serde_yaml::from_str::<Value>(&text).unwrap().to_string().len();
+        assert!(bytes < 240 * 1024, "{name} has {bytes} bytes as JSON");
+    }
+}
+
+/// One object that cannot be read would keep the operator from listing the others.
+#[test]
+fn the_ports_of_a_sidecars_probes_fit_their_type() {
+    let pool = &schema(0)["properties"]["spec"]["properties"]["pools"]["items"]["properties"];
+    let sidecar = &pool["podTemplate"]["properties"]["sidecars"]["items"]["properties"];
+    let port = &sidecar["readinessProbe"]["properties"]["httpGet"]["properties"]["port"];
+    assert_eq!(port["maximum"].as_f64(), Some(65535.0));
+}
+
 #[test]
 fn an_object_that_no_operator_has_seen_is_not_current() {
     for kind in 0..3 {

@@ -35,6 +35,10 @@ fn fitted() -> Value {
             "env": [{"name": "TEAM", "value": "kafka"}],
             "volumes": [{"name": "scratch", "emptyDir": {}}],
             "volumeMounts": [{"name": "scratch", "mountPath": "/scratch"}],
+            "sidecars": [{
+                "name": "agent", "image": "localhost/pause:1", "ports": [{"containerPort": 9100}],
+                "volumeMounts": [{"name": "data", "mountPath": "/data", "readOnly": true}],
+            }],
             "securityContext": {"runAsNonRoot": true, "runAsUser": USER, "runAsGroup": USER, "fsGroup": USER},
             "livenessProbe": {"failureThreshold": 12},
         },
@@ -57,7 +61,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     stage.api.get("pdb", NAMESPACE, &brokers).await?;
     cluster.patch(json!({"disruptionBudget": {"enabled": false}})).await?;
     stage.wait_deleted(NAMESPACE, "pdb", &brokers, LIMIT).await?;
-    figures.add("the brokers run with the user, environment, volume and log level of the spec");
+    figures.add("the brokers run with the user, environment, volume, sidecar and log level of the spec");
     stage.delete_namespace(NAMESPACE).await
 }
 
@@ -99,6 +103,8 @@ async fn check_pod(cluster: Cluster<'_>, name: &str) -> Result<()> {
     let (requests, probe) = (&container["resources"]["requests"], &container["livenessProbe"]);
     ensure!(*requests == json!({"cpu": "250m", "memory": "1Gi"}), "the default requests are {requests}");
     ensure!(probe["failureThreshold"] == 12, "the liveness probe is {probe}");
+    let sidecar = &pod["status"]["initContainerStatuses"][0];
+    ensure!(sidecar["state"]["running"].is_object(), "the sidecar's status is {sidecar}");
     let log = cluster.kubectl(&["logs", name]).await?;
     ensure!(!log.contains(" INFO "), "the log level is not warn:\n{log}");
 

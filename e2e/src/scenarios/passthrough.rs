@@ -1,4 +1,4 @@
-//! Ingresses and Routes follow their listener. No controller for them runs here, so the test goes where they point.
+//! Ingresses, Routes and TLSRoutes follow their listener. No controller for them runs here, so the test goes where they point.
 
 use anyhow::{Result, ensure};
 use chronik_tls::{Role, Settings, Tls};
@@ -21,25 +21,49 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
         "hostTemplate": "kafka-{brokerId}.test", "bootstrapHost": "kafka.test",
     });
     stage.apply(&manifest::any_kind("route.openshift.io", "Route", "routes")).await?;
+    let mut tls_routes = manifest::any_kind("gateway.networking.k8s.io", "TLSRoute", "tlsroutes");
+    // Kubernetes requires this in its own API groups.
+    tls_routes["metadata"]["annotations"] = json!({"api-approved.kubernetes.io": "unapproved, for a test"});
+    stage.apply(&tls_routes).await?;
     stage.volume(2).await?;
     cluster.create(&object).await?;
     follow(cluster, "/spec/rules/0/host", "/spec/rules/0/http/paths/0/backend/service/name").await?;
     object["spec"]["listeners"][1]["type"] = json!("route");
     stage.apply(&object).await?;
     follow(cluster, "/spec/host", "/spec/to/name").await?;
+    object["spec"]["listeners"][1]["type"] = json!("tlsroute");
+    object["spec"]["listeners"][1]["parentRefs"] = json!([{"name": "public"}]);
+    stage.apply(&object).await?;
+    accept(cluster).await?;
+    follow(cluster, "/spec/hostnames/0", "/spec/rules/0/backendRefs/0/name").await?;
     cluster.patch(json!({"listeners": [manifest::listeners()[0]]})).await?;
-    until("the Routes deleted", LIMIT, || async {
+    until("the TLSRoutes deleted", LIMIT, || async {
         ensure!(objects(cluster).await?.is_empty(), "not yet");
         Ok(())
     })
     .await?;
-    figures.add("Ingresses, then Routes lead to certificates for their hosts, and go with their listener");
+    figures.add(
+        "Ingresses, Routes, then TLSRoutes lead to certificates for their hosts, and go with their listener",
+    );
     stage.delete_namespace(NAMESPACE).await
 }
 
 async fn objects(cluster: Cluster<'_>) -> Result<Vec<Value>> {
-    let list = serde_json::from_str(&cluster.kubectl(&["get", "ingresses,routes", "-o", "json"]).await?)?;
+    let list =
+        serde_json::from_str(&cluster.kubectl(&["get", "ingresses,routes,tlsroutes", "-o", "json"]).await?)?;
     Ok(items(&list, "/items").to_vec())
+}
+
+/// Accepts the TLSRoutes as a Gateway's controller would.
+async fn accept(cluster: Cluster<'_>) -> Result<()> {
+    cluster.stage.wait_condition(NAMESPACE, cluster.name, "Ready", "False", "RoutePending", LIMIT).await?;
+    let answer =
+        json!({"parentRef": {"name": "public"}, "conditions": [{"type": "Accepted", "status": "True"}]});
+    let status = json!({"status": {"parents": [answer]}}).to_string();
+    for name in ["behind-outside-0", "behind-outside-bootstrap"] {
+        cluster.kubectl(&["patch", "tlsroute", name, "--type=merge", "-p", &status]).await?;
+    }
+    Ok(())
 }
 
 /// `host` and `service` point to these fields of the objects.

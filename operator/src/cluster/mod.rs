@@ -8,6 +8,7 @@
 //! | `watch`, `probe` | trigger reconciliations |
 //! | `reconcile` | runs the steps of one reconciliation |
 //! | `observed` | reads the state of Kubernetes and of the brokers |
+//! | `gateway` | reads the TLSRoutes of Gateway API, and the answers of their Gateways |
 //! | `validate` | checks the spec |
 //! | `desired`, `security` | derive settings, addresses, volume sizes and certificates |
 //! | `build` | builds the Kubernetes objects |
@@ -20,6 +21,7 @@ mod apply;
 mod blocker;
 mod build;
 pub mod desired;
+pub(crate) mod gateway;
 pub(crate) mod names;
 mod observe;
 pub(crate) mod observed;

@@ -28,6 +28,8 @@ pub const LOST_WITH: &str = "chronik.io/lost-with";
 /// On the pod template: the hash of what the user has chosen, and the version of what the operator adds. See `template`.
 pub const SPEC_HASH: &str = "chronik.io/spec-hash";
 pub const TEMPLATE_VERSION: &str = "chronik.io/template-version";
+/// On the pod template: the hash of the annotations that the spec gives the ServiceAccount.
+pub const ACCOUNT_HASH: &str = "chronik.io/service-account-hash";
 /// On pods. The container sees them as files of the same name, without the prefix.
 pub const ADVERTISED: &str = "chronik.io/advertised-listeners";
 pub const RACK: &str = "chronik.io/rack";
@@ -43,7 +45,7 @@ pub const REPLACE_KEYS: &str = "chronik.io/replace-keys";
 /// On the ChronikCluster: pauses it while `kubectl chronik recover` has stopped the brokers. Unlike `spec.paused`, no GitOps
 /// tool reverts it.
 pub const RECOVERING: &str = "chronik.io/recovering";
-/// On Services: whether an Ingress or a Route with the same name exposes it. This way, the operator need not list those kinds.
+/// On Services: the kind of the Ingress, Route or TLSRoute with the same name. The operator looks for no other kinds.
 pub const EXPOSED_BY: &str = "chronik.io/exposed-by";
 /// On claims and Secrets: the keys that come from the spec, so that they can be removed again.
 pub const ADDED_LABELS: &str = "chronik.io/added-labels";

@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use chronik_core::feature_level::MAINTENANCE_LEVEL;
 
 use super::desired::address;
-use super::names::{self, DATA, Names, PEER_PORT, WAL};
+use super::names::{self, ADMIN_PORT_NAME, CONTAINER, DATA, Names, PEER_PORT, WAL};
 use super::observed::facts::{Facts, PodFacts};
+use crate::broker::admin::ADMIN_PORT;
+use crate::broker::kafka::{OPERATOR_LISTENER, OPERATOR_PORT};
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::{Listener, ListenerType, Pool};
 
@@ -23,6 +25,7 @@ pub fn problems(cluster: &ChronikCluster) -> Vec<String> {
     for pool in &spec.pools {
         problems.extend(reserved_names(pool));
         problems.extend(invalid_amounts(pool));
+        problems.extend(invalid_sidecars(pool, &spec.listeners));
         for id in names::broker_ids(pool) {
             if !ids.insert(id) {
                 problems
@@ -81,12 +84,49 @@ fn reserved_names(pool: &Pool) -> Vec<String> {
     variables.chain(volumes).map(|why| format!("podTemplate of pool {}: {why}", pool.name)).collect()
 }
 
+/// What Kubernetes would accept, but would harm the broker.
+fn invalid_sidecars(pool: &Pool, listeners: &[Listener]) -> Vec<String> {
+    let mut taken = vec![
+        (ADMIN_PORT_NAME, i32::from(ADMIN_PORT)),
+        ("peer", PEER_PORT),
+        (OPERATOR_LISTENER, OPERATOR_PORT),
+    ];
+    taken.extend(listeners.iter().map(|listener| (listener.name.as_str(), listener.port)));
+    let mut problems = Vec::new();
+    for sidecar in pool.pod_template.iter().flat_map(|custom| &custom.sidecars) {
+        let mut report =
+            |why: &str| problems.push(format!("sidecar {} of pool {}: {why}", sidecar.name, pool.name));
+        if sidecar.name == CONTAINER {
+            report("this name is reserved: choose another one");
+        }
+        if sidecar.restart_policy.as_deref().is_some_and(|policy| policy != "Always") {
+            report("restartPolicy can only be Always");
+        }
+        for port in sidecar.ports.iter().flatten() {
+            let name = port.name.as_deref().unwrap_or_default();
+            if taken.iter().any(|own| own.0 == name || own.1 == port.container_port) {
+                report(&format!("the number or the name of port {} is the broker's", port.container_port));
+            }
+        }
+        for mount in sidecar.volume_mounts.iter().flatten() {
+            if [DATA, WAL].contains(&mount.name.as_str()) && mount.read_only != Some(true) {
+                report(&format!("only the broker may write to volume {}: set readOnly", mount.name));
+            }
+        }
+    }
+    problems
+}
+
 /// Finds invalid quantities. Kubernetes' own error would quote a regular expression, and lack the name of the field.
 fn invalid_amounts(pool: &Pool) -> Vec<String> {
     let mut amounts = Vec::new();
-    if let Some(resources) = &pool.resources {
+    let sidecars = pool.pod_template.iter().flat_map(|custom| &custom.sidecars);
+    let sidecars = sidecars.map(|sidecar| (format!(" of sidecar {}", sidecar.name), &sidecar.resources));
+    for (of, resources) in std::iter::once((String::new(), &pool.resources)).chain(sidecars) {
+        let Some(resources) = resources else { continue };
         for (kind, all) in [("requests", &resources.requests), ("limits", &resources.limits)] {
-            amounts.extend(all.iter().flatten().map(|(name, is)| (format!("resources.{kind}.{name}"), is)));
+            amounts
+                .extend(all.iter().flatten().map(|(name, is)| (format!("resources.{kind}.{name}{of}"), is)));
         }
     }
     for volume in pool.pod_template.iter().flat_map(|custom| &custom.volumes) {
@@ -125,6 +165,8 @@ fn templates(listener: &Listener, ids: &BTreeSet<i32>) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::cluster::build::tests::{outside, small};
 
@@ -150,6 +192,34 @@ mod tests {
             "the size of volume scratch of pool main cannot be 1 Gi",
         ];
         assert_eq!(fields, expected);
+    }
+
+    #[test]
+    fn a_sidecar_cannot_take_what_belongs_to_the_broker() {
+        let problems_with = |mut sidecar: serde_json::Value| {
+            sidecar["image"] = "agent:1".into();
+            let mut cluster = small();
+            cluster.spec.pools[0].pod_template =
+                Some(serde_json::from_value(json!({"sidecars": [sidecar]})).unwrap());
+            problems(&cluster).join("; ")
+        };
+        let harmless = json!({
+            "name": "a", "restartPolicy": "Always", "ports": [{"containerPort": 9100}],
+            "volumeMounts": [{"name": "data", "mountPath": "/d", "readOnly": true}, {"name": "own", "mountPath": "/o"}],
+        });
+        assert_eq!(problems_with(harmless), "");
+        for (sidecar, words) in [
+            (json!({"name": "broker"}), "sidecar broker of pool main: this name is reserved"),
+            (json!({"name": "a", "restartPolicy": "Never"}), "restartPolicy"),
+            (json!({"name": "a", "ports": [{"containerPort": 9092}]}), "port 9092"),
+            (json!({"name": "a", "ports": [{"containerPort": 9645}]}), "port 9645"),
+            (json!({"name": "a", "ports": [{"name": "admin", "containerPort": 80}]}), "port 80"),
+            (json!({"name": "a", "volumeMounts": [{"name": "data", "mountPath": "/d"}]}), "set readOnly"),
+            (json!({"name": "a", "resources": {"limits": {"memory": "2GB"}}}), "memory of sidecar a of pool"),
+        ] {
+            let found = problems_with(sidecar);
+            assert!(found.contains(words), "{words}: {found}");
+        }
     }
 
     #[test]

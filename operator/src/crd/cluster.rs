@@ -1,5 +1,6 @@
 //! `ChronikCluster`: brokers, their volumes, listeners, WAL profiles and settings.
 
+mod ip_families;
 mod listener;
 mod operation;
 mod operations;
@@ -18,7 +19,8 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
 use super::{ExtraMetadata, settings};
-pub use listener::{Listener, ListenerType};
+pub use ip_families::{IpFamily, IpFamilyPolicy};
+pub use listener::{Listener, ListenerType, ParentRef};
 pub use operation::{Operation, OperationKind, Step};
 pub use operations::{Day, DisruptionBudget, OnNodeLost, Restart, Rollout, Unavoidable, Window};
 pub use pool::{AntiAffinity, PodTemplate, Pool, ProbeTiming, Role, Storage, Volume};
@@ -65,6 +67,8 @@ pub use tier::{RestoreChoice, Tier, TierIdentity};
     .message("defaultWalProfile must be low, medium, high, ultra or one of walProfiles"))]
 #[x_kube(validation = Rule::new("!(has(self.authorization) || self.listeners.exists(l, dyn(l).?tls.orValue(false) != false || has(l.authentication))) || self.listeners.all(l, !(l.name in ['peer', 'operator']) && !(l.port in [9645, 9646]))")
     .message("the listener names peer and operator and the ports 9645 and 9646 are reserved in a secured cluster"))]
+#[x_kube(validation = Rule::new("!has(self.ipFamilies) || self.ipFamilies.size() < 2 || (has(self.ipFamilyPolicy) && self.ipFamilyPolicy != 'SingleStack')")
+    .message("two ipFamilies need the ipFamilyPolicy PreferDualStack or RequireDualStack"))]
 #[x_kube(validation = Rule::new("!has(self.replicas) || self.pools.size() == 1")
     .message("this cluster has several pools: set replicas of one of them, or use `kubectl chronik scale --pool`"))]
 #[x_kube(validation = Rule::new("!has(self.replicas) || oldSelf.hasValue()").optional_old_self(true)
@@ -111,7 +115,7 @@ pub struct ChronikClusterSpec {
         regex(pattern = "^(?i)(off|error|warn|info|debug)(,[a-z0-9_:]+=(off|error|warn|info|debug))*$")
     )]
     pub log_level: Option<String>,
-    /// Annotations of the brokers' ServiceAccount.
+    /// Annotations of the brokers' ServiceAccount. A change restarts the brokers, since workload identities reach only new pods.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 32))]
     pub service_account_annotations: BTreeMap<String, String>,
@@ -141,6 +145,14 @@ pub struct ChronikClusterSpec {
     #[x_kube(validation = Rule::new("self.all(l, self.exists_one(m, m.port == l.port))")
         .message("two listeners share a port"))]
     pub listeners: Vec<Listener>,
+    /// The `ipFamilyPolicy` of all Services. With a dual-stack policy, the brokers also listen on IPv6. Default: `SingleStack`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ip_family_policy: Option<IpFamilyPolicy>,
+    /// The `ipFamilies` of all Services. Brokers advertise addresses of the first one, which Kubernetes does not change on an
+    /// existing Service. Default: Kubernetes' own first family.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 2), extend("x-kubernetes-list-type" = "set"))]
+    pub ip_families: Vec<IpFamily>,
     /// Enables authorization. Default: all clients may do everything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authorization: Option<Authorization>,
@@ -320,7 +332,7 @@ pub enum DeletionPolicy {
 #[serde(rename_all = "camelCase")]
 pub struct NetworkPolicySpec {
     /// Create a NetworkPolicy that opens the Kafka listeners to their `networkPolicyPeers`, the port between brokers to the
-    /// cluster's pods, and the admin port to the operator and to `metricsFrom`.
+    /// cluster's pods, and the admin port and the ports of sidecars to the operator and to `metricsFrom`.
     #[serde(default = "yes")]
     pub enabled: bool,
     /// Labels of the namespaces whose pods may reach the admin port to read metrics. Default: all namespaces.

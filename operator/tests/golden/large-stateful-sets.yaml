@@ -35,8 +35,9 @@
       metadata:
         annotations:
           chronik.io/config-hash: 558e047fb505813c
+          chronik.io/service-account-hash: 08f44b07b5901a25
           chronik.io/spec-hash: a3f61e8b5051961f
-          chronik.io/template-version: '3'
+          chronik.io/template-version: '4'
           note: x
         labels:
           app.kubernetes.io/component: broker

@@ -35,8 +35,9 @@
       metadata:
         annotations:
           chronik.io/config-hash: be831afcc8a56aea
+          chronik.io/service-account-hash: 6106fbdf455521b2
           chronik.io/spec-hash: 77a36c1ac3ad4006
-          chronik.io/template-version: '3'
+          chronik.io/template-version: '4'
         labels:
           app.kubernetes.io/component: broker
           app.kubernetes.io/instance: demo
@@ -241,8 +242,9 @@
       metadata:
         annotations:
           chronik.io/config-hash: be831afcc8a56aea
+          chronik.io/service-account-hash: 6106fbdf455521b2
           chronik.io/spec-hash: 4caa0b5dcd2b3954
-          chronik.io/template-version: '3'
+          chronik.io/template-version: '4'
         labels:
           app.kubernetes.io/component: broker
           app.kubernetes.io/instance: demo

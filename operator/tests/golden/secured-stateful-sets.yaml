@@ -36,8 +36,9 @@
         annotations:
           chronik.io/config-hash: 5784cc91521b23fd
           chronik.io/peer-tls: required
+          chronik.io/service-account-hash: 08f44b07b5901a25
           chronik.io/spec-hash: da29f3d70bd9d384
-          chronik.io/template-version: '3'
+          chronik.io/template-version: '4'
         labels:
           app.kubernetes.io/component: broker
           app.kubernetes.io/instance: demo

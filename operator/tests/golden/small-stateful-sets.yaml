@@ -35,8 +35,9 @@
       metadata:
         annotations:
           chronik.io/config-hash: ec30c3084b8335d1
+          chronik.io/service-account-hash: 08f44b07b5901a25
           chronik.io/spec-hash: 53911365ffea29ec
-          chronik.io/template-version: '3'
+          chronik.io/template-version: '4'
         labels:
           app.kubernetes.io/component: broker
           app.kubernetes.io/instance: demo

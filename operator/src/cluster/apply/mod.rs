@@ -1,5 +1,6 @@
 //! Changes Kubernetes and the brokers: the planner's step (`act`), live settings (`live`), the Secrets with certificates
-//! (`secrets`) and requests of `kubectl scale` (`scale_request`). `identity` determines the cluster id that must be recorded first.
+//! (`secrets`), what leads to listeners from outside (`passthrough`) and requests of `kubectl scale` (`scale_request`).
+//! `identity` determines the cluster id that must be recorded first.
 //!
 //! This file writes the built objects with server-side apply. If Kubernetes rejects one, only the objects that depend on it are
 //! skipped.
@@ -7,6 +8,7 @@
 pub(crate) mod act;
 pub(crate) mod identity;
 pub(crate) mod live;
+mod passthrough;
 pub(crate) mod scale_request;
 pub(crate) mod secrets;
 
@@ -14,7 +16,6 @@ use std::fmt::Debug;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
-use k8s_openapi::api::networking::v1::Ingress;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::NamespaceResourceScope;
 use kube::{Client, Error, Resource, ResourceExt};
@@ -22,10 +23,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::build::{self, Objects, Route};
+use super::build::{self, Objects};
 use super::desired::storage::{Plan, Recreate};
 use super::desired::{metadata, storage};
-use super::names::{APPLIED, CLUSTER_LABEL, EXPOSED_BY, Names, RETRIED};
+use super::names::{APPLIED, CLUSTER_LABEL, Names, RETRIED};
 use super::observed::facts::Facts;
 use super::observed::fetch::api;
 use super::quantity::same_quantities;
@@ -93,20 +94,16 @@ impl Apply<'_> {
         let mut outcome = Outcome::default();
         self.ensure_admin_token(&mut outcome).await;
         self.apply_object(&mut outcome, &objects.service_account).await;
-        if !withhold_config && self.delete_stale_passthrough(&mut outcome, objects).await {
+        if !withhold_config
+            && self.can_apply_tls_routes(objects)
+            && self.delete_stale_passthrough(&mut outcome, objects).await
+        {
             for service in
                 objects.services.iter().filter(|service| !objects.kept_services.contains(&service.name_any()))
             {
                 self.apply_object(&mut outcome, service).await;
             }
-            // Ingresses and Routes are found for deletion by an annotation of their Service, which a kept Service does not get.
-            let is_due = |name: String| !objects.kept_services.contains(&name);
-            for ingress in objects.ingresses.iter().filter(|one| is_due(one.name_any())) {
-                self.apply_object(&mut outcome, ingress).await;
-            }
-            for route in objects.routes.iter().filter(|one| is_due(one.name_any())) {
-                self.apply_object(&mut outcome, route).await;
-            }
+            self.apply_passthrough(&mut outcome, objects).await;
             // A restarted broker would wait for the missing objects, so running brokers are left as they are.
             if outcome.refused.is_empty() && outcome.waiting.is_empty() {
                 self.apply_brokers(&mut outcome, objects, plan).await;
@@ -194,8 +191,17 @@ impl Apply<'_> {
             + Serialize
             + DeserializeOwned,
     {
-        let label = format!("{} {}", K::kind(&()), desired.name_any());
-        match self.create_or_patch(desired).await {
+        let (api, kind) = (api::<K>(self.client, self.names), K::kind(&()));
+        self.apply_with(outcome, &api, &kind, desired).await
+    }
+
+    /// Like [`Apply::apply_object`], also for a kind whose version is not known in advance.
+    async fn apply_with<K>(&self, outcome: &mut Outcome, api: &Api<K>, kind: &str, desired: &K) -> bool
+    where
+        K: Resource + Clone + Debug + Serialize + DeserializeOwned,
+    {
+        let label = format!("{kind} {}", desired.name_any());
+        match self.create_or_patch(api, desired).await {
             Ok(Change::None) => return false,
             Ok(Change::Created) => outcome.created.push(label),
             Ok(Change::Updated) => outcome.updated.push(label),
@@ -212,13 +218,9 @@ impl Apply<'_> {
         true
     }
 
-    async fn create_or_patch<K>(&self, desired: &K) -> Result<Change, Failure>
+    async fn create_or_patch<K>(&self, api: &Api<K>, desired: &K) -> Result<Change, Failure>
     where
-        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
-            + Clone
-            + Debug
-            + Serialize
-            + DeserializeOwned,
+        K: Resource + Clone + Debug + Serialize + DeserializeOwned,
     {
         let serialization = |e: serde_json::Error| Failure::Refused(e.to_string());
         let mut value = serde_json::to_value(desired).map_err(serialization)?;
@@ -229,7 +231,6 @@ impl Apply<'_> {
                 annotations.insert(APPLIED.to_string(), Value::String(hash.clone()));
             }
         }
-        let api: Api<K> = api(self.client, self.names);
         let name = desired.name_any();
         let live = api.get_opt(&name).await?;
         let same_intent = live.as_ref().is_some_and(|live| live.annotations().get(APPLIED) == Some(&hash));
@@ -250,7 +251,7 @@ impl Apply<'_> {
     }
 
     /// Whether an existing object may be changed: it may belong to somebody else.
-    fn may_write<K: Resource<DynamicType = ()>>(&self, live: &K) -> Result<(), Failure> {
+    fn may_write<K: Resource>(&self, live: &K) -> Result<(), Failure> {
         if live.meta().deletion_timestamp.is_some() {
             return Err(Failure::Waiting("it is still being deleted".to_string()));
         }
@@ -300,45 +301,6 @@ impl Apply<'_> {
                 outcome.refused.push(format!("Secret {name}: already exists, but has no key `token`"));
             }
             Err(e) => outcome.refused.push(format!("Secret {name}: {}", error_message(&e))),
-        }
-    }
-
-    /// Deletes the Ingresses and Routes that are no longer wanted. They are found by their Services, so this returns whether
-    /// those Services may change.
-    async fn delete_stale_passthrough(&self, outcome: &mut Outcome, objects: &Objects) -> bool {
-        let refused = outcome.refused.len();
-        for (name, live) in
-            self.facts.services.iter().filter(|(name, _)| !objects.kept_services.contains(name))
-        {
-            match live.annotations().get(EXPOSED_BY).map(String::as_str) {
-                Some("Ingress") if objects.ingresses.iter().all(|one| one.name_any() != *name) => {
-                    self.delete_passthrough::<Ingress>(outcome, name).await
-                }
-                Some("Route") if objects.routes.iter().all(|one| one.name_any() != *name) => {
-                    self.delete_passthrough::<Route>(outcome, name).await
-                }
-                _ => (),
-            }
-        }
-        outcome.refused.len() == refused
-    }
-
-    /// Without the permission to read the object, the operator cannot have created it. Removing the listener must then
-    /// unblock the cluster.
-    async fn delete_passthrough<K>(&self, outcome: &mut Outcome, name: &str)
-    where
-        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + DeserializeOwned,
-    {
-        match api::<K>(self.client, self.names).get_opt(name).await {
-            Err(Error::Api(status)) if status.code == 403 => {
-                tracing::warn!(
-                    cluster = self.names.cluster,
-                    "no permission to look for the obsolete {} {name}; if it exists, delete it: {}",
-                    K::kind(&()),
-                    status.message
-                );
-            }
-            found => self.delete_found(outcome, name, found).await,
         }
     }
 

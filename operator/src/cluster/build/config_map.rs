@@ -14,6 +14,14 @@ pub fn text(input: &Input<'_>) -> Result<String, serde_yaml::Error> {
     if input.peer_tls.is_on() {
         security::settings::add(&mut settings, &input.cluster.spec);
     }
+    if input.listens_on_ipv6 {
+        // An address without a host stands for both families.
+        for name in ["listeners", "chronik.admin.listen"] {
+            settings
+                .entry(name.to_string())
+                .and_modify(|addresses| *addresses = addresses.replace("0.0.0.0", ""));
+        }
+    }
     serde_yaml::to_string(&settings)
 }
 

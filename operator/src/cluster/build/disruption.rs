@@ -9,6 +9,8 @@ use super::Input;
 /// Allows the eviction of one broker while the brokers report that this is safe, and of none otherwise. Brokers that
 /// are not ready may always be evicted: they serve no clients, and their nodes can be drained.
 pub fn build(input: &Input<'_>) -> Option<PodDisruptionBudget> {
+    // Kubernetes cannot tell a pod whose broker is not ready from one whose sidecar is not.
+    let unready = if input.has_unready_sidecar { "IfHealthyBudget" } else { "AlwaysAllow" };
     input.cluster.spec.disruption_budget.enabled.then(|| PodDisruptionBudget {
         metadata: input.names.metadata(input.names.brokers()),
         spec: Some(PodDisruptionBudgetSpec {
@@ -17,7 +19,7 @@ pub fn build(input: &Input<'_>) -> Option<PodDisruptionBudget> {
                 match_labels: Some(input.names.selector()),
                 ..LabelSelector::default()
             }),
-            unhealthy_pod_eviction_policy: Some("AlwaysAllow".to_string()),
+            unhealthy_pod_eviction_policy: Some(unready.to_string()),
             ..PodDisruptionBudgetSpec::default()
         }),
         ..PodDisruptionBudget::default()

@@ -10,6 +10,7 @@ mod passthrough;
 mod pod;
 mod scheduling;
 mod services;
+mod sidecars;
 mod stateful_set;
 
 #[cfg(test)]
@@ -21,6 +22,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Service, ServiceAccount};
 use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use kube::api::DynamicObject;
 pub use passthrough::Route;
 pub use pod::default_resources;
 
@@ -39,6 +41,10 @@ pub struct Input<'a> {
     pub image: &'a str,
     /// Whether one broker may be evicted now.
     pub disruptable: bool,
+    /// Whether a broker serves clients in a pod that is not ready because of a sidecar.
+    pub has_unready_sidecar: bool,
+    /// Whether the brokers listen on IPv6 as well as IPv4.
+    pub listens_on_ipv6: bool,
     pub peer_tls: PeerTls,
     pub options: &'a Options,
 }
@@ -57,6 +63,8 @@ pub struct Objects {
     pub kept_services: Vec<String>,
     pub ingresses: Vec<Ingress>,
     pub routes: Vec<Route>,
+    /// Without `apiVersion` and `kind`, since the version depends on the installed CRD.
+    pub tls_routes: Vec<DynamicObject>,
     pub network_policy: Option<NetworkPolicy>,
     pub disruption_budget: Option<PodDisruptionBudget>,
     /// One for each pool, in the order of `spec.pools`.
@@ -74,6 +82,7 @@ pub fn objects(input: &Input<'_>) -> Result<Objects, serde_yaml::Error> {
         kept_services: Vec::new(),
         ingresses: passthrough::ingresses(input),
         routes: passthrough::routes(input),
+        tls_routes: passthrough::tls_routes(input),
         network_policy: network::build(input),
         disruption_budget: disruption::build(input),
         stateful_sets: pools.map(|pool| stateful_set::build(input, pool, &config_hash)).collect(),

@@ -1,5 +1,5 @@
 //! The NetworkPolicy: clients may reach the Kafka listeners, the brokers each other, and only the operator and monitoring the
-//! admin port.
+//! admin port and the ports of sidecars.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use k8s_openapi::api::networking::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-use super::Input;
+use super::{Input, sidecars};
 use crate::broker::admin::ADMIN_PORT;
 use crate::broker::kafka::OPERATOR_PORT;
 use crate::cluster::names::PEER_PORT;
@@ -43,7 +43,15 @@ pub fn build(input: &Input<'_>) -> Option<NetworkPolicy> {
     // Tools in a broker's pod use the operator's listener, too.
     rules
         .extend(input.peer_tls.is_on().then(|| rule(OPERATOR_PORT, vec![operator.clone(), brokers.clone()])));
-    rules.push(rule(i32::from(ADMIN_PORT), vec![operator, metrics, brokers.clone()]));
+    let mut monitoring = rule(i32::from(ADMIN_PORT), vec![operator, metrics, brokers.clone()]);
+    let open = monitoring.ports.get_or_insert_default();
+    for declared in sidecars::ports(spec) {
+        let port = policy_port(declared.container_port, declared.protocol.as_deref().unwrap_or("TCP"));
+        if !open.contains(&port) {
+            open.push(port);
+        }
+    }
+    rules.push(monitoring);
     rules.push(rule(PEER_PORT, vec![brokers]));
     Some(NetworkPolicy {
         metadata: input.names.metadata(input.names.brokers()),
@@ -58,12 +66,16 @@ pub fn build(input: &Input<'_>) -> Option<NetworkPolicy> {
 
 /// Without peers, the port is open to everyone.
 fn rule(port: i32, from: Vec<NetworkPolicyPeer>) -> NetworkPolicyIngressRule {
-    let port = NetworkPolicyPort {
+    let ports = Some(vec![policy_port(port, "TCP")]);
+    NetworkPolicyIngressRule { ports, from: Some(from).filter(|peers| !peers.is_empty()) }
+}
+
+fn policy_port(port: i32, protocol: &str) -> NetworkPolicyPort {
+    NetworkPolicyPort {
         port: Some(IntOrString::Int(port)),
-        protocol: Some("TCP".to_string()),
+        protocol: Some(protocol.to_string()),
         ..NetworkPolicyPort::default()
-    };
-    NetworkPolicyIngressRule { ports: Some(vec![port]), from: Some(from).filter(|peers| !peers.is_empty()) }
+    }
 }
 
 /// Selects by these labels. Without labels, selects everything.

@@ -44,7 +44,10 @@ pub fn keep_reachable(objects: &mut Objects, cluster: &ChronikCluster, facts: &F
     if let Some(rules) =
         objects.network_policy.as_mut().and_then(|policy| policy.spec.as_mut()?.ingress.as_mut())
     {
-        rules.extend(live.filter(|rule| rule.ports.iter().flatten().flat_map(|port| &port.port).any(is_old)));
+        // Further ports of a rule are those of sidecars.
+        rules.extend(
+            live.filter(|rule| rule.ports.iter().flatten().take(1).flat_map(|port| &port.port).any(is_old)),
+        );
     }
 }
 

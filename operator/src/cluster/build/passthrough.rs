@@ -1,11 +1,12 @@
-//! The Ingresses and OpenShift Routes of listeners, one for each Service. They pass TLS through, and route by the SNI host name.
+//! The Ingresses, OpenShift Routes and TLSRoutes of listeners, one for each Service. They pass TLS through, and route by the SNI
+//! host name.
 
 use k8s_openapi::api::networking::v1::{
     HTTPIngressPath, HTTPIngressRuleValue, Ingress, IngressBackend, IngressRule, IngressServiceBackend,
     IngressSpec, IngressTLS, ServiceBackendPort,
 };
 use kube::CustomResource;
-use kube::api::ObjectMeta;
+use kube::api::{DynamicObject, ObjectMeta};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -59,6 +60,15 @@ pub fn routes(input: &Input<'_>) -> Vec<Route> {
         Route { metadata, spec: RouteSpec { host, to, tls: json!({"termination": "passthrough"}) } }
     };
     hosts(input, ListenerType::Route).into_iter().map(route).collect()
+}
+
+pub fn tls_routes(input: &Input<'_>) -> Vec<DynamicObject> {
+    let route = |(listener, metadata, host): (&Listener, ObjectMeta, String)| {
+        let rule = json!({"backendRefs": [{"name": metadata.name, "port": listener.port}]});
+        let spec = json!({"parentRefs": listener.parent_refs, "hostnames": [host], "rules": [rule]});
+        DynamicObject { types: None, metadata, data: json!({"spec": spec}) }
+    };
+    hosts(input, ListenerType::Tlsroute).into_iter().map(route).collect()
 }
 
 fn hosts<'a>(input: &Input<'a>, kind: ListenerType) -> Vec<(&'a Listener, ObjectMeta, String)> {

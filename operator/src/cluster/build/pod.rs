@@ -14,20 +14,22 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::api::ObjectMeta;
 
-use super::{Input, scheduling};
+use super::{Input, scheduling, sidecars};
 use crate::broker::admin::ADMIN_PORT;
 use crate::broker::kafka::{OPERATOR_LISTENER, OPERATOR_PORT};
 use crate::certificates::brokers_secret;
 use crate::cluster::desired::{settings, template, tier};
 use crate::cluster::names::{
-    ADMIN_PORT_NAME, ADVERTISED, BOOTSTRAP, CONFIG_DIR, CONFIG_FILE, CONFIG_HASH, CONTAINER, DATA,
-    EXPECTED_BROKERS, ISSUER_TOKEN_DIR, LINKS_DIR, LINKS_VOLUME, PEER_PORT, PEER_TLS, RACK, SPEC_HASH,
+    ACCOUNT_HASH, ADMIN_PORT_NAME, ADVERTISED, BOOTSTRAP, CONFIG_DIR, CONFIG_FILE, CONFIG_HASH, CONTAINER,
+    DATA, EXPECTED_BROKERS, ISSUER_TOKEN_DIR, LINKS_DIR, LINKS_VOLUME, PEER_PORT, PEER_TLS, RACK, SPEC_HASH,
     TEMPLATE_VERSION, TLS_DIR, TOKEN_KEY, WAL, has_peer_port,
 };
 use crate::crd::cluster::{PodTemplate, Pool, ProbeTiming, Role, SeccompType};
 
 /// The user and group of the broker's image.
 const USER: i64 = 10001;
+/// The container that `kubectl logs` and `kubectl exec` choose.
+const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 const TLS_VOLUME: &str = "chronik-certificates";
 const ISSUER_TOKEN_VOLUME: &str = "chronik-issuer-token";
 
@@ -44,10 +46,14 @@ pub fn template(input: &Input<'_>, pool: &Pool, config_hash: &str) -> PodTemplat
     annotations.insert(CONFIG_HASH.to_string(), config_hash.to_string());
     annotations
         .insert(SPEC_HASH.to_string(), template::spec_hash(input.cluster, pool, input.image, config_hash));
+    annotations.insert(ACCOUNT_HASH.to_string(), template::account_hash(&spec.service_account_annotations));
     annotations.insert(TEMPLATE_VERSION.to_string(), template::VERSION.to_string());
     annotations
         .extend(input.peer_tls.is_on().then(|| (PEER_TLS.to_string(), input.peer_tls.name().to_string())));
     let custom = pool.pod_template.clone().unwrap_or_default();
+    if !custom.sidecars.is_empty() {
+        annotations.entry(DEFAULT_CONTAINER.to_string()).or_insert_with(|| CONTAINER.to_string());
+    }
     let selector = &pool.node_selector;
     PodTemplateSpec {
         metadata: Some(ObjectMeta {
@@ -67,6 +73,7 @@ pub fn template(input: &Input<'_>, pool: &Pool, config_hash: &str) -> PodTemplat
             affinity: Some(scheduling::affinity(input.names, pool)),
             topology_spread_constraints: scheduling::spread(input.names, pool),
             security_context: Some(pod_security(input, &custom)),
+            init_containers: sidecars::containers(&custom),
             containers: vec![container(input, pool, &custom)],
             volumes: Some(volumes(input).into_iter().chain(custom.volumes).collect()),
             ..PodSpec::default()
@@ -154,13 +161,14 @@ fn container(input: &Input<'_>, pool: &Pool, custom: &PodTemplate) -> Container 
         // The admin server already responds during log recovery, however long that takes.
         liveness_probe: Some(probe(input, "/livez", [10, 5, 6], custom.liveness_probe.as_ref())),
         readiness_probe: Some(probe(input, "/readyz?wait", [1, 2, 3], custom.readiness_probe.as_ref())),
-        security_context: Some(container_security(custom)),
+        security_context: Some(container_security(custom.container_security_context.as_ref())),
         termination_message_policy: Some("FallbackToLogsOnError".to_string()),
         ..Container::default()
     }
 }
 
-fn container_security(custom: &PodTemplate) -> SecurityContext {
+/// A restricted security context, with the fields that the user has overridden.
+pub fn container_security(custom: Option<&SecurityContext>) -> SecurityContext {
     let mut context = SecurityContext {
         allow_privilege_escalation: Some(false),
         capabilities: Some(Capabilities { drop: Some(vec!["ALL".to_string()]), ..Capabilities::default() }),
@@ -168,7 +176,7 @@ fn container_security(custom: &PodTemplate) -> SecurityContext {
         run_as_non_root: Some(true),
         ..SecurityContext::default()
     };
-    context.merge_from(custom.container_security_context.clone().unwrap_or_default());
+    context.merge_from(custom.cloned().unwrap_or_default());
     context
 }
 
@@ -189,7 +197,8 @@ fn environment(input: &Input<'_>, pool: &Pool) -> Vec<EnvVar> {
     }
     if has_peer_port(input.cluster) {
         let host = input.names.pod_host(&pool.name, "$(CHRONIK_BROKER_ID)");
-        set("CHRONIK_PEER_LISTENER", format!("0.0.0.0:{PEER_PORT}"));
+        let any_host = if input.listens_on_ipv6 { "" } else { "0.0.0.0" };
+        set("CHRONIK_PEER_LISTENER", format!("{any_host}:{PEER_PORT}"));
         set("CHRONIK_PEER_ADVERTISED", format!("{host}:{PEER_PORT}"));
     }
     // In the ConfigMap, these would change for a container that restarts in an old pod.

@@ -11,7 +11,7 @@ use super::Input;
 use crate::broker::admin::ADMIN_PORT;
 use crate::broker::kafka::{OPERATOR_LISTENER, OPERATOR_PORT};
 use crate::cluster::desired::address;
-use crate::cluster::names;
+use crate::cluster::{gateway, names};
 use crate::crd::cluster::{Listener, ListenerType};
 
 pub fn build(input: &Input<'_>) -> Vec<Service> {
@@ -22,6 +22,12 @@ pub fn build(input: &Input<'_>) -> Vec<Service> {
         for (broker, pool) in names::brokers(input.cluster) {
             services.push(outside_broker(input, listener, broker, &input.names.pod(&pool.name, broker)));
         }
+    }
+    let cluster = &input.cluster.spec;
+    let families: Vec<String> = cluster.ip_families.iter().map(|family| family.name().to_string()).collect();
+    for spec in services.iter_mut().filter_map(|service| service.spec.as_mut()) {
+        spec.ip_family_policy = cluster.ip_family_policy.map(|policy| policy.name().to_string());
+        spec.ip_families = (!families.is_empty()).then(|| families.clone());
     }
     services
 }
@@ -111,6 +117,7 @@ fn with_exposed_by(
     let kind = match listener.kind {
         ListenerType::Ingress => "Ingress",
         ListenerType::Route => "Route",
+        ListenerType::Tlsroute => gateway::KIND,
         _ => return annotations,
     };
     annotations.insert(names::EXPOSED_BY.to_string(), kind.to_string());
@@ -121,9 +128,11 @@ fn outside(listener: &Listener, node_port: Option<i32>) -> ServiceSpec {
     let kind = match listener.kind {
         ListenerType::Nodeport => "NodePort",
         ListenerType::Loadbalancer => "LoadBalancer",
-        ListenerType::Internal | ListenerType::Clusterip | ListenerType::Ingress | ListenerType::Route => {
-            "ClusterIP"
-        }
+        ListenerType::Internal
+        | ListenerType::Clusterip
+        | ListenerType::Ingress
+        | ListenerType::Route
+        | ListenerType::Tlsroute => "ClusterIP",
     };
     ServiceSpec {
         type_: Some(kind.to_string()),

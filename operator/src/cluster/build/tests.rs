@@ -9,12 +9,14 @@ use k8s_openapi::api::core::v1::{LocalObjectReference, ResourceRequirements, Tol
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::Resource;
 use serde::Serialize;
+use serde_json::json;
 
 use super::*;
+use crate::cluster::desired::ip_families::listens_on_ipv6;
 use crate::crd::ChronikClusterSpec;
 use crate::crd::cluster::{
-    DeletionPolicy, Engine, Io, Listener, ListenerType, NetworkPolicySpec, Pool, PullPolicy, Seccomp,
-    SeccompType, Storage, Volume,
+    DeletionPolicy, Engine, Io, IpFamily, IpFamilyPolicy, Listener, ListenerType, NetworkPolicySpec, Pool,
+    PullPolicy, Seccomp, SeccompType, Storage, Volume,
 };
 
 /// The smallest valid cluster, with all defaults.
@@ -43,6 +45,19 @@ fn named(spec: ChronikClusterSpec) -> ChronikCluster {
 /// A listener for clients outside Kubernetes.
 pub fn outside(port: i32) -> Listener {
     Listener { name: "outside".into(), port, kind: ListenerType::Nodeport, ..Listener::default() }
+}
+
+/// Two brokers that clients reach through a Gateway.
+pub fn behind_gateway() -> ChronikCluster {
+    let listener = json!({
+        "name": "outside", "port": 9094, "type": "tlsroute", "tls": true,
+        "hostTemplate": "b{brokerId}.test", "bootstrapHost": "kafka.test",
+        "parentRefs": [{"name": "public", "namespace": "edge", "sectionName": "kafka"}],
+    });
+    let mut cluster = small();
+    cluster.spec.pools[0].replicas = 2;
+    cluster.spec.listeners.push(serde_json::from_value(listener).unwrap());
+    cluster
 }
 
 /// Every field of the first release set to something that is not its default.
@@ -102,7 +117,7 @@ pub fn large() -> ChronikCluster {
     })
 }
 
-fn options() -> Options {
+pub fn options() -> Options {
     Options {
         namespaces: vec![],
         broker_image: "localhost/chronik-broker:dev".into(),
@@ -110,23 +125,31 @@ fn options() -> Options {
         resync: Duration::from_secs(30),
         identity: "op".into(),
         operator_namespace: "chronik-system".into(),
+        pods_use_ipv6: false,
     }
 }
 
 fn built(cluster: &ChronikCluster, disruptable: bool) -> (Names, Objects) {
+    built_with(cluster, |input| input.disruptable = disruptable)
+}
+
+fn built_with(cluster: &ChronikCluster, change: impl FnOnce(&mut Input<'_>)) -> (Names, Objects) {
     let options = options();
     let names = Names::of(cluster, &options.cluster_domain);
     let image = cluster.spec.image.clone().unwrap_or_else(|| options.broker_image.clone());
-    let objects = objects(&Input {
+    let mut input = Input {
         peer_tls: PeerTls::wanted(cluster, &Default::default()),
         cluster,
         names: &names,
         cluster_id: "AAAAAAAAAAAAAAAAAAAAAA",
         image: &image,
-        disruptable,
+        disruptable: true,
+        has_unready_sidecar: false,
+        listens_on_ipv6: listens_on_ipv6(&cluster.spec, &options, &Default::default()),
         options: &options,
-    })
-    .unwrap();
+    };
+    change(&mut input);
+    let objects = objects(&input).unwrap();
     (names, objects)
 }
 
@@ -271,6 +294,68 @@ fn disruptable_only_affects_the_disruption_budget() {
     let (_, must_not) = built(&small(), false);
     assert_ne!(may.disruption_budget, must_not.disruption_budget);
     assert_eq!(may.stateful_sets, must_not.stateful_sets);
+}
+
+#[test]
+fn a_broker_with_an_unready_sidecar_is_not_evicted_regardless_of_the_budget() {
+    let (_, objects) = built_with(&small(), |input| input.has_unready_sidecar = true);
+    assert_eq!(json!(objects.disruption_budget)["spec"]["unhealthyPodEvictionPolicy"], "IfHealthyBudget");
+}
+
+#[test]
+fn ip_families_reach_every_service_and_every_port_of_the_brokers() {
+    let with = |policy: Option<IpFamilyPolicy>, families: &[IpFamily]| {
+        let mut cluster = behind_gateway();
+        (cluster.spec.ip_family_policy, cluster.spec.ip_families) = (policy, families.to_vec());
+        objects_of(&cluster)
+    };
+    let dual = with(Some(IpFamilyPolicy::RequireDualStack), &[IpFamily::Ipv6, IpFamily::Ipv4]);
+    assert_eq!(dual.services.len(), 5);
+    for service in &dual.services {
+        assert_eq!(json!(service)["spec"]["ipFamilyPolicy"], "RequireDualStack");
+        assert_eq!(json!(service)["spec"]["ipFamilies"], json!(["IPv6", "IPv4"]));
+    }
+    for objects in [dual, with(Some(IpFamilyPolicy::PreferDualStack), &[]), with(None, &[IpFamily::Ipv6])] {
+        let settings: BTreeMap<String, String> = serde_yaml::from_str(&objects.config).unwrap();
+        assert_eq!(settings["listeners"], "INTERNAL://:9092,OUTSIDE://:9094,OPERATOR://:9646");
+        assert_eq!(settings["chronik.admin.listen"], ":9644");
+        let sets = json!(objects.stateful_sets).to_string();
+        assert!(sets.contains(r#"":9645""#) && !sets.contains("0.0.0.0"), "{sets}");
+    }
+    let ipv4 = with(Some(IpFamilyPolicy::SingleStack), &[IpFamily::Ipv4]);
+    assert_eq!(ipv4.stateful_sets, with(None, &[]).stateful_sets);
+}
+
+#[test]
+fn a_tls_route_leads_from_each_host_to_its_service() {
+    let objects = objects_of(&behind_gateway());
+    let spec = |host: &str, service: &str| {
+        json!({"spec": {
+            "parentRefs": [{"name": "public", "namespace": "edge", "sectionName": "kafka"}],
+            "hostnames": [host],
+            "rules": [{"backendRefs": [{"name": service, "port": 9094}]}],
+        }})
+    };
+    let expected = [
+        spec("kafka.test", "demo-outside-bootstrap"),
+        spec("b0.test", "demo-outside-0"),
+        spec("b1.test", "demo-outside-1"),
+    ];
+    assert_eq!(Vec::from_iter(objects.tls_routes.into_iter().map(|route| route.data)), expected);
+    assert!(objects.ingresses.is_empty() && objects.routes.is_empty());
+}
+
+/// OpenShift refuses pods with ids outside the range of their namespace.
+#[test]
+fn an_empty_security_context_leaves_user_and_groups_to_the_platform() {
+    let mut cluster = small();
+    let custom = json!({"securityContext": {}, "sidecars": [{"name": "agent", "image": "agent:1"}]});
+    cluster.spec.pools[0].pod_template = Some(serde_json::from_value(custom).unwrap());
+    let sets = json!(objects_of(&cluster).stateful_sets).to_string();
+    for field in ["runAsUser", "runAsGroup", "fsGroup"] {
+        assert!(!sets.contains(&format!("\"{field}\"")), "{sets}");
+    }
+    assert!(sets.contains(r#""runAsNonRoot":true"#), "{sets}");
 }
 
 /// The rules of the pod security standard `restricted`.

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Service};
 use kube::ResourceExt;
 
+use super::ip_families::is_of_other_family;
 use crate::cluster::names;
 use crate::cluster::names::Names;
 use crate::cluster::observed::facts::{Facts, PodFacts};
@@ -27,10 +28,13 @@ pub fn advertised(
     let service = names.listener_broker(&listener.name, broker);
     let host = match (listener.kind, &listener.host_template) {
         (ListenerType::Internal, _) => names.pod_host(&pool.name, broker),
-        (ListenerType::Nodeport, _) | (_, Some(_)) => templated_host(listener, broker, node)?,
-        (ListenerType::Clusterip | ListenerType::Ingress | ListenerType::Route, None) => {
-            names.service_host(&service)
+        (ListenerType::Nodeport, _) | (_, Some(_)) => {
+            templated_host(listener, broker, node, facts.services.get(&service))?
         }
+        (
+            ListenerType::Clusterip | ListenerType::Ingress | ListenerType::Route | ListenerType::Tlsroute,
+            None,
+        ) => names.service_host(&service),
         (ListenerType::Loadbalancer, None) => load_balancer(facts, &service).ok_or_else(|| {
             format!(
                 "the load balancer of Service {service} has no address yet; see the Events of that Service"
@@ -42,7 +46,9 @@ pub fn advertised(
         (None, ListenerType::Nodeport) => {
             node_port(facts, &service).ok_or_else(|| format!("Service {service} has no node port yet"))?
         }
-        (None, ListenerType::Ingress | ListenerType::Route) => HTTPS_PORT,
+        (None, ListenerType::Ingress | ListenerType::Route | ListenerType::Tlsroute) => {
+            passthrough_port(listener)
+        }
         (None, _) => listener.port,
     };
     Ok(host_port(&host, port))
@@ -65,13 +71,13 @@ pub fn bootstrap(
         ListenerType::Loadbalancer => [host_port(&load_balancer(facts, &service)?, listener.port)].into(),
         ListenerType::Nodeport if listener.port_template.is_none() => {
             let port = node_port(facts, &service)?;
-            placed
-                .filter_map(|(id, _, node)| Some(host_port(&templated_host(listener, id, node).ok()?, port)))
-                .collect()
+            let live = facts.services.get(&service);
+            let hosts = placed.filter_map(|(id, _, node)| templated_host(listener, id, node, live).ok());
+            hosts.map(|host| host_port(&host, port)).collect()
         }
-        ListenerType::Ingress | ListenerType::Route => {
-            [host_port(listener.bootstrap_host.as_ref()?, templated_port(listener, 0).unwrap_or(HTTPS_PORT))]
-                .into()
+        ListenerType::Ingress | ListenerType::Route | ListenerType::Tlsroute => {
+            let port = templated_port(listener, 0).unwrap_or_else(|| passthrough_port(listener));
+            [host_port(listener.bootstrap_host.as_ref()?, port)].into()
         }
         // Only the user knows where a proxy offers the bootstrap Service.
         ListenerType::Nodeport | ListenerType::Clusterip => placed
@@ -91,14 +97,30 @@ pub fn templated_port(listener: &Listener, broker: i32) -> Option<i32> {
     sum.split('+').map(|number| number.trim().parse::<i32>().ok()).sum()
 }
 
-fn templated_host(listener: &Listener, broker: i32, node: &Node) -> Result<String, String> {
+/// The port of the Gateway, Ingress controller or router.
+fn passthrough_port(listener: &Listener) -> i32 {
+    listener.parent_refs.iter().find_map(|parent| parent.port).unwrap_or(HTTPS_PORT)
+}
+
+fn templated_host(
+    listener: &Listener,
+    broker: i32,
+    node: &Node,
+    service: Option<&Service>,
+) -> Result<String, String> {
     let host =
         listener.host_template.as_deref().unwrap_or(NODE_ADDRESS).replace(BROKER_ID, &broker.to_string());
     if !host.contains(NODE_ADDRESS) {
         return Ok(host);
     }
-    let address = node_address(node).ok_or_else(|| format!("node {} has no address", node.name_any()))?;
-    Ok(host.replace(NODE_ADDRESS, address))
+    let address =
+        node_address(node, service).ok_or_else(|| format!("node {} has no address", node.name_any()))?;
+    // A name cannot contain the colons of IPv6. Services like sslip.io expect dashes instead.
+    Ok(if host == NODE_ADDRESS {
+        address.to_string()
+    } else {
+        host.replace(NODE_ADDRESS, &address.replace(':', "-"))
+    })
 }
 
 fn node_port(facts: &Facts, service: &str) -> Option<i32> {
@@ -106,15 +128,21 @@ fn node_port(facts: &Facts, service: &str) -> Option<i32> {
 }
 
 fn load_balancer(facts: &Facts, service: &str) -> Option<String> {
-    let entries = facts.services.get(service)?.status.as_ref()?.load_balancer.as_ref()?.ingress.as_ref()?;
-    entries.iter().find_map(|entry| entry.hostname.clone().or(entry.ip.clone()))
+    let service = facts.services.get(service)?;
+    let entries = service.status.as_ref()?.load_balancer.as_ref()?.ingress.as_ref()?;
+    let hosts = entries.iter().filter_map(|entry| entry.hostname.clone().or(entry.ip.clone()));
+    hosts.min_by_key(|host| is_of_other_family(host, Some(service)))
 }
 
-/// A node's address for clients: external before internal, IP addresses before names.
-fn node_address(node: &Node) -> Option<&str> {
+/// A node's address for the clients of a Service: of its first IP family if possible, external before internal, IP addresses
+/// before names.
+fn node_address<'a>(node: &'a Node, service: Option<&Service>) -> Option<&'a str> {
+    const KINDS: [&str; 4] = ["ExternalIP", "ExternalDNS", "InternalIP", "Hostname"];
     let addresses = node.status.as_ref()?.addresses.as_ref()?;
-    let of = |kind: &str| addresses.iter().find(|a| a.type_ == kind).map(|a| a.address.as_str());
-    of("ExternalIP").or_else(|| of("ExternalDNS")).or_else(|| of("InternalIP")).or_else(|| of("Hostname"))
+    let ranked = addresses
+        .iter()
+        .filter_map(|one| Some((KINDS.iter().position(|kind| *kind == one.type_)?, one.address.as_str())));
+    ranked.min_by_key(|(rank, host)| (is_of_other_family(host, service), *rank)).map(|(_, host)| host)
 }
 
 /// `host:port`, with an IPv6 address in brackets.
@@ -133,9 +161,22 @@ mod tests {
     use super::*;
     use crate::cluster::build::tests::small;
 
-    fn address(mut listener: Value, node: &Value, balancer: &Value) -> Result<String, String> {
+    fn address(listener: Value, node: &Value, balancer: &Value) -> Result<String, String> {
+        address_with(&["IPv4"], listener, node, balancer)
+    }
+
+    /// `families` are those of the broker's Service.
+    fn address_with(
+        families: &[&str],
+        mut listener: Value,
+        node: &Value,
+        balancer: &Value,
+    ) -> Result<String, String> {
         (listener["name"], listener["port"]) = (json!("out"), json!(9094));
-        let service = json!({"spec": {"ports": [{"port": 9094, "nodePort": 31007}]}, "status": {"loadBalancer": {"ingress": balancer}}});
+        let service = json!({
+            "spec": {"ports": [{"port": 9094, "nodePort": 31007}], "ipFamilies": families},
+            "status": {"loadBalancer": {"ingress": balancer}},
+        });
         let facts = Facts {
             services: [("demo-out-7".into(), from_value(service).unwrap())].into(),
             ..Facts::default()
@@ -163,6 +204,14 @@ mod tests {
                 "b7.org:443",
             ),
             (json!({"type": "ingress", "hostTemplate": "b{brokerId}.org"}), "b7.org:443"),
+            (
+                json!({"type": "tlsroute", "hostTemplate": "b{brokerId}.org", "parentRefs": [{"name": "g"}]}),
+                "b7.org:443",
+            ),
+            (
+                json!({"type": "tlsroute", "hostTemplate": "b{brokerId}.org", "parentRefs": [{"name": "g", "port": 9443}]}),
+                "b7.org:9443",
+            ),
             (json!({"type": "clusterip"}), "demo-out-7.shop.svc.local:9094"),
             (
                 json!({"type": "clusterip", "hostTemplate": "gate", "portTemplate": "9100 + {brokerId}"}),
@@ -176,5 +225,22 @@ mod tests {
                 address(json!({"type": kind}), &json!([]), &json!([])).unwrap_err().contains("no address")
             );
         }
+    }
+
+    #[test]
+    fn nodes_and_load_balancers_are_advertised_in_the_first_family_of_the_service() {
+        let node = json!([{"type": "InternalIP", "address": "10.0.0.1"}, {"type": "ExternalIP", "address": "2001:db8::1"}]);
+        let balancer = json!([{"ip": "2001:db8::2"}, {"ip": "192.0.2.2"}]);
+        let advertised_with = |families: &[&str]| {
+            let named = json!({"type": "nodeport", "hostTemplate": "{nodeAddress}.test"});
+            [json!({"type": "nodeport"}), named, json!({"type": "loadbalancer"})]
+                .map(|listener| address_with(families, listener, &node, &balancer).unwrap())
+        };
+        let ipv4 = ["10.0.0.1:31007", "10.0.0.1.test:31007", "192.0.2.2:9094"];
+        let ipv6 = ["[2001:db8::1]:31007", "2001-db8--1.test:31007", "[2001:db8::2]:9094"];
+        assert_eq!(advertised_with(&["IPv4"]), ipv4);
+        assert_eq!(advertised_with(&["IPv4", "IPv6"]), ipv4);
+        assert_eq!(advertised_with(&["IPv6"]), ipv6);
+        assert_eq!(advertised_with(&["IPv6", "IPv4"]), ipv6);
     }
 }

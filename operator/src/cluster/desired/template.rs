@@ -10,14 +10,16 @@ use serde_json::{Value, json};
 
 use super::placement::Change;
 use crate::cluster::names;
-use crate::cluster::names::{Names, PEER_PORT, PEER_TLS, SPEC_HASH, TEMPLATE_VERSION};
+use crate::cluster::names::{
+    ACCOUNT_HASH, CONTAINER, Names, PEER_PORT, PEER_TLS, SPEC_HASH, TEMPLATE_VERSION,
+};
 use crate::cluster::observed::facts::{Facts, PodFacts, update_revision};
 use crate::cluster::quantity::same_quantities;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::Pool;
 
 /// To be raised whenever the same spec leads to another pod template.
-pub const VERSION: &str = "3";
+pub const VERSION: &str = "4";
 /// Set by `kubectl rollout restart`.
 const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 
@@ -37,6 +39,12 @@ pub fn spec_hash(cluster: &ChronikCluster, pool: &Pool, image: &str, config_hash
     format!("{:016x}", crate::context::fnv(chosen.to_string().as_bytes()))
 }
 
+/// The hash of the ServiceAccount's annotations. Webhooks for workload identities read them only when a pod is created, so a
+/// change needs new pods. It is not part of [`spec_hash`], which has to stay as older operators have computed it.
+pub fn account_hash(annotations: &BTreeMap<String, String>) -> String {
+    format!("{:016x}", crate::context::fnv(json!(annotations).to_string().as_bytes()))
+}
+
 fn annotation<'a>(set: &'a StatefulSet, name: &str) -> Option<&'a String> {
     set.spec.as_ref()?.template.metadata.as_ref()?.annotations.as_ref()?.get(name)
 }
@@ -44,19 +52,46 @@ fn annotation<'a>(set: &'a StatefulSet, name: &str) -> Option<&'a String> {
 /// Whether a running pod differs from its StatefulSet only by the version of the operator, and can do its job as it is.
 pub fn is_kept(cluster: &ChronikCluster, set: &StatefulSet, pod: &Pod) -> bool {
     let is_same = |name: &str| pod.annotations().get(name) == annotation(set, name);
-    let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+    // Older operators did not write this hash.
+    let accounts = pod.annotations().get(ACCOUNT_HASH).zip(annotation(set, ACCOUNT_HASH));
+    let broker = pod.spec.iter().flat_map(|spec| &spec.containers).filter(|c| c.name == CONTAINER);
     let accepts_peers =
-        containers.flat_map(|c| c.ports.iter().flatten()).any(|port| port.container_port == PEER_PORT);
+        broker.flat_map(|c| c.ports.iter().flatten()).any(|port| port.container_port == PEER_PORT);
     !is_same(TEMPLATE_VERSION)
         && is_same(SPEC_HASH)
+        && accounts.is_none_or(|(has, wanted)| has == wanted)
         && is_same(RESTARTED_AT)
         && is_same(PEER_TLS)
         && PodFacts::of(pod).not_running.is_none()
         && (accepts_peers || names::brokers(cluster).len() == 1)
 }
 
-/// Pods of an operator that wrote no hash get one if they match the spec. This has to be done before their StatefulSet changes.
+/// The hashes that pods of older operators lack. They must be written before the StatefulSets and the ServiceAccount change.
 pub fn missing_hashes(
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
+    sets: &[StatefulSet],
+) -> Vec<Change> {
+    [missing_spec_hashes(cluster, names, facts, sets), missing_account_hashes(cluster, facts)].concat()
+}
+
+/// Pods are taken to have the annotations that the ServiceAccount has now. Those that others have set do not count.
+fn missing_account_hashes(cluster: &ChronikCluster, facts: &Facts) -> Vec<Change> {
+    let mut applied =
+        facts.service_account.as_ref().map(|live| live.annotations().clone()).unwrap_or_default();
+    applied.retain(|name, _| cluster.spec.service_account_annotations.contains_key(name));
+    let pods = facts.pods.values().filter(|pod| !pod.annotations().contains_key(ACCOUNT_HASH));
+    let changes = pods.map(|pod| Change {
+        pod: pod.name_any(),
+        uid: pod.uid().unwrap_or_default(),
+        annotations: BTreeMap::from([(ACCOUNT_HASH, account_hash(&applied))]),
+    });
+    changes.collect()
+}
+
+/// Pods get the hash of the spec if they match it.
+fn missing_spec_hashes(
     cluster: &ChronikCluster,
     names: &Names,
     facts: &Facts,
@@ -98,7 +133,9 @@ fn has_same_choices(live: &StatefulSet, wanted: &StatefulSet) -> bool {
     let [live, wanted]: [Value; 2] = [live, wanted].map(|set| {
         let mut template = set.spec.clone().unwrap_or_default().template;
         let annotations = template.metadata.get_or_insert_default().annotations.get_or_insert_default();
-        annotations.retain(|name, _| ![SPEC_HASH, TEMPLATE_VERSION, RESTARTED_AT].contains(&name.as_str()));
+        annotations.retain(|name, _| {
+            ![SPEC_HASH, ACCOUNT_HASH, TEMPLATE_VERSION, RESTARTED_AT].contains(&name.as_str())
+        });
         json!(template)
     });
     let (has, wants) = (&live["spec"]["containers"][0], &wanted["spec"]["containers"][0]);
@@ -117,7 +154,7 @@ fn has_same_choices(live: &StatefulSet, wanted: &StatefulSet) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::build::tests::{large, objects_of};
+    use crate::cluster::build::tests::{large, objects_of, small};
     use crate::cluster::observed::facts::testing::{container, pod};
 
     /// Whether the pod that the first release made for `large` is kept with this spec.
@@ -135,9 +172,63 @@ mod tests {
         change(&mut cluster);
         let sets = objects_of(&cluster).stateful_sets;
         for change in missing_hashes(&cluster, &Names::of(&cluster, "cluster.local"), &facts, &sets) {
-            pod.annotations_mut().insert(SPEC_HASH.into(), change.annotations[SPEC_HASH].clone());
+            annotate(&mut pod, change);
         }
         is_kept(&cluster, &sets[0], &pod)
+    }
+
+    fn annotate(pod: &mut Pod, change: Change) {
+        pod.annotations_mut().extend(change.annotations.into_iter().map(|(name, is)| (name.to_string(), is)));
+    }
+
+    fn with_role(role: Option<&str>) -> ChronikCluster {
+        let mut cluster = small();
+        cluster
+            .spec
+            .service_account_annotations
+            .extend(role.map(|role| ("role".to_string(), role.to_string())));
+        cluster
+    }
+
+    fn set_with(role: Option<&str>) -> StatefulSet {
+        objects_of(&with_role(role)).stateful_sets.remove(0)
+    }
+
+    #[test]
+    fn the_annotations_of_the_service_account_change_the_pod_template() {
+        let [none, a, b] = [None, Some("a"), Some("b")].map(|role| set_with(role).spec.unwrap().template);
+        assert!(none != a && a != b);
+    }
+
+    /// The role is that in the spec: when an older operator made the pod, when this one first sees it, and afterwards.
+    fn is_kept_with_roles([before, at_upgrade, afterwards]: [Option<&str>; 3]) -> bool {
+        let mut pod = pod(container(json!({"running": {}})));
+        pod.annotations_mut().insert(TEMPLATE_VERSION.into(), "3".into());
+        pod.annotations_mut()
+            .insert(SPEC_HASH.into(), annotation(&set_with(before), SPEC_HASH).unwrap().clone());
+        assert!(is_kept(&with_role(before), &set_with(before), &pod), "the hash has not been read back yet");
+        let mut account = objects_of(&with_role(before)).service_account;
+        account.annotations_mut().insert("of-the-platform".into(), "1".into());
+        let mut facts = Facts { service_account: Some(account), ..Facts::default() };
+        for role in [at_upgrade, afterwards] {
+            facts.pods.insert(pod.name_any(), pod.clone());
+            for change in missing_account_hashes(&with_role(role), &facts) {
+                annotate(&mut pod, change);
+            }
+            facts.service_account = Some(objects_of(&with_role(role)).service_account);
+        }
+        is_kept(&with_role(afterwards), &set_with(afterwards), &pod)
+    }
+
+    #[test]
+    fn pods_of_an_older_operator_restart_only_if_the_service_account_changes() {
+        let (a, b) = (Some("a"), Some("b"));
+        for unchanged in [[None; 3], [a; 3]] {
+            assert!(is_kept_with_roles(unchanged), "{unchanged:?}");
+        }
+        for changed in [[None, None, a], [a, a, b], [a, a, None], [None, a, a], [a, b, b]] {
+            assert!(!is_kept_with_roles(changed), "{changed:?}");
+        }
     }
 
     #[test]

@@ -21,10 +21,12 @@ use crate::crd::settings;
     .message("loadBalancerClass and loadBalancerSourceRanges can only be set for listeners of type loadbalancer"))]
 #[x_kube(validation = Rule::new("dyn(self).?tls.orValue(false) != false || !has(self.authentication) || !(self.authentication.type in ['tls', 'oauth'])")
     .message("authentication of type tls or oauth needs encryption: add `tls: true` to the listener"))]
-#[x_kube(validation = Rule::new("!(self.type in ['ingress', 'route']) || (dyn(self).?tls.orValue(false) != false && has(self.bootstrapHost) && has(self.hostTemplate) && self.hostTemplate.contains('{brokerId}') && !self.hostTemplate.contains('{nodeAddress}'))")
-    .message("a listener of type ingress or route needs tls, bootstrapHost, and a hostTemplate with {brokerId} and without {nodeAddress}"))]
-#[x_kube(validation = Rule::new("self.type == 'ingress' || (!has(self.ingressClassName) && (self.type == 'route' || !has(self.bootstrapHost)))")
-    .message("ingressClassName can only be set for listeners of type ingress, and bootstrapHost for ingress and route"))]
+#[x_kube(validation = Rule::new("!(self.type in ['ingress', 'route', 'tlsroute']) || (dyn(self).?tls.orValue(false) != false && has(self.bootstrapHost) && has(self.hostTemplate) && self.hostTemplate.contains('{brokerId}') && !self.hostTemplate.contains('{nodeAddress}'))")
+    .message("a listener of type ingress, route or tlsroute needs tls, bootstrapHost, and a hostTemplate with {brokerId} and without {nodeAddress}"))]
+#[x_kube(validation = Rule::new("self.type == 'ingress' || (!has(self.ingressClassName) && (self.type in ['route', 'tlsroute'] || !has(self.bootstrapHost)))")
+    .message("ingressClassName can only be set for listeners of type ingress, and bootstrapHost for ingress, route and tlsroute"))]
+#[x_kube(validation = Rule::new("(self.type == 'tlsroute') == has(self.parentRefs)")
+    .message("parentRefs must be set for listeners of type tlsroute, and only for them"))]
 pub struct Listener {
     #[schemars(length(min = 1, max = 15), regex(pattern = "^[a-z]([-a-z0-9]*[a-z0-9])?$"))]
     #[x_kube(validation = Rule::new("self != 'admin'").message("the name admin is reserved for the admin server"))]
@@ -34,8 +36,8 @@ pub struct Listener {
     #[x_kube(validation = Rule::new("self != 9644").message("port 9644 is reserved for the admin server"))]
     pub port: i32,
     /// `internal`: for clients in the Kubernetes cluster. The other types have a Service of that type for each broker:
-    /// `nodeport`, `loadbalancer`, and `clusterip` for a gateway that forwards TCP. `ingress` and `route` add an Ingress or
-    /// an OpenShift Route with TLS passthrough.
+    /// `nodeport`, `loadbalancer`, and `clusterip` for a gateway that forwards TCP. `tlsroute`, `ingress` and `route` add
+    /// a TLSRoute of Gateway API, an Ingress or an OpenShift Route, with TLS passthrough.
     #[serde(default, rename = "type")]
     pub kind: ListenerType,
     /// Encrypts the connections. With `true` or `{}`, the operator issues the certificate. Otherwise set either `secretName` or
@@ -56,18 +58,22 @@ pub struct Listener {
         )
     )]
     pub host_template: Option<String>,
-    /// Port that brokers advertise, such as `9094` or `9100+{brokerId}`. Default: the port of the broker's Service, or 443
-    /// for `ingress` and `route`.
+    /// Port that brokers advertise, such as `9094` or `9100+{brokerId}`. Default: the port of the broker's Service; for
+    /// `tlsroute`, `ingress` and `route` the first `port` in `parentRefs`, or else 443.
     #[serde(default, deserialize_with = "settings::read_text", skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "port_template_schema")]
     pub port_template: Option<String>,
-    /// Host name of the bootstrap Ingress or Route.
+    /// Host name of the bootstrap TLSRoute, Ingress or Route.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253), regex(pattern = "^[a-z0-9][-a-z0-9.]*$"))]
     pub bootstrap_host: Option<String>,
     /// The class of the Ingresses, if it is not the default one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ingress_class_name: Option<String>,
+    /// The Gateways of the TLSRoutes. Each needs a listener with the protocol TLS and the mode Passthrough.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(min = 1, max = 8))]
+    pub parent_refs: Vec<ParentRef>,
     /// Node port of the bootstrap Service. Default: assigned by Kubernetes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65535))]
@@ -95,6 +101,30 @@ pub struct Listener {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "without_descriptions::<Vec<NetworkPolicyPeer>>")]
     pub network_policy_peers: Vec<NetworkPolicyPeer>,
+}
+
+/// A Gateway, as in the `parentRefs` of a TLSRoute.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ParentRef {
+    #[schemars(length(min = 1, max = 253))]
+    pub name: String,
+    /// Default: the namespace of the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+    /// The name of one listener of the Gateway. Default: all that fit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub section_name: Option<String>,
+    /// The port of the Gateway's listeners. Default: any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 65535))]
+    pub port: Option<i32>,
+    /// Default: `Gateway`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<String>,
+    /// Default: `gateway.networking.k8s.io`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
 }
 
 fn port_template_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
@@ -148,4 +178,6 @@ pub enum ListenerType {
     Ingress,
     /// Reached through an OpenShift Route for each broker.
     Route,
+    /// Reached through a TLSRoute of Gateway API for each broker.
+    Tlsroute,
 }

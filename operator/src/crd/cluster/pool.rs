@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
-    self as core, Affinity, EnvVar, PodSecurityContext, ResourceRequirements, SecurityContext, Toleration,
-    TopologySpreadConstraint, VolumeMount,
+    self as core, Affinity, Container, EnvVar, PodSecurityContext, ResourceRequirements, SecurityContext,
+    Toleration, TopologySpreadConstraint, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::KubeSchema;
 use kube::core::Rule;
-use schemars::JsonSchema;
+use schemars::transform::{RecursiveTransform, Transform};
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use super::{resources, without_descriptions};
 use crate::crd::ExtraMetadata;
@@ -132,7 +134,12 @@ pub struct PodTemplate {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "without_descriptions::<Vec<VolumeMount>>")]
     pub volume_mounts: Vec<VolumeMount>,
-    /// Security context of the pod. It replaces the default user, group and fsGroup 10001.
+    /// Containers that start before the broker and stop after it. They may mount `volumes`, and `data` and `wal` read-only.
+    /// Their `securityContext` overrides fields of the broker's default one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "sidecars_schema")]
+    pub sidecars: Vec<Container>,
+    /// Security context of the pod. It replaces the default user, group and fsGroup 10001; with `{}`, OpenShift assigns them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "without_descriptions::<PodSecurityContext>")]
     pub security_context: Option<PodSecurityContext>,
@@ -146,6 +153,26 @@ pub struct PodTemplate {
     /// Timing of the readiness probe. Default: every second, a timeout of 2 s, 3 failures.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub readiness_probe: Option<ProbeTiming>,
+}
+
+fn sidecars_schema(generator: &mut SchemaGenerator) -> Schema {
+    let mut container = without_descriptions::<Container>(generator);
+    container.insert("required".to_string(), json!(["image", "name"]));
+    // The port of a probe could have more than 32 bits. One object that cannot be read would keep the operator from listing
+    // the others.
+    let limit_port = |part: &mut Schema| {
+        if let Some(Value::Object(port)) = part.pointer_mut("/properties/port") {
+            port.extend([("minimum".to_string(), json!(1)), ("maximum".to_string(), json!(65535))]);
+        }
+    };
+    RecursiveTransform(limit_port).transform(&mut container);
+    json_schema!({
+        "type": "array",
+        "maxItems": 8,
+        "items": container,
+        "x-kubernetes-list-type": "map",
+        "x-kubernetes-list-map-keys": ["name"],
+    })
 }
 
 /// The timing of a probe.
@@ -210,8 +237,8 @@ pub fn no_shrinking(volume: &str, minimum: &str) -> Rule {
     .message(&*format!("a volume cannot shrink: {volume}.size can be lowered only to status.minimumSizes"))
 }
 
-fn size_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
-    schemars::json_schema!({
+fn size_schema(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({
         "type": "string",
         "maxLength": 32,
         "x-kubernetes-validations": [{
