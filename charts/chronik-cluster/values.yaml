@@ -44,8 +44,8 @@ pool:
   affinity: {}
   # -- How the broker pods are spread, for example over zones. Without a `labelSelector`, the pods of this pool count.
   topologySpreadConstraints: []
-  # -- Additions to the broker pods: `env`, `volumes`, `volumeMounts`, `securityContext`, `containerSecurityContext`, and
-  # the timing of `livenessProbe` and `readinessProbe`.
+  # -- Additions to the broker pods: `env`, `volumes`, `volumeMounts`, `sidecars`, `securityContext`, `containerSecurityContext`, and
+  # the timing of `livenessProbe` and `readinessProbe`. On OpenShift, set `securityContext: {}`.
   podTemplate: {}
   # -- PriorityClass of the broker pods.
   priorityClassName: ""
@@ -82,7 +82,7 @@ extraPools: {}
 rackLabel: ""
 # -- Log level of the brokers, optionally followed by levels for single modules (`warn,MODULE=debug`). Default: `info`.
 logLevel: ""
-# -- Annotations for the brokers' ServiceAccount.
+# -- Annotations for the brokers' ServiceAccount. A change restarts the brokers.
 serviceAccountAnnotations: {}
 # -- `labels` and `annotations` of all Secrets that the operator creates for the cluster.
 secretMetadata: {}
@@ -103,13 +103,17 @@ walProfiles: {}
 defaultWalProfile: ""
 
 # -- Listeners for Kafka clients. At least one must be of type `internal`; the other types are `nodeport`, `loadbalancer`,
-# `clusterip`, `ingress` and `route`. Further fields: `tls`, `authentication`, `bootstrapHost`, `ingressClassName`,
+# `clusterip`, `tlsroute`, `ingress` and `route`. Further fields: `tls`, `authentication`, `bootstrapHost`, `parentRefs`, `ingressClassName`,
 # `hostTemplate`, `portTemplate`, `bootstrapNodePort`, `firstNodePort`,
 # `bootstrapAnnotations`, `brokerAnnotations`, `loadBalancerClass`, `loadBalancerSourceRanges`, `networkPolicyPeers`.
 listeners:
   - name: internal
     port: 9092
     type: internal
+# -- IP family policy of all Services: SingleStack, PreferDualStack or RequireDualStack. Default: SingleStack.
+ipFamilyPolicy: ""
+# -- IP families of all Services, such as `[IPv6, IPv4]`. The first one cannot change. Default: Kubernetes' own first family.
+ipFamilies: []
 # -- Enables ACLs if not empty: `{type: acl, superUsers: ["User:admin"]}`.
 authorization: {}
 # -- Settings of the certificates that the operator issues: `validityDays`, `keyOverlapSeconds`.

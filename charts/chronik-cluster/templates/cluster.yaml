@@ -82,7 +82,7 @@ spec:
       {{- toYaml $pool | nindent 6 }}
     {{- end }}
     {{- end }}
-  {{- range $field, $value := pick .Values "rackLabel" "logLevel" "serviceAccountAnnotations" "secretMetadata" "onNodeLost" "authorization" "certificates" "tier" "restoreFrom" "restoreAt" "restoreChoice" }}
+  {{- range $field, $value := pick .Values "rackLabel" "logLevel" "serviceAccountAnnotations" "ipFamilyPolicy" "ipFamilies" "secretMetadata" "onNodeLost" "authorization" "certificates" "tier" "restoreFrom" "restoreAt" "restoreChoice" }}
   {{- if $value }}
   {{- dict $field $value | toYaml | nindent 2 }}
   {{- end }}
