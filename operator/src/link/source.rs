@@ -1,5 +1,6 @@
 //! Finds the address of a link's source, and makes the client properties for it from Secrets.
 
+use chronik_core::link::CREDENTIALS_DIR_KEY;
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, Client, ResourceExt};
 
@@ -14,6 +15,8 @@ use crate::properties;
 const CERTIFICATE_KEYS: [[&str; 2]; 2] = [["user.crt", "user.key"], ["tls.crt", "tls.key"]];
 /// The only SCRAM mechanism that Strimzi supports.
 const DEFAULT_MECHANISM: &str = "SCRAM-SHA-512";
+/// The only directory of the brokers' pods in which a link may name tokens and keys. The owner of the cluster mounts them there.
+const CREDENTIALS_DIR: &str = "/etc/chronik/link-files";
 
 pub struct Source {
     pub address: String,
@@ -113,8 +116,12 @@ pub(super) fn client_properties(
         settings.extend([("ssl.truststore.type", "PEM"), ("ssl.truststore.certificates", trust)]);
     }
     if let Some(given) = credentials.and_then(|secret| secret.data.as_ref()?.get("client.properties")) {
-        let has_trust = String::from_utf8_lossy(&given.0).contains("ssl.truststore.");
-        let added = if has_trust { String::new() } else { format!("\n\n{}", properties::file(&settings)) };
+        if String::from_utf8_lossy(&given.0).contains("ssl.truststore.") {
+            settings.clear();
+        }
+        // The last value of a key counts, and the empty line ends a continued one, so the given text cannot override this.
+        settings.push((CREDENTIALS_DIR_KEY, CREDENTIALS_DIR));
+        let added = format!("\n\n{}", properties::file(&settings));
         return Ok(Some([&given.0, added.as_bytes()].concat()));
     }
     let certificate =

@@ -15,3 +15,7 @@ pub use compaction::{SourceCompaction, TombstoneRetention};
 pub use markers::{producers_with_gap, with_aborts};
 pub use source::{Findings, Source, SourceSetting, SourceTopic};
 pub use spec::{Filters, LinkSpec, check_name, is_cluster_specific, topic_filter};
+
+/// The key of client properties that names the only directory from which they may take tokens and keys. It is for whoever
+/// passes on the properties of somebody who may not read the brokers' files, as the operator does.
+pub const CREDENTIALS_DIR_KEY: &str = "chronik.credentials.dir";

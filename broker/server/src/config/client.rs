@@ -2,18 +2,23 @@
 //! for the connection have an effect.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Component, Path};
 use std::sync::Arc;
 
 use chronik_client::{Login, Opening, Plaintext, Stream, Transport};
+use chronik_core::link::CREDENTIALS_DIR_KEY;
 use chronik_core::security::users::jaas;
-use chronik_tls::{Role, Settings, Tls};
+use chronik_tls::{KEYS, Role, Settings, Tls};
 use tokio::net::TcpStream;
 
 use super::read_file;
 use crate::sasl::OAUTHBEARER;
 use crate::sasl::password_login::PasswordLogin;
 use crate::sasl::token_login::TokenLogin;
+
+const TOKEN_URL: &str = "sasl.oauthbearer.token.endpoint.url";
+/// These files only decide whom to trust, and give no access to anything.
+const TRUST_FILES: [&str; 2] = ["ssl.truststore.location", "ssl.ca.location"];
 
 #[derive(Clone, Debug, Default)]
 pub struct ClientConfig {
@@ -33,6 +38,7 @@ enum Credentials {
 impl ClientConfig {
     pub fn read(path: &str) -> Result<ClientConfig, String> {
         let all: BTreeMap<String, String> = read_file(Path::new(path))?.into_iter().collect();
+        check_credential_files(&all)?;
         let (uses_tls, login) =
             match all.get("security.protocol").map(|name| name.trim().to_uppercase()).as_deref() {
                 None | Some("PLAINTEXT") => (false, None),
@@ -61,6 +67,33 @@ impl ClientConfig {
     pub fn tls(&self, uses_tls: bool) -> Result<Option<Arc<Tls>>, String> {
         uses_tls.then(|| self.tls.clone().unwrap_or_else(|| load(Settings::default()))).transpose()
     }
+}
+
+/// Enforces [`CREDENTIALS_DIR_KEY`]. A token is sent to the server as it is, and a key would lend the broker's identity.
+fn check_credential_files(all: &BTreeMap<String, String>) -> Result<(), String> {
+    let Some(dir) = all.get(CREDENTIALS_DIR_KEY).map(|dir| dir.trim()) else { return Ok(()) };
+    let is_identity_file = |name: &str| {
+        let mut files = KEYS.into_iter().flatten().filter(|key| key.ends_with(".location"));
+        files.any(|key| !TRUST_FILES.contains(key) && key.eq_ignore_ascii_case(name))
+    };
+    // The options have the TLS keys for a token's issuer. If they are invalid, nothing uses them.
+    let options = all.get("sasl.jaas.config").and_then(|text| jaas::options(text).ok()).unwrap_or_default();
+    for (name, value) in all.iter().chain(&options) {
+        let value = value.trim();
+        let file = match name == TOKEN_URL {
+            true => value.strip_prefix("file://").or(value.strip_prefix("file:")),
+            // PEM text may stand in the place of its file.
+            false => {
+                (is_identity_file(name) && !value.is_empty() && !value.contains("-----")).then_some(value)
+            }
+        };
+        let is_inside =
+            |path: &Path| path.starts_with(dir) && path.components().all(|it| it != Component::ParentDir);
+        if file.is_some_and(|file| !is_inside(Path::new(file))) {
+            return Err(format!("{name} may only name a file in {dir}"));
+        }
+    }
+    Ok(())
 }
 
 /// Reads the SASL credentials, from the keys of Java's clients or from those of librdkafka.
@@ -104,5 +137,57 @@ impl Transport for Configured {
             Credentials::Password(login) => Box::new(login),
             Credentials::Token(login) => Box::new(login),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MODULE: &str = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule";
+    const TOKEN: &str =
+        "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=OAUTHBEARER\nsasl.oauthbearer.token.endpoint.url=";
+
+    /// Reads properties in which `DIR` stands for a temporary directory.
+    fn read(text: &str) -> Result<ClientConfig, String> {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("source.properties");
+        std::fs::write(&path, text.replace("DIR", dir.path().to_str().unwrap())).unwrap();
+        ClientConfig::read(path.to_str().unwrap())
+    }
+
+    /// With the line that the operator appends.
+    fn confined(text: &str) -> Result<ClientConfig, String> {
+        read(&format!("{text}\n\n{CREDENTIALS_DIR_KEY}=DIR/open\n"))
+    }
+
+    #[test]
+    fn tokens_and_keys_come_only_from_the_directory_for_credentials() {
+        for text in [
+            format!("{TOKEN}file:DIR/token"),
+            format!("{TOKEN} file://DIR/open/../token"),
+            format!("{TOKEN}file:DIR/opened/token"),
+            format!("{TOKEN}file:token"),
+            format!("{TOKEN}file:DIR/token\n{CREDENTIALS_DIR_KEY}=DIR"),
+            format!("{TOKEN}file:DIR/token\ncontinued=\\"),
+            "ssl.keystore.location=DIR/peer.pem".to_string(),
+            "SSL.Key.location=DIR/peer.pem".to_string(),
+            "ssl.certificate.location=DIR/peer.pem".to_string(),
+            format!("sasl.jaas.config={MODULE} required ssl.keystore.location=\"DIR/peer.pem\";"),
+        ] {
+            assert!(confined(&text).is_err_and(|why| why.contains("may only name a file in")), "{text}");
+        }
+        for text in [
+            format!("{TOKEN}file:DIR/open/token"),
+            format!("{TOKEN}file://DIR/open/more/token"),
+            "ssl.keystore.location=DIR/open/link.pem\nssl.truststore.location=DIR/ca.crt".to_string(),
+        ] {
+            assert_eq!(confined(&text).err(), None, "{text}");
+        }
+        assert_eq!(
+            read(&format!("{TOKEN}file:DIR/token")).err(),
+            None,
+            "an administrator's file is not confined"
+        );
     }
 }
