@@ -108,6 +108,10 @@ impl<'a> Access<'a> {
                     .iter()
                     .any(|(label, value)| secret.labels().get(label) != Some(value)) =>
             {
+                // The operator has written nothing there, so a deletion has nothing to wait for.
+                if content.is_none() {
+                    return Ok(false);
+                }
                 let why = format!(
                     "the Secret {name} was not made by the operator, which needs that name. Rename it"
                 );

@@ -4,11 +4,15 @@ use std::collections::BTreeSet;
 
 use chronik_core::link::LinkSpec;
 use chronik_core::link::status::{LinkStatus, Selection, State, TopicStatus, some_of};
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use crate::crd::ChronikLink;
 use crate::crd::link::{ChronikLinkSpec, Promotion};
 use crate::crd::topic::TopicDeletionPolicy;
 use crate::dependent::{Reason, Verdict};
+
+/// How long the deletion of an object waits for the brokers, if it deletes no records. This outlasts a restart.
+const DELETION_WAIT: SignedDuration = SignedDuration::from_mins(5);
 
 /// A request to change the state of the link, or of some of its topics.
 #[derive(Debug, PartialEq, Eq)]
@@ -95,6 +99,30 @@ pub fn removal(spec: &ChronikLinkSpec, link: &LinkStatus) -> Removal {
         true => Removal::Delete { with_topics },
         false => Removal::Pause,
     }
+}
+
+/// For an object that is being deleted, whose link could not be paused or deleted. Returns the warning with which the object goes.
+///
+/// # Errors
+/// Why it waits, and how to end that.
+pub fn give_up_removal(object: &ChronikLink, cause: Verdict, now: Timestamp) -> Result<String, Verdict> {
+    let why = cause.message.trim_end_matches('.');
+    let since = object.metadata.deletion_timestamp.as_ref().map_or(now, |time| time.0);
+    let message = match object.spec.deletion_policy {
+        TopicDeletionPolicy::Delete => format!(
+            "the link cannot be deleted yet: {why}. To delete this object and keep the topics, set deletionPolicy to Retain"
+        ),
+        TopicDeletionPolicy::Retain if now.duration_since(since) < DELETION_WAIT => format!(
+            "the link cannot be stopped yet: {why}. This object goes anyway {} minutes after its deletion",
+            DELETION_WAIT.as_mins()
+        ),
+        TopicDeletionPolicy::Retain => {
+            return Ok(format!(
+                "the link stays on the brokers as it is, but without its credentials: {why}. Stop it with `chronik link pause`"
+            ));
+        }
+    };
+    Err(Verdict::new(cause.reason, message))
 }
 
 /// Topics that are listed together are promoted together, so a mistyped name stops all of them.

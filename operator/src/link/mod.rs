@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
+use kube::runtime::events::EventType;
 use reqwest::StatusCode;
 
 use self::access::Access;
@@ -188,15 +189,32 @@ async fn remove(scope: &Scope, object: &mut ChronikLink) -> Result<(), Failure> 
     }
     let cluster = scope.cluster(object).await?.filter(|cluster| !is_being_deleted(cluster));
     // Deleting a namespace or the CRD does not mean to delete records, and must not wait for brokers.
-    if cluster.is_some() && scope.parent_deletion(object).await.is_none() {
-        let (cluster, name) = (usable(object, cluster.as_ref())?, object.name_any());
-        let Contact { links, link, .. } = contact(scope, cluster, &name).await?;
-        match link.map(|link| decide::removal(&object.spec, &link)) {
-            Some(Removal::Delete { with_topics }) => links.delete(&name, with_topics).await?,
-            Some(Removal::Pause) => drop(links.change(&name, "pause", &Default::default()).await?),
-            None => {}
+    if let Some(cluster) = &cluster
+        && scope.parent_deletion(object).await.is_none()
+    {
+        match remove_from_brokers(scope, object, cluster).await {
+            Err(Failure::Reported(cause)) => {
+                let warning = decide::give_up_removal(object, cause, Timestamp::now())?;
+                scope.record_event(object, EventType::Warning, "LinkKept", &warning).await;
+            }
+            other => other?,
         }
         Access::new(&scope.ctx, cluster, object).revoke().await?;
     }
     Ok(scope.set_finalizer(object, false).await?)
+}
+
+async fn remove_from_brokers(
+    scope: &Scope,
+    object: &ChronikLink,
+    cluster: &ChronikCluster,
+) -> Result<(), Failure> {
+    let (cluster, name) = (usable(object, Some(cluster))?, object.name_any());
+    let Contact { links, link, .. } = contact(scope, cluster, &name).await?;
+    match link.map(|link| decide::removal(&object.spec, &link)) {
+        Some(Removal::Delete { with_topics }) => links.delete(&name, with_topics).await?,
+        Some(Removal::Pause) => drop(links.change(&name, "pause", &Default::default()).await?),
+        None => {}
+    }
+    Ok(())
 }

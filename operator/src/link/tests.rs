@@ -4,13 +4,14 @@ use chronik_core::link::status::{Lag, LinkStatus, TopicStatus};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::decide::{self, Change, Removal};
 use super::source::{authorities, client_properties};
 use super::status::{status, verdict};
 use crate::crd::ChronikLink;
-use crate::dependent::Reason;
+use crate::dependent::{Reason, Verdict};
 
 fn object(more: Value) -> ChronikLink {
     let mut spec =
@@ -121,6 +122,20 @@ fn deleting_the_object_deletes_records_only_if_asked() {
 }
 
 #[test]
+fn a_deletion_waits_for_ever_only_to_delete_records() {
+    let after = |policy: &str, seconds: i64| {
+        let mut object = object(json!({"deletionPolicy": policy}));
+        object.metadata.deletion_timestamp = Some(Time(Timestamp::UNIX_EPOCH));
+        let cause = Verdict::new(Reason::ClusterPaused, "the cluster new is paused");
+        decide::give_up_removal(&object, cause, Timestamp::from_second(seconds).unwrap())
+    };
+    let waiting = after("Retain", 299).unwrap_err();
+    assert!(waiting.reason == Reason::ClusterPaused && waiting.message.contains("5 minutes"), "{waiting:?}");
+    assert!(after("Retain", 300).unwrap().contains("the cluster new is paused"));
+    assert!(after("Delete", 86_400).unwrap_err().message.contains("set deletionPolicy to Retain"));
+}
+
+#[test]
 fn the_status_of_a_large_link_has_the_failed_topics_first() {
     let names = Vec::from_iter((0..2000).map(|n| format!("t{n:04}")));
     let mut topics = Vec::from_iter(names.iter().map(|name| (name.as_str(), Mirroring)));
@@ -170,10 +185,13 @@ fn other_secrets_work_or_are_refused() {
     );
     assert!(plain.ends_with("security.protocol=SASL_PLAINTEXT\n"), "{plain}");
     let complete = "ssl.truststore.certificates=OWN";
-    assert_eq!(file(&[("client.properties", complete), ("password", "p")], Some("OTHER")), complete);
+    assert_eq!(
+        file(&[("client.properties", complete), ("password", "p")], Some("OTHER")),
+        format!("{complete}\n\nchronik.credentials.dir=/etc/chronik/link-files\n")
+    );
     assert!(
         file(&[("client.properties", "security.protocol=SSL")], Some("CA"))
-            .ends_with("\nssl.truststore.certificates=CA\n")
+            .ends_with("\nssl.truststore.certificates=CA\nchronik.credentials.dir=/etc/chronik/link-files\n")
     );
     assert_eq!(client_properties(None, None), Ok(None));
     assert_eq!(client_properties(None, Some("")), Ok(Some(b"security.protocol=SSL\n".to_vec())));
