@@ -108,7 +108,7 @@ pub(super) static KEYS: &[Key] = &[
             c.restore.name = optional(v);
             Ok(())
         }),
-        "The name of the installation. If chronik.restore.from was already restored under it, chronik.restore.choice is needed. The operator sets it.",
+        "The name of the installation, which its backups record. If chronik.restore.from was already restored under it, chronik.restore.choice is needed. The operator sets it.",
     ),
     key(
         RESTORE_CHOICE,
@@ -120,7 +120,7 @@ pub(super) static KEYS: &[Key] = &[
                     (v != "ask").then_some(if v == "newest" { Choice::Newest } else { Choice::Exact })
             },
         },
-        "If chronik.restore.from was already restored under the same name: refuse to start, restore its newest successor, or restore exactly that cluster.",
+        "If chronik.restore.from was already restored under the same name: refuse to start, restore its newest successor, or restore exactly that cluster. Without chronik.restore.from, newest restores the newest backup of that name, if there is one.",
     ),
 ];
 
@@ -142,6 +142,8 @@ pub(super) fn check(config: &Config, values: &mut Values, errors: &mut Vec<Confi
         values.set.entry(SYSTEM_ENABLE.to_string()).or_insert(("true".to_string(), Source::Raised(URL)));
     }
     let is_true = |key: &str| values.get(key).0.trim().eq_ignore_ascii_case("true");
+    let is_newest = config.restore.choice == Some(Choice::Newest);
+    let has_source = config.restore.from.is_some() || is_newest;
     let needs_url = "needs chronik.tier.url";
     let rules = [
         (
@@ -152,21 +154,9 @@ pub(super) fn check(config: &Config, values: &mut Values, errors: &mut Vec<Confi
         (has_store && !is_true(SYSTEM_ENABLE), SYSTEM_ENABLE, "contradicts chronik.tier.url; remove the key"),
         (!has_store && is_true(ALL_TOPICS), ALL_TOPICS, needs_url),
         (!has_store && config.restore.from.is_some(), RESTORE_FROM, needs_url),
-        (
-            config.restore.choice == Some(Choice::Newest) && config.restore.name.is_none(),
-            RESTORE_CHOICE,
-            "needs chronik.restore.name",
-        ),
-        (
-            config.restore.from.is_none() && config.restore.at_ms.is_some(),
-            RESTORE_AT,
-            "needs chronik.restore.from",
-        ),
-        (
-            config.restore.from.is_none() && config.restore.choice.is_some(),
-            RESTORE_CHOICE,
-            "needs chronik.restore.from",
-        ),
+        (!has_store && is_newest, RESTORE_CHOICE, needs_url),
+        (!has_source && config.restore.at_ms.is_some(), RESTORE_AT, "needs chronik.restore.from"),
+        (!has_source && config.restore.choice.is_some(), RESTORE_CHOICE, "needs chronik.restore.from"),
         (
             config.restore.from.is_some() && config.restore.from == config.cluster_id,
             RESTORE_FROM,
@@ -177,5 +167,21 @@ pub(super) fn check(config: &Config, values: &mut Values, errors: &mut Vec<Confi
     for (key, why) in broken.chain(config.tier.contradiction()).filter(|_| !has_wrong_value) {
         let (value, origin) = values.get(key);
         errors.push(ConfigError::BadValue { key: key.to_string(), value, origin, allowed: why.to_string() });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_with_the_newest_backup_is_valid_without_the_name_from_the_environment() {
+        let running = Config::of(&[("chronik.data.dir", "/data")]).unwrap();
+        let errors = |more: &str| running.check(&format!("{URL}: file:///store\n{more}"), "id");
+        assert_eq!(
+            errors("chronik.restore.choice: newest\nchronik.restore.at: 2026-11-23T15:04:05Z"),
+            [""; 0]
+        );
+        assert!(errors("chronik.restore.choice: exact").concat().contains("needs chronik.restore.from"));
     }
 }

@@ -109,11 +109,8 @@ impl Tier {
         let (image, points) = (self.metadata.image(), chain.points.as_ref());
         let grace_ms = self.number(setting!("chronik.tier.grace.period.ms"));
         let mut backup = Backup::of(&image, now_ms(), points.and_then(|points| points.oldest_ms(&image)));
-        let name = image
-            .tier()
-            .restore
-            .as_ref()
-            .and_then(|it| it.name.as_ref().or(image.local().settings.get(RESTORE_NAME)));
+        let restored_as = image.tier().restore.as_ref().and_then(|it| it.name.as_ref());
+        let name = restored_as.or(image.local().settings.get(RESTORE_NAME));
         backup.details = (image.feature_level() >= BACKUP_DETAILS_LEVEL).then(|| BackupDetails {
             recovery_points: points.cloned(),
             name: name.filter(|name| !name.is_empty()).cloned(),

@@ -1,6 +1,7 @@
 //! Chooses the cluster and the backup from which a new cluster is founded.
 
 use anyhow::{Context, Result, bail, ensure};
+use chronik_core::link::status::some_of;
 use chronik_core::metadata::tier::Restore;
 use chronik_core::tier::Backup;
 use chronik_storage::clock::now_ms;
@@ -17,67 +18,110 @@ pub struct RestoreSettings {
     pub choice: Option<Choice>,
 }
 
-/// What to restore if the source has already been restored under the same name.
+/// What to restore if the source has already been restored under the same name. `Newest` needs no source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Choice {
     Newest,
     Exact,
 }
 
-/// Chooses the cluster and the backup to restore; `None` if nothing is to be restored.
+/// A cluster in the store, as its newest backup describes it.
+struct Stored {
+    taken_ms: i64,
+    id: String,
+    name: Option<String>,
+    ancestors: Vec<String>,
+}
+
+/// Chooses the cluster and the backup from which the cluster `own_id` is founded; `None` if nothing is to be restored.
 ///
 /// # Errors
 /// If the store has no such backup or cannot be read, or the user has to choose.
-pub async fn choose_source(store: &Store, settings: &RestoreSettings) -> Result<Option<Restore>> {
-    let Some(from) = &settings.from else { return Ok(None) };
+pub async fn choose_source(
+    store: &Store,
+    settings: &RestoreSettings,
+    own_id: &str,
+) -> Result<Option<Restore>> {
+    // This is no rule of the configuration, whose check does not see the environment with the operator's name.
+    ensure!(
+        settings.choice != Some(Choice::Newest) || settings.name.is_some(),
+        "chronik.restore.choice=newest needs chronik.restore.name"
+    );
+    let wanted = match (&settings.from, &settings.name, settings.choice) {
+        (Some(from), ..) => format!("cluster {from} (chronik.restore.from)"),
+        (None, Some(name), Some(Choice::Newest)) => {
+            format!("the newest backup of {name} (chronik.restore.choice)")
+        }
+        _ => return Ok(None),
+    };
     let choose = async {
-        let cluster_id = choose_cluster(store, from, settings).await?;
+        let cluster_id = match settings.choice == Some(Choice::Exact) || settings.name.is_none() {
+            true => settings.from.clone(),
+            false => choose_cluster(&stored_clusters(store).await?, settings)?,
+        };
+        let Some(cluster_id) = cluster_id else {
+            tracing::warn!("starting empty: the store has no backup with the name in chronik.restore.name");
+            return anyhow::Ok(None);
+        };
+        ensure!(
+            cluster_id != own_id,
+            "that backup has this cluster's id, and a restored cluster needs another. Change chronik.cluster.id, or on Kubernetes, \
+             delete the ChronikCluster and its claims, and create it again"
+        );
         let (backup, key) = backup_at(store, &cluster_id, settings.at_ms).await?;
         backup.image()?;
         let (earlier, name, at_ms) = (backup.ancestors(), settings.name.clone(), settings.at_ms);
         // Otherwise the newest is chosen when all brokers have joined.
-        anyhow::Ok(Restore {
-            cluster_id,
-            backup: at_ms.map(|_| key),
-            is_complete: false,
-            earlier,
-            name,
-            at_ms,
-        })
+        let backup = at_ms.map(|_| key);
+        anyhow::Ok(Some(Restore { cluster_id, backup, is_complete: false, earlier, name, at_ms }))
     };
-    choose.await.map(Some).with_context(|| format!("cannot restore cluster {from} (chronik.restore.from)"))
+    choose.await.with_context(|| format!("cannot restore {wanted}"))
 }
 
-async fn choose_cluster(store: &Store, from: &String, settings: &RestoreSettings) -> Result<String> {
-    if settings.choice == Some(Choice::Exact) || settings.name.is_none() {
-        return Ok(from.clone());
-    }
-    let mut newest = None;
+/// The clusters that have backups, the one with the newest last.
+async fn stored_clusters(store: &Store) -> Result<Vec<Stored>> {
+    let mut stored = Vec::new();
     for id in store.clusters().await? {
         let read = store.newest_backup(&id).await;
-        let Some((backup, _)) = read.with_context(|| {
+        let read = read.with_context(|| {
             format!("cannot tell whether {id} has succeeded it; see chronik.restore.choice")
-        })?
-        else {
-            continue;
-        };
-        let name = backup.details.as_ref().and_then(|it| it.name.as_ref());
-        if backup.ancestors().contains(from) && (name.is_none() || name == settings.name.as_ref()) {
-            newest = newest.max(Some((backup.taken_ms, id, name.is_some())));
+        })?;
+        if let Some((backup, _)) = read {
+            let (taken_ms, ancestors) = (backup.taken_ms, backup.ancestors());
+            stored.push(Stored { taken_ms, id, name: backup.details.and_then(|it| it.name), ancestors });
         }
     }
-    match (newest, settings.choice) {
-        (None, _) => Ok(from.clone()),
-        (Some((taken_ms, id, false)), _) => bail!(
+    stored.sort_by_key(|it| it.taken_ms);
+    Ok(stored)
+}
+
+/// The cluster to restore under a name; `None` if the store has never had one of that name.
+fn choose_cluster(stored: &[Stored], settings: &RestoreSettings) -> Result<Option<String>> {
+    let named = || stored.iter().rfind(|it| it.name == settings.name).map(|it| &it.id);
+    let Some(from) = settings.from.as_ref().or_else(named) else {
+        let unnamed = some_of(stored.iter().filter(|it| it.name.is_none()).map(|it| it.id.as_str()));
+        ensure!(
+            unnamed.is_empty(),
+            "the store has none with this name, but the backups of {unnamed} have no name. Set chronik.restore.from (on Kubernetes, \
+             restoreFrom) to the cluster that you want. To start empty, remove the choice until the cluster runs"
+        );
+        ensure!(settings.at_ms.is_none(), "the store has none with this name");
+        return Ok(None);
+    };
+    let is_successor =
+        |it: &&Stored| it.ancestors.contains(from) && (it.name.is_none() || it.name == settings.name);
+    match (stored.iter().rfind(is_successor), settings.choice) {
+        (None, _) => Ok(Some(from.clone())),
+        (Some(Stored { taken_ms, id, name: None, .. }), _) => bail!(
             "it was already restored, perhaps under this name, and continued as cluster {id} until {}. Name the cluster that you want, and set \
              chronik.restore.choice (on Kubernetes, restoreChoice) to Exact",
-            show(taken_ms)
+            show(*taken_ms)
         ),
-        (Some((_, id, _)), Some(_)) => Ok(id),
-        (Some((taken_ms, id, _)), None) => bail!(
+        (Some(newest), Some(_)) => Ok(Some(newest.id.clone())),
+        (Some(Stored { taken_ms, id, .. }), None) => bail!(
             "it was already restored under this name, and continued as cluster {id} until {}. Set chronik.restore.choice (on Kubernetes, \
              restoreChoice) to Newest to restore that one, or to Exact to go without its later records",
-            show(taken_ms)
+            show(*taken_ms)
         ),
     }
 }
@@ -106,4 +150,47 @@ pub async fn backup_at(store: &Store, cluster_id: &str, at_ms: Option<i64>) -> R
         let [at, oldest, newest] = [at_ms, oldest_ms, newest.0.taken_ms].map(show);
         format!("cluster {cluster_id} has no backup at or before {at}, only from {oldest} to {newest} (UTC)")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `clusters` are the id, the name and the ancestors of each, the newest last.
+    fn chosen(
+        clusters: &[(&str, Option<&str>, &str)],
+        settings: &RestoreSettings,
+    ) -> Result<Option<String>, String> {
+        let stored = clusters.iter().map(|(id, name, ancestors)| Stored {
+            taken_ms: 0,
+            id: id.to_string(),
+            name: name.map(str::to_string),
+            ancestors: ancestors.split_whitespace().map(str::to_string).collect(),
+        });
+        choose_cluster(&Vec::from_iter(stored), settings).map_err(|e| e.to_string())
+    }
+
+    fn settings(from: Option<&str>, choice: Option<Choice>) -> RestoreSettings {
+        RestoreSettings { from: from.map(str::to_string), at_ms: None, name: Some("main".into()), choice }
+    }
+
+    #[test]
+    fn an_outdated_source_is_refused_and_its_successor_is_named() {
+        let clusters = [("a", Some("main"), ""), ("b", Some("main"), "a"), ("c", Some("drill"), "b a")];
+        assert!(chosen(&clusters, &settings(Some("a"), None)).unwrap_err().contains("as cluster b until"));
+        assert_eq!(chosen(&clusters, &settings(Some("b"), None)), Ok(Some("b".into())));
+        assert_eq!(chosen(&clusters, &settings(Some("a"), Some(Choice::Newest))), Ok(Some("b".into())));
+    }
+
+    #[test]
+    fn the_newest_backup_of_a_name_needs_no_id() {
+        let newest = settings(None, Some(Choice::Newest));
+        let (first, second) = (("a", Some("main"), ""), ("b", Some("main"), "a"));
+        let (drill, unnamed) = (("c", Some("drill"), "b a"), ("d", None, ""));
+        assert_eq!(chosen(&[first, second, drill, unnamed], &newest), Ok(Some("b".into())));
+        assert_eq!(chosen(&[drill], &newest), Ok(None));
+        assert!(chosen(&[unnamed], &newest).unwrap_err().contains("backups of d have no name"));
+        assert!(chosen(&[first, ("e", None, "a")], &newest).unwrap_err().contains("perhaps under this name"));
+        assert!(chosen(&[], &RestoreSettings { at_ms: Some(1), ..newest }).is_err());
+    }
 }
