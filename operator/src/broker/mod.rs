@@ -2,4 +2,5 @@
 
 pub mod admin;
 pub mod kafka;
+pub mod settings;
 pub mod tls;

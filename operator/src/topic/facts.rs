@@ -6,6 +6,7 @@ use chronik_core::metadata::config::{DELETION_PROTECTION, MIN_IN_SYNC};
 use kube::ResourceExt;
 
 use crate::broker::kafka::Topic;
+use crate::broker::settings::same_value;
 use crate::crd::ChronikTopic;
 use crate::crd::topic::TopicDeletionPolicy;
 use crate::dependent::{ClusterFacts, ParentDeletion};
@@ -108,27 +109,14 @@ pub fn differences(object: &ChronikTopic, topic: &Topic) -> Vec<Difference> {
         }
         _ => wanted.contains_key(name) || (object.spec.config.is_some() && !THROTTLES.contains(&name)),
     };
-    let differ = |name: &&String| managed(name) && !same_value(own.get(*name), wanted.get(*name));
+    let is_same = |name: &str| {
+        own.get(name).zip(wanted.get(name)).is_some_and(|(own, wanted)| same_value(name, own, wanted))
+    };
+    let differ = |name: &&String| managed(name) && !is_same(name);
     let difference = |name: &String| Difference {
         setting: name.clone(),
         found: own.get(name).cloned(),
         wanted: wanted.get(name).cloned(),
     };
     names.into_iter().filter(differ).map(difference).collect()
-}
-
-/// Whether the brokers would store the same value for both: they trim values and normalize numbers and booleans.
-fn same_value(one: Option<&String>, other: Option<&String>) -> bool {
-    match (one, other) {
-        (Some(one), Some(other)) => {
-            let (one, other) = (one.trim(), other.trim());
-            let boolean = |word: &str| ["true", "false"].iter().any(|t| word.eq_ignore_ascii_case(t));
-            let number = |word: &str| word.parse::<i64>().ok();
-            one == other
-                || (boolean(one) && one.eq_ignore_ascii_case(other))
-                || (number(one).is_some() && number(one) == number(other))
-        }
-        (None, None) => true,
-        _ => false,
-    }
 }

@@ -81,6 +81,14 @@ fn normalized_values_are_equal() {
 }
 
 #[test]
+fn a_list_with_spaces_settles() {
+    let object = object(|spec| spec.config = Some(map(&[("cleanup.policy", "compact, delete")])));
+    let facts = facts_with(topic("t-1", 3, &[("cleanup.policy", "compact,delete")]));
+    assert_eq!(reason(&object, &facts), Reason::Synced, "it is adopted as equal");
+    assert_eq!(actions(&managing(object, "t-1"), &facts), []);
+}
+
+#[test]
 fn a_changed_spec_changes_the_topic() {
     let mut object = managing(object(|spec| spec.wal_profile = Some("low".into())), "t-1");
     object.metadata.generation = Some(2);
