@@ -153,5 +153,23 @@ async fn lose_and_restore(stage: &Stage, figures: &Figures) -> Result<()> {
     ensure!(found == offsets, "the group has the offsets {found:?}");
     stage.apply(&manifest::topic(NAMESPACE, new.name, "of-new", &topic)).await?;
     stage.wait_topic_ready(NAMESPACE, "of-new", LIMIT).await?;
-    kafka::produce(&bootstrap, "busy", 1).await.map(drop)
+    kafka::produce(&bootstrap, "busy", 1).await?;
+    change_spec(&new).await
+}
+
+/// Neither a restore that comes too late nor the removal of the tier restarts a broker, and both are reported.
+async fn change_spec(cluster: &Cluster<'_>) -> Result<()> {
+    let reports = |kind: &'static str, status: &'static str, reason: &'static str| {
+        cluster.stage.wait_condition(NAMESPACE, cluster.name, kind, status, reason, LIMIT)
+    };
+    reports("Restored", "True", "Restored").await?;
+    let brokers = cluster.instances().await?;
+    cluster.patch(json!({"restoreFrom": "another"})).await?;
+    reports("Degraded", "True", "RestoreIgnored").await?;
+    reports("Ready", "True", "Ready").await?;
+    cluster
+        .patch(json!({"tier": null, "restoreFrom": null, "restoreAt": null, "restoreChoice": null}))
+        .await?;
+    reports("Ready", "False", "TierInUse").await?;
+    cluster.still_runs(&brokers).await
 }

@@ -31,6 +31,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const LEASE: &str = "/v1/disruption-lease";
 const CONFIG_CHECK: &str = "/v1/config/check";
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// The limits of calls for which the broker queries its peers, and which list topics.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(15);
+const SURVEY_BYTES_MAX: usize = 64 << 20;
 /// How much of an error response is reported.
 const ERROR_BYTES_MAX: usize = 1024;
 
@@ -76,6 +79,10 @@ impl Admin {
         }
     }
 
+    fn for_surveys(self) -> Admin {
+        Admin { timeout: SURVEY_TIMEOUT, response_bytes_max: SURVEY_BYTES_MAX, ..self }
+    }
+
     /// The certificate that the admin server shows, if it is a trusted one.
     pub async fn certificate(&self) -> Option<CertificateDer<'static>> {
         let tls = self.tls.as_ref()?;
@@ -96,6 +103,10 @@ impl Admin {
 
     pub async fn cluster(&self) -> Result<Cluster, AdminError> {
         self.get("cluster", "/v1/cluster").await
+    }
+
+    pub async fn tier(self) -> Result<TierStatus, AdminError> {
+        self.for_surveys().get("tier", "/v1/tier").await
     }
 
     pub async fn pre_restart(&self, broker: i32) -> Result<SafetyCheck, AdminError> {

@@ -16,7 +16,7 @@ use super::observed::facts::{Answer, Facts, PodFacts, update_revision};
 use super::observed::members::Members;
 use super::observed::{fetch, nodes};
 use super::plan::{Broker, Claim, Lease, LostNode, Spread, Wanted};
-use crate::broker::admin::{Admin, Maintenance};
+use crate::broker::admin::{Admin, Maintenance, TierStatus};
 use crate::broker::kafka::{Kafka, KafkaError};
 use crate::context::REPORTER;
 use crate::crd::ChronikCluster;
@@ -169,6 +169,11 @@ impl Observed<'_> {
             Ok(Some((_, holder))) => Lease::Taken(holder.operation_id),
             Err(e) => Lease::Unknown(e.to_string()),
         }
+    }
+
+    /// The users' topics that have records in the tier.
+    pub async fn topics_in_tier(&self) -> Answer<Vec<String>> {
+        Some(self.admin()?.tier().await.map(TierStatus::topics_with_records).map_err(|e| e.to_string()))
     }
 
     /// The topic with the highest replication factor. Only queried before a decommission.

@@ -22,7 +22,8 @@ use super::desired::placement;
 use super::desired::settings;
 use super::desired::storage;
 use super::desired::template;
-use super::names::{self, CONFIG_FILE, DISK_UUID, NEEDS_SHARE, Names, without_config_file};
+use super::desired::tier::{guard, restore};
+use super::names::{self, DISK_UUID, NEEDS_SHARE, Names, without_config_file};
 use super::observe::Observed;
 use super::observed::facts::{Facts, PodFacts};
 use super::observed::members::Members;
@@ -243,6 +244,9 @@ impl Reconciler<'_> {
         if let Some(blocker) = self.outcome.security.blocker.take() {
             return Ok(Some(blocker));
         }
+        if let Some(blocker) = self.guard_store().await {
+            return Ok(Some(blocker));
+        }
         let blocked = |reason, message| Ok(Some(Blocker { reason, message }));
         if self.members.wanted.len() > 1
             && let Some(why) = validate::image_too_old(&self.cluster, &self.names, &self.facts, &self.image())
@@ -280,6 +284,17 @@ impl Reconciler<'_> {
         }
         self.outcome.cluster_id = Some(id);
         Ok(None)
+    }
+
+    /// Asks which topics depend on a store that the brokers would lose, or have lost. Returns why they have to keep it, if so.
+    async fn guard_store(&mut self) -> Option<Blocker> {
+        let wanted = settings::static_settings(&self.cluster.spec, "");
+        let store = guard::store_at_stake(&self.cluster, &self.names, &self.facts, &wanted);
+        if store.is_some() || guard::has_lost_store(&self.cluster.spec, &self.facts) {
+            let topics = self.observed().topics_in_tier().await;
+            self.facts.topics_in_tier = topics;
+        }
+        guard::blocker(&self.cluster, &store?, &self.facts)
     }
 
     /// Records the cluster id in the status before a broker can start with it. The resourceVersion prevents a second id
@@ -422,7 +437,8 @@ impl Reconciler<'_> {
     }
 
     fn build(&self) -> Result<Objects, ReconcileError> {
-        Ok(build::objects(&self.input(&self.image(), false))?)
+        let (cluster, image) = (restore::as_founded(&self.cluster, &self.names, &self.facts), self.image());
+        Ok(build::objects(&build::Input { cluster: &cluster, ..self.input(&image, false) })?)
     }
 
     fn with_budget(&self, objects: Objects, disruptable: bool) -> Objects {
@@ -433,11 +449,10 @@ impl Reconciler<'_> {
     /// If any broker runs with another configuration, asks a broker with the wanted image whether it would start with
     /// the new one.
     async fn check_config(&self, objects: &Objects) -> ConfigVerdict {
-        let applied = self.facts.config_map.as_ref().and_then(|map| map.data.as_ref()?.get(CONFIG_FILE));
         let mut pods: Vec<_> = self.facts.pods.values().map(|pod| (pod, PodFacts::of(pod))).collect();
         pods.sort_by_key(|(_, pod)| !pod.ready);
         let outdated = pods.iter().any(|(_, pod)| pod.config_hash.as_ref() != Some(&objects.config_hash));
-        if !outdated && applied == Some(&objects.config) {
+        if !outdated && self.facts.applied_config() == Some(objects.config.as_str()) {
             return ConfigVerdict::NotNeeded;
         }
         let config = match security::settings::without_files(&objects.config) {
@@ -487,7 +502,7 @@ impl Reconciler<'_> {
     /// Applies live settings and WAL profiles, as soon as a broker is ready.
     async fn apply_live_settings(&mut self) {
         let Some(id) = &self.outcome.cluster_id else { return };
-        let wanted = settings::live(&self.cluster.spec, self.facts.view().map(|view| view.feature_level));
+        let wanted = settings::live(&self.cluster.spec, &self.facts);
         let outcome = live::apply(self.ctx, &self.cluster, &self.names, &self.facts, id, &wanted).await;
         if !outcome.altered().is_empty() {
             let note = format!("changed without a restart: {}", outcome.altered().join(", "));

@@ -1,7 +1,5 @@
 //! The calls that manage links.
 
-use std::time::Duration;
-
 use chronik_core::link::LinkSpec;
 use chronik_core::link::status::{LinkStatus, Selection};
 use reqwest::{Method, StatusCode};
@@ -10,16 +8,11 @@ use serde_json::json;
 
 use super::{Admin, AdminError};
 
-/// Longer than for other calls: the broker queries its peers, and they query the source.
-const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// A status lists all topics of its link.
-const RESPONSE_BYTES_MAX: usize = 64 << 20;
-
 pub struct Links(Admin);
 
 impl Links {
     pub fn new(admin: Admin) -> Links {
-        Links(Admin { timeout: CALL_TIMEOUT, response_bytes_max: RESPONSE_BYTES_MAX, ..admin })
+        Links(admin.for_surveys())
     }
 
     pub async fn find(&self, name: &str) -> Result<Option<LinkStatus>, AdminError> {

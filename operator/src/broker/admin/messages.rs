@@ -1,5 +1,6 @@
 //! The requests and responses of the admin API, as far as the operator needs them. Fields that older brokers lack are optional.
 
+use chronik_core::internal_topics::INTERNAL_TOPICS;
 use serde::{Deserialize, Serialize};
 
 /// `GET /v1/identity`: ids, version and configuration of a broker.
@@ -28,8 +29,34 @@ pub struct Identity {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TierReport {
+    /// `None` if the broker has no store.
+    pub url: Option<String>,
     pub error: Option<String>,
     pub is_behind: bool,
+    /// What the partitions that it leads have in the tier.
+    #[serde(default)]
+    pub size_bytes: u64,
+}
+
+/// `GET /v1/tier`: what is in the tier.
+#[derive(Debug, Deserialize)]
+pub struct TierStatus {
+    topics: Vec<TieredTopic>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct TieredTopic {
+    name: String,
+    size_bytes: u64,
+}
+
+impl TierStatus {
+    /// The topics with records in the tier. Internal ones are left out: they are complete on the brokers.
+    pub fn topics_with_records(self) -> Vec<String> {
+        let topics = self.topics.into_iter().filter(|topic| topic.size_bytes > 0).map(|topic| topic.name);
+        topics.filter(|name| !INTERNAL_TOPICS.contains(&name.as_str())).collect()
+    }
 }
 
 /// `GET /v1/cluster`: the cluster, according to the metadata of this broker.
@@ -52,6 +79,10 @@ pub struct Cluster {
     /// Why the broker rejects all produce requests at the moment, if it does.
     #[serde(default)]
     pub produce_refused: Option<String>,
+    /// The clusters that this one descends from by restores, the nearest first. Older versions do not report them.
+    pub restored_from: Option<Vec<String>>,
+    /// The earlier time to which it was restored, in milliseconds since 1970.
+    pub restored_at_ms: Option<i64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]

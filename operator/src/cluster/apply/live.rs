@@ -8,6 +8,7 @@ use chronik_client::{ConfigEntry, ConfigSource, Resource};
 use chronik_core::metadata::config::MIN_IN_SYNC;
 
 use crate::broker::kafka::{Kafka, KafkaError, OPERATOR_PORT};
+use crate::broker::settings::same_value;
 use crate::broker::tls::OperatorTls;
 use crate::cluster::desired::address::host_port;
 use crate::cluster::desired::settings::{Live, PROFILE_SETTING, built_in, profile_field};
@@ -60,6 +61,7 @@ pub fn steps(wanted: &Live, found: &[ConfigEntry], has_safe_defaults: bool) -> V
     let set = found.iter().filter(|entry| entry.source == ConfigSource::ClusterDefault);
     let set: BTreeMap<&str, &str> =
         set.map(|entry| (entry.name.as_str(), entry.value.as_deref().unwrap_or_default())).collect();
+    let differs = |name: &str, value: &str| set.get(name).is_none_or(|is| !same_value(name, is, value));
     let mut steps = Vec::new();
     let mut step = |removes, changes: Vec<(String, Option<String>)>| {
         if !changes.is_empty() {
@@ -70,7 +72,7 @@ pub fn steps(wanted: &Live, found: &[ConfigEntry], has_safe_defaults: bool) -> V
         let setting = |field: &str| format!("{PROFILE_SETTING}.{name}.{field}");
         let mut changes: Vec<(String, Option<String>)> = Vec::new();
         for (field, value) in fields {
-            if set.get(setting(field).as_str()).is_none_or(|is| !same_value(is, value)) {
+            if differs(&setting(field), value) {
                 changes.push((setting(field), Some(value.clone())));
             }
         }
@@ -80,7 +82,6 @@ pub fn steps(wanted: &Live, found: &[ConfigEntry], has_safe_defaults: bool) -> V
         changes.extend(removed.map(|(_, key)| (key.to_string(), None)));
         step(false, changes);
     }
-    let differs = |name: &str, value: &str| set.get(name).is_none_or(|is| !same_value(is, value));
     let mut settings: Vec<_> = wanted.settings.iter().filter(|(name, value)| differs(name, value)).collect();
     settings.sort_by_key(|(name, _)| name.as_str() != PROFILE_SETTING);
     for (name, value) in settings {
@@ -108,13 +109,6 @@ pub fn steps(wanted: &Live, found: &[ConfigEntry], has_safe_defaults: bool) -> V
         }
     }
     steps
-}
-
-/// Whether two values are equal once the brokers have normalized them.
-fn same_value(one: &str, other: &str) -> bool {
-    let (one, other) = (one.trim(), other.trim());
-    let numbers = one.parse::<i64>().ok().zip(other.parse::<i64>().ok());
-    one == other || numbers.is_some_and(|(one, other)| one == other)
 }
 
 /// Applies the wanted settings. If the brokers reject some of them, the others are still applied.
@@ -203,7 +197,7 @@ mod tests {
         spec.wal_profiles = profiles.iter().map(|(n, p)| (n.to_string(), p.clone())).collect();
         spec.config = config.iter().map(|(n, v)| (n.to_string(), v.to_string())).collect();
         spec.default_wal_profile = default.map(str::to_string);
-        settings::live(&spec, None)
+        settings::live(&spec, &Facts::default())
     }
 
     /// The settings that the brokers have after these steps.
@@ -258,7 +252,9 @@ mod tests {
         (spec.restore_from, spec.config) =
             (Some("old".into()), [("log.retention.bytes".into(), "7".into())].into());
         let changes = Vec::from_iter(
-            steps(&settings::live(&spec, None), &found).iter().map(|it| describe(&it.changes[0])),
+            steps(&settings::live(&spec, &Facts::default()), &found)
+                .iter()
+                .map(|it| describe(&it.changes[0])),
         );
         assert_eq!(changes, ["log.retention.bytes=7", "message.max.bytes removed"]);
     }
@@ -303,6 +299,17 @@ mod tests {
         assert_eq!(steps(&wanted_low, &found), []);
         let unset = wanted(&[("low", WalProfile::default())], &[], None);
         assert_eq!(steps(&unset, &found), [Step { removes: false, changes: vec![(field, None)] }]);
+    }
+
+    #[test]
+    fn values_in_another_spelling_are_not_altered_again() {
+        let config = [
+            ("log.cleanup.policy", "compact, delete"),
+            ("unclean.leader.election.enable", "False"),
+            ("chronik.tier.adopted.clusters", "a, b,"),
+        ];
+        let found = set(&[(config[0].0, "compact,delete"), (config[1].0, "false"), (config[2].0, "a,b")]);
+        assert_eq!(steps(&wanted(&[], &config, None), &found), []);
     }
 
     #[test]

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use chronik_core::feature_level::ADAPTIVE_HIGH_LEVEL;
 use chronik_core::metadata::config::tier::{ALL_TOPICS, decides_retention};
 
+use super::tier::{self, restore};
+use crate::cluster::observed::facts::{Facts, PodFacts};
 use crate::crd::ChronikClusterSpec;
 use crate::crd::cluster::{Ack, Engine, Listener, ListenerType, Policy, Pool, WalProfile};
 
@@ -130,7 +132,7 @@ pub fn static_settings(spec: &ChronikClusterSpec, cluster_id: &str) -> BTreeMap<
     derive("chronik.admin.listen", format!("0.0.0.0:{}", crate::broker::admin::ADMIN_PORT));
     derive("chronik.admin.token.file", "/etc/chronik/admin/token".into());
     derive("chronik.placement.dir", "/etc/chronik/placement".into());
-    super::tier::static_settings(spec).into_iter().for_each(|(name, value)| _ = derive(name, value));
+    tier::static_settings(spec).into_iter().for_each(|(name, value)| _ = derive(name, value));
     settings
 }
 
@@ -157,18 +159,23 @@ pub struct Live {
     pub settings: BTreeMap<String, String>,
     /// The brokers may have settings of the cluster from which they were restored.
     pub is_restored: bool,
+    /// Some broker may have no store yet, so the use of the tier by all topics is left as it is.
+    pub awaits_store: bool,
 }
 
 impl Live {
     /// Whether a setting that the brokers have must be kept. Without the old cluster's retention, restored records could be
     /// deleted.
     pub fn keeps(&self, name: &str) -> bool {
-        self.settings.contains_key(name) || self.is_restored && decides_retention(name)
+        self.settings.contains_key(name)
+            || self.is_restored && decides_retention(name)
+            || self.awaits_store && name == ALL_TOPICS
     }
 }
 
-/// The live settings of a spec, for brokers with this feature level, if it is known.
-pub fn live(spec: &ChronikClusterSpec, feature_level: Option<u16>) -> Live {
+/// The live settings of a spec, for the brokers as they run now.
+pub fn live(spec: &ChronikClusterSpec, facts: &Facts) -> Live {
+    let feature_level = facts.view().map(|view| view.feature_level);
     let mut settings: BTreeMap<String, String> =
         spec.config.iter().filter(|(name, _)| is_live(name)).map(|(n, v)| (n.clone(), v.clone())).collect();
     if let Some(profile) = &spec.default_wal_profile {
@@ -177,11 +184,21 @@ pub fn live(spec: &ChronikClusterSpec, feature_level: Option<u16>) -> Live {
     if spec.tier.as_ref().is_some_and(|tier| tier.all_topics) {
         settings.insert(ALL_TOPICS.into(), true.to_string());
     }
+    let awaits_store = tier::awaits_store(spec, facts) || is_outdated_broker_stopping(facts);
+    let awaits_store = awaits_store && settings.remove(ALL_TOPICS).is_some();
+    let ancestors = facts.view().and_then(|view| view.restored_from.as_ref());
+    let is_restored = restore::is_requested(spec) && ancestors.is_none_or(|ids| !ids.is_empty());
     let profiles = spec
         .wal_profiles
         .iter()
         .map(|(name, profile)| (name.clone(), profile_fields(name, profile, feature_level)));
-    Live { profiles: profiles.collect(), settings, is_restored: spec.restore_from.is_some() }
+    Live { profiles: profiles.collect(), settings, is_restored, awaits_store }
+}
+
+/// Such a broker is not asked any more, but may still be the active controller, and judge settings by its old configuration.
+fn is_outdated_broker_stopping(facts: &Facts) -> bool {
+    let hash = facts.applied_config().map(config_hash);
+    facts.pods.values().map(PodFacts::of).any(|pod| pod.terminating && pod.config_hash != hash)
 }
 
 fn profile_fields(
@@ -258,7 +275,10 @@ mod tests {
     use chronik_core::wal::profile::{self, WalProfile as Core};
 
     use super::*;
+    use crate::broker::admin::TierReport;
     use crate::cluster::build::tests::small;
+    use crate::cluster::desired::tier::testing::{running, tiered};
+    use crate::cluster::observed::facts::testing::{container, pod};
 
     #[test]
     fn the_live_settings_match_the_brokers_table() {
@@ -286,12 +306,48 @@ mod tests {
         let mut spec = small().spec;
         let profiles = serde_json::json!({"high": {"policy": "adaptive"}, "own": {}, "medium": {}});
         spec.wal_profiles = serde_json::from_value(profiles).unwrap();
-        let policies = |level| {
-            let profiles = live(&spec, Some(level)).profiles;
+        let policies = |level: u16| {
+            let mut facts = Facts::default();
+            facts.answers.entry(0).or_default().cluster.get_or_insert_default().feature_level = level;
+            let profiles = live(&spec, &facts).profiles;
             ["high", "own", "medium"].map(|name| profiles[name].get("policy").cloned().unwrap_or_default())
         };
         assert_eq!(policies(10), ["adaptive", "pipelined", ""]);
         assert_eq!(policies(11), ["", "adaptive", ""]);
+    }
+
+    #[test]
+    fn all_topics_use_a_new_tier_only_when_all_brokers_have_it() {
+        let cluster = tiered(serde_json::json!({}));
+        let is_set = |facts: &Facts| {
+            let live = live(&cluster.spec, facts);
+            assert!(live.keeps(ALL_TOPICS), "it is never removed meanwhile");
+            live.settings.contains_key(ALL_TOPICS)
+        };
+        let mut facts = running(&cluster);
+        let store = TierReport { url: Some("s3://bucket/prefix".into()), ..TierReport::default() };
+        for (id, tier) in [(0, Some(store)), (1, None)] {
+            facts.answers.entry(id).or_default().identity.get_or_insert_default().tier = tier;
+        }
+        assert!(!is_set(&facts));
+        facts.answers.remove(&1);
+        let mut stopping = pod(container(serde_json::json!({"running": {}})));
+        stopping.metadata.deletion_timestamp = stopping.metadata.creation_timestamp.clone();
+        facts.pods.insert("demo-main-1".into(), stopping);
+        assert!(!is_set(&facts));
+        facts.pods.clear();
+        assert!(is_set(&facts));
+    }
+
+    #[test]
+    fn only_a_cluster_that_was_restored_keeps_retention_that_the_spec_lacks() {
+        let spec = tiered(serde_json::json!({"restoreChoice": "Newest"})).spec;
+        for (ancestors, is_kept) in [(vec![], false), (vec!["old".to_string()], true)] {
+            let mut facts = Facts::default();
+            facts.answers.entry(0).or_default().cluster.get_or_insert_default().restored_from =
+                Some(ancestors);
+            assert_eq!(live(&spec, &facts).keeps("log.retention.ms"), is_kept);
+        }
     }
 
     #[test]
@@ -300,7 +356,7 @@ mod tests {
         for setting in &BROKER_SETTINGS {
             spec.config.insert(setting.name.to_string(), "x".to_string());
         }
-        let (fixed, live) = (static_settings(&spec, "id"), live(&spec, None).settings);
+        let (fixed, live) = (static_settings(&spec, "id"), live(&spec, &Facts::default()).settings);
         for setting in &BROKER_SETTINGS {
             assert!(fixed.contains_key(setting.name) != live.contains_key(setting.name), "{}", setting.name);
             assert_eq!(live.contains_key(setting.name), setting.update == Update::Dynamic);

@@ -1,10 +1,23 @@
 //! What is derived from `spec.tier`: settings, the Secrets to mount, and a condition.
 
+pub mod guard;
+pub mod restore;
+#[cfg(test)]
+pub mod testing;
+
+use chronik_core::metadata::config::tier::{ALL_TOPICS, RESTORE_FROM, URL};
+
+use super::placement::recorded_disk;
+use crate::cluster::names::{self, Names};
 use crate::cluster::observed::facts::Facts;
-use crate::crd::ChronikClusterSpec;
 use crate::crd::cluster::TierIdentity;
+use crate::crd::{ChronikCluster, ChronikClusterSpec};
 
 pub const CONDITION: &str = "TierHealthy";
+const ENDPOINT: &str = "chronik.tier.endpoint";
+const AZURE_ACCOUNT: &str = "chronik.tier.azure.account";
+const RESTORE_AT: &str = "chronik.restore.at";
+const RESTORE_CHOICE: &str = "chronik.restore.choice";
 const KEYS_DIR: &str = "/etc/chronik/tier";
 const CA_DIR: &str = "/etc/chronik/tier-ca";
 
@@ -31,18 +44,30 @@ pub fn static_settings(spec: &ChronikClusterSpec) -> Vec<(&'static str, String)>
         None => KEYS_DIR,
     };
     let settings = [
-        ("chronik.tier.url", Some(tier.url.clone())),
+        (URL, Some(tier.url.clone())),
         ("chronik.tier.credentials", Some(credentials.to_string())),
-        ("chronik.tier.endpoint", tier.endpoint.clone()),
+        (ENDPOINT, tier.endpoint.clone()),
         ("chronik.tier.region", tier.region.clone()),
         ("chronik.tier.path.style", tier.path_style.map(|is| is.to_string())),
-        ("chronik.tier.azure.account", tier.azure_account.clone()),
+        (AZURE_ACCOUNT, tier.azure_account.clone()),
         ("chronik.tier.ca.file", tier.ca_secret_name.as_ref().map(|_| format!("{CA_DIR}/ca.crt"))),
-        ("chronik.restore.from", spec.restore_from.clone()),
-        ("chronik.restore.at", spec.restore_at.clone()),
-        ("chronik.restore.choice", spec.restore_choice.map(|it| format!("{it:?}").to_lowercase())),
+        (RESTORE_FROM, spec.restore_from.clone()),
+        (RESTORE_AT, spec.restore_at.clone()),
+        (RESTORE_CHOICE, spec.restore_choice.map(|choice| choice.setting().to_string())),
     ];
     settings.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+}
+
+/// Whether the volume of any broker has data.
+fn is_founded(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> bool {
+    names::brokers(cluster).into_iter().any(|(id, pool)| recorded_disk(names, facts, pool, id).is_some())
+}
+
+/// Whether all topics are to use a store that some broker does not have yet.
+pub fn awaits_store(spec: &ChronikClusterSpec, facts: &Facts) -> bool {
+    let mut identities = facts.answers.values().filter_map(|answers| answers.identity.as_ref());
+    spec.tier.as_ref().is_some_and(|tier| tier.all_topics || spec.config.contains_key(ALL_TOPICS))
+        && identities.any(|identity| identity.tier.as_ref().is_none_or(|tier| tier.url.is_none()))
 }
 
 /// Whether the tier works, with a reason and a message. `None` if no broker reports on it.
@@ -74,8 +99,11 @@ mod tests {
     fn the_condition_names_the_first_broker_with_the_worst_problem() {
         let health_of = |reports: &[Option<(Option<&str>, bool)>]| {
             let answers = reports.iter().map(|report| {
-                let tier =
-                    report.map(|(error, is_behind)| TierReport { error: error.map(String::from), is_behind });
+                let tier = report.map(|(error, is_behind)| TierReport {
+                    error: error.map(String::from),
+                    is_behind,
+                    ..TierReport::default()
+                });
                 Answers { identity: Some(Identity { tier, ..Identity::default() }), ..Answers::default() }
             });
             health(&Facts { answers: (0..).zip(answers).collect(), ..Facts::default() })

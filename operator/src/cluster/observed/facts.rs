@@ -16,7 +16,9 @@ use super::peer_tls::PeerTls;
 use crate::broker::admin::{Cluster, ClusterBroker, Identity, PostRestart, Readiness, SafetyCheck};
 use crate::broker::kafka::OPERATOR_LISTENER;
 use crate::broker::tls::OperatorTls;
-use crate::cluster::names::{ADMIN_PORT_NAME, ADVERTISED, CONFIG_HASH, CONTAINER, without_config_file};
+use crate::cluster::names::{
+    ADMIN_PORT_NAME, ADVERTISED, CONFIG_FILE, CONFIG_HASH, CONTAINER, without_config_file,
+};
 
 /// Everything that one reconciliation decides on.
 #[derive(Clone, Debug, Default)]
@@ -42,6 +44,8 @@ pub struct Facts {
     pub tls: Option<Arc<OperatorTls>>,
     /// The responses of the brokers' admin API, by broker id. Brokers without an address are missing.
     pub answers: BTreeMap<i32, Answers>,
+    /// The users' topics that have records in the tier. Only queried if the brokers would lose their store, or have lost it.
+    pub topics_in_tier: Answer<Vec<String>>,
 }
 
 /// The responses of one broker's admin API. An error means: do not act.
@@ -66,6 +70,16 @@ impl Facts {
 
     pub fn view(&self) -> Option<&Cluster> {
         self.newest_view().map(|(_, view)| view)
+    }
+
+    /// The text of `broker.yaml` in the ConfigMap.
+    pub fn applied_config(&self) -> Option<&str> {
+        self.config_map.as_ref()?.data.as_ref()?.get(CONFIG_FILE).map(String::as_str)
+    }
+
+    /// The static settings in the ConfigMap; none if it is missing or unreadable.
+    pub fn applied_settings(&self) -> BTreeMap<String, String> {
+        self.applied_config().and_then(|text| serde_yaml::from_str(text).ok()).unwrap_or_default()
     }
 
     pub fn responds(&self, id: i32) -> bool {

@@ -13,7 +13,8 @@ use super::apply;
 use super::apply::live;
 use super::blocker::Blocker;
 use super::desired::placement::recorded_disk;
-use super::desired::{address, storage, tier};
+use super::desired::tier::{self, restore};
+use super::desired::{address, storage};
 use super::names::{self, Names};
 use super::observed::facts::{Answers, Facts, NotRunning, PodFacts};
 use super::observed::members::Members;
@@ -113,10 +114,16 @@ pub fn status(input: &Input<'_>) -> ChronikClusterStatus {
     if let Some((is, why)) = redundant(input) {
         set("Redundant", is, why);
     }
+    if let Some((is, why)) = restore::outcome(&input.cluster.spec, input.facts) {
+        set(restore::CONDITION, is, why);
+    }
     match tier::health(input.facts) {
         Some((is, why)) => set(tier::CONDITION, is, why),
         None if input.cluster.spec.tier.is_some() => {}
         None => status.conditions.retain(|condition| condition.type_ != tier::CONDITION),
+    }
+    if !restore::is_requested(&input.cluster.spec) {
+        status.conditions.retain(|condition| condition.type_ != restore::CONDITION);
     }
     if let Some((as_wanted, why)) = wal_engine(input, &status.brokers, &status.conditions) {
         let generation = input.cluster.metadata.generation;
@@ -281,6 +288,10 @@ fn degraded(problems: &[Problem]) -> (bool, Why) {
 
 fn config_applied(input: &Input<'_>) -> (bool, Why) {
     match input.live {
+        live::Outcome::Applied { .. } if tier::awaits_store(&input.cluster.spec, input.facts) => (
+            false,
+            ("Rolling", "allTopics is applied when all brokers have restarted with the tier".to_string()),
+        ),
         live::Outcome::Applied { .. } => {
             (true, ("Applied", "live settings and WAL profiles match the spec".to_string()))
         }

@@ -8,6 +8,7 @@ use crate::cluster::blocker::Blocker;
 use crate::cluster::desired::placement::recorded_disk;
 use crate::cluster::desired::storage;
 use crate::cluster::desired::storage::is_default;
+use crate::cluster::desired::tier::{guard, restore};
 use crate::cluster::names;
 use crate::cluster::observed::facts::{NotRunning, PodFacts};
 use crate::cluster::observed::{nodes, replacement};
@@ -54,7 +55,8 @@ pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
             | "StorageClassMissing"
             | "ClusterIdUnknown"
             | "ImageTooOld"
-            | "SecretUnusable" => Problem::severe(reason, message),
+            | "SecretUnusable"
+            | guard::IN_USE => Problem::severe(reason, message),
             _ => Problem::transient(reason, message),
         });
     }
@@ -99,6 +101,11 @@ pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
     }
     problems.extend(producers_rejected(input).map(|why| Problem::latent("ProducersRejected", why)));
     problems.extend(record_losses(input));
+    let spec = &input.cluster.spec;
+    problems.extend(guard::unreadable(spec, input.facts).map(|why| Problem::latent("TierMissing", why)));
+    if let Some((_, (restore::IGNORED, why))) = restore::outcome(spec, input.facts) {
+        problems.push(Problem::latent(restore::IGNORED, why));
+    }
     problems.extend(not_grown(input).map(|why| Problem::latent("VolumeCannotGrow", why)));
     if let live::Outcome::Refused { removals, .. } = input.live
         && !removals.is_empty()

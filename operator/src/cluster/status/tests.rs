@@ -7,6 +7,7 @@ use serde_json::json;
 use super::*;
 use crate::broker::admin::{self, ClusterBroker, Identity, Readiness};
 use crate::cluster::build::tests::{outside, small};
+use crate::cluster::desired::tier::testing::tiered;
 use crate::cluster::observed::facts::testing::{container, pod};
 use crate::crd::cluster::{Operation, OperationKind, Step};
 
@@ -585,4 +586,45 @@ fn without_a_quorum_neither_a_controller_nor_partitions_are_reported() {
     assert_eq!(reported(&[0, 2]), ("voter".to_string(), 2));
     assert_eq!(reported(&[0]), ("voter".to_string(), 0));
     assert_eq!(reported(&[1]), ("voter".to_string(), 0));
+}
+
+#[test]
+fn an_ignored_restore_needs_action() {
+    let mut scenario = Scenario { cluster: tiered(json!({"restoreFrom": "old"})), ..healthy() };
+    scenario.facts.answers.get_mut(&0).unwrap().cluster.as_mut().unwrap().restored_from = Some(vec![]);
+    let status = scenario.status();
+    assert_eq!(reason(&status, "Ready"), ("True", "Ready"));
+    assert_eq!(reason(&status, "Degraded"), ("True", "RestoreIgnored"));
+    assert!(condition(&status, "Restored").2.contains("the volumes already have data"));
+    (scenario.cluster.status, scenario.cluster.spec.restore_from) = (Some(status), None);
+    let status = scenario.status();
+    assert_eq!(reason(&status, "Degraded"), ("False", "AsExpected"));
+    assert!(status.conditions.iter().all(|condition| condition.type_ != "Restored"));
+}
+
+#[test]
+fn a_tier_that_is_being_added_needs_no_action() {
+    let status = Scenario { cluster: tiered(json!({})), ..healthy() }.status();
+    assert_eq!(reason(&status, "ConfigApplied"), ("False", "Rolling"));
+    assert_eq!(reason(&status, "Degraded"), ("False", "AsExpected"));
+}
+
+#[test]
+fn records_in_a_tier_that_the_spec_lacks_need_action() {
+    let topics = json!({"topics": [
+        {"name": "__consumer_offsets", "sizeBytes": 9}, {"name": "empty", "sizeBytes": 0}, {"name": "events", "sizeBytes": 9},
+    ]});
+    let topics = serde_json::from_value::<admin::TierStatus>(topics).unwrap().topics_with_records();
+    assert_eq!(topics, ["events"]);
+    let mut scenario = healthy();
+    scenario.facts.topics_in_tier = Some(Ok(topics));
+    scenario.blocker = tier::guard::blocker(&scenario.cluster, "s3://bucket", &scenario.facts);
+    assert_eq!(reason(&scenario.status(), "Degraded"), ("True", "TierInUse"));
+
+    scenario.blocker = None;
+    let report = admin::TierReport { size_bytes: 18, ..admin::TierReport::default() };
+    scenario.facts.answers.get_mut(&0).unwrap().identity.as_mut().unwrap().tier = Some(report);
+    assert_eq!(reason(&scenario.status(), "Degraded"), ("True", "TierMissing"));
+    scenario.facts.topics_in_tier = Some(Ok(vec![]));
+    assert_eq!(reason(&scenario.status(), "Degraded"), ("False", "AsExpected"));
 }

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 #[x_kube(validation = Rule::new("self.url.startsWith('az://') == has(self.azureAccount)").message("azureAccount must be set for az://, and only for it"))]
 #[x_kube(validation = Rule::new("self.url.startsWith('s3://') || !(has(self.region) || has(self.pathStyle))").message("region and pathStyle can only be set for s3://"))]
 pub struct Tier {
-    /// `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. Several clusters may use the same URL.
+    /// `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. Several clusters may use the same URL. While the
+    /// store has records, the operator does not apply another `url`, `endpoint` or `azureAccount`, or the removal of the tier.
     #[schemars(length(max = 1024), regex(pattern = "^(s3|gs|az)://[-A-Za-z0-9._]+(/[^?#]*)?$"))]
     pub url: String,
     /// A Secret with the access keys, such as `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. New keys need no restart.
@@ -55,4 +56,14 @@ pub enum TierIdentity {
 pub enum RestoreChoice {
     Newest,
     Exact,
+}
+
+impl RestoreChoice {
+    /// The value of `chronik.restore.choice`.
+    pub fn setting(self) -> &'static str {
+        match self {
+            RestoreChoice::Newest => "newest",
+            RestoreChoice::Exact => "exact",
+        }
+    }
 }

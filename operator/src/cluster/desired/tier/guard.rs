@@ -1,0 +1,137 @@
+//! Keeps the brokers from losing a store that may have the only copy of records.
+
+use std::collections::BTreeMap;
+
+use chronik_core::link::status::some_of;
+use kube::ResourceExt;
+
+use super::{AZURE_ACCOUNT, ENDPOINT, URL, is_founded};
+use crate::cluster::blocker::Blocker;
+use crate::cluster::names::Names;
+use crate::cluster::observed::facts::Facts;
+use crate::crd::{ChronikCluster, ChronikClusterSpec};
+
+pub const IN_USE: &str = "TierInUse";
+/// On the ChronikCluster: the store that the brokers may leave. Since it names one, it permits no later change.
+const LEAVE: &str = "chronik.io/leave-tier";
+
+/// The settings that say where the objects are, separated by commas. `None` without a tier.
+fn store(settings: &BTreeMap<String, String>) -> Option<String> {
+    settings.get(URL)?;
+    let parts = [URL, ENDPOINT, AZURE_ACCOUNT].into_iter().filter_map(|name| settings.get(name));
+    Some(Vec::from_iter(parts.map(|part| part.trim_end_matches('/'))).join(","))
+}
+
+/// The store that the brokers would lose with the `wanted` static settings, unless the user has permitted that.
+pub fn store_at_stake(
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
+    wanted: &BTreeMap<String, String>,
+) -> Option<String> {
+    let current = store(&facts.applied_settings()).filter(|_| is_founded(cluster, names, facts))?;
+    let is_permitted = cluster.annotations().get(LEAVE) == Some(&current);
+    (store(wanted).as_ref() != Some(&current) && !is_permitted).then_some(current)
+}
+
+/// Why the brokers have to keep this store, by [`Facts::topics_in_tier`].
+pub fn blocker(cluster: &ChronikCluster, store: &str, facts: &Facts) -> Option<Blocker> {
+    let cause = match &facts.topics_in_tier {
+        Some(Ok(topics)) if topics.is_empty() => return None,
+        Some(Ok(topics)) => {
+            format!("may have the only copy of records of {}", some_of(topics.iter().map(String::as_str)))
+        }
+        Some(Err(why)) => format!("may have the only copy of records ({why})"),
+        None => "may have the only copy of records (no broker responds)".to_string(),
+    };
+    let message = format!(
+        "the store {store} {cause}, so the spec is not applied. Undo the change of spec.tier; it is accepted once all \
+         topics have turned the tier off. If the objects were copied to the new store, or may be lost, run `kubectl \
+         annotate --overwrite chronikcluster {} '{LEAVE}={store}'`",
+        cluster.name_any()
+    );
+    Some(Blocker { reason: IN_USE, message })
+}
+
+/// Whether the spec has no tier, and a broker without a store leads partitions that have records in one.
+pub fn has_lost_store(spec: &ChronikClusterSpec, facts: &Facts) -> bool {
+    let mut reports = facts.answers.values().filter_map(|answers| answers.identity.as_ref()?.tier.as_ref());
+    spec.tier.is_none() && reports.any(|tier| tier.url.is_none() && tier.size_bytes > 0)
+}
+
+/// Which records cannot be read because the brokers have no store, and the next step.
+pub fn unreadable(spec: &ChronikClusterSpec, facts: &Facts) -> Option<String> {
+    let topics = facts.topics_in_tier.as_ref()?.as_ref().ok()?;
+    (has_lost_store(spec, facts) && !topics.is_empty()).then(|| {
+        format!(
+            "the brokers have no tier, so they cannot read the uploaded records of {}. Put spec.tier back, or give \
+             these records up by turning the tier off for the topics",
+            some_of(topics.iter().map(String::as_str))
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::cluster::desired::settings::static_settings;
+    use crate::cluster::desired::tier::testing::{running, tiered};
+
+    const STORE: &str = "s3://bucket/prefix";
+
+    fn at_stake(cluster: &ChronikCluster, facts: &Facts) -> Option<String> {
+        let names = Names::of(cluster, "cluster.local");
+        store_at_stake(cluster, &names, facts, &static_settings(&cluster.spec, "id"))
+    }
+
+    fn with_tier(tier: Value) -> ChronikCluster {
+        tiered(json!({"tier": tier}))
+    }
+
+    #[test]
+    fn only_a_change_of_the_place_puts_the_store_at_stake() {
+        let facts = running(&tiered(json!({})));
+        for (tier, is_left) in [
+            (Value::Null, true),
+            (json!({"url": "s3://bucket/other", "secretName": "keys"}), true),
+            (json!({"url": STORE, "secretName": "keys", "endpoint": "https://store.example"}), true),
+            (json!({"url": "s3://bucket/prefix/", "identity": "Node", "region": "r"}), false),
+        ] {
+            assert_eq!(
+                at_stake(&with_tier(tier.clone()), &facts).as_deref(),
+                is_left.then_some(STORE),
+                "{tier}"
+            );
+        }
+        let without = with_tier(Value::Null);
+        assert_eq!(at_stake(&tiered(json!({})), &running(&without)), None, "a tier can be added");
+        let unfounded = Facts { claims: BTreeMap::new(), ..facts };
+        assert_eq!(at_stake(&without, &unfounded), None);
+    }
+
+    #[test]
+    fn the_annotation_permits_leaving_the_store_that_it_names() {
+        let (mut cluster, facts) = (with_tier(Value::Null), running(&tiered(json!({}))));
+        cluster.annotations_mut().insert(LEAVE.into(), "s3://bucket/earlier".into());
+        assert!(at_stake(&cluster, &facts).is_some());
+        cluster.annotations_mut().insert(LEAVE.into(), STORE.into());
+        assert_eq!(at_stake(&cluster, &facts), None);
+    }
+
+    #[test]
+    fn a_store_is_kept_unless_it_is_known_to_have_no_records() {
+        let message = |topics_in_tier| {
+            let facts = Facts { topics_in_tier, ..Facts::default() };
+            blocker(&with_tier(Value::Null), STORE, &facts).map(|blocker| blocker.message)
+        };
+        assert_eq!(message(Some(Ok(vec![]))), None);
+        let named = message(Some(Ok(vec!["events".to_string()]))).unwrap();
+        assert!(
+            named.contains("of events,") && named.contains(&format!("demo '{LEAVE}={STORE}'")),
+            "{named}"
+        );
+        assert!(message(Some(Err("late".to_string()))).is_some() && message(None).is_some());
+    }
+}
