@@ -11,8 +11,14 @@ use super::{ConfigError, KEYS, Key, Source, authentication, find, tls};
 const OTHER_VARIABLES: [&str; 3] = ["CHRONIK_LOG", "CHRONIK_BOOTSTRAP", "CHRONIK_COMMAND_CONFIG"];
 
 /// Variables of Kafka's images that set a key with another name.
-const ALIASES: [(&str, &str); 2] =
-    [("CLUSTER_ID", "chronik.cluster.id"), ("KAFKA_KRAFT_CLUSTER_ID", "chronik.cluster.id")];
+const ALIASES: [(&str, &str); 3] = [
+    ("CLUSTER_ID", "chronik.cluster.id"),
+    ("KAFKA_CLUSTER_ID", "chronik.cluster.id"),
+    ("KAFKA_KRAFT_CLUSTER_ID", "chronik.cluster.id"),
+];
+
+/// The prefix of Bitnami's variables. Apache's and Confluent's is `KAFKA_`.
+const BITNAMI: &str = "KAFKA_CFG_";
 
 type Environment = BTreeMap<String, String>;
 
@@ -39,7 +45,14 @@ pub(super) fn apply(
         }
     }
     if uses_kafka_variables {
-        settings.sort_by_key(|(key, ..)| kafka::precedence(key));
+        // An environment with both prefixes was made for Bitnami's image, which reads only its own.
+        settings.sort_by_key(|(key, name, _)| (kafka::precedence(key), name.starts_with(BITNAMI)));
+        warnings.extend(overridden(&settings));
+        if let Some((_, name, _)) = settings.iter().find(|(key, ..)| key == "zookeeper.connect") {
+            warnings.push(format!(
+                "{name} has no effect: brokers do not find each other through ZooKeeper. Several brokers need controller.quorum.voters to form one cluster"
+            ));
+        }
         for (key, name, value) in settings {
             values.add(vec![(key, value.clone())], &Source::Environment(name.clone()), errors);
         }
@@ -68,14 +81,36 @@ pub(super) fn apply(
     warnings
 }
 
+/// Warnings about variables whose key a later one sets to another value. `settings` has each one's key, name and value.
+fn overridden(settings: &[(String, &String, &String)]) -> Vec<String> {
+    let (mut latest, mut warnings) = (BTreeMap::new(), Vec::new());
+    for (key, name, value) in settings {
+        let (key, value) = (find(key).map_or(key.as_str(), |known| known.name), value.trim());
+        // This id means that none is set.
+        if (key, value) != ("broker.id", "-1")
+            && let Some((earlier, other)) = latest.insert(key, (name, value))
+            && other != value
+        {
+            warnings.push(format!("{earlier} is ignored, because {name} sets {key}, too"));
+        }
+    }
+    warnings
+}
+
 /// The broker key that a variable of Apache's, Confluent's or Bitnami's image sets. They write `_` as `__`, and `-` as `___`.
 fn kafka_key(variable: &str) -> Option<String> {
     if let Some((_, key)) = ALIASES.iter().find(|(name, _)| *name == variable) {
         return Some((*key).to_string());
     }
-    let rest = variable.strip_prefix("KAFKA_CFG_").or_else(|| variable.strip_prefix("KAFKA_"))?;
+    let rest = variable.strip_prefix(BITNAMI).or_else(|| variable.strip_prefix("KAFKA_"))?;
     let parts = rest.to_lowercase().replace("___", "-");
-    let key = Vec::from_iter(parts.split("__").map(|part| part.replace('_', "."))).join("_");
+    let mut key = Vec::from_iter(parts.split("__").map(|part| part.replace('_', "."))).join("_");
+    if variable.starts_with(BITNAMI) {
+        // It knows these two names of listeners, and needs no `__` in them.
+        key = key
+            .replace(".name.sasl.ssl.", ".name.sasl_ssl.")
+            .replace(".name.sasl.plaintext.", ".name.sasl_plaintext.");
+    }
     let is_known = find(&key).is_some()
         || tls::is_key(&key)
         || authentication::is_key(&key)
@@ -115,5 +150,51 @@ fn replacement(variable: &str) -> Option<&'static str> {
     match kafka::meaning(&key) {
         Some(Meaning::Sets(key, _)) => Some(key),
         _ => find(&key).map(|key| key.name),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn applied(variables: &[(&str, &str)]) -> (Values, Vec<String>) {
+        let environment =
+            variables.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+        let (mut values, mut errors) = (Values::default(), Vec::new());
+        let warnings = apply(&environment, true, &mut values, &mut errors);
+        assert!(errors.is_empty(), "{errors:?}");
+        (values, warnings)
+    }
+
+    #[test]
+    fn each_image_has_its_own_spelling() {
+        for (variable, key) in [
+            ("KAFKA_CLUSTER_ID", "chronik.cluster.id"),
+            (
+                "KAFKA_CFG_LISTENER_NAME_SASL_SSL_PLAIN_SASL_JAAS_CONFIG",
+                "listener.name.sasl_ssl.plain.sasl.jaas.config",
+            ),
+            ("KAFKA_LISTENER_NAME_SASL__SSL_SSL_CLIENT_AUTH", "listener.name.sasl_ssl.ssl.client.auth"),
+            ("KAFKA_LISTENER_NAME_SASL_SSL_CLIENT_AUTH", "listener.name.sasl.ssl.client.auth"),
+        ] {
+            assert_eq!(kafka_key(variable).as_deref(), Some(key));
+        }
+    }
+
+    #[test]
+    fn a_variable_that_another_overrides_is_named() {
+        let (values, warnings) = applied(&[("KAFKA_CFG_BROKER_ID", "2"), ("KAFKA_NODE_ID", "3")]);
+        assert_eq!(values.get("broker.id").0, "2");
+        assert_eq!(warnings, ["KAFKA_NODE_ID is ignored, because KAFKA_CFG_BROKER_ID sets broker.id, too"]);
+        for id in ["3", "-1"] {
+            let (values, warnings) = applied(&[("KAFKA_CFG_BROKER_ID", id), ("KAFKA_NODE_ID", "3")]);
+            assert_eq!((values.get("broker.id").0.as_str(), warnings.len()), ("3", 0));
+        }
+    }
+
+    #[test]
+    fn zookeeper_is_said_to_join_no_brokers() {
+        let (_, warnings) = applied(&[("KAFKA_ZOOKEEPER_CONNECT", "zookeeper:2181")]);
+        assert!(matches!(&warnings[..], [only] if only.starts_with("KAFKA_ZOOKEEPER_CONNECT has no effect")));
     }
 }
