@@ -3,8 +3,9 @@
 //!
 //! An image has one layer: the programs in `/usr/bin`, the shared libraries that they need, the dynamic loader, and the
 //! few files that the C library reads. Builds are reproducible: all times are zero, and names are sorted. `ctr images
-//! import`, `k3s ctr images import`, `kind load image-archive`, `podman load` and `skopeo` read the files.
+//! import`, `k3s ctr images import`, `kind load image-archive`, `docker load`, `podman load` and `skopeo` read the files.
 
+mod dev;
 mod oci;
 mod rootfs;
 
@@ -13,9 +14,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use chronik_rig::workspace::{profile_dir, succeed};
+use serde_json::json;
 
 pub use oci::sha256_of_file;
-use rootfs::RootFs;
+use rootfs::{RootFs, USER};
 
 /// Build the container images as OCI tar files, without a container engine.
 #[derive(clap::Args)]
@@ -45,30 +47,38 @@ pub struct Image {
     pub programs: &'static [(&'static str, &'static str)],
     /// Mount points for volumes, owned by the image's user.
     volumes: &'static [&'static str],
-    /// Whether to include a shell for debugging, if this machine has a static busybox.
-    shell: bool,
+    shell: Shell,
+}
+
+enum Shell {
+    None,
+    /// For debugging, if this machine has a static busybox.
+    Busybox,
+    /// Bash, and the scripts, user and command that replace those of Kafka's images. There is no entry point.
+    LikeKafka,
 }
 
 /// All images. To add one, add a row here.
-pub const IMAGES: [Image; 3] = [
+pub const IMAGES: [Image; 4] = [
     Image {
         name: "broker",
         programs: &[("chronik-broker", "chronik")],
         volumes: &["var/lib/chronik", "var/lib/chronik-wal"],
-        shell: false,
+        shell: Shell::None,
     },
+    Image { name: "dev", programs: &[("chronik-broker", "chronik")], volumes: &[], shell: Shell::LikeKafka },
     Image {
         name: "operator",
         programs: &[("chronik-operator", "chronik-operator")],
         volumes: &[],
-        shell: false,
+        shell: Shell::None,
     },
     // For tests only: the clients that run inside Kubernetes.
     Image {
         name: "e2e",
         programs: &[("chronik-e2e", "chronik-e2e-client"), ("chronik-broker", "chronik")],
         volumes: &[],
-        shell: true,
+        shell: Shell::Busybox,
     },
 ];
 
@@ -152,7 +162,7 @@ fn build(root: &Path, profile: &str, images: &[&Image]) -> Result<PathBuf> {
     Ok(std::path::absolute(profile_dir(root, profile))?)
 }
 
-/// Writes one image with the name `reference`, and returns the shared libraries in it.
+/// Writes one image with the name `reference`, and returns the shared libraries and other programs of this machine in it.
 pub fn pack(image: &Image, reference: &str, programs: &Path, file: &Path) -> Result<Vec<PathBuf>> {
     let scratch = tempfile::tempdir()?;
     let mut rootfs = RootFs::with_basics();
@@ -167,14 +177,19 @@ pub fn pack(image: &Image, reference: &str, programs: &Path, file: &Path) -> Res
     for volume in image.volumes {
         rootfs.add_own_directory(volume);
     }
-    if image.shell {
-        rootfs.add_shell(Path::new("/bin/busybox"))?;
+    let entry = Vec::from_iter(image.programs.first().map(|(_, name)| format!("/usr/bin/{name}")));
+    let mut config =
+        json!({ "User": format!("{USER}:{USER}"), "Env": ["PATH=/usr/bin:/bin"], "Entrypoint": entry });
+    let mut tools = Vec::new();
+    match image.shell {
+        Shell::None => {}
+        Shell::Busybox => rootfs.add_shell(Path::new("/bin/busybox"))?,
+        Shell::LikeKafka => (config, tools) = (dev::config(), dev::add(&mut rootfs, scratch.path())?),
     }
-    let entry = image.programs.first().map(|(_, name)| format!("/usr/bin/{name}"));
     let layer = scratch.path().join("layer.tar");
     rootfs.write(&layer)?;
-    oci::write(file, reference, entry.as_deref(), &layer)?;
-    Ok(rootfs.libraries())
+    oci::write(file, reference, &config, &layer)?;
+    Ok([rootfs.libraries(), tools].concat())
 }
 
 /// Removes the debug information, if the build profile has any. Function names are kept for backtraces. Returns
@@ -246,6 +261,10 @@ mod tests {
         assert_eq!(manifest["layers"].as_array().unwrap().len(), 1);
         let layer = blob(&image, &manifest["layers"][0]);
         assert_eq!(config["rootfs"]["diff_ids"][0], oci::digest(layer).as_str());
+        let for_docker = json(&image["manifest.json"].1);
+        assert_eq!(for_docker[0]["RepoTags"][0], "localhost/chronik-broker:dev");
+        assert!(image[for_docker[0]["Layers"][0].as_str().unwrap()].1 == layer);
+        assert_eq!(json(&image[for_docker[0]["Config"].as_str().unwrap()].1), config);
 
         let tar = work.path().join("layer.tar");
         std::fs::write(&tar, layer).unwrap();

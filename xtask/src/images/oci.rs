@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::rootfs::{USER, header};
+use super::rootfs::header;
 
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
@@ -27,19 +27,16 @@ impl Blob {
     }
 }
 
-/// Writes an image with one uncompressed layer as a tar file.
-pub fn write(file: &Path, reference: &str, entry: Option<&str>, layer: &Path) -> Result<()> {
+/// Writes an image with one uncompressed layer as a tar file. `process` has its user, environment and command.
+pub fn write(file: &Path, reference: &str, process: &Value, layer: &Path) -> Result<()> {
     let layer_blob = digest_of_file(layer)?;
-    let mut config = json!({
+    let config = json!({
         "architecture": architecture(),
         "os": "linux",
-        "config": { "User": format!("{USER}:{USER}"), "Env": ["PATH=/usr/bin:/bin"] },
+        "config": process,
         "rootfs": { "type": "layers", "diff_ids": [layer_blob.digest] },
-    });
-    if let Some(entry) = entry {
-        config["config"]["Entrypoint"] = json!([entry]);
-    }
-    let config = config.to_string();
+    })
+    .to_string();
     let config_blob = blob(&config);
     let manifest = json!({
         "schemaVersion": 2,
@@ -57,10 +54,13 @@ pub fn write(file: &Path, reference: &str, entry: Option<&str>, layer: &Path) ->
         "org.opencontainers.image.ref.name": reference.rsplit(':').next().unwrap_or(reference),
     });
     let index = json!({ "schemaVersion": 2, "manifests": [named] }).to_string();
+    // Docker reads the index only if it stores its images in containerd.
+    let for_docker = json!([{ "Config": path_of(&config_blob), "RepoTags": [reference], "Layers": [path_of(&layer_blob)] }]);
 
     let mut tar = tar::Builder::new(BufWriter::new(File::create(file).with_context(|| format!("{file:?}"))?));
     append(&mut tar, "oci-layout", r#"{"imageLayoutVersion":"1.0.0"}"#.as_bytes())?;
     append(&mut tar, "index.json", index.as_bytes())?;
+    append(&mut tar, "manifest.json", for_docker.to_string().as_bytes())?;
     for directory in ["blobs/", "blobs/sha256/"] {
         let mut header = header(0o755);
         header.set_entry_type(tar::EntryType::Directory);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -71,6 +72,24 @@ impl RootFs {
     /// Adds a directory that is owned by the image's user.
     pub fn add_own_directory(&mut self, path: &str) {
         self.put(path, 0o755, USER, Kind::Directory);
+    }
+
+    /// Adds all that is in the directory `path` below `root`, with its modes. The files must stay until the layer is written.
+    pub fn add_tree(&mut self, root: &Path, path: &Path) -> Result<()> {
+        for entry in std::fs::read_dir(root.join(path))? {
+            let entry = entry?;
+            let (path, metadata) = (path.join(entry.file_name()), entry.metadata()?);
+            let kind = if metadata.is_symlink() {
+                Kind::Link(std::fs::read_link(entry.path())?.to_string_lossy().into_owned())
+            } else if metadata.is_dir() {
+                self.add_tree(root, &path)?;
+                Kind::Directory
+            } else {
+                Kind::Copy(entry.path())
+            };
+            self.put(&path.to_string_lossy(), metadata.permissions().mode() & 0o1777, 0, kind);
+        }
+        Ok(())
     }
 
     /// Adds a program to `/usr/bin`, and its shared libraries with the paths that they have on this machine.
