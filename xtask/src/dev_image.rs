@@ -1,0 +1,67 @@
+//! `cargo xtask dev-image`: starts the image `chronik-dev` under runc, as Testcontainers and the compose files of `examples` do.
+//!
+//! It prints the time from each start to the first acknowledgement, and does not judge it.
+
+mod cases;
+mod compose;
+mod containers;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use chronik_rig::process::Run;
+use chronik_rig::system::{Missing, NAMESPACES, RUNC, skip};
+use chronik_rig::workspace::{build, succeed, target_dir};
+
+use crate::images::{self, Programs};
+use containers::Host;
+
+/// With these, the network, the mounts and the processes of the test end with it.
+const OWN_NAMESPACES: [&str; 6] = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
+
+/// Test the image chronik-dev under runc, as Testcontainers and Compose start it.
+#[derive(clap::Args)]
+pub struct Args {
+    /// Use the program from this directory instead of building it
+    #[arg(long, value_name = "DIR")]
+    bin_dir: Option<PathBuf>,
+    /// Test this image, in a temporary directory. This process is in its own namespaces
+    #[arg(long, hide = true)]
+    inside: Option<PathBuf>,
+}
+
+pub fn run(root: &Path, args: &Args) -> Result<()> {
+    if let Some(image) = &args.inside {
+        let host = Host::set_up(image)?;
+        cases::run(&host)?;
+        return compose::run(root, &host);
+    }
+    // Also where no container can run. Inside, the program could not be downloaded.
+    compose::validate(root)?;
+    if let Some(why) = why_not() {
+        return skip(why);
+    }
+    let programs = match &args.bin_dir {
+        Some(dir) => dir.clone(),
+        None => build(root, "chronik")?.parent().context("the program is in no directory")?.to_owned(),
+    };
+    let work = tempfile::tempdir_in(std::path::absolute(target_dir(root))?)?;
+    let written = images::write(root, work.path(), &Programs::Directory(programs), &["dev"])?;
+    let image = &written.first().context("no image was written")?.file;
+    let mut inside = Command::new("unshare");
+    inside.args(OWN_NAMESPACES).arg(std::env::current_exe()?);
+    succeed(inside.args(["dev-image", "--inside"]).arg(image))
+}
+
+/// Why this machine cannot run containers.
+fn why_not() -> Option<String> {
+    if !rustix::process::geteuid().is_root() {
+        return Some("needs root".to_owned());
+    }
+    if let Some(missing) = Missing::of(&[&NAMESPACES[..], &[RUNC]].concat()) {
+        return Some(missing.to_string());
+    }
+    let probe = Run::new("unshare").args(OWN_NAMESPACES).args(["true"]).output();
+    probe.err().map(|error| format!("no namespaces: {error:#}"))
+}
