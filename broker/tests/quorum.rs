@@ -1,5 +1,6 @@
 //! Brokers that start and stop in any order: what they wait for, what they refuse, and that nothing is lost.
 
+mod kraft;
 mod recovery;
 
 use std::path::PathBuf;
@@ -70,17 +71,21 @@ impl Three {
         self.running[id - 1] = None;
     }
 
-    /// Waits until the cluster can do without any of its brokers.
     async fn all_vote(&mut self) -> Result<()> {
-        let started = Instant::now();
-        loop {
-            let quorum = client(self.broker(1)?).await?.quorum().await;
-            if quorum.as_ref().is_ok_and(|quorum| quorum.replicas.iter().filter(|r| r.votes).count() == 3) {
-                return Ok(());
-            }
-            ensure!(started.elapsed() < TIMEOUT, "{quorum:?}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
+        until_all_vote(self.broker(1)?).await
+    }
+}
+
+/// Waits until the cluster can do without any of its three brokers.
+async fn until_all_vote(broker: &Server) -> Result<()> {
+    let started = Instant::now();
+    loop {
+        let quorum = client(broker).await?.quorum().await;
+        if quorum.as_ref().is_ok_and(|quorum| quorum.replicas.iter().filter(|r| r.votes).count() == 3) {
+            return Ok(());
         }
+        ensure!(started.elapsed() < TIMEOUT, "{quorum:?}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 

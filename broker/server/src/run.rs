@@ -15,6 +15,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail};
 use chronik_core::feature_level::FEATURE_LEVEL;
+use chronik_core::metadata::config::overruled_settings;
 use chronik_core::setting;
 use chronik_service::panic::ExitOnPanic;
 use chronik_storage::handle::Logs;
@@ -408,6 +409,9 @@ fn log_startup_summary(
         tracing::warn!(
             "add the other brokers to controller.quorum.bootstrap.servers: otherwise, if this broker lost its disk, it would create a second cluster"
         );
+    }
+    for warning in overruled_settings(&image) {
+        tracing::warn!("{warning}");
     }
     if recovered_bytes > 0 {
         tracing::info!("recovered {} KiB from the write-ahead log", recovered_bytes.div_ceil(1024));

@@ -119,6 +119,7 @@ fn share_min_in_sync(image: &MetadataImage) -> Vec<MetadataRecord> {
 #[cfg(test)]
 mod tests {
     use chronik_core::metadata::LocalConfig;
+    use chronik_core::metadata::config::overruled_settings;
 
     use super::*;
     use crate::testing::{apply, cluster, founded_at, registration, topic, with_topics};
@@ -177,6 +178,13 @@ mod tests {
         assert_eq!(alter(&joined, &broker, AlterOp::Set, "1").err(), refused);
         assert_eq!(alter(&joined, &all, AlterOp::Delete, "").err(), refused);
         let changed = alter(&joined, &all, AlterOp::Set, "1").unwrap();
+        assert!(overruled_settings(&joined).is_empty());
+        assert_eq!(
+            overruled_settings(&changed),
+            [
+                "min.insync.replicas=2 in the configuration has no effect, because 1 is set for the cluster. To use it, run `chronik configs alter --cluster --config min.insync.replicas=2`"
+            ]
+        );
         let next = join(&changed, &request(3, 3)).unwrap().0;
         assert!(!next.iter().any(|record| matches!(record, MetadataRecord::Config { .. })), "{next:?}");
     }

@@ -331,7 +331,7 @@ static OWN: &[Key] = &[
             c.raw.seeds = v.to_string();
             Ok(())
         }),
-        "The peer addresses of other brokers of the cluster. A broker with an empty data directory joins their cluster; without this setting, or if it names only the broker itself, it founds a new one. It has an effect only with chronik.peer.listener.",
+        "The peer addresses of other brokers of the cluster. A broker with an empty data directory joins their cluster; without this setting, or if it names only the broker itself, it founds a new one. Without chronik.peer.listener, it is read as in a KRaft configuration.",
     ),
     key(
         "broker.session.timeout.ms",

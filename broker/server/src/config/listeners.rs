@@ -293,10 +293,16 @@ pub(super) fn peers(
     Ok((Some(PeerListener { bind, advertised }), others))
 }
 
-/// Whether the addresses, separated by commas, are not only of this machine.
-pub(super) fn names_other_machines(addresses: &str) -> bool {
-    let is_here = |host: &str| host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-    addresses.split(',').any(|address| HostPort::parse(address.trim()).is_ok_and(|it| !is_here(&it.host)))
+/// The listener with the first of the `names`, which are separated by commas. [`binds`] reports invalid `listeners`.
+pub(super) fn first_of(listeners: &str, names: &str) -> Option<Bind> {
+    let first = names.split(',').next()?;
+    addresses("listeners", listeners).ok()?.into_iter().find(|(name, _)| is_in(name, first))
+}
+
+/// The hosts in `advertised.listeners`. [`advertise`] reports an invalid value.
+pub(super) fn hosts_of(advertised: &str) -> Vec<String> {
+    let addresses = addresses("advertised.listeners", advertised).unwrap_or_default();
+    addresses.into_iter().map(|(_, address)| address.host).collect()
 }
 
 fn protocol_map(text: &str) -> Result<BTreeMap<String, String>, InvalidKey> {

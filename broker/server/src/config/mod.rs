@@ -14,6 +14,7 @@ mod environment;
 mod file;
 mod kafka;
 mod keys;
+mod kraft;
 mod listeners;
 mod memory;
 mod tier;
@@ -75,6 +76,8 @@ pub struct Config {
     pub peer_listener: Option<PeerListener>,
     /// Peer addresses of other brokers.
     pub seeds: Vec<HostPort>,
+    /// The seeds are the other voters of a KRaft configuration. If none of them has a cluster, the lowest id founds one.
+    pub is_kraft_voter: bool,
     pub tls: TlsPorts,
     pub authentication: Authentication,
     /// `None`: every client may do everything.
@@ -162,6 +165,8 @@ pub enum Source {
     Default,
     /// Not set, and raised because this key needs more than the default.
     Raised(&'static str),
+    /// Not set, and derived from this key of Kafka.
+    Derived(&'static str),
     /// Derived from the memory limit of the container.
     MemoryLimit,
     /// Taken from the running broker, when a configuration is only checked ([`Config::check`]).
@@ -177,6 +182,7 @@ impl fmt::Display for Source {
         match self {
             Source::Default => f.write_str("the default"),
             Source::Raised(key) => write!(f, "raised for {key}"),
+            Source::Derived(key) => write!(f, "derived from {key}"),
             Source::MemoryLimit => f.write_str("derived from the memory limit"),
             Source::RunningBroker => f.write_str("the running broker"),
             Source::File(path) => write!(f, "file {}", path.display()),
@@ -353,28 +359,7 @@ impl Config {
                 errors.push(ConfigError::BadValue { key: key.name.into(), value, origin: source, allowed });
             }
         }
-        if config.raw.peer_listener.is_none()
-            && let Some((seeds, _)) = values.set.remove(keys::SEEDS)
-        {
-            // Kafka's file for a single node has this key.
-            if listeners::names_other_machines(&seeds) {
-                config.warnings.push(format!(
-                    "{}={seeds} has no effect without chronik.peer.listener: this broker joins no cluster",
-                    keys::SEEDS
-                ));
-            }
-            values.without_effect.insert(keys::SEEDS.to_string(), seeds);
-        }
-        let voters = values
-            .without_effect
-            .get("controller.quorum.voters")
-            .filter(|voters| voters.trim_end_matches([',', ' ']).contains(','));
-        if voters.is_some() && config.raw.peer_listener.is_none() {
-            config.warnings.push(format!(
-                "controller.quorum.voters has no effect, so this broker is a cluster of its own; to form one cluster, set chronik.peer.listener on all brokers, and {} on all but the first",
-                keys::SEEDS
-            ));
-        }
+        kraft::apply(config, &mut values, process, &mut errors);
         config.raise(&mut values);
         if let Some(limit) = process.memory_limit {
             memory::fit(config, &mut values, limit);
@@ -382,6 +367,9 @@ impl Config {
         config.resolve(&values, process, &mut errors);
         if let Some(disk_bytes) = process.disk_bytes.and_then(|disk_bytes| disk_bytes(&config.wal_dir)) {
             memory::fit_wal(config, &mut values, disk_bytes);
+        }
+        if config.is_kraft_voter {
+            values.without_effect.remove(kraft::CONTROLLER_LISTENERS);
         }
         tier::check(config, &mut values, &mut errors);
         config.tls = tls::load(config, &mut values, &mut errors);
@@ -481,7 +469,7 @@ impl Config {
             let (value, origin) = values.get(key);
             errors.push(ConfigError::BadValue { key: key.into(), value, origin, allowed: why });
         };
-        let controllers = values.without_effect.get("controller.listener.names").map_or("", String::as_str);
+        let controllers = values.without_effect.get(kraft::CONTROLLER_LISTENERS).map_or("", String::as_str);
         let mut wrong = Vec::new();
         let binds = listeners::binds(&self.raw.listeners, &self.raw.protocols, controllers, &mut wrong);
         self.listeners = match &self.placement_dir {

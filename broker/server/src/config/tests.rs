@@ -1,6 +1,8 @@
 use std::collections::BTreeMap;
 use std::io::Write as _;
 
+use chronik_storage::directory::identity::{self, DirIdentity};
+
 use super::*;
 
 fn process(pairs: &[(&str, &str)]) -> ProcessContext {
@@ -470,9 +472,58 @@ fn a_broker_id_of_minus_one_is_not_set() {
     assert_eq!(properties("node.id=-1").unwrap().broker_id, BrokerId(1));
 }
 
+/// The file of the second node of a KRaft cluster, with more lines.
+fn kraft(more: &str) -> Config {
+    let node =
+        "node.id=2\nlisteners=PLAINTEXT://:9092,CONTROLLER://:9093\ncontroller.listener.names=CONTROLLER";
+    properties(&format!("{node}\n{more}")).unwrap()
+}
+
+const VOTERS: &str = "controller.quorum.voters=1@a:9093, 2@b:9093,3@c:9093";
+
 #[test]
-fn a_broker_that_ignores_other_voters_says_so() {
-    let warnings = |voters| properties(&format!("controller.quorum.voters={voters}")).unwrap().warnings;
-    assert_eq!(warnings("1@kafka:9093"), [""; 0]);
-    assert!(warnings("1@a:9093,2@b:9093")[0].contains("a cluster of its own"));
+fn the_voters_of_kraft_become_the_seeds() {
+    for (more, advertised) in [
+        (VOTERS, "b:9093"),
+        ("controller.quorum.bootstrap.servers=a:9093,this:9093,c:9093", "this:9093"),
+        (
+            "controller.quorum.bootstrap.servers=a:9093,b:9093,c:9093\nadvertised.listeners=PLAINTEXT://b:9092",
+            "b:9093",
+        ),
+    ] {
+        let c = kraft(more);
+        let peer = c.peer_listener.unwrap();
+        assert_eq!((peer.bind.host.as_str(), peer.bind.port), ("", 9093));
+        assert_eq!(peer.advertised.to_string(), advertised);
+        assert_eq!(Vec::from_iter(c.seeds.iter().map(ToString::to_string)), ["a:9093", "c:9093"]);
+        assert!(c.is_kraft_voter && c.expected_brokers == 3);
+        assert!(c.warnings.is_empty() && c.without_effect.is_empty(), "{:?}", c.without_effect);
+    }
+    assert!(!kraft(&format!("{VOTERS}\nchronik.peer.listener=b:1")).is_kraft_voter);
+}
+
+#[test]
+fn a_broker_that_ignores_other_voters_says_why() {
+    for alone in ["controller.quorum.voters=2@kafka:9093", "controller.quorum.voters=1@localhost:9093"] {
+        let c = kraft(alone);
+        assert!(c.peer_listener.is_none() && c.warnings.is_empty(), "{alone}");
+    }
+    let used = tempfile::tempdir().unwrap();
+    let (data, _) = identity::open(used.path(), used.path(), None, BrokerId(2)).unwrap();
+    identity::store(used.path(), &DirIdentity { bootstrapped: true, ..data }).unwrap();
+    for (more, why) in [
+        ("controller.quorum.voters=1@a:9093".to_string(), "does not name this broker"),
+        ("controller.quorum.bootstrap.servers=a:9093,c:9093".to_string(), "does not name this broker"),
+        ("controller.quorum.voters=1@a:9093;2@b:9093".to_string(), "is not a host"),
+        (format!("{VOTERS}\nlistener.security.protocol.map=CONTROLLER:SSL"), "chronik.peer.tls=required"),
+        (format!("{VOTERS}\nlog.dirs={}", used.path().display()), "created without these voters"),
+    ] {
+        let c = kraft(&more);
+        assert!(c.peer_listener.is_none() && c.seeds.is_empty(), "{more}");
+        assert!(
+            c.warnings[0].contains("a cluster of its own") && c.warnings[0].contains(why),
+            "{:?}",
+            c.warnings
+        );
+    }
 }

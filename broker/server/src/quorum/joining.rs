@@ -12,7 +12,7 @@ use super::waiting::WaitLog;
 use crate::peer::{PeerError, PeerRequest, PeerResponse, Peers, Reason};
 
 /// The pause after all seeds were asked.
-const RETRY: Duration = Duration::from_millis(500);
+pub(super) const RETRY: Duration = Duration::from_millis(500);
 /// A broker that can start without its seeds does not wait for them longer than this.
 const SEED_LIMIT: Duration = Duration::from_secs(1);
 

@@ -10,6 +10,7 @@
 
 mod disk;
 mod election;
+mod founding;
 mod inspection;
 mod joining;
 mod log;
@@ -27,6 +28,7 @@ mod waiting;
 mod wal;
 
 pub use disk::{DiskWal, DiskWalError};
+pub use founding::is_founder;
 pub use inspection::{Dirs, DiskReport, Disks, InspectError, Mismatch, StoppedDisk};
 pub use joining::{CurrentSeeds, JoinError, Seeds, join_cluster};
 pub use machine::Publisher;

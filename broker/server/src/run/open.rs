@@ -44,7 +44,7 @@ use crate::metrics::Metrics;
 use crate::net::listener::{bind, listen};
 use crate::peer::{Introduction, PEER_LISTENER, Part, Peers};
 use crate::placement::{self, Placement, PlacementWatcher};
-use crate::quorum::{DiskWal, MetadataStore, QuorumError, QuorumOptions, Seeds, join_cluster};
+use crate::quorum::{DiskWal, MetadataStore, QuorumError, QuorumOptions, Seeds, is_founder, join_cluster};
 use crate::replication::Replication;
 use crate::sasl::new_users;
 use crate::tier::{self, Tier};
@@ -94,13 +94,15 @@ pub(super) async fn open(
     if let Some(peers) = &peers
         && !data_id.bootstrapped
         && !seeds.addresses.is_empty()
+        && !founds_for_voters(&config, health, peers, &seeds, &data_id).await
     {
         join_seeds(&config, health, peers, &mut seeds, &mut data_id, &mut wal_id).await?;
     }
     let seeds = seeds.addresses;
     let store = Arc::new(Store::open(config.tier.clone(), metrics.tier.store.clone()));
     let founds = !data_id.bootstrapped && data_id.generation == 0;
-    let restore = if founds { tier::choose_source(&store, &config.restore).await? } else { None };
+    let restore =
+        if founds { tier::choose_source(&store, &config.restore, &data_id.cluster_id).await? } else { None };
     let wal_setup = choose_wal_setup(&config, metrics).await?;
     let startup = Startup {
         config: &config,
@@ -439,6 +441,7 @@ fn follow_metadata(metadata: &MetadataStore, logs: &Arc<LogManager>, opened_with
 /// lost, and never leads to a second cluster.
 fn store_bootstrapped(config: &Config, data: &mut DirIdentity, wal: &mut DirIdentity) -> Result<()> {
     (data.bootstrapped, wal.bootstrapped) = (true, true);
+    data.is_kraft_voter = config.is_kraft_voter;
     identity::store(&config.wal_dir, wal)?;
     identity::store(&config.data_dir, data)?;
     Ok(())
@@ -475,6 +478,23 @@ async fn listen_to_peers(
         security_protocol: SecurityProtocol::Plaintext,
     };
     Ok(Some((peers, registered)))
+}
+
+/// Whether this broker, whose disk is empty, founds the cluster for all voters of a KRaft configuration.
+async fn founds_for_voters(
+    config: &Config,
+    health: &Health,
+    peers: &Arc<Peers>,
+    voters: &Seeds,
+    data: &DirIdentity,
+) -> bool {
+    // A disk with a generation has begun to join a cluster.
+    if !config.is_kraft_voter || data.generation > 0 {
+        return false;
+    }
+    let founds = is_founder(peers, &voters.addresses, |why| health.unmet("joined", why)).await;
+    health.met("joined");
+    founds
 }
 
 /// Joins the cluster of the seeds with an empty disk, which then belongs to that cluster.

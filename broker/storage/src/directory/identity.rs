@@ -35,6 +35,9 @@ pub struct DirIdentity {
     /// Tells this broker's successive disks apart in the metadata quorum. Assigned when the disk joins; 0 if it founded the cluster.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub generation: u32,
+    /// Whether its cluster was formed by the voters of a KRaft configuration.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_kraft_voter: bool,
 }
 
 fn is_zero(generation: &u32) -> bool {
@@ -220,6 +223,7 @@ fn format(
         paired_with,
         bootstrapped: false,
         generation: 0,
+        is_kraft_voter: false,
     };
     let (data, wal) = (identity("data", data_uuid, wal_uuid), identity("wal", wal_uuid, data_uuid));
     store(wal_dir, &wal)?;

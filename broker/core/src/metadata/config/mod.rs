@@ -24,10 +24,10 @@ pub use describe::{
     ConfigEntry, ConfigSynonym, describe_broker, describe_broker_default, describe_group,
     describe_subscription, describe_topic,
 };
-pub use resolve::broker_value_of;
 pub use resolve::{
     DEFAULT_FACTOR, MIN_IN_SYNC, Resolver, StoredCompression, ThrottledPartitions, TimestampType,
-    TopicConfig, UNCLEAN_ELECTION, broker_value, broker_values, min_in_sync, topic_fallbacks,
+    TopicConfig, UNCLEAN_ELECTION, broker_value, broker_value_of, broker_values, min_in_sync,
+    overruled_settings, topic_fallbacks,
 };
 pub use table::{
     BROKER_SETTINGS, BrokerSetting, Check, DELETION_PROTECTION, TOPIC_SETTINGS, TopicSetting, Update,

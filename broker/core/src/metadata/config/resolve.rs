@@ -148,6 +148,8 @@ pub fn broker_values<'a>(
     let set = |resource: &ConfigResource| image.config(resource).and_then(|c| c.get(setting.name));
     let fixed = image.local().settings.get(setting.name);
     let fixed = fixed.filter(|value| setting.check.check(setting.name, value).is_ok());
+    // Several brokers share this setting, so the file of one does not count: see `min_in_sync`.
+    let fixed = fixed.filter(|_| setting.name != MIN_IN_SYNC || image.disk_generations().is_empty());
     [
         (set(&own), ConfigSource::DynamicBroker),
         (set(&ConfigResource::BrokerDefault), ConfigSource::DynamicDefaultBroker),
@@ -156,6 +158,27 @@ pub fn broker_values<'a>(
     .into_iter()
     .filter_map(|(value, source)| Some((value?.as_str(), source)))
     .chain([(default_of(image, setting), ConfigSource::Default)])
+}
+
+/// A warning for each setting in the configuration of the broker that holds the image whose value is not the one in effect.
+pub fn overruled_settings(image: &MetadataImage) -> Vec<String> {
+    let warning = |(name, configured): (&String, &String)| {
+        let (value, source) = broker_value(image, broker_setting(name)?);
+        let (scope, flag) = match source {
+            ConfigSource::DynamicBroker => ("this broker", format!("--broker {}", image.local().broker_id)),
+            ConfigSource::Default if name == MIN_IN_SYNC => {
+                ("the cluster by default", "--cluster".to_string())
+            }
+            ConfigSource::DynamicDefaultBroker => ("the cluster", "--cluster".to_string()),
+            _ => return None,
+        };
+        (value != configured).then(|| {
+            format!(
+                "{name}={configured} in the configuration has no effect, because {value} is set for {scope}. To use it, run `chronik configs alter {flag} --config {name}={configured}`"
+            )
+        })
+    };
+    image.local().settings.iter().filter_map(warning).collect()
 }
 
 /// The default of a setting. With safe defaults, the replication factor and `min.insync.replicas` depend on the number
