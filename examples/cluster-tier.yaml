@@ -15,7 +15,9 @@ spec:
     region: eu-central-1
     secretName: tier-keys
     allTopics: true
-  # To restore a lost cluster, apply this file with its status.clusterId:
+  # If the cluster is lost, applying this file again restores its newest backup:
+  # restoreChoice: Newest
+  # Or restore any cluster by its status.clusterId, also to an earlier time:
   # restoreFrom: 3q2PDKHuTUqvcxJM-WVxsA
   # restoreAt: "2026-12-27T09:00:00Z"
   config:

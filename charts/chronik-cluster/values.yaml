@@ -126,7 +126,7 @@ tier: {}
 restoreFrom: ""
 # -- Restores the newest backup at or before this time, such as `2026-11-23T15:04:05Z`.
 restoreAt: ""
-# -- If this release was already restored from `restoreFrom`: whether to restore the `Newest` successor of that cluster, or the `Exact` id.
+# -- If this release was already restored from `restoreFrom`: whether to restore the `Newest` successor of that cluster, or the `Exact` id. Without `restoreFrom`, `Newest` restores the newest backup of this release, if there is one.
 restoreChoice: ""
 
 # -- Broker settings, Kafka's and Chronik's own. Live settings are applied without a restart, all others

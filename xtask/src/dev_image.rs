@@ -13,9 +13,9 @@ use anyhow::{Context, Result};
 use chronik_rig::process::Run;
 use chronik_rig::system::{Missing, NAMESPACES, RUNC, skip};
 use chronik_rig::workspace::{build, succeed, target_dir};
+use containers::Host;
 
 use crate::images::{self, Programs};
-use containers::Host;
 
 /// With these, the network, the mounts and the processes of the test end with it.
 const OWN_NAMESPACES: [&str; 6] = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];

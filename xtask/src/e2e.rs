@@ -47,9 +47,9 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let this = std::env::current_exe()?;
     let dir = target.join("e2e");
     let images = dir.join("images");
-    succeed(
-        Command::new(&this).current_dir(root).arg("images").arg(&images).arg("--bin-dir").arg(&binaries),
-    )?;
+    let mut build = Command::new(&this);
+    build.current_dir(root).arg("images").arg(&images).arg("--bin-dir").arg(&binaries);
+    succeed(build.args(["--only", "broker", "--only", "operator", "--only", "e2e"]))?;
     let mut run = Command::new(&tests);
     run.current_dir(root).env("CHRONIK_XTASK", this).arg("run").args(&args.scenarios);
     run.arg("--root").arg(root).arg("--dir").arg(&dir).arg("--images").arg(images);

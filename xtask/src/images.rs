@@ -14,10 +14,9 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use chronik_rig::workspace::{profile_dir, succeed};
-use serde_json::json;
-
 pub use oci::sha256_of_file;
 use rootfs::{RootFs, USER};
+use serde_json::json;
 
 /// Build the container images as OCI tar files, without a container engine.
 #[derive(clap::Args)]
@@ -201,9 +200,10 @@ pub fn strip(program: &Path, to: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::collections::BTreeMap;
     use std::io::Read as _;
+
+    use super::*;
 
     fn entries(file: &Path) -> BTreeMap<String, (tar::Header, Vec<u8>)> {
         let mut archive = tar::Archive::new(std::fs::File::open(file).unwrap());

@@ -1,7 +1,9 @@
 //! `cargo xtask`: runs all of the project's tasks. CI uses the same commands.
 
+mod arm64;
 mod charts;
 mod crash;
+mod dev_image;
 mod e2e;
 mod failover;
 mod fuzz;
@@ -70,8 +72,12 @@ enum Task {
     Shapes(shapes::Args),
     /// Build the container images as OCI tar files, without a container engine.
     Images(images::Args),
-    /// Build a release: charts, images, the kubectl plugin, an SBOM and checksums.
+    /// Test the image chronik-dev under runc, as Testcontainers and Compose start it.
+    DevImage(dev_image::Args),
+    /// Build a release: charts, images, the broker, the kubectl plugin, an SBOM and checksums.
     Release(release::Args),
+    /// Build the broker for arm64, and test it under QEMU.
+    Arm64(arm64::Args),
     /// Generate the tables in the READMEs of the charts, or check charts and documents.
     Charts(charts::Args),
     /// Test the alerts of the operator's chart with promtool.
@@ -115,7 +121,9 @@ fn run(task: &Task) -> Result<()> {
         Task::Seeds(args) => seeds::run(&root, args),
         Task::Shapes(args) => shapes::run(&root, args),
         Task::Images(args) => images::run(&root, args),
+        Task::DevImage(args) => dev_image::run(&root, args),
         Task::Release(args) => release::run(&root, args),
+        Task::Arm64(args) => arm64::run(&root, args),
         Task::Charts(args) => charts::run(&root, args),
         Task::Alerts(args) => monitoring::alerts(&root, args),
         Task::Page(args) => monitoring::page(&root, args),

@@ -10,9 +10,9 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use chronik_rig::conda::HELM;
 use chronik_rig::system::on_path;
+use sbom::Sbom;
 
 use crate::images::{self, IMAGES, Image, sha256_of_file};
-use sbom::Sbom;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The programs that are also files of their own: package, program, file. The operator is the kubectl plugin, too.

@@ -144,6 +144,8 @@ struct Row {
     end: Option<i64>,
     /// The lag of a share group. It does not follow from the offsets, since records are not acknowledged in order.
     share_lag: Option<i64>,
+    /// The start of the log, if a consumer group has no committed offset.
+    start: Option<i64>,
     member: Option<usize>,
 }
 
@@ -166,6 +168,11 @@ async fn describe(client: &mut Client, id: &str, json: bool, out: &mut impl Writ
             .get(client, async |client| client.list_offset(topic, *partition, Position::Latest).await)
             .await;
     }
+    for ((topic, partition), row) in &mut rows {
+        if row.offset.is_none() && row.end.is_some() && !is_share_group(&group) {
+            row.start = client.list_offset(topic, *partition, Position::Earliest).await.ok();
+        }
+    }
     match json {
         true => Ok(writeln!(out, "{:#}", as_json(&group, &rows))?),
         false => show(&group, &rows, out),
@@ -187,6 +194,11 @@ fn is_share_group(group: &Group) -> bool {
 /// The number of records that the group has not read yet.
 fn lag(row: &Row) -> Option<i64> {
     row.share_lag.or(row.offset.zip(row.end).map(|(offset, end)| (end - offset).max(0)))
+}
+
+/// The greatest possible lag without a committed offset. Only the consumer knows where it has begun.
+fn uncommitted_records(row: &Row) -> Option<i64> {
+    row.start.zip(row.end).map(|(start, end)| (end - start).max(0))
 }
 
 fn as_json(group: &Group, rows: &BTreeMap<(String, i32), Row>) -> Value {
@@ -214,6 +226,7 @@ fn as_json(group: &Group, rows: &BTreeMap<(String, i32), Row>) -> Value {
             "offset": row.offset,
             "end": row.end,
             "lag": lag(row),
+            "uncommitted_records": uncommitted_records(row),
             "member": member.map(|member| &member.id),
         })
     });
@@ -272,7 +285,7 @@ fn show(group: &Group, rows: &BTreeMap<(String, i32), Row>, out: &mut impl Write
             partition.to_string(),
             number(row.offset),
             number(row.end),
-            number(lag(row)),
+            uncommitted_records(row).map_or_else(|| number(lag(row)), |records| format!("<={records}")),
             member.map_or("-".to_owned(), name),
             member.map_or("-".to_owned(), |member| member.host.clone()),
         ]);
@@ -476,8 +489,14 @@ mod tests {
     fn a_group_is_shown_with_lag_and_members() {
         let group = group(vec![member("m-1", None, &[0]), member("m-2", Some("one"), &[])]);
         let rows = BTreeMap::from([
-            (("t".to_owned(), 0), Row { offset: Some(5), end: Some(9), share_lag: None, member: Some(0) }),
-            (("t".to_owned(), 1), Row { offset: None, end: Some(9), share_lag: None, member: None }),
+            (
+                ("t".to_owned(), 0),
+                Row { offset: Some(5), end: Some(9), share_lag: None, start: None, member: Some(0) },
+            ),
+            (
+                ("t".to_owned(), 1),
+                Row { offset: None, end: Some(9), share_lag: None, start: None, member: None },
+            ),
         ]);
         assert_eq!(
             shown(&group, &rows),
@@ -487,6 +506,16 @@ mod tests {
              t      1          -       9    -    -       -\n\
              -      -          -       -    -    one     10.0.0.1\n"
         );
+    }
+
+    #[test]
+    fn a_partition_without_a_commit_has_a_greatest_possible_lag() {
+        let group = group(vec![member("m-1", None, &[0])]);
+        let row = Row { start: Some(2), end: Some(9), member: Some(0), ..Row::default() };
+        let rows = BTreeMap::from([(("t".to_owned(), 0), row)]);
+        assert!(shown(&group, &rows).ends_with("t      0          -       9    <=7  m-1     10.0.0.1\n"));
+        let partition = &as_json(&group, &rows)["partitions"][0];
+        assert_eq!((&partition["lag"], &partition["uncommitted_records"]), (&Value::Null, &json!(7)));
     }
 
     #[test]
@@ -505,7 +534,7 @@ mod tests {
         let group = group(vec![member("m-1", None, &[0])]);
         let rows = BTreeMap::from([(
             ("t".to_owned(), 0),
-            Row { offset: Some(5), end: Some(9), share_lag: None, member: Some(0) },
+            Row { offset: Some(5), end: Some(9), share_lag: None, start: None, member: Some(0) },
         )]);
         let shown = as_json(&group, &rows);
         assert_eq!(
@@ -525,7 +554,7 @@ mod tests {
         group.epochs = Some(GroupEpochs { group: 7, assignment: 6 });
         group.members[0].progress = way(6, &[0], false);
         group.members[1].progress = way(5, &[1], true);
-        let row = |offset| Row { share_lag: None, offset, end: Some(9), member: Some(0) };
+        let row = |offset| Row { share_lag: None, start: None, offset, end: Some(9), member: Some(0) };
         let rows = BTreeMap::from([(("t".to_owned(), 0), row(Some(5))), (("t".to_owned(), 1), row(None))]);
         assert_eq!(
             shown(&group, &rows),

@@ -12,8 +12,7 @@ use chronik_protocol::ids::{DiskUuid, WalPosition};
 use chronik_storage::directory::{durable, identity};
 use chronik_storage::upkeep::checkpoints;
 use chronik_storage::upkeep::checkpoints::CHECKPOINT_FILE;
-use chronik_storage::wal::engine::{self, EngineChoice};
-use chronik_storage::wal::{files, probe};
+use chronik_storage::wal::{Engine, EngineChoice, choice, files, probe};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -79,9 +78,9 @@ pub fn run(args: WalArgs) -> Result<()> {
 
 fn measure(dir: &Path, out: &mut impl Write) -> Result<()> {
     let place = || format!("cannot measure in {}", dir.display());
-    let mut engines = vec![engine::choose(EngineChoice::Auto).map_err(anyhow::Error::msg)?];
-    if engines[0].0 == engine::Engine::IoUring {
-        engines.push((engine::Engine::Pwrite, "for comparison".to_string()));
+    let mut engines = vec![choice::choose(EngineChoice::Auto, dir).map_err(anyhow::Error::msg)?];
+    if engines[0].0 == Engine::IoUring {
+        engines.push((Engine::Pwrite, "for comparison".to_string()));
     }
     for (engine, why) in engines {
         writeln!(out, "engine {engine} ({why})")?;

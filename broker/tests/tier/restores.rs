@@ -133,6 +133,20 @@ async fn a_cluster_that_was_restored_under_the_same_name_needs_a_choice() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_same_settings_found_a_cluster_and_restore_its_newest_backup() -> Result<()> {
+    let newest = "chronik.restore.name: shop/main\nchronik.restore.choice: newest";
+    let (store, old, _) = start(1, newest).await?;
+    write(&old, "t", 0..1).await?;
+    let id = await_recovery_point(&store).await?;
+    drop(old);
+    let new = Cluster::new(1, &settings(store.path(), newest))?;
+    expect_records(&mut new.client().await?, "t", 0..1).await?;
+    let cluster = new.running[&1].response("/v1/cluster")?;
+    ensure!(cluster.contains(&format!(r#""restoredFrom":["{id}"]"#)), "{cluster}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_offset_that_one_restore_has_set_back_stays_so_in_the_next() -> Result<()> {
     let (store, old, mut client) = start(1, ALL).await?;
     write(&old, "t", 0..1).await?;

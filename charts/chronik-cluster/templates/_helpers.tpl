@@ -103,8 +103,11 @@ tolerations:
 {{- end }}
 securityContext:
   runAsNonRoot: true
+  {{- /* OpenShift assigns user and group, and rejects pods that name others. */}}
+  {{- if not (.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
   runAsUser: 10001
   runAsGroup: 10001
+  {{- end }}
   seccompProfile:
     type: RuntimeDefault
 {{- end }}

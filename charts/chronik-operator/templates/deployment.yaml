@@ -40,7 +40,6 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [chronik-operator]
           args:
-            - --listen=0.0.0.0:8080
             - --broker-image={{ include "chronik-operator.image" .Values.brokerImage }}
             - --cluster-domain={{ .Values.clusterDomain }}
             - --lease-name={{ .Values.leaseName }}
@@ -57,6 +56,10 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
+            - name: POD_IP
+              valueFrom:
+                fieldRef:
+                  fieldPath: status.podIP
             - name: CHRONIK_OPERATOR_LOG
               value: {{ .Values.log | quote }}
           ports:

@@ -22,15 +22,30 @@ pub struct Package {
     programs: &'static [&'static str],
 }
 
+pub const ACTIONLINT: Package = Package {
+    file: "actionlint-1.7.12-h8bc977c_0.conda",
+    sha256: "1fff5ee0d83045ef90104ca83f52b4c44feb4ab2036fc7903fe9733f50721209",
+    programs: &["actionlint -version"],
+};
 pub const CARGO_DENY: Package = Package {
     file: "cargo-deny-0.19.0-hb17b654_0.conda",
     sha256: "2fde7b941f0dbffabd1bbf73bd28bc7f68b122b3aa096fb8da26feca76000ce8",
     programs: &["cargo-deny --version"],
 };
+pub const DOCKER_COMPOSE: Package = Package {
+    file: "docker-compose-5.5.1-hfc2019e_0.conda",
+    sha256: "3e0d851dd1a79de75ae7b07d4821179dac2724d870a76b207a6832670bec1bc0",
+    programs: &["docker-compose version"],
+};
 pub const GO: Package = Package {
     file: "go-1.26.3-h1a1113d_0.conda",
     sha256: "79ca91d63d14f0eb151a6e3e199b880e277e8485083f7001321b6c3178f877da",
     programs: &["go version"],
+};
+pub const HELM: Package = Package {
+    file: "kubernetes-helm-3.19.0-h519d9b9_0.conda",
+    sha256: "fe3c66055645592d83f85603ad03392cb1df5fa205786f6b3dd5e8548009a899",
+    programs: &["helm version --short"],
 };
 pub const SEAWEEDFS: Package = Package {
     file: "seaweedfs-4.18-hfc2019e_0.conda",
@@ -58,11 +73,7 @@ pub const KUBERNETES: [Package; 6] = [
         sha256: "1d64241b9bc5bd6513094543b98e19ce80918b9df392cee6e001aebaafadcc8e",
         programs: &["kubectl version --client"],
     },
-    Package {
-        file: "kubernetes-helm-3.19.0-h519d9b9_0.conda",
-        sha256: "fe3c66055645592d83f85603ad03392cb1df5fa205786f6b3dd5e8548009a899",
-        programs: &["helm version --short"],
-    },
+    HELM,
     Package {
         file: "etcd-3.4.16-ha8f183a_0.tar.bz2",
         sha256: "0ecaf7feef2caa0eb0d9f7fb5054c40a54d269167020ec870f8697617361e8a4",

@@ -20,10 +20,11 @@ pub const DOWNLOADS: [Program; 2] = [("curl", "curl"), ("python3", "python3")];
 /// Debian's Python comes without this module, and cannot make virtual environments then.
 pub const PYTHON_VENV: Program = ("ensurepip", "python3-venv");
 pub const NAMESPACES: [Program; 2] = [("ip", "iproute2"), ("nsenter", "util-linux")];
+pub const RUNC: Program = ("runc", "runc");
 /// For the nodes of a Kubernetes cluster.
 pub const NODES: [Program; 6] = [
     ("containerd", "containerd"),
-    ("runc", "runc"),
+    RUNC,
     ("conntrack", "conntrack"),
     ("iptables", "iptables"),
     ("gcc", "gcc"),

@@ -94,7 +94,7 @@ async fn usage(
     .await
 }
 
-/// Checks that the API server accepts every file in `examples/`.
+/// Checks that the API server accepts every file in `examples/`, except those for Compose.
 async fn examples(stage: &Stage, figures: &Figures) -> Result<()> {
     let mut files = Vec::new();
     let mut dirs = vec![stage.root.join("examples")];
@@ -102,6 +102,7 @@ async fn examples(stage: &Stage, figures: &Figures) -> Result<()> {
         for entry in std::fs::read_dir(&dir).with_context(|| dir.display().to_string())? {
             let path = entry?.path();
             match path.extension().and_then(|extension| extension.to_str()) {
+                _ if path.ends_with("compose") => {}
                 _ if path.is_dir() => dirs.push(path),
                 Some("yaml" | "yml") => files.push(path),
                 _ => {}

@@ -96,7 +96,7 @@ pub const ALL: [Scenario; 22] = [
     scenario!(pools, "roles and WAL volumes; a pool replaces another"),
     scenario!(waiting, "maintenance windows, too few brokers, and the kubectl plugin"),
     scenario!(fields, "load balancers, the pod template, default resources"),
-    scenario!(passthrough, "listeners of the types ingress and route"),
+    scenario!(passthrough, "listeners of the types ingress, route and tlsroute"),
     scenario!(securing, "a running cluster is secured under load, and goes back"),
     scenario!(lockdown, "a cluster from the chart gives up its plaintext listeners"),
     scenario!(upgrade, "from older charts, operator and broker; nothing restarts unasked"),

@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use chronik_service::http_client::{self, HttpError};
+pub use links::Links;
+pub use messages::*;
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Method, StatusCode};
 use rustls::pki_types::CertificateDer;
@@ -21,8 +23,6 @@ use tokio::net::TcpStream;
 
 use super::tls::{OperatorTls, SERVER_NAME};
 use crate::metrics::Metrics;
-pub use links::Links;
-pub use messages::*;
 
 /// The admin server's port in every pod.
 pub const ADMIN_PORT: u16 = 9644;

@@ -16,13 +16,9 @@ use super::apply::act::Actor;
 use super::apply::identity::ClusterId;
 use super::apply::{self, Apply, identity, live, scale_request, secrets};
 use super::blocker::Blocker;
-use super::build::old_listeners;
-use super::build::{self, Objects};
-use super::desired::placement;
-use super::desired::settings;
-use super::desired::storage;
-use super::desired::template;
+use super::build::{self, Objects, old_listeners};
 use super::desired::tier::{guard, restore};
+use super::desired::{ip_families, placement, settings, storage, template};
 use super::names::{self, DISK_UUID, NEEDS_SHARE, Names, without_config_file};
 use super::observe::Observed;
 use super::observed::facts::{Facts, PodFacts};
@@ -421,7 +417,10 @@ impl Reconciler<'_> {
     }
 
     fn input<'b>(&'b self, image: &'b str, disruptable: bool) -> build::Input<'b> {
+        let mut pods = self.facts.pods.values().map(PodFacts::of);
         build::Input {
+            has_unready_sidecar: pods.any(|pod| pod.ready && pod.unready_sidecar.is_some()),
+            listens_on_ipv6: ip_families::listens_on_ipv6(&self.cluster.spec, &self.ctx.options, &self.facts),
             cluster: &self.cluster,
             names: &self.names,
             cluster_id: self.outcome.cluster_id.as_deref().unwrap_or_default(),

@@ -12,23 +12,23 @@ mod tier;
 
 use std::collections::BTreeMap;
 
+pub use ip_families::{IpFamily, IpFamilyPolicy};
 use k8s_openapi::api::core::v1::LocalObjectReference;
 use kube::{CustomResource, KubeSchema};
-use schemars::transform::{RecursiveTransform, Transform};
-use schemars::{JsonSchema, Schema, SchemaGenerator};
-use serde::{Deserialize, Serialize};
-
-use super::{ExtraMetadata, settings};
-pub use ip_families::{IpFamily, IpFamilyPolicy};
 pub use listener::{Listener, ListenerType, ParentRef};
 pub use operation::{Operation, OperationKind, Step};
 pub use operations::{Day, DisruptionBudget, OnNodeLost, Restart, Rollout, Unavoidable, Window};
 pub use pool::{AntiAffinity, PodTemplate, Pool, ProbeTiming, Role, Storage, Volume};
+use schemars::transform::{RecursiveTransform, Transform};
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 pub use security::{
     Authentication, AuthenticationType, Authorization, Certificates, ListenerTls, OAuth, SecurityStatus,
 };
+use serde::{Deserialize, Serialize};
 pub use status::{BrokerStatus, ChronikClusterStatus, LeaseStatus, ListenerStatus, MinimumSize};
 pub use tier::{RestoreChoice, Tier, TierIdentity};
+
+use super::{ExtraMetadata, settings};
 
 /// Desired state of the cluster.
 #[derive(CustomResource, KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -77,8 +77,8 @@ pub use tier::{RestoreChoice, Tier, TierIdentity};
     .message("a setting that the operator derives from other fields (ids, listeners, directories, WAL engine and profiles, admin server) cannot be set in config"))]
 #[x_kube(validation = Rule::new(format!("({}) && (!has(dyn(self).config) || dyn(self).config[?'authorizer.class.name'].orValue('') == '')", settings::lacks(&["chronik.peer.tls"]))).field_path(".config")
     .message("authorizer.class.name and chronik.peer.tls cannot be set in config: use authorization, and tls of a listener"))]
-#[x_kube(validation = Rule::new("!has(self.restoreFrom) || has(self.tier)").message("restoreFrom needs tier, with the store of that cluster"))]
-#[x_kube(validation = Rule::new("has(self.restoreFrom) || !(has(self.restoreAt) || has(self.restoreChoice))").message("restoreAt and restoreChoice need restoreFrom"))]
+#[x_kube(validation = Rule::new("!(has(self.restoreFrom) || has(self.restoreChoice)) || has(self.tier)").message("a restore needs tier, with the store of the old cluster"))]
+#[x_kube(validation = Rule::new("has(self.restoreFrom) || (has(self.restoreChoice) ? self.restoreChoice == 'Newest' : !has(self.restoreAt))").message("restoreAt needs restoreFrom or restoreChoice: Newest, and restoreChoice: Exact needs restoreFrom"))]
 pub struct ChronikClusterSpec {
     /// Broker image. Default: the operator's default broker image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -170,7 +170,8 @@ pub struct ChronikClusterSpec {
     #[schemars(extend("format" = "date-time"))]
     pub restore_at: Option<String>,
     /// Needed if a ChronikCluster of this name was already restored from `restoreFrom`: `Newest` restores the latest of
-    /// those restored clusters, `Exact` the cluster with exactly that id.
+    /// those restored clusters, `Exact` the cluster with exactly that id. Without `restoreFrom`, `Newest` restores the
+    /// newest backup of a ChronikCluster with this namespace and name, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_choice: Option<RestoreChoice>,
     /// Broker settings, Kafka's and Chronik's own: strings, numbers, booleans or lists. Live settings are applied without a

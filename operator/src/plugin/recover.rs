@@ -29,7 +29,8 @@ const END_OF_PLAN: &str = "Nothing was written.";
 /// What `chronik quorum inspect` says of an empty volume.
 const UNUSED: [&str; 2] = ["not the data directory of a broker", "No such file or directory"];
 /// The reasons of the condition Ready with which the operator leaves the StatefulSets as they are.
-const NOT_APPLIED: [&str; 4] = ["InvalidConfig", "SecretUnusable", "ImageTooOld", "ApplyRefused"];
+const NOT_APPLIED: [&str; 5] =
+    ["InvalidConfig", "SecretUnusable", "ImageTooOld", "ApplyRefused", "TierInUse"];
 
 #[derive(clap::Args)]
 pub struct Args {

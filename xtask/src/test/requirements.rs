@@ -5,9 +5,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, bail, ensure};
-use chronik_rig::conda::{CARGO_DENY, GO, KUBERNETES, Package, SEAWEEDFS};
+use chronik_rig::conda::{ACTIONLINT, CARGO_DENY, DOCKER_COMPOSE, GO, HELM, KUBERNETES, Package, SEAWEEDFS};
 use chronik_rig::system::{
-    DOWNLOADS, JAVA, KCAT, KEYTOOL, Missing, NAMESPACES, NODES, OPENSSL, PYTHON_VENV, Program, on_path,
+    DOWNLOADS, JAVA, KCAT, KEYTOOL, Missing, NAMESPACES, NODES, OPENSSL, PYTHON_VENV, Program, RUNC, on_path,
     skip_named,
 };
 use chronik_rig::workspace::succeed;
@@ -23,7 +23,9 @@ const WITH_CLIENTS: [&str; 3] = ["clients", "tier", "share"];
 fn obstacle(step: &Step) -> Option<String> {
     match step.name {
         "crash" => chronik_faultfs::mount::unavailable(),
-        "e2e" | "failover" => (!rustix::process::geteuid().is_root()).then(|| "needs root".to_owned()),
+        "e2e" | "failover" | "image" => {
+            (!rustix::process::geteuid().is_root()).then(|| "needs root".to_owned())
+        }
         _ => None,
     }
 }
@@ -43,12 +45,14 @@ pub fn possible(steps: Vec<&'static Step>) -> Result<Vec<&'static Step>> {
 fn programs(step: &Step) -> Vec<Program> {
     match step.name {
         "unit" => vec![OPENSSL, KEYTOOL],
-        name if name == "lints" || WITH_KAFKA.contains(&name) => JAVA.to_vec(),
+        "lints" => [JAVA, DOWNLOADS].concat(),
+        name if WITH_KAFKA.contains(&name) => JAVA.to_vec(),
         name if WITH_CLIENTS.contains(&name) => {
             [&JAVA[..], &NODE_JS, &DOWNLOADS, &[OPENSSL, KCAT, PYTHON_VENV]].concat()
         }
         "e2e" => [&NODES[..], &NAMESPACES, &DOWNLOADS, &[OPENSSL]].concat(),
         "failover" => NAMESPACES.to_vec(),
+        "image" => [&NAMESPACES[..], &DOWNLOADS, &[RUNC]].concat(),
         "fuzz" | "fuzzers" => vec![("g++", "g++")],
         "counts" => vec![("valgrind", "valgrind"), ("perl", "perl")],
         "deny" => DOWNLOADS.to_vec(),
@@ -61,7 +65,9 @@ fn packages(step: &Step) -> &'static [Package] {
         "clients" | "share" => &[GO],
         "tier" => &[GO, SEAWEEDFS],
         "e2e" => &KUBERNETES,
+        "image" => &[DOCKER_COMPOSE],
         "deny" => &[CARGO_DENY],
+        "lints" => &[ACTIONLINT, HELM],
         _ => &[],
     }
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, bail};
-use chronik_rig::conda::CARGO_DENY;
+use chronik_rig::conda::{ACTIONLINT, CARGO_DENY};
 use chronik_rig::workspace::program_path;
 
 use super::command::Shell;
@@ -15,7 +15,7 @@ use crate::{cargo, programs};
 /// In the order in which they start. Kubernetes and Kafka's clients come last: their sessions and retries go by the clock, and by
 /// then the side lane is nearly done.
 #[rustfmt::skip]
-pub static STEPS: [Step; 23] = [
+pub static STEPS: [Step; 24] = [
     step("format", "rustfmt finds nothing to change", Main, &[], format),
     step("build", "builds the programs without optimisation", Main, &[], build),
     step("broker", "builds the optimised broker, simulator and crash tests", Side, &[], broker),
@@ -32,7 +32,7 @@ pub static STEPS: [Step; 23] = [
     step("clients", "Kafka's own clients, over restarts and deaths, theirs and the broker's", Main, &["broker"], clients),
 
     // Other builds would wait for its lock.
-    step("lints", "clippy finds nothing; generated files are up to date", Background, &["harness"], lints),
+    step("lints", "clippy and actionlint find nothing; generated files are up to date", Background, &["harness"], lints),
     step("fuzzers", "builds the fuzz targets", Background, &[], fuzzers),
     step("sim", "the simulator: clusters with faults, by seed", Background, &["broker"], sim),
     step("deny", "licences, sources and bans of all dependencies", Background, &[], deny),
@@ -42,6 +42,7 @@ pub static STEPS: [Step; 23] = [
     step("link", "a link copies Kafka exactly, and an application moves", Side, &["broker"], link),
     step("tier", "real clients read from a real S3 server, over failovers", Side, &["broker"], tier),
     step("share", "real share consumers work through a queue, over failovers", Side, &["broker"], share),
+    step("image", "chronik-dev works as Testcontainers and Compose start it", Side, &["broker"], image),
     step("counts", "a request costs no more instructions and allocations than expected", Side, &["broker"], counts),
     step("fuzz", "every decoder under libFuzzer, 5 s each", Side, &["fuzzers"], fuzz),
 ];
@@ -107,6 +108,10 @@ fn lints(shell: &Shell<'_>) -> Result<()> {
         let tree = ["tree", "--quiet", "--locked", "--depth", "0", "--manifest-path", other];
         shell.run(cargo().args(tree))?;
     }
+    // Without the linters that it would use only where they happen to be installed.
+    let workflows = [".github/workflows/ci.yml", ".github/workflows/release.yml"];
+    let actionlint = ACTIONLINT.program(shell.root)?;
+    shell.run(Command::new(actionlint).args(["-shellcheck=", "-pyflakes="]).args(workflows))?;
     xtask(shell, &["shapes", "--check"])?;
     xtask(shell, &["charts", "--check"])
 }
@@ -170,6 +175,10 @@ fn bench(shell: &Shell<'_>) -> Result<()> {
     let short = ["--quick", "--no-kafka", "--no-life", "--rows", "fixed,adaptive,floor"];
     with_broker(shell, "bench", &short, "--program")?;
     with_broker(shell, "bench", &["--quick", "--no-kafka", "--latency", "--duration", "1"], "--program")
+}
+
+fn image(shell: &Shell<'_>) -> Result<()> {
+    with_path(shell, &["dev-image", "--bin-dir"], &programs::dir(shell.root)?)
 }
 
 fn counts(shell: &Shell<'_>) -> Result<()> {

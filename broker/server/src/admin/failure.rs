@@ -35,8 +35,9 @@ impl From<ControllerError> for Failure {
     fn from(e: ControllerError) -> Failure {
         use ResponseError::*;
         let status = match e.code {
-            InvalidRequest => StatusCode::BAD_REQUEST,
-            BrokerIdNotRegistered | ResourceNotFound => StatusCode::NOT_FOUND,
+            InvalidRequest | InvalidTopicException => StatusCode::BAD_REQUEST,
+            BrokerIdNotRegistered | ResourceNotFound | UnknownTopicId => StatusCode::NOT_FOUND,
+            TopicAlreadyExists | InvalidReplicationFactor => StatusCode::CONFLICT,
             OperationNotAttempted | PolicyViolation | UnsupportedVersion => StatusCode::CONFLICT,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };

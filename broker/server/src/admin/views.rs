@@ -62,6 +62,12 @@ pub struct Cluster {
     /// Whether `/v1/tier` has anything to show.
     #[serde(default)]
     pub has_tier: bool,
+    /// The ids of the clusters that this one descends from by restores, the nearest first.
+    #[serde(default)]
+    pub restored_from: Vec<String>,
+    /// After a restore to an earlier time: that time, in milliseconds since 1970.
+    #[serde(default)]
+    pub restored_at_ms: Option<i64>,
     /// Whether topics get several replicas by default: the cluster was founded at feature level 6 or later.
     #[serde(default)]
     pub safe_defaults: bool,
@@ -184,6 +190,8 @@ impl Cluster {
             },
             topics_at_risk: at_risk.take(10).map(|topic| topic.name.to_string()).collect(),
             has_tier: image.tier().owner.is_some(),
+            restored_from: image.tier().restore.iter().flat_map(|it| it.ancestors()).cloned().collect(),
+            restored_at_ms: image.tier().restore.as_ref().and_then(|it| it.at_ms),
             safe_defaults: image.has_safe_defaults(),
             produce_refused: broker.logs.refuses_produce(),
         }

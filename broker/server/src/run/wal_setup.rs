@@ -26,7 +26,8 @@ impl WalSetup {
             EngineChoice::Required => wal::EngineChoice::Required,
             EngineChoice::Disabled => wal::EngineChoice::Disabled,
         };
-        let (engine, engine_reason) = wal::engine::choose(choice).map_err(anyhow::Error::msg)?;
+        let (engine, engine_reason) =
+            wal::choice::choose(choice, &config.wal_dir).map_err(anyhow::Error::msg)?;
         let (mode, reason) = starting_mode(config, engine)?;
         let metadata_flush = mode.flush;
         #[cfg(debug_assertions)]

@@ -9,10 +9,9 @@ use chronik_core::wal::format::BLOCK;
 use chronik_core::wal::pacing::Pressure;
 use chronik_core::wal::tuning::Speed;
 
-use super::Pacer;
 use super::buffer::AlignedBuf;
 use super::engine::{Engine, GroupFile, block_on};
-use super::{FlushMode, files};
+use super::{FlushMode, Pacer, files};
 
 /// The time in microseconds to write and flush one block in each mode. This is a low quantile, since on a busy machine the
 /// higher ones mostly measure the wait for a CPU.

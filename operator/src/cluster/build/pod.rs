@@ -191,8 +191,8 @@ fn environment(input: &Input<'_>, pool: &Pool) -> Vec<EnvVar> {
         variables.push(EnvVar { name: name.to_string(), value: Some(value), ..EnvVar::default() })
     };
     set("CHRONIK_WAL_DIR", settings::wal_dir(pool));
-    if input.cluster.spec.restore_from.is_some() {
-        // Older brokers would refuse this setting in `broker.yaml`.
+    if input.cluster.spec.tier.is_some() {
+        // Backups record this name, by which a restore finds them. Older brokers would refuse it in `broker.yaml`.
         set("CHRONIK_RESTORE_NAME", format!("{}/{}", input.names.namespace, input.names.cluster));
     }
     if has_peer_port(input.cluster) {

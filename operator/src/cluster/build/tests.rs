@@ -252,7 +252,7 @@ fn a_tier_gives_settings_and_mounts_its_secrets() {
         ))
     );
     assert_eq!(
-        crate::cluster::desired::settings::live(&cluster.spec, None).settings["chronik.tier.all.topics"],
+        crate::cluster::desired::settings::live(&cluster.spec, &Default::default()).settings["chronik.tier.all.topics"],
         "true"
     );
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, ContainerStatus, Node, PersistentVolume, PersistentVolumeClaim, Pod, Service,
+    ConfigMap, ContainerStatus, Node, PersistentVolume, PersistentVolumeClaim, Pod, Service, ServiceAccount,
 };
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -16,6 +16,7 @@ use super::peer_tls::PeerTls;
 use crate::broker::admin::{Cluster, ClusterBroker, Identity, PostRestart, Readiness, SafetyCheck};
 use crate::broker::kafka::OPERATOR_LISTENER;
 use crate::broker::tls::OperatorTls;
+use crate::cluster::gateway::TlsRoutes;
 use crate::cluster::names::{
     ADMIN_PORT_NAME, ADVERTISED, CONFIG_FILE, CONFIG_HASH, CONTAINER, without_config_file,
 };
@@ -30,6 +31,8 @@ pub struct Facts {
     pub services: BTreeMap<String, Service>,
     pub config_map: Option<ConfigMap>,
     pub network_policy: Option<NetworkPolicy>,
+    pub service_account: Option<ServiceAccount>,
+    pub tls_routes: TlsRoutes,
     /// The nodes that the pods run on; all of them whenever there are `volumes`.
     pub nodes: BTreeMap<String, Node>,
     /// All PersistentVolumes. Only read while the node of a broker may be lost.
@@ -149,7 +152,10 @@ pub struct PodFacts {
     pub config_hash: Option<String>,
     pub peer_tls: PeerTls,
     pub terminating: bool,
+    /// Whether the broker is ready. Its pod may not be, because of a sidecar.
     pub ready: bool,
+    /// Why a container beside the broker is not ready, whether it comes from the spec or from a webhook.
+    pub unready_sidecar: Option<NotRunning>,
     /// Whether the pod has its placement annotations. Without them, the broker serves no clients yet.
     pub placed: bool,
     pub not_running: Option<NotRunning>,
@@ -179,7 +185,8 @@ impl PodFacts {
             config_hash: pod.annotations().get(CONFIG_HASH).cloned(),
             peer_tls,
             terminating: pod.metadata.deletion_timestamp.is_some(),
-            ready: condition(pod, "Ready").is_some_and(|(status, _, _)| status == "True"),
+            ready: is_broker_ready(pod),
+            unready_sidecar: unready_sidecar(pod),
             placed: pod.annotations().get(ADVERTISED).is_some_and(|listeners| !listeners.is_empty()),
             not_running: not_running(pod),
         }
@@ -195,6 +202,28 @@ fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<(&'a str, &'a str, &'a str)
 
 fn broker_container(pod: &Pod) -> Option<&ContainerStatus> {
     pod.status.as_ref()?.container_statuses.as_ref()?.iter().find(|c| c.name == CONTAINER)
+}
+
+fn is_pod_ready(pod: &Pod) -> bool {
+    condition(pod, "Ready").is_some_and(|(status, _, _)| status == "True")
+}
+
+/// The pod's condition counts unless a sidecar explains it: only the condition shows that the node has stopped reporting.
+fn is_broker_ready(pod: &Pod) -> bool {
+    is_pod_ready(pod)
+        || (unready_sidecar(pod).is_some() && broker_container(pod).is_some_and(|broker| broker.ready))
+}
+
+fn unready_sidecar(pod: &Pod) -> Option<NotRunning> {
+    let status = pod.status.as_ref().filter(|_| !is_pod_ready(pod))?;
+    let mut containers = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
+    let sidecar = containers.find(|c| c.name != CONTAINER && !c.ready)?;
+    let name = &sidecar.name;
+    Some(match container_not_running(sidecar) {
+        Some(NotRunning::Image(why)) => NotRunning::Image(format!("container {name}: {why}")),
+        Some(NotRunning::Failing(why)) => NotRunning::Failing(format!("container {name}: {why}")),
+        _ => NotRunning::Waiting(format!("container {name} is not ready")),
+    })
 }
 
 /// Why the broker's container is not running; `None` if it is.
@@ -219,6 +248,14 @@ fn not_running(pod: &Pod) -> Option<NotRunning> {
             _ => NotRunning::Waiting("the pod has not been scheduled yet".to_string()),
         });
     };
+    Some(match container_not_running(container)? {
+        // The broker starts after its sidecars.
+        waiting @ NotRunning::Waiting(_) => unready_sidecar(pod).unwrap_or(waiting),
+        why => why,
+    })
+}
+
+fn container_not_running(container: &ContainerStatus) -> Option<NotRunning> {
     let state = container.state.as_ref()?;
     if state.running.is_some() {
         return None;
@@ -352,6 +389,28 @@ mod tests {
             PodFacts::of(&pending).not_running,
             Some(NotRunning::Unschedulable("Unschedulable: 0/3 nodes".into()))
         );
+    }
+
+    #[test]
+    fn a_sidecar_does_not_decide_whether_the_broker_is_ready() {
+        let with = |broker: serde_json::Value, sidecar: serde_json::Value, ready: [bool; 2]| {
+            let (mut broker, mut sidecar) = (container(broker), container(sidecar));
+            sidecar["name"] = json!("agent");
+            broker["ready"] = json!(ready[0]);
+            sidecar["ready"] = json!(ready[1]);
+            let mut unready = pod(broker);
+            let status = unready.status.as_mut().unwrap();
+            status.init_container_statuses = serde_json::from_value(json!([sidecar])).unwrap();
+            let found = PodFacts::of(&unready);
+            (found.ready, found.not_running, found.unready_sidecar)
+        };
+        let (running, ended) = (|| json!({"running": {}}), || json!({"terminated": {"exitCode": 2}}));
+        let failing = || Some(NotRunning::Failing("container agent: exit status 2".into()));
+        assert_eq!(with(running(), ended(), [true, false]), (true, None, failing()));
+        assert_eq!(with(running(), ended(), [false, false]), (false, None, failing()));
+        assert_eq!(with(running(), running(), [true, true]), (false, None, None), "its node is down");
+        let waiting = json!({"waiting": {"reason": "PodInitializing"}});
+        assert_eq!(with(waiting, ended(), [false, false]), (false, failing(), failing()));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service,
+    ConfigMap, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service, ServiceAccount,
 };
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -20,8 +20,8 @@ use super::facts::{Answers, Facts, NotRunning, PodFacts};
 use super::nodes;
 use crate::broker::admin::{Admin, Readiness};
 use crate::broker::tls::OperatorTls;
-use crate::cluster::names;
 use crate::cluster::names::{CLUSTER_LABEL, Names, TOKEN_KEY};
+use crate::cluster::{gateway, names};
 use crate::context::Context;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::Pool;
@@ -57,6 +57,8 @@ pub async fn objects(ctx: &Context, cluster: &ChronikCluster, names: &Names) -> 
     let ours = |name: &String, pod: &Pod| is_broker(name) && !facts.is_left_over(&uid, pod);
     facts.pods = pods.into_iter().filter(|(name, pod)| ours(name, pod)).collect();
     facts.nodes = nodes(client, facts.pods.values()).await?;
+    facts.service_account = api::<ServiceAccount>(client, names).get_opt(&names.brokers()).await?;
+    facts.tls_routes = gateway::fetch(client, cluster, names, &facts.services).await?;
     let is_stranded = |(broker, pool): (i32, &Pool)| {
         let is_bound = |claim: &String| facts.claims.get(claim).and_then(nodes::volume_name).is_some();
         let is_suspect = |pod: PodFacts| match &pod.node {

@@ -195,7 +195,9 @@ fn counted(pod: &Pod, resource: &str) -> i128 {
         };
         millis(amounts.as_ref()?.get(name)?)
     };
-    pod.spec.iter().flat_map(|spec| &spec.containers).filter_map(of_container).sum()
+    let Some(spec) = &pod.spec else { return 0 };
+    let sidecars = spec.init_containers.iter().flatten().filter(|one| one.restart_policy.is_some());
+    spec.containers.iter().chain(sidecars).filter_map(of_container).sum()
 }
 
 /// What a user can do so that Kubernetes creates the pod.
@@ -204,6 +206,8 @@ pub fn next_step(why: &str) -> &'static str {
         "; set resources of the pool so that it fits, or change the ResourceQuota"
     } else if why.contains("PriorityClass") {
         "; create the PriorityClass, or correct priorityClassName"
+    } else if why.contains("security context constraint") {
+        "; on OpenShift, set podTemplate.securityContext of the pool to {}"
     } else {
         ""
     }
@@ -281,5 +285,11 @@ mod tests {
         let more = exceeded("requests.memory=9Gi", "requests.memory=6Gi", "requests.memory=8Gi");
         assert!(!fits_without(&more, &old));
         assert!(!fits_without("exceeded quota: team", &old));
+        let mut with_sidecar = running("500m", "6Gi");
+        let sidecar = json!({"name": "a", "restartPolicy": "Always", "resources": {"requests": {"cpu": 1}}});
+        let spec = with_sidecar.spec.as_mut().unwrap();
+        spec.init_containers = serde_json::from_value(json!([sidecar])).unwrap();
+        let full = exceeded("requests.cpu=1500m", "requests.cpu=4", "requests.cpu=4");
+        assert!(fits_without(&full, &with_sidecar));
     }
 }

@@ -57,7 +57,8 @@ pub fn decide(input: &Input<'_>) -> Decision {
     });
     let next = candidates.iter().min_by_key(|c| {
         let is_due = c.next_window(input).is_none();
-        (!c.forced(input), c.pod.ready, !c.broker.is_draining(), !is_due, c.broker.controller, c.broker.id)
+        let is_ready = c.pod.ready && c.pod.unready_sidecar.is_none();
+        (!c.forced(input), is_ready, !c.broker.is_draining(), !is_due, c.broker.controller, c.broker.id)
     });
     let Some(next) = next else { return restarted.unwrap_or(Decision::Nothing) };
     // A forced restart of several brokers still takes them one by one.
@@ -78,6 +79,13 @@ pub fn decide(input: &Input<'_>) -> Decision {
     // A new broker may be waiting for this very restart.
     if let Some(broker) = others().filter(|b| !b.joining).find_map(|b| unsettled(input, b)) {
         return input.wait(kind, id, Step::PreRestart, broker.waits_for);
+    }
+    // If a bad sidecar reached every pod, the bootstrap Services would lead nowhere.
+    let sidecar = |b: &Broker| {
+        Some(format!("pod {}: {}", b.pod_name, b.pod.as_ref()?.unready_sidecar.as_ref()?.message()))
+    };
+    if let Some(why) = others().filter(|b| b.is_ready()).find_map(sidecar) {
+        return input.wait(kind, id, Step::PreRestart, vec![why]);
     }
     if let Some(pending) = input.brokers.iter().find(|b| b.waits_for_node() && !next.broker.will_share_node) {
         let why = format!(
@@ -184,6 +192,7 @@ impl Candidate<'_> {
     /// The beginning of the maintenance window that the restart has to wait for.
     fn next_window(&self, input: &Input<'_>) -> Option<Timestamp> {
         let can_wait = self.pod.ready
+            && self.pod.unready_sidecar.is_none()
             && !self.broker.is_draining()
             && requested(input, self.broker.id, self.pod).is_none();
         window::next_begin(input.windows, input.now).filter(|_| can_wait)

@@ -81,6 +81,7 @@ pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
         let name = input.names.pod(&pool.name, id);
         let pod = input.facts.pods.get(&name).map(PodFacts::of);
         problems.extend(pod.as_ref().and_then(|pod| why_not_running(input, id, pod)));
+        problems.extend(pod.as_ref().and_then(unready_sidecar));
         if let Some(why) = input.refused.get(&id) {
             let effect = match pod {
                 Some(_) => "is kept as it is, because Kubernetes would not create the next one",
@@ -112,7 +113,12 @@ pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
     {
         problems.push(Problem::latent("ProfileInUse", removals.join("; ")));
     }
+    let routes = &input.facts.tls_routes;
+    let refusal = routes.refusal(input.cluster, input.names);
+    problems.extend(refusal.map(|(reason, why)| Problem::severe(reason, why)));
     problems.extend(in_progress(input, brokers));
+    let pending = routes.pending(input.cluster, input.names);
+    problems.extend(pending.map(|why| Problem::transient("RoutePending", why)));
     problems
 }
 
@@ -261,6 +267,16 @@ fn why_not_running(input: &Input<'_>, id: i32, pod: &PodFacts) -> Option<Problem
         })),
         NotRunning::Waiting(_) => volume(),
     }
+}
+
+/// Why the pod of a ready broker is not ready.
+fn unready_sidecar(pod: &PodFacts) -> Option<Problem> {
+    let why = pod.unready_sidecar.as_ref().filter(|_| pod.ready && !pod.terminating)?;
+    let message = format!("{} is left out of the bootstrap Services: {}", pod.name, why.message());
+    Some(match why {
+        NotRunning::Waiting(_) => Problem::transient("SidecarNotReady", message),
+        _ => Problem::severe("SidecarFailing", message),
+    })
 }
 
 /// The newer broker on the only node where this one can run.

@@ -137,6 +137,34 @@ fn reason<'a>(status: &'a ChronikClusterStatus, kind: &str) -> (&'a str, &'a str
 }
 
 #[test]
+fn a_failing_sidecar_is_named_while_its_broker_counts_as_ready() {
+    let mut broker = container(json!({"running": {}}));
+    let mut sidecar = container(json!({"terminated": {"exitCode": 2}}));
+    broker["ready"] = json!(true);
+    sidecar["name"] = json!("agent");
+    let mut unready = pod(broker);
+    let of_pod = unready.status.as_mut().unwrap();
+    of_pod.init_container_statuses = serde_json::from_value(json!([sidecar])).unwrap();
+    let mut scenario = healthy();
+    scenario.facts.pods.insert("demo-main-0".into(), unready);
+    let status = scenario.status();
+    let why = "demo-main-0 is left out of the bootstrap Services: container agent: exit status 2";
+    assert_eq!(condition(&status, "Ready"), ("False", "SidecarFailing", why));
+    assert_eq!(status.brokers[0].phase, "Ready");
+}
+
+#[test]
+fn a_cluster_is_not_ready_without_its_tls_routes() {
+    let mut scenario = healthy();
+    scenario.cluster.spec.listeners = crate::cluster::build::tests::behind_gateway().spec.listeners;
+    assert_eq!(reason(&scenario.status(), "Ready"), ("False", "RoutePending"));
+    scenario.facts.tls_routes = crate::cluster::gateway::TlsRoutes::Unavailable("no CRD".into());
+    let status = scenario.status();
+    assert_eq!(reason(&status, "Ready"), ("False", "RoutesUnavailable"));
+    assert_eq!(reason(&status, "Degraded"), ("True", "RoutesUnavailable"));
+}
+
+#[test]
 fn a_healthy_cluster() {
     let status = healthy().status();
     for (kind, expected) in [

@@ -4,8 +4,7 @@ use chronik_core::wal::profile::built_in;
 use kube::Resource;
 
 use super::*;
-use crate::crd::cluster::BrokerStatus;
-use crate::crd::cluster::ChronikClusterStatus;
+use crate::crd::cluster::{BrokerStatus, ChronikClusterStatus};
 use crate::crd::{ChronikCluster, ChronikClusterSpec};
 use crate::dependent::{Verdict, conflicting_object};
 use crate::topic::decide::Observed;

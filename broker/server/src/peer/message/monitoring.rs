@@ -1,8 +1,8 @@
 //! What brokers ask each other for metrics and the status page.
 
-use chronik_coordinators::group::lag::Oldest;
 use std::collections::{BTreeMap, BTreeSet};
 
+use chronik_coordinators::group::lag::Oldest;
 use chronik_protocol::ids::{Offset, TopicId, TopicIdPartition};
 use chronik_storage::metrics::Bucket;
 use schemars::JsonSchema;

@@ -33,6 +33,7 @@ fn pod(id: i32, revision: &str) -> PodFacts {
         config_hash: Some(revision.into()),
         terminating: false,
         ready: true,
+        unready_sidecar: None,
         placed: true,
         not_running: None,
     }

@@ -79,6 +79,23 @@ fn a_corrected_spec_repairs_a_cluster_whose_brokers_are_all_down() {
 }
 
 #[test]
+fn a_failing_sidecar_stops_a_rollout_and_its_repair_is_a_safe_restart() {
+    let failing = |mut broker: Broker| {
+        broker.pod.as_mut().unwrap().unready_sidecar = Some(NotRunning::Failing("container a: no".into()));
+        broker
+    };
+    let brokers = [failing(broker(0)), outdated_broker(1)];
+    let decision = decide(&input(&brokers, &ConfigVerdict::Valid));
+    assert_eq!(waited(&decision).blocked_by, ["pod demo-main-0: container a: no"]);
+
+    let mut brokers = [outdated_broker(0), failing(outdated_broker(1))];
+    let decision = decide(&input(&brokers, &ConfigVerdict::Valid));
+    assert_eq!((deleted(&decision).pod.as_str(), deleted(&decision).cause), ("demo-main-1", Cause::Config));
+    brokers[1].pre_restart = Some(Err("no route".into()));
+    assert_eq!(waited(&decide(&input(&brokers, &ConfigVerdict::Valid))).blocked_by, ["no route"]);
+}
+
+#[test]
 fn a_broker_without_an_address_is_replaced_at_once() {
     let mut broken = outdated_broker(0);
     let pod = broken.pod.as_mut().unwrap();
