@@ -189,6 +189,27 @@ spec:
                     - message: localhostProfile must be set for type Localhost, and only for it
                       rule: (self.type == 'Localhost') == has(self.localhostProfile)
                 type: object
+              ipFamilies:
+                description: |-
+                  The `ipFamilies` of all Services. Brokers advertise addresses of the first one, which Kubernetes does not change on an
+                  existing Service. Default: Kubernetes' own first family.
+                items:
+                  enum:
+                  - IPv4
+                  - IPv6
+                  type: string
+                maxItems: 2
+                type: array
+                x-kubernetes-list-type: set
+              ipFamilyPolicy:
+                description: 'The `ipFamilyPolicy` of all Services. With a dual-stack policy, the brokers also listen on IPv6. Default: `SingleStack`.'
+                enum:
+                - SingleStack
+                - PreferDualStack
+                - RequireDualStack
+                - null
+                nullable: true
+                type: string
               listeners:
                 default:
                 - name: internal
@@ -274,7 +295,7 @@ spec:
                       maxProperties: 32
                       type: object
                     bootstrapHost:
-                      description: Host name of the bootstrap Ingress or Route.
+                      description: Host name of the bootstrap TLSRoute, Ingress or Route.
                       maxLength: 253
                       nullable: true
                       pattern: ^[a-z0-9][-a-z0-9.]*$
@@ -394,6 +415,44 @@ spec:
                             type: object
                         type: object
                       type: array
+                    parentRefs:
+                      description: The Gateways of the TLSRoutes. Each needs a listener with the protocol TLS and the mode Passthrough.
+                      items:
+                        description: A Gateway, as in the `parentRefs` of a TLSRoute.
+                        properties:
+                          group:
+                            description: 'Default: `gateway.networking.k8s.io`.'
+                            nullable: true
+                            type: string
+                          kind:
+                            description: 'Default: `Gateway`.'
+                            nullable: true
+                            type: string
+                          name:
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                          namespace:
+                            description: 'Default: the namespace of the cluster.'
+                            nullable: true
+                            type: string
+                          port:
+                            description: 'The port of the Gateway''s listeners. Default: any.'
+                            format: int32
+                            maximum: 65535.0
+                            minimum: 1.0
+                            nullable: true
+                            type: integer
+                          sectionName:
+                            description: 'The name of one listener of the Gateway. Default: all that fit.'
+                            nullable: true
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      maxItems: 8
+                      minItems: 1
+                      type: array
                     port:
                       description: Container port.
                       format: int32
@@ -405,8 +464,8 @@ spec:
                         rule: self != 9644
                     portTemplate:
                       description: |-
-                        Port that brokers advertise, such as `9094` or `9100+{brokerId}`. Default: the port of the broker's Service, or 443
-                        for `ingress` and `route`.
+                        Port that brokers advertise, such as `9094` or `9100+{brokerId}`. Default: the port of the broker's Service; for
+                        `tlsroute`, `ingress` and `route` the first `port` in `parentRefs`, or else 443.
                       maximum: 65535.0
                       minimum: 1.0
                       nullable: true
@@ -461,8 +520,8 @@ spec:
                       default: internal
                       description: |-
                         `internal`: for clients in the Kubernetes cluster. The other types have a Service of that type for each broker:
-                        `nodeport`, `loadbalancer`, and `clusterip` for a gateway that forwards TCP. `ingress` and `route` add an Ingress or
-                        an OpenShift Route with TLS passthrough.
+                        `nodeport`, `loadbalancer`, and `clusterip` for a gateway that forwards TCP. `tlsroute`, `ingress` and `route` add
+                        a TLSRoute of Gateway API, an Ingress or an OpenShift Route, with TLS passthrough.
                       enum:
                       - internal
                       - nodeport
@@ -470,6 +529,7 @@ spec:
                       - clusterip
                       - ingress
                       - route
+                      - tlsroute
                       type: string
                   required:
                   - name
@@ -484,10 +544,12 @@ spec:
                     rule: self.type == 'loadbalancer' || (!has(self.loadBalancerClass) && !has(self.loadBalancerSourceRanges))
                   - message: 'authentication of type tls or oauth needs encryption: add `tls: true` to the listener'
                     rule: dyn(self).?tls.orValue(false) != false || !has(self.authentication) || !(self.authentication.type in ['tls', 'oauth'])
-                  - message: a listener of type ingress or route needs tls, bootstrapHost, and a hostTemplate with {brokerId} and without {nodeAddress}
-                    rule: '!(self.type in [''ingress'', ''route'']) || (dyn(self).?tls.orValue(false) != false && has(self.bootstrapHost) && has(self.hostTemplate) && self.hostTemplate.contains(''{brokerId}'') && !self.hostTemplate.contains(''{nodeAddress}''))'
-                  - message: ingressClassName can only be set for listeners of type ingress, and bootstrapHost for ingress and route
-                    rule: self.type == 'ingress' || (!has(self.ingressClassName) && (self.type == 'route' || !has(self.bootstrapHost)))
+                  - message: a listener of type ingress, route or tlsroute needs tls, bootstrapHost, and a hostTemplate with {brokerId} and without {nodeAddress}
+                    rule: '!(self.type in [''ingress'', ''route'', ''tlsroute'']) || (dyn(self).?tls.orValue(false) != false && has(self.bootstrapHost) && has(self.hostTemplate) && self.hostTemplate.contains(''{brokerId}'') && !self.hostTemplate.contains(''{nodeAddress}''))'
+                  - message: ingressClassName can only be set for listeners of type ingress, and bootstrapHost for ingress, route and tlsroute
+                    rule: self.type == 'ingress' || (!has(self.ingressClassName) && (self.type in ['route', 'tlsroute'] || !has(self.bootstrapHost)))
+                  - message: parentRefs must be set for listeners of type tlsroute, and only for them
+                    rule: (self.type == 'tlsroute') == has(self.parentRefs)
                 maxItems: 8
                 minItems: 1
                 type: array
@@ -514,7 +576,7 @@ spec:
                     default: true
                     description: |-
                       Create a NetworkPolicy that opens the Kafka listeners to their `networkPolicyPeers`, the port between brokers to the
-                      cluster's pods, and the admin port to the operator and to `metricsFrom`.
+                      cluster's pods, and the admin port and the ports of sidecars to the operator and to `metricsFrom`.
                     type: boolean
                   metricsFrom:
                     additionalProperties:
@@ -1182,7 +1244,7 @@ spec:
                               type: integer
                           type: object
                         securityContext:
-                          description: Security context of the pod. It replaces the default user, group and fsGroup 10001.
+                          description: Security context of the pod. It replaces the default user, group and fsGroup 10001; with `{}`, OpenShift assigns them.
                           properties:
                             appArmorProfile:
                               properties:
@@ -1259,6 +1321,677 @@ spec:
                                   type: string
                               type: object
                           type: object
+                        sidecars:
+                          description: |-
+                            Containers that start before the broker and stop after it. They may mount `volumes`, and `data` and `wal` read-only.
+                            Their `securityContext` overrides fields of the broker's default one.
+                          items:
+                            properties:
+                              args:
+                                items:
+                                  type: string
+                                type: array
+                              command:
+                                items:
+                                  type: string
+                                type: array
+                              env:
+                                items:
+                                  properties:
+                                    name:
+                                      type: string
+                                    value:
+                                      type: string
+                                    valueFrom:
+                                      properties:
+                                        configMapKeyRef:
+                                          properties:
+                                            key:
+                                              type: string
+                                            name:
+                                              type: string
+                                            optional:
+                                              type: boolean
+                                          required:
+                                          - key
+                                          - name
+                                          type: object
+                                        fieldRef:
+                                          properties:
+                                            apiVersion:
+                                              type: string
+                                            fieldPath:
+                                              type: string
+                                          required:
+                                          - fieldPath
+                                          type: object
+                                        fileKeyRef:
+                                          properties:
+                                            key:
+                                              type: string
+                                            optional:
+                                              type: boolean
+                                            path:
+                                              type: string
+                                            volumeName:
+                                              type: string
+                                          required:
+                                          - key
+                                          - path
+                                          - volumeName
+                                          type: object
+                                        resourceFieldRef:
+                                          properties:
+                                            containerName:
+                                              type: string
+                                            divisor:
+                                              nullable: true
+                                              x-kubernetes-int-or-string: true
+                                            resource:
+                                              type: string
+                                          required:
+                                          - resource
+                                          type: object
+                                        secretKeyRef:
+                                          properties:
+                                            key:
+                                              type: string
+                                            name:
+                                              type: string
+                                            optional:
+                                              type: boolean
+                                          required:
+                                          - key
+                                          - name
+                                          type: object
+                                      type: object
+                                  required:
+                                  - name
+                                  type: object
+                                type: array
+                              envFrom:
+                                items:
+                                  properties:
+                                    configMapRef:
+                                      properties:
+                                        name:
+                                          type: string
+                                        optional:
+                                          type: boolean
+                                      required:
+                                      - name
+                                      type: object
+                                    prefix:
+                                      type: string
+                                    secretRef:
+                                      properties:
+                                        name:
+                                          type: string
+                                        optional:
+                                          type: boolean
+                                      required:
+                                      - name
+                                      type: object
+                                  type: object
+                                type: array
+                              image:
+                                type: string
+                              imagePullPolicy:
+                                type: string
+                              lifecycle:
+                                properties:
+                                  postStart:
+                                    properties:
+                                      exec:
+                                        properties:
+                                          command:
+                                            items:
+                                              type: string
+                                            type: array
+                                        type: object
+                                      httpGet:
+                                        properties:
+                                          host:
+                                            type: string
+                                          httpHeaders:
+                                            items:
+                                              properties:
+                                                name:
+                                                  type: string
+                                                value:
+                                                  type: string
+                                              required:
+                                              - name
+                                              - value
+                                              type: object
+                                            type: array
+                                          path:
+                                            type: string
+                                          port:
+                                            maximum: 65535.0
+                                            minimum: 1.0
+                                            x-kubernetes-int-or-string: true
+                                          scheme:
+                                            type: string
+                                        required:
+                                        - port
+                                        type: object
+                                      sleep:
+                                        properties:
+                                          seconds:
+                                            format: int64
+                                            type: integer
+                                        required:
+                                        - seconds
+                                        type: object
+                                      tcpSocket:
+                                        properties:
+                                          host:
+                                            type: string
+                                          port:
+                                            maximum: 65535.0
+                                            minimum: 1.0
+                                            x-kubernetes-int-or-string: true
+                                        required:
+                                        - port
+                                        type: object
+                                    type: object
+                                  preStop:
+                                    properties:
+                                      exec:
+                                        properties:
+                                          command:
+                                            items:
+                                              type: string
+                                            type: array
+                                        type: object
+                                      httpGet:
+                                        properties:
+                                          host:
+                                            type: string
+                                          httpHeaders:
+                                            items:
+                                              properties:
+                                                name:
+                                                  type: string
+                                                value:
+                                                  type: string
+                                              required:
+                                              - name
+                                              - value
+                                              type: object
+                                            type: array
+                                          path:
+                                            type: string
+                                          port:
+                                            maximum: 65535.0
+                                            minimum: 1.0
+                                            x-kubernetes-int-or-string: true
+                                          scheme:
+                                            type: string
+                                        required:
+                                        - port
+                                        type: object
+                                      sleep:
+                                        properties:
+                                          seconds:
+                                            format: int64
+                                            type: integer
+                                        required:
+                                        - seconds
+                                        type: object
+                                      tcpSocket:
+                                        properties:
+                                          host:
+                                            type: string
+                                          port:
+                                            maximum: 65535.0
+                                            minimum: 1.0
+                                            x-kubernetes-int-or-string: true
+                                        required:
+                                        - port
+                                        type: object
+                                    type: object
+                                  stopSignal:
+                                    type: string
+                                type: object
+                              livenessProbe:
+                                properties:
+                                  exec:
+                                    properties:
+                                      command:
+                                        items:
+                                          type: string
+                                        type: array
+                                    type: object
+                                  failureThreshold:
+                                    format: int32
+                                    type: integer
+                                  grpc:
+                                    properties:
+                                      port:
+                                        format: int32
+                                        maximum: 65535.0
+                                        minimum: 1.0
+                                        type: integer
+                                      service:
+                                        type: string
+                                    required:
+                                    - port
+                                    type: object
+                                  httpGet:
+                                    properties:
+                                      host:
+                                        type: string
+                                      httpHeaders:
+                                        items:
+                                          properties:
+                                            name:
+                                              type: string
+                                            value:
+                                              type: string
+                                          required:
+                                          - name
+                                          - value
+                                          type: object
+                                        type: array
+                                      path:
+                                        type: string
+                                      port:
+                                        maximum: 65535.0
+                                        minimum: 1.0
+                                        x-kubernetes-int-or-string: true
+                                      scheme:
+                                        type: string
+                                    required:
+                                    - port
+                                    type: object
+                                  initialDelaySeconds:
+                                    format: int32
+                                    type: integer
+                                  periodSeconds:
+                                    format: int32
+                                    type: integer
+                                  successThreshold:
+                                    format: int32
+                                    type: integer
+                                  tcpSocket:
+                                    properties:
+                                      host:
+                                        type: string
+                                      port:
+                                        maximum: 65535.0
+                                        minimum: 1.0
+                                        x-kubernetes-int-or-string: true
+                                    required:
+                                    - port
+                                    type: object
+                                  terminationGracePeriodSeconds:
+                                    format: int64
+                                    type: integer
+                                  timeoutSeconds:
+                                    format: int32
+                                    type: integer
+                                type: object
+                              name:
+                                type: string
+                              ports:
+                                items:
+                                  properties:
+                                    containerPort:
+                                      format: int32
+                                      type: integer
+                                    hostIP:
+                                      type: string
+                                    hostPort:
+                                      format: int32
+                                      type: integer
+                                    name:
+                                      type: string
+                                    protocol:
+                                      type: string
+                                  required:
+                                  - containerPort
+                                  type: object
+                                type: array
+                              readinessProbe:
+                                properties:
+                                  exec:
+                                    properties:
+                                      command:
+                                        items:
+                                          type: string
+                                        type: array
+                                    type: object
+                                  failureThreshold:
+                                    format: int32
+                                    type: integer
+                                  grpc:
+                                    properties:
+                                      port:
+                                        format: int32
+                                        maximum: 65535.0
+                                        minimum: 1.0
+                                        type: integer
+                                      service:
+                                        type: string
+                                    required:
+                                    - port
+                                    type: object
+                                  httpGet:
+                                    properties:
+                                      host:
+                                        type: string
+                                      httpHeaders:
+                                        items:
+                                          properties:
+                                            name:
+                                              type: string
+                                            value:
+                                              type: string
+                                          required:
+                                          - name
+                                          - value
+                                          type: object
+                                        type: array
+                                      path:
+                                        type: string
+                                      port:
+                                        maximum: 65535.0
+                                        minimum: 1.0
+                                        x-kubernetes-int-or-string: true
+                                      scheme:
+                                        type: string
+                                    required:
+                                    - port
+                                    type: object
+                                  initialDelaySeconds:
+                                    format: int32
+                                    type: integer
+                                  periodSeconds:
+                                    format: int32
+                                    type: integer
+                                  successThreshold:
+                                    format: int32
+                                    type: integer
+                                  tcpSocket:
+                                    properties:
+                                      host:
+                                        type: string
+                                      port:
+                                        maximum: 65535.0
+                                        minimum: 1.0
+                                        x-kubernetes-int-or-string: true
+                                    required:
+                                    - port
+                                    type: object
+                                  terminationGracePeriodSeconds:
+                                    format: int64
+                                    type: integer
+                                  timeoutSeconds:
+                                    format: int32
+                                    type: integer
+                                type: object
+                              resizePolicy:
+                                items:
+                                  properties:
+                                    resourceName:
+                                      type: string
+                                    restartPolicy:
+                                      type: string
+                                  required:
+                                  - resourceName
+                                  - restartPolicy
+                                  type: object
+                                type: array
+                              resources:
+                                properties:
+                                  claims:
+                                    items:
+                                      properties:
+                                        name:
+                                          type: string
+                                        request:
+                                          type: string
+                                      required:
+                                      - name
+                                      type: object
+                                    type: array
+                                  limits:
+                                    additionalProperties:
+                                      x-kubernetes-int-or-string: true
+                                    type: object
+                                  requests:
+                                    additionalProperties:
+                                      x-kubernetes-int-or-string: true
+                                    type: object
+                                type: object
+                              restartPolicy:
+                                type: string
+                              restartPolicyRules:
+                                items:
+                                  properties:
+                                    action:
+                                      type: string
+                                    exitCodes:
+                                      properties:
+                                        operator:
+                                          type: string
+                                        values:
+                                          items:
+                                            format: int32
+                                            type: integer
+                                          type: array
+                                      required:
+                                      - operator
+                                      type: object
+                                  required:
+                                  - action
+                                  type: object
+                                type: array
+                              securityContext:
+                                properties:
+                                  allowPrivilegeEscalation:
+                                    type: boolean
+                                  appArmorProfile:
+                                    properties:
+                                      localhostProfile:
+                                        type: string
+                                      type:
+                                        type: string
+                                    required:
+                                    - type
+                                    type: object
+                                  capabilities:
+                                    properties:
+                                      add:
+                                        items:
+                                          type: string
+                                        type: array
+                                      drop:
+                                        items:
+                                          type: string
+                                        type: array
+                                    type: object
+                                  privileged:
+                                    type: boolean
+                                  procMount:
+                                    type: string
+                                  readOnlyRootFilesystem:
+                                    type: boolean
+                                  runAsGroup:
+                                    format: int64
+                                    type: integer
+                                  runAsNonRoot:
+                                    type: boolean
+                                  runAsUser:
+                                    format: int64
+                                    type: integer
+                                  seLinuxOptions:
+                                    properties:
+                                      level:
+                                        type: string
+                                      role:
+                                        type: string
+                                      type:
+                                        type: string
+                                      user:
+                                        type: string
+                                    type: object
+                                  seccompProfile:
+                                    properties:
+                                      localhostProfile:
+                                        type: string
+                                      type:
+                                        type: string
+                                    required:
+                                    - type
+                                    type: object
+                                  windowsOptions:
+                                    properties:
+                                      gmsaCredentialSpec:
+                                        type: string
+                                      gmsaCredentialSpecName:
+                                        type: string
+                                      hostProcess:
+                                        type: boolean
+                                      runAsUserName:
+                                        type: string
+                                    type: object
+                                type: object
+                              startupProbe:
+                                properties:
+                                  exec:
+                                    properties:
+                                      command:
+                                        items:
+                                          type: string
+                                        type: array
+                                    type: object
+                                  failureThreshold:
+                                    format: int32
+                                    type: integer
+                                  grpc:
+                                    properties:
+                                      port:
+                                        format: int32
+                                        maximum: 65535.0
+                                        minimum: 1.0
+                                        type: integer
+                                      service:
+                                        type: string
+                                    required:
+                                    - port
+                                    type: object
+                                  httpGet:
+                                    properties:
+                                      host:
+                                        type: string
+                                      httpHeaders:
+                                        items:
+                                          properties:
+                                            name:
+                                              type: string
+                                            value:
+                                              type: string
+                                          required:
+                                          - name
+                                          - value
+                                          type: object
+                                        type: array
+                                      path:
+                                        type: string
+                                      port:
+                                        maximum: 65535.0
+                                        minimum: 1.0
+                                        x-kubernetes-int-or-string: true
+                                      scheme:
+                                        type: string
+                                    required:
+                                    - port
+                                    type: object
+                                  initialDelaySeconds:
+                                    format: int32
+                                    type: integer
+                                  periodSeconds:
+                                    format: int32
+                                    type: integer
+                                  successThreshold:
+                                    format: int32
+                                    type: integer
+                                  tcpSocket:
+                                    properties:
+                                      host:
+                                        type: string
+                                      port:
+                                        maximum: 65535.0
+                                        minimum: 1.0
+                                        x-kubernetes-int-or-string: true
+                                    required:
+                                    - port
+                                    type: object
+                                  terminationGracePeriodSeconds:
+                                    format: int64
+                                    type: integer
+                                  timeoutSeconds:
+                                    format: int32
+                                    type: integer
+                                type: object
+                              stdin:
+                                type: boolean
+                              stdinOnce:
+                                type: boolean
+                              terminationMessagePath:
+                                type: string
+                              terminationMessagePolicy:
+                                type: string
+                              tty:
+                                type: boolean
+                              volumeDevices:
+                                items:
+                                  properties:
+                                    devicePath:
+                                      type: string
+                                    name:
+                                      type: string
+                                  required:
+                                  - devicePath
+                                  - name
+                                  type: object
+                                type: array
+                              volumeMounts:
+                                items:
+                                  properties:
+                                    mountPath:
+                                      type: string
+                                    mountPropagation:
+                                      type: string
+                                    name:
+                                      type: string
+                                    readOnly:
+                                      type: boolean
+                                    recursiveReadOnly:
+                                      type: string
+                                    subPath:
+                                      type: string
+                                    subPathExpr:
+                                      type: string
+                                  required:
+                                  - mountPath
+                                  - name
+                                  type: object
+                                type: array
+                              workingDir:
+                                type: string
+                            required:
+                            - image
+                            - name
+                            type: object
+                          maxItems: 8
+                          type: array
+                          x-kubernetes-list-map-keys:
+                          - name
+                          x-kubernetes-list-type: map
                         volumeMounts:
                           description: Where the broker container mounts these volumes.
                           items:
@@ -2467,7 +3200,8 @@ spec:
               restoreChoice:
                 description: |-
                   Needed if a ChronikCluster of this name was already restored from `restoreFrom`: `Newest` restores the latest of
-                  those restored clusters, `Exact` the cluster with exactly that id.
+                  those restored clusters, `Exact` the cluster with exactly that id. Without `restoreFrom`, `Newest` restores the
+                  newest backup of a ChronikCluster with this namespace and name, if there is one.
                 enum:
                 - Newest
                 - Exact
@@ -2563,7 +3297,7 @@ spec:
               serviceAccountAnnotations:
                 additionalProperties:
                   type: string
-                description: Annotations of the brokers' ServiceAccount.
+                description: Annotations of the brokers' ServiceAccount. A change restarts the brokers, since workload identities reach only new pods.
                 maxProperties: 32
                 type: object
               tier:
@@ -2617,7 +3351,9 @@ spec:
                     pattern: ^[a-z0-9][-a-z0-9.]*$
                     type: string
                   url:
-                    description: '`s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. Several clusters may use the same URL.'
+                    description: |-
+                      `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. Several clusters may use the same URL. While the
+                      store has records, the operator does not apply another `url`, `endpoint` or `azureAccount`, or the removal of the tier.
                     maxLength: 1024
                     pattern: ^(s3|gs|az)://[-A-Za-z0-9._]+(/[^?#]*)?$
                     type: string
@@ -2711,6 +3447,8 @@ spec:
               rule: '!has(self.defaultWalProfile) || self.defaultWalProfile in [''low'', ''medium'', ''high'', ''ultra''] || (has(self.walProfiles) && self.defaultWalProfile in self.walProfiles)'
             - message: the listener names peer and operator and the ports 9645 and 9646 are reserved in a secured cluster
               rule: '!(has(self.authorization) || self.listeners.exists(l, dyn(l).?tls.orValue(false) != false || has(l.authentication))) || self.listeners.all(l, !(l.name in [''peer'', ''operator'']) && !(l.port in [9645, 9646]))'
+            - message: two ipFamilies need the ipFamilyPolicy PreferDualStack or RequireDualStack
+              rule: '!has(self.ipFamilies) || self.ipFamilies.size() < 2 || (has(self.ipFamilyPolicy) && self.ipFamilyPolicy != ''SingleStack'')'
             - message: 'this cluster has several pools: set replicas of one of them, or use `kubectl chronik scale --pool`'
               rule: '!has(self.replicas) || self.pools.size() == 1'
             - message: 'set replicas in a pool: spec.replicas is only for `kubectl scale`'
@@ -2722,10 +3460,10 @@ spec:
             - fieldPath: .config
               message: 'authorizer.class.name and chronik.peer.tls cannot be set in config: use authorization, and tls of a listener'
               rule: (!has(dyn(self).config) || ['chronik.peer.tls'].all(k, !dyn(self).config[?k].hasValue())) && (!has(dyn(self).config) || dyn(self).config[?'authorizer.class.name'].orValue('') == '')
-            - message: restoreFrom needs tier, with the store of that cluster
-              rule: '!has(self.restoreFrom) || has(self.tier)'
-            - message: restoreAt and restoreChoice need restoreFrom
-              rule: has(self.restoreFrom) || !(has(self.restoreAt) || has(self.restoreChoice))
+            - message: a restore needs tier, with the store of the old cluster
+              rule: '!(has(self.restoreFrom) || has(self.restoreChoice)) || has(self.tier)'
+            - message: 'restoreAt needs restoreFrom or restoreChoice: Newest, and restoreChoice: Exact needs restoreFrom'
+              rule: 'has(self.restoreFrom) || (has(self.restoreChoice) ? self.restoreChoice == ''Newest'' : !has(self.restoreAt))'
           status:
             default:
               observedGeneration: -1
@@ -2901,6 +3639,7 @@ spec:
                       - clusterip
                       - ingress
                       - route
+                      - tlsroute
                       type: string
                   required:
                   - name
