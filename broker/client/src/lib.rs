@@ -46,6 +46,7 @@ pub use chronik_core::security::acl::{
 };
 pub use chronik_core::security::quota::{Entity as QuotaEntity, Kind as QuotaKind, Name as QuotaName};
 pub use chronik_core::security::users::ScramMechanism;
+pub use chronik_core::units::readable;
 pub use chronik_protocol::compression;
 pub use chronik_protocol::ids::BrokerId;
 pub use cluster::{Broker, Client, Cluster, Partition, Topic, address};
@@ -60,7 +61,7 @@ pub use reassignments::{Move, Reassignment};
 pub use records::{Acks, Fetched, Position, ReplicaFetched};
 pub use share_groups::ShareOffset;
 pub use share_member::{Acquired, ShareMember, Verdict};
-pub use sizes::{Sizes, readable};
+pub use sizes::Sizes;
 pub use transactions::{ListedTransaction, Transaction};
 pub use transport::{Beginning, Login, Opening, Plaintext, Stream, Transport};
 pub use users::SaltedPassword;

@@ -1,5 +1,7 @@
 //! Moves the replicas of partitions to other brokers (KIP-455).
 
+use bytes::Bytes;
+use chronik_core::balance::PLANNED_TAG;
 use kafka_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
@@ -51,6 +53,25 @@ impl Client {
     /// # Errors
     /// [`ClientError`], with the first move that the server has rejected. The others have begun.
     pub async fn reassign(&mut self, moves: &[Move]) -> Result<(), ClientError> {
+        self.alter_reassignments(AlterPartitionReassignmentsRequest::default(), moves).await
+    }
+
+    /// Like [`Client::reassign`], for replicas that a planner has chosen. Balancing may move those again, but leaves alone the
+    /// partitions of any other reassignment.
+    ///
+    /// # Errors
+    /// As [`Client::reassign`].
+    pub async fn reassign_planned(&mut self, moves: &[Move]) -> Result<(), ClientError> {
+        let request = AlterPartitionReassignmentsRequest::default()
+            .with_unknown_tagged_field(PLANNED_TAG, Bytes::new());
+        self.alter_reassignments(request, moves).await
+    }
+
+    async fn alter_reassignments(
+        &mut self,
+        request: AlterPartitionReassignmentsRequest,
+        moves: &[Move],
+    ) -> Result<(), ClientError> {
         let topics = moves.chunk_by(|one, next| one.topic == next.topic).map(|moves| {
             let partitions = moves.iter().map(|one| {
                 let replicas = one.replicas.as_ref().map(|ids| ids.iter().copied().map(BrokerId).collect());
@@ -60,7 +81,7 @@ impl Client {
                 .with_name(topic_name(&moves[0].topic))
                 .with_partitions(partitions.collect())
         });
-        let request = AlterPartitionReassignmentsRequest::default().with_topics(topics.collect());
+        let request = request.with_topics(topics.collect());
         let code = |r: &AlterPartitionReassignmentsResponse| {
             let partitions = r.responses.iter().flat_map(|topic| &topic.partitions);
             first_error([r.error_code].into_iter().chain(partitions.map(|it| it.error_code)))

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `requests` | the requests of brokers, which it passes to the modules below |
 //! | `sessions` | heartbeats, and the changes that the controller makes by itself: fencing, elections, steps of reassignments |
+//! | `balance` | moves that balance disks, traffic and counts |
 //! | `links` | cluster links and their topics |
 //! | `restore` | restores from the tier, and undeleted topics |
 //! | `maintenance` | drain, cordon, decommission, the disruption lease, and whether a restart is safe |
@@ -16,6 +17,7 @@
 //! | `brokers` | registration, fencing and removal of brokers |
 //! | `placement`, `replicas` | shared rules: where new replicas go, and how ISR, ELR, leader and epochs change |
 
+mod balance;
 mod brokers;
 mod links;
 mod maintenance;
@@ -28,6 +30,7 @@ mod restore;
 mod sessions;
 mod topics;
 
+pub use balance::{Balancer, balance_interval_ms, requested_plan, start_moves};
 pub use brokers::starts::DiskClaim;
 pub use brokers::{
     Registration, change_registration, fence_broker, register_broker, unfence_broker, unregister_broker,
@@ -42,6 +45,7 @@ pub use links::source::{follow_source, preview_link};
 pub use links::{
     LinkChange, LinkReport, Watched, change_link, expire_promotions, finish_promotion, is_watched,
 };
+pub use maintenance::evacuation::why_replicas_do_not_fit;
 pub use maintenance::lease::{LeaseRequest, LeaseTimer, acquire_lease, release_lease};
 pub use maintenance::restart::{
     Affected, AffectedList, PostRestart, PreRestart, Quorum, disk_loss, post_restart, pre_restart,

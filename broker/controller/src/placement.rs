@@ -1,12 +1,14 @@
-//! Selects the brokers for the replicas of new partitions.
+//! Selects the brokers for the replicas of new partitions, and gives the other decisions the [`Layout`] of an image.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
+use chronik_core::balance::{DISK_LIMIT_PERCENT, DISK_TARGET_PERCENT, Disk};
 use chronik_core::metadata::{BrokerRegistration, MetadataImage};
 use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
 
-use super::replicas::{all_partitions, is_in_service};
+use super::replicas::{all_partitions, is_in_racks, is_in_service};
 use super::{ControllerError, Host, Layout};
 
 /// The maximum number of partitions that one request may create, as in Kafka.
@@ -53,7 +55,7 @@ fn candidates(image: &MetadataImage) -> Vec<(BrokerId, Option<&str>)> {
     let is_healthy = |b: &BrokerRegistration| b.is_active() && b.impairment.is_none();
     let has_healthy = image.uncordoned().any(is_healthy);
     let usable = image.uncordoned().filter(|b| if has_healthy { is_healthy(b) } else { b.is_active() });
-    let mut racks: std::collections::BTreeMap<Option<&str>, Vec<BrokerId>> = Default::default();
+    let mut racks: BTreeMap<Option<&str>, Vec<BrokerId>> = Default::default();
     for broker in usable {
         racks.entry(broker.rack.as_deref()).or_default().push(broker.broker_id);
     }
@@ -62,14 +64,14 @@ fn candidates(image: &MetadataImage) -> Vec<(BrokerId, Option<&str>)> {
     (0..longest).flat_map(at).collect()
 }
 
-/// The replicas of `count` new partitions, each with the preferred leader first. Leadership rotates over the brokers,
-/// and the replicas of a partition are in as many different racks as possible. `first` is the number of the first new
-/// partition. `spread` is a random number, so that topics start at different brokers.
+/// The replicas of new partitions with these `numbers`, each with the preferred leader first. Leadership rotates over the brokers,
+/// or those in the `leader_racks`. The replicas of a partition are on as many nodes and in as many racks as possible. `spread` is a
+/// random number, so that topics start at different brokers.
 pub fn place(
     image: &MetadataImage,
-    first: usize,
-    count: usize,
+    numbers: Range<usize>,
     factor: i16,
+    leader_racks: &[String],
     spread: u128,
 ) -> Result<Vec<Vec<BrokerId>>, ControllerError> {
     let brokers = candidates(image);
@@ -93,43 +95,100 @@ pub fn place(
         return Err(unreachable(&format!("only {usable} broker(s) are {state}")));
     }
     let n = brokers.len();
-    let start = usize::try_from(spread % n as u128).unwrap_or(0);
+    let mut leaders = Vec::from_iter((0..n).filter(|at| is_in_racks(image, leader_racks, brokers[*at].0)));
+    if leaders.is_empty() {
+        leaders.extend(0..n);
+    }
+    let start = usize::try_from(spread % leaders.len() as u128).unwrap_or(0);
+    let node = |id: BrokerId| image.broker(id).and_then(|broker| broker.node());
     // Stopped brokers are also used for a rack in which no broker runs, since replicas stay where they are put. But
     // most replicas have to run, so that the partition can be used at once.
     let stopped_max = (wanted.saturating_sub(1) / 2).max(wanted.saturating_sub(n));
     let place_one = |number: usize| {
-        let lead = (start + number) % n;
+        let lead = leaders[(start + number) % leaders.len()];
         // After each full rotation of the leaders, the followers are shifted by one, so that the same leader does not
         // always have the same followers.
-        let shift = number / n;
+        let shift = number / leaders.len();
         let followers = (0..n - 1).map(|i| (brokers[(lead + 1 + (i + shift) % (n - 1)) % n], false));
         let absent = stopped.iter().cycle().skip(number % stopped.len().max(1)).take(stopped.len());
         let mut free = Vec::from_iter(followers.chain(absent.map(|broker| (*broker, true))));
         let (mut replicas, mut stopped_left) = (vec![brokers[lead]], stopped_max);
         while replicas.len() < wanted {
             let in_rack = |rack| replicas.iter().filter(|(_, other)| *other == rack).count();
+            let on_node = |id| {
+                node(id)
+                    .map_or(0, |own| replicas.iter().filter(|(other, _)| node(*other) == Some(own)).count())
+            };
             let allowed =
                 free.iter().enumerate().filter(|(_, (_, is_stopped))| !is_stopped || stopped_left > 0);
-            let Some((at, _)) = allowed.min_by_key(|(_, ((_, rack), _))| in_rack(*rack)) else { break };
+            let Some((at, _)) = allowed.min_by_key(|(_, ((id, rack), _))| (on_node(*id), in_rack(*rack)))
+            else {
+                break;
+            };
             let (broker, is_stopped) = free.remove(at);
             stopped_left -= usize::from(is_stopped);
             replicas.push(broker);
         }
         replicas.into_iter().map(|(id, _)| id).collect()
     };
-    Ok((first..first + count).map(place_one).collect())
+    let mut placed: Vec<Vec<BrokerId>> = numbers.map(place_one).collect();
+    avoid_full_disks(image, leader_racks, &mut placed);
+    Ok(placed)
 }
 
-/// The current placement of all replicas, and which brokers may get new ones.
-pub(super) fn layout(image: &MetadataImage) -> Layout<'_> {
+/// Takes new replicas off the disks above their limit, where one below its target keeps the replicas as far apart.
+fn avoid_full_disks(image: &MetadataImage, leader_racks: &[String], placed: &mut [Vec<BrokerId>]) {
+    if image.usage().disks().all(|(_, disk)| disk.fits(0, DISK_LIMIT_PERCENT)) {
+        return;
+    }
+    // Counting only the new replicas keeps a request for many topics fast.
+    let before = placed.to_vec();
+    let layout = layout_of(image, before.iter().map(|replicas| ("", &replicas[..])));
+    let mut layout = layout.with_disks(image.usage().disks()).with_leader_racks([("", leader_racks)]);
+    for replicas in placed {
+        for from in replicas.clone() {
+            if layout.fits(from, 0, DISK_LIMIT_PERCENT) {
+                continue;
+            }
+            let others = layout.alternatives("", replicas, from);
+            let has_room = |to| others.contains(&to) && layout.fits(to, 0, DISK_TARGET_PERCENT);
+            if let Some(to) = layout.best_host(("", replicas), Some(from), 0, has_room) {
+                *replicas = layout.shift(("", replicas), from, to, 0);
+            }
+        }
+    }
+}
+
+/// The brokers of an image, with these partitions.
+fn layout_of<'a>(
+    image: &MetadataImage,
+    partitions: impl Iterator<Item = (&'a str, &'a [BrokerId])>,
+) -> Layout<'a> {
     let hosts = image.brokers().iter().map(|(id, broker)| {
         let takes_replicas =
             is_in_service(image, *id) && !image.is_cordoned(*id) && broker.impairment.is_none();
         (*id, Host { rack: broker.rack.clone(), takes_replicas })
     });
+    let nodes = image.brokers().iter().filter_map(|(id, broker)| Some((*id, broker.node()?)));
+    Layout::new(hosts.collect(), partitions).on_nodes(nodes)
+}
+
+/// The current placement of all replicas, and which brokers may get new ones. A reassignment counts in full on the disks of both its
+/// old and its new replicas.
+pub(super) fn layout(image: &MetadataImage) -> Layout<'_> {
+    let mut disks =
+        BTreeMap::from_iter(image.usage().disks().map(|(id, disk)| (id, Disk { used_bytes: 0, ..disk })));
+    for (topic, number, p) in all_partitions(image).take(if disks.is_empty() { 0 } else { usize::MAX }) {
+        let bytes = image.usage().load(topic.id, number).bytes;
+        for id in &p.replicas {
+            disks.entry(*id).and_modify(|disk| disk.used_bytes = disk.used_bytes.saturating_add(bytes));
+        }
+    }
     let absent = image.uncordoned().map(|b| b.broker_id).filter(|id| !is_in_service(image, *id));
-    Layout::new(hosts.collect(), all_partitions(image).map(|(topic, _, p)| (&*topic.name, p.target())))
+    layout_of(image, all_partitions(image).map(|(topic, _, p)| (&*topic.name, p.target())))
         .expecting(absent)
+        .with_disks(disks)
+        .with_leader_racks(image.topics().map(|topic| (&*topic.name, &topic.config.leader_racks[..])))
 }
 
 #[cfg(test)]
@@ -143,7 +202,7 @@ mod tests {
     fn leaders_go_round_and_replicas_are_distinct() {
         let image = cluster(&[(1, Some("a")), (2, Some("a")), (3, Some("b")), (4, Some("b"))]);
         for spread in [0, 1, 77] {
-            let placed = place(&image, 0, 16, 2, spread).unwrap();
+            let placed = place(&image, 0..16, 2, &[], spread).unwrap();
             for id in 1..=4 {
                 assert_eq!(placed.iter().filter(|r| r[0] == BrokerId(id)).count(), 4);
             }
@@ -152,7 +211,7 @@ mod tests {
                     replicas.iter().map(|id| image.broker(*id).unwrap().rack.clone()).collect();
                 assert_eq!((replicas.len(), racks.len()), (2, 2), "{placed:?}");
             }
-            let all = place(&image, 0, 8, 4, spread).unwrap();
+            let all = place(&image, 0..8, 4, &[], spread).unwrap();
             assert!(all.iter().all(|r| r.iter().collect::<BTreeSet<_>>().len() == 4));
         }
     }
@@ -162,16 +221,16 @@ mod tests {
         let (image, stopped) = (cluster(&[(1, None), (2, None), (3, None)]), BrokerId(2));
         let epoch = image.broker(stopped).unwrap().broker_epoch;
         let image = apply(&image, &fence_broker(&image, stopped, epoch, &[]).unwrap().0);
-        assert!(place(&image, 0, 6, 2, 0).unwrap().iter().all(|replicas| !replicas.contains(&stopped)));
-        assert!(place(&image, 0, 6, 3, 0).unwrap().iter().all(|replicas| replicas[2..] == [stopped]));
-        assert!(place(&image, 0, 6, 4, 0).is_err());
+        assert!(place(&image, 0..6, 2, &[], 0).unwrap().iter().all(|replicas| !replicas.contains(&stopped)));
+        assert!(place(&image, 0..6, 3, &[], 0).unwrap().iter().all(|replicas| replicas[2..] == [stopped]));
+        assert!(place(&image, 0..6, 4, &[], 0).is_err());
         assert_eq!(internal_topic(&image, "__consumer_offsets").unwrap().replication_factor, 3);
     }
 
     #[test]
     fn more_replicas_than_brokers_is_refused() {
         let image = cluster(&[(1, None)]);
-        let e = place(&image, 0, 1, 3, 0).unwrap_err();
+        let e = place(&image, 0..1, 3, &[], 0).unwrap_err();
         assert_eq!(e.code, ResponseError::InvalidReplicationFactor);
         assert!(e.message.contains("only 1 broker(s)"), "{e}");
     }
@@ -188,7 +247,7 @@ mod tests {
             letters.sort_by_key(u8::to_ascii_lowercase);
             String::from_utf8(letters).unwrap()
         };
-        place(&image, 0, 30, factor, 0).unwrap().into_iter().map(letters).collect()
+        place(&image, 0..30, factor, &[], 0).unwrap().into_iter().map(letters).collect()
     }
 
     #[test]

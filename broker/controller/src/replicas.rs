@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chronik_core::feature_level::INTEGRITY_LEVEL;
+use chronik_core::feature_level::{BALANCE_LEVEL, INTEGRITY_LEVEL};
 use chronik_core::metadata::image::{NO_LEADER, PartitionImage};
 use chronik_core::metadata::{Kept, MetadataImage, MetadataRecord, TopicImage};
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicIdPartition};
@@ -71,6 +71,10 @@ pub fn is_active(image: &MetadataImage, id: BrokerId) -> bool {
     image.broker(id).is_some_and(|broker| broker.is_active())
 }
 
+pub(crate) fn is_in_racks(image: &MetadataImage, racks: &[String], id: BrokerId) -> bool {
+    image.broker(id).and_then(|broker| broker.rack.as_ref()).is_some_and(|rack| racks.contains(rack))
+}
+
 /// Whether a broker runs, and is not being drained.
 pub(super) fn is_in_service(image: &MetadataImage, id: BrokerId) -> bool {
     is_active(image, id) && !image.is_draining(id)
@@ -124,6 +128,17 @@ pub(super) fn unclean_election(
     let leader_epoch = LeaderEpoch(p.leader_epoch.0.saturating_add(1));
     let record = MetadataRecord::UncleanElection { topic_id: topic.id, partition, leader_epoch };
     (image.feature_level() >= INTEGRITY_LEVEL).then_some(record)
+}
+
+/// The record that says whether a person has chosen a partition's replicas, if the feature level allows it.
+pub(super) fn manual_assignment(
+    image: &MetadataImage,
+    id: TopicIdPartition,
+    is_manual: bool,
+) -> Option<MetadataRecord> {
+    let record =
+        MetadataRecord::ManualAssignment { topic_id: id.topic_id, partition: id.partition, is_manual };
+    (image.feature_level() >= BALANCE_LEVEL).then_some(record)
 }
 
 /// A partition with its topic and its number.

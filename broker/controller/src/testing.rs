@@ -125,7 +125,8 @@ pub fn shown(image: &MetadataImage) -> String {
 }
 
 pub fn reassigned(image: &MetadataImage, target: &[i32]) -> MetadataImage {
-    let request = Reassign { topic: "t".into(), partition: 0, target: Some(broker_ids(target)) };
+    let request =
+        Reassign { topic: "t".into(), partition: 0, target: Some(broker_ids(target)), is_planned: false };
     let (records, results) = reassign(image, &[request], true);
     assert_eq!(results, [Ok(())]);
     apply(image, &records)

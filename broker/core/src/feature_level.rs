@@ -68,3 +68,7 @@ pub const BATCH_CHECKSUMS_LEVEL: u16 = 11;
 
 /// Below this feature level, brokers may be of a version in which `high` is `pipelined`, and `adaptive` delays lone producers.
 pub const ADAPTIVE_HIGH_LEVEL: u16 = 11;
+
+/// From this feature level on, brokers report their load and their node, and `MetadataRecord::ManualAssignment` and
+/// `chronik.leader.racks` may occur.
+pub const BALANCE_LEVEL: u16 = 11;

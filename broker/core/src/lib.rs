@@ -3,6 +3,7 @@
 //! No tokio, no files, no sockets, no clock, no randomness: time (`now_us`, `now_ms`, `Now`) and random values are
 //! arguments, and a state machine returns what is to be done instead of doing it.
 
+pub mod balance;
 pub mod clock;
 pub mod compaction;
 pub mod controller;
@@ -22,6 +23,7 @@ pub mod store;
 pub mod telemetry;
 pub mod terms;
 pub mod tier;
+pub mod units;
 pub mod wal;
 
 // Programs that use `chronik-client` name its types by these paths.

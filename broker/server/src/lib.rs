@@ -27,6 +27,7 @@ pub mod tier;
 pub mod config;
 pub mod group;
 
+pub mod balance;
 pub mod link;
 pub mod placement;
 pub mod share;

@@ -234,6 +234,7 @@ async fn serve(
     }
     accepting.spawn(connections.clone().sweep());
     accepting.spawn(logs.repair());
+    accepting.spawn(broker.balance.clone().run());
     accepting.spawn(producers::expire(logs.clone(), broker.clone()));
     accepting.spawn(producers::limit(logs.clone(), broker.config.producer_memory_bytes));
     accepting.spawn(logs.clock().clone().watch(broker.config.data_dir.clone()));

@@ -4,12 +4,14 @@
 //! A request only records what is wanted. [`Sessions::next`](super::Sessions::next) carries it out, by the metadata alone, so a
 //! new controller continues where the last one stopped. No step takes a partition below `min.insync.replicas` (invariant 14).
 
+pub(crate) mod evacuation;
 pub(crate) mod lease;
 pub(crate) mod restart;
 
 use chronik_core::metadata::config::CORDONED;
 use chronik_core::metadata::{ConfigResource, MetadataImage, MetadataRecord, PartitionImage, TopicImage};
 use chronik_protocol::ids::BrokerId;
+use evacuation::why_replicas_do_not_fit;
 use kafka_protocol::error::ResponseError;
 use lease::check_lease;
 use restart::{AffectedList, Quorum};
@@ -17,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ControllerError;
 use super::placement::layout;
-use super::replicas::{ENTRY_PARTITIONS_MAX, all_partitions, is_in_service, partition_changes, with_isr};
+use super::replicas::{all_partitions, is_in_service, partition_changes, with_isr};
 use crate::topics::reassignments::moving_to;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,7 +107,9 @@ pub fn maintain(
                     let is_leaving = p.removing().any(|id| id == broker_id);
                     is_leaving.then(|| (moving_to(topic, p, p.original().to_vec()), false))
                 })?);
-            } else if let Some(why) = why_replicas_cannot_move(image, broker_id) {
+            } else if let Some(why) = why_replicas_cannot_move(image, broker_id)
+                .or_else(|| why_replicas_do_not_fit(image, broker_id))
+            {
                 return refuse(format!("Broker {broker_id} cannot be decommissioned: {why}."));
             }
             Ok(records)
@@ -129,21 +133,6 @@ fn why_replicas_cannot_move(image: &MetadataImage, id: BrokerId) -> Option<Strin
                 topic.name
             )
         })
-    })
-}
-
-/// Begins the next reassignments away from brokers that are being decommissioned.
-pub(super) fn evacuate(image: &MetadataImage) -> Result<Vec<MetadataRecord>, ControllerError> {
-    let is_leaving = |id: &&BrokerId| image.maintenance(**id).decommissioning;
-    if !image.brokers().keys().any(|id| is_leaving(&id)) {
-        return Ok(Vec::new());
-    }
-    let mut planned = None;
-    partition_changes(all_partitions(image), ENTRY_PARTITIONS_MAX, |(topic, _, p)| {
-        let leaving = p.target().iter().find(is_leaving)?;
-        let target =
-            planned.get_or_insert_with(|| layout(image)).replace(&topic.name, p.target(), *leaving)?;
-        Some((moving_to(topic, p, target), false))
     })
 }
 
@@ -212,13 +201,12 @@ fn remaining_of_decommission(image: &MetadataImage, quorum: &Quorum, id: BrokerI
     if quorum.voters.contains(&id) {
         remaining.reasons.push("it is still a voter of the metadata quorum".to_string());
     }
-    let mut planned = layout(image);
+    let planned = layout(image).without(id);
     for (topic, number, p) in all_partitions(image).filter(|(_, _, p)| p.replicas.contains(&id)) {
-        let target = match p.target().contains(&id) {
-            true => planned.replace(&topic.name, p.target(), id),
-            false => Some(p.target().to_vec()),
-        };
-        let reason = match target.map(|target| target.into_iter().find(|other| !p.isr.contains(other))) {
+        let has_begun = !p.target().contains(&id);
+        let has_host =
+            has_begun || planned.best_host((&topic.name, p.target()), Some(id), 0, |_| true).is_some();
+        let reason = match has_host.then(|| p.target().iter().copied().find(|other| !p.isr.contains(other))) {
             None => match planned.awaited(p.target(), Some(id)) {
                 Some(to) => format!(
                     "it waits for broker {to}, which is stopped or drained; cordon that broker if it will not be back"
@@ -226,6 +214,7 @@ fn remaining_of_decommission(image: &MetadataImage, quorum: &Quorum, id: BrokerI
                 None => "no other broker can take its replica".to_string(),
             },
             Some(_) if p.isr.is_empty() => "it has no leader to replicate from".to_string(),
+            Some(_) if !has_begun => "it has to move to another broker".to_string(),
             Some(Some(to)) if is_in_service(image, to) => format!("it is being replicated to broker {to}"),
             Some(Some(to)) => format!("it waits for broker {to}, which is stopped or drained"),
             Some(None) => "its leadership has to be transferred to another replica".to_string(),
@@ -292,7 +281,7 @@ mod tests {
 
     #[test]
     fn a_cordoned_broker_gets_no_replicas() {
-        let log_dir = Some(LogDir { path: "/data".into(), cordoned: true });
+        let log_dir = Some(LogDir { path: "/data".into(), cordoned: true, node: None });
         let by_file = registered(&brokers(2), &Registration { log_dir, ..registration(1) });
         for image in [set(&brokers(2), Cordon, 1, true).unwrap(), by_file] {
             let placed = with_topics(&image, &[topic("t", 4)]);

@@ -5,6 +5,7 @@
 pub(crate) mod comparison;
 pub(crate) mod elections;
 pub(crate) mod isr;
+pub(crate) mod leader_racks;
 pub(crate) mod tier;
 pub(crate) mod unclean;
 pub(crate) mod withdrawal;

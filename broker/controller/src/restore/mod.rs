@@ -6,6 +6,7 @@ pub(crate) mod newer_backup;
 
 use chronik_core::internal_topics::{INTERNAL_TOPICS, TRANSACTIONS_TOPIC};
 use chronik_core::link::status::State;
+use chronik_core::metadata::config::leader_racks;
 use chronik_core::metadata::config::tier::ADOPTED;
 use chronik_core::metadata::image::ConfigMap;
 use chronik_core::metadata::link::{Link, LinkedTopic};
@@ -53,7 +54,13 @@ impl Definition<'_> {
             value: Some(value.clone()),
         }));
         let factor = i16::try_from(factor).unwrap_or(i16::MAX);
-        let placed = place(image, 0, self.partitions.len(), factor, topic_id.0.as_u128())?;
+        let placed = place(
+            image,
+            0..self.partitions.len(),
+            factor,
+            &leader_racks(self.settings),
+            topic_id.0.as_u128(),
+        )?;
         let placed = placed.into_iter().filter_map(|replicas| NewPartition::new(image, replicas));
         let partitions =
             (0..).zip(placed).zip(&self.partitions).map(|((partition, placed), (epoch, state))| {

@@ -28,11 +28,13 @@ use serde::{Deserialize, Serialize};
 
 use super::ControllerError;
 use super::brokers::{check_epoch, fence_broker, unfence_broker};
-use super::maintenance::{evacuate, without_drained};
+use super::maintenance::evacuation::evacuate;
+use super::maintenance::without_drained;
 use super::replicas::{
     ENTRY_PARTITIONS_MAX, Located, all_partitions, first_eligible, is_active, is_in_service,
     partition_changes, some_partitions, with_isr, with_leader,
 };
+use crate::partitions::leader_racks::{preferred, reordered};
 use crate::partitions::unclean::elect_where_enabled;
 use crate::topics::growth::grow;
 use crate::topics::reassignments::completed;
@@ -377,10 +379,13 @@ impl Sessions {
         }
         let balanced =
             partition_changes(some_partitions(image, &self.moved), ENTRY_PARTITIONS_MAX, |(topic, _, p)| {
-                let preferred = *p.replicas.first().filter(|id| p.isr.contains(id))?;
-                let should_lead =
-                    self.should_lead(image, preferred) && !self.is_unreachable(image, topic, p, preferred);
-                should_lead.then(|| (PartitionImage { leader: preferred, ..p.clone() }, false))
+                let should_lead = |id: &BrokerId| {
+                    p.isr.contains(id)
+                        && self.should_lead(image, *id)
+                        && !self.is_unreachable(image, topic, p, *id)
+                };
+                let leader = preferred(image, topic, p).iter().copied().find(should_lead)?;
+                Some((PartitionImage { leader, ..p.clone() }, false))
             })?;
         if balanced.is_empty() {
             self.balance_at_ms = now_ms.saturating_add(BALANCE_MS);
@@ -479,7 +484,7 @@ impl Sessions {
     /// The next step for each partition that has one.
     fn advance(&self, image: &MetadataImage) -> Result<Vec<MetadataRecord>, ControllerError> {
         let serves = |id: BrokerId| self.should_lead(image, id);
-        let step = |(topic, _, p): (&TopicImage, i32, &PartitionImage)| {
+        let step = |(topic, number, p): (&TopicImage, i32, &PartitionImage)| {
             // A replica that is about to stop cannot take the place of one that is removed.
             let is_steady = || p.target().iter().all(|id| !p.isr.contains(id) || self.may_lead(image, *id));
             let fitness = self.brokers.get(&p.leader).map(|session| session.fitness);
@@ -487,7 +492,8 @@ impl Sessions {
             let next = if is_unable { self.relieve(topic, p) } else { self.elect(image, p) };
             let next = next.or_else(|| self.reconnect(image, topic, p));
             let next = next.or_else(|| completed(topic, p, serves).filter(|_| is_steady()));
-            Some((next.or_else(|| without_drained(image, topic, p, serves))?, false))
+            let next = next.or_else(|| without_drained(image, topic, p, serves));
+            Some((next.or_else(|| reordered(image, topic, number, p))?, false))
         };
         partition_changes(self.unsettled(image), ENTRY_PARTITIONS_MAX, step)
     }

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chronik_core::balance::{self, LEADER_RACKS};
 use chronik_core::feature_level::{
-    CLIENT_METRICS_LEVEL, EARLY_ACKS_LEVEL, MAINTENANCE_LEVEL, SAFE_DEFAULTS_LEVEL, SHARE_GROUPS_LEVEL,
+    BALANCE_LEVEL, CLIENT_METRICS_LEVEL, EARLY_ACKS_LEVEL, MAINTENANCE_LEVEL, SAFE_DEFAULTS_LEVEL,
+    SHARE_GROUPS_LEVEL,
 };
 use chronik_core::metadata::config::client_metrics::{self, SubscriptionError};
 use chronik_core::metadata::config::tls::TlsKey;
@@ -195,9 +197,10 @@ fn value_for_topic(image: &MetadataImage, own: Option<&BTreeMap<String, String>>
     own.unwrap_or_else(default).parse().unwrap_or_default()
 }
 
-/// A controller of an older version would delete a protected topic.
+/// A controller of an older version would ignore these settings, and so delete a protected topic.
 fn check_topic_level(image: &MetadataImage, name: &str) -> Result<(), ControllerError> {
     match name {
+        LEADER_RACKS => require_level(image, BALANCE_LEVEL, "Choosing the racks of leaders"),
         DELETION_PROTECTION => require_level(image, SAFE_DEFAULTS_LEVEL, "Protection against deletion"),
         _ => Ok(()),
     }
@@ -492,6 +495,9 @@ fn check(
     }
     let value = setting.check.check(name, value)?;
     wal_profiles::check_exists(image, name, &value)?;
+    if name == balance::MODE && *resource != ConfigResource::BrokerDefault {
+        return Err(invalid_request(format!("{name} cannot be set for single brokers")));
+    }
     if name == CORDONED {
         let ConfigResource::Broker(id) = resource else {
             return Err(invalid_request(format!(

@@ -1,16 +1,17 @@
 //! Creates topics: by CreateTopics, and automatically for a Metadata request.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use chronik_core::feature_level::KAFKA_PLACEMENT_LEVEL;
 use chronik_core::internal_topics::INTERNAL_TOPICS;
 use chronik_core::link::status::State;
 use chronik_core::metadata::config::table::BrokerSetting;
-use chronik_core::metadata::config::{ConfigEntry, DEFAULT_FACTOR, describe_topic};
+use chronik_core::metadata::config::{ConfigEntry, DEFAULT_FACTOR, describe_topic, leader_racks};
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::metadata::{ConfigResource, MetadataImage, MetadataRecord};
 use chronik_core::setting;
-use chronik_protocol::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicId};
+use chronik_protocol::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicId, TopicIdPartition};
 use kafka_protocol::error::ResponseError;
 
 use super::capacity::Capacity;
@@ -19,6 +20,7 @@ use super::internal::{check_cleanup, internal_topic};
 use super::names::check_new_name;
 use super::{Admit, TopicResults, configs, duplicate, reject, repeated};
 use crate::placement::{MAX_PARTITIONS_PER_REQUEST, check_assignment, place};
+use crate::replicas::manual_assignment;
 use crate::{ControllerError, after, is_active};
 
 /// A topic to create (CreateTopics).
@@ -105,7 +107,7 @@ fn create_topic(
     let settings = configs::new_topic_settings(image, &topic.configs)?;
     let topic_id = fresh_id();
     let partitions = if topic.assignments.is_empty() {
-        placed_partitions(image, topic, topic_id)?
+        placed_partitions(image, topic, topic_id, &leader_racks(Some(&settings)))?
     } else {
         assigned_partitions(image, topic)?
     };
@@ -117,6 +119,9 @@ fn create_topic(
     }
     records.extend(wanted_at_creation(image, topic, topic_id, factor));
     records.extend((0..).zip(partitions).map(|(number, p)| p.record(topic_id, number)));
+    if !topic.assignments.is_empty() {
+        records.extend(assigned_by_hand(image, topic_id, 0..num_partitions));
+    }
     records.extend(settings.into_iter().map(|(name, value)| MetadataRecord::Config {
         resource: ConfigResource::Topic(topic.name.clone()),
         name,
@@ -124,6 +129,16 @@ fn create_topic(
     }));
     let replication_factor = i16::try_from(factor).unwrap_or(i16::MAX);
     Ok((records, CreatedTopic { topic_id, num_partitions, replication_factor, configs: Vec::new() }))
+}
+
+/// The records that keep balancing away from new partitions.
+pub(super) fn assigned_by_hand(
+    image: &MetadataImage,
+    topic_id: TopicId,
+    numbers: Range<i32>,
+) -> impl Iterator<Item = MetadataRecord> {
+    numbers
+        .filter_map(move |partition| manual_assignment(image, TopicIdPartition { topic_id, partition }, true))
 }
 
 /// The replicas of a new partition.
@@ -165,6 +180,7 @@ fn placed_partitions(
     image: &MetadataImage,
     topic: &NewTopic,
     topic_id: TopicId,
+    leader_racks: &[String],
 ) -> Result<Vec<NewPartition>, ControllerError> {
     let default = |setting: &'static BrokerSetting| setting.value(image).parse::<i32>().unwrap_or(1);
     let count = match topic.num_partitions {
@@ -187,7 +203,7 @@ fn placed_partitions(
     if count > MAX_PARTITIONS_PER_REQUEST {
         return reject(ResponseError::PolicyViolation, "Excessively large number of partitions per request.");
     }
-    let placed = place(image, 0, count, factor, topic_id.0.as_u128())?;
+    let placed = place(image, 0..count, factor, leader_racks, topic_id.0.as_u128())?;
     Ok(placed.into_iter().filter_map(|replicas| NewPartition::new(image, replicas)).collect())
 }
 

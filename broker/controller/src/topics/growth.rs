@@ -95,11 +95,14 @@ pub(crate) fn grow(image: &MetadataImage) -> Result<Vec<MetadataRecord>, Control
         records.extend(partition_changes(
             lacking,
             ENTRY_PARTITIONS_MAX.saturating_sub(records.len()),
-            |(topic, _, p)| {
+            |(topic, number, p)| {
                 let kept: Vec<BrokerId> = p.target().iter().copied().filter(|id| !is_gone(p, *id)).collect();
                 let layout = planned.get_or_insert_with(|| layout(image));
-                let target =
-                    layout.resize(&topic.name, &kept, factor.max(kept.len()).max(p.original().len()))?;
+                let target = layout.resize_sized(
+                    (&topic.name, &kept),
+                    factor.max(kept.len()).max(p.original().len()),
+                    image.usage().load(topic.id, number).bytes,
+                )?;
                 Some((moving_to(topic, p, target), false))
             },
         )?);

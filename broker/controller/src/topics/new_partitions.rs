@@ -6,7 +6,7 @@ use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
 
 use super::capacity::Capacity;
-use super::creation::{NewPartition, assigned_partition};
+use super::creation::{NewPartition, assigned_by_hand, assigned_partition};
 use super::{Admit, TopicResults, duplicate, reject, repeated};
 use crate::ControllerError;
 use crate::placement::{MAX_PARTITIONS_PER_REQUEST, place};
@@ -110,12 +110,14 @@ pub(crate) fn added_partitions(
         }
         None => {
             let factor = i16::try_from(factor).unwrap_or(i16::MAX);
-            let placed = place(image, now, added, factor, topic.id.0.as_u128())?;
+            let placed = place(image, now..count, factor, &topic.config.leader_racks, topic.id.0.as_u128())?;
             placed.into_iter().filter_map(|replicas| NewPartition::new(image, replicas)).collect()
         }
     };
-    let numbers = i32::try_from(now).unwrap_or(i32::MAX)..;
-    Ok(numbers.zip(partitions).map(|(number, p)| p.record(topic.id, number)).collect())
+    let numbers = i32::try_from(now).unwrap_or(i32::MAX)..request.count;
+    let records = numbers.clone().zip(partitions).map(|(number, p)| p.record(topic.id, number));
+    let manual = assigned_by_hand(image, topic.id, numbers).filter(|_| request.assignments.is_some());
+    Ok(records.chain(manual).collect())
 }
 
 #[cfg(test)]

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use chronik_core::feature_level::MAINTENANCE_LEVEL;
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::metadata::{MetadataImage, MetadataRecord, PartitionImage, Reassignment, TopicImage};
-use chronik_protocol::ids::BrokerId;
+use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use kafka_protocol::error::ResponseError;
 
 use super::growth::with_growth_ended;
 use crate::placement::check_assignment;
-use crate::replicas::{Located, partition_change, with_leader};
+use crate::replicas::{Located, manual_assignment, partition_change, with_leader};
 use crate::{ControllerError, require_level};
 
 /// The requested replicas of one partition.
@@ -23,6 +23,8 @@ pub struct Reassign {
     pub partition: i32,
     /// `None` cancels its reassignment.
     pub target: Option<Vec<BrokerId>>,
+    /// The planner has chosen the target, so balancing may change it later.
+    pub is_planned: bool,
 }
 
 fn reject<T>(code: ResponseError, message: impl Into<String>) -> Result<T, ControllerError> {
@@ -50,7 +52,7 @@ fn reassign_one(
     image: &MetadataImage,
     request: &Reassign,
     factor_may_change: bool,
-) -> Result<Option<MetadataRecord>, ControllerError> {
+) -> Result<Vec<MetadataRecord>, ControllerError> {
     let (topic, number, p) = find(image, request)?;
     let target = match &request.target {
         Some(target) => {
@@ -71,10 +73,17 @@ fn reassign_one(
         }
     };
     if target == p.target() {
-        return Ok(None);
+        return Ok(Vec::new());
     }
     require_level(image, MAINTENANCE_LEVEL, "Moving replicas")?;
-    partition_change(topic, number, p, moving_to(topic, p, target.to_vec()), false)
+    let change = partition_change(topic, number, p, moving_to(topic, p, target.to_vec()), false)?;
+    let is_manual =
+        request.target.as_ref().map(|_| !request.is_planned).filter(|is_manual| *is_manual != p.is_manual);
+    let id = TopicIdPartition { topic_id: topic.id, partition: number };
+    Ok(change
+        .into_iter()
+        .chain(is_manual.and_then(|is_manual| manual_assignment(image, id, is_manual)))
+        .collect())
 }
 
 fn find<'a>(image: &'a MetadataImage, request: &Reassign) -> Result<Located<'a>, ControllerError> {
@@ -144,7 +153,7 @@ mod tests {
     use crate::testing::*;
 
     fn cancel() -> Reassign {
-        Reassign { topic: "t".into(), partition: 0, target: None }
+        Reassign { topic: "t".into(), partition: 0, target: None, is_planned: false }
     }
 
     fn cancelled(image: &MetadataImage) -> MetadataImage {
@@ -168,7 +177,8 @@ mod tests {
             ("t", 0, Some(&[2]), UnsupportedVersion, "needs feature level 3"),
         ];
         for (name, partition, target, code, words) in cases {
-            let request = Reassign { topic: name.into(), partition, target: target.map(broker_ids) };
+            let request =
+                Reassign { topic: name.into(), partition, target: target.map(broker_ids), is_planned: false };
             let (records, mut results) = reassign(&image, &[request], false);
             let e = results.remove(0).unwrap_err();
             assert!(records.is_empty() && e.code == code && e.message.contains(words), "{e:?}");

@@ -193,6 +193,9 @@ impl<'a> MetadataDelta<'a> {
             R::LastLeader { topic_id, partition, broker_id } => {
                 self.edit_partition(*topic_id, *partition, |p| p.last_leader = Some(*broker_id))?;
             }
+            R::ManualAssignment { topic_id, partition, is_manual } => {
+                self.edit_partition(*topic_id, *partition, |p| p.is_manual = *is_manual)?;
+            }
 
             // Settings.
             R::Config { resource, name, value } => self.set_config(resource, name, value.as_deref())?,
@@ -474,6 +477,7 @@ impl MetadataDelta<'_> {
             leader_epoch: *leader_epoch,
             partition_epoch: *partition_epoch,
             unclean_epoch: None,
+            is_manual: false,
         };
         self.edit_topic(*topic_id, |topic| {
             if usize::try_from(*partition) != Ok(topic.partitions.len()) {

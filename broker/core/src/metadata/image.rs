@@ -21,6 +21,7 @@ use super::record::{
     MetadataRecord, Reassignment,
 };
 use super::tier::TierImage;
+use crate::balance::Usage;
 use crate::security::acl::Acls;
 use crate::security::quota::Quotas;
 use crate::security::users::Users;
@@ -52,6 +53,11 @@ impl BrokerRegistration {
     /// Whether it may lead partitions, and be in sync.
     pub fn is_active(&self) -> bool {
         !self.fenced && !self.leaving
+    }
+
+    /// The machine that it runs on, if it has named one.
+    pub fn node(&self) -> Option<&str> {
+        self.log_dir.as_ref()?.node.as_deref()
     }
 
     /// The address advertised on the listener of this name.
@@ -86,6 +92,8 @@ pub struct PartitionImage {
     pub partition_epoch: PartitionEpoch,
     /// The epoch of the last [unclean election](MetadataRecord::UncleanElection).
     pub unclean_epoch: Option<LeaderEpoch>,
+    /// See [`MetadataRecord::ManualAssignment`].
+    pub is_manual: bool,
 }
 
 impl PartitionImage {
@@ -199,6 +207,8 @@ pub struct MetadataImage {
     pub(super) unfinished: Option<Unfinished>,
     /// This broker's static configuration. It is not replicated, but effective settings depend on it.
     pub(super) local: Arc<LocalConfig>,
+    /// Not replicated either: see [`MetadataImage::with_usage`].
+    pub(super) usage: Arc<Usage>,
 }
 
 impl MetadataImage {
@@ -229,6 +239,7 @@ impl MetadataImage {
             chosen_voters: None,
             unfinished: None,
             local,
+            usage: Arc::default(),
         }
     }
 
@@ -407,6 +418,16 @@ impl MetadataImage {
         &self.local
     }
 
+    /// This image with the sizes and rates that the brokers have reported, for the decisions of the active controller.
+    pub fn with_usage(&self, usage: Arc<Usage>) -> MetadataImage {
+        MetadataImage { usage, ..self.clone() }
+    }
+
+    /// Empty, unless it was set by [`MetadataImage::with_usage`].
+    pub fn usage(&self) -> &Usage {
+        &self.usage
+    }
+
     /// Records that recreate this image from [`MetadataImage::empty`] (invariant 13).
     pub fn to_records(&self) -> Vec<MetadataRecord> {
         let mut records = Vec::new();
@@ -564,6 +585,9 @@ impl MetadataImage {
                 });
                 if let Some(broker_id) = p.last_leader {
                     records.push(MetadataRecord::LastLeader { topic_id, partition, broker_id });
+                }
+                if p.is_manual {
+                    records.push(MetadataRecord::ManualAssignment { topic_id, partition, is_manual: true });
                 }
                 if let Some(leader_epoch) = p.unclean_epoch {
                     records.push(MetadataRecord::UncleanElection { topic_id, partition, leader_epoch });

@@ -76,6 +76,9 @@ pub struct Reassignment {
 pub struct LogDir {
     pub path: String,
     pub cordoned: bool,
+    /// The machine that has the disk (`chronik.placement.node`). From [`crate::feature_level::BALANCE_LEVEL`] on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
 }
 
 /// Whether a broker is being drained or decommissioned. This persists across its restarts.
@@ -325,6 +328,13 @@ pub enum MetadataRecord {
         partition: i32,
         broker_id: BrokerId,
     },
+    /// Whether a person has chosen the partition's replicas, which balancing then leaves alone. From
+    /// [`crate::feature_level::BALANCE_LEVEL`] on.
+    ManualAssignment {
+        topic_id: TopicId,
+        partition: i32,
+        is_manual: bool,
+    },
     /// A dynamic setting; `None` removes it.
     Config {
         resource: ConfigResource,
@@ -417,7 +427,7 @@ pub enum MetadataError {
 
 impl MetadataRecord {
     /// The names of all kinds of records, as encoded.
-    pub const NAMES: [&'static str; 41] = [
+    pub const NAMES: [&'static str; 42] = [
         "Cluster",
         "FeatureLevel",
         "SafeDefaults",
@@ -445,6 +455,7 @@ impl MetadataRecord {
         "PartitionChange",
         "UncleanElection",
         "LastLeader",
+        "ManualAssignment",
         "Config",
         "WalProfile",
         "ProducerIds",

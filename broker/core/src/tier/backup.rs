@@ -74,6 +74,7 @@ impl Backup {
             | PartitionChange { .. }
             | UncleanElection { .. }
             | LastLeader { .. }
+            | ManualAssignment { .. }
             | TierOwner { .. } => false,
         };
         let defaults = TOPIC_SETTINGS.iter().filter_map(|setting| match setting.fallback {

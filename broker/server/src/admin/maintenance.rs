@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::audit::Details;
+use super::balance::shortage;
 use super::restart::{AffectedPartition, list};
 use super::{Admin, Failure};
 use crate::broker::Broker;
@@ -151,6 +152,9 @@ pub async fn operate(
 ) -> Result<Json<Progress>, Failure> {
     let broker = require_maintenance_level(&admin)?;
     let broker_id = BrokerId(id.parse().map_err(|_| Failure::no_broker(&id))?);
+    // This also refreshes the sizes by which the controller decides.
+    let is_leaving = operation == Operation::Decommission && method != Method::DELETE;
+    let shortage = if is_leaving { shortage(broker, broker_id).await } else { None };
     if method.is_safe() {
         ask(broker, BrokerRequest::CatchUp).await?;
     } else {
@@ -160,7 +164,9 @@ pub async fn operate(
         let what = if enable { "requested" } else { "cancelled" };
         tracing::info!(lease, "the {} of broker {broker_id} is {what}", operation.name());
     }
-    progress(broker, broker_id, operation).await.map(Json).ok_or_else(|| Failure::no_broker(&id))
+    let mut progress = progress(broker, broker_id, operation).await.ok_or_else(|| Failure::no_broker(&id))?;
+    progress.reasons.extend(shortage.filter(|_| !progress.done));
+    Ok(Json(progress))
 }
 
 async fn progress(broker: &Broker, id: BrokerId, operation: Operation) -> Option<Progress> {

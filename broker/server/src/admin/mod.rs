@@ -5,6 +5,7 @@
 
 mod access;
 mod audit;
+mod balance;
 mod failure;
 mod give_up;
 mod link;

@@ -7,6 +7,7 @@ use axum::handler::Handler;
 use axum::routing::{MethodFilter, get, on};
 use axum::{Json, Router};
 use chronik_controller::Operation;
+use chronik_core::balance::BalancePlan;
 use chronik_core::link::LinkSpec;
 use chronik_core::link::status::{LinkStatus, Preview, Selection};
 use schemars::generate::SchemaSettings;
@@ -74,6 +75,11 @@ pub fn v1() -> Router<Arc<Admin>> {
             );
         }
     }
+
+    let include_manual = json!({ "name": "includeManual", "in": "query", "description": "Also move partitions that were assigned by hand", "schema": { "type": "boolean" } });
+    let summary = "Plan the moves that balance disks, traffic and counts";
+    api.add::<BalancePlan, _>(GET, "/v1/balance", super::balance::plan, summary)["parameters"] =
+        json!([include_manual]);
 
     const RECOPY: &str = "/v1/replicas/{topic}/{partition}/recopy";
     for (method, summary) in [

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use chronik_core::balance::BalancePlan;
 use chronik_core::link::status::{Lag, LinkStatus, State as LinkState};
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::metadata::{MetadataImage, PartitionImage, TopicImage};
@@ -12,6 +13,7 @@ use futures::future::{OptionFuture, join_all};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::balance::advice;
 use super::views::is_offline;
 use super::{Admin, Cluster, Failure};
 use crate::monitoring::report::{self, TOPICS_MAX};
@@ -36,6 +38,8 @@ pub struct Status {
     /// The first thousand topics.
     topics: Vec<TopicStatus>,
     links: Vec<LinkSummary>,
+    /// What the active controller advises, with the first hundred moves. Null with `chronik.balance=off`, and for a single broker.
+    balance: Option<BalancePlan>,
     /// The reports of the brokers that have answered.
     reports: Vec<BrokerReport>,
 }
@@ -151,7 +155,8 @@ pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>, Fai
     let brokers: Vec<BrokerId> = broker.metadata.image().brokers().keys().copied().collect();
     let reports = join_all(brokers.into_iter().map(|id| report::of(broker, id)));
     let links = OptionFuture::from(broker.links.as_ref().map(|links| links.statuses()));
-    let (reports, quorum, links) = tokio::join!(reports, broker.metadata.quorum(), links);
+    let (reports, quorum, links, balance) =
+        tokio::join!(reports, broker.metadata.quorum(), links, advice(broker));
     let image = broker.metadata.image();
     let mut attention: Vec<_> = partitions(&image).filter(|(.., problem)| problem.is_some()).collect();
     attention.sort_by_key(|(.., problem)| *problem);
@@ -173,6 +178,7 @@ pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>, Fai
         moves: moves.take(PARTITIONS_MAX).map(describe).collect(),
         topics: topics.collect(),
         links: links.into_iter().flatten().map(LinkSummary::of).collect(),
+        balance,
         reports: reports.into_iter().flatten().collect(),
     };
     Ok(Json(status))

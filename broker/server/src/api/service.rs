@@ -42,6 +42,9 @@ impl Service for Broker {
                     None => Err(ServiceError::Starting),
                 },
                 PeerRequest::Share(request) => Ok(PeerResponse::Share(self.shares.answer(request).await)),
+                PeerRequest::Balance(request) => {
+                    Ok(PeerResponse::Balance(self.balance.clone().answer(request).await))
+                }
                 PeerRequest::Relay(request) => {
                     relay::answer(self, caller, *request).await.map_err(ServiceError::refused)
                 }

@@ -27,6 +27,7 @@ use self::fetch_sessions::FetchSessions;
 use self::recent::Recent;
 use self::throttler::Throttler;
 use crate::audit::AuditLog;
+use crate::balance::Balance;
 use crate::config::Config;
 use crate::controller::Controller;
 use crate::group;
@@ -69,6 +70,7 @@ pub struct Broker {
     pub tier: Option<Arc<Tier>>,
     /// [`Broker::new`] leaves it unset.
     pub links: Option<Arc<LinkService>>,
+    pub balance: Arc<Balance>,
     /// The last measurements for metrics and the status page.
     pub(crate) lags: Recent<Lags>,
     pub(crate) space: Recent<Space>,
@@ -114,6 +116,7 @@ impl Broker {
         let verifier = txn.clone();
         let throttler = Throttler::new(&config, metadata.clone());
         Broker {
+            balance: Balance::new(&config, metadata.clone(), logs.clone(), metrics.balance.clone()),
             fetch_memory: FetchMemory::new(config.fetch_memory_bytes),
             config,
             identity,

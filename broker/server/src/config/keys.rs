@@ -87,6 +87,7 @@ impl Key {
                 Check::Directories => "* or the data directory".to_string(),
                 Check::ClusterIds => "ids of clusters, separated by commas, or empty".to_string(),
                 Check::FormatVersion => "a version of Kafka from 0.11.0 on".to_string(),
+                Check::Racks => "names of racks, separated by commas, or empty".to_string(),
                 Check::TopicName => "letters, digits, ., _ and -, or empty".to_string(),
                 Check::OffsetReset => "earliest, latest, or by_duration:DURATION".to_string(),
                 Check::WalProfileName => "the name of a WAL profile".to_string(),
@@ -592,7 +593,7 @@ static OWN: &[Key] = &[
             c.placement_node = optional(v);
             Ok(())
         }),
-        "The name of the machine that the placement files are for. With it, a broker that restarts on the same machine uses its last placement until the files are complete.",
+        "The name of this broker's machine. Brokers on one machine get no two replicas of a partition and no two votes, as far as others can take them. With placement files, a broker that restarts on the same machine uses its last placement until the files are complete.",
     ),
     key(
         "chronik.admin.listen",

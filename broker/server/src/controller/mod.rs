@@ -350,7 +350,7 @@ impl Controller {
             let next = self.with_sessions(|sessions| sessions.next(image, steady_ms()));
             next.unwrap_or_else(|| Ok(Vec::new()))
         };
-        while self.has_others() && !due(&self.metadata.image())?.is_empty() {
+        while self.has_others() && !due(&self.metadata.image_with_usage())?.is_empty() {
             let decide = |image: &MetadataImage| due(image).map(|records| (records.clone(), records));
             for record in self.metadata.change(decide).await? {
                 match record {

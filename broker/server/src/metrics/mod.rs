@@ -4,6 +4,7 @@
 //! appears, never per request.
 
 mod audit;
+mod balance;
 mod clients;
 mod groups;
 mod lag;
@@ -36,6 +37,7 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
 pub use audit::AuditMetrics;
+pub use balance::BalanceMetrics;
 pub use clients::ClientMetrics;
 pub use groups::GroupMetrics;
 pub use lag::Lags;
@@ -67,6 +69,7 @@ pub struct Metrics {
     pub fetched_bytes: Counter,
     pub authorization_denials: Counter,
     pub audit: AuditMetrics,
+    pub balance: BalanceMetrics,
     pub topics: Gauge,
     pub partitions: Gauge,
     pub partitions_under_replicated: Gauge,
@@ -185,6 +188,7 @@ impl Metrics {
             fetched_bytes: Counter::default(),
             authorization_denials: Counter::default(),
             audit: AuditMetrics::register(&mut registry),
+            balance: BalanceMetrics::register(&mut registry),
             topics: Gauge::default(),
             partitions: Gauge::default(),
             partitions_under_replicated: Gauge::default(),

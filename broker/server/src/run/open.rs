@@ -9,7 +9,7 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail};
 use chronik_controller::{BrokerAnswer, BrokerRequest, Join, Registration};
-use chronik_core::feature_level::FEATURE_LEVEL;
+use chronik_core::feature_level::{BALANCE_LEVEL, FEATURE_LEVEL};
 use chronik_core::log::ProducerBudget;
 use chronik_core::metadata::config::CORDONED;
 use chronik_core::metadata::tier::Restore;
@@ -381,6 +381,10 @@ impl Startup<'_> {
             log_dir: Some(LogDir {
                 path: config.data_dir.display().to_string(),
                 cordoned: config.value_of(CORDONED).is_some_and(|dirs| !dirs.trim().is_empty()),
+                node: config
+                    .placement_node
+                    .clone()
+                    .filter(|_| metadata.image().feature_level() >= BALANCE_LEVEL),
             }),
         };
         // Everything is recovered and may be served, as soon as the active controller knows that.

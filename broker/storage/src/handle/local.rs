@@ -12,9 +12,9 @@ use chronik_core::wal::profile::AckMode;
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use chronik_protocol::record_batch::{BatchSummary, Verified};
 
-use super::{Acks, Offsets, PartitionHandle, Produced};
+use super::{Acks, Footprint, Offsets, PartitionHandle, Produced};
 use crate::BoxFuture;
-use crate::metrics::Traffic;
+use crate::metrics::ReplicaTraffic;
 use crate::partition::replica::{DivergentRecords, ResyncRefused};
 use crate::partition::waiting::Confirmation;
 use crate::partition::{
@@ -64,7 +64,7 @@ async fn produce(
     };
     if result.as_ref().is_ok_and(|accepted| accepted.queued) {
         reservation.submitted();
-        partition.traffic.produced.add(records, bytes);
+        partition.traffic.add_produced(records, bytes);
         if early {
             profile.metrics.buffered_acks.inc();
         } else if until == Some(Until::Acknowledged) && partition.acknowledges_early.load(Ordering::Relaxed) {
@@ -135,6 +135,21 @@ impl PartitionHandle for Partition {
 
     fn size_bytes(&self) -> u64 {
         Partition::size_bytes(self)
+    }
+
+    fn footprint(&self) -> Footprint {
+        let is_verified = self.disk.tier().is_some_and(|tier| tier.is_verified());
+        let limit =
+            self.state_if_matched().filter(|_| is_verified).and_then(|state| self.evictable_end(&state));
+        let (segment_bytes, evictable_bytes) = {
+            let segments = &self.on_disk().segments;
+            let uploaded = |limit| segments.states().into_iter().take_while(move |it| it.end_offset <= limit);
+            (segments.bytes(), limit.into_iter().flat_map(uploaded).map(|it| it.bytes).sum::<u64>())
+        };
+        Footprint {
+            segment_bytes,
+            needed_bytes: segment_bytes.saturating_sub(evictable_bytes) + self.wal_only_bytes(),
+        }
     }
 
     fn offsets(&self) -> Offsets {
@@ -222,7 +237,7 @@ impl PartitionHandle for Partition {
         &self.listeners
     }
 
-    fn traffic(&self) -> Option<&Traffic> {
+    fn traffic(&self) -> Option<&ReplicaTraffic> {
         Some(&self.traffic)
     }
 }

@@ -16,7 +16,7 @@ use chronik_protocol::record_batch::{BatchSummary, Verified};
 pub use self::repair::read_for_repair;
 use crate::BoxFuture;
 use crate::clock::SystemClock;
-use crate::metrics::{ProfileMetrics, Traffic};
+use crate::metrics::{ProfileMetrics, ReplicaTraffic};
 use crate::partition::replica::ResyncRefused;
 use crate::partition::waiting::Confirmation;
 use crate::partition::{Accepted, DeleteRefused, FoundOffset, Listeners, ReadBytes, ReadError, Refused};
@@ -75,6 +75,14 @@ pub struct Offsets {
     pub leader_epoch: LeaderEpoch,
     /// The bytes of all batches below the high watermark, counted from an arbitrary start.
     pub committed_bytes: u64,
+}
+
+/// The space that a replica takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Footprint {
+    pub segment_bytes: u64,
+    /// With the records that are only in the write-ahead log, and without the segments that can be read from the tier.
+    pub needed_bytes: u64,
 }
 
 /// One partition on this broker.
@@ -149,6 +157,11 @@ pub trait PartitionHandle: Send + Sync {
     /// The size of the log, in segments and in the write-ahead log.
     fn size_bytes(&self) -> u64;
 
+    /// Blocks while the segments are written.
+    fn footprint(&self) -> Footprint {
+        Footprint { segment_bytes: self.size_bytes(), needed_bytes: self.size_bytes() }
+    }
+
     /// Whether the log has all that was committed up to its high watermark, and nothing is being removed from it. Otherwise,
     /// nobody may read it at a follower.
     fn is_whole(&self) -> bool;
@@ -199,8 +212,8 @@ pub trait PartitionHandle: Send + Sync {
     /// The tasks to notify when the high watermark moves.
     fn listeners(&self) -> &Listeners;
 
-    /// The counters of the partition's topic.
-    fn traffic(&self) -> Option<&Traffic> {
+    /// The counters of its clients' traffic.
+    fn traffic(&self) -> Option<&ReplicaTraffic> {
         None
     }
 }

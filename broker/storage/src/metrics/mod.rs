@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use prometheus_client::registry::Registry;
 
 pub use histogram::{Bucket, Histogram};
-pub use traffic::{Traffic, TrafficByTopic};
+pub use traffic::{ReplicaTraffic, Traffic, TrafficByTopic};
 pub use upkeep::{CleanerMetrics, ScrubMetrics};
 pub use wal::{ProduceStages, ProfileMetrics, WalMetrics};
 

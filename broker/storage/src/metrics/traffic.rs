@@ -1,4 +1,4 @@
-//! What clients write and read, by topic.
+//! What clients write and read, by topic and by partition.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -34,6 +34,35 @@ impl Flow {
 pub struct Traffic {
     pub produced: Flow,
     pub fetched: Flow,
+}
+
+/// What clients have written to and read from one replica. It is also added to the counters of its topic.
+#[derive(Debug)]
+pub struct ReplicaTraffic {
+    topic: Arc<Traffic>,
+    produced_bytes: AtomicU64,
+    fetched_bytes: AtomicU64,
+}
+
+impl ReplicaTraffic {
+    pub fn new(topic: Arc<Traffic>) -> ReplicaTraffic {
+        ReplicaTraffic { topic, produced_bytes: AtomicU64::new(0), fetched_bytes: AtomicU64::new(0) }
+    }
+
+    pub fn add_produced(&self, records: u64, bytes: u64) {
+        self.topic.produced.add(records, bytes);
+        self.produced_bytes.fetch_add(bytes, Relaxed);
+    }
+
+    pub fn add_fetched(&self, records: u64, bytes: u64) {
+        self.topic.fetched.add(records, bytes);
+        self.fetched_bytes.fetch_add(bytes, Relaxed);
+    }
+
+    /// The bytes produced and fetched so far.
+    pub fn bytes(&self) -> [u64; 2] {
+        [self.produced_bytes.load(Relaxed), self.fetched_bytes.load(Relaxed)]
+    }
 }
 
 /// The counters of each topic, for as long as a partition holds them.

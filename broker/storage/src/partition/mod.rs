@@ -37,7 +37,7 @@ pub use self::read::results::{FoundOffset, ReadBytes, ReadError};
 use self::replica::Assignment;
 pub use self::results::{Accepted, Acknowledge, DeleteRefused, Refused};
 use self::waiting::{Unconfirmed, Waiter};
-use crate::metrics::Traffic;
+use crate::metrics::ReplicaTraffic;
 use crate::segments::Segments;
 
 /// The settings in effect for a partition; replaced as a whole.
@@ -63,7 +63,7 @@ pub struct Partition {
     me: Weak<Partition>,
     pub id: TopicIdPartition,
     pub topic: Arc<str>,
-    pub traffic: Arc<Traffic>,
+    pub traffic: ReplicaTraffic,
     pub(super) disk: Arc<Disk>,
     settings: ArcSwap<Settings>,
     state: Mutex<State>,
@@ -101,7 +101,7 @@ impl Partition {
             me: me.clone(),
             id,
             topic,
-            traffic: disk.profiles.metrics.traffic.of(id.topic_id),
+            traffic: ReplicaTraffic::new(disk.profiles.metrics.traffic.of(id.topic_id)),
             disk,
             settings: ArcSwap::from_pointee(settings),
             state: Mutex::new(state),
@@ -192,6 +192,12 @@ impl Partition {
     pub fn size_bytes(&self) -> u64 {
         let in_segments = self.on_disk().segments.bytes();
         in_segments + self.wal_only_bytes()
+    }
+
+    /// The end of the records that can be read from the tier, so that their segments may be evicted.
+    pub(crate) fn evictable_end(&self, state: &State) -> Option<Offset> {
+        let page = state.log.tier()?.readable().filter(|_| !self.settings().topic.tier.is_turned_off)?;
+        state.closed().is_none().then(|| page.extent.end.min(state.log.high_watermark()))
     }
 
     /// Stops serving the partition. Requests that wait get an error.

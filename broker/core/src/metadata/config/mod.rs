@@ -26,7 +26,7 @@ pub use describe::{
 };
 pub use resolve::{
     DEFAULT_FACTOR, MIN_IN_SYNC, Resolver, StoredCompression, ThrottledPartitions, TimestampType,
-    TopicConfig, UNCLEAN_ELECTION, broker_value, broker_value_of, broker_values, min_in_sync,
+    TopicConfig, UNCLEAN_ELECTION, broker_value, broker_value_of, broker_values, leader_racks, min_in_sync,
     overruled_settings, topic_fallbacks,
 };
 pub use table::{

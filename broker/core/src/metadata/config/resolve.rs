@@ -9,6 +9,7 @@ use chronik_protocol::record_batch::Compression;
 use super::table::{BrokerSetting, Fallback, TOPIC_SETTINGS, TopicSetting, broker_setting};
 use super::tier::{self, Tiering};
 use super::{ConfigSource, LocalConfig};
+use crate::balance::LEADER_RACKS;
 use crate::feature_level::TIER_LEVEL;
 use crate::internal_topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
 use crate::link::Filters;
@@ -44,6 +45,8 @@ pub struct TopicConfig {
     pub min_insync_replicas: Option<i32>,
     /// A replica that is not in sync may be elected if no other one runs.
     pub unclean_election: bool,
+    /// `chronik.leader.racks`
+    pub leader_racks: Vec<String>,
     pub segment_bytes: i32,
     pub segment_ms: i64,
     pub cleanup: Cleanup,
@@ -241,6 +244,12 @@ pub fn min_in_sync(image: &MetadataImage, own: Option<&ConfigMap>) -> Option<i32
     value.and_then(|value| value.parse().ok()).or((!image.has_safe_defaults()).then_some(1))
 }
 
+/// [`LEADER_RACKS`] of a topic with these settings.
+pub fn leader_racks(own: Option<&ConfigMap>) -> Vec<String> {
+    let racks = own.and_then(|own| own.get(LEADER_RACKS));
+    racks.into_iter().flat_map(|racks| racks.split_terminator(',')).map(str::to_string).collect()
+}
+
 /// The values of a topic setting for topics without one of their own: the one in effect first, each with the name under
 /// which it is set.
 pub fn topic_fallbacks<'a>(
@@ -347,6 +356,7 @@ impl<'a> Resolver<'a> {
             timestamp_after_max_ms: long("message.timestamp.after.max.ms"),
             min_insync_replicas: min_in_sync(self.image, own),
             unclean_election: text(UNCLEAN_ELECTION).trim().eq_ignore_ascii_case("true"),
+            leader_racks: leader_racks(own),
             segment_bytes: int("segment.bytes"),
             segment_ms: long("segment.ms"),
             cleanup: Cleanup {

@@ -42,6 +42,8 @@ pub enum Check {
     Directories,
     /// Ids of clusters, separated by commas. May be empty.
     ClusterIds,
+    /// Names of racks, separated by commas. May be empty.
+    Racks,
     /// A Kafka version that writes record batches of magic 2: 0.11.0 or later.
     FormatVersion,
     /// The name of a WAL profile: letters, digits, `-` and `_`. Whether it exists is checked against an image.
@@ -123,6 +125,10 @@ impl Check {
                     Some(other) => Err(bad(format!("{other:?} is not the id of a cluster"))),
                     None => Ok(ids.join(",")),
                 }
+            }
+            Check::Racks => {
+                let racks = value.split(',').map(str::trim).filter(|rack| !rack.is_empty());
+                Ok(Vec::from_iter(racks).join(","))
             }
             Check::FormatVersion => {
                 let mut parts = value.split(['.', '-']).map(str::parse::<u32>);
@@ -243,13 +249,20 @@ const REBALANCE_PROTOCOLS: Check = Check::InOrder { words: &["classic", "consume
 pub const DELETION_PROTECTION: &str = "chronik.deletion.protection";
 
 /// Every supported topic setting, by name.
-pub const TOPIC_SETTINGS: [TopicSetting; 41] = [
+pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
     TopicSetting {
         name: DELETION_PROTECTION,
         kind: ConfigKind::Boolean,
         fallback: Fallback::Default("false"),
         check: Check::Bool,
         doc: "Whether requests to delete this topic are refused. Retention, compaction and DeleteRecords still delete its records.",
+    },
+    TopicSetting {
+        name: crate::balance::LEADER_RACKS,
+        kind: ConfigKind::List,
+        fallback: Fallback::Default(""),
+        check: Check::Racks,
+        doc: "The racks that this topic's leaders should be in, separated by commas. If no replica there can lead, another one does.",
     },
     TopicSetting {
         name: "chronik.wal.profile",
@@ -534,7 +547,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 41] = [
 ];
 
 /// Every broker setting that is resolved from the metadata, by name.
-pub const BROKER_SETTINGS: [BrokerSetting; 120] = [
+pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
     BrokerSetting {
         name: "auto.create.topics.enable",
         kind: ConfigKind::Boolean,
@@ -550,6 +563,30 @@ pub const BROKER_SETTINGS: [BrokerSetting; 120] = [
         update: Update::ReadOnly,
         check: Check::Bool,
         doc: "Whether leadership returns automatically to the preferred leader of a partition when that replica is in sync.",
+    },
+    BrokerSetting {
+        name: "chronik.balance",
+        kind: ConfigKind::String,
+        default: "advise",
+        update: Update::Dynamic,
+        check: Check::OneOf(&["off", "advise", "auto"]),
+        doc: "Whether the active controller only advises the moves that balance disks and traffic, or also starts them (auto).",
+    },
+    BrokerSetting {
+        name: "chronik.balance.interval.ms",
+        kind: ConfigKind::Long,
+        default: "30000",
+        update: Update::Dynamic,
+        check: Check::Number { min: 100, max: 3_600_000 },
+        doc: "How often the active controller collects the sizes and rates of all replicas, in milliseconds. All other times of balancing are multiples of it.",
+    },
+    BrokerSetting {
+        name: "chronik.balance.traffic.min.bytes.per.second",
+        kind: ConfigKind::Long,
+        default: "1048576",
+        update: Update::Dynamic,
+        check: NOT_NEGATIVE_LONG,
+        doc: "Balancing takes no traffic off a broker that has less than this, in bytes per second, however little the others have.",
     },
     BrokerSetting {
         name: "chronik.compaction.replica.wait.ms",

@@ -1,6 +1,7 @@
 //! AlterPartitionReassignments (45): moves partitions to other brokers (KIP-455).
 
 use chronik_controller::{ControllerError, Reassign, reassign};
+use chronik_core::balance::PLANNED_TAG;
 use chronik_protocol::ids::BrokerId;
 use kafka_protocol::messages::alter_partition_reassignments_response::{
     ReassignablePartitionResponse, ReassignableTopicResponse,
@@ -34,8 +35,10 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let nothing = AlterPartitionReassignmentsResponse::default();
         return request.reply(&nothing.with_error_message(Some(text(""))));
     }
+    let is_planned = body.unknown_tagged_fields.contains_key(&PLANNED_TAG);
     let requested = body.topics.iter().flat_map(|topic| {
-        topic.partitions.iter().map(|partition| Reassign {
+        topic.partitions.iter().map(move |partition| Reassign {
+            is_planned,
             topic: topic.name.to_string(),
             partition: partition.partition_index,
             target: partition.replicas.as_ref().map(|ids| ids.iter().map(|id| BrokerId(id.0)).collect()),

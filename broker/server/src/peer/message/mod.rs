@@ -1,5 +1,6 @@
 //! The requests that brokers send each other, and the answers.
 
+pub mod balance;
 pub mod link;
 pub mod monitoring;
 pub mod quorum;
@@ -21,6 +22,7 @@ use chronik_storage::Blob;
 use chronik_storage::partition::repair::source::{RepairAnswer, RepairRequest};
 use serde::{Deserialize, Serialize};
 
+use self::balance::{BalanceRequest, BalanceResponse};
 use self::link::{LinkRequest, LinkResponse};
 use self::monitoring::{BrokerReport, UnreadRequest, UploadLag};
 use self::quorum::{QuorumRequest, QuorumResponse};
@@ -76,6 +78,8 @@ pub enum PeerRequest {
     Link(LinkRequest),
     /// For share groups. From feature level 10 on.
     Share(ShareRequest),
+    /// For balancing. From feature level 11 on.
+    Balance(BalanceRequest),
     /// Asks for a part of a metadata snapshot that contains the entry `index`. Sent at any feature level, on a connection of its
     /// own, which an older version closes: the broker that asks could not start otherwise.
     Snapshot { index: u64, offset: usize },
@@ -106,6 +110,7 @@ pub enum PeerResponse {
     Link(LinkResponse),
     /// In the order of the requests for the state; empty for dead letters.
     Share(Result<Vec<StateResponse>, ControllerError>),
+    Balance(Result<BalanceResponse, ControllerError>),
     Snapshot(Blob),
     /// The response for the client, and the offset of the metadata at which it is true.
     Relayed {
@@ -130,6 +135,7 @@ impl PeerRequest {
             | UploadLag { .. }
             | Link(_)
             | Share(_)
+            | Balance(_)
             | Relay(_) => Some(Part::Broker),
         }
     }
@@ -158,6 +164,7 @@ impl PeerRequest {
             PeerRequest::Transactions(_) | PeerRequest::Relay(_) | PeerRequest::Sizes(_) => Purpose::Clients,
             PeerRequest::Unread(_) | PeerRequest::Report | PeerRequest::LogReports(_) => Purpose::Clients,
             PeerRequest::UploadLag { .. } | PeerRequest::Link(_) | PeerRequest::Share(_) => Purpose::Clients,
+            PeerRequest::Balance(_) => Purpose::Clients,
             PeerRequest::Ping | PeerRequest::Voters | PeerRequest::Controller(_) | PeerRequest::Join(_) => {
                 Purpose::Control
             }

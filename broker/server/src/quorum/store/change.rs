@@ -49,7 +49,7 @@ impl MetadataStore {
                 self.write(deciding, vec![Vec::new()]).await?;
                 continue;
             };
-            let image = self.image();
+            let image = self.image_with_usage();
             let decided = decide(&image);
             let writes = decided.as_ref().is_ok_and(|(records, _)| !records.is_empty());
             if !writes && self.peers.is_some() {

@@ -14,7 +14,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex as StdMutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use chronik_controller::{ControllerError, ProducerIdBlock};
+use chronik_core::balance::Usage;
 use chronik_core::metadata::tier::Restore;
 use chronik_core::metadata::{LocalConfig, MetadataImage};
 use chronik_protocol::ids::{BrokerId, DiskUuid};
@@ -132,6 +134,7 @@ pub struct MetadataStore {
     /// The newest leader that has sent entries. While openraft waits for a disk that hangs, it does not learn of it.
     last_sender: StdMutex<Option<Vote>>,
     in_doubt: OnceLock<InDoubt>,
+    usage: ArcSwap<Usage>,
 }
 
 type InDoubt = Box<dyn Fn(BrokerId) -> Option<BrokerId> + Send + Sync>;
@@ -161,6 +164,15 @@ impl MetadataStore {
     /// The current metadata. Takes no lock.
     pub fn image(&self) -> Arc<MetadataImage> {
         self.shared.image()
+    }
+
+    /// The current metadata with the brokers' last reports, which only the active controller has. Its decisions get this image.
+    pub fn image_with_usage(&self) -> Arc<MetadataImage> {
+        Arc::new(self.image().with_usage(self.usage.load_full()))
+    }
+
+    pub fn set_usage(&self, usage: Usage) {
+        self.usage.store(Arc::new(usage));
     }
 
     /// Calls `publisher` for every change from now on. Returns the image to which the first of these changes applies.

@@ -183,6 +183,7 @@ impl MetadataStore {
             resignation,
             last_sender: StdMutex::default(),
             in_doubt: OnceLock::new(),
+            usage: Default::default(),
         });
         if let Some(peers) = &options.peers {
             store.spawn(follow_newer_leaders(store.raft.clone(), newer_leaders));

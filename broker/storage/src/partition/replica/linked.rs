@@ -83,8 +83,7 @@ impl Partition {
         let (batches, entries) =
             state.append_copied(epoch, batches, now_ms()).map_err(|_| AppendError::NotLeader)?;
         self.traffic
-            .produced
-            .add(entries.iter().map(|entry| u64::from(entry.records)).sum(), batches.len() as u64);
+            .add_produced(entries.iter().map(|entry| u64::from(entry.records)).sum(), batches.len() as u64);
         self.submit_all(&batches, &entries);
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use chronik_protocol::ids::Offset;
 
 use crate::partition::disk::Disk;
-use crate::partition::{Partition, PartitionMap, State};
+use crate::partition::{Partition, PartitionMap};
 
 /// A segment that the tier has, too.
 struct Uploaded<'a> {
@@ -35,7 +35,7 @@ pub(super) fn evict(disk: &Disk, partitions: &PartitionMap) {
         }
         missing = missing.saturating_sub(bytes);
         let Some(mut state) = partition.state_if_matched() else { continue };
-        if Some(end) <= evictable_end(partition, &state)
+        if Some(end) <= partition.evictable_end(&state)
             && partition.begin_deletion(&mut state, end) == Ok(true)
         {
             evicted += bytes;
@@ -46,14 +46,9 @@ pub(super) fn evict(disk: &Disk, partitions: &PartitionMap) {
     }
 }
 
-fn evictable_end(partition: &Partition, state: &State) -> Option<Offset> {
-    let page = state.log.tier()?.readable().filter(|_| !partition.settings().topic.tier.is_turned_off)?;
-    state.closed().is_none().then(|| page.extent.end.min(state.log.high_watermark()))
-}
-
 /// The segments that can be evicted. A partition's only segment is closed if a part of it is uploaded, so that it can be later.
 fn uploaded_segments(partition: &Arc<Partition>) -> Vec<Uploaded<'_>> {
-    let Some(limit) = partition.state_if_matched().and_then(|state| evictable_end(partition, &state)) else {
+    let Some(limit) = partition.state_if_matched().and_then(|state| partition.evictable_end(&state)) else {
         return Vec::new();
     };
     let segments = &mut partition.on_disk().segments;

@@ -69,7 +69,7 @@ impl PartitionResult {
         let batches = pieces.iter().flat_map(|piece| Batches::new(piece, Crc::Skip).flatten());
         let data = batches.filter(|(batch, _)| !batch.is_control());
         let records = data.map(|(batch, _)| u64::from(batch.record_count.unsigned_abs())).sum();
-        traffic.fetched.add(records, pieces.iter().map(|piece| piece.len() as u64).sum());
+        traffic.add_fetched(records, pieces.iter().map(|piece| piece.len() as u64).sum());
     }
 
     pub fn status(&self) -> PartitionStatus {

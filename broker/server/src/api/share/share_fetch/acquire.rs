@@ -163,7 +163,7 @@ impl Fetch {
                     .traffic()
                     .filter(|_| count > 0)
                     .iter()
-                    .for_each(|traffic| traffic.fetched.add(count, bytes as u64));
+                    .for_each(|traffic| traffic.add_fetched(count, bytes as u64));
                 min_bytes = if count > 0 { 0 } else { min_bytes.saturating_sub(fetched.withheld) };
                 max_bytes = max_bytes.saturating_sub(bytes);
                 waiting.renewing.extend(fetched.awaits_lease.then_some((*id, partition)));

@@ -1,0 +1,229 @@
+//! Chooses the moves of a plan, goal by goal.
+//!
+//! No goal undoes an earlier one, so that the moves end under a steady load. No move puts replicas closer together or fills a
+//! disk above its target, and moves that even out counts add no traffic to a broker that has its share.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use chronik_core::balance::{BrokerLoad, DISK_TARGET_PERCENT, Goal};
+use chronik_core::controller::{COUNT_GAINS, led_by};
+use chronik_core::setting;
+use chronik_protocol::ids::BrokerId;
+
+use super::draft::Draft;
+
+/// A broker with up to this percentage of the mean traffic has its share.
+pub const EVEN_PERCENT: u64 = 110;
+/// Leaders change if a broker's traffic as a leader is above this percentage of the mean.
+pub const BUSY_LEADER_PERCENT: u64 = 115;
+/// Replicas move if a broker's writes are above this percentage of the mean.
+pub const BUSY_PERCENT: u64 = 120;
+/// Advice evens out the counts if a broker's differs from the mean by more than this percentage.
+const COUNT_PERCENT: u64 = 20;
+/// A change of the leader must lower the traffic of the busier of its brokers by this percentage of the mean.
+const LEADER_MARGIN_PERCENT: u64 = 1;
+
+pub const WRITES: fn(&BrokerLoad) -> u64 = |load| load.write_bytes_per_second;
+pub const LEADER_TRAFFIC: fn(&BrokerLoad) -> u64 = |load| load.leader_bytes_per_second;
+
+pub struct Goals {
+    /// The brokers whose disks are to be relieved.
+    pub full: BTreeSet<BrokerId>,
+    /// The brokers that are to get fewer writes.
+    pub busy: BTreeSet<BrokerId>,
+    /// Whether even small differences in the counts are worth a move.
+    pub evens_all_counts: bool,
+}
+
+impl Goals {
+    /// Leaders come last although they are cheaper, because moves of replicas change them.
+    pub fn pursue(&self, draft: &mut Draft<'_>) {
+        separate_replicas(draft);
+        let mut full = Vec::from_iter(self.full.iter().copied());
+        full.sort_by_key(|id| Reverse(draft.layout.disk(*id).map(|disk| disk.permille_with(0))));
+        for id in full {
+            relieve(draft, id, Goal::Disk);
+        }
+        let mut busy = Vec::from_iter(self.busy.iter().copied());
+        busy.sort_by_key(|id| Reverse(WRITES(&draft.load(*id))));
+        for id in busy {
+            relieve(draft, id, Goal::WriteTraffic);
+        }
+        // Without rates, a move for the counts could overload a broker. A person who asks for it does not want to wait.
+        let may_count = self.evens_all_counts || draft.image.usage().has_rates();
+        if self.evens_all_counts || may_count && is_uneven(draft, |load| load.replicas) {
+            spread_replicas(draft);
+        }
+        if self.evens_all_counts || returns_to_preferred_leaders(draft) {
+            let is_busy = even_out_leader_traffic(draft);
+            if self.evens_all_counts || may_count && is_uneven(draft, |load| load.leaders) {
+                spread_leaders(draft, is_busy);
+            }
+        }
+    }
+}
+
+pub fn returns_to_preferred_leaders(draft: &Draft<'_>) -> bool {
+    setting!("auto.leader.rebalance.enable").value(draft.image) == "true"
+}
+
+fn is_uneven(draft: &Draft<'_>, count: fn(&BrokerLoad) -> u64) -> bool {
+    let (mean, tolerance) = (draft.of_mean(count, 100), draft.of_mean(count, COUNT_PERCENT).max(1));
+    let mut sharing = draft.loads().filter(|(id, _)| !draft.image.is_cordoned(*id));
+    sharing.any(|(_, load)| count(&load).abs_diff(mean) > tolerance)
+}
+
+/// Moves replicas that share a node or a rack, or are on a broker that is gone, and gives topics one in their leader racks.
+fn separate_replicas(draft: &mut Draft<'_>) {
+    for at in 0..draft.parts.len() {
+        while draft.may_move(at, Goal::Placement) {
+            let ((topic, replicas), bytes) = (&draft.targets[at], draft.parts[at].load.bytes);
+            let allows = |from, to| draft.allows(at, from, to);
+            let found = draft
+                .layout
+                .may_be_misplaced(topic, replicas)
+                .then(|| draft.layout.best_move((topic, replicas), bytes, (i64::MAX, 0), allows));
+            let Some((from, to)) = found.flatten() else { break };
+            draft.move_replica(at, from, to, Goal::Placement);
+        }
+    }
+}
+
+/// Moves replicas off a broker until its disk is down to the target, or its writes to its share. It moves little more than that needs.
+fn relieve(draft: &mut Draft<'_>, from: BrokerId, goal: Goal) {
+    let limit = draft.rate_limit(WRITES, EVEN_PERCENT);
+    let excess = |draft: &Draft<'_>| match goal {
+        Goal::Disk => draft.bytes_above(from, DISK_TARGET_PERCENT),
+        _ => WRITES(&draft.load(from)).saturating_sub(limit),
+    };
+    let try_move = |draft: &mut Draft<'_>, at: usize| {
+        let ((topic, replicas), load) = (&draft.targets[at], draft.parts[at].load);
+        let is_possible = !draft.is_occupied(from) && draft.may_move(at, goal);
+        let targets = if is_possible { draft.layout.alternatives(topic, replicas, from) } else { Vec::new() };
+        let targets = targets.into_iter().filter(|to| draft.allows(at, from, *to));
+        let writes = |to: &BrokerId| WRITES(&draft.load(*to)).saturating_add(load.write_rate);
+        let to = match goal {
+            Goal::Disk => {
+                targets.min_by_key(|to| draft.layout.disk(*to).map(|disk| disk.permille_with(load.bytes)))
+            }
+            _ => targets.filter(|to| writes(to) <= limit).min_by_key(writes),
+        };
+        to.map(|to| draft.move_replica(at, from, to, goal)).is_some()
+    };
+    let weight = |at: usize| match goal {
+        Goal::Disk => draft.parts[at].load.bytes,
+        _ => draft.parts[at].load.write_rate,
+    };
+    // Replicas that are far lighter than the others would take many moves, and change little.
+    let load = draft.load(from);
+    let least =
+        (if goal == Goal::Disk { load.disk_bytes } else { WRITES(&load) }) / load.replicas.max(1) / 100;
+    let movable = draft.on(from).filter(|at| weight(*at) > least && draft.may_move(*at, goal));
+    let mut lightest_first = Vec::from_iter(movable.map(|at| (weight(at), at)));
+    lightest_first.sort_unstable();
+    let (light, heavy) =
+        lightest_first.split_at(lightest_first.partition_point(|(weight, _)| *weight <= excess(draft)));
+
+    let are_light_enough = light.iter().map(|(weight, _)| weight).sum::<u64>() >= excess(draft);
+    if !are_light_enough && heavy.iter().any(|(_, at)| try_move(draft, *at)) {
+        return;
+    }
+    let mut left = Vec::new();
+    for &(weight, at) in light.iter().rev() {
+        if weight > excess(draft) || !try_move(draft, at) {
+            left.push(at);
+        }
+    }
+    if excess(draft) > 0 {
+        left.into_iter().rev().chain(heavy.iter().map(|(_, at)| *at)).find(|at| try_move(draft, *at));
+    }
+}
+
+/// Evens out the numbers of replicas, with the smallest partitions that do it.
+fn spread_replicas(draft: &mut Draft<'_>) {
+    let limit = draft.rate_limit(WRITES, EVEN_PERCENT);
+    let mut order =
+        Vec::from_iter((0..draft.parts.len()).filter(|at| draft.may_move(*at, Goal::ReplicaCount)));
+    order.sort_by_key(|at| draft.parts[*at].load.bytes);
+    for least in COUNT_GAINS {
+        let mut has_moved = true;
+        while std::mem::take(&mut has_moved) && !draft.is_full() {
+            for &at in &order {
+                let ((topic, replicas), load) = (&draft.targets[at], draft.parts[at].load);
+                if !draft.may_change(at) || replicas.iter().all(|id| draft.is_occupied(*id)) {
+                    continue;
+                }
+                let allows = |from, to| {
+                    let writes = WRITES(&draft.load(to)).saturating_add(load.write_rate);
+                    draft.allows(at, from, to) && (load.write_rate == 0 || writes <= limit)
+                };
+                if let Some((from, to)) = draft.layout.best_move((topic, replicas), load.bytes, least, allows)
+                {
+                    draft.move_replica(at, from, to, Goal::ReplicaCount);
+                    has_moved = true;
+                }
+            }
+        }
+    }
+}
+
+/// Whether a replica can take over as the preferred leader: it is in sync, or is added by the plan.
+fn can_lead(draft: &Draft<'_>, at: usize, id: BrokerId) -> bool {
+    let p = draft.parts[at].state;
+    draft.may_change(at) && (p.isr.contains(&id) || !p.replicas.contains(&id))
+}
+
+/// Passes leaderships from busy brokers to less busy ones, the largest first. Returns whether a broker is still too busy.
+///
+/// While one is, all brokers above the mean pass some on, which makes room for its partitions. Each change lowers the sum of the
+/// squares of the brokers' traffic by a margin, so this ends.
+fn even_out_leader_traffic(draft: &mut Draft<'_>) -> bool {
+    let limit = draft.rate_limit(LEADER_TRAFFIC, BUSY_LEADER_PERCENT);
+    let is_busy = |draft: &Draft<'_>| draft.loads().any(|(_, load)| LEADER_TRAFFIC(&load) > limit);
+    if !draft.image.usage().has_rates() || !is_busy(draft) {
+        return false;
+    }
+    let margin = draft.of_mean(LEADER_TRAFFIC, LEADER_MARGIN_PERCENT).max(1);
+    let mut order =
+        Vec::from_iter((0..draft.parts.len()).filter(|at| draft.parts[*at].load.leader_rate() > 0));
+    order.sort_by_key(|at| Reverse(draft.parts[*at].load.leader_rate()));
+    // Brokers near the mean change only if those far above it cannot do without them.
+    for percent in [EVEN_PERCENT, 0] {
+        let (floor, mut has_changed) = (draft.of_mean(LEADER_TRAFFIC, percent), is_busy(draft));
+        while std::mem::take(&mut has_changed) {
+            for &at in &order {
+                let ((topic, replicas), rate) = (&draft.targets[at], draft.parts[at].load.leader_rate());
+                let traffic = |id: &BrokerId| LEADER_TRAFFIC(&draft.load(*id));
+                let Some(now) = replicas.first().map(traffic).filter(|now| *now > floor) else { continue };
+                let others = draft.layout.other_leaders(topic, replicas).into_iter();
+                let best = others.filter(|id| can_lead(draft, at, *id)).min_by_key(traffic);
+                if let Some(to) =
+                    best.filter(|to| traffic(to).saturating_add(rate).saturating_add(margin) <= now)
+                {
+                    draft.assign(at, led_by(to, replicas), Goal::LeaderTraffic);
+                    has_changed = true;
+                }
+            }
+            has_changed &= percent > 0 || is_busy(draft);
+        }
+    }
+    is_busy(draft)
+}
+
+/// Evens out the numbers of preferred leaders. While a broker `is_busy`, only those of idle partitions change.
+fn spread_leaders(draft: &mut Draft<'_>, is_busy: bool) {
+    let limit = if is_busy { 0 } else { draft.rate_limit(LEADER_TRAFFIC, EVEN_PERCENT) };
+    // The layout chooses the changes on a copy, and each is made in the draft, too.
+    let (layout, mut copy) = (std::mem::take(&mut draft.layout), draft.targets.clone());
+    layout.spread_leaders_if(&mut copy, |at, _, to| {
+        let rate = draft.parts[at].load.leader_rate();
+        let has_room = rate == 0 || LEADER_TRAFFIC(&draft.load(to)).saturating_add(rate) <= limit;
+        let is_accepted = has_room && can_lead(draft, at, to);
+        if is_accepted {
+            draft.assign(at, led_by(to, &draft.targets[at].1), Goal::LeaderCount);
+        }
+        is_accepted
+    });
+    draft.layout = layout;
+}

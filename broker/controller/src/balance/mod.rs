@@ -1,0 +1,186 @@
+//! Balances disks and traffic by moving replicas and reordering them.
+//!
+//! One planner serves the controller's advice, its own moves, and the plans that people and the operator request. `draft` has a
+//! plan's state and the limits of each move, `goals` chooses the moves, and `summary` explains the result. [`Balancer`] adds what
+//! depends on time, and is forgotten with the term of a controller.
+
+mod draft;
+mod goals;
+mod summary;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chronik_core::balance::{BalancePlan, DISK_LIMIT_PERCENT, DISK_TARGET_PERCENT, PlannedMove};
+use chronik_core::metadata::{MetadataImage, MetadataRecord};
+use chronik_core::setting;
+use chronik_protocol::ids::{BrokerId, TopicIdPartition};
+use draft::{Draft, Scope};
+use goals::{BUSY_PERCENT, EVEN_PERCENT, Goals};
+
+use crate::ControllerError;
+use crate::replicas::{ENTRY_PARTITIONS_MAX, all_partitions, is_in_service, partition_changes};
+use crate::topics::reassignments::moving_to;
+
+/// The most moves that the controller runs on one broker at once, as their source or their target.
+const MOVES_PER_BROKER: u64 = 2;
+/// How many intervals a broker's writes must be above the mean before replicas are moved: half an hour by default.
+const BUSY_INTERVALS: i64 = 60;
+/// How many intervals a moved partition rests, unless its disk needs relief: six hours by default.
+const REST_INTERVALS: i64 = 720;
+
+/// `chronik.balance.interval.ms`, of which all other times of balancing are multiples.
+pub fn balance_interval_ms(image: &MetadataImage) -> i64 {
+    setting!("chronik.balance.interval.ms").value(image).parse().unwrap_or(30_000)
+}
+
+/// The plan for `chronik cluster rebalance` and for new brokers: it waits for nothing, and evens out small differences in the
+/// counts, too.
+pub fn requested_plan(image: &MetadataImage, includes_manual: bool) -> BalancePlan {
+    let draft = Draft::new(image, Scope { includes_manual, ..Scope::default() });
+    let goals = Goals {
+        full: draft.fuller_than(DISK_LIMIT_PERCENT),
+        busy: draft.writing_more_than(BUSY_PERCENT),
+        evens_all_counts: true,
+    };
+    plan(draft, &goals)
+}
+
+fn plan(mut draft: Draft<'_>, goals: &Goals) -> BalancePlan {
+    let blocker = why_no_plan(draft.image);
+    if blocker.is_none() {
+        goals.pursue(&mut draft);
+    }
+    summary::of(&draft, goals, blocker)
+}
+
+/// A plan without one of the brokers would have to be undone when it returns.
+fn why_no_plan(image: &MetadataImage) -> Option<String> {
+    image.brokers().values().find_map(|broker| match broker.broker_id {
+        id if !broker.is_active() => {
+            Some(format!("Broker {id} is not running. Start it, or decommission and unregister it."))
+        }
+        id if !is_in_service(image, id) => Some(format!("Broker {id} is drained.")),
+        id if !image.usage().has_report(id) => Some(format!("Broker {id} has not reported its load yet.")),
+        _ => None,
+    })
+}
+
+/// What the active controller remembers between its plans. All times are those of one monotonic clock.
+#[derive(Debug, Default)]
+pub struct Balancer {
+    /// Brokers that have passed the limit of their disks, and are not down to the target yet.
+    full: BTreeSet<BrokerId>,
+    /// Since when brokers have been written to more than the others.
+    busy_since_ms: BTreeMap<BrokerId, i64>,
+    /// When partitions were last seen moving.
+    moved_ms: BTreeMap<TopicIdPartition, i64>,
+    waiting_since_ms: Option<i64>,
+}
+
+impl Balancer {
+    /// Takes in new reports, and returns all moves that are advisable now.
+    pub fn advise(&mut self, image: &MetadataImage, now_ms: i64) -> BalancePlan {
+        let rest_ms = REST_INTERVALS * balance_interval_ms(image);
+        self.moved_ms.retain(|_, moved_ms| now_ms - *moved_ms < rest_ms);
+        let moving = all_partitions(image).filter(|(_, _, p)| p.adding().next().is_some());
+        let moving = moving.map(|(topic, partition, _)| TopicIdPartition { topic_id: topic.id, partition });
+        self.moved_ms.extend(moving.map(|id| (id, now_ms)));
+
+        let draft = Draft::new(image, self.scope(None));
+        if why_no_plan(image).is_none() {
+            self.observe(&draft, now_ms);
+        }
+        let mut advice = plan(draft, &self.goals(image, now_ms));
+        let is_waiting = advice.move_count > 0 && advice.moving == 0;
+        // A restart of a broker does not end the wait.
+        if !advice.is_blocked {
+            self.waiting_since_ms = is_waiting.then(|| self.waiting_since_ms.unwrap_or(now_ms));
+        }
+        advice.waiting_seconds = self.waiting_since_ms.map_or(0, |since_ms| now_ms.abs_diff(since_ms) / 1000);
+        if advice.mode == "auto" && advice.move_count > 0 {
+            advice.obstacles.extend(why_no_start(image));
+        }
+        advice
+    }
+
+    /// The advised moves that may start now, beside those in progress.
+    pub fn next_moves(&self, image: &MetadataImage, now_ms: i64) -> Vec<PlannedMove> {
+        plan(Draft::new(image, self.scope(Some(MOVES_PER_BROKER))), &self.goals(image, now_ms)).moves
+    }
+
+    /// Notes that these moves have begun. A small one may end before the next plan sees it.
+    pub fn started(&mut self, image: &MetadataImage, moves: &[PlannedMove], now_ms: i64) {
+        for one in moves.iter().filter(|one| one.to.iter().any(|id| !one.from.contains(id))) {
+            let id = image
+                .topic(&one.topic)
+                .map(|topic| TopicIdPartition { topic_id: topic.id, partition: one.partition });
+            self.moved_ms.extend(id.map(|id| (id, now_ms)));
+        }
+        self.waiting_since_ms.take_if(|_| !moves.is_empty());
+    }
+
+    /// Each condition begins at one threshold and ends at a lower one, so that nothing hovers around it.
+    fn observe(&mut self, draft: &Draft<'_>, now_ms: i64) {
+        let above_target = draft.fuller_than(DISK_TARGET_PERCENT);
+        self.full.retain(|id| above_target.contains(id));
+        self.full.extend(draft.fuller_than(DISK_LIMIT_PERCENT));
+        let (uneven, busy) = (draft.writing_more_than(EVEN_PERCENT), draft.writing_more_than(BUSY_PERCENT));
+        let due = self.goals(draft.image, now_ms).busy;
+        self.busy_since_ms.retain(|id, _| busy.contains(id) || due.contains(id) && uneven.contains(id));
+        for id in busy {
+            self.busy_since_ms.entry(id).or_insert(now_ms);
+        }
+    }
+
+    fn scope(&self, moves_per_broker: Option<u64>) -> Scope {
+        Scope { includes_manual: false, resting: self.moved_ms.keys().copied().collect(), moves_per_broker }
+    }
+
+    fn goals(&self, image: &MetadataImage, now_ms: i64) -> Goals {
+        let wait_ms = BUSY_INTERVALS * balance_interval_ms(image);
+        let busy = self.busy_since_ms.iter().filter(|(_, since_ms)| now_ms - **since_ms >= wait_ms);
+        Goals { full: self.full.clone(), busy: busy.map(|(id, _)| *id).collect(), evens_all_counts: false }
+    }
+}
+
+/// Balancing never holds the lease itself, or a rolling restart would wait for hours.
+fn why_no_start(image: &MetadataImage) -> Option<String> {
+    let lease = image.lease()?;
+    Some(format!("No move starts while the operation {:?} holds the disruption lease.", lease.operation_id))
+}
+
+/// Begins the moves that were planned on the image `planned_on`. Returns those that have begun: none if the brokers or any
+/// reassignments have changed since, because the limits may no longer hold.
+///
+/// # Errors
+/// If a partition has no epochs left.
+pub fn start_moves(
+    image: &MetadataImage,
+    planned_on: &MetadataImage,
+    moves: &[PlannedMove],
+) -> Result<(Vec<MetadataRecord>, Vec<PlannedMove>), ControllerError> {
+    let is_allowed = setting!("chronik.balance").value(image) == "auto"
+        && why_no_plan(image).or_else(|| why_no_start(image)).is_none()
+        && image.brokers() == planned_on.brokers()
+        && image.uncordoned().eq(planned_on.uncordoned())
+        && all_partitions(image).filter(|(_, _, p)| p.reassignment.is_some()).all(|(topic, number, p)| {
+            let before = planned_on.topic_by_id(topic.id).and_then(|topic| topic.partition(number));
+            before.is_some_and(|before| before.target() == p.target())
+        });
+    let (mut records, mut started) = (Vec::new(), Vec::new());
+    for one in moves.iter().filter(|_| is_allowed).take(ENTRY_PARTITIONS_MAX) {
+        let Some(topic) = planned_on.topic(&one.topic).and_then(|topic| image.topic_by_id(topic.id)) else {
+            continue;
+        };
+        let unchanged = topic.partition(one.partition).filter(|p| p.replicas == one.from && !p.is_manual);
+        let located = unchanged.map(|p| (&**topic, one.partition, p));
+        let change = partition_changes(located.into_iter(), 1, |(topic, _, p)| {
+            Some((moving_to(topic, p, one.to.clone()), false))
+        })?;
+        started.extend(change.first().map(|_| one.clone()));
+        records.extend(change);
+    }
+    Ok((records, started))
+}

@@ -1,0 +1,94 @@
+//! Plans where the replicas of brokers that are being decommissioned go.
+
+use std::cmp::Reverse;
+
+use chronik_core::balance::DISK_LIMIT_PERCENT;
+use chronik_core::controller::Layout;
+use chronik_core::metadata::{MetadataImage, MetadataRecord};
+use chronik_core::units::readable;
+use chronik_protocol::ids::BrokerId;
+
+use crate::ControllerError;
+use crate::placement::layout;
+use crate::replicas::{ENTRY_PARTITIONS_MAX, Located, all_partitions, is_active, partition_changes};
+use crate::topics::reassignments::moving_to;
+
+/// The partitions that still have to move off the `leaving` brokers. The largest are first, since they are the hardest to fit.
+fn staying_on(image: &MetadataImage, is_leaving: impl Fn(BrokerId) -> bool) -> Vec<Located<'_>> {
+    let mut found =
+        Vec::from_iter(all_partitions(image).filter(|(_, _, p)| p.target().iter().any(|id| is_leaving(*id))));
+    found.sort_by_cached_key(|(topic, number, _)| Reverse(image.usage().load(topic.id, *number).bytes));
+    found
+}
+
+/// Why a replica stays on a broker that leaves.
+pub(super) enum Stuck {
+    NoBroker,
+    /// The best broker for it lacks the space.
+    NoSpace(BrokerId),
+}
+
+/// The `replicas` of a partition of `bytes`, without `leaving`. The replicas of a broker that is down move even if they fill a disk
+/// above its limit, since their partitions lack one until then.
+pub(super) fn without<'a>(
+    image: &MetadataImage,
+    layout: &mut Layout<'a>,
+    (partition, bytes): ((&'a str, &[BrokerId]), u64),
+    leaving: BrokerId,
+) -> Result<Vec<BrokerId>, Stuck> {
+    let to = layout.best_host(partition, Some(leaving), bytes, |_| true).ok_or(Stuck::NoBroker)?;
+    if bytes > 0 && is_active(image, leaving) && !layout.fits(to, bytes, DISK_LIMIT_PERCENT) {
+        return Err(Stuck::NoSpace(to));
+    }
+    Ok(layout.shift(partition, leaving, to, bytes))
+}
+
+/// Begins the next reassignments away from brokers that are being decommissioned.
+pub(crate) fn evacuate(image: &MetadataImage) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let is_leaving = |id: BrokerId| image.maintenance(id).decommissioning;
+    if !image.brokers().keys().any(|id| is_leaving(*id)) {
+        return Ok(Vec::new());
+    }
+    let mut planned = None;
+    partition_changes(
+        staying_on(image, is_leaving).into_iter(),
+        ENTRY_PARTITIONS_MAX,
+        |(topic, number, p)| {
+            let leaving = p.target().iter().copied().find(|id| is_leaving(*id))?;
+            let sized = ((&*topic.name, p.target()), image.usage().load(topic.id, number).bytes);
+            let target = without(image, planned.get_or_insert_with(|| layout(image)), sized, leaving).ok()?;
+            Some((moving_to(topic, p, target), false))
+        },
+    )
+}
+
+/// Why the disks of the other brokers cannot take the replicas of broker `id`, by the sizes that the active controller knows.
+pub fn why_replicas_do_not_fit(image: &MetadataImage, id: BrokerId) -> Option<String> {
+    let is_leaving = |other: BrokerId| other == id || image.maintenance(other).decommissioning;
+    let mut layout = layout(image).without(id);
+    let (mut total, mut stuck, mut first) = (0, 0, None);
+    for (topic, number, p) in staying_on(image, is_leaving) {
+        let (bytes, mut replicas) = (image.usage().load(topic.id, number).bytes, p.target().to_vec());
+        for leaving in p.target().iter().copied().filter(|other| is_leaving(*other)) {
+            total += bytes;
+            match without(image, &mut layout, ((&topic.name, &replicas), bytes), leaving) {
+                Ok(next) => replicas = next,
+                Err(Stuck::NoBroker) => {}
+                Err(Stuck::NoSpace(to)) => {
+                    stuck += bytes;
+                    first = first.or(layout.disk(to).map(|disk| (topic, number, bytes, to, disk)));
+                }
+            }
+        }
+    }
+    let (topic, number, bytes, to, disk) = first?;
+    Some(format!(
+        "{} of the {} to move do not fit on the other brokers within {DISK_LIMIT_PERCENT}% of their disks. {}-{number} has {}, and broker {to}, the best one for it, would have {} of {} in use before. Add a broker, or lower the retention",
+        readable(stuck),
+        readable(total),
+        topic.name,
+        readable(bytes),
+        readable(disk.used_bytes),
+        readable(disk.capacity_bytes),
+    ))
+}

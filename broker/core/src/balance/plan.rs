@@ -1,0 +1,100 @@
+//! A plan of moves, as `/v1/balance` returns it.
+
+use chronik_protocol::ids::BrokerId;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// What would move, and each broker's load before and afterwards.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BalancePlan {
+    /// The value of `chronik.balance`.
+    pub mode: String,
+    pub brokers: Vec<BrokerBalance>,
+    /// The most urgent first. Reassignments that are in progress are not included.
+    pub moves: Vec<PlannedMove>,
+    /// The number of moves, also if `moves` has only the first ones.
+    pub move_count: usize,
+    /// The plan has reached its maximum size. Another one continues it.
+    pub is_partial: bool,
+    pub bytes_to_copy: u64,
+    /// How long the copying takes at least, at `chronik.reassignment.bytes.per.second`.
+    pub seconds: u64,
+    /// The number of reassignments in progress.
+    pub moving: usize,
+    /// Why nothing can move, or why an imbalance remains. Each is a sentence.
+    pub obstacles: Vec<String>,
+    /// Whether no plan can be made now, as when a broker is down. The first obstacle says why.
+    pub is_blocked: bool,
+    /// How long there have been advised moves while none was in progress.
+    pub waiting_seconds: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BrokerBalance {
+    pub id: i32,
+    pub rack: Option<String>,
+    /// The space for replicas: what they take, and the free space above the reserve. Null if it is unknown.
+    pub capacity_bytes: Option<u64>,
+    pub now: BrokerLoad,
+    /// After the plan, and after the reassignments that are in progress.
+    pub after: BrokerLoad,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BrokerLoad {
+    /// The size of its replicas, without the segments that are in the tier.
+    pub disk_bytes: u64,
+    /// What clients write to and read from the partitions of which it is the preferred leader.
+    pub leader_bytes_per_second: u64,
+    /// What is written to all its replicas.
+    pub write_bytes_per_second: u64,
+    pub replicas: u64,
+    /// The partitions of which it is the preferred leader.
+    pub leaders: u64,
+}
+
+/// The new replicas of a partition. The preferred leader is first.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PlannedMove {
+    pub topic: String,
+    pub partition: i32,
+    #[schemars(with = "Vec<i32>")]
+    pub from: Vec<BrokerId>,
+    #[schemars(with = "Vec<i32>")]
+    pub to: Vec<BrokerId>,
+    /// 0 if only the leader changes.
+    pub bytes_to_copy: u64,
+    pub goal: Goal,
+}
+
+/// What a move is for, from the most to the least urgent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Goal {
+    /// Replicas share a node or a rack, none is in the topic's leader racks, or a broker is not registered.
+    Placement,
+    /// A disk is too full.
+    Disk,
+    LeaderTraffic,
+    WriteTraffic,
+    ReplicaCount,
+    LeaderCount,
+}
+
+impl Goal {
+    /// For tables and log lines.
+    pub fn name(self) -> &'static str {
+        match self {
+            Goal::Placement => "placement",
+            Goal::Disk => "disk",
+            Goal::LeaderTraffic => "leader-traffic",
+            Goal::WriteTraffic => "write-traffic",
+            Goal::ReplicaCount => "replica-count",
+            Goal::LeaderCount => "leader-count",
+        }
+    }
+}

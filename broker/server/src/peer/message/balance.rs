@@ -1,0 +1,27 @@
+//! What brokers ask each other for balancing.
+
+use chronik_core::balance::{BalancePlan, LoadReport};
+use chronik_protocol::ids::BrokerId;
+use serde::{Deserialize, Serialize};
+
+/// All but `Load` are for the active controller.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum BalanceRequest {
+    Load,
+    /// The advice that the controller has, without planning.
+    Advice,
+    /// A new plan, on fresh reports.
+    Plan {
+        includes_manual: bool,
+    },
+    /// Why the replicas of this broker do not fit on the others, on fresh reports.
+    Shortage(BrokerId),
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub enum BalanceResponse {
+    Load(LoadReport),
+    Advice(Option<BalancePlan>),
+    Plan(BalancePlan),
+    Shortage(Option<String>),
+}
