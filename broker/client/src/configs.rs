@@ -14,6 +14,8 @@ use super::retry::first_error;
 
 /// The first version of DescribeConfigs that returns documentation.
 const DOCUMENTED_FROM: i16 = 3;
+/// Limits the time that one request takes a broker.
+const TOPICS_PER_REQUEST: usize = 500;
 
 /// A setting with its type, documentation and fallback values.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,6 +106,32 @@ impl Client {
     pub async fn broker_setting(&mut self, id: i32, name: &str) -> Result<Option<String>, ClientError> {
         let found = self.describe(&Resource::Broker(id), &[name.to_owned()], false).await?;
         Ok(found.first().and_then(|found| entry(found).value))
+    }
+
+    /// The settings with these names, for each of the topics that still exists and may be described.
+    pub(super) async fn topic_settings(
+        &mut self,
+        topics: &[String],
+        names: &[&'static str],
+    ) -> Result<Vec<(String, Vec<ConfigEntry>)>, ClientError> {
+        let keys = Vec::from_iter(names.iter().copied().map(StrBytes::from_static_str));
+        let mut found = Vec::new();
+        for some in topics.chunks(TOPICS_PER_REQUEST) {
+            let mut request = DescribeConfigsRequest::default();
+            for topic in some {
+                let (kind, name) = Resource::Topic(topic.clone()).wire();
+                let resource = DescribeConfigsResource::default()
+                    .with_resource_type(kind)
+                    .with_resource_name(name)
+                    .with_configuration_keys(Some(keys.clone()));
+                request.resources.push(resource);
+            }
+            let response = self.call(Target::Any, &request, |_| 0).await?;
+            for result in response.results.iter().filter(|result| result.error_code == 0) {
+                found.push((result.resource_name.to_string(), result.configs.iter().map(entry).collect()));
+            }
+        }
+        Ok(found)
     }
 
     /// Whether a broker is worth waiting for.

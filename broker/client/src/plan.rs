@@ -1,9 +1,12 @@
 //! Plans moves of replicas from what a cluster reports. Core's [`Layout`] chooses the brokers.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
+use chronik_core::balance::DISK_LIMIT_PERCENT;
 use chronik_core::controller::{Host, Layout};
 use chronik_core::metadata::config::CORDONED;
+use chronik_core::units::readable;
 use chronik_protocol::ids::BrokerId;
 
 use super::cluster::Client;
@@ -51,6 +54,15 @@ pub struct Placement {
 /// Partitions with their new replicas. Those that are moving already are included, so that a caller can wait for them.
 pub type Plan<'a> = Vec<(&'a Placed, Vec<BrokerId>)>;
 
+/// A partition that cannot get the replicas that it should have.
+#[derive(Debug)]
+pub struct Shortage<'a> {
+    /// The partition.
+    pub partition: &'a Placed,
+    /// The cause and its remedy; `None` if too few brokers run and are not cordoned.
+    pub why: Option<String>,
+}
+
 impl Placement {
     /// How many brokers run and are not cordoned.
     pub fn usable(&self) -> usize {
@@ -61,11 +73,11 @@ impl Placement {
     pub fn rack_shortage(&self, factor: usize) -> Option<String> {
         let stopped = Vec::from_iter(self.stopped.iter().map(i32::to_string)).join(", ");
         (self.usable() >= factor).then(|| {
-            format!("replicas would share a rack because brokers are not running ({stopped}). Start them, or decommission and unregister them")
+            format!("replicas would share a rack or a node because brokers are not running ({stopped}). Start them, or decommission and unregister them")
         })
     }
 
-    fn layout(&self) -> Layout<'_> {
+    pub(super) fn layout(&self) -> Layout<'_> {
         Layout::new(self.hosts.clone(), self.partitions.iter().map(|p| (p.topic.as_str(), &p.replicas[..])))
             .expecting(self.stopped.iter().copied().map(BrokerId))
     }
@@ -75,11 +87,31 @@ impl Placement {
     /// # Errors
     /// The first partition for which there are too few brokers, or whose replicas would share a rack because one is stopped.
     pub fn resized(&self, factor: usize, is_selected: impl Fn(&Placed) -> bool) -> Result<Plan<'_>, &Placed> {
+        self.resized_in(self.layout(), factor, is_selected, |_| 0).map_err(|shortage| shortage.partition)
+    }
+
+    /// `size` returns the bytes that a new replica takes.
+    pub(super) fn resized_in<'a>(
+        &'a self,
+        mut layout: Layout<'a>,
+        factor: usize,
+        is_selected: impl Fn(&Placed) -> bool,
+        size: impl Fn(&Placed) -> u64,
+    ) -> Result<Plan<'a>, Shortage<'a>> {
         let selected =
             self.partitions.iter().filter(|p| is_selected(p) && (p.is_moving || p.replicas.len() != factor));
-        let (selected, mut layout, mut targets) = (Vec::from_iter(selected), self.layout(), Vec::new());
+        let (mut selected, mut targets) = (Vec::from_iter(selected), Vec::new());
+        // The largest are the hardest to fit.
+        selected.sort_by_cached_key(|p| Reverse(size(p)));
         for &p in &selected {
-            targets.push((p.topic.as_str(), layout.resize(&p.topic, &p.replicas, factor).ok_or(p)?));
+            let (topic, bytes) = (p.topic.as_str(), size(p));
+            let Some(target) = layout.resize_sized((topic, &p.replicas[..]), factor, bytes) else {
+                return Err(Shortage { partition: p, why: self.rack_shortage(factor) });
+            };
+            if let Some(why) = why_too_large(&layout, p, bytes, &target) {
+                return Err(Shortage { partition: p, why: Some(why) });
+            }
+            targets.push((topic, target));
         }
         layout.spread_leaders(&mut targets);
         Ok(selected.into_iter().zip(targets).map(|(p, (_, replicas))| (p, replicas)).collect())
@@ -88,7 +120,15 @@ impl Placement {
     /// Spreads all replicas and preferred leaders evenly. The topics in `least_factors` get at least that many replicas, as far as
     /// there are brokers for them.
     pub fn spread(&self, least_factors: &[(&str, usize)]) -> Plan<'_> {
-        let (mut layout, mut targets, usable) = (self.layout(), Vec::new(), self.usable());
+        self.spread_in(self.layout(), least_factors)
+    }
+
+    pub(super) fn spread_in<'a>(
+        &'a self,
+        mut layout: Layout<'a>,
+        least_factors: &[(&str, usize)],
+    ) -> Plan<'a> {
+        let (mut targets, usable) = (Vec::new(), self.usable());
         for p in &self.partitions {
             let least = least_factors.iter().find(|(topic, _)| *topic == p.topic);
             let factor = least.map_or(0, |(_, factor)| usable.min(*factor)).max(p.replicas.len());
@@ -100,6 +140,21 @@ impl Placement {
         let all = self.partitions.iter().zip(targets).map(|(p, (_, target))| (p, target));
         all.filter(|(p, target)| p.is_moving || p.replicas != *target).collect()
     }
+}
+
+/// Why a partition of `bytes` does not fit on the brokers that `target` adds. The layout counts it there already.
+fn why_too_large(layout: &Layout<'_>, p: &Placed, bytes: u64, target: &[BrokerId]) -> Option<String> {
+    let added = target.iter().copied().filter(|id| bytes > 0 && !p.replicas.contains(id));
+    let mut disks = added.filter_map(|id| Some((id, layout.disk(id)?)));
+    let (id, disk) = disks.find(|(_, disk)| !disk.fits(0, DISK_LIMIT_PERCENT))?;
+    Some(format!(
+        "{}-{} ({}) would fill broker {id}, the best one for it, to {} of {}, which is above {DISK_LIMIT_PERCENT}%. Add a broker, or lower the retention",
+        p.topic,
+        p.partition,
+        readable(bytes),
+        readable(disk.used_bytes),
+        readable(disk.capacity_bytes),
+    ))
 }
 
 impl Client {

@@ -10,19 +10,24 @@ use super::cluster::{Client, Target, topic_name};
 use super::error::ClientError;
 use super::reassignments::Reassignment;
 
-/// The sizes of replicas, by topic and partition, then by broker.
-#[derive(Debug)]
-pub struct Sizes(HashMap<(String, i32), HashMap<i32, u64>>);
+/// The sizes of replicas.
+#[derive(Debug, Default)]
+pub struct Sizes {
+    /// By topic and partition, then by broker.
+    pub(super) replicas: HashMap<(String, i32), HashMap<i32, u64>>,
+    /// The free space of the brokers that know it.
+    pub(super) usable_bytes: HashMap<i32, u64>,
+}
 
 impl Sizes {
     /// The size of a partition's largest replica, if any broker has reported one.
     pub fn largest(&self, topic: &str, partition: i32) -> Option<u64> {
-        self.0.get(&(topic.to_owned(), partition))?.values().copied().max()
+        self.replicas.get(&(topic.to_owned(), partition))?.values().copied().max()
     }
 
     /// The bytes that the replicas on the brokers `adding` lack, compared with the largest replica.
     pub fn to_copy(&self, topic: &str, partition: i32, adding: &[i32]) -> u64 {
-        let Some(replicas) = self.0.get(&(topic.to_owned(), partition)) else { return 0 };
+        let Some(replicas) = self.replicas.get(&(topic.to_owned(), partition)) else { return 0 };
         let whole = replicas.values().copied().max().unwrap_or(0);
         adding.iter().map(|id| whole - replicas.get(id).unwrap_or(&0)).sum()
     }
@@ -38,13 +43,22 @@ impl Client {
     }
 
     async fn sizes_of(&mut self, topics: Option<Vec<DescribableLogDirTopic>>) -> Result<Sizes, ClientError> {
-        let mut sizes = Sizes(HashMap::new());
+        let mut sizes = Sizes::default();
         let request = DescribeLogDirsRequest::default().with_topics(topics);
         for id in self.cluster(Some(&[])).await?.brokers.into_keys() {
             let answered = self.call_once(Target::Broker(id), &request).await;
             let dirs = answered.and_then(|response| log_dirs_in(id, response)).unwrap_or_default();
+            // Some file systems do not know their size.
+            let known = dirs.iter().filter(|dir| dir.total_bytes.is_some_and(|bytes| bytes > 0));
+            if let Some(bytes) = known.filter_map(|dir| dir.usable_bytes).reduce(u64::saturating_add) {
+                sizes.usable_bytes.insert(id, bytes);
+            }
             for replica in dirs.into_iter().flat_map(|dir| dir.partitions) {
-                sizes.0.entry((replica.topic, replica.partition)).or_default().insert(id, replica.bytes);
+                sizes
+                    .replicas
+                    .entry((replica.topic, replica.partition))
+                    .or_default()
+                    .insert(id, replica.bytes);
             }
         }
         Ok(sizes)
