@@ -30,14 +30,15 @@ async fn one_broker_grows_into_a_cluster_and_is_given_up() -> Result<()> {
     cluster.expect("cluster replicate -r 3", "All topics have at least 3 replicas").await?;
     ensure!(cluster.shell.refusal("cluster decommission 1", b"")?.contains("can hold only 2"));
     // The internal topic has got its replicas by itself, and kept its leader.
-    cluster.expect("cluster rebalance --execute", "evenly spread").await?;
+    cluster.expect("cluster rebalance --execute", "Nothing to move").await?;
 
     cluster.start(4)?;
     cluster.expect("cluster cordon 4", "Broker 4 is cordoned").await?;
-    cluster.expect("cluster rebalance", "evenly spread").await?;
+    cluster.expect("cluster rebalance", "Nothing to move").await?;
     cluster.expect("configs alter --broker 4 --reset cordoned.log.dirs", "").await?;
-    cluster.expect("cluster rebalance", "rebalance --execute").await?;
-    cluster.expect("cluster rebalance --execute", "evenly spread").await?;
+    let plan = cluster.expect("cluster rebalance", "rebalance --execute").await?;
+    ensure!(plan.contains("replica-count") && plan.contains("  0 -> "), "{plan}");
+    cluster.expect("cluster rebalance --execute --throttle 20MiB", "Nothing to move").await?;
     numbers.more_are_written().await?;
 
     cluster.expect("cluster decommission 1", "Broker 1 is decommissioned").await?;

@@ -1,7 +1,11 @@
-//! The admin requests of Cruise Control's executor, in its order and with the checks that it makes between them.
+//! Who decides where replicas and leaders are: Cruise Control's executor, a person, a topic's leader racks, or the planner.
 
 use anyhow::{Result, ensure};
 use chronik_client::{Move, Reassignment, Resource};
+use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
+use kafka_protocol::messages::{BrokerId, CreateTopicsRequest, TopicName};
+use kafka_protocol::protocol::StrBytes;
+use serde_json::Value;
 
 use crate::common::cluster::{Cluster, eventually};
 use crate::logs;
@@ -62,6 +66,7 @@ async fn arrived(cluster: &Cluster, replicas: &[i32]) -> Result<()> {
     eventually(attempt).await
 }
 
+/// The admin requests of its executor, in its order and with the checks that it makes between them.
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_are_moved_throttled_and_cancelled_as_cruise_control_does_it() -> Result<()> {
     let mut cluster = Cluster::new(1, "")?;
@@ -96,5 +101,82 @@ async fn replicas_are_moved_throttled_and_cancelled_as_cruise_control_does_it() 
         reassign(&cluster, Some(&replicas)).await?;
         arrived(&cluster, &replicas).await?;
     }
+    Ok(())
+}
+
+/// Creates the topic `t`, with three partitions that are assigned to broker 1.
+async fn assign_by_hand(cluster: &Cluster) -> Result<()> {
+    let assignments = (0..3).map(|index| {
+        CreatableReplicaAssignment::default().with_partition_index(index).with_broker_ids(vec![BrokerId(1)])
+    });
+    let topic = CreatableTopic::default()
+        .with_name(TopicName(StrBytes::from_static_str("t")))
+        .with_num_partitions(-1)
+        .with_replication_factor(-1)
+        .with_assignments(assignments.collect());
+    let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(10_000);
+    let attempt = async || {
+        let mut client = cluster.client().await?;
+        client.call_any(&request).await?;
+        client.topic("t").await?;
+        Ok(())
+    };
+    eventually(attempt).await
+}
+
+/// Waits until the sorted leaders of a topic's partitions are as expected.
+async fn leaders(cluster: &Cluster, topic: &str, is_expected: fn(&[i32]) -> bool) -> Result<()> {
+    let attempt = async || {
+        let partitions = cluster.client().await?.topic(topic).await?.partitions;
+        let mut found = Vec::from_iter(partitions.iter().filter_map(|p| p.leader));
+        found.sort_unstable();
+        ensure!(found.len() == partitions.len() && is_expected(&found), "{partitions:?}");
+        Ok(())
+    };
+    eventually(attempt).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn balancing_respects_leader_racks_and_people() -> Result<()> {
+    let mut cluster = Cluster::new(0, "")?;
+    for (id, rack) in [(1, "a"), (2, "b"), (3, "c")] {
+        cluster.settings = format!("broker.rack: {rack}");
+        cluster.start(id)?;
+    }
+    cluster.voters(&[1, 2, 3]).await?;
+    assign_by_hand(&cluster).await?;
+    cluster
+        .expect("topics create near -p 3 -r 3 --config chronik.leader.racks=c --if-not-exists", "")
+        .await?;
+    leaders(&cluster, "near", |ids| ids == [3, 3, 3]).await?;
+    cluster.kill(3);
+    leaders(&cluster, "near", |ids| !ids.contains(&3)).await?;
+
+    // While a broker is down, nothing is planned, and a move to it does not end.
+    cluster.expect("configs alter --cluster --config chronik.balance=auto", "").await?;
+    eventually(async || reassign(&cluster, Some(&[3])).await).await?;
+    let refusal = cluster.shell.refusal("cluster rebalance", b"")?;
+    ensure!(refusal.contains("Broker 3 is not running"), "{refusal}");
+    let preview = cluster.expect("cluster rebalance --stop --dry-run", "from auto to advise").await?;
+    ensure!(preview.contains("1 reassignment would be cancelled"), "{preview}");
+    let stopped = cluster.expect("cluster rebalance --stop", "start again by themselves").await?;
+    ensure!(stopped.contains("Changed chronik.balance"), "{stopped}");
+    ensure!(cluster.client().await?.reassignments().await?.is_empty());
+
+    cluster.start(3)?;
+    leaders(&cluster, "near", |ids| ids == [3, 3, 3]).await?;
+    cluster.expect("cluster rebalance --execute", "Nothing to move").await?;
+    leaders(&cluster, "t", |ids| ids == [1, 1, 1]).await?;
+    let json = cluster.expect("cluster rebalance --include-manual --json", r#""isBlocked": false"#).await?;
+    let plan: Value = serde_json::from_str(&json)?;
+    ensure!(plan["mode"] == "advise" && plan["moveCount"] == 2, "{plan}");
+    cluster.expect("cluster rebalance --include-manual --execute", "").await?;
+    leaders(&cluster, "t", |ids| ids == [1, 2, 3]).await?;
+
+    // Without an admin server, the plan goes by counts, and still leaves the leaders in their rack.
+    let mut command = cluster.shell.command("cluster rebalance --token-file");
+    let output = command.arg(cluster.dir(1).join("missing")).output()?;
+    ensure!(output.stdout == b"Replicas and leaders are evenly spread.\n", "{output:?}");
+    ensure!(output.stderr.starts_with(b"Planning by counts alone"), "{output:?}");
     Ok(())
 }

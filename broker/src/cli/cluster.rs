@@ -7,6 +7,7 @@ mod members;
 pub(super) mod plan;
 pub(super) mod progress;
 mod reassignments;
+mod rebalance;
 mod recopy;
 mod status;
 mod verify;
@@ -58,14 +59,8 @@ enum Command {
         #[command(flatten)]
         options: MoveOptions,
     },
-    /// Propose a plan that spreads replicas and leaders evenly over brokers and racks
-    Rebalance {
-        /// Execute the plan
-        #[arg(long, conflicts_with = "dry_run")]
-        execute: bool,
-        #[command(flatten)]
-        options: MoveOptions,
-    },
+    /// Propose a plan that balances disks, traffic, replicas and leaders; execute it, or stop all moves
+    Rebalance(rebalance::RebalanceArgs),
     /// Show, wait for or cancel the partition reassignments that are in progress
     Reassignments(reassignments::ReassignmentsArgs),
     /// Transfer the leadership of a broker's partitions to other brokers, so that it can stop without disrupting clients
@@ -96,12 +91,12 @@ pub fn run(args: ClusterArgs) -> Result<()> {
     runtime()?.block_on(async {
         let client = args.server.connect_with_retries().await?;
         let mut out = DeferredErrorWriter::new(std::io::stdout().lock());
-        execute(client, args.command, &mut out).await?;
+        execute(client, &args.server, args.command, &mut out).await?;
         Ok(out.finish()?)
     })
 }
 
-async fn execute(mut client: Client, command: Command, out: &mut impl Write) -> Result<()> {
+async fn execute(mut client: Client, server: &Server, command: Command, out: &mut impl Write) -> Result<()> {
     match command {
         Command::Status { json, admin } => status::run(client, &admin, json, out).await,
         Command::Verify(args) => verify::run(&mut client, &args, out).await,
@@ -110,7 +105,7 @@ async fn execute(mut client: Client, command: Command, out: &mut impl Write) -> 
         Command::Replicate { replication_factor, options } => {
             plan::replicate(&mut client, replication_factor.into(), &options, out).await
         }
-        Command::Rebalance { execute, options } => plan::rebalance(&mut client, execute, &options, out).await,
+        Command::Rebalance(args) => rebalance::run(&mut client, server, &args, out).await,
         Command::Reassignments(args) => reassignments::run(&mut client, &args, out).await,
         Command::Drain(args) => maintenance::run(client, Operation::Drain, &args, out).await,
         Command::Cordon(args) => maintenance::run(client, Operation::Cordon, &args, out).await,

@@ -136,7 +136,8 @@ impl Job<'_> {
                         .pending
                         .first()
                         .map(|p| format!("{}-{}: {}", p.topic, p.partition, p.reason));
-                    let cause = first.unwrap_or_else(|| progress.reasons.join("; "));
+                    // A lack of space on the other brokers is among the reasons.
+                    let cause = Vec::from_iter(first.into_iter().chain(progress.reasons)).join("; ");
                     meter.report(progress.pending_count, progress.bytes_left, &cause, out)?;
                 }
                 Err(e) => meter.tolerate(e)?,

@@ -1,13 +1,14 @@
-//! Commands that plan, show and execute reassignments: `chronik cluster rebalance` and `replicate`, and
-//! `chronik topics alter --replication-factor`.
+//! Executes plans of reassignments, and makes those that need only Kafka's protocol: for `chronik cluster replicate`,
+//! `chronik topics alter --replication-factor`, and `chronik cluster rebalance` without the controller's plan.
 
 use std::cmp::Reverse;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::io::Write;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail, ensure};
-use chronik_client::{Client, Move, Placed, Placement, Plan, Resource, Sizes, readable};
+use chronik_client::{Client, Move, Placed, Placement, Plan, Resource, Shortage, Survey, readable};
+use chronik_core::internal_topics::INTERNAL_TOPICS;
 use chronik_core::replication::Throttle;
 use chronik_protocol::ids::BrokerId;
 use clap::Args;
@@ -17,18 +18,19 @@ use crate::cli::{Table, count, find_topic};
 
 /// The maximum number of partitions in a table. Further ones are only counted.
 pub const ROWS_MAX: usize = 20;
+pub const EXECUTE_HINT: &str = "To execute this plan: chronik cluster rebalance --execute";
 
 #[derive(Debug, Args)]
 pub struct MoveOptions {
     /// Limit reassignments to this many bytes per second and broker, such as 50MiB; stays set as chronik.reassignment.bytes.per.second
     #[arg(long, value_name = "RATE", value_parser = rate)]
-    throttle: Option<u64>,
+    pub throttle: Option<u64>,
     /// Only show the planned reassignments
     #[arg(long)]
-    dry_run: bool,
+    pub dry_run: bool,
     /// Return as soon as all reassignments have started
     #[arg(long)]
-    no_wait: bool,
+    pub no_wait: bool,
 }
 
 pub(in crate::cli) fn rate(text: &str) -> Result<u64, String> {
@@ -55,18 +57,19 @@ pub(in crate::cli) fn rate(text: &str) -> Result<u64, String> {
         .ok_or_else(|| "expected bytes per second, such as 1000000 or 50MiB".to_owned())
 }
 
-fn resized(current: &Placement, factor: usize, is_selected: impl Fn(&Placed) -> bool) -> Result<Plan<'_>> {
-    current.resized(factor, is_selected).map_err(|p| {
-        if let Some(why) = current.rack_shortage(factor) {
+fn resized(survey: &Survey, factor: usize, is_selected: impl Fn(&Placed) -> bool) -> Result<Plan<'_>> {
+    survey.resized(factor, is_selected).map_err(|Shortage { partition: p, why }| {
+        if let Some(why) = why {
             return anyhow!("{} cannot have {factor} replicas now: {why}", p.topic);
         }
-        let usable = count(current.usable(), "broker");
+        let usable = count(survey.placement.usable(), "broker");
         anyhow!("{} cannot have {factor} replicas with {usable} running and not cordoned", p.topic)
     })
 }
 
 /// Prints the largest moves, and each broker's numbers of replicas and leaderships before and after the plan.
-fn show(current: &Placement, plan: &Plan<'_>, sizes: &Sizes, out: &mut impl Write) -> Result<()> {
+fn show(survey: &Survey, plan: &Plan<'_>, out: &mut impl Write) -> Result<()> {
+    let (current, sizes) = (&survey.placement, &survey.sizes);
     let sized =
         plan.iter().map(|(p, target)| (sizes.to_copy(&p.topic, p.partition, &added(p, target)), p, target));
     let mut sized = Vec::from_iter(sized);
@@ -97,34 +100,57 @@ fn show(current: &Placement, plan: &Plan<'_>, sizes: &Sizes, out: &mut impl Writ
 
 /// Shows a plan, and executes it unless this is a dry run.
 async fn apply(
-    current: &Placement,
+    survey: &Survey,
     client: &mut Client,
     plan: &Plan<'_>,
     options: &MoveOptions,
     out: &mut impl Write,
 ) -> Result<()> {
-    show(current, plan, &client.sizes().await?, out)?;
+    show(survey, plan, out)?;
     if options.dry_run {
         return Ok(writeln!(out, "Dry run: nothing was changed.")?);
     }
+    set_throttle(client, options, out).await?;
+    start(client, plan.iter().map(|(p, target)| p.move_to(target)).collect(), options, out).await?;
+    finish(client, options, out).await
+}
+
+pub async fn set_throttle(client: &mut Client, options: &MoveOptions, out: &mut impl Write) -> Result<()> {
     if let Some(rate) = options.throttle {
         let name = Throttle::Reassignment.setting();
         client.alter_configs(&Resource::ClusterDefault, &[(name.to_owned(), Some(rate.to_string()))]).await?;
         writeln!(out, "From now on, reassignments are limited to {}/s per broker ({name}).", readable(rate))?;
     }
+    Ok(())
+}
+
+/// Starts the moves of a plan, and waits for them unless the options say otherwise.
+pub async fn start(
+    client: &mut Client,
+    mut moves: Vec<Move>,
+    options: &MoveOptions,
+    out: &mut impl Write,
+) -> Result<()> {
+    // The request then names each topic once.
+    moves.sort_by(|one, other| one.topic.cmp(&other.topic));
     // All groups and transactions depend on the internal topics, which must not wait behind large ones.
-    for (internal, which) in [(true, " of internal topics"), (false, "")] {
-        let stage = plan.iter().filter(|(p, _)| p.is_internal == internal);
-        let moves: Vec<Move> = stage.map(|(p, target)| p.move_to(target)).collect();
+    let (internal, others): (Vec<Move>, Vec<Move>) =
+        moves.into_iter().partition(|one| INTERNAL_TOPICS.contains(&one.topic.as_str()));
+    for (moves, which) in [(internal, " of internal topics"), (others, "")] {
         if moves.is_empty() {
             continue;
         }
-        client.reassign(&moves).await?;
+        client.reassign_planned(&moves).await?;
         writeln!(out, "Moving {}{which}.", count(moves.len(), "partition"))?;
         if !options.no_wait {
             await_moves(client, &moves, out).await?;
         }
     }
+    Ok(())
+}
+
+/// Ends a command that has started moves.
+pub async fn finish(client: &mut Client, options: &MoveOptions, out: &mut impl Write) -> Result<()> {
     if options.no_wait {
         return Ok(writeln!(out, "`chronik cluster reassignments --wait` shows the progress.")?);
     }
@@ -134,14 +160,16 @@ async fn apply(
 }
 
 /// Waits until these moves have ended, and checks that they were not cancelled.
-async fn await_moves(client: &mut Client, moves: &[Move], out: &mut impl Write) -> Result<()> {
+pub async fn await_moves(client: &mut Client, moves: &[Move], out: &mut impl Write) -> Result<()> {
+    // The controller may reorder the replicas afterwards, for leader racks or for balancing.
+    let brokers = |one: &Move| BTreeSet::from_iter(one.replicas.iter().flatten().copied());
     let targets: HashMap<_, _> =
-        moves.iter().map(|one| ((one.topic.clone(), one.partition), &one.replicas)).collect();
+        moves.iter().map(|one| ((one.topic.clone(), one.partition), brokers(one))).collect();
     wait(client, |one| targets.contains_key(&(one.topic.clone(), one.partition)), out).await?;
     for Placed { topic, partition, replicas, .. } in client.placed(None).await? {
         let has_arrived = targets
             .get(&(topic.clone(), partition))
-            .is_none_or(|target| **target == Some(numbers(&replicas)));
+            .is_none_or(|target| *target == BTreeSet::from_iter(numbers(&replicas)));
         ensure!(
             has_arrived,
             "the reassignment of {topic}-{partition} was cancelled or changed before it completed"
@@ -150,7 +178,7 @@ async fn await_moves(client: &mut Client, moves: &[Move], out: &mut impl Write) 
     Ok(())
 }
 
-fn numbers(ids: &[BrokerId]) -> Vec<i32> {
+pub fn numbers(ids: &[BrokerId]) -> Vec<i32> {
     ids.iter().map(|id| id.0).collect()
 }
 
@@ -176,12 +204,12 @@ pub async fn resize_topic(
     out: &mut impl Write,
 ) -> Result<()> {
     find_topic(client, topic).await?;
-    let current = client.placement().await?;
-    let plan = resized(&current, factor, |p| p.topic == topic)?;
+    let survey = client.survey().await?;
+    let plan = resized(&survey, factor, |p| p.topic == topic)?;
     if plan.is_empty() {
         return Ok(writeln!(out, "{topic} has {} already.", count(factor, "replica"))?);
     }
-    apply(&current, client, &plan, options, out).await
+    apply(&survey, client, &plan, options, out).await
 }
 
 /// `chronik cluster replicate`
@@ -191,13 +219,13 @@ pub async fn replicate(
     options: &MoveOptions,
     out: &mut impl Write,
 ) -> Result<()> {
-    let current = client.placement().await?;
-    let plan = resized(&current, factor, |p| p.replicas.len() <= factor)?;
+    let survey = client.survey().await?;
+    let plan = resized(&survey, factor, |p| p.replicas.len() <= factor)?;
     match plan.is_empty() {
         true => writeln!(out, "All topics have at least {}.", count(factor, "replica"))?,
-        false => apply(&current, client, &plan, options, out).await?,
+        false => apply(&survey, client, &plan, options, out).await?,
     }
-    advise(client, &current, factor, out).await
+    advise(client, &survey.placement, factor, out).await
 }
 
 /// Warns of settings that suit a single broker, but not a cluster. This is only advice, so brokers that do not respond are skipped.
@@ -227,26 +255,26 @@ async fn advise(client: &mut Client, current: &Placement, factor: usize, out: &m
     Ok(())
 }
 
-/// `chronik cluster rebalance`
-pub async fn rebalance(
+/// `chronik cluster rebalance`, if the controller's plan is not available.
+pub async fn spread_by_counts(
     client: &mut Client,
     execute: bool,
     options: &MoveOptions,
     out: &mut impl Write,
 ) -> Result<()> {
-    let current = client.placement().await?;
-    if let Some(id) = current.stopped.first() {
+    let survey = client.survey().await?;
+    if let Some(id) = survey.placement.stopped.first() {
         bail!("broker {id} is not running. Start it, or decommission and unregister it");
     }
-    let plan = current.spread(&[]);
+    let plan = survey.spread();
     if plan.is_empty() {
         return Ok(writeln!(out, "Replicas and leaders are evenly spread.")?);
     }
     if execute {
-        return apply(&current, client, &plan, options, out).await;
+        return apply(&survey, client, &plan, options, out).await;
     }
-    show(&current, &plan, &client.sizes().await?, out)?;
-    Ok(writeln!(out, "To execute this plan: chronik cluster rebalance --execute")?)
+    show(&survey, &plan, out)?;
+    Ok(writeln!(out, "{EXECUTE_HINT}")?)
 }
 
 #[cfg(test)]

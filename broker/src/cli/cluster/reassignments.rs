@@ -1,5 +1,6 @@
 //! `chronik cluster reassignments`: the reassignments that are in progress, whichever tool started them.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 
 use anyhow::Result;
@@ -48,26 +49,47 @@ pub async fn run(client: &mut Client, args: &ReassignmentsArgs, out: &mut impl W
     if moving.is_empty() {
         return Ok(());
     }
-    let counted = count(moving.len(), "reassignment");
-    if args.dry_run {
-        writeln!(out, "Dry run: {counted} would be cancelled.")?;
-    } else if args.cancel {
-        let cancel = |(one, _): (Reassignment, u64)| Move {
-            topic: one.topic,
-            partition: one.partition,
-            replicas: None,
-        };
-        match client.reassign(&Vec::from_iter(moving.into_iter().map(cancel))).await {
-            Err(e) if is_refused(&e, ResponseError::NoReassignmentInProgress.code()) => {
-                writeln!(out, "Some reassignments had already ended. The others are cancelled.")?;
-            }
-            Err(e) => return Err(e.into()),
-            Ok(()) => writeln!(out, "Cancelled {counted}.")?,
-        }
+    if args.cancel {
+        cancel(client, &Vec::from_iter(moving.into_iter().map(|(one, _)| one)), args.dry_run, out).await?;
     }
     if args.wait {
         wait(client, is_selected, out).await?;
         writeln!(out, "Done.")?;
+    }
+    Ok(())
+}
+
+pub async fn cancel(
+    client: &mut Client,
+    moving: &[Reassignment],
+    is_dry_run: bool,
+    out: &mut impl Write,
+) -> Result<()> {
+    let counted = count(moving.len(), "reassignment");
+    if is_dry_run {
+        return Ok(writeln!(out, "Dry run: {counted} would be cancelled.")?);
+    }
+    let undo =
+        |one: &Reassignment| Move { topic: one.topic.clone(), partition: one.partition, replicas: None };
+    match client.reassign(&Vec::from_iter(moving.iter().map(undo))).await {
+        Err(e) if is_refused(&e, ResponseError::NoReassignmentInProgress.code()) => {
+            writeln!(out, "Some reassignments had already ended. The others are cancelled.")?;
+        }
+        Err(e) => return Err(e.into()),
+        Ok(()) => writeln!(out, "Cancelled {counted}.")?,
+    }
+    // The controller does not overrule an administrator, so it no longer adds these replicas, not even to internal topics.
+    let growing = moving.iter().filter(|one| one.adding.len() > one.removing.len());
+    let topics = BTreeSet::from_iter(growing.map(|one| &one.topic));
+    if let Some(first) = topics.first() {
+        let named = match topics.len() - 1 {
+            0 => first.to_string(),
+            others => format!("{first} and {}", count(others, "other topic")),
+        };
+        writeln!(
+            out,
+            "{named} will not get the replicas that were being added. `chronik cluster replicate` adds them."
+        )?;
     }
     Ok(())
 }

@@ -1,0 +1,310 @@
+//! `chronik cluster rebalance`: shows or executes the active controller's plan, or stops all moves.
+
+use std::io::Write;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use chronik_client::{Client, Move, Resource, readable};
+use chronik_core::balance::{BalancePlan, BrokerBalance, BrokerLoad, MODE};
+use chronik_server::admin::Failure;
+use clap::Args;
+use reqwest::StatusCode;
+use serde_json::Value;
+use tokio::time::timeout;
+
+use super::admin::{AdminOptions, AdminServer};
+use super::plan::{
+    EXECUTE_HINT, MoveOptions, ROWS_MAX, await_moves, finish, numbers, print_rest, set_throttle,
+    spread_by_counts, start,
+};
+use super::progress::duration;
+use super::reassignments::cancel;
+use crate::cli::{Server, Table, count, note};
+
+/// The command also works without an admin server, so it does not wait long for those behind a firewall.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
+
+const WHAT_STARTS_AGAIN: &str = "\
+These moves start again by themselves:
+- those of a decommission, until `chronik cluster decommission ID --undo`
+- those that give other topics their missing replicas when a broker joins
+- on Kubernetes, those of the operator, which also sets chronik.balance to what the ChronikCluster says";
+
+#[derive(Debug, Args)]
+pub struct RebalanceArgs {
+    /// Execute the plan
+    #[arg(long, conflicts_with = "dry_run")]
+    execute: bool,
+    /// Also move partitions whose replicas were assigned by hand
+    #[arg(long)]
+    include_manual: bool,
+    /// Print the whole plan as JSON, as the admin server returns it
+    #[arg(long, conflicts_with = "execute")]
+    json: bool,
+    /// Stop all moves: change chronik.balance from auto to advise, and cancel all reassignments
+    #[arg(long, conflicts_with_all = ["execute", "include_manual", "json", "throttle", "no_wait"])]
+    stop: bool,
+    #[command(flatten)]
+    options: MoveOptions,
+    #[command(flatten)]
+    admin: AdminOptions,
+}
+
+impl RebalanceArgs {
+    fn path(&self) -> &'static str {
+        if self.include_manual { "/v1/balance?includeManual=true" } else { "/v1/balance" }
+    }
+}
+
+/// Who makes the plan.
+enum Planner {
+    /// The active controller. This is its first plan.
+    Controller(Box<(AdminServer, BalancePlan)>),
+    /// This program, by counts, for this reason.
+    Counts(anyhow::Error),
+}
+
+pub async fn run(
+    client: &mut Client,
+    server: &Server,
+    args: &RebalanceArgs,
+    out: &mut impl Write,
+) -> Result<()> {
+    if args.stop {
+        return stop(client, args.options.dry_run, out).await;
+    }
+    let (admin, plan) = match find_planner(server, args).await? {
+        Planner::Controller(found) => *found,
+        Planner::Counts(why) if args.json => return Err(why.context("--json needs the controller's plan")),
+        Planner::Counts(why) => {
+            note(format_args!(
+                "Planning by counts alone, also for partitions that were assigned by hand: {why:#}"
+            ));
+            return spread_by_counts(client, args.execute, &args.options, out).await;
+        }
+    };
+    if args.json {
+        return Ok(writeln!(out, "{:#}", serde_json::to_value(&plan)?)?);
+    }
+    if args.execute {
+        return execute(client, admin, plan, args, out).await;
+    }
+    show(&plan, out)?;
+    if !plan.moves.is_empty() {
+        writeln!(out, "{EXECUTE_HINT}{}", if args.include_manual { " --include-manual" } else { "" })?;
+    }
+    Ok(())
+}
+
+async fn find_planner(server: &Server, args: &RebalanceArgs) -> Result<Planner> {
+    // The search has its own client, which may be dropped in the middle of a request.
+    let search = timeout(SEARCH_TIMEOUT, args.admin.connect(server.connect_with_retries().await?));
+    let mut admin = match search.await.unwrap_or_else(|_| Err(anyhow!("no admin server answers"))) {
+        Ok(admin) => admin,
+        Err(error) if args.admin.names_server() => return Err(error),
+        Err(error) => return Ok(Planner::Counts(error)),
+    };
+    let error = match admin.get::<BalancePlan>(args.path()).await {
+        Ok(plan) => return Ok(Planner::Controller(Box::new((admin, plan)))),
+        Err(error) => error,
+    };
+    match error.downcast_ref::<Failure>().map(|failure| failure.status) {
+        Some(StatusCode::NOT_FOUND) => Ok(Planner::Counts(anyhow!("the brokers are of an older version"))),
+        // The feature level is too low.
+        Some(StatusCode::CONFLICT) => Ok(Planner::Counts(error)),
+        _ => Err(error),
+    }
+}
+
+async fn execute(
+    client: &mut Client,
+    mut admin: AdminServer,
+    mut plan: BalancePlan,
+    args: &RebalanceArgs,
+    out: &mut impl Write,
+) -> Result<()> {
+    let options = &args.options;
+    if options.throttle.is_some() && !plan.is_blocked {
+        // The throttle decides which partitions can move at all.
+        set_throttle(client, options, out).await?;
+        plan = admin.get(args.path()).await?;
+    }
+    let mut is_idle = true;
+    loop {
+        show(&plan, out)?;
+        is_idle &= plan.moves.is_empty() && plan.moving == 0;
+        let moves = plan.moves.iter().map(|one| Move {
+            topic: one.topic.clone(),
+            partition: one.partition,
+            replicas: Some(numbers(&one.to)),
+        });
+        start(client, moves.collect(), options, out).await?;
+        if !plan.is_partial || options.no_wait {
+            break;
+        }
+        plan = admin.get(args.path()).await?;
+    }
+    if plan.moving > 0 && !options.no_wait {
+        // They may be those of an interrupted run of this command.
+        let earlier = client.reassignments().await?.into_iter().map(|one| Move {
+            replicas: Some(one.target()),
+            topic: one.topic,
+            partition: one.partition,
+        });
+        await_moves(client, &Vec::from_iter(earlier), out).await?;
+    }
+    if is_idle { Ok(()) } else { finish(client, options, out).await }
+}
+
+/// Prints the most urgent moves, each broker's load now and afterwards, and what stays unbalanced.
+fn show(plan: &BalancePlan, out: &mut impl Write) -> Result<()> {
+    ensure!(!plan.is_blocked, "no plan can be made now. {}", plan.obstacles.join(" "));
+    if !plan.moves.is_empty() {
+        let rows = plan.moves.iter().take(ROWS_MAX).map(|one| {
+            [
+                format!("{}-{}", one.topic, one.partition).into(),
+                numbers(&one.from).into(),
+                numbers(&one.to).into(),
+                readable(one.bytes_to_copy).into(),
+                one.goal.name().into(),
+            ]
+        });
+        Table::new(["PARTITION", "FROM", "TO", "TO COPY", "GOAL"], rows).print(out)?;
+        print_rest(plan.move_count, out)?;
+    }
+    let names = ["BROKER", "RACK", "CAPACITY", "DISK", "LEADER TRAFFIC", "WRITES", "REPLICAS", "LEADS"];
+    Table::new(names, plan.brokers.iter().map(broker_row)).print(out)?;
+    writeln!(out)?;
+    if plan.moving > 0 {
+        writeln!(out, "The plan counts {} in progress as complete.", count(plan.moving, "reassignment"))?;
+    }
+    let (partitions, bytes) = (count(plan.move_count, "partition"), readable(plan.bytes_to_copy));
+    match (plan.move_count, plan.seconds) {
+        (0, _) => writeln!(out, "Nothing to move.")?,
+        (_, 0) => writeln!(out, "{partitions} to change, {bytes} to copy.")?,
+        (_, seconds) => {
+            writeln!(out, "{partitions} to change, {bytes} to copy, in at least {}.", duration(seconds))?
+        }
+    }
+    if plan.is_partial {
+        writeln!(
+            out,
+            "More have to move. `--execute` continues with a further plan, unless it does not wait."
+        )?;
+    }
+    for obstacle in &plan.obstacles {
+        writeln!(out, "{obstacle}")?;
+    }
+    Ok(())
+}
+
+fn broker_row(broker: &BrokerBalance) -> [Value; 8] {
+    let change = |cell: &dyn Fn(&BrokerLoad) -> String| {
+        let (now, after) = (cell(&broker.now), cell(&broker.after));
+        Value::from(if now == after { now } else { format!("{now} -> {after}") })
+    };
+    let disk = |load: &BrokerLoad| match broker.capacity_bytes {
+        Some(capacity) => format!("{}%", load.disk_bytes.saturating_mul(100) / capacity.max(1)),
+        None => readable(load.disk_bytes),
+    };
+    [
+        broker.id.into(),
+        broker.rack.clone().into(),
+        broker.capacity_bytes.map(readable).into(),
+        change(&disk),
+        change(&|load| format!("{}/s", readable(load.leader_bytes_per_second))),
+        change(&|load| format!("{}/s", readable(load.write_bytes_per_second))),
+        change(&|load| load.replicas.to_string()),
+        change(&|load| load.leaders.to_string()),
+    ]
+}
+
+/// Needs no admin server. The mode changes first, so that the controller starts nothing after the moves were listed.
+async fn stop(client: &mut Client, is_dry_run: bool, out: &mut impl Write) -> Result<()> {
+    let cluster = client.cluster(Some(&[])).await?;
+    // The brokers' files may differ, and the value of the active controller counts.
+    let ids = cluster.brokers.keys().copied();
+    let asked = ids.max_by_key(|id| Some(*id) == cluster.controller).context("no broker is running")?;
+    let is_auto = client.broker_setting(asked, MODE).await?.as_deref() == Some("auto");
+    if is_auto && is_dry_run {
+        writeln!(out, "Dry run: {MODE} would change from auto to advise.")?;
+    } else if is_auto {
+        let advise = [(MODE.to_owned(), Some("advise".to_owned()))];
+        client.alter_configs(&Resource::ClusterDefault, &advise).await?;
+        writeln!(out, "Changed {MODE} from auto to advise.")?;
+    }
+    let moving = client.reassignments().await?;
+    match moving.is_empty() {
+        true => writeln!(out, "No replicas are being moved.")?,
+        false => cancel(client, &moving, is_dry_run, out).await?,
+    }
+    Ok(writeln!(out, "{WHAT_STARTS_AGAIN}")?)
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_core::balance::{Goal, PlannedMove};
+    use chronik_protocol::ids::BrokerId;
+
+    use super::*;
+
+    fn shown(plan: &BalancePlan) -> Result<String> {
+        let mut out = Vec::new();
+        show(plan, &mut out)?;
+        Ok(String::from_utf8(out)?)
+    }
+
+    #[test]
+    fn a_plan_shows_what_changes_and_what_cannot() {
+        let load = |gib: u64, replicas: u64| BrokerLoad {
+            disk_bytes: gib << 30,
+            leader_bytes_per_second: 5,
+            write_bytes_per_second: replicas,
+            replicas,
+            leaders: 1,
+        };
+        let broker = |id, capacity_bytes, now, after| BrokerBalance {
+            id,
+            rack: (id == 1).then(|| "a".to_owned()),
+            capacity_bytes,
+            now,
+            after,
+        };
+        let mut plan = BalancePlan {
+            brokers: vec![
+                broker(1, Some(100 << 30), load(85, 3), load(65, 2)),
+                broker(2, None, load(1, 1), load(21, 2)),
+            ],
+            moves: vec![PlannedMove {
+                topic: "t".into(),
+                partition: 7,
+                from: vec![BrokerId(3), BrokerId(1)],
+                to: vec![BrokerId(3), BrokerId(2)],
+                bytes_to_copy: 20 << 30,
+                goal: Goal::Disk,
+            }],
+            move_count: 1,
+            bytes_to_copy: 20 << 30,
+            seconds: 205,
+            moving: 2,
+            obstacles: vec!["Broker 3 is busy.".into()],
+            ..BalancePlan::default()
+        };
+        let expected = "\
+PARTITION  FROM  TO   TO COPY   GOAL
+t-7        3,1   3,2  20.0 GiB  disk
+
+BROKER  RACK  CAPACITY   DISK                 LEADER TRAFFIC  WRITES          REPLICAS  LEADS
+1       a     100.0 GiB  85% -> 65%           5 B/s           3 B/s -> 2 B/s  3 -> 2    1
+2       -     -          1.0 GiB -> 21.0 GiB  5 B/s           1 B/s -> 2 B/s  1 -> 2    1
+
+The plan counts 2 reassignments in progress as complete.
+1 partition to change, 20.0 GiB to copy, in at least 3 min.
+Broker 3 is busy.
+";
+        assert_eq!(shown(&plan).unwrap(), expected);
+
+        plan.is_blocked = true;
+        assert_eq!(shown(&plan).unwrap_err().to_string(), "no plan can be made now. Broker 3 is busy.");
+    }
+}
