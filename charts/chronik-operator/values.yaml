@@ -117,6 +117,8 @@ metrics:
     diskFreePercent: 10
     # -- Threshold of the alert ChronikCertificateExpiring: days until a certificate expires.
     certificateDays: 14
+    # -- Threshold of the alert ChronikBalanceAdviceWaiting: how long balancing has advised moves while none was running, in seconds.
+    adviceSeconds: 3600
   dashboard:
     # -- Create a ConfigMap with a Grafana dashboard.
     enabled: false

@@ -3,6 +3,7 @@
 {{- $lagSeconds := .Values.metrics.prometheusRule.lagSeconds | default 600 }}
 {{- $diskFreePercent := .Values.metrics.prometheusRule.diskFreePercent | default 10 }}
 {{- $certificateDays := .Values.metrics.prometheusRule.certificateDays | default 14 }}
+{{- $adviceSeconds := .Values.metrics.prometheusRule.adviceSeconds | default 3600 }}
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -159,6 +160,15 @@ spec:
           annotations:
             summary: "The disk of {{ "{{ $labels.pod }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} will be full within a day."
             description: Disk usage has been growing for hours. The dashboard shows the size of each topic. Enlarge the volume, shorten the retention, or add brokers.
+        # Only the active controller has a value above 0.
+        - alert: ChronikBalanceAdviceWaiting
+          expr: max by (namespace, broker_cluster) (chronik_balance_advice_waiting_seconds) > {{ $adviceSeconds }}
+          for: 5m
+          labels:
+            severity: warning
+          annotations:
+            summary: "Moves that would balance {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} have been waiting for {{ "{{ $value | humanizeDuration }}" }}."
+            description: Disks, traffic or replicas are unevenly spread. The status page shows the moves, and what holds them up. Run `chronik cluster rebalance --execute`, or set chronik.balance to auto.
         - alert: ChronikCertificateExpiring
           expr: (min by (namespace, broker_cluster, listener) (chronik_tls_certificate_expiry_timestamp_seconds > 0) - time()) / 86400 < {{ $certificateDays }}
           for: 15m

@@ -62,6 +62,26 @@ tests:
               summary: The disk of main-1 in shop/main has 8 % free.
               description: Produce requests are rejected when the disk is full. Enlarge the volume, shorten the retention, or add brokers.
 
+  - name: advice that waits until moves begin, and advice that is followed in time
+    interval: 1m
+    input_series:
+      - series: chronik_balance_advice_waiting_seconds{namespace="shop",broker_cluster="main",pod="main-1"}
+        values: 0+60x79 0+0x20
+      - series: chronik_balance_advice_waiting_seconds{namespace="shop",broker_cluster="main",pod="main-2"}
+        values: 0+0x100
+      - series: chronik_balance_advice_waiting_seconds{namespace="shop",broker_cluster="other",pod="other-1"}
+        values: 0+60x49 0+60x50
+    alert_rule_test:
+      - { eval_time: 65m, alertname: ChronikBalanceAdviceWaiting }
+      - eval_time: 70m
+        alertname: ChronikBalanceAdviceWaiting
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, broker_cluster: main }
+            exp_annotations:
+              summary: Moves that would balance shop/main have been waiting for 1h 10m 0s.
+              description: Disks, traffic or replicas are unevenly spread. The status page shows the moves, and what holds them up. Run `chronik cluster rebalance --execute`, or set chronik.balance to auto.
+      - { eval_time: 81m, alertname: ChronikBalanceAdviceWaiting }
+
   - name: a certificate that expires after 14 days and an hour, a renewed one, and one without a known end
     interval: 1m
     input_series:

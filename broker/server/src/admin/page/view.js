@@ -11,6 +11,16 @@ const PROBLEMS = {
   "under-replicated": ["warn", "under-replicated"],
   "at-risk": ["warn", "would not survive the loss of a broker"],
 };
+const GOALS = {
+  placement: "a better node or rack",
+  disk: "relieves a full disk",
+  "leader-traffic": "evens out the leaders' traffic",
+  "write-traffic": "evens out the writes",
+  "replica-count": "evens out the numbers of replicas",
+  "leader-count": "evens out the numbers of leaders",
+};
+/** Balancing relieves a disk that is fuller than this. */
+const DISK_LIMIT = 0.8;
 
 function element(tag, className, ...children) {
   const result = Object.assign(document.createElement(tag), { className });
@@ -185,6 +195,52 @@ function showLinks({ links }) {
   ]);
 }
 
+/** What the advice amounts to, and who acts on it. */
+function adviceSummary({ mode, moveCount, isPartial, isBlocked, bytesToCopy, seconds, moving, waitingSeconds }) {
+  if (isBlocked) return "No plan can be made now.";
+  const running = moving ? " The figures afterwards include the running reassignments." : "";
+  if (!moveCount) return `Nothing to move.${running}`;
+  const partitions = `${isPartial ? "At least " : ""}${count(moveCount)} ${moveCount === 1 ? "partition" : "partitions"}`;
+  const time = seconds ? `, in at least ${age(1000 * seconds)}` : "";
+  const waiting = waitingSeconds >= 60 ? ` Waiting for ${age(1000 * waitingSeconds)}.` : "";
+  const actor = mode === "auto" ? ["The controller starts the moves."] : ["To act on it, run ", element("code", "", "chronik cluster rebalance"), "."];
+  return span("", `${partitions} to change, ${bytes(bytesToCopy)} to copy${time}.${running}${waiting} `, ...actor);
+}
+
+function showBalance({ balance }) {
+  const change = (cell) => (broker) => {
+    const [now, after] = [cell(broker.now, broker), cell(broker.after, broker)];
+    return now === after ? now : span("", span("muted", `${now} → `), after);
+  };
+  const used = ({ diskBytes }, { capacityBytes }) => (capacityBytes ? `${Math.floor((100 * diskBytes) / capacityBytes)} %` : bytes(diskBytes));
+  const disk = (broker) => {
+    const share = broker.now.diskBytes / broker.capacityBytes;
+    return span("", broker.capacityBytes ? bar(share > DISK_LIMIT ? "warn" : "info", Math.min(share, 1)) : "", change(used)(broker));
+  };
+  fill("balance", balance?.brokers ?? [], [
+    ["Broker", (broker) => name(`${broker.id}`)],
+    ["Rack", (broker) => name(broker.rack ?? UNKNOWN, "muted")],
+    ["Disk, now → afterwards", disk],
+    ["Capacity", (broker) => bytes(broker.capacityBytes ?? NaN), "number"],
+    ["Traffic as leader", change((load) => `${bytes(load.leaderBytesPerSecond)}/s`), "number"],
+    ["Writes", change((load) => `${bytes(load.writeBytesPerSecond)}/s`), "number"],
+    ["Replicas", change((load) => count(load.replicas)), "number"],
+    ["Leaders", change((load) => count(load.leaders)), "number"],
+  ]);
+  const moves = [
+    ["Partition", (move) => name(`${move.topic}-${move.partition}`)],
+    ["From brokers", (move) => list(move.from)],
+    ["To brokers", (move) => list(move.to)],
+    ["Why", (move) => GOALS[move.goal] ?? move.goal],
+    ["To copy", (move) => bytes(move.bytesToCopy), "number"],
+  ];
+  fill("advice", balance?.moves ?? [], moves, { total: balance?.moveCount });
+  if (!balance) return;
+  const summary = element("p", "", badge("info", balance.mode), " ", adviceSummary(balance));
+  const obstacles = balance.obstacles.map((sentence) => element("p", "warn cause", sentence));
+  document.getElementById("balance").lastChild.prepend(summary, ...obstacles);
+}
+
 function showPartitions({ attention, attentionCount, moves, cluster }) {
   const partition = ["Partition", (p) => name(`${p.topic}-${p.partition}`)];
   const problems = [
@@ -248,7 +304,7 @@ export function show(status) {
   const note = missing.length ? span("warn", ` · no report from broker ${list(missing.map(({ id }) => id))}`) : "";
   document.getElementById("source").replaceChildren(`Cluster ${cluster.clusterId}, as broker ${brokerId} sees it`, note);
   document.getElementById("verdict").replaceChildren(verdict(status));
-  for (const part of [showTiles, showBrokers, showCommit, showTier, showLinks, showPartitions, showTopics, showGroups]) part(status, rate);
+  for (const part of [showTiles, showBrokers, showCommit, showTier, showLinks, showBalance, showPartitions, showTopics, showGroups]) part(status, rate);
 }
 
 /** An old verdict must not pass for a current one. */
