@@ -44,6 +44,8 @@ use super::settings;
     .message("set either minInSyncReplicas or min.insync.replicas in config, not both"))]
 #[x_kube(validation = Rule::new(format!("!has(self.tiered) || {}", settings::lacks(&["remote.storage.enable"])))
     .message("set either tiered or remote.storage.enable in config, not both"))]
+#[x_kube(validation = Rule::new(format!("!has(self.leaderRacks) || {}", settings::lacks(&["chronik.leader.racks"])))
+    .message("set either leaderRacks or chronik.leader.racks in config, not both"))]
 #[x_kube(validation = Rule::new(settings::lacks(&["chronik.wal.profile"])).field_path(".config")
     .message("the WAL profile must be set by walProfile"))]
 #[x_kube(validation = Rule::new(settings::lacks(&["chronik.deletion.protection"])).field_path(".config")
@@ -80,6 +82,11 @@ pub struct ChronikTopicSpec {
     /// `config` say what stays on the brokers. If not set, `config` decides, and then the cluster's `tier.allTopics`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tiered: Option<bool>,
+    /// The racks that the leaders should be in, such as the zones of the clients: the setting `chronik.leader.racks`. If no replica
+    /// there can lead, another one does. An empty list removes the setting. If not set, `config` decides.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 16), inner(length(max = 63), regex(pattern = "^[-A-Za-z0-9_.]+$")))]
+    pub leader_racks: Option<Vec<String>>,
     /// Kafka topic settings: strings, numbers, booleans or lists. The list is complete: settings of the topic that are not
     /// listed here are reset to their defaults, except for replication throttles. If `config` is not set, the operator does
     /// not manage the topic's settings.

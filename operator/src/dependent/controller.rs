@@ -137,7 +137,7 @@ async fn reconcile_current<K: Dependent>(
     let before = object.ready_reason().map(str::to_string);
     let Some(verdict) = object.reconcile(scope).await? else { return Ok(None) };
     if before.as_deref() != Some(verdict.reason.name()) {
-        let is_normal = verdict.is_ready()
+        let is_normal = (verdict.is_ready() && verdict.reason != Reason::UnknownLeaderRack)
             || matches!(verdict.reason, Reason::Reassigning | Reason::Promoting | Reason::Applying);
         let kind = if is_normal { EventType::Normal } else { EventType::Warning };
         scope.record_event(cached, kind, verdict.reason.name(), &verdict.message).await;

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use kube::{Resource, ResourceExt};
 
 use super::{Dependent, Reason, Verdict};
+use crate::cluster::names;
+use crate::crd::cluster::Role;
 use crate::crd::{ChronikCluster, conditions};
 
 /// The built-in WAL profiles.
@@ -27,6 +29,8 @@ pub struct ClusterView {
     pub paused: bool,
     /// All WAL profiles, including the built-in ones.
     pub profiles: BTreeSet<String>,
+    /// The racks of the brokers that hold partitions. `None` until all of them are registered.
+    pub racks: Option<BTreeSet<String>>,
 }
 
 /// What is being deleted together with an object.
@@ -66,8 +70,18 @@ impl ClusterView {
             ready: ready(cluster),
             paused: cluster.spec.paused,
             profiles: built_in.chain(cluster.spec.wal_profiles.keys().cloned()).collect(),
+            racks: racks(cluster),
         })
     }
+}
+
+fn racks(cluster: &ChronikCluster) -> Option<BTreeSet<String>> {
+    let (known, mut racks) = (&cluster.status.as_ref()?.brokers, BTreeSet::new());
+    for (id, _) in names::brokers(cluster).into_iter().filter(|(_, pool)| pool.has_role(Role::Broker)) {
+        let registered = known.iter().find(|broker| broker.id == id && broker.quorum.is_some())?;
+        racks.extend(registered.rack.clone());
+    }
+    Some(racks)
 }
 
 /// The brokers are only queried if the cluster has its id and its status says that some of them work. Otherwise each topic of

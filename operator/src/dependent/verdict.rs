@@ -15,6 +15,8 @@ pub enum Reason {
     ClusterNotReady,
     ClusterPaused,
     UnknownWalProfile,
+    /// The topic is ready, but one of its leader racks has no broker.
+    UnknownLeaderRack,
     TopicExists,
     Conflict,
     TooManyPartitions,
@@ -50,6 +52,7 @@ impl Reason {
             Reason::ClusterNotReady => "ClusterNotReady",
             Reason::ClusterPaused => "ClusterPaused",
             Reason::UnknownWalProfile => "UnknownWalProfile",
+            Reason::UnknownLeaderRack => "UnknownLeaderRack",
             Reason::TopicExists => "TopicExists",
             Reason::Conflict => "Conflict",
             Reason::TooManyPartitions => "TooManyPartitions",
@@ -96,7 +99,14 @@ impl Verdict {
     }
 
     pub fn is_ready(&self) -> bool {
-        matches!(self.reason, Reason::Synced | Reason::Mirroring | Reason::Paused | Reason::Promoted)
+        matches!(
+            self.reason,
+            Reason::Synced
+                | Reason::UnknownLeaderRack
+                | Reason::Mirroring
+                | Reason::Paused
+                | Reason::Promoted
+        )
     }
 }
 

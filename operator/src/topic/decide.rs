@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use chronik_client::{Refusal, ResponseError};
+use chronik_core::balance::LEADER_RACKS;
 use chronik_core::metadata::config::{DELETION_PROTECTION, MIN_IN_SYNC};
 
 use super::facts::{
@@ -222,11 +223,12 @@ fn update_topic(
         let (minimum, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|d| d.setting == MIN_IN_SYNC);
         let (protection, others): (Vec<_>, Vec<_>) =
             others.into_iter().partition(|d| d.setting == DELETION_PROTECTION);
+        let (racks, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|d| d.setting == LEADER_RACKS);
         // Replicas are only removed once a lower `min.insync.replicas` is in effect.
         let factor = replicas::next_factor(object, topic).filter(|_| minimum.is_empty());
         // In separate requests, so that a rejected setting blocks none of these fields. An unknown profile is not sent.
         let profile = if unknown_profile.is_some() { Vec::new() } else { profile };
-        for changed in [protection, profile, minimum, others] {
+        for changed in [protection, profile, minimum, racks, others] {
             if !changed.is_empty() {
                 changes.push(Action::Alter { changes: changed, drift: drifted });
             }
@@ -258,6 +260,8 @@ fn update_topic(
                 topic.partitions, object.spec.partitions
             ),
         )
+    } else if let Some(unknown) = unknown_leader_racks(object, cluster, topic) {
+        unknown
     } else {
         Verdict::new(Reason::Synced, format!("the topic {} matches the spec", topic_name(object)))
     };
@@ -394,6 +398,27 @@ fn unknown_profile(object: &ChronikTopic, cluster: &ClusterView) -> Option<Verdi
         known.join(", ")
     );
     Some(Verdict::new(Reason::UnknownWalProfile, message))
+}
+
+/// The brokers accept any rack, since it may get brokers later, so nothing else would show a typing error.
+fn unknown_leader_racks(object: &ChronikTopic, cluster: &ClusterView, topic: &Topic) -> Option<Verdict> {
+    let known = cluster.racks.as_ref()?;
+    let racks = topic.setting(LEADER_RACKS)?.split(',');
+    let unknown = Vec::from_iter(racks.filter(|rack| !rack.is_empty() && !known.contains(*rack)));
+    if unknown.is_empty() {
+        return None;
+    }
+    let known = match Vec::from_iter(known.iter().map(String::as_str)).join(", ") {
+        none if none.is_empty() => "its brokers have no racks".to_string(),
+        racks => format!("its racks are {racks}"),
+    };
+    let message = format!(
+        "the topic {} matches the spec, but no broker of the cluster {} can lead it in {}; {known}",
+        topic_name(object),
+        object.spec.cluster_ref.name,
+        unknown.join(", ")
+    );
+    Some(Verdict::new(Reason::UnknownLeaderRack, message))
 }
 
 fn paused(object: &ChronikTopic, what: &str) -> Verdict {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chronik_core::balance::LEADER_RACKS;
 use chronik_core::metadata::config::{DELETION_PROTECTION, MIN_IN_SYNC};
 use kube::ResourceExt;
 
@@ -69,6 +70,9 @@ pub fn wanted_settings(object: &ChronikTopic) -> BTreeMap<String, String> {
     if let Some(is_tiered) = object.spec.tiered {
         settings.insert(chronik_core::metadata::config::tier::ENABLE.to_string(), is_tiered.to_string());
     }
+    if let Some(racks) = object.spec.leader_racks.as_ref().filter(|racks| !racks.is_empty()) {
+        settings.insert(LEADER_RACKS.to_string(), racks.join(","));
+    }
     if object.spec.deletion_protection == Some(true) {
         settings.insert(DELETION_PROTECTION.to_string(), "true".to_string());
     }
@@ -103,6 +107,7 @@ pub fn differences(object: &ChronikTopic, topic: &Topic) -> Vec<Difference> {
     let names: BTreeSet<&String> = own.keys().chain(wanted.keys()).collect();
     let managed = |name: &str| match name {
         PROFILE_SETTING => true,
+        LEADER_RACKS if object.spec.leader_racks.is_some() => true,
         // A `config` that does not mention the protection must not remove it.
         DELETION_PROTECTION => {
             object.spec.deletion_protection.is_some_and(|wanted| wanted != is_protected(topic))

@@ -2,6 +2,7 @@
 
 mod decisions;
 mod deletions;
+mod leader_racks;
 mod properties;
 mod replicas;
 mod statuses;
@@ -95,7 +96,7 @@ pub fn settled(count: i32) -> Replicas {
 
 pub fn view() -> ClusterView {
     let profiles = BUILT_IN_PROFILES.into_iter().chain(["bulk"]).map(str::to_string).collect();
-    ClusterView { ready: Ok(()), paused: false, profiles }
+    ClusterView { ready: Ok(()), paused: false, profiles, racks: None }
 }
 
 pub fn facts(topic: TopicFacts) -> Facts {
