@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Bytes;
+use chronik_core::balance::BalancePlan;
 use chronik_service::http_client::{self, HttpError};
 pub use links::Links;
 pub use messages::*;
@@ -28,6 +29,8 @@ use crate::metrics::Metrics;
 pub const ADMIN_PORT: u16 = 9644;
 /// Time limit of one call, from connecting to the last byte of the response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// For a decommission, the broker first asks the active controller whether the replicas fit.
+const DECOMMISSION_TIMEOUT: Duration = Duration::from_secs(6);
 const LEASE: &str = "/v1/disruption-lease";
 const CONFIG_CHECK: &str = "/v1/config/check";
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -53,6 +56,7 @@ pub enum AdminError {
 }
 
 /// A client for the admin API of one broker.
+#[derive(Clone)]
 pub struct Admin {
     address: SocketAddr,
     token: String,
@@ -83,6 +87,11 @@ impl Admin {
         Admin { timeout: SURVEY_TIMEOUT, response_bytes_max: SURVEY_BYTES_MAX, ..self }
     }
 
+    fn for_maintenance(&self, what: Maintenance) -> Admin {
+        let timeout = if what == Maintenance::Decommission { DECOMMISSION_TIMEOUT } else { self.timeout };
+        Admin { timeout, ..self.clone() }
+    }
+
     /// The certificate that the admin server shows, if it is a trusted one.
     pub async fn certificate(&self) -> Option<CertificateDer<'static>> {
         let tls = self.tls.as_ref()?;
@@ -109,6 +118,14 @@ impl Admin {
         self.for_surveys().get("tier", "/v1/tier").await
     }
 
+    /// The moves that balance the cluster. `None` if the broker's version or the feature level is too old for that.
+    pub async fn balance(self) -> Result<Option<BalancePlan>, AdminError> {
+        match self.for_surveys().get("balance", "/v1/balance").await {
+            Err(AdminError::Refused { status: StatusCode::NOT_FOUND | StatusCode::CONFLICT, .. }) => Ok(None),
+            other => other.map(Some),
+        }
+    }
+
     pub async fn pre_restart(&self, broker: i32) -> Result<SafetyCheck, AdminError> {
         self.get("pre_restart", &format!("/v1/brokers/{broker}/pre-restart")).await
     }
@@ -122,7 +139,7 @@ impl Admin {
     }
 
     pub async fn progress(&self, broker: i32, of: Maintenance) -> Result<Progress, AdminError> {
-        self.get(of.name(), &format!("/v1/brokers/{broker}/{}", of.name())).await
+        self.for_maintenance(of).get(of.name(), &format!("/v1/brokers/{broker}/{}", of.name())).await
     }
 
     /// Begins a drain or decommission, or cancels it.
@@ -135,7 +152,7 @@ impl Admin {
     ) -> Result<Progress, AdminError> {
         let path = format!("/v1/brokers/{broker}/{}?lease={lease}", what.name());
         let method = if begin { Method::PUT } else { Method::DELETE };
-        self.call(what.name(), method, &path, String::new(), &[StatusCode::OK]).await
+        self.for_maintenance(what).call(what.name(), method, &path, String::new(), &[StatusCode::OK]).await
     }
 
     pub async fn lease(&self) -> Result<DisruptionLease, AdminError> {

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use chronik_core::feature_level::MAINTENANCE_LEVEL;
+use chronik_core::balance::BalancePlan;
+use chronik_core::feature_level::{BALANCE_LEVEL, MAINTENANCE_LEVEL};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::jiff::Timestamp;
@@ -15,13 +16,15 @@ use super::names::{self, DISK_UUID, LOST_WITH, NEEDS_SHARE, Names};
 use super::observed::facts::{Answer, Facts, PodFacts, update_revision};
 use super::observed::members::Members;
 use super::observed::{fetch, nodes};
-use super::plan::{Broker, Claim, Lease, LostNode, Spread, Wanted};
+use super::plan::{Broker, Claim, Lease, LostNode, Space, Spread, Wanted};
 use crate::broker::admin::{Admin, Maintenance, TierStatus};
 use crate::broker::kafka::{Kafka, KafkaError};
 use crate::context::REPORTER;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::{Pool, Role};
 use crate::metrics::Metrics;
+
+const NO_BROKER: &str = "no broker responds to the operator";
 
 /// The internal topics, and the settings with their replication factors.
 const INTERNAL_TOPICS: [(&str, &str); 3] = [
@@ -131,6 +134,9 @@ impl Observed<'_> {
             joining: !is_marked(DISK_UUID) && facts.member(id).is_none(),
             has_disk: is_marked(DISK_UUID),
             needs_share: is_marked(NEEDS_SHARE),
+            plans_used: data
+                .and_then(|claim| claim.annotations().get(NEEDS_SHARE)?.parse().ok())
+                .unwrap_or(0),
             leaving: !self.members.wanted.contains(&id),
             may_vote: pool.has_role(Role::Controller),
             holds_partitions: pool.has_role(Role::Broker),
@@ -190,11 +196,55 @@ impl Observed<'_> {
         let factors = INTERNAL_TOPICS.map(|(topic, setting)| (topic, factor(setting).unwrap_or(3)));
         let read = async {
             let mut kafka = self.kafka().await?;
-            let moves = kafka.plan_spread(&factors).await?;
             let (moving, bytes_left) = kafka.moving().await?;
-            Ok(Spread { moves, moving: moving as u64, bytes_left })
+            // Planning takes time, and no move could begin.
+            if moving > 0 || self.cluster.spec.paused {
+                return Ok(Spread { moving: moving as u64, bytes_left, ..Spread::default() });
+            }
+            let plan = self.balance().await;
+            let moves = match plan {
+                Some(_) => kafka.plan_growth(&factors).await?,
+                None => kafka.plan_spread(&factors).await?,
+            };
+            Ok(Spread { moves, plan, ..Spread::default() })
         };
         Some(read.await.map_err(|e: KafkaError| e.to_string()))
+    }
+
+    fn knows_sizes(&self) -> bool {
+        self.facts.view().is_some_and(|view| view.feature_level >= BALANCE_LEVEL)
+    }
+
+    /// The brokers' own plan. `None` if they are too old to make one.
+    async fn balance(&self) -> Answer<BalancePlan> {
+        match self.admin() {
+            _ if !self.knows_sizes() => None,
+            Some(admin) => admin.balance().await.map_err(|e| e.to_string()).transpose(),
+            None => Some(Err(NO_BROKER.to_string())),
+        }
+    }
+
+    /// Whether the replicas of the leaving brokers fit on the others. Once a decommission has begun, only the next one is checked.
+    pub async fn space(&self, brokers: &[Broker]) -> Result<Space, String> {
+        let mut space = Space::default();
+        if !self.knows_sizes() {
+            return Ok(space);
+        }
+        let admin = self.admin().ok_or(NO_BROKER)?;
+        let mut next = Vec::from_iter(brokers.iter().rev().filter(|b| b.leaving && b.member.is_some()));
+        let has_begun = next.iter().any(|b| b.is_decommissioning());
+        next.retain(|b| !b.is_decommissioning());
+        if has_begun {
+            next.truncate(1);
+        }
+        let checks = Vec::from_iter(next.iter().map(|b| admin.progress(b.id, Maintenance::Decommission)));
+        for progress in join_all(checks).await {
+            space.shortage = space.shortage.or(progress.map_err(|e| e.to_string())?.shortage);
+        }
+        if next.len() > 1 && space.shortage.is_none() {
+            space.loads = self.balance().await.transpose()?.unwrap_or_default().brokers;
+        }
+        Ok(space)
     }
 }
 

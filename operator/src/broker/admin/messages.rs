@@ -183,6 +183,8 @@ pub struct Progress {
     pub pending_count: u64,
     pub reasons: Vec<String>,
     pub bytes_left: u64,
+    /// Why the replicas of a decommission do not fit on the other brokers.
+    pub shortage: Option<String>,
 }
 
 /// `/v1/disruption-lease`. Both fields are missing while nobody holds it.

@@ -32,19 +32,28 @@ impl Kafka {
     /// The moves that spread all replicas and preferred leaders evenly, and give the named topics at least that many replicas, as
     /// far as there are brokers. Moves in progress count as done. All brokers must be running.
     pub async fn plan_spread(&mut self, internal_factors: &[(&str, usize)]) -> Result<Vec<Move>, KafkaError> {
-        let placement = self.placement().await?;
-        match placement.stopped.first() {
-            Some(id) => Err(KafkaError::Unreachable(format!("broker {id} is not running"))),
-            None => Ok(new_moves(placement.spread(internal_factors))),
-        }
+        Ok(new_moves(self.placement_of_running().await?.spread(internal_factors)))
     }
 
-    /// Begins moves. If one is rejected, the others have begun.
+    /// Like [`Kafka::plan_spread`], but only the moves that add replicas.
+    pub async fn plan_growth(&mut self, internal_factors: &[(&str, usize)]) -> Result<Vec<Move>, KafkaError> {
+        Ok(growing(&self.placement_of_running().await?, internal_factors))
+    }
+
+    async fn placement_of_running(&mut self) -> Result<Placement, KafkaError> {
+        let placement = self.placement().await?;
+        if let Some(id) = placement.stopped.first() {
+            return Err(KafkaError::Unreachable(format!("broker {id} is not running")));
+        }
+        Ok(placement)
+    }
+
+    /// Begins moves, which do not count as assignments by hand. If one is rejected, the others have begun.
     pub async fn reassign(&mut self, moves: &[Move]) -> Result<(), KafkaError> {
         if moves.is_empty() {
             return Ok(());
         }
-        call(&self.metrics, "reassign", CHANGE_TIMEOUT, self.client.reassign(moves)).await
+        call(&self.metrics, "reassign", CHANGE_TIMEOUT, self.client.reassign_planned(moves)).await
     }
 
     /// How many partitions are being moved, and the bytes that are left to replicate.
@@ -105,6 +114,15 @@ impl Kafka {
 fn new_moves(mut plan: Plan<'_>) -> Vec<Move> {
     plan.sort_by_key(|(p, _)| !p.is_internal);
     plan.iter().filter(|(p, target)| p.replicas != *target).map(|(p, target)| p.move_to(target)).collect()
+}
+
+/// The moves that give topics at least these numbers of replicas, as far as there are brokers.
+fn growing(placement: &Placement, least_factors: &[(&str, usize)]) -> Vec<Move> {
+    let plans = least_factors.iter().filter_map(|&(topic, least)| {
+        let factor = least.min(placement.usable());
+        placement.resized(factor, |p| p.topic == topic && p.replicas.len() < factor).ok()
+    });
+    plans.flat_map(new_moves).collect()
 }
 
 /// The moves that give a topic `factor` replicas.
@@ -173,6 +191,15 @@ mod tests {
         assert!(resizing(&placement, "t", 3).is_ok(), "a cordoned one is not waited for");
         placement.stopped = vec![3];
         assert!(resizing(&placement, "t", 3).unwrap_err().to_string().contains("would share a rack"));
+    }
+
+    #[test]
+    fn growing_only_adds_replicas_and_only_to_the_named_topics() {
+        let brokers = [(0, true), (0, true), (0, true), (0, false)];
+        let placement = placement(&brokers, &[("own", 1), ("own", 3), ("wide", 3), ("t", 1)]);
+        let moves = growing(&placement, &[("own", 5), ("wide", 2), ("missing", 3)]);
+        let factors = moves.iter().map(|one| (one.partition, one.replicas.as_ref().map(Vec::len)));
+        assert_eq!(Vec::from_iter(factors), [(0, Some(3))]);
     }
 
     proptest! {

@@ -8,9 +8,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::runtime::events::EventType;
 use kube::{Api, Resource, ResourceExt};
+use reqwest::StatusCode;
 use serde_json::{Value, json};
 
-use crate::broker::admin::{Admin, LeaseHolder};
+use crate::broker::admin::{Admin, AdminError, LeaseHolder, Maintenance};
 use crate::cluster::apply;
 use crate::cluster::names::{LOST_WITH, NEEDS_SHARE, RETIRED};
 use crate::cluster::observe::Observed;
@@ -54,9 +55,7 @@ impl<'a> Actor<'a> {
     pub async fn carry_out(&mut self, mut decision: Decision, read_at: Instant) -> Decision {
         if let Some(operation) = decision.operation().filter(|_| decision.is_step()) {
             let Err(e) = self.step(&decision, read_at).await else { return decision };
-            let why = e.downcast_ref().map_or_else(|| e.to_string(), apply::error_message);
-            decision =
-                Decision::Wait(Operation { step: Step::Pending, blocked_by: vec![why], ..operation.clone() });
+            decision = after_failure(&decision, operation, &e);
         } else if let Err(e) = self.update_lease(decision.keeps_lease()).await {
             // The next reconciliation tries again, and no step is taken without the lease.
             tracing::info!(cluster = self.observed.names.cluster, "cannot update the disruption lease: {e}");
@@ -100,7 +99,7 @@ impl<'a> Actor<'a> {
             Action::Retire(claim) => {
                 self.annotate(std::slice::from_ref(claim), json!({RETIRED: "true"})).await?
             }
-            Action::FinishJoining(claims) => self.annotate(claims, json!({NEEDS_SHARE: null})).await?,
+            Action::FinishJoining { claims, .. } => self.annotate(claims, json!({NEEDS_SHARE: null})).await?,
             Action::DeleteClaims(claims) => self.delete_claims(claims).await?,
             Action::ReplaceDisk { claims, pod } => {
                 if claims.len() > 1 {
@@ -117,6 +116,10 @@ impl<'a> Actor<'a> {
                 self.observed.kafka().await?.raise_feature_level(*level).await?
             }
             Action::Rebalance(moves) => self.observed.kafka().await?.reassign(moves).await?,
+            Action::FollowPlan { moves, claims, plans_used } => {
+                self.observed.kafka().await?.reassign(moves).await?;
+                self.annotate(claims, json!({NEEDS_SHARE: plans_used.to_string()})).await?;
+            }
             Action::SetVoter(votes) => self.observed.kafka().await?.set_voter(broker, *votes).await?,
         }
         Ok(())
@@ -223,5 +226,43 @@ impl<'a> Actor<'a> {
 
     fn claims(&self) -> Api<PersistentVolumeClaim> {
         fetch::api(&self.ctx.client, self.observed.names)
+    }
+}
+
+/// The wait after a step has failed. Repeating a decommission that the brokers have refused is of no use.
+fn after_failure(decision: &Decision, operation: &Operation, e: &anyhow::Error) -> Decision {
+    if let Decision::Act(Action::Begin(Maintenance::Decommission), _) = decision
+        && let Some(AdminError::Refused { path, status, text }) = e.downcast_ref::<AdminError>()
+        && *status == StatusCode::CONFLICT
+        && path.contains("/decommission")
+    {
+        return Decision::refused(operation, text.trim_end_matches('.').to_string());
+    }
+    let why = e.downcast_ref().map_or_else(|| e.to_string(), apply::error_message);
+    Decision::Wait(Operation { step: Step::Pending, blocked_by: vec![why], ..operation.clone() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_refused_decommission_needs_a_person() {
+        let operation = Operation::default();
+        let after = |what: Maintenance, path: &str, status: StatusCode| {
+            let error = AdminError::Refused { path: path.into(), status, text: "2 GiB do not fit.".into() };
+            let decision = Decision::Act(Action::Begin(what), operation.clone());
+            after_failure(&decision, &operation, &error.into()).operation().unwrap().clone()
+        };
+        let path = "/v1/brokers/3/decommission?lease=1";
+        let refused = after(Maintenance::Decommission, path, StatusCode::CONFLICT);
+        assert_eq!((refused.step, refused.blocked_by[0].as_str()), (Step::Blocked, "2 GiB do not fit"));
+        for (what, path, status) in [
+            (Maintenance::Decommission, path, StatusCode::SERVICE_UNAVAILABLE),
+            (Maintenance::Decommission, "/v1/disruption-lease", StatusCode::CONFLICT),
+            (Maintenance::Drain, "/v1/brokers/3/drain?lease=1", StatusCode::CONFLICT),
+        ] {
+            assert_eq!(after(what, path, status).step, Step::Pending, "{path}");
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! What the planner decides on.
 
 use chronik_client::Move;
+use chronik_core::balance::{BalancePlan, BrokerBalance};
 use k8s_openapi::jiff::Timestamp;
 
 use crate::broker::admin::{ClusterBroker, PostRestart, Progress, SafetyCheck};
@@ -41,6 +42,8 @@ pub struct Broker {
     pub joining: bool,
     /// Whether it has joined, but has not got its share of the partitions yet.
     pub needs_share: bool,
+    /// How many of the plans for that share are used up.
+    pub plans_used: u32,
     /// Whether it was removed from the spec.
     pub leaving: bool,
     /// Whether it was removed from its StatefulSet. That cannot be undone.
@@ -119,13 +122,24 @@ pub enum Lease {
 }
 
 /// How far the partitions are from being evenly spread.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Spread {
-    /// The moves that have not begun.
+    /// The moves by counts that have not begun. If the brokers plan, only those that add replicas to internal topics.
     pub moves: Vec<Move>,
+    /// The brokers' own plan, by bytes and traffic. `None` while partitions are moving, and for older clusters.
+    pub plan: Answer<BalancePlan>,
     /// The number of partitions that are moving, and the bytes that they still have to replicate.
     pub moving: u64,
     pub bytes_left: u64,
+}
+
+/// What the brokers know about the space for the replicas of leaving brokers.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Space {
+    /// Why they would refuse one of the decommissions.
+    pub shortage: Option<String>,
+    /// The disks of all brokers. Only read before the first of several decommissions.
+    pub loads: Vec<BrokerBalance>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -165,6 +179,8 @@ pub struct Input<'a> {
     /// The topic with the highest replication factor.
     pub widest_topic: Answer<Option<(String, usize)>>,
     pub spread: Answer<Spread>,
+    /// Only read if [`Input::needs_space_check`].
+    pub space: Answer<Space>,
 }
 
 impl Input<'_> {

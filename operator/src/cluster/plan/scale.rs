@@ -1,12 +1,15 @@
 //! Adds and removes brokers.
 //!
-//! New brokers join by themselves, and then get their share of the partitions. Leaving brokers are decommissioned together,
-//! so that no replica moves twice. Then each in turn is stopped and unregistered, and its claims are deleted.
+//! New brokers join by themselves, and then get their `share` of the partitions. If the others have the `space`, leaving brokers
+//! are decommissioned together, so that no replica moves twice. Then each in turn is stopped and unregistered, and its claims are deleted.
+
+mod share;
+mod space;
 
 use chronik_core::feature_level::MAINTENANCE_LEVEL;
 use k8s_openapi::jiff::SignedDuration;
 
-use super::waiting::{describe_remaining, objections, pending, unsettled};
+use super::waiting::{objections, pending, unsettled};
 use super::{Action, Broker, Claim, Decision, Delete, Input};
 use crate::broker::admin::Maintenance;
 use crate::cluster::observed::nodes::unready_node_advice;
@@ -37,8 +40,8 @@ pub fn up(input: &Input<'_>) -> Decision {
     if let Some(broker) = joining.find_map(|b| unsettled(input, b)) {
         return input.wait(OperationKind::ScaleUp, broker.id, Step::Starting, broker.waits_for);
     }
-    let new = || input.brokers.iter().filter(|b| b.needs_share && !b.leaving);
-    let Some(id) = new().next().map(|b| b.id) else { return Decision::Nothing };
+    let new = input.brokers.iter().find(|b| b.needs_share && !b.leaving);
+    let Some(id) = new.map(|b| b.id) else { return Decision::Nothing };
     let wait = |why: Vec<String>| input.wait(OperationKind::ScaleUp, id, Step::Pending, why);
     if let Some(leaving) = input.brokers.iter().find(|b| b.leaving) {
         return wait(vec![format!("broker {} is being removed", leaving.id)]);
@@ -49,19 +52,7 @@ pub fn up(input: &Input<'_>) -> Decision {
     match &input.spread {
         None => wait(vec!["not all brokers are registered yet".to_string()]),
         Some(Err(why)) => wait(vec![why.clone()]),
-        Some(Ok(spread)) if spread.moving > 0 => input.wait(
-            OperationKind::ScaleUp,
-            id,
-            Step::Rebalancing,
-            vec![describe_remaining(spread.moving, spread.bytes_left)],
-        ),
-        Some(Ok(spread)) if spread.moves.is_empty() => {
-            let claims = new().filter_map(|b| b.claims.first().cloned()).collect();
-            input.act(OperationKind::ScaleUp, id, Step::Rebalancing, Action::FinishJoining(claims))
-        }
-        Some(Ok(spread)) => {
-            input.act(OperationKind::ScaleUp, id, Step::Rebalancing, Action::Rebalance(spread.moves.clone()))
-        }
+        Some(Ok(spread)) => share::decide(input, id, spread),
     }
 }
 
@@ -179,11 +170,14 @@ fn free_node(input: &Input<'_>, broker: &Broker, kind: OperationKind, cause: Cau
     })
 }
 
+/// Whether a broker can take replicas of those that leave.
+fn takes_replicas(broker: &Broker) -> bool {
+    !broker.leaving && broker.holds_partitions && broker.member.as_ref().is_none_or(|member| !member.cordoned)
+}
+
 fn decommission(input: &Input<'_>, broker: &Broker) -> Decision {
     let wait = |step: Step, why: String| input.wait(OperationKind::ScaleDown, broker.id, step, vec![why]);
-    let is_cordoned = |b: &Broker| b.member.as_ref().is_some_and(|member| member.cordoned);
-    let staying =
-        input.brokers.iter().filter(|b| !b.leaving && b.holds_partitions && !is_cordoned(b)).count();
+    let staying = input.brokers.iter().filter(|b| takes_replicas(b)).count();
     match (&input.widest_topic, why_not_all_in_service(input)) {
         (Some(Ok(Some((topic, factor)))), _) if *factor > staying => wait(
             Step::Blocked,
@@ -201,12 +195,18 @@ fn decommission(input: &Input<'_>, broker: &Broker) -> Decision {
             }));
             input.wait(OperationKind::ScaleDown, broker.id, Step::Pending, why)
         }
-        (Some(Ok(_)), None) => input.act(
-            OperationKind::ScaleDown,
-            broker.id,
-            Step::Decommissioning,
-            Action::Begin(Maintenance::Decommission),
-        ),
+        (Some(Ok(_)), None) => match space::shortage(input, broker) {
+            Some(why) => Decision::refused(
+                &input.operation(OperationKind::ScaleDown, broker.id, Step::Blocked, Vec::new()),
+                why,
+            ),
+            None => input.act(
+                OperationKind::ScaleDown,
+                broker.id,
+                Step::Decommissioning,
+                Action::Begin(Maintenance::Decommission),
+            ),
+        },
         (Some(Err(why)), None) => wait(Step::Pending, why.clone()),
         (None, None) => wait(Step::Pending, "the topics have not been read yet".to_string()),
     }

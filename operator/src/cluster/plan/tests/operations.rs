@@ -1,5 +1,8 @@
 //! Single decisions that depend on the spec's policies, and what they tell the user.
 
+use chronik_core::balance::{BalancePlan, BrokerBalance, BrokerLoad, Goal, PlannedMove};
+use chronik_protocol::ids::BrokerId;
+
 use super::*;
 use crate::crd::cluster::Window;
 
@@ -82,6 +85,156 @@ fn a_cluster_does_not_shrink_below_a_replication_factor() {
     let voter = Broker { holds_partitions: false, ..broker(0) };
     let brokers = [voter, broker(1), broker(2), Broker { leaving: true, ..broker(3) }];
     assert_waits(&with_lease(&brokers), Step::Blocked, "topic orders has 3 replicas, but only 2");
+}
+
+/// Broker 3 has joined three others.
+fn scaled_up(plans_used: u32) -> [Broker; 4] {
+    let new = Broker { needs_share: true, plans_used, claims: vec![Claim::default()], ..broker(3) };
+    [broker(0), broker(1), broker(2), new]
+}
+
+/// A plan that changes the replicas of one partition from 0 and 1 to these.
+fn plan_to(replicas: [i32; 2]) -> BalancePlan {
+    let (from, to) = (vec![BrokerId(0), BrokerId(1)], replicas.map(BrokerId).to_vec());
+    let one = PlannedMove { topic: "t".into(), partition: 7, from, to, bytes_to_copy: 0, goal: Goal::Disk };
+    BalancePlan { moves: vec![one], ..BalancePlan::default() }
+}
+
+fn with_plan(brokers: &[Broker], plan: Result<BalancePlan, String>) -> Input<'_> {
+    Input { spread: Some(Ok(Spread { plan: Some(plan), ..Spread::default() })), ..with_lease(brokers) }
+}
+
+#[test]
+fn new_brokers_get_internal_replicas_first_and_then_the_moves_of_the_brokers_plan() {
+    let brokers = scaled_up(0);
+    let with = |spread: Spread| Input { spread: Some(Ok(spread)), ..with_lease(&brokers) };
+    let internal =
+        vec![Move { topic: "__consumer_offsets".into(), partition: 0, replicas: Some(vec![0, 3]) }];
+    let growth = Spread { moves: internal.clone(), plan: Some(Ok(plan_to([3, 1]))), ..Spread::default() };
+    assert_eq!(action(&with(growth)), (3, Action::Rebalance(internal)));
+    assert_waits(&with(Spread { moving: 2, ..Spread::default() }), Step::Rebalancing, "2 partitions left");
+    let moves = vec![Move { topic: "t".into(), partition: 7, replicas: Some(vec![3, 1]) }];
+    let claims = brokers[3].claims.clone();
+    let follow = Action::FollowPlan { moves, claims: claims.clone(), plans_used: 1 };
+    assert_eq!(action(&with_plan(&brokers, Ok(plan_to([3, 1])))).1, follow);
+
+    let obstacles = vec!["The disk of broker 0 stays at 90%.".to_string()];
+    let stuck = BalancePlan { obstacles: obstacles.clone(), ..BalancePlan::default() };
+    let (_, end) = action(&with_plan(&brokers, Ok(stuck)));
+    assert!(end.describe(3).1.contains("stays at 90%"));
+    assert_eq!(end, Action::FinishJoining { claims: claims.clone(), obstacles });
+    let by_counts = Action::FinishJoining { claims, obstacles: Vec::new() };
+    assert_eq!(action(&with(Spread::default())).1, by_counts);
+}
+
+#[test]
+fn a_scale_up_ends_although_every_plan_has_moves() {
+    // The number of plans that are followed, if all but the first ones are like `later`.
+    let followed = |first: Vec<BalancePlan>, later: BalancePlan| {
+        let (mut used, plans) = (0, first.into_iter().chain(std::iter::repeat(later)));
+        plans.take(100).position(|plan| match action(&with_plan(&scaled_up(used), Ok(plan))).1 {
+            Action::FollowPlan { plans_used, .. } => {
+                used = plans_used;
+                false
+            }
+            Action::FinishJoining { .. } => true,
+            other => panic!("{other:?}"),
+        })
+    };
+    let (share, leaders, unrelated) = (plan_to([3, 1]), plan_to([1, 0]), plan_to([2, 1]));
+    assert_eq!(followed(vec![share.clone()], leaders.clone()), Some(2));
+    assert_eq!(followed(vec![share.clone(); 3], unrelated), Some(4));
+    assert_eq!(followed(Vec::new(), share), Some(10));
+    let partial = BalancePlan { is_partial: true, ..leaders.clone() };
+    assert_eq!(followed(vec![partial; 20], leaders), Some(21), "a large plan comes in parts");
+
+    let mut brokers = scaled_up(10);
+    brokers[2].needs_share = true;
+    let (_, next) = action(&with_plan(&brokers, Ok(plan_to([2, 1]))));
+    assert!(matches!(next, Action::FollowPlan { plans_used: 1, .. }), "a further broker has its own plans");
+}
+
+#[test]
+fn a_scale_up_waits_for_a_plan_but_not_for_ever() {
+    let (brokers, why) = (scaled_up(0), "Broker 1 has not reported its load yet.".to_string());
+    let blocked = BalancePlan { is_blocked: true, obstacles: vec![why.clone()], ..BalancePlan::default() };
+    let started_at = Some(Time(now() - SignedDuration::from_hours(3)));
+    let moving = Operation {
+        kind: OperationKind::ScaleUp,
+        broker_id: 3,
+        step: Step::Rebalancing,
+        started_at,
+        blocked_by: Vec::new(),
+    };
+    for plan in [Ok(blocked), Err(why.clone())] {
+        let after = |minutes: i64, last: &Operation| {
+            let now = now() + SignedDuration::from_mins(minutes);
+            decide(&Input { now, last: Some(last), ..with_plan(&brokers, plan.clone()) })
+        };
+        let first = after(0, &moving);
+        assert!(waited(&first).blocked_by[0].contains(&why) && !first.keeps_lease(), "{first:?}");
+        assert_eq!(after(4, waited(&first)), first);
+        let Decision::Act(Action::FinishJoining { obstacles, .. }, _) = after(5, waited(&first)) else {
+            panic!("it still waits")
+        };
+        assert_eq!(obstacles, [why.as_str()]);
+    }
+}
+
+/// Brokers 3 and 4 leave.
+fn scaled_down() -> [Broker; 5] {
+    [0, 1, 2, 3, 4].map(|id| Broker { leaving: id > 2, ..broker(id) })
+}
+
+/// Five disks of 100 GiB, with this many in use.
+fn disks(used: [u64; 5]) -> Space {
+    let loads = (0..).zip(used).map(|(id, used)| {
+        let now = BrokerLoad { disk_bytes: used << 30, ..BrokerLoad::default() };
+        BrokerBalance { id, rack: None, capacity_bytes: Some(100 << 30), now, after: now }
+    });
+    Space { shortage: None, loads: loads.collect() }
+}
+
+fn with_space(brokers: &[Broker], space: Space) -> Input<'_> {
+    Input { space: Some(Ok(space)), ..with_lease(brokers) }
+}
+
+#[test]
+fn no_broker_leaves_unless_the_replicas_of_all_fit() {
+    let (mut brokers, begin) = (scaled_down(), (4, Action::Begin(Maintenance::Decommission)));
+    assert_eq!(action(&with_space(&brokers, disks([60, 60, 90, 20, 20]))), begin);
+    let tight = disks([60, 60, 90, 21, 20]);
+    let numbers = "the leaving brokers (3, 4) have 41.0 GiB of replicas, but only 40.0 GiB fit";
+    assert_waits(&with_space(&brokers, tight.clone()), Step::Blocked, numbers);
+    let one = Space { shortage: Some("t-7 has 30.0 GiB".into()), loads: Vec::new() };
+    assert_waits(&with_space(&brokers, one), Step::Blocked, "t-7 has 30.0 GiB");
+
+    let mut unknown = tight.clone();
+    unknown.loads[0].capacity_bytes = None;
+    assert_eq!(action(&with_space(&brokers, unknown)), begin);
+    brokers[3].member.as_mut().unwrap().fenced = true;
+    assert_eq!(action(&with_space(&brokers, tight)), begin, "replicas of a dead broker move in any case");
+}
+
+#[test]
+fn a_lack_of_space_is_checked_again_once_a_minute() {
+    let brokers = scaled_down();
+    assert!(with_lease(&brokers).needs_space_check());
+    assert!(!with_lease(&brokers[..3]).needs_space_check());
+    assert!(!with_lease(&brokers[1..]).needs_space_check(), "too few brokers would be left");
+    assert!(!Input { lease: Lease::Taken("by-hand".into()), ..with_lease(&brokers) }.needs_space_check());
+
+    let blocked = decide(&with_space(&brokers, disks([70; 5])));
+    assert!(!blocked.keeps_lease());
+    let at = |second: i64| Input {
+        now: now() + SignedDuration::from_secs(second),
+        last: blocked.operation(),
+        ..with_lease(&brokers)
+    };
+    assert_eq!([15, 55, 65].map(|second| at(second).needs_space_check()), [false, false, true]);
+    assert_eq!(decide(&at(15)), blocked);
+    assert_eq!(decide(&Input { space: Some(Err("no controller".into())), ..at(65) }), blocked);
+    assert!(decide(&Input { space: Some(Ok(disks([10; 5]))), ..at(65) }).is_step());
 }
 
 #[test]
