@@ -1,6 +1,8 @@
 //! One broker becomes three by a change of one number, and its topics get three replicas. Then all brokers stop at once.
+//! At the end, balancing is turned on and stopped, and a topic gets leader racks.
 
 use anyhow::{Result, ensure};
+use serde_json::json;
 
 use super::Figures;
 use super::traffic::{TOPICS, Traffic, apply_topics};
@@ -19,6 +21,8 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     grow(cluster, &mut traffic).await?;
     traffic.step("all pods deleted at once", delete_pods(cluster)).await?;
     traffic.finish(|line| figures.add(line)).await?;
+    balance(cluster).await?;
+    leader_racks(cluster).await?;
     stage.delete_namespace(NAMESPACE).await
 }
 
@@ -50,6 +54,28 @@ async fn replicate(cluster: Cluster<'_>) -> Result<()> {
         .await?;
     }
     Ok(())
+}
+
+async fn balance(cluster: Cluster<'_>) -> Result<()> {
+    let (before, show) = (cluster.instances().await?, ["chronik", "rebalance", "--json"]);
+    cluster.stage.ensure_plugin()?;
+    cluster.patch(json!({"balance": "Auto"})).await?;
+    cluster.prints(&show, &[r#""mode": "auto""#]).await?;
+    cluster.kubectl(&["chronik", "rebalance", "--stop"]).await?;
+    let balance = cluster.object().await?["spec"]["balance"].take();
+    ensure!(balance == "Advise", "spec.balance is {balance}");
+    cluster.prints(&show, &[r#""mode": "advise""#]).await?;
+    cluster.still_runs(&before).await
+}
+
+async fn leader_racks(cluster: Cluster<'_>) -> Result<()> {
+    let (name, patch) = (TOPICS[0], json!({"spec": {"leaderRacks": ["z1", "nowhere"]}}).to_string());
+    cluster.kubectl(&["patch", "chroniktopic", name, "--type=merge", "-p", &patch]).await?;
+    let noticed = ("Ready", "True", "UnknownLeaderRack");
+    cluster.stage.wait_condition_of("chroniktopic", cluster.namespace, name, noticed, LIMIT).await?;
+    cluster
+        .prints(&["get", "chroniktopic", name, "-o", "wide"], &["in nowhere; its racks are z1, z2, z3"])
+        .await
 }
 
 /// The brokers must find each other at new addresses, while none of them is ready.

@@ -1,6 +1,7 @@
 //! Finds a cluster in the Kubernetes API, and explains what goes wrong with that.
 
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
@@ -41,6 +42,18 @@ pub struct Connection {
 }
 
 impl Connection {
+    /// kubectl, for the same Kubernetes.
+    pub fn kubectl(&self) -> Command {
+        let mut kubectl = Command::new("kubectl");
+        if let Some(file) = &self.kubeconfig {
+            kubectl.arg("--kubeconfig").arg(file);
+        }
+        if let Some(context) = &self.context {
+            kubectl.arg("--context").arg(context);
+        }
+        kubectl
+    }
+
     async fn config(&self) -> Result<Config> {
         let options = KubeConfigOptions { context: self.context.clone(), ..KubeConfigOptions::default() };
         let mut config = match (&self.kubeconfig, &self.context) {
@@ -126,7 +139,7 @@ pub fn explain(error: kube::Error) -> anyhow::Error {
             anyhow!("Kubernetes does not accept your credentials: log in again, or choose another --context")
         }
         403 if message.contains(" cannot ") => anyhow!(
-            "{message}; reading needs the role `view` in the namespace, restart, scale and recover need `edit`"
+            "{message}; reading needs the role `view` in the namespace, restart, scale, rebalance and recover need `edit`"
         ),
         // The response for a missing object has its name. Without a name, the CRD is missing.
         404 if status.details.as_ref().is_none_or(|details| details.name.is_empty()) => {

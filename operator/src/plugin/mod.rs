@@ -1,8 +1,9 @@
-//! `kubectl chronik`: shows and operates clusters through the Kubernetes API. It never calls a broker.
+//! `kubectl chronik`: shows and operates clusters through the Kubernetes API. It never calls a broker itself.
 
 mod api;
 mod disk_pod;
 mod output;
+mod rebalance;
 mod recover;
 mod restart;
 mod scale;
@@ -41,6 +42,8 @@ pub enum Command {
     Restart(restart::Args),
     /// Show the plan for changing the number of brokers, and apply it with --execute
     Scale(scale::Args),
+    /// Show each broker's disk and traffic and the moves that balance them, start these with --execute, or --stop all moves
+    Rebalance(rebalance::Args),
     /// Recover the metadata quorum after most voters are lost permanently: stop the brokers, show the data loss, and ask for confirmation
     Recover(recover::Args),
 }
@@ -76,6 +79,7 @@ async fn execute(command: Command) -> Result<()> {
         }
         Command::Restart(args) => restart::run(&args).await,
         Command::Scale(args) => scale::run(&args).await,
+        Command::Rebalance(args) => rebalance::run(&args).await,
         Command::Recover(args) => recover::run(&args).await,
     }
 }

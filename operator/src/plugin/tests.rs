@@ -1,8 +1,10 @@
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::cluster::names::PEER_TLS;
 use crate::crd::{ChronikCluster, ChronikClusterStatus, ChronikTopic, conditions};
 
 fn from<T: DeserializeOwned>(value: Value) -> T {
@@ -222,6 +224,61 @@ fn other_pools_count_by_their_roles_and_growing_is_never_blocked() {
     assert!(!plan.blocked && plan.text.contains("c-main-13"), "{plan:?}");
     assert!(scale::plan(&cluster(), &[], None, 3).unwrap().is_none());
     assert!(scale::plan(&cluster(), &[], Some("other"), 4).is_err());
+}
+
+/// The pod of a broker, with a listener for clients outside before the internal one.
+fn pod(id: i32, ready: &str, annotations: Value) -> Pod {
+    let ports =
+        json!([{"name": "outside", "containerPort": 9094}, {"name": "internal", "containerPort": 9093}]);
+    from(json!({
+        "metadata": {"name": format!("c-main-{id}"), "annotations": annotations},
+        "spec": {"containers": [{"name": "broker", "ports": ports}]},
+        "status": {"conditions": [{"type": "Ready", "status": ready}]},
+    }))
+}
+
+fn exec_line(cluster: &ChronikCluster, pods: &[Pod], line: &str) -> Result<String> {
+    let Command::Rebalance(args) = Cli::try_parse_from(line.split(' '))?.command else { panic!("{line}") };
+    Ok(rebalance::exec_arguments(cluster, pods, &args)?.join(" "))
+}
+
+#[test]
+fn rebalance_runs_in_a_ready_broker_as_that_pod_is_configured() {
+    let mut cluster = cluster();
+    cluster.metadata.namespace = Some("shop".into());
+    status_of(&mut cluster).brokers[1].phase = "Unreachable".into();
+    let pods = [pod(10, "False", json!({})), pod(11, "True", json!({})), pod(12, "True", json!({}))];
+    assert_eq!(
+        exec_line(&cluster, &pods, "plugin rebalance c --execute --include-manual").unwrap(),
+        "exec c-main-12 --namespace=shop --container=broker -- chronik cluster rebalance \
+         --token-file=/etc/chronik/admin/token --admin=localhost:9644 --bootstrap=localhost:9093 --execute --include-manual"
+    );
+    let secured = [pod(10, "True", json!({PEER_TLS: "required"}))];
+    let line = exec_line(&cluster, &secured, "plugin rebalance --stop").unwrap();
+    let end = "--admin=https://localhost:9644 --bootstrap=localhost:9646 \
+               --command-config=/etc/chronik/certificates/operator.properties --stop";
+    assert!(line.ends_with(end), "{line}");
+    let none = exec_line(&cluster, &pods[..1], "plugin rebalance").unwrap_err();
+    assert!(none.to_string().contains("no broker is ready"), "{none}");
+    assert!(exec_line(&cluster, &pods, "plugin rebalance --stop --execute").is_err());
+}
+
+#[test]
+fn stopping_ends_automatic_moves_and_waits_for_the_operator() {
+    let mut cluster = cluster();
+    for balance in [Value::Null, json!("Disabled"), json!("Advise")] {
+        cluster.spec.balance = from(balance);
+        assert_eq!(rebalance::stop_patch(&cluster), None);
+    }
+    cluster.spec.balance = from(json!("Auto"));
+    let patch = json!([{"op": "add", "path": "/spec/balance", "value": "Advise"}]);
+    assert_eq!(rebalance::stop_patch(&cluster), Some(patch));
+    assert!(rebalance::is_stop_noticed(&cluster));
+    let mut changed = cluster.clone();
+    changed.metadata.generation = Some(5);
+    status_of(&mut cluster).operation =
+        from(json!({"type": "ScaleUp", "brokerId": 12, "step": "Rebalancing"}));
+    assert!(!rebalance::is_stop_noticed(&changed) && !rebalance::is_stop_noticed(&cluster));
 }
 
 #[test]

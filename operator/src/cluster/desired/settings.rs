@@ -2,16 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::feature_level::ADAPTIVE_HIGH_LEVEL;
+use chronik_core::balance;
+use chronik_core::feature_level::{ADAPTIVE_HIGH_LEVEL, BALANCE_LEVEL};
 use chronik_core::metadata::config::tier::{ALL_TOPICS, decides_retention};
 
 use super::tier::{self, restore};
 use crate::cluster::observed::facts::{Facts, PodFacts};
 use crate::crd::ChronikClusterSpec;
-use crate::crd::cluster::{Ack, Engine, Listener, ListenerType, Policy, Pool, WalProfile};
+use crate::crd::cluster::{Ack, Balance, Engine, Listener, ListenerType, Policy, Pool, WalProfile};
 
 /// Broker settings that can be changed without a restart. A test compares this list with the broker's own table.
-pub const LIVE_SETTINGS: [&str; 60] = [
+pub const LIVE_SETTINGS: [&str; 63] = [
+    "chronik.balance",
+    "chronik.balance.interval.ms",
+    "chronik.balance.traffic.min.bytes.per.second",
     "chronik.compaction.replica.wait.ms",
     "chronik.metrics.lag.series.max",
     "chronik.partitions.per.broker.max",
@@ -98,6 +102,7 @@ pub const BUILT_IN_PROFILES: [(&str, [&str; 7]); 4] = [
 ];
 
 pub const DATA_DIR: &str = "/var/lib/chronik/data";
+pub const TOKEN_FILE: &str = "/etc/chronik/admin/token";
 const WAL_DIR: &str = "/var/lib/chronik-wal/wal";
 const SHUTDOWN: &str = "chronik.shutdown.timeout.ms";
 
@@ -130,7 +135,7 @@ pub fn static_settings(spec: &ChronikClusterSpec, cluster_id: &str) -> BTreeMap<
     }
     derive("chronik.wal.engine", engine(spec.io.engine).into());
     derive("chronik.admin.listen", format!("0.0.0.0:{}", crate::broker::admin::ADMIN_PORT));
-    derive("chronik.admin.token.file", "/etc/chronik/admin/token".into());
+    derive("chronik.admin.token.file", TOKEN_FILE.into());
     derive("chronik.placement.dir", "/etc/chronik/placement".into());
     tier::static_settings(spec).into_iter().for_each(|(name, value)| _ = derive(name, value));
     settings
@@ -161,6 +166,8 @@ pub struct Live {
     pub is_restored: bool,
     /// Some broker may have no store yet, so the use of the tier by all topics is left as it is.
     pub awaits_store: bool,
+    /// Some broker may not know `chronik.balance`, so it is left as it is.
+    pub awaits_level: bool,
 }
 
 impl Live {
@@ -170,6 +177,7 @@ impl Live {
         self.settings.contains_key(name)
             || self.is_restored && decides_retention(name)
             || self.awaits_store && name == ALL_TOPICS
+            || self.awaits_level && name == balance::MODE
     }
 }
 
@@ -184,6 +192,10 @@ pub fn live(spec: &ChronikClusterSpec, facts: &Facts) -> Live {
     if spec.tier.as_ref().is_some_and(|tier| tier.all_topics) {
         settings.insert(ALL_TOPICS.into(), true.to_string());
     }
+    let awaits_level = awaits_level(spec, facts);
+    if let Some(mode) = spec.balance.filter(|_| !awaits_level) {
+        settings.insert(balance::MODE.into(), balance_mode(mode).into());
+    }
     let awaits_store = tier::awaits_store(spec, facts) || is_outdated_broker_stopping(facts);
     let awaits_store = awaits_store && settings.remove(ALL_TOPICS).is_some();
     let ancestors = facts.view().and_then(|view| view.restored_from.as_ref());
@@ -192,7 +204,20 @@ pub fn live(spec: &ChronikClusterSpec, facts: &Facts) -> Live {
         .wal_profiles
         .iter()
         .map(|(name, profile)| (name.clone(), profile_fields(name, profile, feature_level)));
-    Live { profiles: profiles.collect(), settings, is_restored, awaits_store }
+    Live { profiles: profiles.collect(), settings, is_restored, awaits_store, awaits_level }
+}
+
+/// Whether `spec.balance` has to wait for a higher feature level.
+pub fn awaits_level(spec: &ChronikClusterSpec, facts: &Facts) -> bool {
+    spec.balance.is_some() && facts.view().is_none_or(|view| view.feature_level < BALANCE_LEVEL)
+}
+
+fn balance_mode(balance: Balance) -> &'static str {
+    match balance {
+        Balance::Disabled => "off",
+        Balance::Advise => "advise",
+        Balance::Auto => "auto",
+    }
 }
 
 /// Such a broker is not asked any more, but may still be the active controller, and judge settings by its old configuration.
@@ -314,6 +339,28 @@ mod tests {
         };
         assert_eq!(policies(10), ["adaptive", "pipelined", ""]);
         assert_eq!(policies(11), ["", "adaptive", ""]);
+    }
+
+    #[test]
+    fn balancing_is_live_and_only_for_brokers_that_know_it() {
+        let mut spec = small().spec;
+        let before = static_settings(&spec, "id");
+        let at = |spec: &ChronikClusterSpec, level: u16| {
+            let mut facts = Facts::default();
+            facts.answers.entry(0).or_default().cluster.get_or_insert_default().feature_level = level;
+            live(spec, &facts)
+        };
+        assert!(!at(&spec, BALANCE_LEVEL).keeps(balance::MODE), "without the field, the default applies");
+        for (mode, value) in
+            [(Balance::Disabled, "off"), (Balance::Advise, "advise"), (Balance::Auto, "auto")]
+        {
+            spec.balance = Some(mode);
+            assert_eq!(at(&spec, BALANCE_LEVEL).settings[balance::MODE], value);
+            assert_eq!(static_settings(&spec, "id"), before);
+            for unknown in [at(&spec, BALANCE_LEVEL - 1), live(&spec, &Facts::default())] {
+                assert!(!unknown.settings.contains_key(balance::MODE) && unknown.keeps(balance::MODE));
+            }
+        }
     }
 
     #[test]
