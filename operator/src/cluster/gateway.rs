@@ -54,7 +54,8 @@ pub async fn fetch(
                 let by_name = found.into_iter().map(|route| (route.name_any(), route)).collect();
                 return Ok(TlsRoutes::Found { resource, by_name });
             }
-            Err(Error::Api(status)) if status.is_not_found() => (),
+            // For a group that it does not serve, the API server answers in plain text, without a reason.
+            Err(Error::Api(status)) if status.code == 404 => (),
             Err(Error::Api(status)) if status.is_forbidden() => {
                 let why = format!("the operator lacks a permission: {}", status.message);
                 return Ok(TlsRoutes::Unavailable(why));

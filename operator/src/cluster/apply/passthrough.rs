@@ -76,6 +76,8 @@ impl Apply<'_> {
                     status.message
                 );
             }
+            // The kind is not installed.
+            Err(Error::Api(status)) if status.code == 404 => (),
             found => self.delete_found(outcome, name, found).await,
         }
     }
@@ -129,7 +131,11 @@ mod tests {
                 ("DELETE", Some(name)) => store.remove(name),
                 (_, Some(name)) => store.get(name).cloned(),
             };
-            std::future::ready(found.map(Json).ok_or((StatusCode::NOT_FOUND, "404 page not found")))
+            let missing = match name {
+                Some(_) => r#"{"status": "Failure", "reason": "NotFound", "code": 404}"#,
+                None => "404 page not found",
+            };
+            std::future::ready(found.map(Json).ok_or((StatusCode::NOT_FOUND, missing)))
         };
         let router: Router = Router::new().fallback(serve);
         Client::new(router, "shop")
