@@ -12,6 +12,7 @@ mod frame;
 mod ledger;
 mod payload;
 mod plan;
+mod planning;
 mod producer;
 mod report;
 mod response;
@@ -92,6 +93,8 @@ enum BenchCommand {
     Compare(compare::CompareArgs),
     /// Measure how many connections a broker accepts and authenticates per second, or keep many of them open
     Connections(connections::ConnectionsArgs),
+    /// Measure what balancing costs the active controller, for a large cluster that exists only in memory
+    Planning(planning::PlanningArgs),
     /// Run the standard loads against a cluster of Chronik or Kafka, and print a table for comparing or sizing clusters
     Standard(standard::StandardArgs),
 }
@@ -241,6 +244,7 @@ pub fn run(args: BenchArgs) -> Result<()> {
         Some(BenchCommand::Endurance(endurance)) => endurance::run(endurance),
         Some(BenchCommand::Compare(compare)) => compare::run(compare),
         Some(BenchCommand::Connections(connections)) => connections::run(connections),
+        Some(BenchCommand::Planning(planning)) => planning::run(planning),
         Some(BenchCommand::Standard(standard)) => standard::run(standard),
         None => run_broker(&args),
     }

@@ -238,7 +238,7 @@ impl<'a> Layout<'a> {
             let crowded = slot.disk.filter(|disk| !disk.fits(bytes, DISK_TARGET_PERCENT));
             ((overlap(slot.location), crowded.map(|disk| disk.permille_with(bytes))), id)
         });
-        let mut best = None;
+        let mut best: Option<(_, (i64, i64), BrokerId)> = None;
         for (rank, id) in ranked {
             // Most brokers are ruled out before their counts are looked up.
             if best.is_none_or(|(best, ..)| rank <= best) {
