@@ -1,10 +1,12 @@
 //! Which members of the metadata quorum vote.
 //!
 //! One voter up to two brokers, because two could not lose one either; three voters from three brokers on, and five from
-//! five on, in as many racks as possible. It stays at three if those survive the loss of any rack, and five would not.
+//! five nodes on, on as many nodes and in as many racks as possible. It stays at three if those survive the loss of any rack, and
+//! five would not.
 //!
 //! A voter stays one until its broker is decommissioned, gets another disk, has been
-//! away for long, or shares a rack while another rack has too few voters: then another member takes its place in the same change.
+//! away for long, or shares a node or rack while another one has too few voters: then another member takes its place in the same
+//! change. The vote of a broker that is away does not go to the node of another voter, which could then commit alone.
 //!
 //! An administrator may choose other voters (KIP-853). The cluster then keeps them, and replaces only those that are gone.
 
@@ -23,6 +25,8 @@ pub struct Member {
     pub broker_id: BrokerId,
     pub disk_uuid: DiskUuid,
     pub rack: Option<String>,
+    /// The machine of its broker. `None` counts as a machine of its own.
+    pub node: Option<String>,
     pub is_voter: bool,
     /// Its broker is registered with this disk, and is not being decommissioned.
     pub is_staying: bool,
@@ -32,23 +36,34 @@ pub struct Member {
     pub is_lost: bool,
 }
 
-fn default_count(members: &[Member]) -> usize {
-    let staying = || members.iter().filter(|m| m.is_staying);
-    let count = default_voter_count(staying().map(|m| m.rack.as_deref()));
-    // The vote of a lost broker goes to another one, which must not give that one's rack the majority.
-    let present: Vec<Option<&str>> = staying().filter(|m| !m.is_lost).map(|m| m.rack.as_deref()).collect();
-    if present.len() >= count { count.min(default_voter_count(present)) } else { count }
+impl Member {
+    /// Whether it has to start or catch up before it can get a vote.
+    fn is_awaited(&self) -> bool {
+        !self.is_voter && !self.is_fit
+    }
 }
 
-/// How many brokers vote, unless an administrator chooses. `racks` has the rack of each broker.
-pub fn default_voter_count<'a>(racks: impl IntoIterator<Item = Option<&'a str>>) -> usize {
-    let mut sizes = BTreeMap::<_, usize>::new();
-    racks.into_iter().for_each(|rack| *sizes.entry(rack).or_default() += 1);
+/// How many brokers vote, unless an administrator chooses.
+fn default_count(members: &[Member]) -> usize {
+    let staying: Vec<&Member> = members.iter().filter(|m| m.is_staying).collect();
+    let count = count_among(&staying);
+    // The vote of a lost broker goes to another one, which must not give that one's rack the majority.
+    let present: Vec<&Member> = staying.into_iter().filter(|m| !m.is_lost).collect();
+    if present.len() >= count { count.min(count_among(&present)) } else { count }
+}
+
+fn count_among(members: &[&Member]) -> usize {
+    let (mut seen, mut nodes_by_rack) = (BTreeSet::new(), BTreeMap::<_, usize>::new());
+    for member in members {
+        if member.node.as_deref().is_none_or(|node| seen.insert(node)) {
+            *nodes_by_rack.entry(member.rack.as_deref()).or_default() += 1;
+        }
+    }
     let survives_any_rack =
-        |voters: usize| sizes.values().map(|size| (voters / 2).min(*size)).sum::<usize>() >= voters;
-    match sizes.values().sum() {
-        0..=2_usize => 1,
-        3 | 4 => 3,
+        |voters: usize| nodes_by_rack.values().map(|nodes| (voters / 2).min(*nodes)).sum::<usize>() >= voters;
+    match (members.len(), nodes_by_rack.values().sum::<usize>()) {
+        (0..=2, _) => 1,
+        (_, 0..=4) => 3,
         _ if survives_any_rack(3) && !survives_any_rack(5) => 3,
         _ => 5,
     }
@@ -56,11 +71,8 @@ pub fn default_voter_count<'a>(racks: impl IntoIterator<Item = Option<&'a str>>)
 
 /// Whether the cluster would keep these voters by itself, also once all members are fit.
 pub fn has_default_voters(members: &[Member]) -> bool {
-    let voters = || members.iter().filter(|m| m.is_voter);
-    let in_rack = |member: &Member| voters().filter(|voter| voter.rack == member.rack).count();
-    let most = voters().map(in_rack).max().unwrap_or(0);
-    let would_spread = |m: &Member| m.is_staying && !m.is_voter && in_rack(m) + 1 < most;
-    voters().count() == default_count(members) && !members.iter().any(would_spread)
+    let fit = Vec::from_iter(members.iter().map(|m| Member { is_fit: true, is_lost: false, ..m.clone() }));
+    next_voters(members, None).is_none() && next_voters(&fit, None).is_none()
 }
 
 fn has_majority(voters: &[&Member]) -> bool {
@@ -72,17 +84,23 @@ fn has_majority(voters: &[&Member]) -> bool {
 pub fn next_voters(members: &[Member], wanted: Option<&BTreeSet<BrokerId>>) -> Option<BTreeSet<u64>> {
     let staying = || members.iter().filter(|m| m.is_staying);
     let count = wanted.map_or(default_count(members), |wanted| wanted.len().min(staying().count()));
-    // A change that only improves the racks waits for the end of a restart.
+    // A change that only spreads the voters waits for the end of a restart.
     let may_spread = staying().all(|m| !m.is_voter || m.is_fit || m.is_lost);
     let mut chosen: Vec<&Member> = Vec::new();
     while chosen.len() < count {
-        let candidates = staying().filter(|m| (m.is_voter || m.is_fit) && !chosen.contains(m));
+        let candidates = staying().filter(|m| (m.is_voter || !m.is_lost) && !chosen.contains(m));
         let best = candidates.min_by_key(|m| {
             let is_wanted = wanted.is_some_and(|wanted| wanted.contains(&m.broker_id));
+            let is_settled = is_wanted && !m.is_lost && !m.is_awaited();
+            let on_node = chosen.iter().filter(|other| m.node.is_some() && other.node == m.node).count();
+            let crowding = if may_spread || !m.is_voter { on_node } else { 0 };
             let in_rack = chosen.iter().filter(|other| other.rack == m.rack).count();
-            (m.is_lost, !is_wanted, may_spread.then_some(in_rack), !m.is_voter, !m.is_fit, in_rack)
+            (
+                (!is_settled, crowding, m.is_awaited(), m.is_lost, !is_wanted),
+                (may_spread.then_some(in_rack), !m.is_voter, !m.is_fit, in_rack),
+            )
         });
-        chosen.push(best?);
+        chosen.push(best.filter(|m| !m.is_awaited())?);
     }
     let next: BTreeSet<u64> = chosen.iter().map(|m| m.id).collect();
     let current: BTreeSet<u64> = members.iter().filter(|m| m.is_voter).map(|m| m.id).collect();
@@ -145,6 +163,7 @@ mod tests {
             broker_id: BrokerId(id as i32),
             disk_uuid: DiskUuid::default(),
             rack: Some(rack.to_string()),
+            node: None,
             is_voter: matches!(kind, 'V' | 'v' | '_' | 'x'),
             is_staying: kind != 'x',
             is_fit: matches!(kind, 'V' | 'l'),
@@ -244,6 +263,45 @@ mod tests {
         ] {
             assert_eq!(next(members, racks), expected, "{members} in {racks}");
         }
+    }
+
+    /// All members are in one rack.
+    fn on_nodes(members: &str, nodes: &str) -> Vec<Member> {
+        let place = |(member, node): (Member, char)| Member { node: Some(node.to_string()), ..member };
+        quorum(members, "aaaaaaaa").into_iter().zip(nodes.chars()).map(place).collect()
+    }
+
+    #[test]
+    fn no_two_voters_share_a_node_if_there_are_enough_nodes() {
+        for (members, nodes, expected) in [
+            ("Vlllll", "112233", Some(vec![1, 3, 5])),
+            ("VlVlVl", "112233", None),
+            ("VlVlVlll", "11223345", Some(vec![1, 3, 5, 7, 8])),
+            // Voters turn out to share a node. They stay while one of them restarts.
+            ("VVVlll", "112233", Some(vec![1, 3, 5])),
+            ("VVVVVl", "112233", Some(vec![1, 3, 5])),
+            ("VVvlll", "112233", None),
+            // A whole node is away for long, or only one of its brokers.
+            ("VlVl_.", "112233", None),
+            ("VlVl_l", "112233", Some(vec![1, 3, 6])),
+            // The vote of a replaced disk waits for the broker on the new node.
+            ("VlVlx.", "112234", None),
+            ("VlVlxl", "112234", Some(vec![1, 3, 6])),
+            // With too few nodes, three voters still survive the restart of a broker.
+            ("Vll", "111", Some(vec![1, 2, 3])),
+            ("VVVll", "11111", None),
+            ("VVVlll", "111222", Some(vec![1, 2, 4])),
+        ] {
+            let next = next_voters(&on_nodes(members, nodes), None).map(Vec::from_iter);
+            assert_eq!(next, expected, "{members} on {nodes}");
+        }
+    }
+
+    #[test]
+    fn an_administrators_choice_is_kept_although_it_shares_a_node() {
+        let (members, wanted) = (on_nodes("VVVlll", "112233"), BTreeSet::from([1, 2, 3].map(BrokerId)));
+        assert_eq!(next_voters(&members, Some(&wanted)), None);
+        assert!(!has_default_voters(&members) && has_default_voters(&on_nodes("VllVVl", "112233")));
     }
 
     #[test]

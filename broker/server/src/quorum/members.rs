@@ -115,6 +115,7 @@ impl MetadataStore {
                 broker_id: broker_id(*id),
                 disk_uuid: voter.disk_uuid,
                 rack: registration.and_then(|b| b.rack.clone()),
+                node: registration.and_then(|b| b.node()).map(str::to_string),
                 is_voter: membership.voter_ids().any(|voter| voter == *id),
                 is_staying: registration.is_some_and(|b| !b.maintenance.decommissioning),
                 is_fit: has_newest && registration.is_some_and(|b| can_write(b)),
@@ -122,7 +123,7 @@ impl MetadataStore {
             }
         };
         let mut members: Vec<Member> = membership.nodes().map(member).collect();
-        // The active controller comes first, so that it keeps its vote when a rack has too many voters.
+        // The active controller comes first, so that it keeps its vote when a node or rack has too many voters.
         members.sort_by_key(|m| m.id != metrics.id);
         members
     }

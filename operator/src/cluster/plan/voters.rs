@@ -1,8 +1,7 @@
-//! Chooses the voters of the metadata quorum: the usual number of brokers with the role controller, in as many racks as possible.
+//! Chooses the voters of the metadata quorum as the brokers would, but only among those with the role controller.
 
-use std::cmp::Reverse;
-
-use chronik_controller::default_voter_count;
+use chronik_controller::{Member, next_voters};
+use chronik_protocol::ids::{BrokerId, DiskUuid};
 
 use super::{Action, Broker, Decision, Input, scale};
 use crate::crd::cluster::{OperationKind, Step};
@@ -16,23 +15,34 @@ pub fn decide(input: &Input<'_>) -> Decision {
     if !are_known || is_promoting || is_changing || scale::why_not_all_in_service(input).is_some() {
         return Decision::Nothing;
     }
-    let (voters, spare): (Vec<&Broker>, Vec<&Broker>) =
-        input.brokers.iter().filter(|b| b.may_vote).partition(|b| b.is_voter());
-    let rack = |b: &Broker| b.member.as_ref().and_then(|member| member.rack.clone());
-    let in_rack = |b: &Broker| voters.iter().filter(|voter| rack(voter) == rack(b)).count();
-    let best = spare.iter().min_by_key(|b| in_rack(b));
-    let racks: Vec<Option<String>> = voters.iter().chain(&spare).map(|b| rack(b)).collect();
-    let count = default_voter_count(racks.iter().map(Option::as_deref));
-    let would_spread =
-        |b: &Broker| voters.len() == count && voters.iter().any(|voter| in_rack(voter) > in_rack(b) + 1);
+    let mut members: Vec<Member> = input.brokers.iter().map(member).collect();
+    // The active controller comes first, so that it keeps its vote.
+    let controller = input.brokers.iter().find(|b| b.controller).map(member_id);
+    members.sort_by_key(|member| Some(member.id) != controller);
+    let Some(next) = next_voters(&members, None) else { return Decision::Nothing };
+    let changing = input.brokers.iter().filter(|b| b.is_voter() != next.contains(&member_id(b)));
     // Adding comes first, so that the quorum is never smaller than at the end.
-    if let Some(next) = best.filter(|b| voters.len() < count || would_spread(b)) {
-        return input.act(OperationKind::ChangeVoters, next.id, Step::Voting, Action::SetVoter(true));
-    }
-    // Of two voters, neither could ever be restarted.
-    let surplus = input.brokers.iter().filter(|b| b.is_voter() && (!b.may_vote || voters.len() > count));
-    match surplus.min_by_key(|b| (b.may_vote, Reverse(in_rack(b)), b.controller)) {
-        Some(next) => input.act(OperationKind::ChangeVoters, next.id, Step::Voting, Action::SetVoter(false)),
-        None => Decision::Nothing,
+    changing.min_by_key(|b| (b.is_voter(), b.may_vote, b.controller)).map_or(Decision::Nothing, |b| {
+        input.act(OperationKind::ChangeVoters, b.id, Step::Voting, Action::SetVoter(!b.is_voter()))
+    })
+}
+
+fn member_id(broker: &Broker) -> u64 {
+    broker.id.unsigned_abs().into()
+}
+
+/// A broker that is in service.
+fn member(broker: &Broker) -> Member {
+    let registered = broker.member.as_ref();
+    Member {
+        id: member_id(broker),
+        broker_id: BrokerId(broker.id),
+        disk_uuid: DiskUuid::default(),
+        rack: registered.and_then(|member| member.rack.clone()),
+        node: registered.and_then(|member| member.node.clone()),
+        is_voter: broker.is_voter(),
+        is_staying: broker.may_vote,
+        is_fit: true,
+        is_lost: false,
     }
 }
