@@ -5,6 +5,9 @@
 //! available with another order of restarts are *blocking*: wait, and ask again. Those that no order can keep
 //! available are *unavoidable*: a partition with one replica is offline while its broker is, and one with no more
 //! replicas than `min.insync.replicas` rejects `acks=all` meanwhile. No data is lost in either case.
+//!
+//! The brokers of one node stop together. A partition that would suffer because it has several replicas among them is blocking,
+//! too, since it could be placed otherwise.
 
 use std::sync::Arc;
 
@@ -65,21 +68,25 @@ impl PreRestart {
     }
 }
 
-/// The effect on a partition when one of its replicas restarts.
+/// The effect on a partition when brokers restart.
 enum Impact {
     Nothing,
     Blocking(String),
     Unavoidable(String),
 }
 
-fn impact_of(image: &MetadataImage, p: &PartitionImage, min_isr: usize, id: BrokerId) -> Impact {
-    if !p.isr.contains(&id) {
+fn impact_of(image: &MetadataImage, p: &PartitionImage, min_isr: usize, ids: &[BrokerId]) -> Impact {
+    if !p.isr.iter().any(|id| ids.contains(id)) {
         return Impact::Nothing;
     }
-    let serves = |other: &&BrokerId| **other != id && image.broker(**other).is_some_and(|b| !b.fenced);
+    let serves = |other: &&BrokerId| !ids.contains(other) && image.broker(**other).is_some_and(|b| !b.fenced);
     let left = p.isr.iter().filter(serves).count();
     let replicas = p.replicas.len();
+    let stopping = p.replicas.iter().filter(|id| ids.contains(id)).count();
     match left {
+        _ if stopping > 1 && left < min_isr => Impact::Blocking(format!(
+            "{stopping} of its {replicas} replicas are on these brokers: {left} would be in sync, and min.insync.replicas={min_isr}"
+        )),
         0 if replicas <= 1 => {
             Impact::Unavoidable("it has only one replica, and will be offline during the restart".to_string())
         }
@@ -97,21 +104,26 @@ fn impact_of(image: &MetadataImage, p: &PartitionImage, min_isr: usize, id: Brok
     }
 }
 
-/// The effects of restarting this broker now; `None` if no such broker is registered.
-pub fn pre_restart(image: &MetadataImage, quorum: &Quorum, id: BrokerId) -> Option<PreRestart> {
-    image.broker(id)?;
+/// The effects of restarting these brokers now, all at once.
+///
+/// # Errors
+/// The first of them that is not registered.
+pub fn pre_restart(image: &MetadataImage, quorum: &Quorum, ids: &[BrokerId]) -> Result<PreRestart, BrokerId> {
+    if let Some(unknown) = ids.iter().find(|id| image.broker(**id).is_none()) {
+        return Err(*unknown);
+    }
     let mut result = PreRestart::default();
     for topic in image.topics() {
         for (number, p) in (0..).zip(&topic.partitions) {
-            match impact_of(image, p, topic.min_in_sync(p), id) {
+            match impact_of(image, p, topic.min_in_sync(p), ids) {
                 Impact::Nothing => {}
                 Impact::Blocking(why) => result.blocking.push(&topic.name, number, why),
                 Impact::Unavoidable(why) => result.unavoidable.push(&topic.name, number, why),
             }
         }
     }
-    result.reasons.extend(quorum_risk(quorum, id));
-    Some(result)
+    result.reasons.extend(quorum_risk(quorum, ids));
+    Ok(result)
 }
 
 /// The risks of discarding this broker's disk: partitions that are in sync nowhere else, and the quorum. `None` if no such
@@ -132,21 +144,23 @@ pub fn disk_loss(
     }
     let only_voter =
         (quorum.voters == [id]).then(|| format!("broker {id} is the only voter of the metadata quorum"));
-    Some((at_risk, only_voter.or_else(|| quorum_risk(quorum, id))))
+    Some((at_risk, only_voter.or_else(|| quorum_risk(quorum, &[id]))))
 }
 
-/// Why the quorum would lose its majority without this broker. A single voter may stop: the quorum cannot work without
+/// Why the quorum would lose its majority without these brokers. A single voter may stop: the quorum cannot work without
 /// it at any time.
-fn quorum_risk(quorum: &Quorum, id: BrokerId) -> Option<String> {
+fn quorum_risk(quorum: &Quorum, ids: &[BrokerId]) -> Option<String> {
     let voters = quorum.voters.len();
-    if voters <= 1 || !quorum.voters.contains(&id) {
+    let stopping = Vec::from_iter(quorum.voters.iter().filter(|v| ids.contains(v)).map(BrokerId::to_string));
+    if voters <= 1 || stopping.is_empty() {
         return None;
     }
     let majority = voters / 2 + 1;
-    let others = quorum.voters.iter().filter(|v| **v != id && quorum.caught_up.contains(v)).count();
+    let others = quorum.voters.iter().filter(|v| !ids.contains(v) && quorum.caught_up.contains(v)).count();
     (others < majority).then(|| {
+        let (noun, stopping) = (if stopping.len() == 1 { "broker" } else { "brokers" }, stopping.join(", "));
         format!(
-            "the metadata quorum would stop: without broker {id}, only {others} of its {voters} voters are known to be caught up, and {majority} are needed"
+            "the metadata quorum would stop: without {noun} {stopping}, only {others} of its {voters} voters are known to be caught up, and {majority} are needed"
         )
     })
 }
@@ -243,7 +257,7 @@ mod tests {
     }
 
     fn ask(image: &MetadataImage, id: i32) -> PreRestart {
-        pre_restart(image, &alone(), BrokerId(id)).unwrap()
+        pre_restart(image, &alone(), &[BrokerId(id)]).unwrap()
     }
 
     #[test]
@@ -333,7 +347,7 @@ mod tests {
         let all = [BrokerId(1), BrokerId(2), BrokerId(3)];
         let ask = |voters: &[BrokerId], caught_up: &[BrokerId]| {
             let quorum = Quorum { voters: voters.to_vec(), caught_up: caught_up.to_vec() };
-            pre_restart(&image, &quorum, BrokerId(1)).unwrap()
+            pre_restart(&image, &quorum, &[BrokerId(1)]).unwrap()
         };
         assert!(ask(&all, &all).is_safe());
         assert!(ask(&all[..1], &all[..1]).is_safe(), "a single voter has no better moment");
@@ -345,6 +359,35 @@ mod tests {
                 "{result:?}"
             );
         }
+    }
+
+    #[test]
+    fn brokers_may_stop_together_unless_something_depends_on_several_of_them() {
+        use crate::testing::{broker_ids, brokers, replicated, stopped};
+        let ask = |image: &MetadataImage, voters: &[i32]| {
+            let quorum = Quorum { voters: broker_ids(voters), caught_up: broker_ids(voters) };
+            pre_restart(image, &quorum, &broker_ids(&[1, 2])).unwrap()
+        };
+        for (replicas, min_isr, blocking, unavoidable) in [
+            (&[2, 3, 4][..], 2, 0, 0),
+            (&[1, 2, 3], 1, 0, 0),
+            (&[2], 1, 0, 1),
+            (&[1, 2, 3], 2, 1, 0),
+            (&[1, 2, 3], 3, 1, 0),
+            (&[1, 2], 1, 1, 0),
+        ] {
+            let image = replicated(&brokers(4), "t", replicas, min_isr);
+            // The answer is the same when the first of them has gone.
+            for result in [ask(&image, &[1, 3, 4]), ask(&stopped(&image, 1), &[1, 3, 4])] {
+                assert_eq!((result.blocking.count, result.unavoidable.count), (blocking, unavoidable));
+                assert_eq!(result.is_safe(), blocking == 0, "{replicas:?} {min_isr}");
+            }
+        }
+        let shared = ask(&replicated(&brokers(4), "t", &[1, 2, 3], 2), &[1, 2, 3]);
+        assert!(shared.blocking.partitions[0].reason.starts_with("2 of its 3 replicas are on these brokers"));
+        assert!(shared.reasons[0].contains("without brokers 1, 2, only 1 of its 3 voters"), "{shared:?}");
+        let elsewhere_down = stopped(&replicated(&brokers(4), "t", &[2, 3, 4], 2), 4);
+        assert!(!ask(&elsewhere_down, &[1]).is_safe());
     }
 
     #[test]
@@ -365,7 +408,7 @@ mod tests {
     #[test]
     fn unregistered_brokers_have_no_result() {
         let image = with(&[1], 1);
-        assert_eq!(pre_restart(&image, &alone(), BrokerId(9)), None);
+        assert_eq!(pre_restart(&image, &alone(), &[BrokerId(1), BrokerId(9)]), Err(BrokerId(9)));
         assert_eq!(post_restart(&image, BrokerId(9)), None);
     }
 }

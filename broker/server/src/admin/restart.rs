@@ -1,6 +1,10 @@
 //! `GET /v1/brokers/{id}/pre-restart`, `/post-restart` and `/disk-loss-safe`. `chronik-controller` decides; this module formats
 //! the results as JSON.
 
+use std::collections::BTreeSet;
+
+use axum::extract::Query;
+use axum::http::{StatusCode, Uri};
 use chronik_controller::{
     AffectedList, PostRestart, PreRestart, Quorum, disk_loss, post_restart, pre_restart,
 };
@@ -8,6 +12,7 @@ use chronik_protocol::ids::BrokerId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::Failure;
 use crate::broker::Broker;
 
 /// Whether this broker can be stopped now.
@@ -24,6 +29,9 @@ pub struct PreRestartResponse {
     pub reasons: Vec<String>,
     pub blocking_count: usize,
     pub unavoidable_count: usize,
+    /// The brokers that were checked together with it. An older version ignores `?with=`, and lacks this field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub with: Vec<i32>,
 }
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -84,22 +92,37 @@ pub(super) fn list(affected: AffectedList) -> Vec<AffectedPartition> {
     affected.partitions.into_iter().map(one).collect()
 }
 
+/// The brokers of `?with=2,3`.
+pub(super) fn stopping_with(uri: &Uri) -> Result<BTreeSet<i32>, Failure> {
+    #[derive(Deserialize)]
+    struct Parameters {
+        with: Option<String>,
+    }
+    let invalid = |why: String| Failure::new(StatusCode::BAD_REQUEST, why);
+    let Query(parameters) = Query::<Parameters>::try_from_uri(uri).map_err(|e| invalid(e.body_text()))?;
+    let ids = parameters.with.iter().flat_map(|list| list.split(',')).filter(|id| !id.is_empty());
+    ids.map(|id| id.parse::<i32>().map_err(|_| invalid(format!("with={id:?} is not a broker id")))).collect()
+}
+
 impl PreRestartResponse {
-    /// `unready` are the unmet health conditions of the broker that serves this request; they count if `id` is that broker
-    /// itself. `None` if `id` is not registered.
+    /// `unready` are the unmet health conditions of the broker that serves this request; they count if it is one of those that
+    /// would stop. Fails if one of those is not registered.
     pub fn of(
         broker: &Broker,
         quorum: &Quorum,
         id: BrokerId,
+        with: BTreeSet<i32>,
         unready: Vec<String>,
-    ) -> Option<PreRestartResponse> {
-        let mut decided = pre_restart(&broker.metadata.image(), quorum, id)?;
-        if id == broker.config.broker_id {
+    ) -> Result<PreRestartResponse, Failure> {
+        let ids = Vec::from_iter(std::iter::once(id).chain(with.iter().copied().map(BrokerId)));
+        let decided = pre_restart(&broker.metadata.image(), quorum, &ids);
+        let mut decided = decided.map_err(|unknown| Failure::no_broker(&unknown.to_string()))?;
+        if ids.contains(&broker.config.broker_id) {
             decided.reasons.extend(unready);
         }
         let safe = decided.is_safe();
         let PreRestart { blocking, unavoidable, reasons } = decided;
-        Some(PreRestartResponse {
+        Ok(PreRestartResponse {
             broker_id: id.0,
             safe,
             blocking_count: blocking.count,
@@ -107,12 +130,13 @@ impl PreRestartResponse {
             blocking: list(blocking),
             unavoidable: list(unavoidable),
             reasons,
+            with: Vec::from_iter(with),
         })
     }
 }
 
 impl PostRestartResponse {
-    /// `unready` and `None` as in [`PreRestartResponse::of`].
+    /// `unready` as in [`PreRestartResponse::of`]. `None` if `id` is not registered.
     pub fn of(broker: &Broker, id: BrokerId, unready: Vec<String>) -> Option<PostRestartResponse> {
         let mut decided = post_restart(&broker.metadata.image(), id)?;
         if id == broker.config.broker_id {
