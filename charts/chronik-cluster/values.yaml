@@ -40,6 +40,8 @@ pool:
   tolerations: []
   # -- Whether brokers must run on different nodes (Required), or only should (Preferred). Default: Required.
   antiAffinity: ""
+  # -- For nodes with several disks: the most brokers of this pool on one node. With 0, `antiAffinity` decides.
+  brokersPerNode: 0
   # -- Affinity of the broker pods, in addition to `antiAffinity`.
   affinity: {}
   # -- How the broker pods are spread, for example over zones. Without a `labelSelector`, the pods of this pool count.

@@ -68,7 +68,7 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
       terminationGracePeriodSeconds: {{ int .Values.pool.terminationGracePeriodSeconds }}
-      {{- range $field, $value := pick .Values.pool "roles" "antiAffinity" "affinity" "topologySpreadConstraints" "podTemplate" }}
+      {{- range $field, $value := pick .Values.pool "roles" "antiAffinity" "brokersPerNode" "affinity" "topologySpreadConstraints" "podTemplate" }}
       {{- if $value }}
       {{- dict $field $value | toYaml | nindent 6 }}
       {{- end }}

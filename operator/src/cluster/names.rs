@@ -12,6 +12,8 @@ use crate::crd::cluster::Pool;
 
 pub const CLUSTER_LABEL: &str = "chronik.io/cluster";
 pub const POOL_LABEL: &str = "chronik.io/pool";
+/// The label that tells nodes apart.
+pub const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 /// On the pod template: the hash of the ConfigMap's content.
 pub const CONFIG_HASH: &str = "chronik.io/config-hash";
 /// On the PersistentVolumeClaims: the id of the cluster that they belong to.

@@ -24,7 +24,7 @@ use super::observe::Observed;
 use super::observed::facts::{Facts, PodFacts};
 use super::observed::members::Members;
 use super::observed::peer_tls::PeerTls;
-use super::observed::{fetch, members, replacement};
+use super::observed::{fetch, members, replacement, shared_nodes};
 use super::plan::{self, ConfigVerdict, Decision, Lease};
 use super::probe::Probe;
 use super::{security, status, validate};
@@ -92,6 +92,8 @@ struct Outcome {
     live: live::Outcome,
     security: secrets::Outcome,
     unplaced: BTreeMap<i32, String>,
+    /// The pods that the disruption budget leaves out.
+    released_pods: Vec<String>,
 }
 
 pub async fn reconcile(ctx: &Context, namespace: &str, name: &str) -> Result<Requeue, ReconcileError> {
@@ -212,6 +214,8 @@ impl Reconciler<'_> {
     async fn ask_brokers(&mut self) -> Result<(), ReconcileError> {
         self.facts.answers =
             fetch::ask_brokers(&self.ctx.metrics, &self.cluster, &self.names, &self.facts).await;
+        self.facts.shared_nodes =
+            shared_nodes::ask(&self.ctx.metrics, &self.cluster, &self.names, &self.facts).await;
         for disk in placement::new_disks(&self.cluster, &self.names, &self.facts) {
             let claims: Api<PersistentVolumeClaim> = fetch::api(&self.ctx.client, &self.names);
             let mut annotations = BTreeMap::from([(DISK_UUID.to_string(), disk.uuid)]);
@@ -344,7 +348,11 @@ impl Reconciler<'_> {
             self.outcome.lease = Actor::new(self.ctx, self.observed(), lease).lease_status();
             return Ok(());
         }
-        let disruptable = self.is_disruptable(&brokers, &decision) && !matches!(lease, Lease::Taken(_));
+        let is_leased = matches!(lease, Lease::Taken(_));
+        if !is_leased {
+            self.outcome.released_pods = self.released_pods(&brokers, &decision);
+        }
+        let disruptable = self.is_disruptable(&brokers, &decision) && !is_leased;
         let objects = self.with_budget(objects, disruptable);
         self.outcome.applied = self.apply().all(&objects, &plan, self.withholds_config()).await;
         self.report_applied().await;
@@ -370,6 +378,7 @@ impl Reconciler<'_> {
         }
         let (image, mut applied) = (self.image(), apply::Outcome::default());
         let brokers = self.observed().brokers(&image, "", &self.outcome.refused).await;
+        self.outcome.released_pods = self.released_pods(&brokers, &Decision::Nothing);
         let budget =
             build::disruption_budget(&self.input(&image, self.is_disruptable(&brokers, &Decision::Nothing)));
         self.apply().apply_optional(&mut applied, budget.as_ref()).await;
@@ -378,6 +387,15 @@ impl Reconciler<'_> {
 
     fn is_disruptable(&self, brokers: &[plan::Broker], decision: &Decision) -> bool {
         plan::disruptable(brokers, decision, self.cluster.spec.rollout.unavoidable)
+    }
+
+    fn released_pods(&self, brokers: &[plan::Broker], decision: &Decision) -> Vec<String> {
+        plan::released_pods(
+            brokers,
+            &self.facts.shared_nodes,
+            decision,
+            self.cluster.spec.rollout.unavoidable,
+        )
     }
 
     /// Whether Kubernetes did not create a pod at the last reconciliation, and would create it now.
@@ -426,6 +444,7 @@ impl Reconciler<'_> {
             cluster_id: self.outcome.cluster_id.as_deref().unwrap_or_default(),
             image,
             disruptable,
+            released_pods: &self.outcome.released_pods,
             peer_tls: PeerTls::wanted(&self.cluster, &self.facts),
             options: &self.ctx.options,
         }
@@ -594,7 +613,9 @@ impl Reconciler<'_> {
             Decision::Wait(operation) => is_held(operation),
             Decision::Delete(_) | Decision::Act(..) => false,
         };
-        let stuck = conditions::is_true(&status.conditions, "Degraded") && idle;
+        // Released pods have to be protected again as soon as a broker of another node fails.
+        let stuck =
+            conditions::is_true(&status.conditions, "Degraded") && idle && outcome.released_pods.is_empty();
         Ok(match (settled, stuck) {
             (true, _) => Requeue::Resync(Probe::new(&self.ctx.metrics, &self.facts)),
             (false, true) => Requeue::After(POLL_INTERVAL * 5),

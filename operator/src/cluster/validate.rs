@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use chronik_core::feature_level::MAINTENANCE_LEVEL;
 
 use super::desired::address;
-use super::names::{self, ADMIN_PORT_NAME, CONTAINER, DATA, Names, PEER_PORT, WAL};
+use super::names::{self, ADMIN_PORT_NAME, CONTAINER, DATA, HOSTNAME_LABEL, Names, PEER_PORT, WAL};
 use super::observed::facts::{Facts, PodFacts};
 use crate::broker::admin::ADMIN_PORT;
 use crate::broker::kafka::{OPERATOR_LISTENER, OPERATOR_PORT};
@@ -25,6 +25,7 @@ pub fn problems(cluster: &ChronikCluster) -> Vec<String> {
     for pool in &spec.pools {
         problems.extend(reserved_names(pool));
         problems.extend(invalid_amounts(pool));
+        problems.extend(second_limit_per_node(pool));
         problems.extend(invalid_sidecars(pool, &spec.listeners));
         for id in names::broker_ids(pool) {
             if !ids.insert(id) {
@@ -82,6 +83,19 @@ fn reserved_names(pool: &Pool) -> Vec<String> {
     let volumes =
         volumes.map(|volume| format!("the volume name {} is reserved: choose another one", volume.name));
     variables.chain(volumes).map(|why| format!("podTemplate of pool {}: {why}", pool.name)).collect()
+}
+
+/// Kubernetes rejects a pod with two such constraints, and names one that the user has not written.
+fn second_limit_per_node(pool: &Pool) -> Option<String> {
+    let mut constraints = pool.topology_spread_constraints.iter();
+    let has_own = constraints
+        .any(|one| one.topology_key == HOSTNAME_LABEL && one.when_unsatisfiable == "DoNotSchedule");
+    (has_own && pool.brokers_per_node.is_some()).then(|| {
+        format!(
+            "pool {} has brokersPerNode and a topologySpreadConstraint for {HOSTNAME_LABEL} with DoNotSchedule: remove one of them",
+            pool.name
+        )
+    })
 }
 
 /// What Kubernetes would accept, but would harm the broker.
@@ -220,6 +234,17 @@ mod tests {
             let found = problems_with(sidecar);
             assert!(found.contains(words), "{words}: {found}");
         }
+    }
+
+    #[test]
+    fn brokers_per_node_excludes_another_hard_constraint_for_nodes() {
+        let mut cluster = small();
+        let own =
+            json!([{"topologyKey": HOSTNAME_LABEL, "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule"}]);
+        cluster.spec.pools[0].topology_spread_constraints = serde_json::from_value(own).unwrap();
+        assert_eq!(problems(&cluster), Vec::<String>::new());
+        cluster.spec.pools[0].brokers_per_node = Some(2);
+        assert!(problems(&cluster)[0].starts_with("pool main has brokersPerNode and"));
     }
 
     #[test]

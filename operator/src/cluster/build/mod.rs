@@ -41,6 +41,8 @@ pub struct Input<'a> {
     pub image: &'a str,
     /// Whether one broker may be evicted now.
     pub disruptable: bool,
+    /// The pods of a node that may all be evicted, since one of its brokers is down already.
+    pub released_pods: &'a [String],
     /// Whether a broker serves clients in a pod that is not ready because of a sidecar.
     pub has_unready_sidecar: bool,
     /// Whether the brokers listen on IPv6 as well as IPv4.

@@ -5,22 +5,26 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
-use crate::cluster::names::Names;
-use crate::crd::cluster::{AntiAffinity, Pool};
+use crate::cluster::names::{HOSTNAME_LABEL, Names};
+use crate::crd::cluster::Pool;
 
-/// The pool's affinity, and a rule against two brokers on one node, whose failure would stop both.
+/// More nodes than any Kubernetes cluster has.
+const NODES_NEVER_REACHED: i32 = 1_000_000;
+
+/// The pool's affinity, and a rule against two brokers on one node, whose failure would stop both. As a preference, it counts each
+/// broker on a node, and so spreads them evenly.
 pub fn affinity(names: &Names, pool: &Pool) -> Affinity {
     let term = PodAffinityTerm {
         label_selector: Some(LabelSelector {
             match_labels: Some(names.selector()),
             ..LabelSelector::default()
         }),
-        topology_key: "kubernetes.io/hostname".to_string(),
+        topology_key: HOSTNAME_LABEL.to_string(),
         ..PodAffinityTerm::default()
     };
     let mut affinity = pool.affinity.clone().unwrap_or_default();
     let apart = affinity.pod_anti_affinity.get_or_insert_default();
-    if pool.anti_affinity == Some(AntiAffinity::Preferred) {
+    if pool.shares_nodes() {
         let preferred = apart.preferred_during_scheduling_ignored_during_execution.get_or_insert_default();
         preferred.push(WeightedPodAffinityTerm { pod_affinity_term: term, weight: 100 });
     } else {
@@ -29,12 +33,21 @@ pub fn affinity(names: &Names, pool: &Pool) -> Affinity {
     affinity
 }
 
-/// To Kubernetes, a constraint without a selector counts no pods, and so has no effect.
+/// The pool's constraints, and its limit for each node.
 pub fn spread(names: &Names, pool: &Pool) -> Option<Vec<TopologySpreadConstraint>> {
     let own =
         || LabelSelector { match_labels: Some(names.pool_selector(&pool.name)), ..LabelSelector::default() };
     let mut constraints = pool.topology_spread_constraints.clone();
+    // With fewer nodes than `minDomains`, the scheduler measures the skew against an empty node, which makes it a limit.
+    constraints.extend(pool.brokers_per_node.map(|limit| TopologySpreadConstraint {
+        topology_key: HOSTNAME_LABEL.to_string(),
+        max_skew: limit,
+        min_domains: Some(NODES_NEVER_REACHED),
+        when_unsatisfiable: "DoNotSchedule".to_string(),
+        ..TopologySpreadConstraint::default()
+    }));
     for constraint in &mut constraints {
+        // To Kubernetes, a constraint without a selector counts no pods, and so has no effect.
         constraint.label_selector.get_or_insert_with(own);
     }
     Some(constraints).filter(|constraints| !constraints.is_empty())

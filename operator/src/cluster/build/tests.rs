@@ -144,6 +144,7 @@ fn built_with(cluster: &ChronikCluster, change: impl FnOnce(&mut Input<'_>)) -> 
         cluster_id: "AAAAAAAAAAAAAAAAAAAAAA",
         image: &image,
         disruptable: true,
+        released_pods: &[],
         has_unready_sidecar: false,
         listens_on_ipv6: listens_on_ipv6(&cluster.spec, &options, &Default::default()),
         options: &options,
@@ -300,6 +301,36 @@ fn disruptable_only_affects_the_disruption_budget() {
 fn a_broker_with_an_unready_sidecar_is_not_evicted_regardless_of_the_budget() {
     let (_, objects) = built_with(&small(), |input| input.has_unready_sidecar = true);
     assert_eq!(json!(objects.disruption_budget)["spec"]["unhealthyPodEvictionPolicy"], "IfHealthyBudget");
+}
+
+#[test]
+fn the_budget_leaves_out_the_released_pods_and_protects_the_others() {
+    let released: &'static [String] = vec!["demo-main-0".to_string(), "demo-main-3".to_string()].leak();
+    let (_, objects) = built_with(&small(), |input| {
+        input.disruptable = false;
+        input.released_pods = released;
+    });
+    let spec = json!(objects.disruption_budget)["spec"].take();
+    let rule = json!({"key": "statefulset.kubernetes.io/pod-name", "operator": "NotIn", "values": released});
+    assert_eq!(spec["selector"]["matchExpressions"], json!([rule]));
+    assert_eq!(spec["selector"]["matchLabels"]["chronik.io/cluster"], "demo");
+    assert_eq!(spec["maxUnavailable"], 0);
+}
+
+#[test]
+fn brokers_per_node_is_a_limit_below_which_brokers_are_spread() {
+    let mut cluster = small();
+    cluster.spec.pools[0].brokers_per_node = Some(2);
+    let (names, objects) = built(&cluster, true);
+    let pod = json!(objects.stateful_sets[0])["spec"]["template"]["spec"].take();
+    let limit = json!({
+        "topologyKey": "kubernetes.io/hostname", "maxSkew": 2, "minDomains": 1_000_000,
+        "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {"matchLabels": names.pool_selector("main")},
+    });
+    assert_eq!(pod["topologySpreadConstraints"], json!([limit]));
+    let apart = &pod["affinity"]["podAntiAffinity"];
+    assert!(apart["requiredDuringSchedulingIgnoredDuringExecution"].is_null(), "{apart}");
+    assert_eq!(apart["preferredDuringSchedulingIgnoredDuringExecution"][0]["weight"], 100);
 }
 
 #[test]

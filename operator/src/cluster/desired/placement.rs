@@ -29,7 +29,8 @@ pub struct NewDisk {
     pub claim: String,
     pub claim_uid: String,
     pub uuid: String,
-    /// Whether its broker is new in a cluster of several. A broker that has lost its disk gets its old replicas back instead.
+    /// Whether its broker is new in a cluster of several. A broker that has lost its disk gets its old replicas back instead,
+    /// and needs a rebalance only if its new node has other brokers, which may have the same partitions.
     pub needs_share: bool,
 }
 
@@ -42,7 +43,8 @@ pub fn new_disks(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Vec<
         let unknown = !claim.annotations().contains_key(DISK_UUID) && !uuid.is_empty();
         let mut known = cluster.status.iter().flat_map(|status| &status.brokers);
         let had_replicas = known.any(|known| known.id == broker && known.partitions > Some(0));
-        let needs_share = !had_replicas && names::brokers(cluster).len() > 1;
+        let has_neighbours = facts.shared_nodes.iter().any(|node| node.brokers.contains(&broker));
+        let needs_share = (!had_replicas || has_neighbours) && names::brokers(cluster).len() > 1;
         unknown.then(|| NewDisk {
             claim: claim.name_any(),
             claim_uid: claim.uid().unwrap_or_default(),
@@ -174,7 +176,15 @@ fn bootstrap(
     let others = brokers.iter().filter(|(id, _)| **id != broker);
     let seeds = others
         .filter(|(id, pool)| recorded_disk(names, facts, pool, **id).is_some() || is_restored(pool, **id));
+    let mut seeds = Vec::from_iter(seeds);
+    if seeds.len() > SEEDS_MAX {
+        // The first ones may all have been on the same lost node.
+        seeds.sort_by_cached_key(|(id, pool)| {
+            !facts.pods.get(&names.pod(&pool.name, id)).is_some_and(|pod| PodFacts::of(pod).ready)
+        });
+    }
     let seeds: Vec<String> = seeds
+        .into_iter()
         .take(SEEDS_MAX)
         .map(|(id, pool)| format!("{}:{PEER_PORT}", names.pod_host(&pool.name, id)))
         .collect();
@@ -193,8 +203,8 @@ mod tests {
     use super::*;
     use crate::broker::admin::Identity;
     use crate::cluster::build::tests::{outside, small};
-    use crate::cluster::observed::facts::Answers;
     use crate::cluster::observed::facts::testing::{container, pod};
+    use crate::cluster::observed::facts::{Answers, SharedNode};
 
     fn node(addresses: serde_json::Value) -> Node {
         serde_json::from_value(json!({
@@ -314,6 +324,37 @@ mod tests {
             [],
             "a different disk does not overwrite the recorded one"
         );
+    }
+
+    #[test]
+    fn a_replaced_disk_beside_other_brokers_leads_to_a_rebalance() {
+        let mut cluster = small();
+        cluster.spec.pools[0].replicas = 3;
+        let known = json!([{"id": 0, "pod": "demo-main-0", "phase": "Starting", "partitions": 5}]);
+        cluster.status.get_or_insert_default().brokers = serde_json::from_value(known).unwrap();
+        let (names, mut facts) = (Names::of(&cluster, "cluster.local"), facts(&cluster));
+        facts.claims.insert("data-demo-main-0".into(), Default::default());
+        let identity = Identity { disk_uuid: "d2".into(), ..Identity::default() };
+        facts.answers.insert(0, Answers { identity: Some(identity), ..Answers::default() });
+        assert!(!new_disks(&cluster, &names, &facts)[0].needs_share);
+        facts.shared_nodes.push(SharedNode { brokers: vec![0, 2], ..SharedNode::default() });
+        assert!(new_disks(&cluster, &names, &facts)[0].needs_share);
+    }
+
+    #[test]
+    fn the_seeds_of_a_large_cluster_include_its_running_brokers() {
+        let mut cluster = small();
+        cluster.spec.pools[0].replicas = 12;
+        let mut facts = Facts::default();
+        for id in 1..12 {
+            let used = json!({"metadata": {"annotations": {DISK_UUID: "d"}}});
+            facts.claims.insert(format!("data-demo-main-{id}"), serde_json::from_value(used).unwrap());
+        }
+        let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+        facts.pods.insert("demo-main-11".into(), serde_json::from_value(ready).unwrap());
+        let seeds =
+            bootstrap(&cluster, &Names::of(&cluster, "local"), &facts, &cluster.spec.pools[0], 0).unwrap();
+        assert!(seeds.starts_with("join demo-main-11.") && seeds.split(',').count() == SEEDS_MAX, "{seeds}");
     }
 
     fn bootstrap_values(cluster: &ChronikCluster, claims: &[(i32, serde_json::Value)]) -> [String; 3] {

@@ -47,6 +47,8 @@ pub struct Facts {
     pub tls: Option<Arc<OperatorTls>>,
     /// The responses of the brokers' admin API, by broker id. Brokers without an address are missing.
     pub answers: BTreeMap<i32, Answers>,
+    /// The nodes that have several brokers.
+    pub shared_nodes: Vec<SharedNode>,
     /// The users' topics that have records in the tier. Only queried if the brokers would lose their store, or have lost it.
     pub topics_in_tier: Answer<Vec<String>>,
 }
@@ -59,6 +61,16 @@ pub struct Answers {
     pub cluster: Option<Cluster>,
     pub pre_restart: Answer<SafetyCheck>,
     pub post_restart: Answer<PostRestart>,
+}
+
+/// A node with several brokers of the cluster.
+#[derive(Clone, Debug, Default)]
+pub struct SharedNode {
+    pub name: String,
+    /// In the order of their ids, with those that were evicted from it and have no other node.
+    pub brokers: Vec<i32>,
+    /// Whether all of them can be stopped at once. `None` if none of them is ready.
+    pub pre_restart: Answer<SafetyCheck>,
 }
 
 /// The result of a call; `None` if it was not made.

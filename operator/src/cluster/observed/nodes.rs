@@ -15,7 +15,7 @@ use crate::cluster::names;
 use crate::cluster::names::Names;
 use crate::cluster::quantity::millis;
 use crate::crd::ChronikCluster;
-use crate::crd::cluster::{AntiAffinity, Pool};
+use crate::crd::cluster::Pool;
 
 /// With this taint, an administrator declares that a node is shut down permanently.
 pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
@@ -43,6 +43,24 @@ pub fn lost(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> Option<St
 
 pub fn is_shut_down(node: &Node) -> bool {
     !is_ready(node) && taints(node).any(|taint| taint.key == OUT_OF_SERVICE)
+}
+
+pub fn is_cordoned(facts: &Facts, node: &str) -> bool {
+    facts.nodes.get(node).and_then(|node| node.spec.as_ref()?.unschedulable) == Some(true)
+}
+
+/// The node of a broker. Without a pod on one: that of its local volume, or else where it last ran.
+pub fn home(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> Option<String> {
+    let of_pod = facts.pods.get(&names.pod(&pool.name, broker)).and_then(|pod| PodFacts::of(pod).node);
+    of_pod.or_else(|| of_volumes(names, facts, pool, broker)).or_else(|| facts.member(broker)?.node.clone())
+}
+
+/// The existing node that a volume of this broker is tied to. Volumes are only read while a pod cannot be scheduled.
+pub fn of_volumes(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> Option<String> {
+    names.claims(pool, broker).iter().find_map(|claim| {
+        let (selector, _) = pinned(facts, claim)?;
+        facts.nodes.values().find(|node| selects(selector, node)).map(|node| node.name_any())
+    })
 }
 
 /// When the operator first found the node of this broker lost. A deleted Node object cannot tell.
@@ -88,16 +106,28 @@ pub fn displaced_by(
     };
     let fits =
         |node: &Node| accepts(node, pool) && names.claims(pool, broker).iter().all(|c| reaches(node, c));
-    let brokers = names::brokers(cluster);
-    let node_of = |pool: &Pool, id: i32| Some((pod(pool, id)?.node?, id));
-    let occupants: BTreeMap<String, i32> =
-        brokers.iter().filter_map(|(id, pool)| node_of(pool, *id)).collect();
+    let mut occupants = BTreeMap::<String, Vec<i32>>::new();
+    for (id, other) in names::brokers(cluster) {
+        let competes = pool.brokers_per_node.is_none() || other.name == pool.name;
+        if let Some(node) = pod(other, id).and_then(|pod| pod.node).filter(|_| competes) {
+            occupants.entry(node).or_default().push(id);
+        }
+    }
+    // The highest id is the one that has come last, and that leaves first.
+    let last_on = |node: &String| {
+        let ids = occupants.get(node)?;
+        ids.last().copied().filter(|_| limit_per_node(pool).is_none_or(|limit| ids.len() >= limit))
+    };
     let fitting = facts.nodes.iter().filter(|(_, node)| fits(node));
-    let others: Option<Vec<i32>> = fitting.map(|(name, _)| occupants.get(name).copied()).collect();
-    // Brokers that share nodes compete for CPU and memory, but so does every other pod.
+    let others: Option<Vec<i32>> = fitting.map(|(name, _)| last_on(name)).collect();
+    // Brokers that share nodes without a limit compete for CPU and memory, but so does every other pod.
     let is_certain =
-        |others: &Vec<i32>| others.len() == 1 || pool.anti_affinity != Some(AntiAffinity::Preferred);
+        |others: &Vec<i32>| others.len() == 1 || !pool.shares_nodes() || pool.brokers_per_node.is_some();
     others.filter(is_certain).unwrap_or_default()
+}
+
+fn limit_per_node(pool: &Pool) -> Option<usize> {
+    usize::try_from(pool.brokers_per_node?).ok()
 }
 
 /// Whether a pod keeps other brokers from its node, although its pool now lets them share nodes.
@@ -106,7 +136,7 @@ pub fn has_obsolete_anti_affinity(names: &Names, pool: &Pool, pod: &Pod) -> bool
     let mut rules = apart
         .into_iter()
         .flat_map(|apart| apart.required_during_scheduling_ignored_during_execution.iter().flatten());
-    pool.anti_affinity == Some(AntiAffinity::Preferred)
+    pool.shares_nodes()
         && rules.any(|rule| {
             rule.label_selector.as_ref().is_some_and(|of| of.match_labels == Some(names.selector()))
         })
@@ -114,9 +144,13 @@ pub fn has_obsolete_anti_affinity(names: &Names, pool: &Pool, pod: &Pod) -> bool
 
 /// Why no node can take a broker with new volumes. Free CPU and memory are not checked.
 pub fn why_no_other_node(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> Option<String> {
-    let occupied: Vec<String> = facts.pods.values().filter_map(|pod| PodFacts::of(pod).node).collect();
+    let pods: Vec<PodFacts> = facts.pods.values().map(PodFacts::of).collect();
     let is_free = |node: &Node| {
-        pool.anti_affinity == Some(AntiAffinity::Preferred) || !occupied.contains(&node.name_any())
+        let mut there = pods.iter().filter(|pod| pod.node.is_some() && pod.node == node.metadata.name);
+        match limit_per_node(pool) {
+            Some(limit) => there.filter(|pod| names.broker_of(pool, &pod.name).is_some()).count() < limit,
+            None => pool.shares_nodes() || there.next().is_none(),
+        }
     };
     let nodes: Vec<&Node> =
         facts.nodes.values().filter(|node| is_free(node) && accepts(node, pool)).collect();
@@ -221,6 +255,7 @@ mod tests {
     use super::*;
     use crate::cluster::build::tests::small;
     use crate::cluster::observed::facts::testing::{container, pod};
+    use crate::crd::cluster::AntiAffinity;
 
     const HOST: &str = "kubernetes.io/hostname";
 
@@ -300,5 +335,24 @@ mod tests {
         assert!(why(&facts, &pool).contains("no other node"));
         pool.anti_affinity = Some(AntiAffinity::Preferred);
         assert_eq!(why(&facts, &pool), "");
+        pool.brokers_per_node = Some(2);
+        assert_eq!(why(&facts, &pool), "");
+        facts.pods.insert("demo-main-2".into(), pod(container(json!({"running": {}}))));
+        assert!(why(&facts, &pool).contains("no other node"));
+    }
+
+    #[test]
+    fn only_a_full_node_displaces_a_broker_of_a_pool_with_a_limit() {
+        let mut cluster = small();
+        (cluster.spec.pools[0].replicas, cluster.spec.pools[0].brokers_per_node) = (3, Some(2));
+        let (names, pool) = (Names::of(&cluster, "cluster.local"), &cluster.spec.pools[0]);
+        let pending = json!({"status": {"conditions": [{"type": "PodScheduled", "status": "False"}]}});
+        let mut facts = facts(volume(HOST, "n1", "10Gi"), Some(node("True", None)));
+        facts.pods.insert("demo-main-0".into(), from_value(pending).unwrap());
+        assert_eq!(home(&names, &facts, pool, 0).as_deref(), Some("n1"));
+        for (id, expected) in [(1, vec![]), (2, vec![2])] {
+            facts.pods.insert(format!("demo-main-{id}"), pod(container(json!({"running": {}}))));
+            assert_eq!(displaced_by(&cluster, &names, &facts, pool, 0), expected);
+        }
     }
 }

@@ -83,6 +83,14 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (Ste
     if let Some(why) = lost.why_no_other_node.as_ref().or(broker.refused.as_ref()) {
         return wait(Step::Blocked, why);
     }
+    // Until the replaced broker has started, the room that it will take on another node still looks free.
+    let is_replaced = |other: &&Broker| {
+        let are_deleted = !other.claims.is_empty() && other.claims.iter().all(|claim| claim.deleting);
+        other.lost.is_some() && !other.leaving && are_deleted
+    };
+    if let Some(other) = input.brokers.iter().find(is_replaced) {
+        return wait(Step::Pending, &format!("broker {} gets its new volumes first", other.id));
+    }
     let is_busy = |other: &&Broker| {
         let is_ours = input.last.is_some_and(|last| last.broker_id == other.id && last.has_begun());
         let is_awaited =

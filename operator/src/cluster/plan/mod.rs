@@ -2,9 +2,10 @@
 //!
 //! Each kind of operation has a file (`roll`, `scale`, `disk`, `voters`), which checks for itself that no other one is in its way.
 //! `waiting` and `window` tell why an operation has to wait. Its progress is read from the brokers' metadata and the annotations
-//! of the claims, so the operator may be killed after any step.
+//! of the claims, so the operator may be killed after any step. `eviction` decides on the disruption budget.
 
 mod disk;
+mod eviction;
 mod input;
 mod roll;
 mod scale;
@@ -16,12 +17,14 @@ mod window;
 mod tests;
 
 use chronik_client::Move;
+pub use eviction::{disruptable, released_pods, why_not_stop};
 pub use input::{Broker, Claim, ConfigVerdict, Input, Lease, LostNode, Spread, Wanted};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 pub use roll::Delete;
+pub use waiting::list_partitions;
 
-use crate::broker::admin::{Maintenance, SafetyCheck};
-use crate::crd::cluster::{Operation, OperationKind, Step, Unavoidable};
+use crate::broker::admin::Maintenance;
+use crate::crd::cluster::{Operation, OperationKind, Step};
 pub use crate::restart_cause::Cause;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -201,22 +204,4 @@ impl Input<'_> {
         let (_, what) = action.describe(broker);
         Decision::Act(action, self.operation(kind, broker, step, vec![what]))
     }
-}
-
-/// Whether one broker may be evicted: all are in service, each would get a new pod with its records, the operator itself would restart
-/// each, and no operation is in progress or about to begin.
-pub fn disruptable(brokers: &[Broker], decision: &Decision, unavoidable: Unavoidable) -> bool {
-    let allows = |answer: &SafetyCheck| {
-        waiting::objections(answer).is_none()
-            && (unavoidable == Unavoidable::Proceed || answer.unavoidable.is_empty())
-    };
-    let is_safe = |broker: &Broker| {
-        broker.is_ready()
-            && !broker.is_fenced()
-            && broker.refused.is_none()
-            && broker.at_risk.is_none()
-            && matches!(&broker.pre_restart, Some(Ok(answer)) if allows(answer))
-    };
-    decision.operation().is_none_or(|operation| operation.is_scheduled() || operation.is_blocked())
-        && brokers.iter().all(is_safe)
 }

@@ -1,7 +1,8 @@
 //! Computes the status of a cluster from the observed state and the results of the reconciliation. `problems` finds what the
-//! conditions Ready and Degraded report. Pure functions.
+//! conditions Ready and Degraded report, and `redundancy` computes the condition Redundant. Pure functions.
 
 mod problems;
+mod redundancy;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -111,7 +112,7 @@ pub fn status(input: &Input<'_>) -> ChronikClusterStatus {
     let (applied, why) = config_applied(input);
     set("ConfigApplied", applied, why);
     set("Paused", input.cluster.spec.paused, paused(input));
-    if let Some((is, why)) = redundant(input) {
+    if let Some((is, why)) = redundancy::condition(input) {
         set("Redundant", is, why);
     }
     if let Some((is, why)) = restore::outcome(&input.cluster.spec, input.facts) {
@@ -235,32 +236,6 @@ fn available(input: &Input<'_>) -> (bool, Why) {
         }
         (None, None) => (true, ("Available", "all brokers are ready and registered".to_string())),
     }
-}
-
-/// Whether everything would survive the loss of one broker. `None` keeps the condition as it is, if the brokers do not report this.
-fn redundant(input: &Input<'_>) -> Option<(bool, Why)> {
-    let cluster = input.facts.view()?;
-    let topics = cluster.topics_at_risk.as_ref()?;
-    let why = if cluster.brokers.len() == 1 {
-        ("SingleBroker", "there is only one broker".to_string())
-    } else if !topics.is_empty() {
-        let topics = topics.join(", ");
-        (
-            "TopicsAtRisk",
-            format!("these topics have one replica, or no more replicas than min.insync.replicas: {topics}"),
-        )
-    } else if cluster.brokers.iter().filter(|broker| broker.voter).count() < 3 {
-        (
-            "QuorumAtRisk",
-            "the metadata quorum has fewer than three voters: if one of them fails, there is no active controller".to_string(),
-        )
-    } else {
-        return Some((
-            true,
-            ("Redundant", "all topics and the quorum survive the loss of one broker".to_string()),
-        ));
-    };
-    Some((false, why))
 }
 
 /// The reason of the condition Progressing while only volumes grow.

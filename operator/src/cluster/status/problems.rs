@@ -10,9 +10,9 @@ use crate::cluster::desired::storage;
 use crate::cluster::desired::storage::is_default;
 use crate::cluster::desired::tier::{guard, restore};
 use crate::cluster::names;
-use crate::cluster::observed::facts::{NotRunning, PodFacts};
+use crate::cluster::observed::facts::{NotRunning, PodFacts, SharedNode};
 use crate::cluster::observed::{nodes, replacement};
-use crate::cluster::plan::ConfigVerdict;
+use crate::cluster::plan::{ConfigVerdict, why_not_stop};
 use crate::crd::cluster::{BrokerStatus, OperationKind};
 
 /// How long a volume may grow until this counts as a problem.
@@ -73,6 +73,7 @@ pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
         let reason = if operation.is_scaling() { "ScaleDownBlocked" } else { "NodeLost" };
         problems.push(Problem::severe(reason, describe(operation)));
     }
+    problems.extend(input.facts.shared_nodes.iter().filter_map(|node| blocked_drain(input, node, brokers)));
     for (id, pool) in names::brokers(input.cluster) {
         if nodes::lost(input.names, input.facts, pool, id).is_some() && input.decision.operation().is_some() {
             // The operation's message is more useful than the scheduler's.
@@ -120,6 +121,29 @@ pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
     let pending = routes.pending(input.cluster, input.names);
     problems.extend(pending.map(|why| Problem::transient("RoutePending", why)));
     problems
+}
+
+/// A drain that has evicted one broker of a node, and must not evict the others.
+fn blocked_drain(input: &Input<'_>, node: &SharedNode, brokers: &[BrokerStatus]) -> Option<Problem> {
+    let own = || brokers.iter().filter(|broker| node.brokers.contains(&broker.id));
+    let is_half_drained = nodes::is_cordoned(input.facts, &node.name)
+        && own().any(|broker| broker.phase == "Pending" && broker.node.is_none())
+        && own().any(|broker| broker.phase == "Ready");
+    let spec = &input.cluster.spec;
+    let reasons = why_not_stop(&node.pre_restart, spec.rollout.unavoidable)
+        .filter(|_| is_half_drained && spec.disruption_budget.enabled)?;
+    let why = format!(
+        "{}, which cannot stop together ({}): end the drain, and run `kubectl uncordon {}`",
+        describe_node(node),
+        reasons.join("; "),
+        node.name
+    );
+    Some(Problem::severe("DrainBlocked", why))
+}
+
+pub fn describe_node(node: &SharedNode) -> String {
+    let ids: Vec<String> = node.brokers.iter().map(i32::to_string).collect();
+    format!("node {} has brokers {}", node.name, ids.join(", "))
 }
 
 /// Records that are lost, or that would be lost at the next restart.
@@ -252,20 +276,26 @@ fn why_not_running(input: &Input<'_>, id: i32, pod: &PodFacts) -> Option<Problem
                 true => "VolumePending",
                 false => "Unschedulable",
             };
-            let next_step = match taken_by(input, id) {
-                Some(other) => {
-                    format!(
-                        " Broker {other} has taken its node: lower replicas until broker {other} is removed"
-                    )
-                }
-                _ if why.contains("anti-affinity") => {
-                    " Add a node, or let brokers share nodes with antiAffinity: Preferred".to_string()
-                }
-                _ => String::new(),
-            };
-            Problem::severe(reason, format!("{name}: {why}{next_step}"))
+            Problem::severe(reason, format!("{name}: {why}{}", scheduling_advice(input, id, why)))
         })),
         NotRunning::Waiting(_) => volume(),
+    }
+}
+
+/// The next step for a pod that cannot be scheduled, to be appended to the scheduler's message. Empty if none is known.
+fn scheduling_advice(input: &Input<'_>, id: i32, message: &str) -> String {
+    let Some(pool) = names::brokers(input.cluster).remove(&id) else { return String::new() };
+    let node = nodes::of_volumes(input.names, input.facts, pool, id);
+    if let Some(node) = node.filter(|node| nodes::is_cordoned(input.facts, node)) {
+        format!(" Its volume is on the cordoned node {node}: it starts after `kubectl uncordon {node}`")
+    } else if let Some(other) = taken_by(input, id) {
+        format!(" Broker {other} has taken its node: lower replicas until broker {other} is removed")
+    } else if pool.brokers_per_node.is_some() && message.contains("topology spread") {
+        " Add a node, or raise brokersPerNode".to_string()
+    } else if message.contains("anti-affinity") {
+        " Add a node, or let brokers share nodes with antiAffinity: Preferred".to_string()
+    } else {
+        String::new()
     }
 }
 

@@ -8,6 +8,7 @@ use super::*;
 use crate::broker::admin::{self, ClusterBroker, Identity, Readiness};
 use crate::cluster::build::tests::{outside, small};
 use crate::cluster::desired::tier::testing::tiered;
+use crate::cluster::observed::facts::SharedNode;
 use crate::cluster::observed::facts::testing::{container, pod};
 use crate::crd::cluster::{Operation, OperationKind, Step};
 
@@ -510,6 +511,81 @@ fn what_would_not_survive_the_loss_of_a_broker_is_named() {
     assert!(redundant(2, &[]).starts_with("False QuorumAtRisk"));
     assert!(redundant(3, &["a", "b"]).ends_with("min.insync.replicas: a, b"));
     assert!(redundant(3, &[]).starts_with("True"));
+}
+
+/// Ready brokers on these nodes, of which 0 and 1 share `n1`. The last three vote. `blocking` are the topics that need one of the two.
+fn sharing_a_node(nodes: &[&str], blocking: &[&str]) -> Scenario {
+    let mut scenario = healthy();
+    scenario.cluster.spec.pools[0].replicas = nodes.len() as i32;
+    let (running, mut answers) =
+        (scenario.facts.pods["demo-main-0"].clone(), scenario.facts.answers[&0].clone());
+    let mut brokers = Vec::new();
+    for (index, node) in nodes.iter().enumerate() {
+        let (id, node, mut pod) = (index as i32, Some(node.to_string()), running.clone());
+        pod.spec.as_mut().unwrap().node_name.clone_from(&node);
+        scenario.facts.pods.insert(format!("demo-main-{id}"), pod);
+        brokers.push(ClusterBroker { id, node, voter: index + 3 >= nodes.len(), ..ClusterBroker::default() });
+    }
+    let view =
+        admin::Cluster { brokers, topics_at_risk: Some(vec![]), feature_level: 11, ..Default::default() };
+    answers.cluster = None;
+    scenario.facts.answers = (0..nodes.len() as i32).map(|id| (id, answers.clone())).collect();
+    scenario.facts.answers.get_mut(&1).unwrap().cluster = Some(view);
+    let blocking = Vec::from_iter(blocking.iter().map(|topic| json!({"topic": topic, "partition": 0})));
+    let answer = json!({"brokerId": 1, "safe": blocking.is_empty(), "blocking": blocking});
+    let pre_restart = Some(Ok(serde_json::from_value(answer).unwrap()));
+    scenario.facts.shared_nodes = vec![SharedNode { name: "n1".into(), brokers: vec![0, 1], pre_restart }];
+    scenario
+}
+
+#[test]
+fn what_would_not_survive_the_loss_of_a_node_is_named() {
+    let redundant = |nodes: &[&str], blocking: &[&str], change: fn(&mut admin::Cluster)| {
+        let mut scenario = sharing_a_node(nodes, blocking);
+        change(scenario.facts.answers.get_mut(&1).unwrap().cluster.as_mut().unwrap());
+        let status = scenario.status();
+        assert_eq!(reason(&status, "Degraded").0, "False");
+        let found = status.conditions.iter().find(|c| c.type_ == "Redundant");
+        found.map(|c| format!("{} {}: {}", c.status, c.reason, c.message)).unwrap_or_default()
+    };
+    let three = ["n1", "n1", "n2", "n3"];
+    assert!(redundant(&three, &[], |_| ()).starts_with("True"));
+    let found = redundant(&three[..3], &[], |_| ());
+    assert!(found.starts_with("False TooFewNodes: node n1 has brokers 0, 1;"), "{found}");
+    assert!(found.contains("the metadata quorum (2 of 3 voters)"), "{found}");
+    let found = redundant(&three, &["orders"], |_| ());
+    assert!(found.starts_with("False SharedNode: node n1") && found.contains("(orders-0)"), "{found}");
+    assert_eq!(redundant(&three, &["orders"], |view| view.partitions.under_replicated = 1), "");
+    let found = redundant(&three, &[], |view| view.brokers[1].node = None);
+    assert!(found.starts_with("False NodesUnknown") && found.contains("broker 1 has not"), "{found}");
+    let found = redundant(&three, &[], |view| (view.feature_level, view.brokers[0].node) = (10, None));
+    assert!(found.contains("chronik cluster upgrade"), "{found}");
+}
+
+#[test]
+fn a_drain_that_cannot_go_on_names_the_node_and_the_partitions() {
+    let ready_after_eviction = |blocking: &[&str]| {
+        let mut scenario = sharing_a_node(&["n1", "n1", "n2", "n3"], blocking);
+        let pending = json!({"metadata": {"name": "demo-main-0"},
+            "status": {"conditions": [{"type": "PodScheduled", "status": "False", "message": "0/3 nodes."}]}});
+        scenario.facts.pods.insert("demo-main-0".into(), serde_json::from_value(pending).unwrap());
+        let node =
+            json!({"metadata": {"name": "n1", "labels": {"node": "n1"}}, "spec": {"unschedulable": true}});
+        scenario.facts.nodes.insert("n1".into(), serde_json::from_value(node).unwrap());
+        scenario.claim(json!({"spec": {"volumeName": "v"}, "status": {"phase": "Bound"}}));
+        let term = json!({"matchExpressions": [{"key": "node", "operator": "In", "values": ["n1"]}]});
+        let volume = json!({"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}}});
+        scenario.facts.volumes.insert("v".into(), serde_json::from_value(volume).unwrap());
+        let status = scenario.status();
+        let (_, reason, message) = condition(&status, "Ready");
+        format!("{reason}: {message}")
+    };
+    assert_eq!(
+        ready_after_eviction(&["orders"]),
+        "DrainBlocked: node n1 has brokers 0, 1, which cannot stop together (orders-0): end the drain, and run `kubectl uncordon n1`"
+    );
+    let found = ready_after_eviction(&[]);
+    assert!(found.starts_with("Unschedulable") && found.ends_with("after `kubectl uncordon n1`"), "{found}");
 }
 
 #[test]

@@ -27,6 +27,8 @@ use crate::crd::ExtraMetadata;
     .message("resources.claims is not supported"))]
 #[x_kube(validation = Rule::new("['broker', 'controller'].all(r, (!has(self.roles) || r in self.roles) == (!has(oldSelf.roles) || r in oldSelf.roles))")
     .message("the roles of a pool cannot change: add another pool, and scale this one to 0"))]
+#[x_kube(validation = Rule::new("!has(self.brokersPerNode) || !has(self.antiAffinity) || self.antiAffinity == 'Preferred'")
+    .message("brokersPerNode lets brokers share nodes: remove antiAffinity"))]
 pub struct Pool {
     /// Name of the pool. Immutable.
     #[schemars(length(min = 1, max = 16), regex(pattern = "^[a-z]([-a-z0-9]*[a-z0-9])?$"))]
@@ -58,9 +60,14 @@ pub struct Pool {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub tolerations: Vec<Toleration>,
-    /// Whether brokers of the cluster must run on different nodes, or only should. Default: Required.
+    /// Whether brokers of the cluster must run on different nodes, or only should. Default: Required, unless
+    /// `brokersPerNode` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub anti_affinity: Option<AntiAffinity>,
+    /// For nodes with several disks: the most brokers of this pool on one node. They are spread evenly over the nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 64))]
+    pub brokers_per_node: Option<i32>,
     /// Affinity of the broker pods, in addition to `antiAffinity`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "without_descriptions::<Affinity>")]
@@ -98,6 +105,11 @@ fn one() -> i32 {
 impl Pool {
     pub fn has_role(&self, role: Role) -> bool {
         self.roles.is_empty() || self.roles.contains(&role)
+    }
+
+    /// Whether its brokers may run on a node that has other brokers of the cluster.
+    pub fn shares_nodes(&self) -> bool {
+        self.brokers_per_node.is_some() || self.anti_affinity == Some(AntiAffinity::Preferred)
     }
 
     fn default_grace() -> i64 {

@@ -3,6 +3,7 @@
 mod operations;
 mod properties;
 mod roll;
+mod shared_nodes;
 mod world;
 
 use std::sync::LazyLock;
