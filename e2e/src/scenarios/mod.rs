@@ -19,6 +19,7 @@ mod restore;
 mod seccomp;
 mod securing;
 mod security;
+mod shared_nodes;
 mod standby;
 mod traffic;
 mod upgrade;
@@ -77,7 +78,7 @@ macro_rules! scenario {
 const SHORT: usize = 11;
 
 /// All scenarios, in the order in which they run. Those that start further nodes come late.
-pub const ALL: [Scenario; 22] = [
+pub const ALL: [Scenario; 23] = [
     scenario!(install, "both charts by helm; clients inside and outside; helm test"),
     scenario!(profiles, "WAL profiles of topics and clusters change live; another cluster notices nothing"),
     scenario!(disturbances, "restarts, a killed pod, a killed node, a killed operator, under load"),
@@ -90,6 +91,7 @@ pub const ALL: [Scenario; 22] = [
     scenario!(security, "TLS, passwords and ACLs; unknown clients; new certificates under load"),
     scenario!(operations, "three brokers by helm: restarts, scaling and lost nodes, under load"),
     scenario!(recovery, "a new broker takes the node of an old one; two of three nodes are lost"),
+    scenario!(shared_nodes, "three nodes with two brokers each: a drain and a lost node, under load"),
     scenario!(restore, "a cluster with a tier is deleted under load, and restored from YAML alone"),
     scenario!(standby, "a link keeps a standby; the first cluster is killed; promotion by force"),
     scenario!(growth, "one broker becomes three, and its topics get replicas; all pods deleted at once"),

@@ -181,10 +181,7 @@ impl Step<'_> {
         let evicted = others.remove_entry(text(&drained, "/pod")).into_iter().collect();
         self.stage.kubectl(&["drain", "n2", "--ignore-daemonsets"]).await?;
         self.interrupt(async { Ok(()) }).await?;
-        let path = format!("/api/v1/namespaces/{NAMESPACE}/pods/{}/eviction", text(&next, "/pod"));
-        let eviction =
-            json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": next["pod"]}});
-        self.stage.rejected(&["create", "--raw", &path], &eviction, "disruption budget").await?;
+        self.cluster.cannot_evict(text(&next, "/pod")).await?;
         self.stage.kubectl(&["uncordon", "n2"]).await?;
         self.cluster.wait_rolled(&evicted).await?;
         let returned = self.cluster.broker("node", "n2").await?;

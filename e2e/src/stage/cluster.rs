@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -169,20 +169,37 @@ impl Cluster<'_> {
 
     /// The status of the broker that has this value in a field.
     pub async fn broker(&self, field: &str, value: &str) -> Result<Value> {
+        Ok(self.brokers(field, value).await?.remove(0))
+    }
+
+    /// The status of all such brokers, as soon as there is one.
+    pub async fn brokers(&self, field: &str, value: &str) -> Result<Vec<Value>> {
         until(format!("a broker with {field} {value}"), LIMIT, || async {
             let object = self.object().await?;
-            let found = items(&object, "/status/brokers").iter().find(|broker| broker[field] == value);
-            found.cloned().with_context(|| format!("the brokers are {}", object["status"]["brokers"]))
+            let mut found = items(&object, "/status/brokers").to_vec();
+            found.retain(|broker| broker[field] == value);
+            ensure!(!found.is_empty(), "the brokers are {}", object["status"]["brokers"]);
+            Ok(found)
         })
         .await
     }
 
-    /// The node dies without a word, and the disk of its broker with it.
+    /// Fails unless the disruption budget prevents the eviction of this pod.
+    pub async fn cannot_evict(&self, pod: &str) -> Result<()> {
+        let path = format!("/api/v1/namespaces/{}/pods/{pod}/eviction", self.namespace);
+        let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}});
+        self.stage.rejected(&["create", "--raw", &path], &eviction, "disruption budget").await
+    }
+
+    /// The node dies without a word, and the disks of its brokers with it.
     pub async fn lose_node(&self, node: &str) -> Result<()> {
-        let claim = format!("data-{}", text(&self.broker("node", node).await?, "/pod"));
+        let brokers = self.brokers("node", node).await?;
         self.stage.kubernetes.set_wire(nodes::number(node)?, "down")?;
         self.stage.kill_node(nodes::number(node)?)?;
-        Ok(std::fs::remove_dir_all(self.directory(&claim).await?)?)
+        for broker in brokers {
+            std::fs::remove_dir_all(self.directory(&format!("data-{}", text(&broker, "/pod"))).await?)?;
+        }
+        Ok(())
     }
 
     /// Waits until each of these pods has a successor, with the image of the spec. Returns the first successors.
