@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use crate::clients::Route;
-use crate::mix::{Feature, Mix};
+use crate::mix::{BROKERS_MAX, Feature, Mix};
 use crate::oracle::Topic;
 use crate::os::{self, Disk, HostId, address_of, now, world};
 use crate::random::{number, one_in, pause, pick};
@@ -35,13 +35,19 @@ const KEY_FILES: [&str; 2] = ["/0/AWS_ACCESS_KEY_ID", "/0/AWS_SECRET_ACCESS_KEY"
 pub const DATA_DIR: &str = "data";
 /// After this many failures in a row, a broker with damaged disks gets new ones.
 const FAILURES_MAX: u32 = 3;
+pub const RESERVE_BYTES: &str = "262144";
+/// With balancing, the plain topic is led from this rack.
+pub const LEADER_RACK: &str = "near";
+/// With the first racks, a replica can move from any broker. With the second, most moves would lose a rack.
+const RACKS: [[&str; BROKERS_MAX]; 2] =
+    [["a", "a", LEADER_RACK, LEADER_RACK], ["a", "b", LEADER_RACK, LEADER_RACK]];
 
 /// Times are short, so that much happens in a run.
 pub const SETTINGS: &[(&str, &str)] = &[
     ("chronik.admin.token.file", TOKEN_FILE),
     ("chronik.wal.engine", "disabled"),
     ("chronik.worker.threads", "2"),
-    ("chronik.disk.reserve.bytes", "262144"),
+    ("chronik.disk.reserve.bytes", RESERVE_BYTES),
     ("chronik.shutdown.timeout.ms", "5000"),
     ("chronik.compaction.replica.wait.ms", "1000"),
     ("chronik.scrub.interval.ms", "10000"),
@@ -99,6 +105,7 @@ pub struct Cluster {
     /// Whether the WAL is on the second disk.
     pub has_wal_disk: bool,
     settings: Vec<(&'static str, String)>,
+    racks: Option<[&'static str; BROKERS_MAX]>,
     has_tiny_logs: bool,
     /// If another cluster has had these machines before.
     restore_settings: RefCell<Vec<(&'static str, String)>>,
@@ -121,6 +128,15 @@ impl Cluster {
         ]);
         if mix.has(Feature::Links) {
             settings.extend(AUTHORIZER.map(|(name, value)| (name, value.to_string())));
+        }
+        let mut racks = None;
+        if mix.has(Feature::Balancing) {
+            racks = pick(RACKS);
+            settings.extend([
+                ("chronik.balance", "auto".to_string()),
+                ("chronik.balance.interval.ms", "300".to_string()),
+                ("chronik.balance.traffic.min.bytes.per.second", "500".to_string()),
+            ]);
         }
         if mix.has(Feature::Tier) {
             settings.extend([
@@ -152,6 +168,7 @@ impl Cluster {
             has_damage: mix.destroys_data(),
             has_wal_disk,
             settings,
+            racks,
             has_tiny_logs: mix.has(Feature::TinyLogs),
             restore_settings: RefCell::default(),
             had_disaster: Cell::new(false),
@@ -173,12 +190,17 @@ impl Cluster {
         &self.brokers[id - 1]
     }
 
+    pub fn rack(&self, id: HostId) -> Option<&'static str> {
+        self.racks.map(|racks| racks[id - 1])
+    }
+
     pub fn config(&self, id: HostId, founds: bool) -> Config {
         let peer = |id: HostId| format!("{}:{PEER_PORT}", address_of(id));
         let seeds: Vec<String> = self.brokers().filter(|other| *other != id).map(peer).collect();
         let mut settings = self.settings.clone();
         settings.push(("chronik.admin.listen", format!("{}:{ADMIN_PORT}", address_of(id))));
         settings.push(("broker.id", id.to_string()));
+        settings.extend(self.rack(id).map(|rack| ("broker.rack", rack.to_string())));
         settings.extend(self.restore_settings.borrow().clone());
         settings
             .retain(|(name, _)| !(self.broker(id).lacks_store.get() && name.starts_with("chronik.tier.")));

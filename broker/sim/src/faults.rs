@@ -89,7 +89,9 @@ async fn outlast(run: &Run) {
             );
             sleep(Duration::from_millis(500)).await;
         }
-        if fault == Fault::MissingStoreUrl || run.store.content().trouble == Some(Trouble::Refusing) {
+        // Balancing may leave the broker with nothing to upload.
+        let holds_uploads_back = fault == Fault::MissingStoreUrl && !run.mix.has(Feature::Balancing);
+        if holds_uploads_back || run.store.content().trouble == Some(Trouble::Refusing) {
             alerts::expect(run, true).await;
         }
     };

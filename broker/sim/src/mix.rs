@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::random::one_in;
+use crate::random::{one_in, one_in_aside};
 
 /// Defines an enum, and `ALL` with its variants.
 macro_rules! listed {
@@ -39,6 +39,8 @@ listed! {
         Decommissions,
         /// Two operators drain and restart brokers under the disruption lease.
         Drains,
+        /// Four brokers in racks balance a skewed load by themselves, and their disks are small at times.
+        Balancing,
         UncleanElections,
         /// The plain and the mixed topic change between `ack: quorum` and `durable`.
         QuorumAcks,
@@ -109,6 +111,7 @@ impl Feature {
             Feature::Moves
                 | Feature::QuorumRecovery
                 | Feature::Drains
+                | Feature::Balancing
                 | Feature::UncleanElections
                 | Feature::QuorumAcks
                 | Feature::ReplicatedAcks
@@ -138,6 +141,8 @@ impl Mix {
         let is_single = one_in(5);
         let is_drawn = |feature: &Feature| match feature {
             Feature::SingleBroker => is_single,
+            // Its runs are longer.
+            Feature::Balancing => !is_single && one_in_aside(4),
             feature => one_in(2) && !(is_single && feature.needs_replicas()),
         };
         let mut mix = Mix {
@@ -178,6 +183,10 @@ impl Mix {
         self.features.contains(&feature)
     }
 
+    fn has_moves(&self) -> bool {
+        self.has(Feature::Moves) || self.has(Feature::Balancing)
+    }
+
     pub fn destroys_data(&self) -> bool {
         self.faults.iter().any(|fault| fault.destroys_data())
     }
@@ -188,12 +197,12 @@ impl Mix {
         let ends_at_once = |fault: &Fault| {
             matches!(fault, Kill | PowerLoss | Blackout | LongAbsence | ClockStep | FailingStore)
         };
-        let has_planned_changes = self.has(Feature::Moves) || self.has(Feature::Drains);
+        let has_planned_changes = self.has_moves() || self.has(Feature::Drains);
         !self.has(Feature::SingleBroker) && (has_planned_changes || !self.faults.iter().all(ends_at_once))
     }
 
     pub fn brokers(&self) -> usize {
-        match (self.has(Feature::SingleBroker), self.has(Feature::Moves)) {
+        match (self.has(Feature::SingleBroker), self.has_moves()) {
             (true, _) => 1,
             (false, false) => 3,
             (false, true) => 4,

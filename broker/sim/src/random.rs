@@ -9,6 +9,11 @@ pub fn one_in(n: u64) -> bool {
     world(|world| world.random.one_in(n))
 }
 
+/// Like [`one_in`], but all later choices stay as they would be without it. Two calls in a row are not independent.
+pub fn one_in_aside(n: u64) -> bool {
+    world(|world| world.random.fork(1).one_in(n))
+}
+
 pub fn number(range: RangeInclusive<u64>) -> u64 {
     world(|world| world.random.between(*range.start(), *range.end()))
 }

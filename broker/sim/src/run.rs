@@ -18,6 +18,7 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
+use crate::clients::balance;
 use crate::cluster::Cluster;
 use crate::mix::{Feature, Mix};
 use crate::old_disks::DiskCopies;
@@ -128,6 +129,13 @@ async fn simulate(mix: Mix) {
     run.cluster.wait_for_voters().await;
     ensure!(timeout(PATIENCE, clients::start(&run)).await.is_ok(), "progress", "the topics are not created");
     let old_disks = if run.mix.has(Feature::OldDisks) { Some(DiskCopies::take(&run).await) } else { None };
+    let load = if run.mix.has(Feature::Balancing) {
+        let started = timeout(PATIENCE, balance::start(&run)).await;
+        ensure!(started.is_ok(), "progress", "the skewed topic is not created");
+        started.ok()
+    } else {
+        None
+    };
     let ((), copy) = tokio::join!(faults::inject(&run), restore::copy_store(&run));
 
     tracing::info!("the faults have ended");
@@ -148,6 +156,10 @@ async fn simulate(mix: Mix) {
         "progress",
         "the last checks do not finish"
     );
+    if let Some(load) = load {
+        let checked = timeout(20 * PATIENCE, balance::check(&run, load)).await;
+        ensure!(checked.is_ok(), "progress", "the checks of balancing do not finish");
+    }
     if run.mix.has(Feature::Restore) {
         let restored = timeout(10 * PATIENCE, restore::restore(&run, copy, old_disks)).await;
         ensure!(restored.is_ok(), "progress", "the restore does not finish");

@@ -15,6 +15,7 @@ use kafka_protocol::messages::{
 use uuid::Uuid;
 
 use super::{Route, name_of, text};
+use crate::cluster::LEADER_RACK;
 use crate::mix::Feature;
 use crate::oracle::Topic;
 use crate::random::{number, one_in, pause, pick};
@@ -37,6 +38,9 @@ pub fn definition(run: &Run, topic: Topic) -> CreatableTopic {
         ("retention.ms", &retention_ms),
     ];
     settings.extend(super::profiles::of(run, topic).map(|profile| ("chronik.wal.profile", profile)));
+    if topic == Topic::Plain && run.mix.has(Feature::Balancing) {
+        settings.push(("chronik.leader.racks", LEADER_RACK));
+    }
     if topic == Topic::Unclean {
         settings.extend([("unclean.leader.election.enable", "true"), ("min.insync.replicas", "1")]);
     }

@@ -2,6 +2,7 @@
 
 mod admin;
 pub mod alerts;
+pub mod balance;
 mod consumer;
 mod link;
 mod markers;

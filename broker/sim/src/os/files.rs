@@ -4,7 +4,7 @@
 use std::ffi::{OsStr, OsString};
 use std::path::{Component, Path};
 
-use chronik_faultfs::state::{Attr, FileSystem, Handle, Ino, NewAttr, ROOT};
+use chronik_faultfs::state::{Attr, BLOCK_BYTES, FileSystem, Handle, Ino, NewAttr, ROOT};
 
 use super::threads::{self, exit_process};
 use super::{Errno, HostId, Nanos, Object, World, world};
@@ -58,6 +58,14 @@ impl Disk {
         let content = self.files.read(file.ino, handle, 0, file.size as usize);
         self.files.release(file.ino, handle);
         content.ok()
+    }
+
+    fn segment_bytes(&self) -> u64 {
+        let files = self.walk(Path::new("")).into_iter();
+        files
+            .filter(|(path, _)| path.extension().is_some_and(|it| it == "log"))
+            .map(|(_, attr)| attr.size)
+            .sum()
     }
 
     fn check_writable(&self, dir: Ino) -> Result<(), Errno> {
@@ -215,7 +223,13 @@ pub(super) fn attr(place: &Place) -> Result<(usize, Attr), Errno> {
 
 /// The size and the free space of a disk, in blocks.
 pub(super) fn space(place: &Place) -> (u64, u64) {
-    world(|world| world.disk(place.disk).files.space())
+    world(|world| {
+        let limit = world.hosts[world.host()].segment_space_bytes.filter(|_| place.disk == 0);
+        let disk = world.disk(place.disk);
+        let left = limit.map_or(u64::MAX, |limit| limit.saturating_sub(disk.segment_bytes()));
+        let (size, free) = disk.files.space();
+        (size, free.min(left / BLOCK_BYTES as u64))
+    })
 }
 
 /// The entries of a directory: number, whether it is a directory, name.

@@ -41,6 +41,8 @@ const FIRST_FD: i32 = 1 << 20;
 #[derive(Default)]
 pub struct Host {
     pub disks: [Disk; 2],
+    /// Disk 0 reports no more free space than its segments leave of this. Writes succeed nevertheless.
+    pub segment_space_bytes: Option<u64>,
     /// By how much its system clock is wrong, in milliseconds.
     pub clock_error_ms: i64,
     /// The power fails at the disk operation that counts this down to zero.
