@@ -56,6 +56,8 @@ enum Task {
     Failover(failover::Args),
     /// Grow, shrink, restart and upgrade a cluster under load, and replace a disk.
     Lifecycle(failover::Args),
+    /// Give five brokers on small disks a skewed load, without and with balancing.
+    Balance(failover::Args),
     /// Measure three brokers with thousands of partitions of which few are written to, and the death of a broker.
     Partitions(partitions::Args),
     /// Benchmark throughput in MB/s with Kafka's own tools, for Chronik and Kafka.
@@ -113,6 +115,7 @@ fn run(task: &Task) -> Result<()> {
         Task::Endurance(args) => endurance::run(&root, args),
         Task::Failover(args) => failover::run(&root, args),
         Task::Lifecycle(args) => lifecycle::run(&root, args),
+        Task::Balance(args) => args.run(&root, "lifecycle", vec![("--part", "balance".into())]),
         Task::Partitions(args) => partitions::run(&root, args),
         Task::Throughput(args) => throughput::run(&root, args),
         Task::Share(args) => clients::share::run(&root, args),

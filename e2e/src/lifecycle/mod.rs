@@ -1,7 +1,8 @@
-//! What happens to a cluster over the years, under load: it grows and shrinks, is restarted, gets new disks and new versions.
+//! What happens to a cluster over the years, under load: it grows and shrinks, is restarted, gets new disks and new versions, and is balanced.
 //! Brokers, clients and the check of every record are those of [`failover`](crate::failover). There are no faults here, so each
 //! command must succeed at its first attempt, and no partition may fall below `min.insync.replicas`.
 
+mod balance;
 mod disks;
 mod growth;
 mod repair;
@@ -69,6 +70,8 @@ pub enum Part {
     Upgrade,
     /// A broker of a version without clusters is upgraded, and grows to three
     UpgradeSingle,
+    /// Five brokers on small disks get a skewed load, without and with balancing; `--rate` and `--data-mib` do not apply
+    Balance,
 }
 
 /// Runs the parts, and prints a table of their steps.
@@ -108,6 +111,7 @@ async fn run_part(part: Part, options: &Options, dir: &Path, table: &mut Table) 
             (options.previous.as_ref().context("it needs --previous")?, REPLICAS, Peers::Listener)
         }
         Part::UpgradeSingle => (options.single.as_ref().context("it needs --single")?, 1, Peers::None),
+        Part::Balance => return balance::run(options, dir, table).await,
     };
     let mut run = Run::start(options, dir, first, brokers, founder, matches!(part, Part::Upgrade)).await?;
     match part {
@@ -117,6 +121,7 @@ async fn run_part(part: Part, options: &Options, dir: &Path, table: &mut Table) 
         Part::Repair => repair::run(&mut run).await?,
         Part::Upgrade => upgrade::three_brokers(&mut run, first, new).await?,
         Part::UpgradeSingle => upgrade::single_broker(&mut run, new).await?,
+        Part::Balance => unreachable!("it has a load of its own"),
     }
     run.finish(table).await
 }
