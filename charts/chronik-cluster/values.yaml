@@ -103,6 +103,8 @@ io:
 walProfiles: {}
 # -- WAL profile of topics that do not set one. Applied without a restart. Default: `high`.
 defaultWalProfile: ""
+# -- Balancing of disks and traffic: Disabled, Advise, or Auto, which also starts the moves. Applied without a restart. Default: Advise.
+balance: ""
 
 # -- Listeners for Kafka clients. At least one must be of type `internal`; the other types are `nodeport`, `loadbalancer`,
 # `clusterip`, `tlsroute`, `ingress` and `route`. Further fields: `tls`, `authentication`, `bootstrapHost`, `parentRefs`, `ingressClassName`,
@@ -161,7 +163,7 @@ networkPolicy:
   metricsFrom: {}
 
 # -- Topics, by name. The name also becomes part of the ChronikTopic's name. Fields are those of its `spec`:
-# `topicName`, `partitions`, `replicas`, `minInSyncReplicas`, `walProfile`, `tiered`, `config`, `deletionPolicy`,
+# `topicName`, `partitions`, `replicas`, `minInSyncReplicas`, `walProfile`, `tiered`, `leaderRacks`, `config`, `deletionPolicy`,
 # `deletionProtection`, `adoptionPolicy`.
 topics: {}
 

@@ -29,14 +29,13 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context, Result, ensure};
 use chronik_client::{Acks, Client, NewTopic};
 use clap::{Args, Subcommand};
-use tokio::runtime::Runtime;
-use tokio::sync::watch;
-
 pub use dial::Dialer;
 pub use engine::{Engine, Load, Outcome};
 pub use floor::{Flush, ensure_on_disk};
 pub use plan::{Plan, Target};
 pub use report::{FloorGroups, Latency, Report, grouped};
+use tokio::runtime::Runtime;
+use tokio::sync::watch;
 pub use verify::Verification;
 
 use crate::cli::{Server, count, key_value, note, runtime};

@@ -98,6 +98,9 @@ spec:
   walProfiles:
     {{- toYaml . | nindent 4 }}
   {{- end }}
+  {{- with .Values.balance }}
+  balance: {{ . }}
+  {{- end }}
   {{- with .Values.defaultWalProfile }}
   defaultWalProfile: {{ . | quote }}
   {{- end }}

@@ -23,6 +23,9 @@ spec:
   {{- with $topic.walProfile }}
   walProfile: {{ . | quote }}
   {{- end }}
+  {{- if kindIs "slice" $topic.leaderRacks }}
+  leaderRacks: {{ toJson $topic.leaderRacks }}
+  {{- end }}
   {{- if kindIs "bool" $topic.tiered }}
   tiered: {{ $topic.tiered }}
   {{- end }}

@@ -98,6 +98,8 @@ async fn create(cluster: Cluster<'_>, figures: &Figures) -> Result<()> {
         );
         cluster.stage.kubectl_with_input(&Vec::from_iter(command.split(' ')), PASSWORD.to_owned()).await?;
     }
+    cluster.stage.ensure_plugin()?;
+    cluster.prints(&["chronik", "rebalance", "--json"], &["capacityBytes"]).await?;
     // Each broker has to know the users before the load begins.
     for address in addresses(cluster, 9092).await? {
         let file = properties(cluster, "probe", &(sasl("admin", PASSWORD) + ANY_HOST)).await?;

@@ -84,6 +84,7 @@ async function contents(page) {
   await shows(page, "#brokers tr", /^3fenced/);
   await shows(page, "#attention tr", "under-replicated");
   await shows(page, "#source", "no report from broker 3");
+  await shows(page, "#balance", "Broker 3 is not running");
   await shows(page, "#verdict", "Degraded");
   kill(1);
   await shows(page, "#error", "the broker does not answer");

@@ -130,6 +130,12 @@ impl Admin {
         self.get("pre_restart", &format!("/v1/brokers/{broker}/pre-restart")).await
     }
 
+    /// Whether several brokers can stop at once. An older version checks only the first: see [`SafetyCheck::with`].
+    pub async fn pre_restart_with(&self, broker: i32, others: &[i32]) -> Result<SafetyCheck, AdminError> {
+        let others = Vec::from_iter(others.iter().map(i32::to_string)).join(",");
+        self.get("pre_restart", &format!("/v1/brokers/{broker}/pre-restart?with={others}")).await
+    }
+
     pub async fn post_restart(&self, broker: i32) -> Result<PostRestart, AdminError> {
         self.get("post_restart", &format!("/v1/brokers/{broker}/post-restart")).await
     }

@@ -21,7 +21,8 @@ pub const CLUSTER_ID: &str = "chronik.io/cluster-id";
 /// On the PersistentVolumeClaims of data volumes: the id of the disk that the broker first reported. If it reports
 /// another one later, the volume was replaced or wiped.
 pub const DISK_UUID: &str = "chronik.io/disk-uuid";
-/// On the claim of a data volume: its broker has joined, and waits for its share of the partitions.
+/// On the claim of a data volume: its broker has joined, and waits for its share of the partitions. A number counts the
+/// plans that are used up.
 pub const NEEDS_SHARE: &str = "chronik.io/needs-share";
 /// On the claim of a data volume: its broker has no replicas left, and is being removed.
 pub const RETIRED: &str = "chronik.io/retired";

@@ -408,9 +408,10 @@ impl Reconciler<'_> {
 
     async fn decide(&self, brokers: &[plan::Broker], lease: Lease) -> Decision {
         let (observed, spec) = (self.observed(), &self.cluster.spec);
-        plan::decide(&plan::Input {
+        let mut input = plan::Input {
             widest_topic: observed.widest_topic(brokers).await,
             spread: observed.spread(brokers).await,
+            space: None,
             now: Timestamp::now(),
             brokers,
             restart: spec.restart.as_ref(),
@@ -422,7 +423,11 @@ impl Reconciler<'_> {
             lease,
             feature_level: self.facts.view().map(|view| view.feature_level),
             has_quorum: self.facts.has_quorum(),
-        })
+        };
+        if !spec.paused && input.needs_space_check() {
+            input.space = Some(observed.space(brokers).await);
+        }
+        plan::decide(&input)
     }
 
     fn observed(&self) -> Observed<'_> {

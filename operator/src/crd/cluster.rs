@@ -79,6 +79,8 @@ use super::{ExtraMetadata, settings};
     .message("authorizer.class.name and chronik.peer.tls cannot be set in config: use authorization, and tls of a listener"))]
 #[x_kube(validation = Rule::new("!(has(self.restoreFrom) || has(self.restoreChoice)) || has(self.tier)").message("a restore needs tier, with the store of the old cluster"))]
 #[x_kube(validation = Rule::new("has(self.restoreFrom) || (has(self.restoreChoice) ? self.restoreChoice == 'Newest' : !has(self.restoreAt))").message("restoreAt needs restoreFrom or restoreChoice: Newest, and restoreChoice: Exact needs restoreFrom"))]
+#[x_kube(validation = Rule::new(settings::lacks(&["chronik.balance"])).field_path(".config")
+    .message("chronik.balance cannot be set in config: use balance"))]
 pub struct ChronikClusterSpec {
     /// Broker image. Default: the operator's default broker image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -136,6 +138,10 @@ pub struct ChronikClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
     pub default_wal_profile: Option<String>,
+    /// Balancing of disks and traffic: the setting `chronik.balance`. Advise: the brokers propose moves, which
+    /// `kubectl chronik rebalance` shows. Auto: they also start them. Applied without a restart. Default: Advise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub balance: Option<Balance>,
     /// Listeners for Kafka clients. At least one must be of type `internal`.
     #[serde(default = "Listener::defaults")]
     #[schemars(length(min = 1, max = 8))]
@@ -222,6 +228,14 @@ impl PullPolicy {
             PullPolicy::Never => "Never",
         }
     }
+}
+
+// Not `Off`, which YAML reads as a boolean.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum Balance {
+    Disabled,
+    Advise,
+    Auto,
 }
 
 /// How the write-ahead log is written to disk.

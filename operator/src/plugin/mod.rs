@@ -15,9 +15,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::{Parser, Subcommand};
-
 use api::{ClusterHandle, Target};
+use clap::{Parser, Subcommand};
 use output::{print, print_to_stderr};
 
 /// Show and operate Chronik clusters.

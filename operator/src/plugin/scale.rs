@@ -10,7 +10,7 @@ use super::api::Target;
 use super::output::{list, or_dash, print, table};
 use super::show;
 use crate::cluster::names::{Names, broker_ids};
-use crate::crd::cluster::{AntiAffinity, Pool, Role};
+use crate::crd::cluster::{Pool, Role};
 use crate::crd::{ChronikCluster, ChronikTopic};
 
 #[derive(clap::Args)]
@@ -111,7 +111,9 @@ pub fn plan(
     }
     if shrinks {
         text += "The replicas and the vote of each leaving broker move to other brokers before its claims are deleted.\n";
-    } else if pool.anti_affinity != Some(AntiAffinity::Preferred) {
+    } else if let Some(limit) = pool.brokers_per_node {
+        text += &format!("Each new broker needs a node with fewer than {limit} brokers of this pool.\n");
+    } else if !pool.shares_nodes() {
         text += "Each new broker needs a node without a broker of this cluster.\n";
     }
     if cluster.spec.paused {

@@ -105,7 +105,9 @@ impl<'a> Draft<'a> {
                 load,
                 is_fixed: p.reassignment.is_some()
                     || p.leader == NO_LEADER
-                    || p.is_manual && !scope.includes_manual,
+                    || p.is_manual
+                        && !scope.includes_manual
+                        && p.replicas.iter().all(|id| image.broker(*id).is_some()),
                 is_resting: scope
                     .resting
                     .contains(&TopicIdPartition { topic_id: topic.id, partition: number }),

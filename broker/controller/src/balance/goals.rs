@@ -53,7 +53,7 @@ impl Goals {
         // Without rates, a move for the counts could overload a broker. A person who asks for it does not want to wait.
         let may_count = self.evens_all_counts || draft.image.usage().has_rates();
         if self.evens_all_counts || may_count && is_uneven(draft, |load| load.replicas) {
-            spread_replicas(draft);
+            spread_replicas(draft, self.evens_all_counts);
         }
         if self.evens_all_counts || returns_to_preferred_leaders(draft) {
             let is_busy = even_out_leader_traffic(draft);
@@ -140,13 +140,14 @@ fn relieve(draft: &mut Draft<'_>, from: BrokerId, goal: Goal) {
     }
 }
 
-/// Evens out the numbers of replicas, with the smallest partitions that do it.
-fn spread_replicas(draft: &mut Draft<'_>) {
+/// Evens out the numbers of replicas, with the smallest partitions that do it. Unless it is to be exact, it leaves the spread of each
+/// topic as it is, and stops within the tolerance.
+fn spread_replicas(draft: &mut Draft<'_>, is_exact: bool) {
     let limit = draft.rate_limit(WRITES, EVEN_PERCENT);
     let mut order =
         Vec::from_iter((0..draft.parts.len()).filter(|at| draft.may_move(*at, Goal::ReplicaCount)));
     order.sort_by_key(|at| draft.parts[*at].load.bytes);
-    for least in COUNT_GAINS {
+    for least in COUNT_GAINS.into_iter().skip(usize::from(!is_exact)) {
         let mut has_moved = true;
         while std::mem::take(&mut has_moved) && !draft.is_full() {
             for &at in &order {
@@ -155,13 +156,19 @@ fn spread_replicas(draft: &mut Draft<'_>) {
                     continue;
                 }
                 let allows = |from, to| {
-                    let writes = WRITES(&draft.load(to)).saturating_add(load.write_rate);
-                    draft.allows(at, from, to) && (load.write_rate == 0 || writes <= limit)
+                    let (source, target) = (draft.load(from), draft.load(to));
+                    (is_exact || source.replicas > target.replicas + 1)
+                        && (load.write_rate == 0 || WRITES(&target).saturating_add(load.write_rate) <= limit)
+                        && draft.allows(at, from, to)
                 };
-                if let Some((from, to)) = draft.layout.best_move((topic, replicas), load.bytes, least, allows)
-                {
-                    draft.move_replica(at, from, to, Goal::ReplicaCount);
-                    has_moved = true;
+                let Some((from, to)) = draft.layout.best_move((topic, replicas), load.bytes, least, allows)
+                else {
+                    continue;
+                };
+                draft.move_replica(at, from, to, Goal::ReplicaCount);
+                has_moved = true;
+                if !is_exact && !is_uneven(draft, |load| load.replicas) {
+                    return;
                 }
             }
         }
@@ -174,41 +181,59 @@ fn can_lead(draft: &Draft<'_>, at: usize, id: BrokerId) -> bool {
     draft.may_change(at) && (p.isr.contains(&id) || !p.replicas.contains(&id))
 }
 
-/// Passes leaderships from busy brokers to less busy ones, the largest first. Returns whether a broker is still too busy.
-///
-/// While one is, all brokers above the mean pass some on, which makes room for its partitions. Each change lowers the sum of the
-/// squares of the brokers' traffic by a margin, so this ends.
+/// Passes leaderships from busy brokers to less busy ones. Returns whether a broker is still too busy.
 fn even_out_leader_traffic(draft: &mut Draft<'_>) -> bool {
     let limit = draft.rate_limit(LEADER_TRAFFIC, BUSY_LEADER_PERCENT);
-    let is_busy = |draft: &Draft<'_>| draft.loads().any(|(_, load)| LEADER_TRAFFIC(&load) > limit);
-    if !draft.image.usage().has_rates() || !is_busy(draft) {
+    let excess = |draft: &Draft<'_>| {
+        draft.loads().map(|(_, load)| LEADER_TRAFFIC(&load).saturating_sub(limit)).sum::<u64>()
+    };
+    if !draft.image.usage().has_rates() || excess(draft) == 0 {
         return false;
     }
     let margin = draft.of_mean(LEADER_TRAFFIC, LEADER_MARGIN_PERCENT).max(1);
+    // A partition that is nearly idle is not worth a new leader.
+    let least = draft.of_mean(LEADER_TRAFFIC, 10) / draft.of_mean(|load| load.leaders, 100).max(1);
     let mut order =
-        Vec::from_iter((0..draft.parts.len()).filter(|at| draft.parts[*at].load.leader_rate() > 0));
+        Vec::from_iter((0..draft.parts.len()).filter(|at| draft.parts[*at].load.leader_rate() > least));
     order.sort_by_key(|at| Reverse(draft.parts[*at].load.leader_rate()));
-    // Brokers near the mean change only if those far above it cannot do without them.
-    for percent in [EVEN_PERCENT, 0] {
-        let (floor, mut has_changed) = (draft.of_mean(LEADER_TRAFFIC, percent), is_busy(draft));
-        while std::mem::take(&mut has_changed) {
-            for &at in &order {
-                let ((topic, replicas), rate) = (&draft.targets[at], draft.parts[at].load.leader_rate());
-                let traffic = |id: &BrokerId| LEADER_TRAFFIC(&draft.load(*id));
-                let Some(now) = replicas.first().map(traffic).filter(|now| *now > floor) else { continue };
-                let others = draft.layout.other_leaders(topic, replicas).into_iter();
-                let best = others.filter(|id| can_lead(draft, at, *id)).min_by_key(traffic);
-                if let Some(to) =
-                    best.filter(|to| traffic(to).saturating_add(rate).saturating_add(margin) <= now)
-                {
-                    draft.assign(at, led_by(to, replicas), Goal::LeaderTraffic);
-                    has_changed = true;
-                }
-            }
-            has_changed &= percent > 0 || is_busy(draft);
+    while !pass_leaders(draft, &order, draft.of_mean(LEADER_TRAFFIC, EVEN_PERCENT), margin).is_empty() {}
+
+    // The other brokers may make room by changes of their own. If that does not help, as with one hot partition, it is undone, or
+    // their leaders would follow each fluctuation.
+    let (before, mut changes) = (excess(draft), Vec::new());
+    while excess(draft) > 0 {
+        match pass_leaders(draft, &order, 0, margin) {
+            none if none.is_empty() => break,
+            more => changes.extend(more),
         }
     }
-    is_busy(draft)
+    if excess(draft) > before.saturating_sub(margin) {
+        changes.into_iter().rev().for_each(|(at, replicas)| draft.assign(at, replicas, Goal::LeaderTraffic));
+    }
+    excess(draft) > 0
+}
+
+/// Goes through these partitions once, and takes their leadership from brokers with more traffic than `floor`. Returns those that
+/// have changed, with their replicas before. Each change lowers the sum of the squares of the brokers' traffic, so the changes end.
+fn pass_leaders(
+    draft: &mut Draft<'_>,
+    order: &[usize],
+    floor: u64,
+    margin: u64,
+) -> Vec<(usize, Vec<BrokerId>)> {
+    let mut changes = Vec::new();
+    for &at in order {
+        let ((topic, replicas), rate) = (&draft.targets[at], draft.parts[at].load.leader_rate());
+        let traffic = |id: &BrokerId| LEADER_TRAFFIC(&draft.load(*id));
+        let Some(now) = replicas.first().map(traffic).filter(|now| *now > floor) else { continue };
+        let others = draft.layout.other_leaders(topic, replicas).into_iter();
+        let best = others.filter(|id| can_lead(draft, at, *id)).min_by_key(traffic);
+        if let Some(to) = best.filter(|to| traffic(to).saturating_add(rate).saturating_add(margin) <= now) {
+            changes.push((at, replicas.clone()));
+            draft.assign(at, led_by(to, replicas), Goal::LeaderTraffic);
+        }
+    }
+    changes
 }
 
 /// Evens out the numbers of preferred leaders. While a broker `is_busy`, only those of idle partitions change.

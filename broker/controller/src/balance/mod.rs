@@ -35,13 +35,13 @@ pub fn balance_interval_ms(image: &MetadataImage) -> i64 {
     setting!("chronik.balance.interval.ms").value(image).parse().unwrap_or(30_000)
 }
 
-/// The plan for `chronik cluster rebalance` and for new brokers: it waits for nothing, and evens out small differences in the
-/// counts, too.
+/// The plan for `chronik cluster rebalance` and for new brokers. It waits for nothing, and begins at the thresholds at which the
+/// advice ends, so that it includes all that is advised.
 pub fn requested_plan(image: &MetadataImage, includes_manual: bool) -> BalancePlan {
     let draft = Draft::new(image, Scope { includes_manual, ..Scope::default() });
     let goals = Goals {
-        full: draft.fuller_than(DISK_LIMIT_PERCENT),
-        busy: draft.writing_more_than(BUSY_PERCENT),
+        full: draft.fuller_than(DISK_TARGET_PERCENT),
+        busy: draft.writing_more_than(EVEN_PERCENT),
         evens_all_counts: true,
     };
     plan(draft, &goals)
@@ -93,7 +93,7 @@ impl Balancer {
             self.observe(&draft, now_ms);
         }
         let mut advice = plan(draft, &self.goals(image, now_ms));
-        let is_waiting = advice.move_count > 0 && advice.moving == 0;
+        let is_waiting = advice.move_count > 0 && (advice.mode != "auto" || advice.moving == 0);
         // A restart of a broker does not end the wait.
         if !advice.is_blocked {
             self.waiting_since_ms = is_waiting.then(|| self.waiting_since_ms.unwrap_or(now_ms));
@@ -174,7 +174,7 @@ pub fn start_moves(
         let Some(topic) = planned_on.topic(&one.topic).and_then(|topic| image.topic_by_id(topic.id)) else {
             continue;
         };
-        let unchanged = topic.partition(one.partition).filter(|p| p.replicas == one.from && !p.is_manual);
+        let unchanged = topic.partition(one.partition).filter(|p| p.replicas == one.from);
         let located = unchanged.map(|p| (&**topic, one.partition, p));
         let change = partition_changes(located.into_iter(), 1, |(topic, _, p)| {
             Some((moving_to(topic, p, one.to.clone()), false))

@@ -196,12 +196,56 @@ fn moves_in_progress_count_in_full_for_a_new_controller_too() {
 }
 
 #[test]
+fn relief_continues_below_the_limit_and_a_requested_plan_includes_it() {
+    let mut model = Model::new(
+        THREE,
+        &[&[(&[1][..], 4, 0); 21][..], &[(&[2][..], 0, 0), (&[3], 0, 0)].repeat(20)].concat(),
+    );
+    model.round();
+    model.catch_up(|_| true);
+    assert_eq!(model.disks()[0], 76);
+    let (advice, requested) = (model.balancer.advise(&model.image, 0), requested_plan(&model.image, false));
+    assert_eq!(
+        [advice, requested].map(|plan| plan.moves.iter().filter(|one| one.goal == Goal::Disk).count()),
+        [2, 2]
+    );
+}
+
+#[test]
 fn leaders_even_out_traffic_without_copying() {
     let (hot, cold): (&[i32], [&[i32]; 2]) = (&[1, 2, 3], [&[2, 3, 1], &[3, 1, 2]]);
     let mut model = Model::new(THREE, &[(hot, 1, 10), (cold[0], 1, 0), (cold[1], 1, 0)].repeat(3));
     let plan = model.balance();
     assert_eq!(Vec::from_iter(plan.brokers.iter().map(|it| it.now.leader_bytes_per_second / MIB)), [10; 3]);
     assert_eq!((model.copied(), plan.obstacles), (0, Vec::new()));
+}
+
+#[test]
+fn one_hot_partition_does_not_make_the_other_leaders_change() {
+    let (second, third): (&[i32], &[i32]) = (&[2, 3, 1], &[3, 2, 1]);
+    let mut model = Model::new(
+        THREE,
+        &[
+            (&[1, 2, 3], 1, 60),
+            (&[1, 2, 3], 1, 0),
+            (second, 1, 4),
+            (second, 1, 4),
+            (third, 1, 1),
+            (third, 1, 1),
+        ],
+    );
+    assert_eq!(model.round().moves, []);
+}
+
+#[test]
+fn advice_evens_out_counts_with_the_smallest_partitions_and_no_further_than_needed() {
+    let sizes = [[0; 15], [2; 15]].concat();
+    let mut model = Model::new(
+        THREE,
+        &Vec::from_iter((0..).zip(sizes).map(|(at, size)| ([&[1][..], &[2]][at % 2], size, 0))),
+    );
+    let plan = model.balance();
+    assert_eq!((plan.brokers[2].now.replicas, model.copied()), (8, 0));
 }
 
 #[test]

@@ -51,6 +51,9 @@ const REFUSED_MS: i64 = 400;
 /// How often preferred leaders that are in sync again get their partitions back.
 const BALANCE_MS: i64 = 10_000;
 
+/// How often a decommission that lacks space looks at all partitions again.
+const STUCK_MOVES_MS: i64 = 10_000;
+
 /// Whether a broker is serving or stopping, as its heartbeats report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
@@ -106,6 +109,8 @@ pub struct Sessions {
     /// Settled partitions that are not led by their first replica.
     moved: BTreeSet<TopicIdPartition>,
     balance_at_ms: i64,
+    /// The offset at which no move could begin, and when to look again if the metadata stays the same.
+    no_moves: Option<(u64, i64)>,
     began_ms: i64,
     reach: Reach,
     /// The brokers that can take over the work of others.
@@ -173,6 +178,7 @@ impl Sessions {
             seen: 0,
             moved: BTreeSet::new(),
             balance_at_ms: now_ms.saturating_add(BALANCE_MS),
+            no_moves: None,
             began_ms: now_ms,
             reach: Reach::default(),
             fit: BTreeSet::new(),
@@ -367,11 +373,14 @@ impl Sessions {
         if !changes.is_empty() {
             return Ok(changes);
         }
-        for step in [evacuate, grow] {
-            let changes = step(image)?;
-            if !changes.is_empty() {
-                return Ok(changes);
+        if self.no_moves.is_none_or(|(offset, until_ms)| offset != image.offset() || now_ms >= until_ms) {
+            for step in [evacuate, grow] {
+                let changes = step(image)?;
+                if !changes.is_empty() {
+                    return Ok(changes);
+                }
             }
+            self.no_moves = Some((image.offset(), now_ms.saturating_add(STUCK_MOVES_MS)));
         }
         self.settle(image);
         if now_ms < self.balance_at_ms || setting!("auto.leader.rebalance.enable").value(image) == "false" {

@@ -26,7 +26,7 @@ pub struct BalancePlan {
     pub obstacles: Vec<String>,
     /// Whether no plan can be made now, as when a broker is down. The first obstacle says why.
     pub is_blocked: bool,
-    /// How long there have been advised moves while none was in progress.
+    /// How long moves have been advised. With `auto`, only the time without a move in progress counts.
     pub waiting_seconds: u64,
 }
 

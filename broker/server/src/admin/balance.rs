@@ -17,7 +17,7 @@ use crate::peer::message::balance::{BalanceRequest, BalanceResponse};
 
 /// Both are parts of other responses, which must not wait long for them.
 const ADVICE_LIMIT: Duration = Duration::from_secs(1);
-const SHORTAGE_LIMIT: Duration = Duration::from_secs(2);
+const SHORTAGE_LIMIT: Duration = Duration::from_secs(3);
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]

@@ -76,6 +76,8 @@ pub struct Progress {
     pub reasons: Vec<String>,
     /// An estimate of the bytes that a decommission still has to move.
     pub bytes_left: u64,
+    /// Why the replicas of a decommission do not fit on the other brokers. It is also one of the `reasons`.
+    pub shortage: Option<String>,
 }
 
 /// Asks the active controller. Afterwards, this broker's metadata is at least as new as the answer.
@@ -165,7 +167,9 @@ pub async fn operate(
         tracing::info!(lease, "the {} of broker {broker_id} is {what}", operation.name());
     }
     let mut progress = progress(broker, broker_id, operation).await.ok_or_else(|| Failure::no_broker(&id))?;
-    progress.reasons.extend(shortage.filter(|_| !progress.done));
+    progress.shortage = shortage.filter(|_| !progress.done);
+    let verdict = if progress.requested { "" } else { "it cannot be decommissioned: " };
+    progress.reasons.extend(progress.shortage.iter().map(|why| format!("{verdict}{why}")));
     Ok(Json(progress))
 }
 
@@ -184,6 +188,7 @@ async fn progress(broker: &Broker, id: BrokerId, operation: Operation) -> Option
         unavoidable: list(remaining.unavoidable),
         reasons: remaining.reasons,
         bytes_left: 0,
+        shortage: None,
     };
     if operation == Operation::Decommission {
         let left = bytes_left(broker, &image, id).await;

@@ -27,7 +27,7 @@ pub use access::{Access, Caller, Denied, TokenError, read_token};
 use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
 use axum::extract::{ConnectInfo, Path, RawQuery, Request, State};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -214,10 +214,13 @@ fn for_broker<T>(id: &str, of: impl FnOnce(BrokerId) -> Option<T>) -> Result<Jso
 async fn pre_restart(
     State(admin): State<Arc<Admin>>,
     Path(id): Path<String>,
+    uri: Uri,
 ) -> Result<Json<PreRestartResponse>, Failure> {
     let broker = admin.started()?;
+    let id = id.parse::<i32>().map(BrokerId).map_err(|_| Failure::no_broker(&id))?;
+    let with = restart::stopping_with(&uri)?;
     let quorum = broker.metadata.quorum().await;
-    for_broker(&id, |id| PreRestartResponse::of(broker, &quorum, id, admin.health.waiting_for()))
+    PreRestartResponse::of(broker, &quorum, id, with, admin.health.waiting_for()).map(Json)
 }
 
 async fn post_restart(

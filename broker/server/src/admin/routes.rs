@@ -15,14 +15,13 @@ use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Value, json};
 
 use super::give_up::{GiveUpRequest, GiveUpResponse, give_up};
-use super::link;
 use super::maintenance::{self, LeaseHolder, LeaseResponse, Progress};
 use super::recopy::{RecopyResponse, recopy};
 use super::status::{Status, status};
 use super::tier::{self, TierStatus, TieredPartition, UndeleteRequest};
 use super::{
     Admin, CONFIG_BYTES_MAX, Cluster, ConfigCheck, DiskLossResponse, Failure, Identity, PostRestartResponse,
-    PreRestartResponse,
+    PreRestartResponse, link,
 };
 
 type Method = (&'static str, MethodFilter);
@@ -51,7 +50,10 @@ pub fn v1() -> Router<Arc<Admin>> {
         &of_broker("pre-restart"),
         super::pre_restart,
         "Check whether a broker can be stopped now",
-    );
+    )["parameters"] = json!([
+        { "name": "id", "in": "path", "required": true, "description": "The broker's id", "schema": { "type": "integer" } },
+        { "name": "with", "in": "query", "description": "The ids of brokers that stop at the same time, separated by commas", "schema": { "type": "string" } },
+    ]);
     api.add::<PostRestartResponse, _>(
         GET,
         &of_broker("post-restart"),

@@ -175,6 +175,9 @@ async fn restart_checks_are_made_per_broker() {
     let back = ask(address, &before("1/post-restart")).await;
     let want = "{\"brokerId\":1,\"caughtUp\":true,\"percent\":100.0,\"waitingFor\":[]}";
     assert!(back.ends_with(want), "{back}");
+    assert!(ask(address, &before("1/pre-restart?with=1")).await.ends_with("\"with\":[1]}"));
+    assert!(ask(address, &before("1/pre-restart?with=1,x")).await.starts_with("HTTP/1.1 400"));
+    assert!(ask(address, &before("1/pre-restart?with=1,9")).await.starts_with("HTTP/1.1 404"));
     for nobody in ["9/pre-restart", "9/post-restart", "x/pre-restart", "-1/pre-restart"] {
         let answer = ask(address, &before(nobody)).await;
         assert!(answer.starts_with("HTTP/1.1 404") && answer.contains("registered"), "{answer}");

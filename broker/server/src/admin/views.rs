@@ -94,6 +94,8 @@ pub struct ClusterBroker {
     #[serde(default)]
     pub replicas: usize,
     pub rack: Option<String>,
+    /// Its machine (`chronik.placement.node`), if it has started at feature level 11 or later.
+    pub node: Option<String>,
     pub disk_uuid: String,
     /// `NAME://host:port` of each advertised listener.
     pub listeners: Vec<String>,
@@ -172,6 +174,7 @@ impl Cluster {
             voter: broker.metadata.votes(b.disk_uuid),
             replicas: replicas.get(&b.broker_id).copied().unwrap_or(0),
             rack: b.rack.clone(),
+            node: b.node().map(str::to_string),
             disk_uuid: b.disk_uuid.to_string(),
             listeners: b.listeners.iter().map(|l| format!("{}://{}:{}", l.name, l.host, l.port)).collect(),
         });

@@ -28,7 +28,7 @@ use crate::peer::{PeerRequest, PeerResponse};
 use crate::quorum::MetadataStore;
 
 /// How long a broker may take for its report.
-const REPORT_LIMIT: Duration = Duration::from_secs(3);
+const REPORT_LIMIT: Duration = Duration::from_secs(2);
 /// How long the active controller may take for a plan.
 const PLAN_LIMIT: Duration = Duration::from_secs(9);
 

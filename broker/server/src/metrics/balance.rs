@@ -25,7 +25,7 @@ impl BalanceMetrics {
         );
         registry.register(
             "balance_advice_waiting_seconds",
-            "How long moves have been advised while none was in progress",
+            "How long advised moves have been waiting",
             all.advice_waiting_seconds.clone(),
         );
         registry.register("balance_moves", "Moves of replicas that balancing has started", all.moves.clone());

@@ -25,19 +25,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
+pub use audit::AuditMetrics;
+pub use balance::BalanceMetrics;
 use chronik_core::metadata::MetadataImage;
 use chronik_storage::lock;
 use chronik_storage::metrics::{Histogram, Labels, StorageMetrics};
 use chronik_storage::wal::ChosenMode;
-use prometheus_client::encoding::text::{encode_eof, encode_registry};
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::metrics::info::Info;
-use prometheus_client::registry::Registry;
-
-pub use audit::AuditMetrics;
-pub use balance::BalanceMetrics;
 pub use clients::ClientMetrics;
 pub use groups::GroupMetrics;
 pub use lag::Lags;
@@ -45,6 +38,12 @@ pub use link::{LinkMetrics, LinkSeries};
 use live_info::LiveInfo;
 pub use loading::LoadMetrics;
 pub use peers::{PeerMetrics, Sent};
+use prometheus_client::encoding::text::{encode_eof, encode_registry};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::info::Info;
+use prometheus_client::registry::Registry;
 pub use quotas::QuotaMetrics;
 pub use share::ShareMetrics;
 pub use tier::{TierMetrics, TierReport};
@@ -401,8 +400,9 @@ fn sum<C>(counts: &[C], of: fn(&C) -> usize) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use chronik_storage::wal::FlushMode;
+
+    use super::*;
 
     #[test]
     fn everything_has_a_name_and_counts() {

@@ -8,9 +8,8 @@ mod wal;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use prometheus_client::registry::Registry;
-
 pub use histogram::{Bucket, Histogram};
+use prometheus_client::registry::Registry;
 pub use traffic::{ReplicaTraffic, Traffic, TrafficByTopic};
 pub use upkeep::{CleanerMetrics, ScrubMetrics};
 pub use wal::{ProduceStages, ProfileMetrics, WalMetrics};

@@ -101,6 +101,8 @@ pub struct ClusterBroker {
     #[serde(default)]
     pub voter: bool,
     pub rack: Option<String>,
+    /// The node that it has registered. `None` if it has started below feature level 11.
+    pub node: Option<String>,
     /// The number of partitions with a replica on this broker. Older versions report neither this nor `voter`.
     pub replicas: Option<i64>,
 }
@@ -136,6 +138,9 @@ pub struct SafetyCheck {
     pub blocking_count: u64,
     #[serde(default)]
     pub unavoidable_count: u64,
+    /// The brokers that were checked together with this one.
+    #[serde(default)]
+    pub with: Vec<i32>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]

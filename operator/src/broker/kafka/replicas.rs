@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use chronik_client::{Move, Placed, Placement, Plan, Refusal, ResponseError};
+use chronik_client::{Move, Placed, Placement, Plan, Refusal, ResponseError, Survey};
 
 use super::{CHANGE_TIMEOUT, Kafka, KafkaError, READ_TIMEOUT, SURVEY_TIMEOUT, call, number};
 
@@ -77,7 +77,8 @@ impl Kafka {
     /// Begins the moves that give a topic `factor` replicas, and returns how many. Moves that keep the replication factor
     /// are left alone.
     pub async fn resize(&mut self, topic: &str, factor: i32) -> Result<i32, KafkaError> {
-        let moves = resizing(&self.placement().await?, topic, factor.unsigned_abs() as usize)?;
+        let survey = call(&self.metrics, "placement", SURVEY_TIMEOUT, self.client.survey()).await?;
+        let moves = resizing(&survey, topic, factor.unsigned_abs() as usize)?;
         match self.reassign(&moves).await {
             // A move was completed before it could be cancelled. The next look at the topic shows that.
             Err(error) if error.is(ResponseError::NoReassignmentInProgress) => {}
@@ -126,14 +127,15 @@ fn growing(placement: &Placement, least_factors: &[(&str, usize)]) -> Vec<Move> 
 }
 
 /// The moves that give a topic `factor` replicas.
-fn resizing(placement: &Placement, topic: &str, factor: usize) -> Result<Vec<Move>, Refusal> {
+fn resizing(survey: &Survey, topic: &str, factor: usize) -> Result<Vec<Move>, Refusal> {
+    let placement = &survey.placement;
     let is_wrong =
         |p: &Placed| p.topic == topic && p.replicas.len() != factor && (!p.is_moving || is_resizing(p));
-    let plan = placement.resized(factor, |p| is_wrong(p) && p.factor_before != factor).map_err(|_| {
+    let plan = survey.resized(factor, |p| is_wrong(p) && p.factor_before != factor).map_err(|shortage| {
         Refusal {
         what: format!("change the replicas of {topic}"),
         code: ResponseError::InvalidReplicationFactor.code(),
-        message: placement.rack_shortage(factor).or_else(|| Some(format!(
+        message: shortage.why.or_else(|| Some(format!(
             "{factor} replicas need as many brokers that run and are not cordoned, but the cluster has {}",
             placement.usable()
         ))),
@@ -179,18 +181,33 @@ mod tests {
         let mut placement = placement(&[(0, true); 3], &[("t", 1), ("t", 1), ("t", 3), ("t", 2), ("u", 1)]);
         placement.partitions[1].is_moving = true;
         (placement.partitions[2].is_moving, placement.partitions[2].factor_before) = (true, 2);
-        let moves =
-            resizing(&placement, "t", 2).unwrap().into_iter().map(|one| (one.partition, one.replicas));
+        let moves = resizing(&Survey::from(placement.clone()), "t", 2)
+            .unwrap()
+            .into_iter()
+            .map(|one| (one.partition, one.replicas));
         assert_eq!(Vec::from_iter(moves), [(0, Some(vec![0, 2])), (2, None)]);
-        assert!(resizing(&placement, "t", 4).unwrap_err().to_string().contains("the cluster has 3"));
+        assert!(
+            resizing(&Survey::from(placement.clone()), "t", 4)
+                .unwrap_err()
+                .to_string()
+                .contains("the cluster has 3")
+        );
     }
 
     #[test]
     fn resizing_waits_for_the_only_broker_of_a_rack() {
         let mut placement = placement(&[(0, true), (0, true), (1, true), (2, false)], &[("t", 1)]);
-        assert!(resizing(&placement, "t", 3).is_ok(), "a cordoned one is not waited for");
+        assert!(
+            resizing(&Survey::from(placement.clone()), "t", 3).is_ok(),
+            "a cordoned one is not waited for"
+        );
         placement.stopped = vec![3];
-        assert!(resizing(&placement, "t", 3).unwrap_err().to_string().contains("would share a rack"));
+        assert!(
+            resizing(&Survey::from(placement.clone()), "t", 3)
+                .unwrap_err()
+                .to_string()
+                .contains("would share a rack")
+        );
     }
 
     #[test]

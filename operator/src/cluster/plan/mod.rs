@@ -18,7 +18,7 @@ mod tests;
 
 use chronik_client::Move;
 pub use eviction::{disruptable, released_pods, why_not_stop};
-pub use input::{Broker, Claim, ConfigVerdict, Input, Lease, LostNode, Spread, Wanted};
+pub use input::{Broker, Claim, ConfigVerdict, Input, Lease, LostNode, Space, Spread, Wanted};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 pub use roll::Delete;
 pub use waiting::list_partitions;
@@ -55,8 +55,17 @@ pub enum Action {
     },
     RaiseFeatureLevel(u16),
     Rebalance(Vec<Move>),
+    /// Begin the moves of the brokers' plan, and record on the data claims of the new brokers how many plans are used up.
+    FollowPlan {
+        moves: Vec<Move>,
+        claims: Vec<Claim>,
+        plans_used: u32,
+    },
     /// Record on these data claims that their brokers have their share.
-    FinishJoining(Vec<Claim>),
+    FinishJoining {
+        claims: Vec<Claim>,
+        obstacles: Vec<String>,
+    },
     SetVoter(bool),
 }
 
@@ -89,11 +98,15 @@ impl Action {
                 "FeatureLevelRaised",
                 format!("raising the feature level to {level}, which is needed to reassign replicas"),
             ),
-            Action::Rebalance(moves) => (
+            Action::Rebalance(moves) | Action::FollowPlan { moves, .. } => (
                 "Rebalancing",
                 format!("reassigning replicas or preferred leaders of {} partitions", moves.len()),
             ),
-            Action::FinishJoining(_) => {
+            Action::FinishJoining { obstacles, .. } if !obstacles.is_empty() => (
+                "RebalanceEnded",
+                format!("no more partitions are moved for the new brokers: {}", obstacles.join(" ")),
+            ),
+            Action::FinishJoining { .. } => {
                 ("Balanced", "the partitions are spread over all brokers".to_string())
             }
             Action::SetVoter(true) => {
@@ -125,7 +138,9 @@ impl Decision {
         match self {
             Decision::Nothing | Decision::Wait(_) => false,
             Decision::Delete(delete) => !delete.forced && delete.cause != Cause::Broken,
-            Decision::Act(action, _) => !matches!(action, Action::AcquireLease | Action::FinishJoining(_)),
+            Decision::Act(action, _) => {
+                !matches!(action, Action::AcquireLease | Action::FinishJoining { .. })
+            }
         }
     }
 

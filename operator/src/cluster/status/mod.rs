@@ -262,7 +262,13 @@ fn degraded(problems: &[Problem]) -> (bool, Why) {
 }
 
 fn config_applied(input: &Input<'_>) -> (bool, Why) {
+    let awaits_level = super::desired::settings::awaits_level(&input.cluster.spec, input.facts);
     match input.live {
+        live::Outcome::Applied { .. } if awaits_level => {
+            let why =
+                "balance is applied when the brokers are upgraded and `chronik cluster upgrade` has run";
+            (false, ("FeatureLevelTooLow", why.to_string()))
+        }
         live::Outcome::Applied { .. } if tier::awaits_store(&input.cluster.spec, input.facts) => (
             false,
             ("Rolling", "allTopics is applied when all brokers have restarted with the tier".to_string()),

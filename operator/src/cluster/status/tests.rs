@@ -634,6 +634,16 @@ fn a_cluster_is_available_while_the_others_can_do_without_a_broker() {
 }
 
 #[test]
+fn balancing_that_waits_for_the_feature_level_is_reported() {
+    let mut scenario = healthy();
+    scenario.cluster.spec.balance = Some(crate::crd::cluster::Balance::Auto);
+    for (level, expected) in [(10, ("False", "FeatureLevelTooLow")), (11, ("True", "Applied"))] {
+        scenario.facts.answers.get_mut(&0).unwrap().cluster.as_mut().unwrap().feature_level = level;
+        assert_eq!(reason(&scenario.status(), "ConfigApplied"), expected);
+    }
+}
+
+#[test]
 fn a_blocked_operation_needs_a_person_and_a_scheduled_one_does_not() {
     let status = |kind, step| {
         let operation = Operation { kind, step, ..Operation::default() };

@@ -82,6 +82,7 @@ fn input<'a>(brokers: &'a [Broker], config_verdict: &'a ConfigVerdict) -> Input<
         has_quorum: true,
         widest_topic: Some(Ok(Some(("orders".into(), 3)))),
         spread: None,
+        space: None,
     }
 }
 

@@ -275,7 +275,7 @@ impl World {
         Spread {
             moves: uneven.map(|n| Move { topic: "t".into(), partition: n as i32, replicas: None }).collect(),
             moving: self.partitions.iter().filter(|p| p.replicas != p.target).count() as u64,
-            bytes_left: 0,
+            ..Spread::default()
         }
     }
 
@@ -363,13 +363,13 @@ impl World {
                 }
                 self.delete_claims(id, &part(claims))?;
             }
-            Action::Rebalance(_) => {
+            Action::Rebalance(_) | Action::FollowPlan { .. } => {
                 for (n, p) in self.partitions.iter_mut().enumerate() {
                     p.target = even(n, self.replicas);
                     p.replicas.extend(&p.target);
                 }
             }
-            Action::FinishJoining(_) => self.slots.iter_mut().for_each(|slot| slot.needs_share = false),
+            Action::FinishJoining { .. } => self.slots.iter_mut().for_each(|slot| slot.needs_share = false),
             Action::RaiseFeatureLevel(_) | Action::SetVoter(_) => {
                 return Err(format!("{action:?} without need"));
             }
