@@ -38,6 +38,28 @@ async fn a_full_disk_gives_up_uploaded_segments_as_a_follower_and_as_the_leader(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_move_copies_all_records_if_the_store_is_lost() -> Result<()> {
+    let store = tempfile::tempdir()?;
+    let mut cluster = Cluster::new(2, &settings(store.path(), ""))?;
+    cluster.expect("topics create t -p 1 -r 1 --config remote.storage.enable=true", "t").await?;
+    cluster.move_to("t", 0, &[2]).await?;
+    let mut client = cluster.client().await?;
+    for _ in 0..3 {
+        eventually(async || produce(&mut client, "t", &[(now_ms(), b"k", Some(b"v"))]).await).await?;
+    }
+    await_recovery_point(&store).await?;
+    (1..=2).for_each(|id| cluster.kill(id));
+    std::fs::remove_dir_all(store.path())?;
+    std::fs::create_dir(store.path())?;
+    (1..=2).try_for_each(|id| cluster.start(id))?;
+    cluster.move_to("t", 0, &[1]).await?;
+    let mut client = cluster.client().await?;
+    ensure!(eventually(async || read(&mut client, "t", 0).await).await?.len() >= 3);
+    ensure!(client.local_start("t", 0).await? == 0);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn damage_is_repaired_from_the_tier_or_left_out_of_it() -> Result<()> {
     let (store, mut cluster, mut client) = start(1, "chronik.tier.all.topics: true").await?;
     for (name, policy) in [("plain", "delete"), ("keys", "compact"), ("both", "delete")] {

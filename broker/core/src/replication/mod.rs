@@ -131,7 +131,17 @@ pub enum RestartReason {
 impl FetchResult {
     /// The response to a follower whose log does not diverge. `batches` must be read before this call, at the offset
     /// that [`Leader::fetched`] has returned. If the log has changed since the read, the follower then learns of it.
-    pub fn records(to: &Fetch, batches: Bytes, log: &PartitionLog, feature_level: u16) -> FetchResult {
+    ///
+    /// A new replica begins at the tier's end only if the store `is_verified`. Otherwise the leader's records may be the last
+    /// copies, which a reassignment would delete.
+    pub fn records(
+        to: &Fetch,
+        batches: Bytes,
+        log: &PartitionLog,
+        feature_level: u16,
+        is_verified: bool,
+    ) -> FetchResult {
+        let tiered_end = log.tiered_end().filter(|_| is_verified);
         let (log_start, removals) = (log.log_start(), log.removals());
         // The log may start within a batch.
         let first = BatchHeader::parse(&batches).ok().map(|first| first.base_offset);
@@ -145,7 +155,7 @@ impl FetchResult {
             _ if to.flushed < 0 => Some(RestartReason::Incomplete),
             Some(known_from) => Some(RestartReason::Unproven { known_from }),
             None if lacks_deleted => Some(RestartReason::Deleted),
-            None if to.from == 0 && log.tiered_end().is_some() => Some(RestartReason::Deleted),
+            None if to.from == 0 && tiered_end.is_some() => Some(RestartReason::Deleted),
             None if removals.exact_from > to.from && to.copy_of != Some(removals.id) => {
                 Some(RestartReason::Compacted)
             }
@@ -154,9 +164,9 @@ impl FetchResult {
         let Some(why) = why else {
             return FetchResult::bounds(log.leader_epochs().mark_starts(batches, to.from), log);
         };
-        let begins = log.tiered_end().unwrap_or(begins.min(log_start));
+        let begins = tiered_end.unwrap_or(begins.min(log_start));
         let mut state = log.start_state(begins, feature_level);
-        plant!(TieredReplicaWithoutProducers if log.tiered_end().is_some() => state.producers.clear());
+        plant!(TieredReplicaWithoutProducers if tiered_end.is_some() => state.producers.clear());
         FetchResult::Deleted { begins, restart: Some(Box::new(Restart { why, state })) }
     }
 

@@ -115,7 +115,7 @@ impl Node {
                 Ok(from) => {
                     let next = at.batches.iter().filter(|batch| offset_of(batch) >= from);
                     let batches = next.take(2).flatten().copied().collect::<Vec<u8>>();
-                    FetchResult::records(&fetch, batches.into(), at.log(), FEATURE_LEVEL)
+                    FetchResult::records(&fetch, batches.into(), at.log(), FEATURE_LEVEL, true)
                 }
                 Err(found) => found,
             };
@@ -451,14 +451,14 @@ fn deleted_records_are_not_waited_for() {
     let to = fetch(2, 4, 4);
     assert_eq!(leader.fetched(BrokerId(3), &to, node.log(), 0), Some(Ok(6)));
     let sixth = || Bytes::from(node.batches[6].clone());
-    let deleted = FetchResult::records(&to, sixth(), node.log(), FEATURE_LEVEL);
+    let deleted = FetchResult::records(&to, sixth(), node.log(), FEATURE_LEVEL, true);
     assert_eq!(deleted, FetchResult::Deleted { begins: 6, restart: None });
     assert!(matches!(
-        FetchResult::records(&fetch(2, 6, 6), sixth(), node.log(), FEATURE_LEVEL),
+        FetchResult::records(&fetch(2, 6, 6), sixth(), node.log(), FEATURE_LEVEL, true),
         FetchResult::Records { .. }
     ));
     assert_eq!(
-        FetchResult::records(&to, Bytes::new(), node.log(), FEATURE_LEVEL),
+        FetchResult::records(&to, Bytes::new(), node.log(), FEATURE_LEVEL, true),
         deleted,
         "nothing is left"
     );

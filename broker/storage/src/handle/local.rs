@@ -138,7 +138,7 @@ impl PartitionHandle for Partition {
     }
 
     fn footprint(&self) -> Footprint {
-        let is_verified = self.disk.tier().is_some_and(|tier| tier.is_verified());
+        let is_verified = self.has_verified_store();
         let limit =
             self.state_if_matched().filter(|_| is_verified).and_then(|state| self.evictable_end(&state));
         let (segment_bytes, evictable_bytes) = {

@@ -56,7 +56,7 @@ fn a_copy_in_progress_continues_only_while_nothing_more_is_removed() {
     let mut leader = node.lead_all(2, &[1]);
     let copying = Fetch { high_watermark: Some(2), copy_of: Some(77), ..fetch(2, 2, 2) };
     assert!(matches!(
-        FetchResult::records(&copying, Bytes::new(), node.log(), FEATURE_LEVEL),
+        FetchResult::records(&copying, Bytes::new(), node.log(), FEATURE_LEVEL, true),
         FetchResult::Records { .. }
     ));
     report(&mut leader, &node, 2, copying);
@@ -64,7 +64,7 @@ fn a_copy_in_progress_continues_only_while_nothing_more_is_removed() {
     // A marker below the last removal, of a transaction whose records the copy has.
     node.replica.log.removed_below(4, 78);
     assert!(matches!(
-        FetchResult::records(&copying, Bytes::new(), node.log(), FEATURE_LEVEL),
+        FetchResult::records(&copying, Bytes::new(), node.log(), FEATURE_LEVEL, true),
         FetchResult::Deleted { begins: 0, .. }
     ));
 }

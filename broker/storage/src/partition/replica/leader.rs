@@ -90,9 +90,10 @@ impl Partition {
     /// The answer to a follower, with the records that were read for it. `None` if this broker was deposed meanwhile: its high
     /// watermark is that of another leader's log then.
     pub fn found(&self, to: &Fetch, batches: Bytes) -> Option<FetchResult> {
+        let is_verified = self.has_verified_store();
         let (level, state) = (self.disk.live.load().feature_level, self.state());
         (state.log.leading() == Some(to.leader_epoch))
-            .then(|| FetchResult::records(to, batches, &state.log, level))
+            .then(|| FetchResult::records(to, batches, &state.log, level, is_verified))
     }
 
     /// Whether there are records for followers from `offset` on.

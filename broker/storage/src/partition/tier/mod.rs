@@ -70,6 +70,11 @@ impl Partition {
         self.state().log.tier().cloned()
     }
 
+    /// Whether the partition uses the tier, and its store [is verified](Tier::is_verified).
+    pub(crate) fn has_verified_store(&self) -> bool {
+        self.uses_tier.load(Ordering::Relaxed) && self.disk.tier().is_some_and(|tier| tier.is_verified())
+    }
+
     pub(crate) fn set_tier(&self, tier: Option<Arc<TierState>>) {
         self.uses_tier.store(tier.is_some(), Ordering::Relaxed);
         self.state().log.set_tier(tier);
