@@ -68,6 +68,17 @@ spec:
                     - acl
                     type: string
                 type: object
+              balance:
+                description: |-
+                  Balancing of disks and traffic: the setting `chronik.balance`. Advise: the brokers propose moves, which
+                  `kubectl chronik rebalance` shows. Auto: they also start them. Applied without a restart. Default: Advise.
+                enum:
+                - Disabled
+                - Advise
+                - Auto
+                - null
+                nullable: true
+                type: string
               certificates:
                 description: The certificates that the operator issues.
                 nullable: true
@@ -1005,13 +1016,22 @@ spec:
                           type: object
                       type: object
                     antiAffinity:
-                      description: 'Whether brokers of the cluster must run on different nodes, or only should. Default: Required.'
+                      description: |-
+                        Whether brokers of the cluster must run on different nodes, or only should. Default: Required, unless
+                        `brokersPerNode` is set.
                       enum:
                       - Required
                       - Preferred
                       - null
                       nullable: true
                       type: string
+                    brokersPerNode:
+                      description: 'For nodes with several disks: the most brokers of this pool on one node. They are spread evenly over the nodes.'
+                      format: int32
+                      maximum: 64.0
+                      minimum: 1.0
+                      nullable: true
+                      type: integer
                     firstBrokerId:
                       default: 0
                       description: Broker id of the first broker; the others are numbered consecutively. Immutable.
@@ -3143,6 +3163,8 @@ spec:
                     rule: '!has(self.resources) || !has(self.resources.claims)'
                   - message: 'the roles of a pool cannot change: add another pool, and scale this one to 0'
                     rule: '[''broker'', ''controller''].all(r, (!has(self.roles) || r in self.roles) == (!has(oldSelf.roles) || r in oldSelf.roles))'
+                  - message: 'brokersPerNode lets brokers share nodes: remove antiAffinity'
+                    rule: '!has(self.brokersPerNode) || !has(self.antiAffinity) || self.antiAffinity == ''Preferred'''
                 maxItems: 8
                 minItems: 1
                 type: array
@@ -3464,6 +3486,9 @@ spec:
               rule: '!(has(self.restoreFrom) || has(self.restoreChoice)) || has(self.tier)'
             - message: 'restoreAt needs restoreFrom or restoreChoice: Newest, and restoreChoice: Exact needs restoreFrom'
               rule: 'has(self.restoreFrom) || (has(self.restoreChoice) ? self.restoreChoice == ''Newest'' : !has(self.restoreAt))'
+            - fieldPath: .config
+              message: 'chronik.balance cannot be set in config: use balance'
+              rule: '!has(dyn(self).config) || [''chronik.balance''].all(k, !dyn(self).config[?k].hasValue())'
           status:
             default:
               observedGeneration: -1

@@ -100,6 +100,17 @@ spec:
                   object then waits. Only false ends the protection: if the field is not set, the operator leaves it as it is.
                 nullable: true
                 type: boolean
+              leaderRacks:
+                description: |-
+                  The racks that the leaders should be in, such as the zones of the clients: the setting `chronik.leader.racks`. If no replica
+                  there can lead, another one does. An empty list removes the setting. If not set, `config` decides.
+                items:
+                  maxLength: 63
+                  pattern: ^[-A-Za-z0-9_.]+$
+                  type: string
+                maxItems: 16
+                nullable: true
+                type: array
               minInSyncReplicas:
                 description: |-
                   Number of replicas that must be in sync for writes with `acks=all`: the setting `min.insync.replicas`. It is raised only
@@ -166,6 +177,8 @@ spec:
               rule: '!has(self.minInSyncReplicas) || !has(dyn(self).config) || [''min.insync.replicas''].all(k, !dyn(self).config[?k].hasValue())'
             - message: set either tiered or remote.storage.enable in config, not both
               rule: '!has(self.tiered) || !has(dyn(self).config) || [''remote.storage.enable''].all(k, !dyn(self).config[?k].hasValue())'
+            - message: set either leaderRacks or chronik.leader.racks in config, not both
+              rule: '!has(self.leaderRacks) || !has(dyn(self).config) || [''chronik.leader.racks''].all(k, !dyn(self).config[?k].hasValue())'
             - fieldPath: .config
               message: the WAL profile must be set by walProfile
               rule: '!has(dyn(self).config) || [''chronik.wal.profile''].all(k, !dyn(self).config[?k].hasValue())'

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_core::balance::{Disk, LEADER_RACKS};
+use chronik_core::balance::{DISK_LIMIT_PERCENT, Disk, LEADER_RACKS};
 use chronik_core::controller::Layout;
 use chronik_core::metadata::config::tier;
 use chronik_protocol::ids::BrokerId;
@@ -64,11 +64,26 @@ impl Survey {
         factor: usize,
         is_selected: impl Fn(&Placed) -> bool,
     ) -> Result<Plan<'_>, Shortage<'_>> {
-        let bytes = |p: &Placed| match self.tiered.contains(&p.topic) {
-            true => 0,
-            false => self.sizes.largest(&p.topic, p.partition).unwrap_or(0),
-        };
-        self.placement.resized_in(self.layout(), factor, is_selected, bytes)
+        self.placement.resized_in(self.layout(), factor, is_selected, |p| self.bytes(p))
+    }
+
+    fn bytes(&self, p: &Placed) -> u64 {
+        self.sizes.largest(&p.topic, p.partition).filter(|_| !self.tiered.contains(&p.topic)).unwrap_or(0)
+    }
+
+    /// A broker whose disk a plan would fill above 80%, with the bytes that it would use and its capacity.
+    pub fn overfilled(&self, plan: &Plan<'_>) -> Option<(BrokerId, u64, u64)> {
+        let mut disks = self.disks();
+        for (p, target) in plan.iter().filter(|(p, _)| self.bytes(p) > 0) {
+            for id in target.iter().filter(|id| !p.replicas.contains(id)) {
+                let Some(disk) = disks.get_mut(id) else { continue };
+                disk.used_bytes = disk.used_bytes.saturating_add(self.bytes(p));
+                if !disk.fits(0, DISK_LIMIT_PERCENT) {
+                    return Some((*id, disk.used_bytes, disk.capacity_bytes));
+                }
+            }
+        }
+        None
     }
 
     /// Like [`Placement::spread`], which goes by counts, within the limits of nodes and leader racks.
@@ -231,6 +246,14 @@ mod tests {
         let moving = &mut full.placement.partitions[1];
         (moving.is_moving, moving.replicas) = (true, vec![BrokerId(3)]);
         assert_eq!(added(&full), Err(why));
+    }
+
+    #[test]
+    fn a_plan_by_counts_that_overfills_a_disk_is_recognized() {
+        for (free, expected) in [(500, None), (499, Some((BrokerId(2), 400, 499)))] {
+            let uneven = survey(&[("a", "", 100), ("a", "", free)], &[400, 400]);
+            assert_eq!(uneven.overfilled(&uneven.spread()), expected);
+        }
     }
 
     #[test]

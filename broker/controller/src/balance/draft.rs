@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core::balance::{BrokerLoad, DISK_TARGET_PERCENT, Goal, PartitionLoad};
 use chronik_core::controller::{Assignment, Layout};
+use chronik_core::metadata::config::{ConfigSource, broker_values};
 use chronik_core::metadata::image::NO_LEADER;
-use chronik_core::metadata::{MetadataImage, PartitionImage};
+use chronik_core::metadata::{ConfigResource, MetadataImage, PartitionImage};
 use chronik_core::setting;
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 
@@ -46,6 +47,7 @@ pub struct Member {
     moves: u64,
     /// The writes to the partitions that it has to copy.
     incoming_rate: u64,
+    incoming_rate_max: u64,
 }
 
 /// Adds a replica to a broker's load.
@@ -61,6 +63,17 @@ fn change(sum: &mut BrokerLoad, load: PartitionLoad, leads: bool, by: fn(u64, u6
         sum.leader_bytes_per_second = by(sum.leader_bytes_per_second, load.leader_rate());
         sum.leaders = by(sum.leaders, 1);
     }
+}
+
+/// The rate at which a broker copies new replicas. A value in its own configuration file is not known here.
+pub fn throttle(image: &MetadataImage, id: BrokerId) -> u64 {
+    let setting = setting!("chronik.reassignment.bytes.per.second");
+    let own = image.config(&ConfigResource::Broker(id)).and_then(|settings| settings.get(setting.name));
+    let shared = broker_values(image, setting).find(|(_, source)| *source != ConfigSource::DynamicBroker);
+    own.map(String::as_str)
+        .or(shared.map(|(value, _)| value))
+        .and_then(|value| value.parse().ok())
+        .unwrap_or(u64::MAX)
 }
 
 pub struct Draft<'a> {
@@ -79,14 +92,18 @@ pub struct Draft<'a> {
     sharing: u64,
     /// `chronik.balance.traffic.min.bytes.per.second`
     least_rate: u64,
-    /// `chronik.reassignment.bytes.per.second`
-    pub throttle: u64,
+    /// The brokers whose new replicas are written faster than their throttle, with that rate. These moves free no space.
+    pub overloaded: BTreeMap<BrokerId, u64>,
     moves_per_broker: Option<u64>,
 }
 
 impl<'a> Draft<'a> {
     pub fn new(image: &'a MetadataImage, scope: Scope) -> Draft<'a> {
-        let mut members = BTreeMap::from_iter(image.brokers().keys().map(|id| (*id, Member::default())));
+        let member = |id| Member {
+            incoming_rate_max: throttle(image, id).saturating_mul(THROTTLE_PERCENT) / 100,
+            ..Member::default()
+        };
+        let mut members = BTreeMap::from_iter(image.brokers().keys().map(|id| (*id, member(*id))));
         let (mut parts, mut targets, mut total) = (Vec::new(), Vec::new(), BrokerLoad::default());
         for (topic, number, p) in all_partitions(image) {
             let load = image.usage().load(topic.id, number);
@@ -94,7 +111,7 @@ impl<'a> Draft<'a> {
                 add(&mut members.entry(*id).or_default().load, load, at == 0);
                 add(&mut total, load, at == 0);
             }
-            for id in p.adding().chain(p.removing()) {
+            for id in p.adding() {
                 let member = members.entry(id).or_default();
                 member.moves += 1;
                 member.incoming_rate += if p.isr.contains(&id) { 0 } else { load.write_rate };
@@ -114,6 +131,18 @@ impl<'a> Draft<'a> {
             });
             targets.push((&*topic.name, p.target().to_vec()));
         }
+        let incoming = members.iter().map(|(id, member)| (*id, member.incoming_rate));
+        let overloaded = BTreeMap::from_iter(incoming.filter(|(id, rate)| *rate > throttle(image, *id)));
+        for Part { state, load, .. } in parts.iter().filter(|part| part.state.reassignment.is_some()) {
+            let is_stuck = state.adding().any(|id| overloaded.contains_key(&id) && !state.isr.contains(&id));
+            for id in state.removing() {
+                let source = members.entry(id).or_default();
+                match is_stuck {
+                    true => source.load.disk_bytes += load.bytes,
+                    false => source.moves += 1,
+                }
+            }
+        }
         Draft {
             image,
             layout: layout(image),
@@ -127,10 +156,7 @@ impl<'a> Draft<'a> {
                 .value(image)
                 .parse()
                 .unwrap_or(0),
-            throttle: setting!("chronik.reassignment.bytes.per.second")
-                .value(image)
-                .parse()
-                .unwrap_or(u64::MAX),
+            overloaded,
             moves_per_broker: scope.moves_per_broker,
         }
     }
@@ -200,9 +226,9 @@ impl<'a> Draft<'a> {
             }
     }
 
-    /// The most writes that the new replicas of one broker can catch up with.
-    pub fn incoming_rate_max(&self) -> u64 {
-        (u128::from(self.throttle) * u128::from(THROTTLE_PERCENT) / 100) as u64
+    /// The most writes that the new replicas of a broker can catch up with.
+    pub fn incoming_rate_max(&self, id: BrokerId) -> u64 {
+        self.members.get(&id).map_or(0, |member| member.incoming_rate_max)
     }
 
     /// Whether a partition's replica can move between these brokers within the limits of the target.
@@ -214,7 +240,8 @@ impl<'a> Draft<'a> {
         self.moves_per_broker.is_none_or(|max| member(from).moves.max(member(to).moves) < max)
             && (is_lost
                 || self.layout.fits(to, load.bytes, DISK_TARGET_PERCENT)
-                    && member(to).incoming_rate.saturating_add(load.write_rate) <= self.incoming_rate_max())
+                    && member(to).incoming_rate.saturating_add(load.write_rate)
+                        <= member(to).incoming_rate_max)
     }
 
     /// Whether a broker can start no further move.

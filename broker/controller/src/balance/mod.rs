@@ -92,8 +92,10 @@ impl Balancer {
         if why_no_plan(image).is_none() {
             self.observe(&draft, now_ms);
         }
+        let has_stuck_moves = !draft.overloaded.is_empty();
         let mut advice = plan(draft, &self.goals(image, now_ms));
-        let is_waiting = advice.move_count > 0 && (advice.mode != "auto" || advice.moving == 0);
+        let is_waiting =
+            has_stuck_moves || advice.move_count > 0 && (advice.mode != "auto" || advice.moving == 0);
         // A restart of a broker does not end the wait.
         if !advice.is_blocked {
             self.waiting_since_ms = is_waiting.then(|| self.waiting_since_ms.unwrap_or(now_ms));
@@ -145,8 +147,12 @@ impl Balancer {
     }
 }
 
-/// Balancing never holds the lease itself, or a rolling restart would wait for hours.
 fn why_no_start(image: &MetadataImage) -> Option<String> {
+    // The first reports after a start lack the rates, and count the segments that are in the tier.
+    if !image.usage().has_rates() {
+        return Some("No move starts until all brokers have measured their load for a while.".to_string());
+    }
+    // Balancing never holds the lease itself, or a rolling restart would wait for hours.
     let lease = image.lease()?;
     Some(format!("No move starts while the operation {:?} holds the disruption lease.", lease.operation_id))
 }

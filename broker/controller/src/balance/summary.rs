@@ -9,7 +9,7 @@ use chronik_core::setting;
 use chronik_core::units::readable;
 use chronik_protocol::ids::BrokerId;
 
-use super::draft::{Draft, add};
+use super::draft::{Draft, add, throttle};
 use super::goals::{BUSY_PERCENT, Goals, LEADER_TRAFFIC, WRITES, returns_to_preferred_leaders};
 
 /// `blocker` is the reason why no moves were planned.
@@ -52,7 +52,11 @@ pub fn of(draft: &Draft<'_>, goals: &Goals, blocker: Option<String>) -> BalanceP
         moves,
         is_partial: draft.is_full(),
         bytes_to_copy: incoming.values().sum(),
-        seconds: incoming.values().max().map_or(0, |bytes| bytes.div_ceil(draft.throttle)),
+        seconds: incoming
+            .iter()
+            .map(|(id, bytes)| bytes.div_ceil(throttle(draft.image, *id)))
+            .max()
+            .unwrap_or(0),
         moving: draft.parts.iter().filter(|part| part.state.reassignment.is_some()).count(),
         is_blocked: blocker.is_some(),
         obstacles: blocker.map_or_else(|| obstacles(draft, goals), |why| vec![why]),
@@ -64,8 +68,12 @@ fn obstacles(draft: &Draft<'_>, goals: &Goals) -> Vec<String> {
     if draft.is_full() {
         return Vec::new();
     }
-    let mut found =
-        Vec::from_iter(draft.fuller_than(DISK_LIMIT_PERCENT).into_iter().map(|id| full_disk(draft, id)));
+    let overloaded = draft.overloaded.iter().map(|(id, rate)| {
+        let (rate, throttle) = (readable(*rate), readable(throttle(draft.image, *id)));
+        format!("The moves to broker {id} cannot catch up: their partitions are written at {rate}/s, and it copies {throttle}/s. Raise chronik.reassignment.bytes.per.second, or cancel them.")
+    });
+    let full = draft.fuller_than(DISK_LIMIT_PERCENT).into_iter().map(|id| full_disk(draft, id));
+    let mut found = Vec::from_iter(overloaded.chain(full));
     if !draft.image.usage().has_rates() {
         found.push(
             "Traffic is not balanced yet, because a broker has only just begun to measure it.".to_string(),
@@ -118,7 +126,7 @@ fn why_replicas_stay(draft: &Draft<'_>, id: BrokerId) -> String {
         format!(
             "no other broker can take {name} and keep its replicas on different nodes and racks. Add a broker"
         )
-    } else if part.load.write_rate > draft.incoming_rate_max() {
+    } else if others.iter().all(|to| part.load.write_rate > draft.incoming_rate_max(*to)) {
         let rate = readable(part.load.write_rate);
         format!(
             "{name} is written at {rate}/s, too fast to be copied. Raise chronik.reassignment.bytes.per.second"

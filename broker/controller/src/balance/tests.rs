@@ -196,6 +196,25 @@ fn moves_in_progress_count_in_full_for_a_new_controller_too() {
 }
 
 #[test]
+fn a_move_that_cannot_catch_up_is_named_and_frees_no_space() {
+    let others = [(&[2][..], 0, 0), (&[3], 0, 0)];
+    let mut model = Model::new(
+        THREE,
+        &[&[(&[1][..], 40, 0), (&[1], 30, 0), (&[1], 15, 0)][..], &others.repeat(3)].concat(),
+    );
+    model.round();
+    assert_eq!(Vec::from_iter(model.moved.iter().map(|one| one.partition)), [2]);
+    model.loads[2].write_rate = 120 * MIB;
+    model.report();
+    let plan = model.round();
+    assert!(
+        plan.obstacles[0].contains("cannot catch up") && plan.obstacles[0].contains("120.0 MiB/s"),
+        "{plan:?}"
+    );
+    assert_eq!((plan.moves[0].partition, plan.moves[0].goal), (1, Goal::Disk));
+}
+
+#[test]
 fn relief_continues_below_the_limit_and_a_requested_plan_includes_it() {
     let mut model = Model::new(
         THREE,
@@ -271,7 +290,7 @@ fn what_cannot_be_balanced_is_named() {
 
 #[test]
 fn assignments_by_hand_stay_unless_a_person_includes_them() {
-    let mut model = Model::new(THREE, &[(&[2], 45, 0), (&[3], 45, 0), (&[2], 1, 0), (&[3], 1, 0)]);
+    let mut model = Model::new(THREE, &[(&[1], 45, 0), (&[3], 45, 0), (&[2], 1, 0), (&[3], 1, 0)]);
     let to_first = |partition| Reassign {
         topic: "t".into(),
         partition,
@@ -330,7 +349,9 @@ fn a_decommission_that_cannot_fit_is_refused_unless_its_broker_is_down() {
     let why = decommission(&full.image).unwrap_err();
     assert!(why.contains("t-0 has 41.0 GiB, and broker 3") && why.contains("40.0 GiB of 100.0 GiB"), "{why}");
     assert_eq!(why_replicas_do_not_fit(&stopped(&full.image, 1), BrokerId(1)), None);
-    assert!(decommission(&full.image.with_usage(Arc::default())).is_ok());
+    // A new controller accepts it, and moves nothing until it has the sizes.
+    let unmeasured = decommission(&full.image.with_usage(Arc::new(Usage::of([])))).unwrap();
+    assert_eq!(unmeasured.topic("t").unwrap().partitions, full.partitions());
 }
 
 #[test]

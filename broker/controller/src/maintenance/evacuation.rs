@@ -4,13 +4,16 @@ use std::cmp::Reverse;
 
 use chronik_core::balance::DISK_LIMIT_PERCENT;
 use chronik_core::controller::Layout;
+use chronik_core::feature_level::BALANCE_LEVEL;
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use chronik_core::units::readable;
 use chronik_protocol::ids::BrokerId;
 
 use crate::ControllerError;
 use crate::placement::layout;
-use crate::replicas::{ENTRY_PARTITIONS_MAX, Located, all_partitions, is_active, partition_changes};
+use crate::replicas::{
+    ENTRY_PARTITIONS_MAX, Located, all_partitions, is_active, is_in_service, partition_changes,
+};
 use crate::topics::reassignments::moving_to;
 
 /// The partitions that still have to move off the `leaving` brokers. The largest are first, since they are the hardest to fit.
@@ -45,7 +48,11 @@ pub(super) fn without<'a>(
 
 /// Begins the next reassignments away from brokers that are being decommissioned.
 pub(crate) fn evacuate(image: &MetadataImage) -> Result<Vec<MetadataRecord>, ControllerError> {
-    let is_leaving = |id: BrokerId| image.maintenance(id).decommissioning;
+    // Without the sizes, nothing shows that the replicas fit. Those of a broker that is down move in any case.
+    let lacks_sizes = image.feature_level() >= BALANCE_LEVEL
+        && image.brokers().keys().any(|id| is_in_service(image, *id) && image.usage().awaits(*id));
+    let is_leaving =
+        |id: BrokerId| image.maintenance(id).decommissioning && !(lacks_sizes && is_active(image, id));
     if !image.brokers().keys().any(|id| is_leaving(*id)) {
         return Ok(Vec::new());
     }

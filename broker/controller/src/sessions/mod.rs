@@ -51,8 +51,8 @@ const REFUSED_MS: i64 = 400;
 /// How often preferred leaders that are in sync again get their partitions back.
 const BALANCE_MS: i64 = 10_000;
 
-/// How often a decommission that lacks space looks at all partitions again.
-const STUCK_MOVES_MS: i64 = 10_000;
+/// How often a decommission that lacks space or reports looks at all partitions again.
+const STUCK_MOVES_MS: i64 = 3_000;
 
 /// Whether a broker is serving or stopping, as its heartbeats report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

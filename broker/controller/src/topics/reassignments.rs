@@ -72,18 +72,15 @@ fn reassign_one(
             );
         }
     };
+    let id = TopicIdPartition { topic_id: topic.id, partition: number };
+    let is_manual = request.target.as_ref().map(|_| !request.is_planned).filter(|it| *it != p.is_manual);
+    let mark = is_manual.and_then(|is_manual| manual_assignment(image, id, is_manual));
     if target == p.target() {
-        return Ok(Vec::new());
+        return Ok(Vec::from_iter(mark.filter(|_| !request.is_planned)));
     }
     require_level(image, MAINTENANCE_LEVEL, "Moving replicas")?;
     let change = partition_change(topic, number, p, moving_to(topic, p, target.to_vec()), false)?;
-    let is_manual =
-        request.target.as_ref().map(|_| !request.is_planned).filter(|is_manual| *is_manual != p.is_manual);
-    let id = TopicIdPartition { topic_id: topic.id, partition: number };
-    Ok(change
-        .into_iter()
-        .chain(is_manual.and_then(|is_manual| manual_assignment(image, id, is_manual)))
-        .collect())
+    Ok(change.into_iter().chain(mark).collect())
 }
 
 fn find<'a>(image: &'a MetadataImage, request: &Reassign) -> Result<Located<'a>, ControllerError> {

@@ -78,6 +78,8 @@ pub struct Usage {
     /// The brokers that have reported, with their disks at that time.
     disks: BTreeMap<BrokerId, Option<Disk>>,
     lacks_rates: bool,
+    /// Whether reports are collected at all. If not, decisions go by counts.
+    is_collected: bool,
     topics: BTreeMap<TopicId, BTreeMap<i32, PartitionLoad>>,
 }
 
@@ -85,7 +87,7 @@ impl Usage {
     /// A partition has the size of its largest replica, so that one that is catching up counts in full. Its rates are the sums
     /// over all brokers, so that a change of the leader does not affect them.
     pub fn of(reports: impl IntoIterator<Item = (BrokerId, LoadReport)>) -> Usage {
-        let mut usage = Usage::default();
+        let mut usage = Usage { is_collected: true, ..Usage::default() };
         for (id, report) in reports {
             let mut used_bytes = 0_u64;
             for (topic, partitions) in report.topics {
@@ -108,6 +110,11 @@ impl Usage {
 
     pub fn has_report(&self, id: BrokerId) -> bool {
         self.disks.contains_key(&id)
+    }
+
+    /// Whether reports are collected, but that of this broker is missing.
+    pub fn awaits(&self, id: BrokerId) -> bool {
+        self.is_collected && !self.has_report(id)
     }
 
     /// See [`LoadReport::has_rates`].

@@ -79,7 +79,7 @@ impl Balance {
             let is_useful = image.brokers().len() > 1 && image.feature_level() >= BALANCE_LEVEL;
             let leading = self.metadata.leading_term().filter(|_| is_useful);
             if term.as_ref().map(|term| term.number) != leading {
-                self.metadata.set_usage(Usage::default());
+                self.metadata.set_usage(Usage::of([]));
                 self.publish(None);
                 term = leading.map(|number| Term { number, balancer: Balancer::default(), last_round: None });
             }

@@ -80,7 +80,7 @@ fn derive(
     };
     let this = voters.iter().find(is_this);
     if let [only] = &voters[..]
-        && (this.is_some() || is_loopback(&only.address.host))
+        && (this.is_some() || only.id.is_none() && is_loopback(&only.address.host))
     {
         return Ok(Vec::new());
     }

@@ -504,7 +504,9 @@ fn the_voters_of_kraft_become_the_seeds() {
 
 #[test]
 fn a_broker_that_ignores_other_voters_says_why() {
-    for alone in ["controller.quorum.voters=2@kafka:9093", "controller.quorum.voters=1@localhost:9093"] {
+    for alone in
+        ["controller.quorum.voters=2@kafka:9093", "controller.quorum.bootstrap.servers=localhost:9099"]
+    {
         let c = kraft(alone);
         assert!(c.peer_listener.is_none() && c.warnings.is_empty(), "{alone}");
     }
@@ -512,7 +514,7 @@ fn a_broker_that_ignores_other_voters_says_why() {
     let (data, _) = identity::open(used.path(), used.path(), None, BrokerId(2)).unwrap();
     identity::store(used.path(), &DirIdentity { bootstrapped: true, ..data }).unwrap();
     for (more, why) in [
-        ("controller.quorum.voters=1@a:9093".to_string(), "does not name this broker"),
+        ("controller.quorum.voters=1@localhost:9093".to_string(), "does not name this broker"),
         ("controller.quorum.bootstrap.servers=a:9093,c:9093".to_string(), "does not name this broker"),
         ("controller.quorum.voters=1@a:9093;2@b:9093".to_string(), "is not a host"),
         (format!("{VOTERS}\nlistener.security.protocol.map=CONTROLLER:SSL"), "chronik.peer.tls=required"),

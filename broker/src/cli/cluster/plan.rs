@@ -136,10 +136,21 @@ pub async fn start(
     // All groups and transactions depend on the internal topics, which must not wait behind large ones.
     let (internal, others): (Vec<Move>, Vec<Move>) =
         moves.into_iter().partition(|one| INTERNAL_TOPICS.contains(&one.topic.as_str()));
-    for (moves, which) in [(internal, " of internal topics"), (others, "")] {
+    let planned_on =
+        if internal.is_empty() || others.is_empty() { None } else { Some(assignments(client).await?) };
+    for (mut moves, is_internal) in [(internal, true), (others, false)] {
+        // What others have reassigned meanwhile must not be undone.
+        if let Some(before) = planned_on.as_ref().filter(|_| !is_internal) {
+            let now = assignments(client).await?;
+            moves.retain(|one| {
+                let key = (one.topic.clone(), one.partition);
+                now.get(&key).is_some_and(|brokers| Some(brokers) == before.get(&key))
+            });
+        }
         if moves.is_empty() {
             continue;
         }
+        let which = if is_internal { " of internal topics" } else { "" };
         client.reassign_planned(&moves).await?;
         writeln!(out, "Moving {}{which}.", count(moves.len(), "partition"))?;
         if !options.no_wait {
@@ -147,6 +158,12 @@ pub async fn start(
         }
     }
     Ok(())
+}
+
+/// The brokers of each partition, once the moves in progress are complete.
+async fn assignments(client: &mut Client) -> Result<HashMap<(String, i32), BTreeSet<i32>>> {
+    let placed = client.placed(None).await?.into_iter();
+    Ok(placed.map(|p| ((p.topic, p.partition), BTreeSet::from_iter(numbers(&p.replicas)))).collect())
 }
 
 /// Ends a command that has started moves.
@@ -166,10 +183,8 @@ pub async fn await_moves(client: &mut Client, moves: &[Move], out: &mut impl Wri
     let targets: HashMap<_, _> =
         moves.iter().map(|one| ((one.topic.clone(), one.partition), brokers(one))).collect();
     wait(client, |one| targets.contains_key(&(one.topic.clone(), one.partition)), out).await?;
-    for Placed { topic, partition, replicas, .. } in client.placed(None).await? {
-        let has_arrived = targets
-            .get(&(topic.clone(), partition))
-            .is_none_or(|target| *target == BTreeSet::from_iter(numbers(&replicas)));
+    for (key @ (topic, partition), brokers) in &assignments(client).await? {
+        let has_arrived = targets.get(key).is_none_or(|target| target == brokers);
         ensure!(
             has_arrived,
             "the reassignment of {topic}-{partition} was cancelled or changed before it completed"
@@ -269,6 +284,12 @@ pub async fn spread_by_counts(
     let plan = survey.spread();
     if plan.is_empty() {
         return Ok(writeln!(out, "Replicas and leaders are evenly spread.")?);
+    }
+    if let Some((id, used, capacity)) = survey.overfilled(&plan) {
+        let (used, capacity) = (readable(used), readable(capacity));
+        bail!(
+            "a plan by counts would give broker {id} at least {used}, and it has space for {capacity}. Use the controller's plan: see --admin and --token-file"
+        );
     }
     if execute {
         return apply(&survey, client, &plan, options, out).await;

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex as StdMutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use chronik_controller::{BrokerAnswer, BrokerRequest, ProducerIdBlock};
+use chronik_core::balance::Usage;
 use chronik_core::feature_level::FEATURE_LEVEL;
 use chronik_core::metadata::{LocalConfig, MetadataImage, MetadataRecord};
 use chronik_protocol::ids::{BrokerId, DiskUuid, ProducerId};
@@ -183,7 +184,7 @@ impl MetadataStore {
             resignation,
             last_sender: StdMutex::default(),
             in_doubt: OnceLock::new(),
-            usage: Default::default(),
+            usage: Arc::new(Usage::of([])).into(),
         });
         if let Some(peers) = &options.peers {
             store.spawn(follow_newer_leaders(store.raft.clone(), newer_leaders));
