@@ -184,7 +184,7 @@ fn settings_that_contradict_each_other_without_harm_are_a_warning() {
         ("offsets.topic.replication.factor=3", "cannot be created"),
         ("log.cleaner.min.compaction.lag.ms=9\nlog.cleaner.max.compaction.lag.ms=8", "may come late"),
         ("chronik.data.dir=\"/data\"", "quotes"),
-        ("controller.quorum.bootstrap.servers=localhost:9093,two.example:9093", "joins no cluster"),
+        ("controller.quorum.bootstrap.servers=localhost:9093,two.example:9093", "a cluster of its own"),
     ] {
         let warnings = properties(text).unwrap().warnings;
         assert!(matches!(&warnings[..], [one] if one.contains(words)), "{warnings:?}");
