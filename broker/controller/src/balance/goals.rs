@@ -21,6 +21,8 @@ pub const BUSY_LEADER_PERCENT: u64 = 115;
 pub const BUSY_PERCENT: u64 = 120;
 /// Advice evens out the counts if a broker's differs from the mean by more than this percentage.
 const COUNT_PERCENT: u64 = 20;
+/// Only this many partitions, the smallest ones, move for the counts. It limits the time for a plan.
+const COUNTED_PARTITIONS_MAX: usize = 20_000;
 /// A change of the leader must lower the traffic of the busier of its brokers by this percentage of the mean.
 const LEADER_MARGIN_PERCENT: u64 = 1;
 
@@ -52,12 +54,12 @@ impl Goals {
         }
         // Without rates, a move for the counts could overload a broker. A person who asks for it does not want to wait.
         let may_count = self.evens_all_counts || draft.image.usage().has_rates();
-        if self.evens_all_counts || may_count && is_uneven(draft, |load| load.replicas) {
+        if may_count {
             spread_replicas(draft, self.evens_all_counts);
         }
         if self.evens_all_counts || returns_to_preferred_leaders(draft) {
             let is_busy = even_out_leader_traffic(draft);
-            if self.evens_all_counts || may_count && is_uneven(draft, |load| load.leaders) {
+            if self.evens_all_counts || may_count && !uneven(draft, |load| load.leaders).is_empty() {
                 spread_leaders(draft, is_busy);
             }
         }
@@ -68,10 +70,11 @@ pub fn returns_to_preferred_leaders(draft: &Draft<'_>) -> bool {
     setting!("auto.leader.rebalance.enable").value(draft.image) == "true"
 }
 
-fn is_uneven(draft: &Draft<'_>, count: fn(&BrokerLoad) -> u64) -> bool {
+/// The brokers whose count differs from the mean by more than the tolerance.
+fn uneven(draft: &Draft<'_>, count: fn(&BrokerLoad) -> u64) -> BTreeSet<BrokerId> {
     let (mean, tolerance) = (draft.of_mean(count, 100), draft.of_mean(count, COUNT_PERCENT).max(1));
-    let mut sharing = draft.loads().filter(|(id, _)| !draft.image.is_cordoned(*id));
-    sharing.any(|(_, load)| count(&load).abs_diff(mean) > tolerance)
+    let differing = draft.loads().filter(|(_, load)| count(load).abs_diff(mean) > tolerance);
+    differing.map(|(id, _)| id).filter(|id| !draft.image.is_cordoned(*id)).collect()
 }
 
 /// Moves replicas that share a node or a rack, or are on a broker that is gone, and gives topics one in their leader racks.
@@ -141,34 +144,47 @@ fn relieve(draft: &mut Draft<'_>, from: BrokerId, goal: Goal) {
 }
 
 /// Evens out the numbers of replicas, with the smallest partitions that do it. Unless it is to be exact, it leaves the spread of each
-/// topic as it is, and stops within the tolerance.
+/// topic as it is, and only brings brokers within the tolerance.
 fn spread_replicas(draft: &mut Draft<'_>, is_exact: bool) {
-    let limit = draft.rate_limit(WRITES, EVEN_PERCENT);
+    let needy = |draft: &Draft<'_>| {
+        let all = if is_exact {
+            draft.loads().map(|(id, _)| id).collect()
+        } else {
+            uneven(draft, |load| load.replicas)
+        };
+        BTreeSet::from_iter(all.into_iter().filter(|id| !draft.is_occupied(*id)))
+    };
+    let (limit, mut brokers) = (draft.rate_limit(WRITES, EVEN_PERCENT), needy(draft));
     let mut order =
         Vec::from_iter((0..draft.parts.len()).filter(|at| draft.may_move(*at, Goal::ReplicaCount)));
     order.sort_by_key(|at| draft.parts[*at].load.bytes);
+    order.truncate(COUNTED_PARTITIONS_MAX);
     for least in COUNT_GAINS.into_iter().skip(usize::from(!is_exact)) {
         let mut has_moved = true;
-        while std::mem::take(&mut has_moved) && !draft.is_full() {
+        while std::mem::take(&mut has_moved) {
             for &at in &order {
-                let ((topic, replicas), load) = (&draft.targets[at], draft.parts[at].load);
-                if !draft.may_change(at) || replicas.iter().all(|id| draft.is_occupied(*id)) {
-                    continue;
-                }
-                let allows = |from, to| {
-                    let (source, target) = (draft.load(from), draft.load(to));
-                    (is_exact || source.replicas > target.replicas + 1)
-                        && (load.write_rate == 0 || WRITES(&target).saturating_add(load.write_rate) <= limit)
-                        && draft.allows(at, from, to)
-                };
-                let Some((from, to)) = draft.layout.best_move((topic, replicas), load.bytes, least, allows)
-                else {
-                    continue;
-                };
-                draft.move_replica(at, from, to, Goal::ReplicaCount);
-                has_moved = true;
-                if !is_exact && !is_uneven(draft, |load| load.replicas) {
+                if brokers.is_empty() || draft.is_full() {
                     return;
+                }
+                let ((topic, replicas), load) = (&draft.targets[at], draft.parts[at].load);
+                let helps = |from, to| {
+                    (brokers.contains(&from) || brokers.contains(&to))
+                        && draft.load(from).replicas > draft.load(to).replicas + 1
+                };
+                let has_room = |to| {
+                    load.write_rate == 0 || WRITES(&draft.load(to)).saturating_add(load.write_rate) <= limit
+                };
+                let allows =
+                    |from, to| (is_exact || helps(from, to)) && has_room(to) && draft.allows(at, from, to);
+                // Most partitions are ruled out without a look at all brokers.
+                let may_help =
+                    |from: &BrokerId| brokers.contains(from) || brokers.iter().any(|to| allows(*from, *to));
+                if replicas.iter().any(may_help)
+                    && let Some((from, to)) =
+                        draft.layout.best_move((topic, replicas), load.bytes, least, allows)
+                {
+                    draft.move_replica(at, from, to, Goal::ReplicaCount);
+                    (brokers, has_moved) = (needy(draft), true);
                 }
             }
         }

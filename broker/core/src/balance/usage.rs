@@ -62,7 +62,8 @@ impl Disk {
 
     /// Whether `bytes` more would leave it at or below `percent`.
     pub fn fits(&self, bytes: u64, percent: u64) -> bool {
-        self.used_bytes.saturating_add(bytes) <= self.share(percent)
+        (u128::from(self.used_bytes) + u128::from(bytes)) * 100
+            <= u128::from(self.capacity_bytes) * u128::from(percent)
     }
 
     /// How full it would be with `bytes` more, in thousandths.
