@@ -5,7 +5,8 @@ use chronik_core::planted::Bug;
 use crate::mix::{Fault, Feature, Mix};
 
 /// Each of these needs so many things to happen at once that it takes dozens of seeds, or more than have been tried.
-const RARE: [Bug; 8] = [
+const RARE: [Bug; 9] = [
+    Bug::DecidedOnOldMetadata,
     Bug::QuorumOfOne,
     Bug::MoveDeletesLostRecords,
     Bug::DeleteBeforeLogged,
@@ -27,9 +28,12 @@ pub fn by_name(name: &str) -> Result<Vec<Bug>, String> {
 /// With its own mix, the search for a bug begins at this seed, which is known to detect it. The lower ones come last.
 pub fn first_seed_for(bug: Bug) -> u64 {
     match bug {
-        Bug::DropTombstonesEarly => 59,
-        Bug::EpochsBeforeDurable => 28,
-        Bug::DecidedOnOldMetadata => 161,
+        Bug::DropTombstonesEarly => 73,
+        Bug::EpochsBeforeDurable => 43,
+        Bug::TruncationForgetsProducer => 19,
+        Bug::CrashedReplicaLeads | Bug::FirstLogLeads => 17,
+        Bug::LiveObjectSwept => 13,
+        Bug::RemovalsForgotten => 12,
         _ => 0,
     }
 }
