@@ -314,7 +314,8 @@ async fn every_call_responds_as_the_openapi_description_says() {
     for (path, described) in paths {
         for method in ["get", "put", "post", "delete"] {
             let lease = call(address, "post", LEASE, HOLDER).await.1["number"].clone();
-            let query = if path.starts_with("/v1/links") { String::new() } else { format!("?lease={lease}") };
+            let is_strict = path.starts_with("/v1/links") || path == "/v1/balance";
+            let query = if is_strict { String::new() } else { format!("?lease={lease}") };
             let url = format!(
                 "{}{query}",
                 path.replace("{id}", "1")
