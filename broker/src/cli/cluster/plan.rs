@@ -139,13 +139,8 @@ pub async fn start(
     let planned_on =
         if internal.is_empty() || others.is_empty() { None } else { Some(assignments(client).await?) };
     for (mut moves, is_internal) in [(internal, true), (others, false)] {
-        // What others have reassigned meanwhile must not be undone.
         if let Some(before) = planned_on.as_ref().filter(|_| !is_internal) {
-            let now = assignments(client).await?;
-            moves.retain(|one| {
-                let key = (one.topic.clone(), one.partition);
-                now.get(&key).is_some_and(|brokers| Some(brokers) == before.get(&key))
-            });
+            drop_outdated(&mut moves, before, &assignments(client).await?);
         }
         if moves.is_empty() {
             continue;
@@ -161,7 +156,17 @@ pub async fn start(
 }
 
 /// The brokers of each partition, once the moves in progress are complete.
-async fn assignments(client: &mut Client) -> Result<HashMap<(String, i32), BTreeSet<i32>>> {
+type Assignments = HashMap<(String, i32), BTreeSet<i32>>;
+
+/// Drops the moves of partitions that were deleted, or that others have reassigned, since that must not be undone.
+fn drop_outdated(moves: &mut Vec<Move>, before: &Assignments, now: &Assignments) {
+    moves.retain(|one| {
+        let key = (one.topic.clone(), one.partition);
+        now.get(&key).is_some_and(|brokers| Some(brokers) == before.get(&key))
+    });
+}
+
+async fn assignments(client: &mut Client) -> Result<Assignments> {
     let placed = client.placed(None).await?.into_iter();
     Ok(placed.map(|p| ((p.topic, p.partition), BTreeSet::from_iter(numbers(&p.replicas)))).collect())
 }
@@ -301,6 +306,17 @@ pub async fn spread_by_counts(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_plan_leaves_alone_what_has_changed_since_it_was_made() {
+        let of = |all: &[&[i32]]| -> Assignments {
+            (0..).zip(all).map(|(n, ids)| (("t".to_owned(), n), ids.iter().copied().collect())).collect()
+        };
+        let to_third = |partition| Move { topic: "t".to_owned(), partition, replicas: Some(vec![3]) };
+        let mut moves = Vec::from([0, 1, 2].map(to_third));
+        drop_outdated(&mut moves, &of(&[&[1], &[1], &[1]]), &of(&[&[1], &[1, 2]]));
+        assert_eq!(moves, [to_third(0)]);
+    }
 
     #[test]
     fn rates_are_read_as_people_write_them() {
