@@ -67,7 +67,8 @@ async fn the_coordinator_reports_the_lag_of_partitions_that_others_lead() -> Res
     // The second one is beyond the end.
     let offsets =
         [(0, 1), (1, 50)].map(|(partition, offset)| CommittedOffset { topic: "t".into(), partition, offset });
-    client.commit(GROUP, &offsets).await?;
+    // The coordinator may not know the topic yet.
+    eventually(async || Ok(client.commit(GROUP, &offsets).await?)).await?;
     join_stuck_member(&cluster).await?;
     expect(&cluster, &format!("kafka_consumergroup_lag{{{LABELS},partition="), |v| v == [0.0, 2.0]).await?;
     expect(&cluster, &format!("kafka_consumergroup_lag_sum{{{LABELS}}}"), |v| v == [2.0]).await?;

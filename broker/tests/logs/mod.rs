@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use chronik_client::{Acks, BatchBuilder, Client, NewRecord, NewTopic, Position, Record, batches};
+use chronik_client::{
+    Acks, BatchBuilder, Client, ClientError, NewRecord, NewTopic, Position, Record, ResponseError, batches,
+};
 use chronik_rig::server::Server;
 
 use crate::common::{self, TIMEOUT};
@@ -41,12 +43,29 @@ pub async fn topic(client: &mut Client, name: &str, settings: &[(&str, &str)]) -
     Ok(())
 }
 
+/// Waits for the leader of a new topic, as ordinary clients do.
 pub async fn produce(client: &mut Client, topic: &str, records: &[Plain<'_>]) -> Result<i64> {
     let mut batch = BatchBuilder::new();
     for (timestamp, key, value) in records {
         batch.push(NewRecord { timestamp: *timestamp, key: Some(key), value: *value, headers: &[] });
     }
-    client.produce(topic, 0, Acks::All, batch.build()).await?.context("an offset")
+    let (batch, started) = (batch.build(), Instant::now());
+    loop {
+        match client.produce(topic, 0, Acks::All, batch.clone()).await {
+            Err(error) if started.elapsed() < TIMEOUT && is_too_early(client, topic, &error).await => {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            result => return result?.context("an offset"),
+        }
+    }
+}
+
+/// Whether the first leader of a new topic has not heard of it yet, or has not opened it. It has then written nothing.
+async fn is_too_early(client: &mut Client, topic: &str, error: &ClientError) -> bool {
+    let codes =
+        [ResponseError::UnknownTopicOrPartition, ResponseError::NotLeaderOrFollower].map(|it| it.code());
+    matches!(error, ClientError::Refused(refusal) if codes.contains(&refusal.code))
+        && client.topic(topic).await.is_ok_and(|topic| topic.partitions[0].leader_epoch == 0)
 }
 
 /// All records from `from` on.
