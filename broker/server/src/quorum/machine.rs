@@ -1,5 +1,6 @@
 //! The state machine: applies committed batches to the image, calls the publishers, and takes snapshots.
 
+use std::collections::BTreeSet;
 use std::io::Cursor;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,7 +16,7 @@ use super::log::Saved;
 use super::snapshot::{self, SnapshotDir, SnapshotError};
 use super::store::QuorumOptions;
 use crate::peer::message::raft::{
-    Applied, Entry, LogId, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
+    Applied, Entry, LogId, NodeId, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
 };
 
 /// Called in order, once per applied batch that changes something, with the new image and the changes, before the caller of
@@ -29,6 +30,7 @@ type CurrentSnapshot = Arc<Mutex<Option<(SnapshotMeta, Vec<u8>)>>>;
 /// What the state machine shares with the [`MetadataStore`](super::MetadataStore).
 pub struct Shared {
     image: ArcSwap<MetadataImage>,
+    voters: ArcSwap<BTreeSet<NodeId>>,
     publishers: Mutex<Vec<Publisher>>,
     /// The offset of the image, once the publishers have been called.
     published: watch::Sender<u64>,
@@ -41,6 +43,7 @@ impl Shared {
         Arc::new(Shared {
             published: watch::Sender::new(image.offset()),
             image: ArcSwap::from_pointee(image),
+            voters: ArcSwap::default(),
             publishers: Mutex::default(),
             unsaved_records: AtomicU64::new(0),
         })
@@ -52,6 +55,17 @@ impl Shared {
 
     pub fn offset(&self) -> u64 {
         self.image.load().offset()
+    }
+
+    /// The voters after the last change that is complete and applied.
+    pub fn voters(&self) -> Arc<BTreeSet<NodeId>> {
+        self.voters.load_full()
+    }
+
+    fn set_voters(&self, membership: &StoredMembership) {
+        // During a change, the old voters are first.
+        let voters = membership.membership().get_joint_config().first();
+        self.voters.store(Arc::new(voters.cloned().unwrap_or_default()));
     }
 
     /// Waits until the entry at `offset` is applied and published.
@@ -109,8 +123,10 @@ impl Machine {
                 (meta.clone(), image, Some((meta, bytes)))
             }
         };
+        let shared = Shared::new(image);
+        shared.set_voters(&meta.last_membership);
         Ok(Machine {
-            shared: Shared::new(image),
+            shared,
             local,
             dir,
             applied: meta.last_log_id,
@@ -156,6 +172,7 @@ impl Machine {
             EntryPayload::Normal(records) => records,
             EntryPayload::Membership(membership) => {
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
+                self.shared.set_voters(&self.membership);
                 Vec::new()
             }
         };
@@ -311,6 +328,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let image = saved.inspect_err(|e| drop(self.saved.send_replace(Err(e.clone()))))?;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
+        self.shared.set_voters(&self.membership);
         self.shared.unsaved_records.store(0, Ordering::Relaxed);
         let changes = Changes::between(&self.shared.image(), &image);
         self.shared.advance(image, &changes);

@@ -1,5 +1,7 @@
 //! The state of the quorum as its leader knows it: the log ends of voters and observers.
 
+use std::collections::BTreeSet;
+
 use chronik_protocol::ids::{BrokerId, DiskUuid};
 use openraft::RaftMetrics;
 
@@ -12,6 +14,7 @@ pub struct QuorumState {
     pub term: u64,
     /// The end of the entries that are committed and applied.
     pub high_watermark: u64,
+    /// New voters are observers until their change is complete: before that, the quorum still depends on the old ones.
     pub voters: Vec<ReplicaLog>,
     pub observers: Vec<ReplicaLog>,
 }
@@ -27,8 +30,12 @@ pub struct ReplicaLog {
 
 impl QuorumState {
     /// `None` if these are not the metrics of the leader. Metrics lag behind a little, so the last entry applied on this
-    /// broker is passed as `applied`.
-    pub fn of(metrics: &RaftMetrics<NodeId, Voter>, applied: u64) -> Option<QuorumState> {
+    /// broker is passed as `applied`, with the `voters` at that entry.
+    pub fn of(
+        metrics: &RaftMetrics<NodeId, Voter>,
+        applied: u64,
+        voters: &BTreeSet<NodeId>,
+    ) -> Option<QuorumState> {
         let leader = metrics.current_leader.filter(|leader| *leader == metrics.id)?;
         let end = |last: u64| last.saturating_add(1);
         let of = |id: NodeId, voter: &Voter| {
@@ -38,14 +45,16 @@ impl QuorumState {
             ReplicaLog { broker_id: broker_id(id), disk_uuid: voter.disk_uuid, end: last.map(end) }
         };
         let membership = metrics.membership_config.membership();
-        let votes = |id: NodeId| membership.voter_ids().any(|voter| voter == id);
         let nodes = || membership.nodes().map(|(id, voter)| (*id, voter));
         Some(QuorumState {
             leader: broker_id(leader),
             term: metrics.current_term,
             high_watermark: end(applied),
-            voters: nodes().filter(|(id, _)| votes(*id)).map(|(id, voter)| of(id, voter)).collect(),
-            observers: nodes().filter(|(id, _)| !votes(*id)).map(|(id, voter)| of(id, voter)).collect(),
+            voters: nodes().filter(|(id, _)| voters.contains(id)).map(|(id, voter)| of(id, voter)).collect(),
+            observers: nodes()
+                .filter(|(id, _)| !voters.contains(id))
+                .map(|(id, voter)| of(id, voter))
+                .collect(),
         })
     }
 }

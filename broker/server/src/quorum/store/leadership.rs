@@ -13,6 +13,7 @@ use super::{MetadataStore, VOTERS_LIMIT, is_former, redirect_to, stopping, stora
 use crate::peer::message::raft::{LogId, NodeId, Voter, broker_id as broker_id_of};
 use crate::peer::{PeerRequest, PeerResponse};
 use crate::quorum::election;
+use crate::quorum::members::committed_voters;
 use crate::quorum::state::QuorumState;
 
 /// A voter counts as caught up if it gets the committed entries within this time.
@@ -121,18 +122,20 @@ impl MetadataStore {
         if !self.leads() {
             return None;
         }
-        QuorumState::of(&self.raft.metrics().borrow(), self.applied_offset())
+        QuorumState::of(&self.raft.metrics().borrow(), self.applied_offset(), &self.shared.voters())
     }
 }
 
-/// The voters, and those of them that are known to have the entry `committed`.
+/// The voters, and those of them that are known to have the entry `committed`. While the voters change, none counts as caught up,
+/// so that none is stopped: the quorum then needs a majority of the old ones, and of the new ones.
 fn quorum_at(metrics: &RaftMetrics<NodeId, Voter>, committed: Option<LogId>) -> Quorum {
     let matched = |voter: &NodeId| {
         let matched = metrics.replication.as_ref().and_then(|all| all.get(voter).copied().flatten());
         *voter == metrics.id || matched.is_some_and(|log| Some(log) >= committed)
     };
     let voters: Vec<NodeId> = metrics.membership_config.membership().voter_ids().collect();
-    let caught_up = voters.iter().copied().filter(matched).map(broker_id_of).collect();
+    let settled = committed_voters(metrics).into_iter().flatten();
+    let caught_up = settled.copied().filter(matched).map(broker_id_of).collect();
     Quorum { voters: voters.into_iter().map(broker_id_of).collect(), caught_up }
 }
 

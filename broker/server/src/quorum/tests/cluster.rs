@@ -12,6 +12,7 @@ use chronik_core::feature_level::FEATURE_LEVEL;
 use chronik_core::metadata::{Listener, LocalConfig, MetadataImage, MetadataRecord, SecurityProtocol};
 use chronik_protocol::ids::{BrokerId, DiskUuid, TopicId, Uuid};
 use kafka_protocol::error::ResponseError;
+use openraft::ChangeMembers;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
@@ -516,6 +517,24 @@ async fn a_member_that_is_slow_with_each_message_catches_up() {
         })
     };
     until("the leader knows that it has all entries", is_known).await;
+}
+
+/// Until the change is complete, the quorum stops without its old voter.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_voters_count_only_when_their_change_is_complete() {
+    let nodes = cluster::<2>().await;
+    let store = nodes[0].store().clone();
+    let both = store.raft.metrics().borrow().membership_config.nodes().map(|(id, _)| *id).collect();
+    let voters = || store.quorum_state().map(|state| state.voters.len());
+    assert_eq!((voters(), store.known_quorum().caught_up), (Some(1), vec![BrokerId(1)]));
+
+    nodes[1].peers().isolated.store(true, Ordering::SeqCst);
+    let raft = store.raft.clone();
+    tokio::spawn(async move { raft.change_membership(ChangeMembers::ReplaceAllVoters(both), true).await });
+    until("the change has begun", || store.known_quorum().voters.len() == 2).await;
+    assert_eq!(store.known_quorum().caught_up, []);
+    // It has no state to show once it has noticed that it lacks a majority.
+    assert!(matches!(voters(), Some(1) | None));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
