@@ -16,6 +16,7 @@ use chronik_core::metadata::MetadataImage;
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use chronik_storage::BoxFuture;
 use chronik_storage::clock::steady_ms;
+use chronik_storage::directory::capacity::Capacity;
 use chronik_storage::handle::Logs;
 use kafka_protocol::error::ResponseError;
 use meter::{Meter, Sample};
@@ -118,11 +119,8 @@ impl Balance {
         let measuring = tokio::task::spawn_blocking(move || {
             let image = self.metadata.image();
             let (samples, segment_bytes) = self.samples(&image);
-            // Some file systems do not know their size.
-            let disk = rustix::fs::statvfs(&self.data_dir).ok().filter(|disk| disk.f_blocks > 0);
-            let free_bytes = disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-            let capacity =
-                free_bytes.map(|free| free.saturating_add(segment_bytes).saturating_sub(self.reserve_bytes));
+            let capacity = Capacity::known(&self.data_dir)
+                .map(|disk| disk.free_bytes.saturating_add(segment_bytes).saturating_sub(self.reserve_bytes));
             meter.report(samples, capacity, balance_interval_ms(&image), steady_ms())
         });
         measuring.await.map_err(unavailable)

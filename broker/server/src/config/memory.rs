@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use chronik_storage::directory::capacity::Capacity;
+
 use super::values::Values;
 use super::{Config, Source, find};
 
@@ -49,8 +51,8 @@ pub(super) fn limit(root: &Path) -> Option<u64> {
 
 /// The size of the file system in which a directory is, or will be created.
 pub(super) fn disk_bytes(dir: &Path) -> Option<u64> {
-    let disk = std::path::absolute(dir).ok()?.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok())?;
-    Some(disk.f_blocks.saturating_mul(disk.f_frsize))
+    let disk = std::path::absolute(dir).ok()?.ancestors().find_map(|dir| Capacity::read(dir).ok())?;
+    Some(disk.size_bytes)
 }
 
 /// Gives the buffers that were not set their shares of `limit`.

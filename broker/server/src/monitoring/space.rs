@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use chronik_storage::directory::capacity::Capacity;
+
 use crate::broker::Broker;
 use crate::metrics::{DiskSpace, Space};
 
@@ -21,14 +23,8 @@ fn of(broker: &Broker) -> Space {
     });
     let dirs = [("data", &config.data_dir), ("wal", &config.wal_dir), ("metadata", &config.metadata_dir)];
     let disks = dirs.into_iter().filter_map(|(name, dir)| {
-        // Some file systems do not know their size.
-        let disk = rustix::fs::statvfs(dir).ok().filter(|disk| disk.f_blocks > 0)?;
-        let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-        Some(DiskSpace {
-            dir: name.to_string(),
-            free_bytes: bytes(disk.f_bavail),
-            size_bytes: bytes(disk.f_blocks),
-        })
+        let Capacity { free_bytes, size_bytes } = Capacity::known(dir)?;
+        Some(DiskSpace { dir: name.to_string(), free_bytes, size_bytes })
     });
     Space { topics: topics.collect(), disks: disks.collect() }
 }

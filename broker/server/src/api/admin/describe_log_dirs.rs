@@ -1,6 +1,7 @@
 //! DescribeLogDirs (35): returns the size of each partition and of the disk (KIP-113, KIP-827).
 
 use chronik_core::metadata::TopicImage;
+use chronik_storage::directory::capacity::Capacity;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
@@ -27,18 +28,17 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let dir = broker.config.data_dir.clone();
         let space = tokio::task::spawn_blocking({
             let dir = dir.clone();
-            move || rustix::fs::statvfs(&dir)
+            move || Capacity::read(&dir)
         });
         let space = space.await.ok().and_then(Result::ok);
         let result = DescribeLogDirsResult::default().with_log_dir(text(dir.display().to_string()));
         let result = match space {
             Some(space) => {
-                let bytes =
-                    |blocks: u64| i64::try_from(blocks.saturating_mul(space.f_frsize)).unwrap_or(i64::MAX);
+                let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
                 result
                     .with_topics(topics(&broker, &body))
-                    .with_total_bytes(bytes(space.f_blocks))
-                    .with_usable_bytes(bytes(space.f_bavail))
+                    .with_total_bytes(signed(space.size_bytes))
+                    .with_usable_bytes(signed(space.free_bytes))
             }
             None => {
                 let code = ResponseError::KafkaStorageError.code();

@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use crate::directory::capacity::Capacity;
+
 /// Between two checks, the space is estimated from what is appended.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// If the estimate says that the disk is full, it is checked at once, but not more often than this.
@@ -147,13 +149,8 @@ impl FreeSpace {
     }
 
     fn check(&self) {
-        // Some file systems do not know their size.
-        let known = |dir| rustix::fs::statvfs(dir).ok().filter(|s| s.f_blocks > 0);
-        let [(data, size), (wal, _)] = [&self.data_dir, &self.wal_dir].map(|dir| {
-            known(dir).map_or((u64::MAX, 0), |s| {
-                (s.f_bavail.saturating_mul(s.f_frsize), s.f_blocks.saturating_mul(s.f_frsize))
-            })
-        });
+        let [(data, size), (wal, _)] = [&self.data_dir, &self.wal_dir]
+            .map(|dir| Capacity::known(dir).map_or((u64::MAX, 0), |disk| (disk.free_bytes, disk.size_bytes)));
         let wal_only = self.wal_only_bytes.load(Ordering::Relaxed);
         let headroom = (size / HEADROOM_PART).min(self.reserve_bytes.saturating_mul(HEADROOM_RESERVES_MAX));
         let headroom = headroom.max(self.refused_bytes.load(Ordering::Relaxed).unsigned_abs());
@@ -194,8 +191,7 @@ mod tests {
     #[test]
     fn records_that_are_not_in_a_segment_yet_count_as_used_space() {
         let dir = tempfile::tempdir().unwrap();
-        let stats = rustix::fs::statvfs(dir.path()).unwrap();
-        let free = stats.f_bavail * stats.f_frsize;
+        let free = Capacity::read(dir.path()).unwrap().free_bytes;
         let path = dir.path().to_path_buf();
         let space = FreeSpace::new(path.clone(), path, free / 2);
         assert!(space.admits(free / 8), "half of the free space, for a record in the log and in a segment");
@@ -211,8 +207,7 @@ mod tests {
     #[test]
     fn a_disk_with_too_little_room_for_a_batch_is_full() {
         let dir = tempfile::tempdir().unwrap();
-        let stats = rustix::fs::statvfs(dir.path()).unwrap();
-        let free = stats.f_bavail * stats.f_frsize;
+        let free = Capacity::read(dir.path()).unwrap().free_bytes;
         let path = dir.path().to_path_buf();
         let space = FreeSpace::new(path.clone(), path, free / 2);
         space.update_wal_only_bytes(0, free / 4);

@@ -1,0 +1,26 @@
+//! The size of the file system that a directory is in.
+
+use std::io;
+use std::path::Path;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Capacity {
+    pub size_bytes: u64,
+    /// Without the blocks that are reserved for root.
+    pub free_bytes: u64,
+}
+
+impl Capacity {
+    /// # Errors
+    /// If the directory is missing, or its disk fails.
+    pub fn read(dir: &Path) -> io::Result<Capacity> {
+        let stats = rustix::fs::statvfs(dir)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
+        Ok(Capacity { size_bytes: bytes(stats.f_blocks), free_bytes: bytes(stats.f_bavail) })
+    }
+
+    /// `None` if it cannot be read, and on file systems that do not know their size.
+    pub fn known(dir: &Path) -> Option<Capacity> {
+        Capacity::read(dir).ok().filter(|capacity| capacity.size_bytes > 0)
+    }
+}
