@@ -1,7 +1,6 @@
 //! Makes one cluster of brokers that are started with the configuration files of a KRaft cluster: the controller listener
 //! becomes the peer listener, and the other voters become the seeds.
 
-use std::net::IpAddr;
 use std::path::Path;
 
 use chronik_core::metadata::SecurityProtocol;
@@ -80,7 +79,7 @@ fn derive(
     };
     let this = voters.iter().find(is_this);
     if let [only] = &voters[..]
-        && (this.is_some() || only.id.is_none() && is_loopback(&only.address.host))
+        && (this.is_some() || only.id.is_none() && only.address.is_loopback())
     {
         return Ok(Vec::new());
     }
@@ -128,11 +127,7 @@ fn is_own(address: &HostPort, bind: &HostPort, config: &Config, process: &Proces
     let is_own_name =
         || advertised.contains(&address.host) || process.host_name.as_ref() == Some(&address.host);
     address.port == bind.port
-        && (address.host == bind.host || bind.is_wildcard() && (is_own_name() || is_loopback(&address.host)))
-}
-
-fn is_loopback(host: &str) -> bool {
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+        && (address.host == bind.host || bind.is_wildcard() && (is_own_name() || address.is_loopback()))
 }
 
 /// Earlier versions ignored the voters. Their directories hold separate clusters, which cannot be merged.

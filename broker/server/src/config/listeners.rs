@@ -52,6 +52,10 @@ impl HostPort {
     pub fn is_wildcard(&self) -> bool {
         self.host.is_empty() || self.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
     }
+
+    pub fn is_loopback(&self) -> bool {
+        self.host == "localhost" || self.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    }
 }
 
 impl fmt::Display for HostPort {
@@ -272,10 +276,10 @@ pub(super) fn peers(
         );
         return Err(invalid(key, why));
     }
-    let is_here = |host: &str| {
-        host == "localhost"
-            || this_host == Some(host)
-            || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
+    let is_here = |address: &HostPort| {
+        address.is_loopback()
+            || this_host == Some(&address.host)
+            || address.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
     };
     // Loopback has many addresses: several brokers on one machine can use the same port.
     let differs = |host: &str| match (host.parse::<IpAddr>(), bind.host.parse::<IpAddr>()) {
@@ -283,8 +287,8 @@ pub(super) fn peers(
         _ => false,
     };
     let is_this = |seed: &HostPort| {
-        let same_port = seed.port == bind.port && is_here(&seed.host) && !differs(&seed.host);
-        *seed == advertised || *seed == bind || (same_port && (bind.host.is_empty() || is_here(&bind.host)))
+        let same_port = seed.port == bind.port && is_here(seed) && !differs(&seed.host);
+        *seed == advertised || *seed == bind || (same_port && (bind.host.is_empty() || is_here(&bind)))
     };
     let seeds = raw.seeds.split(',').map(str::trim).filter(|seed| !seed.is_empty());
     let seeds: Result<Vec<HostPort>, AddressError> = seeds.map(HostPort::parse).collect();
