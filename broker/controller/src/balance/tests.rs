@@ -3,14 +3,17 @@
 use std::sync::Arc;
 
 use chronik_core::balance::{Goal, LEADER_RACKS, LoadReport, MODE, PartitionLoad, Usage};
+use chronik_core::feature_level::BALANCE_LEVEL;
 use chronik_core::metadata::testing::broker_ids;
 use chronik_core::metadata::{ConfigResource, LogDir, PartitionImage};
 use chronik_protocol::ids::LeaderEpoch;
 use proptest::prelude::*;
 
 use super::*;
+use crate::replicas::partition_changes;
 use crate::testing::{
-    apply, cluster, ids, leased, registered, registration, settled, stopped, topic, with_setting, with_topics,
+    apply, cluster, founded_at, ids, leased, reassigned, registered, registration, replicated, settled,
+    stopped, topic, with_setting, with_topics,
 };
 use crate::topics::NewPartition;
 use crate::{
@@ -305,6 +308,19 @@ fn assignments_by_hand_stay_unless_a_person_includes_them() {
         [false, true].map(|includes| requested_plan(&model.image, includes).bytes_to_copy / GIB > 40),
         [false, true]
     );
+}
+
+/// An older broker could not read the mark.
+#[test]
+fn assignments_by_hand_are_marked_only_from_the_level_of_balancing_on() {
+    for (level, is_marked) in [(BALANCE_LEVEL - 1, false), (BALANCE_LEVEL, true)] {
+        let created = replicated(&founded_at(level, &[(1, None), (2, None)]), "t", &[1], 1);
+        let moved = reassigned(&created, &[2]);
+        assert_eq!(
+            [&created, &moved].map(|image| crate::testing::partition(image).is_manual),
+            [is_marked; 2]
+        );
+    }
 }
 
 #[test]

@@ -183,10 +183,14 @@ fn carry_over(
 
 #[cfg(test)]
 mod tests {
+    use chronik_core::metadata::LogDir;
     use chronik_protocol::ids::LeaderEpoch;
 
     use super::*;
-    use crate::testing::{broker_ids, brokers, in_sync, partition, registered, registration, replicated};
+    use crate::Registration;
+    use crate::testing::{
+        broker_ids, brokers, in_sync, partition, registered, registration, replicated, stopped,
+    };
 
     #[test]
     fn the_best_surviving_log_leads_whatever_the_last_isr() {
@@ -209,5 +213,16 @@ mod tests {
                 logs.iter().fold(recovery.image, |image, (id, _)| registered(&image, &registration(*id)));
             assert_eq!(partition(&started).isr, broker_ids(&[leader]), "{logs:?}");
         }
+    }
+
+    #[test]
+    fn nodes_and_assignments_by_hand_are_kept() {
+        let log_dir = Some(LogDir { path: "/data".into(), cordoned: false, node: Some("n1".into()) });
+        let image = registered(&stopped(&brokers(3), 1), &Registration { log_dir, ..registration(1) });
+        let survivors = [(BrokerId(1), BTreeMap::new())].into();
+        let image = replicated(&image, "t", &[1, 2, 3], 2);
+        let image = recover(&image, &survivors, &BTreeSet::new(), DiskUuid::default()).unwrap().image;
+        assert!(partition(&image).is_manual);
+        assert_eq!(image.broker(BrokerId(1)).unwrap().node(), Some("n1"));
     }
 }
