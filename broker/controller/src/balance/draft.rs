@@ -205,13 +205,13 @@ impl<'a> Draft<'a> {
             .map(|(at, _)| at)
     }
 
-    pub fn is_full(&self) -> bool {
+    pub fn is_at_move_limit(&self) -> bool {
         self.changed.len() >= MOVES_MAX
     }
 
     /// Whether a partition's replicas may be reordered.
     pub fn may_change(&self, at: usize) -> bool {
-        !self.parts[at].is_fixed && (!self.is_full() || self.changed.contains_key(&at))
+        !self.parts[at].is_fixed && (!self.is_at_move_limit() || self.changed.contains_key(&at))
     }
 
     /// Whether one of a partition's replicas may move for this goal.

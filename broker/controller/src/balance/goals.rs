@@ -163,7 +163,7 @@ fn spread_replicas(draft: &mut Draft<'_>, is_exact: bool) {
         let mut has_moved = true;
         while std::mem::take(&mut has_moved) {
             for &at in &order {
-                if brokers.is_empty() || draft.is_full() {
+                if brokers.is_empty() || draft.is_at_move_limit() {
                     return;
                 }
                 let ((topic, replicas), load) = (&draft.targets[at], draft.parts[at].load);

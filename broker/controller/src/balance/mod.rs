@@ -20,7 +20,7 @@ use draft::{Draft, Scope};
 use goals::{BUSY_PERCENT, EVEN_PERCENT, Goals};
 
 use crate::ControllerError;
-use crate::replicas::{ENTRY_PARTITIONS_MAX, all_partitions, is_in_service, partition_changes};
+use crate::replicas::{ENTRY_PARTITIONS_MAX, all_partitions, is_in_service, partition_change};
 use crate::topics::reassignments::moving_to;
 
 /// The most moves that the controller runs on one broker at once, as their source or their target.
@@ -114,7 +114,7 @@ impl Balancer {
 
     /// Notes that these moves have begun. A small one may end before the next plan sees it.
     pub fn started(&mut self, image: &MetadataImage, moves: &[PlannedMove], now_ms: i64) {
-        for one in moves.iter().filter(|one| one.to.iter().any(|id| !one.from.contains(id))) {
+        for one in moves.iter().filter(|one| one.adds_replicas()) {
             let id = image
                 .topic(&one.topic)
                 .map(|topic| TopicIdPartition { topic_id: topic.id, partition: one.partition });
@@ -180,13 +180,12 @@ pub fn start_moves(
         let Some(topic) = planned_on.topic(&one.topic).and_then(|topic| image.topic_by_id(topic.id)) else {
             continue;
         };
-        let unchanged = topic.partition(one.partition).filter(|p| p.replicas == one.from);
-        let located = unchanged.map(|p| (&**topic, one.partition, p));
-        let change = partition_changes(located.into_iter(), 1, |(topic, _, p)| {
-            Some((moving_to(topic, p, one.to.clone()), false))
-        })?;
-        started.extend(change.first().map(|_| one.clone()));
-        records.extend(change);
+        let Some(p) = topic.partition(one.partition).filter(|p| p.replicas == one.from) else { continue };
+        let next = moving_to(topic, p, one.to.clone());
+        if let Some(record) = partition_change(topic, one.partition, p, next, false)? {
+            records.push(record);
+            started.push(one.clone());
+        }
     }
     Ok((records, started))
 }

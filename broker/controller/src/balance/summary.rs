@@ -17,19 +17,16 @@ pub fn of(draft: &Draft<'_>, goals: &Goals, blocker: Option<String>) -> BalanceP
     let (mut moves, mut incoming) = (Vec::new(), BTreeMap::<BrokerId, u64>::new());
     for (&at, &goal) in &draft.changed {
         let (part, (topic, to)) = (&draft.parts[at], &draft.targets[at]);
-        let (from, mut bytes_to_copy) = (part.state.replicas.clone(), 0);
-        for added in to.iter().filter(|id| !from.contains(id)) {
-            *incoming.entry(*added).or_default() += part.load.bytes;
-            bytes_to_copy += part.load.bytes;
-        }
-        moves.push(PlannedMove {
+        let one = PlannedMove {
             topic: topic.to_string(),
             partition: part.number,
-            from,
+            from: part.state.replicas.clone(),
             to: to.clone(),
-            bytes_to_copy,
+            bytes_to_copy: 0,
             goal,
-        });
+        };
+        one.added().for_each(|id| *incoming.entry(id).or_default() += part.load.bytes);
+        moves.push(PlannedMove { bytes_to_copy: one.added().count() as u64 * part.load.bytes, ..one });
     }
     moves.sort_by_key(|one| (one.goal, std::cmp::Reverse(one.bytes_to_copy)));
     let mut now = BTreeMap::<BrokerId, BrokerLoad>::new();
@@ -50,7 +47,7 @@ pub fn of(draft: &Draft<'_>, goals: &Goals, blocker: Option<String>) -> BalanceP
         brokers: brokers.collect(),
         move_count: moves.len(),
         moves,
-        is_partial: draft.is_full(),
+        is_partial: draft.is_at_move_limit(),
         bytes_to_copy: incoming.values().sum(),
         seconds: incoming
             .iter()
@@ -65,7 +62,7 @@ pub fn of(draft: &Draft<'_>, goals: &Goals, blocker: Option<String>) -> BalanceP
 }
 
 fn obstacles(draft: &Draft<'_>, goals: &Goals) -> Vec<String> {
-    if draft.is_full() {
+    if draft.is_at_move_limit() {
         return Vec::new();
     }
     let overloaded = draft.overloaded.iter().map(|(id, rate)| {

@@ -71,6 +71,17 @@ pub struct PlannedMove {
     pub goal: Goal,
 }
 
+impl PlannedMove {
+    /// The brokers that have to copy the partition. None if only the leader changes.
+    pub fn added(&self) -> impl Iterator<Item = BrokerId> {
+        self.to.iter().copied().filter(|id| !self.from.contains(id))
+    }
+
+    pub fn adds_replicas(&self) -> bool {
+        self.added().next().is_some()
+    }
+}
+
 /// What a move is for, from the most to the least urgent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]

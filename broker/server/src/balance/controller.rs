@@ -134,8 +134,7 @@ impl Balance {
 
     fn log_started(&self, started: &[PlannedMove]) {
         let ids = |ids: &[BrokerId]| Vec::from_iter(ids.iter().map(BrokerId::to_string)).join(",");
-        let (copies, reorders): (Vec<_>, Vec<_>) =
-            started.iter().partition(|one| one.to.iter().any(|id| !one.from.contains(id)));
+        let (copies, reorders): (Vec<_>, Vec<_>) = started.iter().partition(|one| one.adds_replicas());
         for PlannedMove { topic, partition, from, to, bytes_to_copy, goal } in copies {
             let (from, to, size) = (ids(from), ids(to), readable(*bytes_to_copy));
             tracing::info!(

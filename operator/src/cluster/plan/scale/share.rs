@@ -55,7 +55,7 @@ pub fn decide(input: &Input<'_>, id: i32, spread: &Spread) -> Decision {
 }
 
 fn adds_replica(one: &PlannedMove, broker: i32) -> bool {
-    one.to.iter().any(|id| id.0 == broker && !one.from.contains(id))
+    one.added().any(|id| id.0 == broker)
 }
 
 fn to_move(one: &PlannedMove) -> Move {
