@@ -45,7 +45,7 @@ pub use links::source::{follow_source, preview_link};
 pub use links::{
     LinkChange, LinkReport, Watched, change_link, expire_promotions, finish_promotion, is_watched,
 };
-pub use maintenance::evacuation::why_replicas_do_not_fit;
+pub use maintenance::evacuation::{evacuate, why_replicas_do_not_fit};
 pub use maintenance::lease::{LeaseRequest, LeaseTimer, acquire_lease, release_lease};
 pub use maintenance::restart::{
     Affected, AffectedList, PostRestart, PreRestart, Quorum, disk_loss, post_restart, pre_restart,

@@ -8,9 +8,11 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use chronik_client::readable;
 use chronik_controller::testing::{apply, cluster, ids, registered, registration, topic, with_setting};
-use chronik_controller::{Balancer, NewTopic, Registration, create_topics, requested_plan, start_moves};
+use chronik_controller::{
+    Balancer, NewTopic, Registration, create_topics, evacuate, requested_plan, start_moves,
+};
 use chronik_core::balance::{LoadReport, MODE, PartitionLoad, Usage};
-use chronik_core::metadata::{ConfigResource, MetadataImage};
+use chronik_core::metadata::{ConfigResource, Maintenance, MetadataImage, MetadataRecord};
 use chronik_protocol::ids::BrokerId;
 use clap::Args;
 
@@ -61,6 +63,11 @@ pub fn run(args: &PlanningArgs) -> Result<()> {
     let grown = with_new_broker(&image, reports.clone());
     measure("advise, with a new broker", &mut || Balancer::default().advise(&grown, 0).move_count)?;
     measure("plan a rebalance, with a new broker", &mut || requested_plan(&grown, false).move_count)?;
+    let state = Maintenance { decommissioning: true, ..Maintenance::default() };
+    let leaving = apply(&image, &[MetadataRecord::Maintenance { broker_id: BrokerId(1), state }]);
+    measure("start the moves of a decommission, which heartbeats wait for", &mut || {
+        evacuate(&leaving).map_or(0, |records| records.len())
+    })?;
 
     let mut out = std::io::stdout().lock();
     Table::new(["STEP", "MS", "MORE MEMORY", "MOVES"], rows).print(&mut out)?;

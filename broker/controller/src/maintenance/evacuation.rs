@@ -47,7 +47,10 @@ pub(super) fn without<'a>(
 }
 
 /// Begins the next reassignments away from brokers that are being decommissioned.
-pub(crate) fn evacuate(image: &MetadataImage) -> Result<Vec<MetadataRecord>, ControllerError> {
+///
+/// # Errors
+/// If a partition has no epochs left.
+pub fn evacuate(image: &MetadataImage) -> Result<Vec<MetadataRecord>, ControllerError> {
     // Without the sizes, nothing shows that the replicas fit. Those of a broker that is down move in any case.
     let lacks_sizes = image.feature_level() >= BALANCE_LEVEL
         && image.brokers().keys().any(|id| is_in_service(image, *id) && image.usage().awaits(*id));
