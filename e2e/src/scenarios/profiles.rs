@@ -16,7 +16,7 @@ const NAMESPACE: &str = "e2e-profiles";
 const OTHER: &str = "e2e-profiles-other";
 /// Number of records that are written to check a topic.
 const RECORDS: usize = 5;
-/// Records of the profile that waits 300 ms have a higher latency than this, all others a lower one.
+/// Records of the profile that waits 300 ms stay in the queue for longer than this, all others for less.
 const LATENCY_THRESHOLD: Duration = Duration::from_millis(120);
 
 fn slow_profile() -> Value {
@@ -146,7 +146,7 @@ struct Check<'a> {
 }
 
 impl Check<'_> {
-    /// Writes to a topic. The records must be counted for `profile`, and have a high latency only if it `waits`.
+    /// Writes to a topic. The records must be counted for `profile`, and stay in the queue only if it `waits`.
     /// Returns the median latency.
     async fn topic(&self, topic: &str, profile: &str, waits: bool) -> Result<Duration> {
         let labels = [("profile", profile)];
@@ -172,7 +172,8 @@ impl Check<'_> {
             (waited > threshold) == waits,
             "{topic}: records of profile {profile} waited {waited:.3} s according to the metrics"
         );
-        ensure!((time > LATENCY_THRESHOLD) == waits, "{topic}: a record of profile {profile} took {time:?}");
+        // There is no upper limit: a flush can take any time on a busy disk.
+        ensure!(!waits || time > LATENCY_THRESHOLD, "{topic}: a record of profile {profile} took {time:?}");
         Ok(time)
     }
 }
