@@ -1,5 +1,6 @@
 //! Which broker is the active controller, which brokers vote, and how far their logs are.
 
+use std::collections::BTreeSet;
 use std::sync::PoisonError;
 use std::time::Duration;
 
@@ -93,19 +94,19 @@ impl MetadataStore {
         let mut metrics = self.raft.metrics();
         let committed = metrics.borrow().last_applied;
         let settled = metrics.wait_for(|metrics| {
-            let quorum = quorum_at(metrics, committed);
+            let quorum = quorum_at(metrics, committed, &self.shared.voters());
             !leads(metrics) || quorum.caught_up == quorum.voters
         });
         // Voters that take longer do not count as caught up.
         drop(timeout(CATCH_UP_LIMIT, settled).await);
-        quorum_at(&metrics.borrow(), committed)
+        quorum_at(&metrics.borrow(), committed, &self.shared.voters())
     }
 
     /// What this broker itself knows of the voters. Only the leader knows which others have all entries.
     pub fn known_quorum(&self) -> Quorum {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
-        quorum_at(&metrics, metrics.last_applied)
+        quorum_at(&metrics, metrics.last_applied, &self.shared.voters())
     }
 
     /// Whether this disk votes, as far as this broker knows. A disk does not inherit the vote of the one that it replaces.
@@ -128,12 +129,21 @@ impl MetadataStore {
 
 /// The voters, and those of them that are known to have the entry `committed`. While the voters change, none counts as caught up,
 /// so that none is stopped: the quorum then needs a majority of the old ones, and of the new ones.
-fn quorum_at(metrics: &RaftMetrics<NodeId, Voter>, committed: Option<LogId>) -> Quorum {
+fn quorum_at(
+    metrics: &RaftMetrics<NodeId, Voter>,
+    committed: Option<LogId>,
+    applied_voters: &BTreeSet<NodeId>,
+) -> Quorum {
     let matched = |voter: &NodeId| {
         let matched = metrics.replication.as_ref().and_then(|all| all.get(voter).copied().flatten());
         *voter == metrics.id || matched.is_some_and(|log| Some(log) >= committed)
     };
-    let voters: Vec<NodeId> = metrics.membership_config.membership().voter_ids().collect();
+    let mut voters: BTreeSet<NodeId> = metrics.membership_config.membership().voter_ids().collect();
+    // A departing voter is needed until the entry that removes it is committed. Only a leader knows when that is: a follower that
+    // has restarted may have applied nothing but an old snapshot.
+    if metrics.state == ServerState::Leader {
+        voters.extend(applied_voters);
+    }
     let settled = committed_voters(metrics).into_iter().flatten();
     let caught_up = settled.copied().filter(matched).map(broker_id_of).collect();
     Quorum { voters: voters.into_iter().map(broker_id_of).collect(), caught_up }
@@ -145,4 +155,35 @@ fn leads(metrics: &RaftMetrics<NodeId, Voter>) -> bool {
     let is_alone = metrics.membership_config.membership().voter_ids().count() <= 1;
     let is_cut_off = metrics.millis_since_quorum_ack.is_some_and(|ms| ms > 2 * election::LEASE_MS);
     metrics.state == ServerState::Leader && (is_alone || !is_cut_off)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use chronik_core::metadata::testing::broker_ids;
+
+    use super::*;
+    use crate::peer::message::raft::{Membership, StoredMembership};
+
+    #[test]
+    fn a_departing_voter_is_listed_until_its_removal_is_applied() {
+        let (old, new) = (BTreeSet::from([1]), BTreeSet::from([2]));
+        let at = |index| Some(LogId { index, ..LogId::default() });
+        let mut metrics = RaftMetrics::new_initial(1);
+        metrics.state = ServerState::Leader;
+        metrics.membership_config =
+            Arc::new(StoredMembership::new(at(5), Membership::new(vec![new.clone()], None)));
+
+        metrics.last_applied = at(4);
+        assert_eq!(
+            quorum_at(&metrics, at(4), &old),
+            Quorum { voters: broker_ids(&[1, 2]), caught_up: vec![] }
+        );
+        metrics.last_applied = at(5);
+        assert_eq!(quorum_at(&metrics, at(5), &new).voters, broker_ids(&[2]));
+
+        (metrics.state, metrics.last_applied) = (ServerState::Follower, None);
+        assert_eq!(quorum_at(&metrics, None, &old).voters, broker_ids(&[2]));
+    }
 }
