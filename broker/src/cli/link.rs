@@ -149,15 +149,21 @@ impl LinkClient {
         }
         let (mut status, deadline) =
             (self.call::<LinkStatus>(Method::PUT, "", spec).await?, Instant::now() + FIRST_STATUS_TIMEOUT);
-        let is_known = |it: &LinkStatus| {
-            it.lag.unknown_partitions == 0 || !it.state.is_active() || it.all_problems().next().is_some()
-        };
-        while !(status.is_current && is_known(&status)) && Instant::now() < deadline {
+        while !is_settled(&status) && Instant::now() < deadline {
             sleep(Duration::from_millis(100)).await;
             status = self.status().await?;
         }
         show::status(&status, out)
     }
+}
+
+/// Whether the status shows what a new definition has led to: the lag of all that is being copied, or a problem.
+fn is_settled(status: &LinkStatus) -> bool {
+    // The source is not asked about a paused topic, so its lag stays unknown.
+    let mut copied = status.topics.iter().filter(|topic| status.state.is_active() && topic.state.is_active());
+    let is_lag_known = copied.all(|topic| topic.lag.unknown_partitions == 0);
+
+    status.is_current && (is_lag_known || status.all_problems().next().is_some())
 }
 
 /// Runs `chronik link`. Must not be called inside an async runtime, since it creates its own.
@@ -220,4 +226,44 @@ async fn change_state(Scope { some, link }: Scope, action: &str, out: &mut impl 
     let selection = Selection { topics: some.topics, force: false };
     let status: LinkStatus = LinkClient::of(link).await?.call(Method::POST, action, &selection).await?;
     Ok(writeln!(out, "{}", show::summary(&status))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_core::link::status::{Lag, State, TopicStatus};
+
+    use super::*;
+
+    /// A link with one topic, whose lag is unknown.
+    fn status(link: State, topic: State) -> LinkStatus {
+        let lag = Lag { unknown_partitions: 1, ..Lag::default() };
+        let topic = TopicStatus {
+            name: "t".to_owned(),
+            state: topic,
+            partitions: 1,
+            lag,
+            open_transactions: 0,
+            problem: None,
+            warning: None,
+        };
+        LinkStatus {
+            name: "l".to_owned(),
+            spec: LinkSpec::default(),
+            source_cluster_id: "source".to_owned(),
+            state: link,
+            lag,
+            topics: vec![topic],
+            is_current: true,
+            problems: Vec::new(),
+            notes: Vec::new(),
+            waiting_for: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn a_command_waits_only_for_the_lag_of_topics_that_are_being_copied() {
+        assert!(!is_settled(&status(State::Mirroring, State::Mirroring)));
+        assert!(is_settled(&status(State::Mirroring, State::Paused)));
+        assert!(is_settled(&status(State::Paused, State::Mirroring)));
+    }
 }
