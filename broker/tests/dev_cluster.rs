@@ -6,6 +6,9 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use chronik_rig::dev_cluster::{self, DevCluster, ports};
+use chronik_rig::ports::address;
+use chronik_rig::process::Run;
+use chronik_rig::system::{skip, standard_command};
 
 use crate::common::PROGRAM;
 
@@ -65,6 +68,33 @@ fn brokers_come_back_and_never_outlive_the_command() -> Result<()> {
     let ready = (3..=4).contains(&log.matches(" is ready after ").count());
     ensure!(ready && log.matches(": stopped").count() == 3, "{log}");
     Ok(())
+}
+
+#[test]
+fn without_a_data_directory_the_cluster_is_kept_beside_that_of_a_single_broker() -> Result<()> {
+    let home = tempfile::tempdir()?;
+    // Root's default is not below its home. In a user namespace without a mapping, nobody is root.
+    let prefix: &[&str] = if rustix::process::geteuid().is_root() { &["unshare", "--user"] } else { &[] };
+    let chronik = |args: &[&str]| {
+        let line = [prefix, &[PROGRAM, "dev-cluster"], args].concat();
+        let mut command = standard_command(line[0]);
+        command.args(&line[1..]).env("HOME", home.path()).env_remove("XDG_DATA_HOME");
+        command
+    };
+    if let Err(why) = Run::from(chronik(&["--help"])).output() {
+        return skip(format!("root cannot make a user namespace: {why}"));
+    }
+
+    let mut start = chronik(&["--brokers", "1", "--listen", &address(ports(1)?)]);
+    start.args(SETTINGS.iter().flat_map(|setting| ["--set", setting]));
+    let mut cluster = Run::from(start).start()?;
+    cluster.wait_for_line(&["1 broker running"])?;
+
+    let dir = home.path().join(".local/share/chronik-dev-cluster");
+    ensure!(cluster.output().contains(&format!("data and logs in {}\n", dir.display())));
+    ensure!(dir.join("broker-1/data").is_dir());
+    ensure!(Run::from(chronik(&["restart", "1"])).output()?.text().trim() == "Broker 1 is ready.");
+    cluster.stop().map(drop)
 }
 
 #[test]

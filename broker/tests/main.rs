@@ -34,4 +34,5 @@ mod tls;
 mod tools;
 mod transactions;
 mod tutorial;
+mod unoptimised;
 mod verify;

@@ -6,6 +6,7 @@
 // `println!` and `eprintln!` panic when the output is closed.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+pub mod build_info;
 pub mod control;
 pub mod health;
 pub mod logging;

@@ -37,7 +37,7 @@ use crate::metrics::Metrics;
 use crate::net::descriptors::{self, DescriptorLimits};
 use crate::net::listener::Connections;
 use crate::sasl::Verifier;
-use crate::{api, placement};
+use crate::{api, build_info, placement};
 
 /// How long other brokers may take to become leaders when this one stops.
 const HAND_OVER_LIMIT: Duration = Duration::from_secs(5);
@@ -369,6 +369,9 @@ fn log_startup_summary(
         config.broker_id,
         image.cluster_id(),
     );
+    if build_info::IS_UNOPTIMISED {
+        tracing::warn!("{}", build_info::unoptimised_warning("this broker"));
+    }
     tracing::info!("listening for Kafka clients on {}", addresses.join(", "));
     if config.authentication.has_stored_users() && image.users().iter().next().is_none() {
         tracing::info!(

@@ -19,6 +19,7 @@ mod response;
 mod standard;
 mod stats;
 mod temporary_topic;
+mod unoptimised;
 mod verify;
 mod wire;
 
@@ -238,6 +239,11 @@ impl LoadArgs {
 pub fn run(args: BenchArgs) -> Result<()> {
     // Each producer needs a file descriptor.
     chronik_server::net::descriptors::raise_limit();
+    let is_floor_server = matches!(&args.command, Some(BenchCommand::Floor(floor)) if floor.serve);
+    if !is_floor_server {
+        unoptimised::warn_about_this_program();
+    }
+
     match &args.command {
         Some(BenchCommand::Floor(floor)) => run_floor(floor),
         Some(BenchCommand::Endurance(endurance)) => endurance::run(endurance),
@@ -258,6 +264,7 @@ fn run_broker(args: &BenchArgs) -> Result<()> {
     let load = args.load.load(acks, args.verify)?;
     let runtime = runtime()?;
     let mut client = runtime.block_on(args.server.connect())?;
+    runtime.block_on(unoptimised::warn_about_brokers(&args.server));
     let topic = args.new_topic(load.seed);
     let is_own = args.topic.is_none() && !args.keep_topic;
     let temporary = is_own && runtime.block_on(client.topic(&topic.name)).is_err();

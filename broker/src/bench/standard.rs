@@ -12,7 +12,7 @@ use super::report::duration;
 use super::stats::histogram;
 use super::{
     Dialer, Engine, Latency, Load, Outcome, Plan, Report, grouped, plan, seconds, seed_from_clock,
-    temporary_topic,
+    temporary_topic, unoptimised,
 };
 use crate::cli::{Server, count, key_value, note, runtime, table};
 
@@ -114,6 +114,7 @@ pub fn run(args: &StandardArgs) -> Result<()> {
     ensure!(!args.duration.is_zero(), "--duration must not be zero");
     let runtime = runtime()?;
     let mut client = runtime.block_on(args.server.connect())?;
+    runtime.block_on(unoptimised::warn_about_brokers(&args.server));
     let brokers = runtime.block_on(client.cluster(Some(&[])))?.brokers.len();
     let replicas = args.replication_factor.unwrap_or(brokers.min(3) as i16);
     let partitions = PARTITIONS_PER_BROKER * brokers as i32;

@@ -15,7 +15,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use chronik_client::Client;
-use chronik_server::config::{BrokerArgs, Config, HostPort, ProcessContext};
+use chronik_server::build_info::{IS_UNOPTIMISED, unoptimised_warning};
+use chronik_server::config::{BrokerArgs, Config, HostPort, ProcessContext, default_data_dir};
 use chronik_server::run::Signals;
 use chronik_storage::directory::identity;
 use chronik_storage::directory::identity::IdentityError;
@@ -26,7 +27,7 @@ use super::{count, note, runtime};
 
 /// Run several brokers on this machine, for development and tests
 #[derive(Debug, Args)]
-#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct DevClusterArgs {
     #[command(subcommand)]
     command: Option<Command>,
@@ -44,8 +45,9 @@ struct ClusterArgs {
     /// Each broker also listens on 127.0.0.1: at its port plus 100 for other brokers, and plus 200 for health checks and metrics.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9092", value_parser = HostPort::parse)]
     listen: HostPort,
-    /// Directory for the brokers' data, logs and process ids
-    #[arg(long, value_name = "DIR", required = true)]
+    /// Directory for the brokers' data, logs and process ids [default: ~/.local/share/chronik-dev-cluster, or
+    /// /var/lib/chronik-dev-cluster for root]
+    #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Set any configuration key of all brokers; can be repeated
     #[arg(long = "set", value_name = "NAME=VALUE")]
@@ -58,9 +60,9 @@ enum Command {
     Restart {
         /// Id of the broker
         broker: u16,
-        /// Data directory of the running cluster
+        /// Data directory of the running cluster, if it was started with one
         #[arg(long, value_name = "DIR")]
-        data_dir: PathBuf,
+        data_dir: Option<PathBuf>,
     },
     /// Run a broker that exits when its parent process does
     #[command(hide = true)]
@@ -88,39 +90,61 @@ const ADMIN_PORTS: u16 = 200;
 /// With a message for the user, which includes the last lines of the log of a broker that does not start.
 pub fn run(args: DevClusterArgs) -> Result<()> {
     match args.command {
-        None => runtime()?.block_on(args.cluster.run()),
-        Some(Command::Restart { broker, data_dir }) => restart(&data_dir, broker),
+        None => {
+            let ClusterArgs { brokers, listen, data_dir, set } = args.cluster;
+            let cluster = Cluster { brokers, listen, dir: dir_or_default(data_dir)?, set };
+            runtime()?.block_on(cluster.run())
+        }
+        Some(Command::Restart { broker, data_dir }) => restart(&dir_or_default(data_dir)?, broker),
         Some(Command::Member { parent, arguments }) => become_broker(parent, &arguments),
     }
+}
+
+/// The default is beside the data directory of a single broker.
+fn dir_or_default(data_dir: Option<PathBuf>) -> Result<PathBuf> {
+    let default =
+        || Some(default_data_dir(&ProcessContext::current())?.with_file_name("chronik-dev-cluster"));
+    data_dir.or_else(default).context("HOME is not set, so there is no default directory: use --data-dir")
 }
 
 fn member_dir(data_dir: &Path, broker: u16) -> PathBuf {
     data_dir.join(format!("broker-{broker}"))
 }
 
-impl ClusterArgs {
-    fn dir(&self) -> &Path {
-        self.data_dir.as_deref().unwrap_or(Path::new(""))
-    }
+/// The cluster that [`ClusterArgs`] asks for.
+struct Cluster {
+    brokers: u16,
+    listen: HostPort,
+    dir: PathBuf,
+    set: Vec<String>,
+}
 
+impl Cluster {
     fn data_dir_of(&self, broker: u16) -> PathBuf {
-        member_dir(self.dir(), broker).join("data")
+        member_dir(&self.dir, broker).join("data")
     }
 
     async fn run(&self) -> Result<()> {
         let mut signals = Signals::new()?;
-        let _lock = identity::lock(self.dir())?;
-        let more = (self.brokers + 1..=u16::MAX).take_while(|id| member_dir(self.dir(), *id).exists()).last();
+        let _lock = identity::lock(&self.dir)?;
+        let more = (self.brokers + 1..=u16::MAX).take_while(|id| member_dir(&self.dir, *id).exists()).last();
         if let Some(more) = more {
-            bail!("{} has the data of {more} brokers: use --brokers {more}", self.dir().display());
+            bail!("{} has the data of {more} brokers: use --brokers {more}", self.dir.display());
         }
         let mut members = Vec::new();
         for id in 1..=self.brokers {
             let config = self.config(id)?;
             self.wait_until_unused(id).await?;
             check_ports(id, &config)?;
-            members.push(Member::new(id, member_dir(self.dir(), id), &config)?);
+            members.push(Member::new(id, member_dir(&self.dir, id), &config)?);
         }
+
+        // The brokers' own warnings go to their log files.
+        if IS_UNOPTIMISED {
+            note(format_args!("Warning: {}.", unoptimised_warning("this program")));
+        }
+        note(format_args!("data and logs in {}", self.dir.display()));
+
         let result = tokio::select! {
             result = self.supervise(&mut members) => result,
             () = signals.any() => Ok(()),
@@ -148,7 +172,7 @@ impl ClusterArgs {
                     Some(Change::Failed(why)) if !announced => bail!(why),
                     Some(Change::Failed(why)) => note(why),
                     Some(Change::Ended(how)) => {
-                        let (id, dir) = (member.id, self.dir().display());
+                        let (id, dir) = (member.id, self.dir.display());
                         note(format_args!(
                             "broker {id} has ended ({how}); to start it again: chronik dev-cluster restart {id} --data-dir {dir}"
                         ));
@@ -170,7 +194,7 @@ impl ClusterArgs {
                     slow if slow.is_empty() => "the brokers to elect a controller".to_owned(),
                     slow => format!("broker {slow}"),
                 };
-                note(format_args!("still waiting for {slow}; see {}/broker-*/log", self.dir().display()));
+                note(format_args!("still waiting for {slow}; see {}/broker-*/log", self.dir.display()));
                 warned = true;
             }
             tokio::time::sleep(TICK).await;

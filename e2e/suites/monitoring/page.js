@@ -40,6 +40,11 @@ async function consume(groupId, topic) {
 async function contents(page) {
   await page.goto(address);
   await shows(page, "#topics", "No topics yet");
+  if (program.endsWith("/debug/chronik")) {
+    await shows(page, "#unoptimised", /^Brokers 1, 2, 3 are unoptimised builds.* cargo run --release -p chronik-broker\.$/);
+  } else {
+    assert.ok(await page.locator("#unoptimised").isHidden());
+  }
 
   chronik("topics create orders --partitions 6 --config chronik.wal.profile=high");
   chronik("topics create payments --partitions 3 --config chronik.wal.profile=low");

@@ -594,7 +594,8 @@ pub fn read_file(path: &Path) -> Result<Vec<(String, String)>, String> {
     file::parse(&bytes, path.extension().is_some_and(|e| e == "properties")).map_err(|e| e.to_string())
 }
 
-fn default_data_dir(process: &ProcessContext) -> Option<PathBuf> {
+/// The data directory of a broker that is given none; `None` for a user without a home directory.
+pub fn default_data_dir(process: &ProcessContext) -> Option<PathBuf> {
     let variable = |name: &str| process.environment.get(name).filter(|v| v.starts_with('/'));
     if process.is_root {
         return Some(PathBuf::from("/var/lib/chronik"));

@@ -8,6 +8,7 @@ use chronik_coordinators::group::lag::{GroupLag, age_ms, records, uncommitted_re
 use chronik_protocol::ids::BrokerId;
 
 use crate::broker::Broker;
+use crate::build_info;
 use crate::peer::message::monitoring::{BrokerReport, GroupReport, ProfileReport, TopicReport, WalReport};
 use crate::peer::{PeerRequest, PeerResponse};
 
@@ -59,6 +60,7 @@ pub async fn own(broker: &Arc<Broker>) -> BrokerReport {
     BrokerReport {
         broker_id: broker.config.broker_id.0,
         version: env!("CARGO_PKG_VERSION").to_string(),
+        is_unoptimised: build_info::IS_UNOPTIMISED,
         topics: topics.collect(),
         disks: space.as_ref().map(|space| space.disks.clone()).unwrap_or_default(),
         groups,

@@ -31,7 +31,7 @@ impl WalSetup {
         let (mode, reason) = starting_mode(config, engine)?;
         let metadata_flush = mode.flush;
         #[cfg(debug_assertions)]
-        if std::env::var_os("CHRONIK_TEST_NO_FLUSH").is_some() {
+        if std::env::var_os("CHRONIK_TEST_NO_FLUSH").is_some_and(|value| value == "1") {
             tracing::error!("RECORDS ARE NOT FLUSHED: the test switch CHRONIK_TEST_NO_FLUSH is set");
             let mode = ChosenMode::new(FlushMode::Never, mode.in_flight, "test switch");
             return Ok(WalSetup { engine, engine_reason, metadata_flush, mode, other_modes: Vec::new() });

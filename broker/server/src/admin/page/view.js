@@ -93,6 +93,15 @@ function verdict({ cluster: { controllerId, partitions, brokers }, reports, link
   return badge("good", "All in sync");
 }
 
+function showUnoptimised({ reports }) {
+  const ids = reports.filter((report) => report.isUnoptimised).map((report) => report.brokerId);
+  const subject = ids.length === 1 ? `Broker ${ids[0]} is an unoptimised build` : `Brokers ${list(ids)} are unoptimised builds`;
+  const command = element("code", "", "cargo run --release -p chronik-broker");
+  const notice = document.getElementById("unoptimised");
+  notice.hidden = !ids.length;
+  notice.replaceChildren(`${subject}, and many times slower than a release. To measure or deploy, use `, command, ".");
+}
+
 function showTiles({ cluster: { brokers, partitions, controllerId }, topics }, rate) {
   const running = brokers.filter((broker) => !broker.fenced).length;
   const total = (counter) => count(sum(topics.map((topic) => rate(topic.name, counter))));
@@ -304,7 +313,8 @@ export function show(status) {
   const note = missing.length ? span("warn", ` · no report from broker ${list(missing.map(({ id }) => id))}`) : "";
   document.getElementById("source").replaceChildren(`Cluster ${cluster.clusterId}, as broker ${brokerId} sees it`, note);
   document.getElementById("verdict").replaceChildren(verdict(status));
-  for (const part of [showTiles, showBrokers, showCommit, showTier, showLinks, showBalance, showPartitions, showTopics, showGroups]) part(status, rate);
+  const parts = [showUnoptimised, showTiles, showBrokers, showCommit, showTier, showLinks, showBalance, showPartitions, showTopics, showGroups];
+  for (const part of parts) part(status, rate);
 }
 
 /** An old verdict must not pass for a current one. */

@@ -7,6 +7,7 @@ use chronik_core::metadata::config::{
     ConfigEntry, describe_broker, describe_broker_default, describe_group, describe_subscription,
     describe_topic,
 };
+use chronik_core::metadata::config::{ConfigKind, ConfigSource};
 use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
@@ -19,6 +20,7 @@ use super::alter_configs::acl_resource;
 use super::broker_logger;
 use crate::api::access::Operation;
 use crate::api::{Api, Close, Reply, Request, text};
+use crate::build_info::{IS_UNOPTIMISED, UNOPTIMISED_KEY};
 
 pub const API: Api =
     Api { key: ApiKey::DescribeConfigs, min: 1, max: 4, serve: crate::api::Serve::Call(serve) };
@@ -78,7 +80,11 @@ fn describe(
         }
         BROKER if name.is_empty() => Ok(describe_broker_default(image)),
         BROKER => match name.parse::<i32>() {
-            Ok(id) if id == this_broker.0 => Ok(describe_broker(image, this_broker)),
+            Ok(id) if id == this_broker.0 => {
+                let mut entries = describe_broker(image, this_broker);
+                entries.extend(build_entry(resource));
+                Ok(entries)
+            }
             Ok(_) => {
                 let why = format!(
                     "Unexpected broker id, expected {this_broker} or empty string, but received {name}"
@@ -101,6 +107,22 @@ fn describe(
         GROUP => Ok(describe_group(image, name)),
         other => Err((ResponseError::InvalidRequest, format!("Unsupported resource type: {other}"))),
     }
+}
+
+/// Tells `chronik bench` whether this broker is optimised. Tools that list or copy all settings do not get it.
+fn build_entry(resource: &DescribeConfigsResource) -> Option<ConfigEntry> {
+    let is_requested =
+        resource.configuration_keys.iter().flatten().any(|key| key.as_str() == UNOPTIMISED_KEY);
+    is_requested.then(|| ConfigEntry {
+        name: UNOPTIMISED_KEY.to_owned(),
+        value: Some(IS_UNOPTIMISED.to_string()),
+        source: ConfigSource::Default,
+        kind: ConfigKind::Boolean,
+        read_only: true,
+        sensitive: false,
+        synonyms: Vec::new(),
+        doc: "Whether this broker was compiled without optimisation.",
+    })
 }
 
 fn setting(

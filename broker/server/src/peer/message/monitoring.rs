@@ -47,6 +47,9 @@ pub struct UnreadRequest {
 pub struct BrokerReport {
     pub broker_id: i32,
     pub version: String,
+    /// Whether the broker was compiled without optimisation.
+    #[serde(default)]
+    pub is_unoptimised: bool,
     pub disks: Vec<DiskSpace>,
     /// Of the first thousand topics, those with replicas on this broker.
     pub topics: Vec<TopicReport>,
