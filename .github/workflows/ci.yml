@@ -1,4 +1,4 @@
-# The checks of `cargo xtask test`: see docs/internals/testing.md.
+# Runs one level of `cargo xtask test`: see docs/internals/testing.md.
 name: CI
 
 on:
@@ -6,31 +6,61 @@ on:
     branches: [main]
   pull_request:
   workflow_dispatch:
+    inputs:
+      level:
+        description: Level of the tests
+        type: choice
+        options: [push, full, nightly]
   workflow_call:
+    inputs:
+      level:
+        description: push, full or nightly
+        type: string
+        required: true
 
 permissions:
   contents: read
 
 concurrency:
-  group: ci-${{ github.ref }}
+  group: ci-${{ inputs.level || 'push' }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
   test:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    # Pull requests have no level, and so never get a runner of the repository's own.
+    runs-on: ${{ inputs.level && vars.KUBERNETES_RUNNER || 'ubuntu-24.04' }}
+    timeout-minutes: ${{ inputs.level && 360 || 90 }}
     env:
+      LEVEL: ${{ inputs.level || 'push' }}
       # A test that skips itself has not passed.
       CHRONIK_E2E: required
       CARGO_INCREMENTAL: "0"
     steps:
       - uses: actions/checkout@v6
         with:
+          # The tests of upgrades build older commits.
+          fetch-depth: ${{ inputs.level == 'nightly' && '0' || '1' }}
           persist-credentials: false
       - name: Make room for the builds
+        if: runner.environment == 'github-hosted'
         run: sudo rm -rf /usr/local/lib/android /usr/local/.ghcup /usr/share/dotnet
       - name: Install the Rust of rust-toolchain.toml
         run: rustup toolchain install
-      # Faults of disks and networks need root. The step e2e needs cgroups v1, which these runners do not have.
+      - name: Keep compiled dependencies between pushes
+        if: env.LEVEL == 'push'
+        uses: Swatinem/rust-cache@v2
+        with:
+          save-if: ${{ github.ref == 'refs/heads/main' }}
       - name: Test
-        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask test --install --skip e2e
+        run: |
+          options=(--install)
+          if [ "$LEVEL" != full ]; then options+=("--$LEVEL"); fi
+          if [ "$RUNNER_ENVIRONMENT" = github-hosted ]; then
+            echo "::notice::The step e2e is left out: it needs cgroups v1, which GitHub's runners do not have."
+            options+=(--skip e2e)
+          fi
+          # Faults of disks and networks need root.
+          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask test "${options[@]}"
+      - name: Take back root's files, for the cache and the next checkout
+        if: always()
+        run: sudo chown -R "$(id -u):$(id -g)" . ~/.cargo

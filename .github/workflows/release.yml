@@ -34,6 +34,8 @@ jobs:
   test:
     needs: names
     uses: ./.github/workflows/ci.yml
+    with:
+      level: full
 
   # An image gets the shared libraries of the machine that builds it, so each architecture has its own.
   build:

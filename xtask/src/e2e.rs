@@ -8,8 +8,8 @@ use chronik_rig::conda::SEAWEEDFS;
 use chronik_rig::system::skip;
 use chronik_rig::workspace::succeed;
 
-use crate::lifecycle::{BROKER, RELEASED, extract, programs_of};
 use crate::programs;
+use crate::versions::{BROKER, OPERATOR, RELEASED, extract, programs_of};
 
 /// The status by which the tests say that this machine cannot run them.
 const UNABLE: i32 = 3;
@@ -77,10 +77,9 @@ fn prepare_old(root: &Path, args: &Args, to: &Path) -> Result<()> {
         .with_context(|| format!("cannot read commit {RELEASED}; fetch it"))?;
     let binaries = match &args.old_bin_dir {
         Some(dir) => std::path::absolute(dir)?,
-        None => programs_of(root, RELEASED, &[BROKER, ("chronik-operator", "chronik-operator")])
-            .with_context(|| {
-                format!("cannot build commit {RELEASED}; name its programs with --old-bin-dir")
-            })?,
+        None => programs_of(root, RELEASED, &[BROKER, OPERATOR]).with_context(|| {
+            format!("cannot build commit {RELEASED}; name its programs with --old-bin-dir")
+        })?,
     };
     let mut images = Command::new(std::env::current_exe()?);
     images.current_dir(root).arg("images").arg(to.join("images")).arg("--bin-dir").arg(binaries);

@@ -1,22 +1,15 @@
 //! `cargo xtask lifecycle`: builds the older versions that the test upgrades, and runs it.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 
 use anyhow::{Context, Result};
-use chronik_rig::workspace::succeed;
 
 use crate::failover::Args;
-
-/// The last version whose clusters have a single broker.
-pub const RELEASED: &str = "512d7ad";
-/// The package and the name of a program.
-pub type Program = (&'static str, &'static str);
-pub const BROKER: Program = ("chronik-broker", "chronik");
+use crate::versions::{BROKER, PREVIOUS, RELEASED, programs_of};
 
 /// The part of the test that needs an older version, the option for its program, and its commit.
 const OLDER: [(&str, &str, &str); 2] =
-    [("upgrade", "--previous", "84998d5"), ("upgrade-single", "--single", RELEASED)];
+    [("upgrade", "--previous", PREVIOUS), ("upgrade-single", "--single", RELEASED)];
 
 /// Runs the test.
 ///
@@ -33,39 +26,4 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
         }
     }
     args.run(root, "lifecycle", options)
-}
-
-/// A directory with these programs of a commit. They are built once, and nothing else is kept.
-pub fn programs_of(root: &Path, commit: &str, programs: &[Program]) -> Result<PathBuf> {
-    let dir = std::path::absolute(crate::target_dir(root))?.join("versions").join(commit);
-    let missing: Vec<_> = programs.iter().filter(|(_, name)| !dir.join(name).exists()).collect();
-    if missing.is_empty() {
-        return Ok(dir);
-    }
-    println!("Building commit {commit}, once.");
-    let source = dir.join("source");
-    extract(root, commit, ".", &source)?;
-    // In the usual target directory, they would replace the current programs.
-    let build = ["build", "--locked", "--profile", "ci", "--target-dir", "target"];
-    let packages = missing.iter().flat_map(|(package, _)| ["-p", package]);
-    succeed(crate::cargo().args(build).args(packages).current_dir(&source))?;
-    for (_, name) in missing {
-        std::fs::rename(source.join("target/ci").join(name), dir.join(name))?;
-    }
-    std::fs::remove_dir_all(&source)?;
-    Ok(dir)
-}
-
-/// Writes the files below `path` of a commit into the directory `to`, which must be absolute.
-pub fn extract(root: &Path, commit: &str, path: &str, to: &Path) -> Result<()> {
-    std::fs::create_dir_all(to)?;
-    let archive = to.join("source.tar");
-    succeed(
-        Command::new("git")
-            .args(["archive", "--output"])
-            .arg(&archive)
-            .args([commit, path])
-            .current_dir(root),
-    )?;
-    succeed(Command::new("tar").arg("-xf").arg(&archive).current_dir(to))
 }

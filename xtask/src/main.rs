@@ -16,6 +16,7 @@ mod release;
 mod seeds;
 mod shapes;
 mod test;
+mod versions;
 #[cfg(test)]
 mod workspace_tests;
 
@@ -32,7 +33,7 @@ use clap::Parser;
 #[derive(Parser)]
 #[command(name = "cargo xtask")]
 enum Task {
-    /// Run all checks and tests that CI runs.
+    /// Run the checks and tests: those of a push, the full run, or the nightly one.
     Test(test::Args),
     /// Benchmark Chronik, Apache Kafka and a minimal reference server (the floor), and print a table.
     Bench(bench::Args),
@@ -56,6 +57,8 @@ enum Task {
     Failover(failover::Args),
     /// Grow, shrink, restart and upgrade a cluster under load, and replace a disk.
     Lifecycle(failover::Args),
+    /// Build the older versions that `lifecycle` and `e2e` upgrade.
+    Versions,
     /// Give five brokers on small disks a skewed load, without and with balancing.
     Balance(failover::Args),
     /// Measure three brokers with thousands of partitions of which few are written to, and the death of a broker.
@@ -115,6 +118,7 @@ fn run(task: &Task) -> Result<()> {
         Task::Endurance(args) => endurance::run(&root, args),
         Task::Failover(args) => failover::run(&root, args),
         Task::Lifecycle(args) => lifecycle::run(&root, args),
+        Task::Versions => versions::build_all(&root),
         Task::Balance(args) => args.run(&root, "lifecycle", vec![("--part", "balance".into())]),
         Task::Partitions(args) => partitions::run(&root, args),
         Task::Throughput(args) => throughput::run(&root, args),

@@ -21,9 +21,9 @@ pub fn build_optimised() -> Command {
     build_command("ci", &OPTIMISED)
 }
 
-/// Builds all other programs, and an unoptimised broker.
+/// Builds all programs without optimisation.
 pub fn build_unoptimised() -> Command {
-    build_command("dev", &[&UNOPTIMISED[..], &["chronik"]].concat())
+    build_command("dev", &[&UNOPTIMISED[..], &OPTIMISED].concat())
 }
 
 /// The directory with a link to each program, whether it is built or not.

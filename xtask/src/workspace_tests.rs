@@ -1,6 +1,6 @@
-//! Checks the order of the crates, and that test commands share what they compile.
+//! Checks the order of the crates, and the features with which commands compile their dependencies.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_rig::process::Run;
 
@@ -85,4 +85,47 @@ fn all_test_commands_use_the_same_features() {
             .retain(|line| selection != "--package chronik-storage" || !line.starts_with("chronik-storage "));
         assert!(different.is_empty(), "add to xtask/deps what {selection} lacks: {different:#?}");
     }
+}
+
+/// The features of each package that these arguments select or depend on.
+fn features(selection: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let mut features: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for line in tree(&format!("{selection} --edges normal,no-proc-macro --format {{p}}|{{f}}")) {
+        let (package, enabled) = line.split_once('|').unwrap();
+        let name = package.split(' ').next().unwrap();
+        features.entry(name.to_owned()).or_default().extend(enabled.split_terminator(',').map(str::to_owned));
+    }
+    features
+}
+
+/// A build in the root directory selects all default members, so the broker also gets their features of its dependencies.
+/// Before you add one here, make sure that it leaves the broker's behaviour alone, and add it to testing.md.
+#[test]
+fn a_build_in_the_root_adds_only_harmless_features_to_the_broker() {
+    let expected = [
+        "chronik-storage: testing",
+        "hyper-rustls: aws-lc-rs log logging native-tokio rustls-native-certs",
+        "jiff: serde",
+        "nix: default feature fs ioctl memoffset mount poll process socket uio user",
+        "regex: default perf perf-backtrack perf-cache perf-dfa perf-inline perf-literal perf-onepass",
+        "regex-automata: dfa-onepass hybrid nfa-backtrack perf-inline perf-literal perf-literal-multisubstring perf-literal-substring",
+        "regex-syntax: default",
+        "rustix: mount",
+        "rustls: log logging",
+        "tokio: process test-util",
+        "tokio-rustls: logging",
+        "tokio-util: slab time",
+        "tower: buffer filter tokio-util tracing",
+        "tracing: log",
+    ];
+
+    let in_root = features("");
+    let mut added = Vec::new();
+    for (package, own) in features("--package chronik-broker") {
+        let more: Vec<&str> = in_root[&package].difference(&own).map(String::as_str).collect();
+        if !more.is_empty() {
+            added.push(format!("{package}: {}", more.join(" ")));
+        }
+    }
+    assert_eq!(added, expected);
 }

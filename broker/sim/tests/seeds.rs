@@ -1,4 +1,4 @@
-//! A few seeds for `cargo test`. `cargo xtask test sim` and `cargo xtask seeds` run many, with an optimised program.
+//! Short runs for `cargo test`. Without optimisation, most seeds take up to a minute, so they are left to the step `sim`.
 
 use std::process::Command;
 
@@ -10,9 +10,9 @@ fn simulate(arguments: &str) -> String {
 }
 
 #[test]
-fn a_few_seeds_pass() {
-    let printed = simulate("--from 1 --seeds 3");
-    assert!(printed.contains("3 seeds, 0 failed"), "{printed}");
+fn a_short_seed_passes() {
+    let printed = simulate("--from 3 --seeds 1");
+    assert!(printed.contains("1 seeds, 0 failed"), "{printed}");
 }
 
 #[test]

@@ -4,6 +4,7 @@ pub mod conda;
 pub mod dev_cluster;
 pub mod http;
 pub mod kafka;
+pub mod level;
 pub mod manual;
 pub mod metrics;
 pub mod ports;

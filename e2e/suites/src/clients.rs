@@ -131,9 +131,10 @@ fn start_broker(bin: &Path, dir: &Path) -> Result<Server> {
     Ok(broker)
 }
 
-/// Installs all clients, unless that is done already.
-pub fn install_all(root: &Path) -> Result<()> {
-    install(&Places::new(root, &target_dir(root)), &Vec::from_iter(&CLIENTS))
+/// Installs the clients whose names `is_needed` accepts, unless that is done already.
+pub fn install_where(root: &Path, is_needed: impl Fn(&str) -> bool) -> Result<()> {
+    let needed: Vec<&Client> = CLIENTS.iter().filter(|client| is_needed(client.name)).collect();
+    install(&Places::new(root, &target_dir(root)), &needed)
 }
 
 /// All languages at once: they wait for different registries.

@@ -1,10 +1,11 @@
-//! `cargo xtask alerts` and `cargo xtask page`. They need Prometheus and Chromium, which CI does not install.
+//! `cargo xtask alerts` and `cargo xtask page`: test the alerts with Prometheus, and the status page with Chromium.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use chronik_rig::conda::{HELM, PROMETHEUS};
 use chronik_rig::process::Run;
 use chronik_rig::workspace::{build, target_dir};
 
@@ -20,9 +21,9 @@ const LIMIT: Duration = Duration::from_secs(300);
 /// Options of `cargo xtask alerts`.
 #[derive(clap::Args)]
 pub struct AlertsArgs {
-    /// The Helm program
-    #[arg(long, value_name = "PROGRAM", default_value = "helm")]
-    helm: PathBuf,
+    /// The Helm program [default: from PATH, or downloaded]
+    #[arg(long, value_name = "PROGRAM")]
+    helm: Option<PathBuf>,
 }
 
 /// Options of `cargo xtask page`.
@@ -41,12 +42,12 @@ pub struct PageArgs {
 /// Renders the chart's alerts as a rule file of Prometheus, and runs their tests.
 ///
 /// # Errors
-/// When Helm or promtool is missing, or a test fails.
+/// When Helm or promtool cannot be downloaded, or a test fails.
 pub fn alerts(root: &Path, args: &AlertsArgs) -> Result<()> {
     let dir = target_dir(root).join("alerts");
     fs::create_dir_all(&dir)?;
-    let helm =
-        Run::new(&args.helm).args(["template", "chronik"]).args([root.join("charts/chronik-operator")]);
+    let helm = args.helm.clone().map_or_else(|| HELM.program(root), Ok)?;
+    let helm = Run::new(helm).args(["template", "chronik"]).args([root.join("charts/chronik-operator")]);
     let only =
         ["--set", "metrics.prometheusRule.enabled=true", "--show-only", "templates/prometheusrule.yaml"];
     let rendered =
@@ -54,7 +55,7 @@ pub fn alerts(root: &Path, args: &AlertsArgs) -> Result<()> {
     let object: serde_yaml::Value = serde_yaml::from_slice(&rendered.stdout)?;
     fs::write(dir.join("rules.yaml"), serde_yaml::to_string(&object["spec"])?)?;
     fs::copy(root.join(SOURCES).join("alerts.yaml"), dir.join("tests.yaml"))?;
-    Run::new("promtool").args(["test", "rules", "tests.yaml"]).dir(&dir).output()?;
+    Run::new(PROMETHEUS.program(root)?).args(["test", "rules", "tests.yaml"]).dir(&dir).output()?;
     println!("the alerts in {} pass their tests", dir.join("rules.yaml").display());
     Ok(())
 }

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
+use chronik_rig::level::Level;
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
 /// Lines that are kept.
@@ -22,14 +23,16 @@ const TICK: Duration = Duration::from_millis(10);
 /// Runs the commands of one step.
 pub struct Shell<'a> {
     pub root: &'a Path,
+    /// The level of the whole run.
+    pub level: Level,
     /// Put before each line of output, to tell apart steps that run at the same time.
     prefix: String,
     processor_time: Cell<Duration>,
 }
 
 impl<'a> Shell<'a> {
-    pub fn new(root: &'a Path, prefix: String) -> Shell<'a> {
-        Shell { root, prefix, processor_time: Cell::default() }
+    pub fn new(root: &'a Path, level: Level, prefix: String) -> Shell<'a> {
+        Shell { root, level, prefix, processor_time: Cell::default() }
     }
 
     /// Of all commands so far, and of the processes that they waited for.
@@ -111,7 +114,7 @@ mod tests {
 
     #[test]
     fn a_failures_last_lines_are_in_its_error() {
-        let shell = Shell::new(Path::new("/"), "step | ".to_owned());
+        let shell = Shell::new(Path::new("/"), Level::Full, "step | ".to_owned());
         let error = shell.run(Command::new("sh").args(["-c", "seq 100; echo why >&2; exit 3"])).unwrap_err();
         assert!(error.to_string().ends_with("ended with exit status: 3"), "{error}");
         let kept = error.root_cause().to_string();
@@ -122,13 +125,15 @@ mod tests {
     #[test]
     fn processes_left_running_are_not_waited_for() {
         let begun = std::time::Instant::now();
-        Shell::new(Path::new("/"), String::new()).run(Command::new("sh").args(["-c", "sleep 20 &"])).unwrap();
+        Shell::new(Path::new("/"), Level::Full, String::new())
+            .run(Command::new("sh").args(["-c", "sleep 20 &"]))
+            .unwrap();
         assert!(begun.elapsed() < Duration::from_secs(15));
     }
 
     #[test]
     fn processor_time_of_a_commands_children_counts() {
-        let shell = Shell::new(Path::new("/"), String::new());
+        let shell = Shell::new(Path::new("/"), Level::Full, String::new());
         let busy = "sh -c 'i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done'; true";
         shell.run(Command::new("sh").args(["-c", busy])).unwrap();
         assert!(shell.processor_time() >= TICK, "{:?}", shell.processor_time());

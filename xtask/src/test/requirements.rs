@@ -5,7 +5,10 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, bail, ensure};
-use chronik_rig::conda::{ACTIONLINT, CARGO_DENY, DOCKER_COMPOSE, GO, HELM, KUBERNETES, Package, SEAWEEDFS};
+use chronik_rig::conda::{
+    ACTIONLINT, CARGO_DENY, DOCKER_COMPOSE, GO, HELM, KUBERNETES, PROMETHEUS, Package, SEAWEEDFS,
+};
+use chronik_rig::level::Level;
 use chronik_rig::system::{
     DOWNLOADS, JAVA, KCAT, KEYTOOL, Missing, NAMESPACES, NODES, OPENSSL, PYTHON_VENV, Program, RUNC, on_path,
     skip_named,
@@ -13,17 +16,18 @@ use chronik_rig::system::{
 use chronik_rig::workspace::succeed;
 
 use super::schedule::Step;
+use super::steps::CLIENT_FOR_PUSH;
 
 const NODE_JS: [Program; 2] = [("node", "nodejs"), ("npm", "npm")];
 /// The steps that start Apache Kafka, and those that start the programs of `e2e/clients`.
-const WITH_KAFKA: [&str; 4] = ["differential", "compare", "mirror", "link"];
+const WITH_KAFKA: [&str; 5] = ["differential", "acls", "compare", "mirror", "link"];
 const WITH_CLIENTS: [&str; 3] = ["clients", "tier", "share"];
 
 /// Why a step cannot run on this machine, whatever is installed.
 fn obstacle(step: &Step) -> Option<String> {
     match step.name {
         "crash" => chronik_faultfs::mount::unavailable(),
-        "e2e" | "failover" | "image" => {
+        "e2e" | "failover" | "lifecycle" | "image" => {
             (!rustix::process::geteuid().is_root()).then(|| "needs root".to_owned())
         }
         _ => None,
@@ -42,32 +46,36 @@ pub fn possible(steps: Vec<&'static Step>) -> Result<Vec<&'static Step>> {
     Ok(possible)
 }
 
-fn programs(step: &Step) -> Vec<Program> {
+fn programs(step: &Step, level: Level) -> Vec<Program> {
     match step.name {
         "unit" => vec![OPENSSL, KEYTOOL],
         "lints" => [JAVA, DOWNLOADS].concat(),
         name if WITH_KAFKA.contains(&name) => JAVA.to_vec(),
+        "clients" if level == Level::Push => [&JAVA[..], &[OPENSSL]].concat(),
         name if WITH_CLIENTS.contains(&name) => {
             [&JAVA[..], &NODE_JS, &DOWNLOADS, &[OPENSSL, KCAT, PYTHON_VENV]].concat()
         }
         "e2e" => [&NODES[..], &NAMESPACES, &DOWNLOADS, &[OPENSSL]].concat(),
-        "failover" => NAMESPACES.to_vec(),
+        "failover" | "lifecycle" => NAMESPACES.to_vec(),
+        "page" => [&NODE_JS[..], &[("chromium", "chromium")]].concat(),
         "image" => [&NAMESPACES[..], &DOWNLOADS, &[RUNC]].concat(),
         "fuzz" | "fuzzers" => vec![("g++", "g++")],
         "counts" => vec![("valgrind", "valgrind"), ("perl", "perl")],
-        "deny" => DOWNLOADS.to_vec(),
+        "deny" | "alerts" => DOWNLOADS.to_vec(),
         _ => Vec::new(),
     }
 }
 
-fn packages(step: &Step) -> &'static [Package] {
+fn packages(step: &Step, level: Level) -> &'static [Package] {
     match step.name {
+        "clients" if level == Level::Push => &[],
         "clients" | "share" => &[GO],
         "tier" => &[GO, SEAWEEDFS],
         "e2e" => &KUBERNETES,
         "image" => &[DOCKER_COMPOSE],
         "deny" => &[CARGO_DENY],
         "lints" => &[ACTIONLINT, HELM],
+        "alerts" => &[HELM, PROMETHEUS],
         _ => &[],
     }
 }
@@ -76,10 +84,10 @@ fn packages(step: &Step) -> &'static [Package] {
 ///
 /// # Errors
 /// If something is still missing.
-pub fn provide(root: &Path, steps: &[&Step], install: bool) -> Result<()> {
-    let needed = Vec::from_iter(steps.iter().flat_map(|step| programs(step)));
+pub fn provide(root: &Path, steps: &[&Step], level: Level, install: bool) -> Result<()> {
+    let needed = Vec::from_iter(steps.iter().flat_map(|step| programs(step, level)));
     let mut downloads = BTreeMap::from_iter(
-        steps.iter().flat_map(|step| packages(step)).map(|package| (package.name(), package)),
+        steps.iter().flat_map(|step| packages(step, level)).map(|package| (package.name(), package)),
     );
     downloads.retain(|_, package| package.find(root).is_none());
     if !downloads.is_empty() {
@@ -89,7 +97,7 @@ pub fn provide(root: &Path, steps: &[&Step], install: bool) -> Result<()> {
         );
     }
     if let Some(missing) = Missing::of(&needed) {
-        let lacking = steps.iter().filter(|step| Missing::of(&programs(step)).is_some());
+        let lacking = steps.iter().filter(|step| Missing::of(&programs(step, level)).is_some());
         let lacking = Vec::from_iter(lacking.map(|step| step.name)).join(", ");
         ensure!(
             install,
@@ -107,7 +115,8 @@ pub fn provide(root: &Path, steps: &[&Step], install: bool) -> Result<()> {
         chronik_rig::kafka::fetch_jars(root)?;
     }
     if steps.iter().any(|step| WITH_CLIENTS.contains(&step.name)) {
-        chronik_suites::clients::install_all(root)?;
+        let is_needed = |client: &str| level > Level::Push || client == CLIENT_FOR_PUSH;
+        chronik_suites::clients::install_where(root, is_needed)?;
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Error, Result, bail};
+use chronik_rig::level::Level;
 
 use super::command::Shell;
 use crate::seeds::LOWEST_PRIORITY;
@@ -13,6 +14,8 @@ use crate::seeds::LOWEST_PRIORITY;
 pub struct Step {
     pub name: &'static str,
     pub what: &'static str,
+    /// The first level that has this step.
+    pub level: Level,
     pub lane: Lane,
     /// Steps that must have passed before, if they run at all.
     pub after: &'static [&'static str],
@@ -52,7 +55,7 @@ enum State {
 }
 
 /// Runs the steps, as soon as they may, in the order of the list.
-pub fn run_all(root: &Path, steps: &[&'static Step]) -> Vec<Outcome> {
+pub fn run_all(root: &Path, steps: &[&'static Step], level: Level) -> Vec<Outcome> {
     let mut states = vec![State::Pending; steps.len()];
     let mut outcomes = Vec::new();
     let prefixed = steps.len() > 1;
@@ -82,7 +85,7 @@ pub fn run_all(root: &Path, steps: &[&'static Step]) -> Vec<Outcome> {
                         let _ = rustix::process::setpriority_process(None, LOWEST_PRIORITY);
                     }
                     let prefix = if prefixed { format!("{:<12} | ", step.name) } else { String::new() };
-                    let (shell, begun) = (Shell::new(root, prefix), Instant::now());
+                    let (shell, begun) = (Shell::new(root, level, prefix), Instant::now());
                     let run = AssertUnwindSafe(|| (step.run)(&shell));
                     let error = catch_unwind(run).unwrap_or_else(|_| bail!("the step panicked")).err();
                     let (time, processor_time) = (begun.elapsed(), shell.processor_time());
@@ -134,7 +137,7 @@ mod tests {
     use super::*;
 
     const fn step(name: &'static str, lane: Lane, after: &'static [&'static str]) -> Step {
-        Step { name, what: "", lane, after, run: |_| Ok(()) }
+        Step { name, what: "", level: Level::Full, lane, after, run: |_| Ok(()) }
     }
 
     static BUILD: Step = step("build", Lane::Side, &[]);
@@ -171,7 +174,7 @@ mod tests {
         };
         let priority = || rustix::process::getpriority_process(Some(rustix::process::getpid())).unwrap();
         let before = priority();
-        assert!(run_all(Path::new("/"), &[&NICE])[0].error.is_none());
+        assert!(run_all(Path::new("/"), &[&NICE], Level::Full)[0].error.is_none());
         assert_eq!(priority(), before);
     }
 
@@ -182,15 +185,10 @@ mod tests {
 
     #[test]
     fn failures_are_reported_and_the_rest_runs() {
-        static BROKEN: Step = Step {
-            name: "broken",
-            what: "",
-            lane: Lane::Side,
-            after: &[],
-            run: |_| Err(Error::msg("on purpose")),
-        };
+        static BROKEN: Step =
+            Step { run: |_| Err(Error::msg("on purpose")), ..step("broken", Lane::Side, &[]) };
         static AFTER: Step = step("after", Lane::Main, &["broken"]);
-        let outcomes = run_all(Path::new("/"), &[&BROKEN, &AFTER, &UNIT]);
+        let outcomes = run_all(Path::new("/"), &[&BROKEN, &AFTER, &UNIT], Level::Full);
         let failed: Vec<_> = outcomes.iter().map(|o| (o.step.name, o.error.is_some())).collect();
         assert_eq!(failed, [("broken", true), ("after", true), ("unit", false)]);
     }

@@ -5,7 +5,9 @@ use std::process::Command;
 
 use anyhow::{Result, bail};
 use chronik_rig::conda::{ACTIONLINT, CARGO_DENY};
-use chronik_rig::workspace::program_path;
+use chronik_rig::level::Level::{Full, Nightly, Push};
+use chronik_rig::level::{self, Level};
+use chronik_rig::workspace::{profile_dir, program_path};
 
 use super::command::Shell;
 use super::schedule::Lane::{Background, Main, Side};
@@ -15,49 +17,60 @@ use crate::{cargo, programs};
 /// In the order in which they start. Kubernetes and Kafka's clients come last: their sessions and retries go by the clock, and by
 /// then the side lane is nearly done.
 #[rustfmt::skip]
-pub static STEPS: [Step; 24] = [
-    step("format", "rustfmt finds nothing to change", Main, &[], format),
-    step("build", "builds the programs without optimisation", Main, &[], build),
-    step("broker", "builds the optimised broker, simulator and crash tests", Side, &[], broker),
+pub static STEPS: [Step; 29] = [
+    step("format", "rustfmt finds nothing to change", Push, Main, &[], format),
+    step("build", "builds the programs without optimisation", Push, Main, &[], build),
+    step("broker", "builds the optimised broker, simulator and crash tests", Full, Side, &[], broker),
+    step("versions", "builds the older versions that tests upgrade", Nightly, Side, &[], versions),
 
     // These need no optimised broker, and run while it is built.
-    step("differential", "every request is answered as Kafka answers it", Main, &["build"], differential),
-    step("compare", "compaction keeps what Kafka's own cleaner keeps", Main, &["build"], compare),
-    step("mirror", "MirrorMaker copies topics from Kafka and back", Main, &["build"], mirror),
-    step("harness", "unit tests of the programs that test", Main, &["build"], harness),
-    step("crash", "kill, power loss and faults against the real broker", Main, &["broker"], crash),
-    step("endurance", "1,000 partitions with retention and compaction: nothing grows", Main, &["broker"], endurance),
-    step("bench", "the benchmark runs, and every record is read back", Main, &["broker"], bench),
-    step("e2e", "operator, brokers and clients on a real Kubernetes", Main, &["build", "broker"], e2e),
-    step("clients", "Kafka's own clients, over restarts and deaths, theirs and the broker's", Main, &["broker"], clients),
+    step("differential", "every request is answered as Kafka answers it", Push, Main, &["build"], differential),
+    step("acls", "users with different rights are answered as Kafka answers them", Nightly, Main, &["build"], acls),
+    step("compare", "compaction keeps what Kafka's own cleaner keeps", Full, Main, &["build"], compare),
+    step("mirror", "MirrorMaker copies topics from Kafka and back", Full, Main, &["build"], mirror),
+    step("harness", "unit tests of the programs that test", Full, Main, &["build"], harness),
+    step("alerts", "the chart's alerts fire when they should", Nightly, Main, &[], alerts),
+
+    step("crash", "kill, power loss and faults against the real broker", Push, Main, &["build", "broker"], crash),
+    step("endurance", "1,000 partitions with retention and compaction: nothing grows", Full, Main, &["broker"], endurance),
+    step("bench", "the benchmark runs, and every record is read back", Full, Main, &["broker"], bench),
+    step("page", "the status page in a browser", Nightly, Main, &["build", "broker"], page),
+    step("e2e", "operator, brokers and clients on a real Kubernetes", Push, Main, &["build", "broker", "versions"], e2e),
+    step("clients", "Kafka's own clients, over restarts and deaths, theirs and the broker's", Push, Main, &["build", "broker"], clients),
+    step("lifecycle", "a cluster under load grows, shrinks, is upgraded and is balanced", Nightly, Main, &["build", "broker", "versions"], lifecycle),
 
     // Other builds would wait for its lock.
-    step("lints", "clippy and actionlint find nothing; generated files are up to date", Background, &["harness"], lints),
-    step("fuzzers", "builds the fuzz targets", Background, &[], fuzzers),
-    step("sim", "the simulator: clusters with faults, by seed", Background, &["broker"], sim),
-    step("deny", "licences, sources and bans of all dependencies", Background, &[], deny),
+    step("lints", "clippy and actionlint find nothing; generated files are up to date", Push, Background, &["build", "harness"], lints),
+    step("fuzzers", "builds the fuzz targets", Full, Background, &[], fuzzers),
+    step("sim", "the simulator: clusters with faults, by seed", Push, Background, &["build", "broker"], sim),
+    step("deny", "licences, sources and bans of all dependencies", Push, Background, &[], deny),
 
-    step("unit", "cargo test", Side, &["build"], unit),
-    step("failover", "three brokers that are killed, paused and cut off lose nothing", Side, &["build", "broker"], failover),
-    step("link", "a link copies Kafka exactly, and an application moves", Side, &["broker"], link),
-    step("tier", "real clients read from a real S3 server, over failovers", Side, &["broker"], tier),
-    step("share", "real share consumers work through a queue, over failovers", Side, &["broker"], share),
-    step("image", "chronik-dev works as Testcontainers and Compose start it", Side, &["broker"], image),
-    step("counts", "a request costs no more instructions and allocations than expected", Side, &["broker"], counts),
-    step("fuzz", "every decoder under libFuzzer, 5 s each", Side, &["fuzzers"], fuzz),
+    step("unit", "cargo test", Push, Side, &["build"], unit),
+    step("failover", "three brokers that are killed, paused and cut off lose nothing", Push, Side, &["build", "broker"], failover),
+    step("link", "a link copies Kafka exactly, and an application moves", Full, Side, &["broker"], link),
+    step("tier", "real clients read from a real S3 server, over failovers", Full, Side, &["broker"], tier),
+    step("share", "real share consumers work through a queue, over failovers", Full, Side, &["broker"], share),
+    step("image", "chronik-dev works as Testcontainers and Compose start it", Full, Side, &["broker"], image),
+    step("counts", "a request costs no more instructions and allocations than expected", Full, Side, &["broker"], counts),
+    step("fuzz", "every decoder under libFuzzer", Full, Side, &["fuzzers"], fuzz),
 ];
 
 /// The steps that compile the programs which others start.
 pub const COMPILE: [&str; 2] = ["build", "broker"];
 
+/// The only client and the only Kubernetes scenario that run for a push.
+pub const CLIENT_FOR_PUSH: &str = "java";
+const SCENARIO_FOR_PUSH: &str = "install";
+
 const fn step(
     name: &'static str,
     what: &'static str,
+    level: Level,
     lane: Lane,
     after: &'static [&'static str],
     run: fn(&Shell<'_>) -> Result<()>,
 ) -> Step {
-    Step { name, what, lane, after, run }
+    Step { name, what, level, lane, after, run }
 }
 
 /// The members of the workspace that `cargo test` leaves out.
@@ -75,8 +88,16 @@ fn target(shell: &Shell<'_>) -> Result<PathBuf> {
     Ok(std::path::absolute(crate::target_dir(shell.root))?)
 }
 
+/// The directory of the programs that this level tests.
+fn bin_dir(shell: &Shell<'_>) -> Result<PathBuf> {
+    match shell.level {
+        Push => Ok(profile_dir(shell.root, "dev")),
+        Full | Nightly => programs::dir(shell.root),
+    }
+}
+
 fn binary(shell: &Shell<'_>, name: &str) -> Result<PathBuf> {
-    Ok(programs::dir(shell.root)?.join(name))
+    Ok(bin_dir(shell)?.join(name))
 }
 
 /// A task that takes a path with its last option.
@@ -84,7 +105,13 @@ fn with_path(shell: &Shell<'_>, args: &[&str], path: &Path) -> Result<()> {
     shell.run(Command::new(std::env::current_exe()?).args(args).arg(path))
 }
 
-/// A task that takes the optimised broker.
+/// A task that takes the programs of this level. They come first, since some tasks pass all further arguments on.
+fn with_programs(shell: &Shell<'_>, task: &str, args: &[&str]) -> Result<()> {
+    shell
+        .run(Command::new(std::env::current_exe()?).args([task, "--bin-dir"]).arg(bin_dir(shell)?).args(args))
+}
+
+/// A task that takes the broker of this level.
 fn with_broker(shell: &Shell<'_>, task: &str, args: &[&str], option: &str) -> Result<()> {
     with_path(shell, &[&[task], args, &[option]].concat(), &binary(shell, "chronik")?)
 }
@@ -109,7 +136,7 @@ fn lints(shell: &Shell<'_>) -> Result<()> {
         shell.run(cargo().args(tree))?;
     }
     // Without the linters that it would use only where they happen to be installed.
-    let workflows = [".github/workflows/ci.yml", ".github/workflows/release.yml"];
+    let workflows = ["ci", "nightly", "release"].map(|name| format!(".github/workflows/{name}.yml"));
     let actionlint = ACTIONLINT.program(shell.root)?;
     shell.run(Command::new(actionlint).args(["-shellcheck=", "-pyflakes="]).args(workflows))?;
     xtask(shell, &["shapes", "--check"])?;
@@ -140,8 +167,12 @@ fn broker(shell: &Shell<'_>) -> Result<()> {
     shell.run(&mut programs::build_optimised())
 }
 
+fn versions(shell: &Shell<'_>) -> Result<()> {
+    xtask(shell, &["versions"])
+}
+
 fn unit(shell: &Shell<'_>) -> Result<()> {
-    shell.run(cargo().args(["test", "--no-fail-fast"]))
+    shell.run(cargo().args(["test", "--no-fail-fast"]).env(level::VARIABLE, shell.level.name()))
 }
 
 fn harness(shell: &Shell<'_>) -> Result<()> {
@@ -152,8 +183,13 @@ fn harness(shell: &Shell<'_>) -> Result<()> {
 
 fn sim(shell: &Shell<'_>) -> Result<()> {
     let simulator = binary(shell, "chronik-sim")?;
-    shell.run(Command::new(&simulator).args(["--seeds", "100"]))?;
-    shell.run(Command::new(&simulator).args(["--planted", "common", "--aimed"]))
+    let simulate = |args: &[&str]| shell.run(Command::new(&simulator).args(args));
+    match shell.level {
+        Push => return simulate(&["--from", "1", "--seeds", "3"]),
+        Full => simulate(&["--seeds", "100"])?,
+        Nightly => simulate(&["--seeds", "1000"])?,
+    }
+    simulate(&["--planted", "common", "--aimed"])
 }
 
 fn crash(shell: &Shell<'_>) -> Result<()> {
@@ -165,9 +201,20 @@ fn crash(shell: &Shell<'_>) -> Result<()> {
 /// Until each kind of fault has happened. Skips itself like `e2e`. How much load the brokers bear is for a machine that does
 /// nothing else.
 fn failover(shell: &Shell<'_>) -> Result<()> {
-    let short = ["--minutes", "0.5", "--saturate", "0"];
-    let programs = programs::dir(shell.root)?;
-    xtask(shell, &[&["failover", "--bin-dir", &programs.to_string_lossy()], &short[..]].concat())
+    with_programs(shell, "failover", &["--minutes", "0.5", "--saturate", "0"])
+}
+
+/// All parts, among them `balance`.
+fn lifecycle(shell: &Shell<'_>) -> Result<()> {
+    with_programs(shell, "lifecycle", &[])
+}
+
+fn alerts(shell: &Shell<'_>) -> Result<()> {
+    xtask(shell, &["alerts"])
+}
+
+fn page(shell: &Shell<'_>) -> Result<()> {
+    with_broker(shell, "page", &[], "--program")
 }
 
 /// No figure is judged, only that everything that measures runs, and that all acknowledged records are read back.
@@ -178,7 +225,7 @@ fn bench(shell: &Shell<'_>) -> Result<()> {
 }
 
 fn image(shell: &Shell<'_>) -> Result<()> {
-    with_path(shell, &["dev-image", "--bin-dir"], &programs::dir(shell.root)?)
+    with_programs(shell, "dev-image", &[])
 }
 
 fn counts(shell: &Shell<'_>) -> Result<()> {
@@ -216,8 +263,14 @@ fn differential(shell: &Shell<'_>) -> Result<()> {
     with_unoptimised_broker(shell, "differential", &["--differential", &judge.to_string_lossy()])
 }
 
+fn acls(shell: &Shell<'_>) -> Result<()> {
+    let judge = binary(shell, "chronik-differential")?;
+    with_unoptimised_broker(shell, "differential", &["--acls", "--differential", &judge.to_string_lossy()])
+}
+
 fn clients(shell: &Shell<'_>) -> Result<()> {
-    with_broker(shell, "clients", &[], "--broker-bin")
+    let only: &[&str] = if shell.level == Push { &[CLIENT_FOR_PUSH] } else { &[] };
+    with_broker(shell, "clients", only, "--broker-bin")
 }
 
 fn fuzzers(shell: &Shell<'_>) -> Result<()> {
@@ -225,12 +278,18 @@ fn fuzzers(shell: &Shell<'_>) -> Result<()> {
 }
 
 fn fuzz(shell: &Shell<'_>) -> Result<()> {
-    xtask(shell, &["fuzz", "--seconds", "5"])
+    let seconds_per_target = if shell.level == Nightly { "120" } else { "5" };
+    xtask(shell, &["fuzz", "--seconds", seconds_per_target])
 }
 
 /// Skips itself where no Kubernetes can run, unless CHRONIK_E2E=required.
 fn e2e(shell: &Shell<'_>) -> Result<()> {
-    with_path(shell, &["e2e", "--bin-dir"], &programs::dir(shell.root)?)
+    let scenarios: &[&str] = match shell.level {
+        Push => &[SCENARIO_FOR_PUSH],
+        Full => &[],
+        Nightly => &["--full"],
+    };
+    with_programs(shell, "e2e", scenarios)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Compares the storage with a model of a Kafka log: after any sequence of operations, including crashes, every offset must
 //! read as in the model.
 //!
-//! `CHRONIK_MODEL_CASES` sets the number of random sequences. A sequence that fails is reduced to the necessary operations
+//! `PROPTEST_CASES` sets the number of random sequences. A sequence that fails is reduced to the necessary operations
 //! and printed. It then becomes a regression test in `regressions.rs`.
 
 mod model;
@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use self::run::ModelRun;
 use crate::testing::Debris;
 
-/// The default number of sequences, which keeps the duration of the whole test suite short.
+/// The number of sequences at the level `full`.
 const CASES: u32 = 150;
 const TOPICS: usize = 2;
 
@@ -187,13 +187,9 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
     proptest::collection::vec(op, 1..40)
 }
 
-fn cases() -> u32 {
-    std::env::var("CHRONIK_MODEL_CASES").ok().and_then(|n| n.parse().ok()).unwrap_or(CASES)
-}
-
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: cases(),
+        cases: chronik_rig::level::cases(CASES),
         failure_persistence: None,
         max_shrink_iters: 2000,
         ..ProptestConfig::default()

@@ -516,6 +516,8 @@ fn committed(shard: &Shard) -> Vec<(String, i32, OffsetValue)> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(chronik_rig::level::cases(256)))]
+
     #[test]
     fn groups_stay_consistent(ops in ops()) {
         let mut model = Model::new();

@@ -597,7 +597,11 @@ enum Expected {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 4000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: chronik_rig::level::cases(4000),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     /// Invariants 9 and 10: offsets are dense and unique through retries, restarts and truncations, duplicates are
     /// answered with the original offsets, and readers get exactly the stored bytes up to their limit.

@@ -190,7 +190,7 @@ fn open(storage: &TestStorage, id: TopicIdPartition, fixture: &Fixture) -> Arc<C
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(40))]
+    #![proptest_config(ProptestConfig::with_cases(chronik_rig::level::cases(40)))]
 
     #[test]
     fn committed_offsets_survive_everything_that_happens_to_the_log(ops in ops()) {

@@ -34,7 +34,8 @@ const LEAD_TIMEOUT: Duration = Duration::from_secs(30);
 const ANNOUNCE: Duration = Duration::from_millis(500);
 const ANNOUNCE_AGAIN: Duration = Duration::from_secs(5);
 /// A part of a snapshot must be answered within this time, and the last part when the snapshot is installed.
-const SNAPSHOT_LIMIT_MS: u64 = 30_000;
+/// Unit tests have small snapshots, and drop requests to isolate a member.
+const SNAPSHOT_LIMIT_MS: u64 = if cfg!(test) { 5_000 } else { 30_000 };
 const SNAPSHOT_PART_BYTES: u64 = 1 << 20;
 
 fn names(membership: &Membership) -> String {

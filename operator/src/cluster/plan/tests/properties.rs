@@ -1,7 +1,7 @@
 //! Random histories of changes and faults. [`World`] rejects harmful steps, and each history has to end as its spec says.
 
 use proptest::prelude::*;
-use proptest::test_runner::{Config, TestRunner};
+use proptest::test_runner::{Config, TestRunner, contextualize_config};
 
 use super::world::{BROKERS_MAX, World};
 use super::*;
@@ -110,9 +110,8 @@ impl History {
     }
 }
 
-/// The first failure. `PROPTEST_CASES` asks for more histories.
+/// The first failure.
 fn search(bug: Bug, cases: u32, max_shrink_iters: u32) -> Option<String> {
-    let cases = Config::default().cases.max(cases);
     let config = Config { cases, max_shrink_iters, failure_persistence: None, ..Config::default() };
     let histories = (3..=BROKERS_MAX, proptest::collection::vec(event(), 0..300));
     let result = TestRunner::new(config).run(&histories, |(replicas, events)| {
@@ -123,7 +122,9 @@ fn search(bug: Bug, cases: u32, max_shrink_iters: u32) -> Option<String> {
 
 #[test]
 fn no_step_does_harm_and_every_operation_ends() {
-    assert_eq!(search(|_, _| (), 1000, 2000), None);
+    // Unlike the macro `proptest!`, a `TestRunner` does not read `PROPTEST_CASES`.
+    let cases = contextualize_config(Config::with_cases(chronik_rig::level::cases(1000))).cases;
+    assert_eq!(search(|_, _| (), cases, 2000), None);
 }
 
 #[test]

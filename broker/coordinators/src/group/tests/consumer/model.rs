@@ -387,6 +387,8 @@ fn a_static_member_that_upgrades_its_group_leaves_no_partition_without_an_owner(
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(chronik_rig::level::cases(256)))]
+
     #[test]
     fn partitions_have_one_owner_and_all_members_reach_their_target(ops in ops()) {
         let mut model = Model::new();
