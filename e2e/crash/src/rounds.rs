@@ -45,6 +45,8 @@ pub struct Totals {
     pub coverage: Coverage,
 }
 
+/// Rounds beyond the requested ones, for what has not happened in those.
+const EXTRA_ROUNDS_MAX: u64 = 6;
 /// Settings with which retention and the log cleaner run all the time.
 pub const FREQUENT_CLEANUP: [(&str, &str); 2] =
     [("log.retention.check.interval.ms", "100"), ("log.cleaner.backoff.ms", "100")];
@@ -107,6 +109,8 @@ impl Run {
 
     /// Rounds until `rounds` are done or one finds a problem. Returns the last verdict.
     ///
+    /// A slow broker does less in a round, so a few more follow while something has not happened yet.
+    ///
     /// # Errors
     /// When the broker does not start, does not serve, or sends responses that no correct broker sends.
     pub fn rounds(&mut self, rounds: u64) -> Result<Verdict> {
@@ -114,7 +118,11 @@ impl Run {
         running.create_topics()?;
         Transactors::create_topic(&mut Connection::open(&self.spec.address())?)?;
         let mut verdict = Verdict::default();
-        for round in 0..rounds {
+        for round in 0..rounds + EXTRA_ROUNDS_MAX {
+            if round >= rounds && self.check_coverage(rounds).is_ok() {
+                break;
+            }
+
             let mut random = Seed::new(self.seed).fork(round);
             let line = self.load_until_crash(running, round, &mut random)?;
             running = self.restart(round + 1, &mut random)?;
@@ -135,10 +143,13 @@ impl Run {
             }
         }
         println!("  {}", self.totals.coverage);
-        if self.spec.command.is_none() && !self.spec.no_flush {
-            self.totals.coverage.check(rounds)?;
-        }
+        self.check_coverage(rounds)?;
         Ok(verdict)
+    }
+
+    fn check_coverage(&self, rounds: u64) -> Result<()> {
+        let cleans_up = self.spec.command.is_none() && !self.spec.no_flush;
+        if cleans_up { self.totals.coverage.check(rounds) } else { Ok(()) }
     }
 
     /// In two rounds of three, retention and compaction run all the time. In the third, most records are only in the
