@@ -47,11 +47,6 @@ pub const HELM: Package = Package {
     sha256: "fe3c66055645592d83f85603ad03392cb1df5fa205786f6b3dd5e8548009a899",
     programs: &["helm version --short"],
 };
-pub const PROMETHEUS: Package = Package {
-    file: "prometheus-2.34.0-ha8f183a_0.tar.bz2",
-    sha256: "8fa3d0b91d722c2e98ce9f74f497f9e5a7134f60cd9454766a84bd887b948954",
-    programs: &["promtool --version"],
-};
 pub const SEAWEEDFS: Package = Package {
     file: "seaweedfs-4.18-hfc2019e_0.conda",
     sha256: "9267bfd6eaa3b3c0fd8278f28cca98b8f63c8593b1ab02b309aad26043445288",

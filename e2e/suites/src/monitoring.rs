@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use chronik_rig::conda::{HELM, PROMETHEUS};
+use chronik_rig::conda::HELM;
 use chronik_rig::process::Run;
 use chronik_rig::workspace::{build, target_dir};
 
@@ -42,7 +42,7 @@ pub struct PageArgs {
 /// Renders the chart's alerts as a rule file of Prometheus, and runs their tests.
 ///
 /// # Errors
-/// When Helm or promtool cannot be downloaded, or a test fails.
+/// When Helm or promtool is missing, or a test fails.
 pub fn alerts(root: &Path, args: &AlertsArgs) -> Result<()> {
     let dir = target_dir(root).join("alerts");
     fs::create_dir_all(&dir)?;
@@ -55,7 +55,7 @@ pub fn alerts(root: &Path, args: &AlertsArgs) -> Result<()> {
     let object: serde_yaml::Value = serde_yaml::from_slice(&rendered.stdout)?;
     fs::write(dir.join("rules.yaml"), serde_yaml::to_string(&object["spec"])?)?;
     fs::copy(root.join(SOURCES).join("alerts.yaml"), dir.join("tests.yaml"))?;
-    Run::new(PROMETHEUS.program(root)?).args(["test", "rules", "tests.yaml"]).dir(&dir).output()?;
+    Run::new("promtool").args(["test", "rules", "tests.yaml"]).dir(&dir).output()?;
     println!("the alerts in {} pass their tests", dir.join("rules.yaml").display());
     Ok(())
 }

@@ -5,9 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, bail, ensure};
-use chronik_rig::conda::{
-    ACTIONLINT, CARGO_DENY, DOCKER_COMPOSE, GO, HELM, KUBERNETES, PROMETHEUS, Package, SEAWEEDFS,
-};
+use chronik_rig::conda::{ACTIONLINT, CARGO_DENY, DOCKER_COMPOSE, GO, HELM, KUBERNETES, Package, SEAWEEDFS};
 use chronik_rig::level::Level;
 use chronik_rig::system::{
     DOWNLOADS, JAVA, KCAT, KEYTOOL, Missing, NAMESPACES, NODES, OPENSSL, PYTHON_VENV, Program, RUNC, on_path,
@@ -61,7 +59,8 @@ fn programs(step: &Step, level: Level) -> Vec<Program> {
         "image" => [&NAMESPACES[..], &DOWNLOADS, &[RUNC]].concat(),
         "fuzz" | "fuzzers" => vec![("g++", "g++")],
         "counts" => vec![("valgrind", "valgrind"), ("perl", "perl")],
-        "deny" | "alerts" => DOWNLOADS.to_vec(),
+        "alerts" => [&DOWNLOADS[..], &[("promtool", "prometheus")]].concat(),
+        "deny" => DOWNLOADS.to_vec(),
         _ => Vec::new(),
     }
 }
@@ -75,7 +74,7 @@ fn packages(step: &Step, level: Level) -> &'static [Package] {
         "image" => &[DOCKER_COMPOSE],
         "deny" => &[CARGO_DENY],
         "lints" => &[ACTIONLINT, HELM],
-        "alerts" => &[HELM, PROMETHEUS],
+        "alerts" => &[HELM],
         _ => &[],
     }
 }
