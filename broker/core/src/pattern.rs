@@ -1,6 +1,7 @@
 //! Regular expressions that users write, which must match a whole name. They are compiled within limits.
 
 use regex::{Regex, RegexBuilder};
+use regex_automata::nfa::thompson::NFA;
 
 /// The maximum size of a compiled expression, in bytes.
 const SIZE_LIMIT: usize = 1 << 20;
@@ -19,8 +20,19 @@ pub fn compile(expression: &str) -> Result<Regex, String> {
 }
 
 fn build(expression: &str) -> Result<Regex, String> {
-    let built = RegexBuilder::new(expression).size_limit(SIZE_LIMIT).nest_limit(NEST_LIMIT).build();
+    if is_too_large(expression) {
+        return Err(regex::Error::CompiledTooBig(SIZE_LIMIT).to_string());
+    }
+    let built = RegexBuilder::new(expression).size_limit(usize::MAX).nest_limit(NEST_LIMIT).build();
     built.map_err(|e| e.to_string())
+}
+
+/// `RegexBuilder` has a limit of its own, but with the cargo feature `perf` it also applies to the larger automaton for searching
+/// backwards. Expressions are stored, so all builds of broker and operator must accept the same ones.
+fn is_too_large(expression: &str) -> bool {
+    let compiled =
+        NFA::compiler().configure(NFA::config().nfa_size_limit(Some(SIZE_LIMIT))).build(expression);
+    compiled.is_err_and(|error| error.size_limit().is_some())
 }
 
 /// Escapes text between `\Q` and `\E` (or the end), which RE2 takes literally. The regex library does not support
@@ -48,6 +60,12 @@ fn without_quotes(expression: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::compile;
+
+    #[test]
+    fn the_size_limit_does_not_depend_on_the_features_of_the_library() {
+        assert!(compile(r"\w{50}").unwrap().is_match(&"a".repeat(50)));
+        assert_eq!(compile(r"\w{51}").unwrap_err(), "Compiled regex exceeds size limit of 1048576 bytes.");
+    }
 
     fn matches(expression: &str, topic: &str) -> bool {
         compile(expression).unwrap().is_match(topic)

@@ -4,7 +4,6 @@
 use chronik_coordinators::txn::{Answer, Call, State};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, ListTransactionsRequest, ListTransactionsResponse};
-use regex::{Regex, RegexBuilder};
 
 use crate::api::access::{Operation, Resource};
 use crate::api::{Api, Close, Reply, Request};
@@ -13,13 +12,10 @@ use crate::coordinator;
 pub const API: Api =
     Api { key: ApiKey::ListTransactions, min: 0, max: 2, serve: crate::api::Serve::Call(serve) };
 
-/// The memory limit of a client's compiled pattern.
-const PATTERN_BYTES_MAX: usize = 1 << 20;
-
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<ListTransactionsRequest>()?;
     let pattern = body.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
-    let Ok(pattern) = pattern.map(|pattern| compile(&pattern)).transpose() else {
+    let Ok(pattern) = pattern.map(|pattern| chronik_core::pattern::compile(&pattern)).transpose() else {
         let code = ResponseError::InvalidRegularExpression.code();
         request.broker.metrics.error(API.key as i16, code);
         return request.reply(&ListTransactionsResponse::default().with_error_code(code));
@@ -54,12 +50,4 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             }
         }
     })
-}
-
-/// Compiles a pattern that must match the whole id.
-fn compile(pattern: &str) -> Result<Regex, regex::Error> {
-    let build = |pattern: &str| RegexBuilder::new(pattern).size_limit(PATTERN_BYTES_MAX).build();
-    // Compiled alone first: an unbalanced pattern such as `a)(b` could be valid inside the group below.
-    build(pattern)?;
-    build(&format!("^(?:{pattern})$"))
 }
