@@ -92,6 +92,7 @@ pub fn run(pair: &mut Pair<'_>, addresses: &[String], only: Option<&str>) -> Res
             lists(),
             of_topics(),
             of_groups(&user),
+            of_share_groups(),
             of_transactions(&user),
             samples.collect(),
             changes(&user),
@@ -231,6 +232,27 @@ fn of_groups(user: &str) -> Vec<Case> {
             "a hidden topic",
             json!({"GroupIds": ["consumers-admin"], "IncludeAuthorizedOperations": true}),
         ),
+    ]
+}
+
+/// None of these creates a share group: `committed` has another type, and the others do not exist.
+fn of_share_groups() -> Vec<Case> {
+    let join = |group: &str, topic: &str| json!({"GroupId": group, "MemberId": "m", "SubscribedTopicNames": [topic]});
+    let altered = topics(|name, _| json!({"TopicName": name, "Partitions": [{}]}));
+    let described = topics(|name, _| json!({"TopicName": name, "Partitions": [0]}));
+    let describe = |group: &str, topics: Value| json!({"Groups": [{"GroupId": group, "Topics": topics}]});
+    vec![
+        case("ShareGroupHeartbeat", "a hidden topic", join("committed", "small")),
+        case("ShareGroupHeartbeat", "a visible topic", join("committed", "decided")),
+        case(
+            "ShareGroupHeartbeat",
+            "another",
+            json!({"GroupId": "other", "MemberId": "m", "MemberEpoch": 1}),
+        ),
+        case("AlterShareGroupOffsets", "mixed", json!({"GroupId": "committed", "Topics": altered})),
+        case("DescribeShareGroupOffsets", "mixed", describe("cold", described)),
+        case("DescribeShareGroupOffsets", "all", describe("cold", Value::Null)),
+        case("DescribeShareGroupOffsets", "another", describe("other", Value::Null)),
     ]
 }
 
