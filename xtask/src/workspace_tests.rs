@@ -104,6 +104,8 @@ fn features(selection: &str) -> BTreeMap<String, BTreeSet<String>> {
 fn a_build_in_the_root_adds_only_harmless_features_to_the_broker() {
     let expected = [
         "chronik-storage: testing",
+        "either: default",
+        "hashbrown: allocator-api2 default default-hasher equivalent inline-more raw-entry",
         "hyper-rustls: aws-lc-rs log logging native-tokio rustls-native-certs",
         "jiff: serde",
         "nix: default feature fs ioctl memoffset mount poll process socket uio user",
@@ -116,7 +118,9 @@ fn a_build_in_the_root_adds_only_harmless_features_to_the_broker() {
         "tokio-rustls: logging",
         "tokio-util: slab time",
         "tower: buffer filter tokio-util tracing",
+        "tower-http: auth base64 default map-response-body mime trace tracing util validate-request",
         "tracing: log",
+        "zerocopy: derive zerocopy-derive",
     ];
 
     let in_root = features("");
