@@ -66,7 +66,7 @@ async function contents(page) {
   await shows(page, "#verdict", "All in sync");
   await shows(page, "#brokers tr", "controller");
   await shows(page, "#topics tr", /^paymentslow33/);
-  await shows(page, "#groups tr", /^accountingEmptyinvoices08,5001\d min$/);
+  await shows(page, "#groups tr", /^accountingEmptyinvoices08,5001\d min0$/);
   await shows(page, "#groups tr", /^shippingStableorders1/);
   await shows(page, "#attention tr", /^invoices-0would not survive/);
   await shows(page, "#moves tr", /^invoices-01, 21, 33$/);
