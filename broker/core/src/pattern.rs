@@ -5,8 +5,6 @@ use regex_automata::nfa::thompson::NFA;
 
 /// The maximum size of a compiled expression, in bytes.
 const SIZE_LIMIT: usize = 1 << 20;
-/// The maximum nesting depth.
-const NEST_LIMIT: u32 = 100;
 
 /// Supports the syntax of RE2 and Java, without look-around and back-references.
 ///
@@ -23,8 +21,7 @@ fn build(expression: &str) -> Result<Regex, String> {
     if is_too_large(expression) {
         return Err(regex::Error::CompiledTooBig(SIZE_LIMIT).to_string());
     }
-    let built = RegexBuilder::new(expression).size_limit(usize::MAX).nest_limit(NEST_LIMIT).build();
-    built.map_err(|e| e.to_string())
+    RegexBuilder::new(expression).size_limit(usize::MAX).build().map_err(|e| e.to_string())
 }
 
 /// `RegexBuilder` has a limit of its own, but with the cargo feature `perf` it also applies to the larger automaton for searching
@@ -65,6 +62,13 @@ mod tests {
     fn the_size_limit_does_not_depend_on_the_features_of_the_library() {
         assert!(compile(r"\w{50}").unwrap().is_match(&"a".repeat(50)));
         assert_eq!(compile(r"\w{51}").unwrap_err(), "Compiled regex exceeds size limit of 1048576 bytes.");
+    }
+
+    #[test]
+    fn groups_can_be_nested_248_deep() {
+        let nested = |depth| format!("{}a{}", "(".repeat(depth), ")".repeat(depth));
+        assert!(matches(&nested(248), "a"));
+        assert!(compile(&nested(249)).unwrap_err().contains("nested parentheses"));
     }
 
     fn matches(expression: &str, topic: &str) -> bool {
