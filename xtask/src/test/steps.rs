@@ -259,13 +259,17 @@ fn tier(shell: &Shell<'_>) -> Result<()> {
 }
 
 fn differential(shell: &Shell<'_>) -> Result<()> {
-    let judge = binary(shell, "chronik-differential")?;
-    with_unoptimised_broker(shell, "differential", &["--differential", &judge.to_string_lossy()])
+    compare_answers(shell, &[])
 }
 
 fn acls(shell: &Shell<'_>) -> Result<()> {
+    compare_answers(shell, &["--acls"])
+}
+
+fn compare_answers(shell: &Shell<'_>, options: &[&str]) -> Result<()> {
     let judge = binary(shell, "chronik-differential")?;
-    with_unoptimised_broker(shell, "differential", &["--acls", "--differential", &judge.to_string_lossy()])
+    let judge = ["--differential", &judge.to_string_lossy()];
+    with_unoptimised_broker(shell, "differential", &[options, &judge].concat())
 }
 
 fn clients(shell: &Shell<'_>) -> Result<()> {

@@ -4,10 +4,9 @@ use chronik_controller::check_topic_name;
 use chronik_controller::resource_type::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::{
-    ConfigEntry, describe_broker, describe_broker_default, describe_group, describe_subscription,
-    describe_topic,
+    ConfigEntry, ConfigKind, ConfigSource, describe_broker, describe_broker_default, describe_group,
+    describe_subscription, describe_topic,
 };
-use chronik_core::metadata::config::{ConfigKind, ConfigSource};
 use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
