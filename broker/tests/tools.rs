@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -74,6 +75,7 @@ async fn tools_work_in_a_shell() -> Result<()> {
     shell.output("configs alter --loggers 3 --config chronik_broker.net=DEBUG", b"")?;
 
     good_lines_are_sent(&shell).context("produce")?;
+    a_steady_stream_is_sent_and_survives_a_signal(&shell).context("produce from a stream")?;
     values_can_be_null_and_compressed(&shell, &broker).await.context("produce with null and compression")?;
     kafka_flags_work(&shell).context("flags of other tools")?;
     only_printed_records_count_as_the_last(&shell, &broker).context("consume in transactions")?;
@@ -116,6 +118,40 @@ fn good_lines_are_sent(shell: &Shell) -> Result<()> {
     shell.output("topics create whole", b"")?;
     shell.output("produce --topic whole --whole", b"{\n  \"a\": 1\n}\n")?;
     ensure!(shell.records("whole")? == [(Value::Null, json!("{\n  \"a\": 1\n}\n"))]);
+    Ok(())
+}
+
+fn a_steady_stream_is_sent_and_survives_a_signal(shell: &Shell) -> Result<()> {
+    shell.output("topics create stream --partitions 1", b"")?;
+    let mut produce =
+        shell.command("produce --topic stream -k :").stdin(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let mut input = produce.stdin.take().context("stdin")?;
+
+    // Empty lines are skipped: they leave no pause, and never fill a batch.
+    input.write_all(b"first:1\n")?;
+    let (has_arrived, started) = (AtomicBool::new(false), Instant::now());
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let is_done = || has_arrived.load(Ordering::Relaxed) || started.elapsed() > TIMEOUT;
+            while !is_done() && input.write_all(&[b'\n'; 1000]).is_ok() {}
+        });
+        while shell.records("stream")?.is_empty() {
+            ensure!(started.elapsed() < TIMEOUT, "the first line waits for a pause");
+        }
+        has_arrived.store(true, Ordering::Relaxed);
+        Ok(())
+    })?;
+
+    input.write_all(format!("{}incomplete:", "k:v\n".repeat(1000)).as_bytes())?;
+    while rustix::io::ioctl_fionread(&input)? > 0 {
+        ensure!(started.elapsed() < TIMEOUT, "the input is not read");
+        std::thread::yield_now();
+    }
+    rustix::process::kill_process(rustix::process::Pid::from_child(&produce), rustix::process::Signal::TERM)?;
+    let output = produce.wait_with_output()?;
+    let said = String::from_utf8(output.stderr)?;
+    ensure!(output.status.code() == Some(143) && said == "1001 records sent to stream.\n", "{said}");
+    ensure!(shell.records("stream")?.len() == 1001, "{said}");
     Ok(())
 }
 

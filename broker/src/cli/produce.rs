@@ -1,17 +1,22 @@
 //! `chronik produce`: writes lines from standard input to a topic.
 
-use std::io::{self, BufRead, IsTerminal};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+mod input;
+
+use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use chronik_client::{Acks, BatchBuilder, Client, ClientError, NewRecord, Producer};
 use chronik_protocol::compression::Codec;
+use chronik_server::run::Signals;
 use chronik_storage::clock::now_ms;
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use tokio::sync::mpsc::Receiver;
+use tokio::time::{Instant, timeout};
 
+use self::input::Line;
 use super::topics::NO_SUCH_TOPIC;
 use super::{Server, count, find_topic, is_refused, key_value, note, runtime};
 
@@ -53,6 +58,8 @@ const BATCH_BYTES: usize = 256 << 10;
 const RECORD_BYTES: usize = 16;
 /// How long to wait for further lines before a batch is sent.
 const LINGER: Duration = Duration::from_millis(5);
+/// If lines arrive without a pause, all batches are sent after this time.
+const DELAY_MAX: Duration = Duration::from_millis(200);
 /// Reading stops after this many lines that cannot be sent, since the input probably has the wrong format.
 const FAILED_MAX: u64 = 100;
 
@@ -122,10 +129,33 @@ pub fn run(args: ProduceArgs) -> Result<()> {
             sent: 0,
             failed: 0,
         };
-        let result = sender.run(&lines(args.whole)).await;
-        note(format_args!("{} sent to {}.", count(sender.sent, "record"), args.topic));
-        result
+
+        send_input(&mut sender).await
     })
+}
+
+/// Sends standard input. A signal stops the reading, and ends the process when the lines that were read are sent.
+async fn send_input(sender: &mut Sender<'_>) -> Result<()> {
+    let mut signals = Signals::new()?;
+    let (mut lines, reading) = input::lines(sender.args.whole).context("cannot read standard input")?;
+    let mut first_signal = None;
+    let second_signal = async {
+        first_signal = Some(signals.receive().await);
+        drop(reading);
+        signals.any().await;
+    };
+    let result = tokio::select! {
+        result = sender.run(&mut lines) => result,
+        () = second_signal => Err(anyhow!("interrupted twice: the last lines that were read may be missing")),
+    };
+    note(format_args!("{} sent to {}.", count(sender.sent, "record"), sender.args.topic));
+
+    let Some(signal) = first_signal else { return result };
+    if let Err(error) = result {
+        note(format_args!("chronik: {error:#}"));
+    }
+    // Shells report this exit status for a program that was ended by the signal.
+    std::process::exit(128 + signal.as_raw_value())
 }
 
 async fn partitions(client: &mut Client, topic: &str) -> Result<Vec<i32>> {
@@ -138,56 +168,6 @@ async fn partitions(client: &mut Client, topic: &str) -> Result<Vec<i32>> {
     })?;
     ensure!(!found.partitions.is_empty(), "topic {topic} has no partitions yet");
     Ok(found.partitions.iter().map(|partition| partition.index).collect())
-}
-
-/// A line with its number, which begins at 1.
-type Line = (u64, Bytes);
-
-/// The maximum number of lines that are read ahead of sending. Each may have the size of the largest record.
-const READ_AHEAD: usize = 100;
-
-/// Reads lines on a separate thread, so that the sender can check whether there are more.
-fn lines(whole: bool) -> Receiver<io::Result<Line>> {
-    let (sender, receiver) = sync_channel(READ_AHEAD);
-    std::thread::spawn(move || {
-        let mut input = io::stdin().lock();
-        if whole {
-            let mut all = Vec::new();
-            let _ = sender.send(io::Read::read_to_end(&mut input, &mut all).map(|_| (1, all.into())));
-        } else {
-            read_lines(&mut input, &mut |line| sender.send(line).is_ok());
-        }
-    });
-    receiver
-}
-
-/// Passes each line to `take`, until that returns false. A byte-order mark at the start and the line ends, also those of
-/// Windows, are not part of a line.
-fn read_lines(input: &mut impl BufRead, take: &mut dyn FnMut(io::Result<Line>) -> bool) {
-    for number in 1.. {
-        let mut line = Vec::new();
-        match input.read_until(b'\n', &mut line) {
-            Ok(0) => return,
-            Ok(_) => {}
-            Err(error) => {
-                take(Err(error));
-                return;
-            }
-        }
-        if line.ends_with(b"\n") {
-            line.pop();
-            if line.ends_with(b"\r") {
-                line.pop();
-            }
-        }
-        let mut line = Bytes::from(line);
-        if number == 1 && line.starts_with("\u{feff}".as_bytes()) {
-            line = line.split_off("\u{feff}".len());
-        }
-        if !take(Ok((number, line))) {
-            return;
-        }
-    }
 }
 
 /// Splits a line into key and value; `None` if it has no separator.
@@ -227,25 +207,33 @@ struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    async fn run(&mut self, lines: &Receiver<io::Result<Line>>) -> Result<()> {
+    async fn run(&mut self, lines: &mut Receiver<io::Result<Line>>) -> Result<()> {
         let mut last = 0;
+        // When the first line arrived that may not have been sent yet.
+        let mut waiting_since: Option<Instant> = None;
         while self.failed < FAILED_MAX {
-            let waiting = self.open.iter().any(|open| !open.entries.is_empty());
-            let next = match waiting {
-                true => lines.recv_timeout(LINGER),
-                false => lines.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            let next = match waiting_since {
+                None => Some(lines.recv().await),
+                Some(since) if since.elapsed() < DELAY_MAX => timeout(LINGER, lines.recv()).await.ok(),
+                Some(_) => None,
             };
+            let Some(next) = next else {
+                self.flush_all().await?;
+                waiting_since = None;
+                continue;
+            };
+
             match next {
-                Ok(Ok((number, line))) => {
+                Some(Ok((number, line))) => {
                     last = number;
+                    waiting_since.get_or_insert_with(Instant::now);
                     self.take(number, line).await?;
                 }
-                Ok(Err(error)) => {
+                Some(Err(error)) => {
                     self.flush_all().await?;
                     return Err(error).context("cannot read standard input");
                 }
-                Err(RecvTimeoutError::Timeout) => self.flush_all().await?,
-                Err(RecvTimeoutError::Disconnected) => {
+                None => {
                     self.flush_all().await?;
                     ensure!(self.failed == 0, "{} could not be sent", count(self.failed, "line"));
                     return Ok(());
@@ -401,31 +389,6 @@ mod tests {
             ("lkjh234lh9fiuh90y23oiuhsafujhadof229phr9h19h89h8", -58_897_971),
         ] {
             assert_eq!(murmur2(text.as_bytes()) as i32, hash, "{text}");
-        }
-    }
-
-    fn read(input: &[u8]) -> Vec<Bytes> {
-        let mut lines = Vec::new();
-        read_lines(&mut &*input, &mut |line| {
-            let (number, line) = line.unwrap();
-            lines.push(line);
-            number == lines.len() as u64
-        });
-        lines
-    }
-
-    #[test]
-    fn files_are_read_as_people_save_them() {
-        let cases: [(&[u8], &[&str]); 6] = [
-            (b"a\nb\n", &["a", "b"]),
-            (b"a\nb", &["a", "b"]),
-            (b"\xef\xbb\xbfa\r\nb\r\n", &["a", "b"]),
-            (b"a\tb\n\n\xef\xbb\xbfc \n", &["a\tb", "", "\u{feff}c "]),
-            (b"a\rb\r", &["a\rb\r"]),
-            (b"", &[]),
-        ];
-        for (input, lines) in cases {
-            assert_eq!(read(input), lines, "{input:?}");
         }
     }
 
