@@ -9,7 +9,8 @@ use chronik_fuzz::seeds;
 use chronik_protocol::compression;
 use chronik_protocol::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
 use chronik_protocol::record_batch::{
-    BatchBuilder, BatchLimits, Batches, Compression, Crc, Origin, RecordIter, TimestampType, check_produced,
+    BatchBuilder, BatchLimits, Batches, Compression, Crc, Origin, RecordIter, RecordStream, TimestampType,
+    check_produced, check_records,
 };
 use libfuzzer_sys::fuzz_target;
 
@@ -46,6 +47,15 @@ fn run(data: &[u8]) {
         assert_eq!((header.base_offset, range.end), (100, stored.len()));
         if summary.compression == Compression::None {
             let records = RecordIter::new(&stored).expect("uncompressed");
+            assert_eq!(records.map(|r| r.expect("readable")).count(), summary.record_count as usize);
+        }
+        if RecordStream::open(&data, 1 << 20)
+            .and_then(|records| check_records(&summary, records, &limits))
+            .is_ok()
+        {
+            let plain =
+                compression::decompress_batch(&stored.into()).expect("checked records can be decompressed");
+            let records = RecordIter::new(&plain).expect("uncompressed");
             assert_eq!(records.map(|r| r.expect("readable")).count(), summary.record_count as usize);
         }
     }

@@ -44,7 +44,8 @@ pub fn encode(value: &Value) -> Result<Option<Vec<u8>>> {
 }
 
 /// One batch: `count` records from `time` on, 10 ms apart. `producer`, `epoch`, `sequence`, `key`, `value`,
-/// `attributes` and `magic` set those fields; `null` as the key means none; `crc` can be `wrong`; `cut` is the number
+/// `attributes` and `magic` set those fields, and `latest` and `claimed` the header's timestamp and count;
+/// `null` as the key means none; `crc` can be `wrong`; `cut` is the number
 /// of bytes to remove at the end.
 fn batch(spec: &Value) -> Result<Vec<u8>> {
     let number = |name: &str, default: i64| spec[name].as_i64().unwrap_or(default);
@@ -77,6 +78,12 @@ fn batch(spec: &Value) -> Result<Vec<u8>> {
     if let Some(delta) = spec["last"].as_i64() {
         bytes[header::LAST_OFFSET_DELTA..header::BASE_TIMESTAMP]
             .copy_from_slice(&(delta as i32).to_be_bytes());
+    }
+    if let Some(latest) = spec["latest"].as_i64() {
+        bytes[header::MAX_TIMESTAMP..header::PRODUCER_ID].copy_from_slice(&latest.to_be_bytes());
+    }
+    if let Some(count) = spec["claimed"].as_i64() {
+        bytes[header::COUNT..header::BYTES].copy_from_slice(&(count as i32).to_be_bytes());
     }
     if let Some(magic) = spec["magic"].as_i64() {
         bytes[header::MAGIC] = magic as u8;

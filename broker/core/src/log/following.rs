@@ -154,7 +154,7 @@ impl PartitionLog {
             if let Some(entry) = entries.last_mut() {
                 entry.last_offset = header.last_offset();
                 entry.records = entry.records.saturating_add(header.record_count.unsigned_abs());
-                entry.max_timestamp = entry.max_timestamp.max(header.max_timestamp);
+                entry.max_timestamp = entry.max_timestamp.max(header.timestamp_bound());
                 entry.bytes.end = range.end;
             }
             next = header.next_offset();

@@ -206,7 +206,7 @@ pub fn find_timestamp(
     from: Offset,
     up_to: Offset,
 ) -> Option<TimestampAndOffset> {
-    let late = visible(bytes, from, up_to).filter(|(header, _)| header.max_timestamp >= target_ms);
+    let late = visible(bytes, from, up_to).filter(|(header, _)| header.timestamp_bound() >= target_ms);
     for (header, range) in late {
         let leader_epoch = header.leader_epoch;
         let Ok(records) = RecordIter::new(bytes.get(range)?) else {

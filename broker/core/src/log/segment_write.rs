@@ -1,7 +1,7 @@
 //! Writes durable runs from the write-ahead log to segments. Records may be appended and deleted between any two runs.
 
 use chronik_protocol::ids::Offset;
-use chronik_protocol::record_batch::{Batches, Crc, EndMarker, NO_TIMESTAMP};
+use chronik_protocol::record_batch::{Batches, Crc, EndMarker};
 
 use super::producer_state::ProducerStateMap;
 use super::tail::Run;
@@ -23,15 +23,11 @@ pub struct SegmentBatches {
     pub bytes: Vec<u8>,
     /// The base offset of the first run; `None` while there are no bytes.
     pub first: Option<Offset>,
-    /// The latest timestamp of the first run.
-    pub first_timestamp: i64,
-    pub max_timestamp: i64,
 }
 
 impl SegmentBatches {
     pub fn with_capacity(bytes: usize) -> SegmentBatches {
-        let bytes = Vec::with_capacity(bytes);
-        SegmentBatches { bytes, first: None, first_timestamp: NO_TIMESTAMP, max_timestamp: NO_TIMESTAMP }
+        SegmentBatches { bytes: Vec::with_capacity(bytes), first: None }
     }
 }
 
@@ -71,10 +67,7 @@ impl SegmentWriteProgress {
         }
         self.next = run.next_offset();
         if run.base_offset >= self.synced_end {
-            if batches.first.is_none() {
-                (batches.first, batches.first_timestamp) = (Some(run.base_offset), run.max_timestamp);
-            }
-            batches.max_timestamp = run.max_timestamp.max(batches.max_timestamp);
+            batches.first.get_or_insert(run.base_offset);
             batches.bytes.extend_from_slice(bytes.get(..end).unwrap_or_default());
         }
     }

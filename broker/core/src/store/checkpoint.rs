@@ -38,6 +38,10 @@ pub struct SegmentState {
     pub end_offset: Offset,
     /// The largest timestamp in it, ms since 1970; -1 for none.
     pub max_timestamp: i64,
+    /// Whether `max_timestamp` and the index include records whose batch has no latest timestamp in its header. Earlier programs
+    /// left them out. The scrub adds them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_all_timestamps: bool,
     /// The largest timestamp of its first batch, ms since 1970; -1 for none or unknown.
     #[serde(default = "unknown")]
     pub first_timestamp: i64,
@@ -69,6 +73,7 @@ impl SegmentState {
             bytes: 0,
             end_offset: base_offset,
             max_timestamp: unknown(),
+            has_all_timestamps: true,
             first_timestamp: unknown(),
             begun_ms: unknown(),
             written_ms: unknown(),
@@ -79,6 +84,11 @@ impl SegmentState {
         }
     }
 
+    /// The time from which its age is counted. Records with an unknown timestamp are as old as the last write.
+    fn newest_ms(&self) -> i64 {
+        if self.has_all_timestamps { self.max_timestamp } else { self.max_timestamp.max(self.written_ms) }
+    }
+
     /// What compaction needs to know about it.
     pub fn to_closed_segment(&self) -> ClosedSegment {
         ClosedSegment {
@@ -86,7 +96,7 @@ impl SegmentState {
             end_offset: self.end_offset,
             bytes: self.bytes,
             first_timestamp: self.first_timestamp,
-            max_timestamp: self.max_timestamp,
+            max_timestamp: self.newest_ms(),
         }
     }
 
@@ -95,7 +105,7 @@ impl SegmentState {
         Stretch {
             end_offset: self.end_offset,
             bytes: self.bytes,
-            max_timestamp: self.max_timestamp,
+            max_timestamp: self.newest_ms(),
             written_ms: Some(self.written_ms).filter(|ms| *ms >= 0),
             is_closed_segment,
         }

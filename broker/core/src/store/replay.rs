@@ -253,11 +253,11 @@ impl Partition {
         self.next = item.last + 1;
     }
 
-    /// Applies the batches to the producer state and returns their largest timestamp.
+    /// Applies the batches to the producer state and returns a bound of their timestamps.
     fn apply(&mut self, body: &[u8]) -> i64 {
         let mut max_timestamp = NO_TIMESTAMP;
         for (header, range) in Batches::new(body, Crc::Skip).flatten() {
-            max_timestamp = max_timestamp.max(header.max_timestamp);
+            max_timestamp = max_timestamp.max(header.timestamp_bound());
             let marker = body.get(range).and_then(|batch| EndMarker::of(&header, batch));
             self.undo.record(&self.producers, &header);
             if let Some(ended) = self.producers.apply(&header, marker.as_ref(), header.max_timestamp) {

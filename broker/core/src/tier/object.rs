@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 use chronik_protocol::ids::Offset;
-use chronik_protocol::record_batch::{Batches, Crc, NO_TIMESTAMP};
+use chronik_protocol::record_batch::{Batches, Crc, NO_TIMESTAMP, latest_timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::sealed::{self, FormatError};
@@ -158,13 +158,14 @@ impl ObjectBuilder {
                 });
                 self.open.reserve((batches.len() - range.start).min(CHUNK_BYTES));
             }
+            let latest = latest_timestamp(&header, &batches[range.clone()]);
             self.extent.end = header.next_offset();
             self.extent.end_position += range.len() as u64;
-            self.extent.max_timestamp = self.extent.max_timestamp.max(header.max_timestamp);
+            self.extent.max_timestamp = self.extent.max_timestamp.max(latest);
             self.open.extend_from_slice(&batches[range]);
             if let Some(chunk) = self.chunks.last_mut() {
                 chunk.end = header.next_offset();
-                chunk.max_timestamp = chunk.max_timestamp.max(header.max_timestamp);
+                chunk.max_timestamp = chunk.max_timestamp.max(latest);
             }
         }
     }

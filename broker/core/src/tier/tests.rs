@@ -1,4 +1,5 @@
-use chronik_protocol::ids::{Offset, TopicId};
+use chronik_protocol::compression::Codec;
+use chronik_protocol::ids::{LeaderEpoch, Offset, TopicId};
 use chronik_protocol::record_batch::{BatchBuilder, patch_base};
 
 use super::object::CHUNK_BYTES;
@@ -44,6 +45,18 @@ fn chunks_have_whole_batches_and_cover_the_object() {
     assert_eq!(footer.chunks_from(15)[0].base, 13);
     assert_eq!(ObjectId::parse("c".into(), &id.name(), id.size), Some(id));
     assert_eq!(ObjectId::parse("c".into(), "notes.txt", 1), None);
+}
+
+#[test]
+fn an_object_has_the_time_of_records_whose_batch_has_none() {
+    let mut builder = ObjectBuilder::new(0, 0);
+    builder.push(&BatchBuilder::new().record(5, None, None).build());
+    let mut hidden =
+        BatchBuilder::new().record(70, None, None).build_without_max_timestamp(Codec::Gzip).unwrap();
+    patch_base(&mut hidden, 1, LeaderEpoch(0)).unwrap();
+    builder.push(&hidden);
+    let (_, footer) = builder.finish(Vec::new(), StartState::default(), Manifest::default(), false, 900);
+    assert_eq!((footer.extent.newest_ms, footer.chunks[0].max_timestamp), (70, 70));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Builds uncompressed batches, for internal topics and for tests.
 
 use super::header::{BatchHeader, CONTROL_BIT, LOG_APPEND_TIME_BIT, NO_TIMESTAMP, TRANSACTIONAL_BIT};
+use crate::compression::Codec;
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 
 /// Collects records; [`BatchBuilder::build`] then creates the batch. A batch must be smaller than 2 GiB: its length
@@ -111,6 +112,16 @@ impl BatchBuilder {
     /// The finished batch.
     pub fn build(self) -> Vec<u8> {
         self.header().with_records(&self.records)
+    }
+
+    /// The finished batch as some producers send it: compressed, and with no latest timestamp in its header.
+    ///
+    /// # Errors
+    /// When compressing fails.
+    pub fn build_without_max_timestamp(self, codec: Codec) -> std::io::Result<Vec<u8>> {
+        let attributes = self.attributes | codec as i16;
+        let header = BatchHeader { attributes, max_timestamp: NO_TIMESTAMP, ..self.header() };
+        Ok(header.with_records(&codec.compress(&self.records)?))
     }
 
     fn header(&self) -> BatchHeader {

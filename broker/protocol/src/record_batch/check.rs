@@ -6,8 +6,9 @@ use super::header::{
     TimestampType,
 };
 use super::marker::EndMarker;
+use super::outline::{Outline, Outlines, RecordStream};
 use super::patch::{patch_base, patch_log_append_time, patch_max_timestamp};
-use super::records::{Cursor, RawRecord};
+use super::records::Cursor;
 use crate::ids::{LeaderEpoch, Offset};
 
 /// The source of a batch, as Kafka's `AppendOrigin`.
@@ -51,7 +52,7 @@ pub struct BatchLimits {
     /// ms since 1970; also the timestamp for topics with LogAppendTime.
     pub now_ms: i64,
     /// Whether the topic is compacted, so that every record needs a key. For compressed records, this is checked by
-    /// [`check_decompressed`].
+    /// [`check_records`].
     pub needs_keys: bool,
     pub origin: Origin,
 }
@@ -94,6 +95,16 @@ impl BatchSummary {
         }
     }
 
+    /// Whether the header of a compressed batch has timestamps that the topic accepts. If not, only the records can tell.
+    pub fn has_plausible_timestamps(&self, limits: &BatchLimits) -> bool {
+        let (header, rules) = (&self.header, RecordRules::of(limits, &self.header));
+        !header.may_hide_timestamps()
+            && header.base_timestamp <= header.max_timestamp
+            && rules.check_type().is_ok()
+            && rules.check_time(header.base_timestamp).is_ok()
+            && rules.check_time(header.max_timestamp).is_ok()
+    }
+
     /// Changes the batch in `buf` from the bytes that were checked to those that are stored.
     ///
     /// # Errors
@@ -131,9 +142,7 @@ impl BatchSummary {
 
 /// Validates the produce data of one partition: exactly one batch of magic 2 that fills `bytes`.
 ///
-/// Uncompressed records are checked without an allocation. For compressed ones, only the header is checked: the
-/// broker decompresses them only if it has to read or rewrite them (compaction, another codec), and then calls
-/// [`check_decompressed`]. Otherwise consumers get exactly what the producer has compressed.
+/// Uncompressed records are checked without an allocation. Compressed ones take longer, and are left to [`check_records`].
 ///
 /// # Errors
 /// See [`BatchError`]; [`BatchError::response_error`] is the error for the client.
@@ -160,14 +169,10 @@ pub fn check_produced(bytes: &[u8], limits: &BatchLimits) -> Result<BatchSummary
     }
 
     let records = bytes.get(HEADER_LEN..).unwrap_or_default();
-    let rules = RecordRules::of(limits, &header);
     let latest = match compression {
-        Compression::None => walk(&header, records, &rules)?,
+        Compression::None => walk(&header, &mut Cursor(records), &RecordRules::of(limits, &header))?,
         codec => {
             check_codec(codec, records)?;
-            rules.check_type()?;
-            rules.check_time(header.base_timestamp)?;
-            rules.check_time(header.max_timestamp)?;
             header.max_timestamp
         }
     };
@@ -244,52 +249,32 @@ fn check_codec(codec: Compression, records: &[u8]) -> Result<(), BatchError> {
     if is_valid { Ok(()) } else { Err(BatchError::NotOfCodec(codec)) }
 }
 
-/// Checks the decompressed records of a batch that [`check_produced`] has accepted. Returns its summary with their
-/// latest timestamp.
+/// Checks the records of a compressed batch that [`check_produced`] has accepted. Returns its summary with their latest timestamp.
 ///
 /// # Errors
-/// As [`check_produced`] of uncompressed ones.
-pub fn check_decompressed(
+/// As [`check_produced`] for uncompressed records, and if they cannot be decompressed within the limits of the stream.
+pub fn check_records(
     batch: &BatchSummary,
-    records: &[u8],
+    mut records: RecordStream<'_>,
     limits: &BatchLimits,
 ) -> Result<BatchSummary, BatchError> {
-    let latest = walk(&batch.header, records, &RecordRules::of(limits, &batch.header))?;
+    let latest = walk(&batch.header, &mut records, &RecordRules::of(limits, &batch.header))?;
     let (max_timestamp, stamp) = stamp(&batch.header, latest, limits);
     Ok(BatchSummary { max_timestamp, stamp, ..*batch })
 }
 
-/// Checks that none of these decompressed records has more than `max` bytes after its length.
-///
-/// # Errors
-/// For the first record that is too large or malformed.
-pub fn check_record_sizes(batch: &BatchSummary, records: &[u8], max: i32) -> Result<(), BatchError> {
-    let mut cursor = Cursor(records);
-    for index in 0..batch.header.record_count {
-        let fail = |error| BatchError::Record { index, error };
-        let size = cursor.clone().varint().map_err(fail)?;
-        if size > max {
-            return Err(BatchError::RecordTooLarge { index, size, max });
-        }
-        cursor.record().map_err(fail)?;
-    }
-    Ok(())
-}
-
 const INVALID_RECORDS_MAX: usize = 10_000;
 
-/// The records that made [`check_produced`] reject a batch, each with its error (KIP-467). Empty if the batch as a
-/// whole is invalid, or if it is compressed. At most [`INVALID_RECORDS_MAX`]: a batch may have a million.
+/// The records for which a batch was rejected, each with its error (KIP-467). Empty if the batch as a whole is invalid. At most
+/// [`INVALID_RECORDS_MAX`]: a batch may have a million. It takes as long as the check did.
 pub fn invalid_records(bytes: &[u8], limits: &BatchLimits) -> Vec<(i32, BatchError)> {
-    let Ok(header) = BatchHeader::parse(bytes) else { return Vec::new() };
+    let (Ok(header), Ok(mut records)) = (BatchHeader::parse(bytes), RecordStream::of_accepted(bytes)) else {
+        return Vec::new();
+    };
     let rules = RecordRules::of(limits, &header);
-    let mut cursor = Cursor(bytes.get(HEADER_LEN..).unwrap_or_default());
     let mut refused = Vec::new();
-    if header.compression() != Ok(Compression::None) {
-        return refused;
-    }
     for index in 0..header.record_count {
-        let Ok(record) = cursor.record() else { break };
+        let Ok(record) = records.next(index) else { break };
         let Ok(timestamp) = time_of(&header, &record) else { break };
         refused.extend(rules.check(index, &record, timestamp).err().map(|why| (index, why)));
         if refused.len() == INVALID_RECORDS_MAX {
@@ -299,14 +284,13 @@ pub fn invalid_records(bytes: &[u8], limits: &BatchLimits) -> Vec<(i32, BatchErr
     refused
 }
 
-/// Checks uncompressed records; returns the latest of their timestamps.
-fn walk(header: &BatchHeader, records: &[u8], rules: &RecordRules) -> Result<i64, BatchError> {
-    let mut cursor = Cursor(records);
+/// Checks the records of a batch; returns the latest of their timestamps.
+fn walk(header: &BatchHeader, records: &mut impl Outlines, rules: &RecordRules) -> Result<i64, BatchError> {
     let mut latest = NO_TIMESTAMP;
     let mut refused = None;
     for index in 0..header.record_count {
         let fail = |error| BatchError::Record { index, error };
-        let record = cursor.record().map_err(fail)?;
+        let record = records.next(index)?;
         if record.offset_delta != index {
             return Err(fail(RecordError::OffsetDelta(record.offset_delta)));
         }
@@ -320,14 +304,11 @@ fn walk(header: &BatchHeader, records: &[u8], rules: &RecordRules) -> Result<i64
         }
         latest = latest.max(timestamp);
     }
-    if !cursor.0.is_empty() {
-        let error = RecordError::Excess(cursor.0.len());
-        return Err(BatchError::Record { index: header.record_count, error });
-    }
+    records.finish(header.record_count)?;
     refused.map_or(Ok(latest), Err)
 }
 
-fn time_of(header: &BatchHeader, record: &RawRecord<'_>) -> Result<i64, RecordError> {
+fn time_of(header: &BatchHeader, record: &Outline) -> Result<i64, RecordError> {
     header.base_timestamp.checked_add(record.timestamp_delta).ok_or(RecordError::Timestamp)
 }
 
@@ -354,8 +335,8 @@ impl RecordRules {
         RecordRules { earliest_ms, latest_ms, needs_keys: limits.needs_keys, stamps_twice }
     }
 
-    fn check(&self, index: i32, record: &RawRecord<'_>, timestamp_ms: i64) -> Result<(), BatchError> {
-        if self.needs_keys && record.key.is_none() {
+    fn check(&self, index: i32, record: &Outline, timestamp_ms: i64) -> Result<(), BatchError> {
+        if self.needs_keys && !record.has_key {
             return Err(BatchError::NoKey(index));
         }
         self.check_type()?;

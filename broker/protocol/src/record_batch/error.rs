@@ -3,10 +3,13 @@
 //! The codes are those that Apache Kafka 4.3.1 returns for the same bytes; where we are stricter, the variant says
 //! so.
 
+use std::io;
+
 use kafka_protocol::error::ResponseError;
 use thiserror::Error;
 
 use super::header::Compression;
+use crate::compression::DECOMPRESSED_BYTES_MAX;
 
 /// Why bytes are not an acceptable record batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -30,6 +33,9 @@ pub enum BatchError {
     /// Larger than `max.message.bytes`.
     #[error("the record batch has {size} bytes, max.message.bytes is {max}")]
     TooLarge { size: usize, max: usize },
+    /// The decompressed records exceed the limit of their reader. Kafka has no such limit.
+    #[error("the batch has more than {DECOMPRESSED_BYTES_MAX} bytes when it is decompressed")]
+    TooLargeDecompressed,
     /// A record of a compressed batch is larger than `max.decompressed.message.bytes`.
     #[error("record {index} has {size} bytes, max.decompressed.message.bytes is {max}")]
     RecordTooLarge { index: i32, size: i32, max: i32 },
@@ -51,9 +57,9 @@ pub enum BatchError {
     /// Compressed records, where uncompressed ones are required.
     #[error("the records are compressed")]
     Compressed,
-    /// The records are not compressed with the codec in the attributes. Kafka's server fails when it decompresses
-    /// them (UNKNOWN_SERVER_ERROR).
-    #[error("the records are not compressed with {0:?}, as the attributes say")]
+    /// The codec in the attributes cannot decompress the records. Kafka's server fails with an exception
+    /// (UNKNOWN_SERVER_ERROR).
+    #[error("the records are damaged, incomplete, or not compressed with {0:?} as the attributes say")]
     NotOfCodec(Compression),
     /// A producer id without a sequence, or a transactional batch without a producer id.
     #[error("producer id {id}, epoch {epoch} and sequence {sequence} are inconsistent")]
@@ -72,7 +78,7 @@ pub enum BatchError {
     Record { index: i32, error: RecordError },
 }
 
-/// Why a record inside an uncompressed batch is malformed.
+/// Why a record inside a batch is malformed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum RecordError {
     /// A length or a count exceeds the batch.
@@ -87,7 +93,7 @@ pub enum RecordError {
     /// The record is longer than its fields.
     #[error("has {0} bytes more than its fields")]
     Excess(usize),
-    /// Offsets in a produced batch must be 0, 1, 2, … (invariant 9). Kafka renumbers compressed batches only.
+    /// Offsets in a produced batch must be 0, 1, 2, … (invariant 9).
     #[error("has the unexpected offset delta {0}")]
     OffsetDelta(i32),
     /// The base timestamp plus the record's delta overflows.
@@ -96,6 +102,14 @@ pub enum RecordError {
 }
 
 impl BatchError {
+    /// For an error while records are decompressed.
+    pub fn of_input(codec: Compression, error: &io::Error) -> BatchError {
+        match error.kind() {
+            io::ErrorKind::FileTooLarge => BatchError::TooLargeDecompressed,
+            _ => BatchError::NotOfCodec(codec),
+        }
+    }
+
     /// Whether the data is not exactly one batch of magic 2: such a request is rejected before the partition is
     /// looked up.
     pub fn is_malformed_request(&self) -> bool {
@@ -121,6 +135,7 @@ impl BatchError {
             | BatchError::NotOfCodec(_)
             | BatchError::Producer { .. }
             | BatchError::NoKey(_)
+            | BatchError::TooLargeDecompressed
             | BatchError::RecordTooLarge { .. }
             | BatchError::Record { .. } => ResponseError::InvalidRecord,
         }

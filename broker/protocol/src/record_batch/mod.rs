@@ -17,21 +17,24 @@ mod check;
 mod error;
 mod header;
 mod marker;
+mod outline;
 mod patch;
 mod records;
 mod rewrite;
+mod stored_time;
 #[cfg(test)]
 mod tests;
 
 pub use batches::{Batches, Crc};
 pub use builder::{BatchBuilder, empty_batch};
 pub use check::{
-    BatchLimits, BatchSummary, Origin, Stamp, Verified, check_decompressed, check_produced,
-    check_record_sizes, invalid_records,
+    BatchLimits, BatchSummary, Origin, Stamp, Verified, check_produced, check_records, invalid_records,
 };
 pub use error::{BatchError, RecordError};
 pub use header::{BatchHeader, Compression, HEADER_LEN, MAGIC, NO_TIMESTAMP, TimestampType};
 pub use marker::EndMarker;
+pub use outline::RecordStream;
 pub use patch::{patch_base, patch_log_append_time, patch_max_timestamp};
 pub use records::{Headers, Record, RecordIter};
 pub use rewrite::BatchRewriter;
+pub use stored_time::latest_timestamp;

@@ -1,6 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::compression::Codec;
 use crate::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
 
 const NOW: i64 = 1_700_000_000_000;
@@ -231,16 +232,105 @@ fn the_brokers_fields_are_written_in_place() {
     assert!(patch_log_append_time(&mut golden()[..70], 0).is_err());
 }
 
+const CODECS: [Codec; 4] = [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
+
+/// The same batch with compressed records, of which the last `cut` bytes are missing.
+fn compressed(batch: &[u8], codec: Codec, cut: usize) -> Vec<u8> {
+    let header = BatchHeader::parse(batch).unwrap();
+    let packed = codec.compress(&batch[HEADER_LEN..]).unwrap();
+    BatchHeader { attributes: header.attributes | codec as i16, ..header }
+        .with_records(&packed[..packed.len() - cut])
+}
+
+fn check_compressed(batch: &[u8], limits: &BatchLimits) -> Result<BatchSummary, BatchError> {
+    check_records(&check_produced(batch, limits)?, RecordStream::open(batch, 1 << 20)?, limits)
+}
+
 #[test]
-fn compressed_batches_are_judged_by_their_header() {
-    let future = NOW + 3_600_001;
-    let gzip = with(with(golden(), 22, &[1]), 61, &[0x1f, 0x8b]);
-    assert_eq!(check_produced(&gzip, &limits()).unwrap().compression, Compression::Gzip);
+fn a_header_alone_is_plausible_only_with_acceptable_timestamps() {
+    let gzip = compressed(&golden(), Codec::Gzip, 0);
     assert_eq!(RecordIter::new(&gzip).unwrap_err(), BatchError::Compressed);
-    let late = with(gzip, 35, &future.to_be_bytes());
-    assert_eq!(check_produced(&late, &limits()).unwrap_err().response_error().code(), 32);
+    let is_plausible = |max_timestamp: i64, limits: &BatchLimits| {
+        let batch = with(gzip.clone(), 35, &max_timestamp.to_be_bytes());
+        check_produced(&batch, limits).unwrap().has_plausible_timestamps(limits)
+    };
+    let future = NOW + 3_600_001;
+    assert_eq!(
+        [NOW + 5, NO_TIMESTAMP, 0, future].map(|ms| is_plausible(ms, &limits())),
+        [true, false, false, false]
+    );
     let stamped = BatchLimits { timestamp_type: TimestampType::LogAppendTime, ..limits() };
-    assert!(check_produced(&late, &stamped).is_ok());
+    assert!(is_plausible(future, &stamped));
+}
+
+#[test]
+fn a_missing_or_wrong_latest_timestamp_of_a_compressed_batch_is_corrected() {
+    for codec in CODECS {
+        for claimed in [NO_TIMESTAMP, NOW - 7, NOW + 3_600_001] {
+            let batch = with(compressed(&golden(), codec, 0), 35, &claimed.to_be_bytes());
+            let summary = check_compressed(&batch, &limits()).unwrap();
+            assert_eq!(
+                (summary.max_timestamp, summary.stamp),
+                (NOW + 5, Stamp::MaxTimestamp(NOW + 5)),
+                "{codec:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn compressed_records_must_be_complete_and_as_many_as_the_header_says() {
+    let with_count =
+        |count: i32| with(with(golden(), 57, &count.to_be_bytes()), 23, &(count - 1).to_be_bytes());
+    for codec in CODECS {
+        let error =
+            |batch: &[u8], cut| check_compressed(&compressed(batch, codec, cut), &limits()).unwrap_err();
+        assert_eq!(
+            error(&with_count(4), 0),
+            BatchError::Record { index: 3, error: RecordError::OutOfBounds }
+        );
+        assert_eq!(error(&with_count(2), 0), BatchError::Record { index: 2, error: RecordError::Excess(13) });
+        // The offset delta of the second record.
+        let repeated = with(golden(), 74, &[0]);
+        assert_eq!(error(&repeated, 0), BatchError::Record { index: 1, error: RecordError::OffsetDelta(0) });
+        for cut in 1..20 {
+            assert!(
+                matches!(error(&golden(), cut), BatchError::NotOfCodec(_)),
+                "{codec:?} without {cut} bytes"
+            );
+        }
+    }
+}
+
+#[test]
+fn records_may_be_larger_than_the_buffer_of_their_stream_but_not_than_its_limits() {
+    let value = vec![7; 100_000];
+    let plain =
+        BatchBuilder::new().record(NOW, None, Some(&value)).record(NOW + 1, Some(&value), None).build();
+    let size = (plain.len() - HEADER_LEN) as u64;
+    for codec in CODECS {
+        let batch = compressed(&plain, codec, 0);
+        let summary = check_produced(&batch, &limits()).unwrap();
+        let check = |bytes_max, record_max| {
+            let records = RecordStream::open(&batch, bytes_max)?.with_record_limit(record_max);
+            check_records(&summary, records, &limits())
+        };
+        assert_eq!(check(size, Some(100_008)), Ok(summary));
+        assert_eq!(check(size - 1, None), Err(BatchError::TooLargeDecompressed));
+        assert_eq!(
+            check(size, Some(100_007)),
+            Err(BatchError::RecordTooLarge { index: 0, size: 100_008, max: 100_007 })
+        );
+    }
+}
+
+#[test]
+fn the_time_of_a_stored_batch_comes_from_its_records_if_the_header_has_none() {
+    for codec in CODECS {
+        let batch = golden_builder().build_without_max_timestamp(codec).unwrap();
+        let header = BatchHeader::parse(&batch).unwrap();
+        assert_eq!((header.timestamp_bound(), latest_timestamp(&header, &batch)), (i64::MAX, NOW + 5));
+    }
 }
 
 #[test]
@@ -287,6 +377,16 @@ proptest! {
                 prop_assert!(record.timestamp <= summary.max_timestamp.max(NO_TIMESTAMP));
             }
         }
+    }
+
+    #[test]
+    fn compression_does_not_change_the_verdict(at in 23usize..98, byte in any::<u8>(), codec in 0..CODECS.len()) {
+        let plain = with(golden(), at, &[byte]);
+        let time = |checked: Result<BatchSummary, BatchError>| {
+            checked.map(|summary| summary.max_timestamp).map_err(|error| error.response_error())
+        };
+        let packed = compressed(&plain, CODECS[codec], 0);
+        prop_assert_eq!(time(check_compressed(&packed, &limits())), time(check_produced(&plain, &limits())));
     }
 
     #[test]

@@ -542,6 +542,12 @@ static OWN: &[Key] = &[
         "The memory for the records in all Fetch responses that have not been sent yet, in bytes. A response gets at most half of what is free, but always 64 KiB or one batch.",
     ),
     key(
+        "chronik.check.compressed.records",
+        "true",
+        Field::OneOf { names: &["true", "false"], set: |c, v| c.trusts_batch_headers = v == "false" },
+        "Whether the records of each compressed batch are decompressed and checked, as in Kafka. `false` saves processor time if all producers are correct: a batch is then decompressed only if its topic needs that, or if its header lacks a plausible timestamp.",
+    ),
+    key(
         "chronik.requests.max",
         "1000",
         int(1, 1_000_000, |c, n| c.requests_max = n as usize),

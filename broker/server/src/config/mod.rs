@@ -109,6 +109,8 @@ pub struct Config {
     pub fetch_memory_bytes: usize,
     pub producer_memory_bytes: usize,
     pub requests_max: usize,
+    /// The opposite of `chronik.check.compressed.records`.
+    pub trusts_batch_headers: bool,
     pub responses_per_connection: usize,
     /// `None`: one fewer than the cores, at least one.
     pub worker_threads: Option<usize>,

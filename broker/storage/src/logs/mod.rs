@@ -194,8 +194,6 @@ impl LogManager {
                         bytes: &bytes,
                         first: run.base_offset,
                         next: run.last_offset + 1,
-                        first_timestamp: run.max_timestamp,
-                        max_timestamp: run.max_timestamp,
                         now_ms: now_ms(),
                     };
                     segments.append(&chunk, &Limits::of(&topic.config)).map_err(io)?;

@@ -81,6 +81,8 @@ impl Segments {
         self.segments.values().filter(move |s| Some(s.state.base_offset) != active).map(|s| {
             let verified_ms = match (s.health.found_ms, s.state.verified_ms) {
                 (Some(found_ms), _) => found_ms,
+                // Due at once: until then, retention may keep it too long, and searches by time may miss records.
+                (None, _) if !s.state.has_all_timestamps => -1,
                 (None, ms) if ms < 0 => s.state.written_ms,
                 (None, ms) => ms,
             };
@@ -164,6 +166,16 @@ impl Segments {
         };
         segment.health.damaged = damaged;
         change
+    }
+
+    /// Stores the latest timestamp that a verification has found in all records of a segment.
+    pub fn complete_timestamps(&mut self, state: &SegmentState, latest: i64) {
+        if self.has(state)
+            && let Some(segment) = self.segments.get_mut(&state.base_offset)
+        {
+            segment.state.max_timestamp = segment.state.max_timestamp.max(latest);
+            segment.state.has_all_timestamps = true;
+        }
     }
 
     /// Compares the index of a segment with the expected entries, and rebuilds it if it differs. Returns whether it did.

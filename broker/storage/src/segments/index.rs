@@ -3,7 +3,7 @@
 //! There is an entry for one batch in every 64 KiB: its base offset, its position in the file, and the latest timestamp of
 //! all batches before it. All three ascend, so the file is searched by bisection on disk, and needs no memory.
 //!
-//! The index can always be rebuilt from the headers of the batches. Each entry has a checksum; if entries are missing,
+//! The index can always be rebuilt from the batches. Each entry has a checksum; if entries are missing,
 //! damaged or belong to another file, they are rebuilt. So the index is never flushed, and errors while writing it are
 //! ignored.
 
@@ -13,10 +13,11 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use chronik_protocol::ids::Offset;
-use chronik_protocol::record_batch::{BatchHeader, HEADER_LEN, NO_TIMESTAMP};
+use chronik_protocol::record_batch::{BatchHeader, HEADER_LEN, NO_TIMESTAMP, latest_timestamp};
 
 use super::named;
 use super::read::fill;
+use super::walk::BATCH_BYTES_USUAL;
 
 /// The minimum distance between two entries, in bytes.
 pub const INDEX_EVERY: u64 = 64 * 1024;
@@ -76,8 +77,8 @@ impl Default for Indexed {
 }
 
 impl Indexed {
-    /// Adds the next batch of the file. Returns its entry, if it gets one.
-    pub fn note(&mut self, header: &BatchHeader) -> Option<Entry> {
+    /// Adds the next batch of the file, with its [`latest_timestamp`]. Returns its entry, if it gets one.
+    pub fn note(&mut self, header: &BatchHeader, latest: i64) -> Option<Entry> {
         let entry = (self.to - self.last_at >= INDEX_EVERY).then_some(Entry {
             offset: header.base_offset,
             at: self.to,
@@ -87,7 +88,7 @@ impl Indexed {
             self.last_at = self.to;
             self.entries += 1;
         }
-        self.latest = self.latest.max(header.max_timestamp);
+        self.latest = self.latest.max(latest);
         self.to += header.size_in_bytes() as u64;
         entry
     }
@@ -95,6 +96,11 @@ impl Indexed {
     /// The position up to which batches have been added.
     pub fn to(&self) -> u64 {
         self.to
+    }
+
+    /// The latest timestamp of these batches; -1 if there is none.
+    pub fn latest(&self) -> i64 {
+        self.latest
     }
 
     /// The number of entries.
@@ -130,7 +136,7 @@ pub fn complete(log: &Path, end: u64) -> io::Result<Indexed> {
     let mut indexed = last_good(log, end).unwrap_or_default();
     let first = indexed.entries;
     let mut entries = Vec::new();
-    walk_headers(log, indexed.to, end, &mut |header| entries.extend(indexed.note(header)))?;
+    walk_headers(log, indexed.to, end, &mut |header, latest| entries.extend(indexed.note(header, latest)))?;
     if let Ok(file) = OpenOptions::new().write(true).open(path_of(log)) {
         // Remove entries left by a crash, whose batches may no longer exist.
         let _ = file.set_len(first * ENTRY_LEN as u64);
@@ -231,8 +237,9 @@ fn entry_at(index: &File, n: u64) -> io::Result<Option<Entry>> {
     Ok(Entry::decode(&bytes))
 }
 
-/// Calls `each` with the headers of the batches from `from` to `end`, which must be batch boundaries. Stops at damage.
-fn walk_headers(log: &Path, from: u64, end: u64, each: &mut dyn FnMut(&BatchHeader)) -> io::Result<()> {
+/// Calls `each` with the header and the latest timestamp of each batch from `from` to `end`, which must be batch boundaries. Stops
+/// at damage.
+fn walk_headers(log: &Path, from: u64, end: u64, each: &mut dyn FnMut(&BatchHeader, i64)) -> io::Result<()> {
     let file = File::open(log).map_err(|e| named(log, e))?;
     let (mut at, mut next) = (from, 0);
     let mut buf = Vec::new();
@@ -247,12 +254,22 @@ fn walk_headers(log: &Path, from: u64, end: u64, each: &mut dyn FnMut(&BatchHead
                 return Ok(());
             }
             next = header.next_offset();
-            each(&header);
+            each(&header, read_timestamp(&file, &header, at + seen as u64));
             seen = seen.saturating_add(header.size_in_bytes());
         }
         at += seen as u64;
     }
     Ok(())
+}
+
+/// The latest timestamp of the batch at `at`. Its records are read only if the header does not tell.
+fn read_timestamp(file: &File, header: &BatchHeader, at: u64) -> i64 {
+    if !header.may_hide_timestamps() {
+        return header.max_timestamp;
+    }
+    // Its length may be damaged.
+    let mut batch = vec![0; header.size_in_bytes().min(BATCH_BYTES_USUAL)];
+    fill(file, &mut batch, at).map_or(header.timestamp_bound(), |()| latest_timestamp(header, &batch))
 }
 
 #[cfg(test)]
@@ -279,8 +296,8 @@ mod tests {
     fn check(path: &Path, indexed: &Indexed, end: u64, batches: i64) {
         let mut all = Vec::new();
         let mut at = 0;
-        walk_headers(path, 0, end, &mut |header| {
-            all.push((header.base_offset, at, header.max_timestamp));
+        walk_headers(path, 0, end, &mut |header, latest| {
+            all.push((header.base_offset, at, latest));
             at += header.size_in_bytes() as u64;
         })
         .unwrap();
@@ -347,9 +364,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (path, end) = file(dir.path(), 50);
         let mut by_hand = Indexed::default();
-        walk_headers(&path, 0, end, &mut |header| {
+        walk_headers(&path, 0, end, &mut |header, latest| {
             let first = by_hand.entries();
-            let entry = by_hand.note(header);
+            let entry = by_hand.note(header, latest);
             write(&path, first, entry.as_slice()).unwrap();
         })
         .unwrap();

@@ -23,7 +23,7 @@ use chronik_core::metadata::TopicConfig;
 use chronik_core::plant;
 use chronik_core::store::checkpoint::SegmentState;
 use chronik_protocol::ids::{Offset, TopicIdPartition};
-use chronik_protocol::record_batch::{Batches, Crc};
+use chronik_protocol::record_batch::{BatchHeader, Batches, Crc, NO_TIMESTAMP, latest_timestamp};
 pub use health::{Change, KnownDamage};
 pub use read::{read, records_of};
 pub use verify::{Damaged, Extent, UncachedFile, verify_file};
@@ -69,10 +69,15 @@ pub struct Chunk<'a> {
     pub first: Offset,
     /// The offset after the last record.
     pub next: Offset,
-    /// The timestamp of the first batch.
-    pub first_timestamp: i64,
-    pub max_timestamp: i64,
     pub now_ms: i64,
+}
+
+impl Chunk<'_> {
+    /// The header and the latest timestamp of each batch.
+    fn batches(&self) -> Vec<(BatchHeader, i64)> {
+        let batches = Batches::new(self.bytes, Crc::Skip).flatten();
+        batches.map(|(header, range)| (header, latest_timestamp(&header, &self.bytes[range]))).collect()
+    }
 }
 
 struct Segment {
@@ -394,7 +399,11 @@ impl Segments {
 
     /// Appends complete batches. They do not count before [`Segments::sync`].
     pub fn append(&mut self, chunk: &Chunk<'_>, limits: &Limits) -> io::Result<()> {
-        let Chunk { bytes, first, next, max_timestamp, .. } = *chunk;
+        let Chunk { bytes, first, next, now_ms } = *chunk;
+        let batches = chunk.batches();
+        let first_timestamp = batches.first().map_or(NO_TIMESTAMP, |(_, latest)| *latest);
+        let max_timestamp = batches.iter().map(|(_, latest)| *latest).fold(NO_TIMESTAMP, i64::max);
+
         let is_young = |s: &SegmentState| {
             s.first_timestamp < 0 || max_timestamp.saturating_sub(s.first_timestamp) <= limits.age_ms
         };
@@ -404,22 +413,22 @@ impl Segments {
             Some(state) if fits(state) => state.clone(),
             _ => {
                 self.sync()?;
-                let (first_timestamp, begun_ms) = (chunk.first_timestamp, chunk.now_ms);
                 let in_fallback = self.uses_fallback;
                 SegmentState {
                     first_timestamp,
-                    begun_ms,
+                    begun_ms: now_ms,
                     is_dense: true,
                     in_fallback,
                     ..SegmentState::empty(first)
                 }
             }
         };
+
         let mut index = self.begin_indexing(&state);
         let file = self.open_active(&state)?;
         file.write_all_at(bytes, state.bytes)?;
-        for (header, _) in Batches::new(bytes, Crc::Skip).flatten() {
-            index.entries.extend(index.indexed.as_mut().and_then(|indexed| indexed.note(&header)));
+        for (header, latest) in batches {
+            index.entries.extend(index.indexed.as_mut().and_then(|indexed| indexed.note(&header, latest)));
             state.is_dense &= header.base_offset == state.end_offset;
             state.end_offset = header.next_offset();
         }
@@ -427,7 +436,7 @@ impl Segments {
         state.bytes += bytes.len() as u64;
         state.end_offset = next;
         state.max_timestamp = state.max_timestamp.max(max_timestamp);
-        state.written_ms = chunk.now_ms;
+        state.written_ms = now_ms;
         self.unsynced = Some(Unsynced { state, ..index });
         Ok(())
     }

@@ -14,15 +14,7 @@ const LIMITS: Limits = Limits { bytes: 100_000, age_ms: i64::MAX };
 
 fn append(segments: &mut Segments, offset: Offset, len: usize) {
     let bytes = batch(offset, len);
-    let time = 1000 + offset;
-    let chunk = Chunk {
-        bytes: &bytes,
-        first: offset,
-        next: offset + 1,
-        first_timestamp: time,
-        max_timestamp: time,
-        now_ms: 5000 + offset,
-    };
+    let chunk = Chunk { bytes: &bytes, first: offset, next: offset + 1, now_ms: 5000 + offset };
     segments.append(&chunk, &LIMITS).unwrap();
 }
 
@@ -134,9 +126,8 @@ fn the_newest_file_is_closed_by_age() {
     segments.sync().unwrap();
     assert_eq!(segments.states().len(), all.len() + 1);
     // By the records' own times, too.
-    let bytes = batch(101, 10);
-    let late =
-        Chunk { bytes: &bytes, first: 101, next: 102, first_timestamp: 9999, max_timestamp: 9999, now_ms: 0 };
+    let bytes = BatchBuilder::new().at(101, LeaderEpoch(0)).record(9999, None, None).build();
+    let late = Chunk { bytes: &bytes, first: 101, next: 102, now_ms: 0 };
     segments.append(&late, &Limits { bytes: 100_000, age_ms: 100 }).unwrap();
     segments.sync().unwrap();
     assert_eq!(segments.states().last().unwrap().base_offset, 101);

@@ -10,7 +10,7 @@ use std::{fmt, io};
 use bytes::Bytes;
 use chronik_core::store::checkpoint::SegmentState;
 use chronik_protocol::ids::Offset;
-use chronik_protocol::record_batch::{BatchHeader, Batches, Crc, HEADER_LEN};
+use chronik_protocol::record_batch::{BatchHeader, Batches, Crc, HEADER_LEN, latest_timestamp};
 
 use super::index::{self, Entry, Indexed};
 use super::named;
@@ -70,6 +70,8 @@ pub struct Verified {
     pub damaged: Vec<Damaged>,
     /// The expected entries of the index. Only valid if nothing is damaged.
     pub entries: Vec<Entry>,
+    /// All intact batches.
+    pub indexed: Indexed,
 }
 
 /// Reads a file without the page cache if possible, so that the device is really read, and no other data is evicted.
@@ -123,11 +125,10 @@ pub fn verify<E: From<io::Error>>(
 ) -> Result<Verified, E> {
     let Extent { base_offset, bytes: end, end_offset, is_dense } = *extent;
     let mut found = Verified::default();
-    let mut indexed = Indexed::default();
     let mut cursor = Cursor { at: 0, next: base_offset, end, end_offset, is_dense };
     loop {
         let damage = walk_from(read, cursor, &mut |_, header, batch| {
-            found.entries.extend(indexed.note(header));
+            found.entries.extend(found.indexed.note(header, latest_timestamp(header, batch)));
             each(header, batch).map(|()| true)
         })?;
         let Some(damage) = damage else { return Ok(found) };
@@ -220,7 +221,7 @@ pub fn verify_file<E: From<io::Error>>(
                 to_offset: extent.end_offset,
                 why: format!("the file cannot be opened: {e}"),
             };
-            return Ok(Verified { damaged: vec![lost], entries: Vec::new() });
+            return Ok(Verified { damaged: vec![lost], ..Verified::default() });
         }
         Err(e) => return Err(named(path, e).into()),
     };

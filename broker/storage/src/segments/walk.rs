@@ -17,7 +17,7 @@ const WALK_BYTES: usize = 1 << 20;
 /// Near an unreadable position, reads become smaller, down to a single header.
 const SMALL_BYTES: usize = HEADER_LEN;
 /// The size up to which a batch is read as its header says. No batch is larger unless `socket.request.max.bytes` is.
-const BATCH_BYTES_USUAL: usize = 128 << 20;
+pub(super) const BATCH_BYTES_USUAL: usize = 128 << 20;
 
 /// A position at which a file should contain an intact batch, but does not.
 #[derive(Debug, Error, PartialEq, Eq)]

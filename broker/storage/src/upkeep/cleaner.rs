@@ -21,7 +21,7 @@ use chronik_core::store::checkpoint::SegmentState;
 use chronik_core::wal::pacing::Pressure;
 use chronik_protocol::compression::Codec;
 use chronik_protocol::ids::{Offset, ProducerId, TopicIdPartition, WalPosition};
-use chronik_protocol::record_batch::{BatchHeader, NO_TIMESTAMP};
+use chronik_protocol::record_batch::{BatchHeader, NO_TIMESTAMP, latest_timestamp};
 
 use crate::metrics::CleanerMetrics;
 use crate::partition::disk::Disk;
@@ -357,9 +357,10 @@ impl Cleaner {
                 let written = BatchHeader::parse(&bytes).map_err(io::Error::other)?;
                 writer.write_all(&bytes)?;
                 new.bytes += bytes.len() as u64;
-                new.max_timestamp = new.max_timestamp.max(written.max_timestamp);
+                let latest = latest_timestamp(&written, &bytes);
+                new.max_timestamp = new.max_timestamp.max(latest);
                 if new.first_timestamp == NO_TIMESTAMP {
-                    new.first_timestamp = written.max_timestamp;
+                    new.first_timestamp = latest;
                 }
                 cleaner.throttle.add(bytes.len() as u64);
                 Ok(true)

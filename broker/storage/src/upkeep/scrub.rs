@@ -192,6 +192,10 @@ pub(crate) fn verify_segment<E: From<io::Error>>(
         metrics.rebuilt_indexes.inc();
         tracing::warn!(file = %path.display(), "the index of a segment did not match the segment and was rebuilt");
     }
+    if found.damaged.is_empty() {
+        partition.on_disk().segments.complete_timestamps(&state, found.indexed.latest());
+    }
+
     let damaged = found.damaged;
     let change = {
         let segments = &mut partition.on_disk().segments;

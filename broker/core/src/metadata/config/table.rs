@@ -388,7 +388,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
         kind: ConfigKind::Int,
         fallback: Fallback::Broker("max.decompressed.message.bytes"),
         check: RECORD_BYTES,
-        doc: "The largest record that a compressed batch may contain, in bytes. If it is below the default, the broker decompresses each batch to check that.",
+        doc: "The largest record that a compressed batch may contain, in bytes. If it is below the default, it applies even with chronik.check.compressed.records=false.",
     },
     TopicSetting {
         name: "max.message.bytes",
@@ -1306,7 +1306,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "2147483639",
         update: Update::Dynamic,
         check: RECORD_BYTES,
-        doc: "The largest record that a compressed batch may contain, in bytes. If it is below the default, the broker decompresses each batch to check that.",
+        doc: "The largest record that a compressed batch may contain, in bytes. If it is below the default, it applies even with chronik.check.compressed.records=false.",
     },
     BrokerSetting {
         name: "message.max.bytes",

@@ -87,7 +87,9 @@ async fn serve(mut request: Request) -> Result<Reply, Close> {
                 Ok(checked)
             });
             let checked = match checked {
-                Ok(checked) if repack::is_needed(&checked) => Box::pin(repack::as_stored(checked)).await,
+                Ok(checked) if repack::is_needed(&checked, &broker.config) => {
+                    Box::pin(repack::as_stored(checked)).await
+                }
                 checked => checked,
             };
             let outcome = match checked {

@@ -464,7 +464,7 @@ pub(super) fn latest_in(pieces: &[Bytes], from: Offset, mut latest: i64) -> io::
     for piece in pieces.iter().rev() {
         let batches: Vec<_> = Batches::new(piece, Crc::Skip).flatten().collect();
         for (header, range) in batches.into_iter().rev() {
-            if header.record_count > 0 && header.max_timestamp > latest {
+            if header.record_count > 0 && header.timestamp_bound() > latest {
                 let times = times_of(&piece.slice(range))?.into_iter().filter(|(offset, _)| *offset >= from);
                 latest = times.map(|(_, time)| time).fold(latest, i64::max);
             }

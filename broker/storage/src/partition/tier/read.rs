@@ -146,7 +146,7 @@ impl Partition {
 fn first_at(read: &ReadBytes, timestamp: i64, from: Offset) -> std::io::Result<Option<FoundOffset>> {
     for piece in &read.pieces {
         let batches = Batches::new(piece, Crc::Skip).map_while(Result::ok);
-        for (header, range) in batches.filter(|(header, _)| header.max_timestamp >= timestamp) {
+        for (header, range) in batches.filter(|(header, _)| header.timestamp_bound() >= timestamp) {
             let mut times = times_of(&piece.slice(range))?.into_iter();
             if let Some((offset, timestamp)) =
                 times.find(|(offset, time)| *offset >= from && *time >= timestamp)

@@ -16,7 +16,7 @@ use chronik_core::scrub::Patch;
 use chronik_core::store::checkpoint::SegmentState;
 use chronik_core::wal::pacing::Pressure;
 use chronik_protocol::ids::{Offset, WalPosition};
-use chronik_protocol::record_batch::{BatchHeader, Batches, Crc};
+use chronik_protocol::record_batch::{BatchHeader, Batches, Crc, latest_timestamp};
 
 use super::{Source, check_running};
 use crate::metrics::ScrubMetrics;
@@ -262,7 +262,7 @@ impl<'a> Rewrite<'a> {
             out.write_all(batch)?;
             new.is_dense &= std::mem::replace(&mut next, header.next_offset()) == header.base_offset;
             new.bytes += batch.len() as u64;
-            new.max_timestamp = new.max_timestamp.max(header.max_timestamp);
+            new.max_timestamp = new.max_timestamp.max(latest_timestamp(header, batch));
             if new.bytes >= checked + CHECK_EVERY_BYTES {
                 checked = new.bytes;
                 check_running(self.partition)?;

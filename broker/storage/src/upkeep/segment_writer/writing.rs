@@ -66,11 +66,8 @@ impl<'a> SegmentWrite<'a> {
             };
             self.state.take(&run, &bytes, &mut batches, |offset| self.partition.producers_at(offset));
         }
-        let SegmentBatches { bytes, first, first_timestamp, max_timestamp } = &batches;
-        if let Some(first) = *first {
-            let (next, first_timestamp, max_timestamp) =
-                (self.state.next(), *first_timestamp, *max_timestamp);
-            let chunk = Chunk { bytes, first, next, first_timestamp, max_timestamp, now_ms };
+        if let Some(first) = batches.first {
+            let chunk = Chunk { bytes: &batches.bytes, first, next: self.state.next(), now_ms };
             self.partition.on_disk().segments.append(&chunk, &self.limits)?;
         }
         Ok(run_bytes)

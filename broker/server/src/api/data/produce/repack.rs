@@ -1,114 +1,148 @@
-//! Decompresses batches whose records the broker has to check or to recompress.
-//!
-//! A batch is recompressed if its topic has another `compression.type`. A compressed batch is checked if its topic has
-//! `max.decompressed.message.bytes`, or is compacted: then every record needs a key, and the cleaner must be able to
-//! read it.
+//! Checks the records of compressed batches, and recompresses batches whose topic has another `compression.type`.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
+use chronik_core::metadata::TopicConfig;
 use chronik_core::metadata::config::StoredCompression;
 use chronik_protocol::compression::{Codec, DECOMPRESSED_BYTES_MAX, decompress_up_to};
 use chronik_protocol::record_batch::{
-    BatchError, BatchLimits, BatchSummary, Compression, HEADER_LEN, check_decompressed, check_record_sizes,
+    BatchError, BatchLimits, BatchSummary, Compression, HEADER_LEN, RecordStream, check_records,
 };
+use chronik_storage::handle::PartitionHandle;
 use kafka_protocol::error::ResponseError;
 use tokio::sync::Semaphore;
 
 use super::{Checked, Rejection};
+use crate::config::Config;
+
+/// A batch up to this size is checked on the worker, since handing it to another thread would take about as long.
+const SMALL_BATCH_BYTES: usize = 16 << 10;
+/// The worker gives up on a small batch that decompresses to more than this.
+const SMALL_RECORDS_BYTES: u64 = 128 << 10;
 
 /// A small batch may be large when decompressed. So the memory for the largest batch is divided into shares: a batch
-/// takes one, or all if it needs more, and keeps them until it is in the WAL's queue. This also limits the number of
-/// threads that compress.
+/// takes one, or all if it needs more. A recompressed one keeps them until it is in the WAL's queue. This also limits the
+/// number of threads that decompress.
 const SHARES: u32 = 8;
 static FREE_SHARES: Semaphore = Semaphore::const_new(SHARES as usize);
 
 /// Whether the batch has to pass through [`as_stored`].
-pub fn is_needed(checked: &Checked) -> bool {
-    let (config, codec) = (checked.partition.config(), checked.summary.compression);
-    let needs_records = config.cleanup.compact || config.max_decompressed_bytes.is_some();
-    config.compression.is_some_and(|wanted| wanted.codec != codec)
-        || codec != Compression::None && needs_records
+pub fn is_needed(checked: &Checked, broker: &Config) -> bool {
+    let (topic, summary) = (checked.partition.config(), &checked.summary);
+    if other_compression(&topic, summary).is_some() {
+        return true;
+    }
+    if summary.compression == Compression::None {
+        return false;
+    }
+    // For compaction, every record needs a key, and the cleaner must be able to read it.
+    let topic_needs_records = topic.cleanup.compact || topic.max_decompressed_bytes.is_some();
+    topic_needs_records || !broker.trusts_batch_headers || !summary.has_plausible_timestamps(&checked.limits)
 }
 
-/// Returns the batch as the topic stores it. The work is done outside of the async workers.
+fn other_compression(topic: &TopicConfig, batch: &BatchSummary) -> Option<StoredCompression> {
+    topic.compression.filter(|wanted| wanted.codec != batch.compression)
+}
+
+/// Returns the batch as the topic stores it.
 pub async fn as_stored(checked: Checked) -> Result<Checked, Rejection> {
-    let config = &checked.partition.config();
-    let codec = checked.summary.compression;
-    let wanted = config.compression.filter(|wanted| wanted.codec != codec);
-    let record_bytes_max = config.max_decompressed_bytes;
-    for shares in [1, SHARES] {
-        let share = FREE_SHARES.acquire_many(shares).await;
-        let bytes_max = DECOMPRESSED_BYTES_MAX / u64::from(SHARES) * u64::from(shares);
-        let (summary, body, limits) = (checked.summary, checked.body.clone(), checked.limits);
-        let partition = checked.partition.clone();
-        let work = move || {
-            let repacked = repack(&summary, &body, &limits, wanted, bytes_max, record_bytes_max);
-            let repacked = repacked.map_err(|error| match error {
-                RepackError::TooLarge => None,
-                RepackError::Batch(e, batch) => Some(Rejection::of_batch(&*partition, e, &batch, &limits)),
-                RepackError::Records(why) => {
-                    Some(Rejection::of_log(&*partition, ResponseError::InvalidRecord, why))
-                }
-            });
-            (repacked, share)
-        };
-        let done = tokio::task::spawn_blocking(work).await;
-        let done =
-            done.map_err(|e| Rejection::of_request(ResponseError::KafkaStorageError, e.to_string()))?;
-        match done {
-            (Ok((summary, body)), share) => {
-                return Ok(Checked { summary, body, memory: share.ok(), ..checked });
-            }
-            (Err(Some(rejected)), _) => return Err(rejected),
-            // With more memory, it may fit.
-            (Err(None), _) => {}
+    let job = Job::new(&checked);
+    let partition = &checked.partition;
+
+    if job.wanted.is_none() && job.body.len() <= SMALL_BATCH_BYTES {
+        let attempt = job.attempt(SMALL_RECORDS_BYTES, &**partition)?;
+        // A request may have a batch for each of a thousand partitions.
+        tokio::task::yield_now().await;
+        if let Some((summary, body)) = attempt {
+            return Ok(Checked { summary, body, ..checked });
         }
     }
-    let why = format!("the batch has more than {DECOMPRESSED_BYTES_MAX} bytes when it is decompressed");
-    Err(Rejection::of_log(&*checked.partition, ResponseError::InvalidRecord, why))
-}
 
-/// Why a batch cannot be repacked.
-#[derive(Debug, PartialEq)]
-enum RepackError {
-    /// The decompressed records exceed the memory of this attempt.
-    TooLarge,
-    /// The batch is invalid. It is included uncompressed, to find the offending records.
-    Batch(BatchError, Bytes),
-    /// The records cannot be decompressed or compressed.
-    Records(String),
-}
-
-/// Checks the records of a batch, and compresses them as `wanted`. If that is `None`, the batch stays as it is.
-fn repack(
-    summary: &BatchSummary,
-    body: &Bytes,
-    limits: &BatchLimits,
-    wanted: Option<StoredCompression>,
-    bytes_max: u64,
-    record_bytes_max: Option<i32>,
-) -> Result<(BatchSummary, Bytes), RepackError> {
-    let unreadable = |e: std::io::Error| RepackError::Records(e.to_string());
-    let records = decompress_up_to(bytes_max, summary.header.attributes, &body.slice(HEADER_LEN..));
-    let records = records.map_err(|e| match e.kind() {
-        std::io::ErrorKind::FileTooLarge => RepackError::TooLarge,
-        _ => unreadable(e),
-    })?;
-    if let Some(max) = record_bytes_max.filter(|_| summary.compression != Compression::None) {
-        check_record_sizes(summary, &records, max).map_err(|e| RepackError::Batch(e, body.clone()))?;
+    for shares in [1, SHARES] {
+        let share = FREE_SHARES.acquire_many(shares).await.ok();
+        let bytes_max = DECOMPRESSED_BYTES_MAX / u64::from(SHARES) * u64::from(shares);
+        let (job, partition) = (job.clone(), Arc::clone(partition));
+        let work = move || {
+            let attempt = job.attempt(bytes_max, &*partition);
+            (attempt, share.filter(|_| job.wanted.is_some()))
+        };
+        let done = tokio::task::spawn_blocking(work).await;
+        let (attempt, memory) =
+            done.map_err(|e| Rejection::of_request(ResponseError::KafkaStorageError, e.to_string()))?;
+        if let Some((summary, body)) = attempt? {
+            return Ok(Checked { summary, body, memory, ..checked });
+        }
     }
-    let summary = match summary.compression {
-        Compression::None => *summary,
-        _ => check_decompressed(summary, &records, limits).map_err(|e| {
-            let any_size = BatchLimits { max_message_bytes: usize::MAX, ..*limits };
-            let plain = summary.repacked(Compression::None, &records, &any_size);
-            RepackError::Batch(e, plain.map(|(_, batch)| batch.into()).unwrap_or_default())
-        })?,
-    };
-    let Some(StoredCompression { codec, level }) = wanted else { return Ok((summary, body.clone())) };
-    let packed = Codec::of(codec as i16).and_then(|codec| codec.compress_at(level, &records));
-    let repacked = summary.repacked(codec, &packed.map_err(unreadable)?, limits);
-    let (summary, body) = repacked.map_err(|e| RepackError::Batch(e, body.clone()))?;
-    Ok((summary, body.into()))
+    Err(Rejection::of_batch(&**partition, BatchError::TooLargeDecompressed, &job.body, &job.limits))
+}
+
+/// A batch, and what its topic asks for.
+#[derive(Clone)]
+struct Job {
+    summary: BatchSummary,
+    body: Bytes,
+    limits: BatchLimits,
+    /// With `None`, the compressed bytes stay as they are.
+    wanted: Option<StoredCompression>,
+    record_bytes_max: Option<i32>,
+}
+
+impl Job {
+    fn new(checked: &Checked) -> Job {
+        let topic = checked.partition.config();
+        Job {
+            summary: checked.summary,
+            body: checked.body.clone(),
+            limits: checked.limits,
+            wanted: other_compression(&topic, &checked.summary),
+            record_bytes_max: topic.max_decompressed_bytes,
+        }
+    }
+
+    /// `None` if the decompressed records have more than `bytes_max`.
+    fn attempt(
+        &self,
+        bytes_max: u64,
+        partition: &dyn PartitionHandle,
+    ) -> Result<Option<(BatchSummary, Bytes)>, Rejection> {
+        match self.run(bytes_max) {
+            Ok(stored) => Ok(Some(stored)),
+            Err(BatchError::TooLargeDecompressed) => Ok(None),
+            Err(error) => Err(Rejection::of_batch(partition, error, &self.body, &self.limits)),
+        }
+    }
+
+    fn run(&self, bytes_max: u64) -> Result<(BatchSummary, Bytes), BatchError> {
+        match self.wanted {
+            None => Ok((self.check(RecordStream::open(&self.body, bytes_max)?)?, self.body.clone())),
+            Some(wanted) => self.recompress(wanted, bytes_max),
+        }
+    }
+
+    fn check(&self, records: RecordStream<'_>) -> Result<BatchSummary, BatchError> {
+        check_records(&self.summary, records.with_record_limit(self.record_bytes_max), &self.limits)
+    }
+
+    fn recompress(
+        &self,
+        wanted: StoredCompression,
+        bytes_max: u64,
+    ) -> Result<(BatchSummary, Bytes), BatchError> {
+        let records =
+            decompress_up_to(bytes_max, self.summary.header.attributes, &self.body.slice(HEADER_LEN..))
+                .map_err(|error| BatchError::of_input(self.summary.compression, &error))?;
+        let summary = match self.summary.compression {
+            Compression::None => self.summary,
+            _ => self.check(RecordStream::decompressed(&records))?,
+        };
+
+        let StoredCompression { codec, level } = wanted;
+        let packed = Codec::of(codec as i16).and_then(|codec| codec.compress_at(level, &records));
+        let packed = packed.map_err(|_| BatchError::Compression(codec as u8))?;
+        let (summary, body) = summary.repacked(codec, &packed, &self.limits)?;
+        Ok((summary, body.into()))
+    }
 }
 
 #[cfg(test)]
@@ -173,6 +207,17 @@ mod tests {
         Some(StoredCompression { codec, level })
     }
 
+    fn repack(
+        summary: &BatchSummary,
+        body: &Bytes,
+        limits: &BatchLimits,
+        wanted: Option<StoredCompression>,
+        bytes_max: u64,
+    ) -> Result<(BatchSummary, Bytes), BatchError> {
+        Job { summary: *summary, body: body.clone(), limits: *limits, wanted, record_bytes_max: None }
+            .run(bytes_max)
+    }
+
     #[test]
     fn only_the_compression_changes() {
         for timestamp_type in [TimestampType::CreateTime, TimestampType::LogAppendTime] {
@@ -187,7 +232,7 @@ mod tests {
             for (from, into) in CODECS.iter().flat_map(|from| CODECS.iter().map(move |into| (*from, *into))) {
                 let sent = batch(from);
                 let summary = check_produced(&sent, &limits).unwrap();
-                let (new, body) = repack(&summary, &sent, &limits, to(into), 1 << 20, None).unwrap();
+                let (new, body) = repack(&summary, &sent, &limits, to(into), 1 << 20).unwrap();
                 assert_eq!((new.compression, new.size), (into, body.len()), "{from:?} to {into:?}");
                 // It would be accepted again, with the same result.
                 assert_eq!(check_produced(&body, &limits).unwrap(), new, "{from:?} to {into:?}");
@@ -209,7 +254,7 @@ mod tests {
             wrong[35..43].copy_from_slice(&(NOW - 7).to_be_bytes());
             let wrong = with_checksum(wrong);
             let summary = check_produced(&wrong, &limits()).unwrap();
-            let (new, _) = repack(&summary, &wrong, &limits(), to(Compression::Zstd), 1 << 20, None).unwrap();
+            let (new, _) = repack(&summary, &wrong, &limits(), to(Compression::Zstd), 1 << 20).unwrap();
             assert_eq!(
                 (new.max_timestamp, new.stamp),
                 (NOW + 900, Stamp::MaxTimestamp(NOW + 900)),
@@ -222,21 +267,17 @@ mod tests {
     fn records_are_checked_as_if_they_were_sent_uncompressed() {
         let refused = |body: &Bytes, limits: &BatchLimits, wanted, bytes_max| {
             let summary = check_produced(body, limits).unwrap();
-            repack(&summary, body, limits, wanted, bytes_max, None).unwrap_err()
+            repack(&summary, body, limits, wanted, bytes_max).unwrap_err()
         };
         let gzip = batch(Compression::Gzip);
         let keyed = BatchLimits { needs_keys: true, ..limits() };
-        let RepackError::Batch(BatchError::NoKey(1), plain) = refused(&gzip, &keyed, None, 1 << 20) else {
-            panic!("accepted without a key");
-        };
-        assert_eq!(invalid_records(&plain, &keyed), [(1, BatchError::NoKey(1))]);
+        assert_eq!(refused(&gzip, &keyed, None, 1 << 20), BatchError::NoKey(1));
+        assert_eq!(invalid_records(&gzip, &keyed), [(1, BatchError::NoKey(1))]);
         // The header does not tell of the record that is too old.
         let recent = BatchLimits { before_max_ms: 10, ..limits() };
         let error = refused(&gzip, &recent, to(Compression::Lz4), 1 << 20);
-        assert!(
-            matches!(error, RepackError::Batch(BatchError::Timestamp { timestamp_ms, .. }, _) if timestamp_ms == NOW - 50)
-        );
-        assert_eq!(refused(&gzip, &limits(), to(Compression::Lz4), 100), RepackError::TooLarge);
+        assert!(matches!(error, BatchError::Timestamp { timestamp_ms, .. } if timestamp_ms == NOW - 50));
+        assert_eq!(refused(&gzip, &limits(), to(Compression::Lz4), 100), BatchError::TooLargeDecompressed);
         let mut damaged = gzip.to_vec();
         damaged.truncate(gzip.len() - 12);
         let length = (damaged.len() - 12) as i32;
@@ -244,7 +285,7 @@ mod tests {
         let damaged = with_checksum(damaged);
         assert!(matches!(
             refused(&damaged, &limits(), to(Compression::None), 1 << 20),
-            RepackError::Records(_)
+            BatchError::NotOfCodec(Compression::Gzip)
         ));
     }
 
@@ -255,11 +296,8 @@ mod tests {
         for (max, fits) in [(plain, true), (plain - 1, false)] {
             let limits = BatchLimits { max_message_bytes: max, ..limits() };
             let summary = check_produced(&zstd, &limits).unwrap();
-            let done = repack(&summary, &zstd, &limits, to(Compression::None), 1 << 20, None);
-            assert_eq!(
-                done.err(),
-                (!fits).then(|| RepackError::Batch(BatchError::TooLarge { size: plain, max }, zstd.clone()))
-            );
+            let done = repack(&summary, &zstd, &limits, to(Compression::None), 1 << 20);
+            assert_eq!(done.err(), (!fits).then_some(BatchError::TooLarge { size: plain, max }));
         }
     }
 
@@ -268,7 +306,7 @@ mod tests {
         let limits = BatchLimits { timestamp_type: TimestampType::LogAppendTime, ..limits() };
         let sent = batch(Compression::None);
         let summary = check_produced(&sent, &limits).unwrap();
-        let (new, body) = repack(&summary, &sent, &limits, to(Compression::Snappy), 1 << 20, None).unwrap();
+        let (new, body) = repack(&summary, &sent, &limits, to(Compression::Snappy), 1 << 20).unwrap();
         let mut expected = body.to_vec();
         patch_log_append_time(&mut expected, NOW).unwrap();
         let mut stored = body.to_vec();

@@ -126,6 +126,43 @@ fn the_topic_decides_on_the_compression() {
     });
 }
 
+/// Each size is checked in another way: on the worker, on a thread, and with all shares of the memory.
+#[test]
+fn compressed_records_are_checked_unless_the_header_is_trusted() {
+    let mut storage = TestStorage::new();
+    for (checks, code_of_damage) in [("true", 87), ("false", 0)] {
+        let id = storage.create_topic(checks);
+        storage.runtime.block_on(async {
+            let fixture = Fixture::with(&[("chronik.check.compressed.records", checks)]).await;
+            fixture.create_topic("t", 1).await;
+            fixture.store_in("t", storage.partition(id).unwrap());
+            let produce = async |records: Vec<u8>| {
+                let topics = vec![produced("t", &[(0, records)])];
+                let response =
+                    fixture.call(9, &ProduceRequest::default().with_acks(1).with_topic_data(topics)).await;
+                response.responses[0].partition_responses[0].error_code
+            };
+
+            for (offset, value_bytes) in (0..).step_by(2).zip([10, 1 << 20, 40 << 20]) {
+                let batch =
+                    BatchBuilder::new().record(70, None, Some(&vec![0; value_bytes])).record(90, None, None);
+                let sent = batch.build_without_max_timestamp(Codec::Zstd).unwrap();
+                assert_eq!(produce(sent.clone()).await, 0);
+                let stored =
+                    storage.reader(id).read(offset, offset + 2, 1 << 20, true).await.unwrap().pieces.concat();
+                assert_eq!(BatchHeader::parse(&stored).unwrap().max_timestamp, 90, "{value_bytes} bytes");
+                assert_eq!(stored[61..], sent[61..], "not compressed again");
+            }
+
+            let mut damaged = compressed(Compression::Gzip, 0);
+            *damaged.last_mut().unwrap() ^= 1;
+            let crc = crc32c::crc32c(&damaged[21..]);
+            damaged[17..21].copy_from_slice(&crc.to_be_bytes());
+            assert_eq!(produce(damaged).await, code_of_damage);
+        });
+    }
+}
+
 const CODECS_OFF: Option<StoredCompression> = Some(StoredCompression { codec: Compression::None, level: 0 });
 
 /// `ack: buffered` acknowledges before the flush, but not for a topic that limits how much may be unflushed.

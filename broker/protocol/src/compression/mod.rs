@@ -1,9 +1,12 @@
 //! Compression and decompression of record batches. The decompressed size is limited, so that a small batch from a
 //! hostile peer cannot exhaust the memory.
 
+mod stream;
+
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
+pub(crate) use stream::decompressor;
 
 use crate::record_batch::HEADER_LEN;
 
@@ -119,13 +122,12 @@ pub fn decompress(attributes: i16, data: &Bytes) -> io::Result<Bytes> {
 /// # Errors
 /// `InvalidData` for an unknown codec or invalid input, `FileTooLarge` if there are more than `max` bytes.
 pub fn decompress_up_to(max: u64, attributes: i16, data: &Bytes) -> io::Result<Bytes> {
-    match Codec::of(attributes)? {
-        Codec::None => Ok(data.clone()),
-        Codec::Gzip => read_limited(max, flate2::read::MultiGzDecoder::new(data.as_ref())),
-        Codec::Snappy => decompress_snappy(max, data),
-        Codec::Lz4 => read_limited(max, lz4_flex::frame::FrameDecoder::new(data.as_ref())),
-        Codec::Zstd => read_limited(max, zstd::stream::read::Decoder::new(data.as_ref())?),
+    if Codec::of(attributes)? == Codec::None {
+        return Ok(data.clone());
     }
+    let mut out = Vec::new();
+    decompressor(max, attributes, data)?.read_to_end(&mut out)?;
+    Ok(out.into())
 }
 
 /// Returns the same batch without compression, for readers that only support uncompressed batches. Its checksum is
@@ -163,46 +165,6 @@ const ATTRIBUTES_AT: usize = 21;
 /// The length field counts the bytes after itself.
 const LENGTH_FIELD_END: usize = LENGTH_AT + 4;
 
-fn read_limited(max: u64, decoder: impl Read) -> io::Result<Bytes> {
-    let mut out = Vec::new();
-    decoder.take(max + 1).read_to_end(&mut out)?;
-    check_size(max, out.len())?;
-    Ok(out.into())
-}
-
-fn decompress_snappy(max: u64, data: &[u8]) -> io::Result<Bytes> {
-    if !data.starts_with(XERIAL_MAGIC) {
-        return Ok(decompress_snappy_block(max, data)?.into());
-    }
-    let mut rest = data.get(XERIAL_HEADER_BYTES..).ok_or_else(|| invalid("truncated snappy header"))?;
-    let mut out = Vec::new();
-    while !rest.is_empty() {
-        let (length, after) = rest.split_first_chunk().ok_or_else(|| invalid("truncated snappy block"))?;
-        let length = u32::from_be_bytes(*length) as usize;
-        let (block, after) =
-            after.split_at_checked(length).ok_or_else(|| invalid("truncated snappy block"))?;
-        let block = decompress_snappy_block(max, block)?;
-        check_size(max, out.len().saturating_add(block.len()))?;
-        out.extend_from_slice(&block);
-        rest = after;
-    }
-    Ok(out.into())
-}
-
-fn decompress_snappy_block(max: u64, block: &[u8]) -> io::Result<Vec<u8>> {
-    // The decoder allocates the size that the block claims, so that is checked first.
-    check_size(max, snap::raw::decompress_len(block).map_err(io::Error::other)?)?;
-    snap::raw::Decoder::new().decompress_vec(block).map_err(io::Error::other)
-}
-
-fn check_size(max: u64, bytes: usize) -> io::Result<()> {
-    if bytes as u64 > max {
-        let why = format!("the decompressed batch exceeds {max} bytes");
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
-    }
-    Ok(())
-}
-
 fn invalid(what: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.into())
 }
@@ -225,7 +187,8 @@ mod tests {
     /// The text compressed by each codec; for snappy as a raw block and in xerial's format.
     fn packed() -> Vec<(i16, Vec<u8>)> {
         let text = text();
-        let mut lz4 = lz4_flex::frame::FrameEncoder::new(Vec::new());
+        // With linked blocks and checksums, unlike Kafka's.
+        let mut lz4 = lz4::EncoderBuilder::new().build(Vec::new()).unwrap();
         lz4.write_all(&text).unwrap();
         let mut xerial = [XERIAL_MAGIC, &1u32.to_be_bytes(), &1u32.to_be_bytes()].concat();
         for block in text.chunks(30_000) {
@@ -238,7 +201,7 @@ mod tests {
             (1, gzip(&text)),
             (2, snap::raw::Encoder::new().compress_vec(&text).unwrap()),
             (2, xerial),
-            (3, lz4.finish().unwrap()),
+            (3, lz4.finish().0),
             (4, zstd::encode_all(text.as_slice(), 1).unwrap()),
         ]
     }
@@ -295,8 +258,10 @@ mod tests {
     #[test]
     fn truncated_data_and_unknown_codecs_are_errors() {
         for (codec, packed) in packed().into_iter().filter(|(codec, _)| *codec != 0) {
-            let cut = Bytes::from(packed).split_to(40);
-            assert!(decompress(codec, &cut).is_err(), "codec {codec}");
+            for length in [40, packed.len() - 8, packed.len() - 1] {
+                let cut = Bytes::copy_from_slice(&packed[..length]);
+                assert!(decompress(codec, &cut).is_err(), "codec {codec}, {length} bytes");
+            }
         }
         assert!(decompress(5, &Bytes::from_static(b"x")).is_err());
     }
