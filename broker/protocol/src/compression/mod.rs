@@ -8,8 +8,6 @@ use std::io::{self, Read, Write};
 use bytes::Bytes;
 pub(crate) use stream::decompressor;
 
-use crate::record_batch::HEADER_LEN;
-
 /// The maximum decompressed size of a batch, in bytes.
 pub const DECOMPRESSED_BYTES_MAX: u64 = 256 << 20;
 
@@ -158,6 +156,8 @@ pub fn decompress_batch(batch: &Bytes) -> io::Result<Vec<u8>> {
     Ok(out)
 }
 
+// The layout of a batch. `record_batch` uses this module, so it cannot be taken from there.
+const HEADER_LEN: usize = 61;
 const CODEC_BITS: i16 = 0x7;
 const LENGTH_AT: usize = 8;
 const MAGIC_AT: usize = 16;
