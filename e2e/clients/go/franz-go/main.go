@@ -202,12 +202,15 @@ func servesGroups(ctx context.Context, admin *kadm.Client) (bool, error) {
 	if err != nil {
 		return false, fmt.Errorf("ApiVersions: %w", err)
 	}
+	// Any broker can tell. The metadata may still list one that the test has just killed.
 	for _, broker := range brokers {
-		if _, served := broker.KeyMaxVersion(int16(kmsg.FindCoordinator)); !served || broker.Err != nil {
-			return false, broker.Err
+		if broker.Err == nil {
+			_, served := broker.KeyMaxVersion(int16(kmsg.FindCoordinator))
+			return served, nil
 		}
+		err = broker.Err
 	}
-	return true, nil
+	return false, fmt.Errorf("no broker has answered ApiVersions: %w", err)
 }
 
 func checkOffsets(ctx context.Context, admin *kadm.Client, args common.Arguments) error {
