@@ -20,6 +20,8 @@ const EXPECTED: Counts = Counts { instructions: 17_100.0, system_calls: 3.0, all
 const TOLERANCE: f64 = 1.05;
 /// The function in which a connection's requests are read, handled and answered.
 const CONNECTION: &str = "chronik_server::net::connection::serve_requests::{{closure}}";
+/// `chronik bench` asks each broker whether it is optimised. That costs as much as a hundred Produce requests, and is not counted.
+const DESCRIBE_CONFIGS: &str = "chronik_server::api::admin::describe_configs::serve";
 /// The functions of libc that use a socket, a file or a timer. Callgrind's own count has the clock, and depends on how it runs threads.
 const SYSTEM_CALLS: &str = "recv send recvmsg sendmsg read write readv writev pread pread64 pwrite pwrite64 open open64 close \
                             fsync fdatasync statx statvfs epoll_wait epoll_ctl timerfd_settime getsockopt setsockopt ioctl";
@@ -141,12 +143,17 @@ fn count(
 
 /// A script that starts the program under callgrind.
 fn under_callgrind(program: &Path, dir: &Path, only: Option<&str>) -> Result<PathBuf> {
-    let only = only.map_or_else(String::new, |function| format!("'--toggle-collect={function}'"));
+    // Entering a function that is named here turns the counting on if it is off, and off if it is on.
+    let start = match only {
+        Some(function) => format!("'--toggle-collect={function}'"),
+        None => "--collect-atstart=yes".to_string(),
+    };
+    let counted = format!("--toggle-collect={DESCRIBE_CONFIGS} {start}");
     let options = "--quiet --tool=callgrind --instr-atstart=no --separate-threads=yes --compress-strings=no";
     wrapper_script(
         program,
         dir,
-        &format!("valgrind {options} {only} --callgrind-out-file=\"$here/counts-%p\""),
+        &format!("valgrind {options} {counted} --callgrind-out-file=\"$here/counts-%p\""),
     )
 }
 
