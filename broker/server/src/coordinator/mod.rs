@@ -124,6 +124,29 @@ impl<M: Machine> Coordinator<M> {
         }
     }
 
+    /// Like [`Coordinator::call`], but an answer for which `is_fatal` is true is returned only if this broker still leads the shard.
+    ///
+    /// A broker that is behind in the metadata may have been deposed, and knows nothing of what its successor has done. It finds
+    /// that out when it writes, but a refusal writes nothing. The call is made at once, before the future is polled.
+    pub fn call_confirmed(
+        &self,
+        key: &str,
+        call: M::Call,
+        is_fatal: fn(&M::Answer) -> bool,
+    ) -> impl Future<Output = Answered<M::Answer>> + Send + use<M> {
+        let shard = self.partition_of(key).and_then(|partition| self.shards.load().get(&partition).cloned());
+        let called = shard.map(|shard| (shard.call(call), shard));
+        async move {
+            let (receiver, shard) = called.ok_or(ResponseError::NotCoordinator)?;
+            let answered = answer(receiver, Some).await?;
+            if is_fatal(&answered) {
+                // Boxed, so that the future of every other call stays small.
+                Box::pin(shard.confirm_leadership()).await?;
+            }
+            Ok(answered)
+        }
+    }
+
     /// Passes a request to the shard of a partition.
     pub fn call_partition(&self, partition: i32, call: M::Call) -> oneshot::Receiver<Answered<M::Answer>> {
         match self.shards.load().get(&partition) {

@@ -101,6 +101,23 @@ impl<M: Machine> Slot<M> {
         Term { partition: self.id.partition, epoch: self.epoch }
     }
 
+    fn is_closed(&self) -> bool {
+        matches!(*self.state(), State::Closed)
+    }
+
+    /// Checks with the active controller that this broker still leads the partition.
+    ///
+    /// # Errors
+    /// One that makes clients retry.
+    pub async fn confirm_leadership(&self) -> Result<(), ResponseError> {
+        let refresh = self.parts.setup.metadata.refresh();
+        match tokio::time::timeout(self.parts.commit_limit, refresh).await {
+            _ if self.is_closed() => Err(ResponseError::NotCoordinator),
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(_)) | Err(_) => Err(ResponseError::CoordinatorNotAvailable),
+        }
+    }
+
     /// Starts loading the partition.
     pub fn open(self: Arc<Self>) {
         tokio::spawn(self.load());
@@ -108,12 +125,11 @@ impl<M: Machine> Slot<M> {
 
     async fn load(self: Arc<Self>) {
         loop {
-            let is_closed = || matches!(*self.state(), State::Closed);
-            let loaded = match load::committed(&self.log, || !is_closed()).await {
+            let loaded = match load::committed(&self.log, || !self.is_closed()).await {
                 Ok(to) => {
                     // Acquired only now, since waiting for other replicas may take long. The semaphore is never closed.
                     let _permit = self.parts.loads.acquire().await;
-                    if is_closed() {
+                    if self.is_closed() {
                         return;
                     }
                     let (terms, me) =
@@ -147,7 +163,7 @@ impl<M: Machine> Slot<M> {
                     return self.loaded(machine);
                 }
                 Err(why) => {
-                    if is_closed() {
+                    if self.is_closed() {
                         return;
                     }
                     tracing::error!(

@@ -40,7 +40,7 @@ use remote::{OtherBrokers, error_of};
 use tokio::sync::mpsc;
 use verifier::{IfMissing, TransactionPartition, TransactionVerifier};
 
-use crate::coordinator::{self, Machine, Origin, Outcome, Record, Setup, answer};
+use crate::coordinator::{self, Machine, Origin, Outcome, Record, Setup};
 use crate::group;
 use crate::metrics::TxnMetrics;
 use crate::peer::message::transactions::{
@@ -104,7 +104,7 @@ impl Transactions {
 
     /// Sends a call to the shard of a transactional id.
     async fn call(&self, id: &str, call: Call) -> Result<Answer, ResponseError> {
-        answer(self.coordinator.call(id, call), Some).await
+        self.coordinator.call_confirmed(id, call, is_fatal).await
     }
 
     /// Sends a call that may need a new producer id. One is allocated only if it is needed.
@@ -230,9 +230,9 @@ impl Transactions {
             }
             false => Call::Verify { transactional_id: id, producer, partitions },
         };
-        let called = self.coordinator.call(transactional_id, call);
+        let called = self.coordinator.call_confirmed(transactional_id, call, is_fatal);
         async move {
-            match answer(called, Some).await? {
+            match called.await? {
                 Answer::AddPartitions(added) => added.map(|()| all),
                 Answer::Verify(included) => included,
                 _ => Err(ResponseError::UnknownServerError),
@@ -400,6 +400,21 @@ impl Machine for Shard {
 
     fn next_tick_ms(&self) -> Option<i64> {
         Shard::next_tick_ms(self)
+    }
+}
+
+/// Whether an answer ends the producer or its transaction, because of what the shard knows about them.
+fn is_fatal(answer: &Answer) -> bool {
+    use ResponseError::{InvalidProducerIdMapping, InvalidTxnState, ProducerFenced};
+    match answer {
+        Answer::InitProducerId(Err(error))
+        | Answer::AddPartitions(Err(error))
+        | Answer::Verify(Err(error))
+        | Answer::EndTxn(Err(error)) => {
+            matches!(error, InvalidProducerIdMapping | InvalidTxnState | ProducerFenced)
+        }
+        Answer::Verify(Ok(included)) => included.contains(&false),
+        _ => false,
     }
 }
 

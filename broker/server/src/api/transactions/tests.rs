@@ -2,6 +2,7 @@
 //! coordinator.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use chronik_coordinators::txn::Producer;
@@ -17,6 +18,8 @@ use kafka_protocol::messages::*;
 
 use crate::api::testing::{FakePartition, Fixture};
 use crate::api::text;
+use crate::config::Config;
+use crate::quorum::tests::cluster::cluster;
 use crate::txn::backoff;
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -496,4 +499,26 @@ async fn a_deleted_topic_needs_no_marker() {
     fixture.broker.metadata.change(|image| Ok(delete_topics(image, &topics))).await.unwrap();
     assert_eq!(end(&fixture, 5, "tx", producer, true).await.0, 0);
     wait_for_state(&fixture, "tx", "CompleteCommit").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deposed_coordinator_that_is_behind_in_the_metadata_ends_no_producer() {
+    let nodes = cluster::<2>().await;
+    let [successor, deposed] = [0, 1].map(|at| {
+        let config = Config::of(&[("broker.id", &(at + 1).to_string())]).unwrap();
+        Fixture::on(config, nodes[at].store().clone(), None)
+    });
+    let (name, txn) = (text("a"), &deposed.broker.txn);
+    txn.coordinator().ensure_topic().await.unwrap();
+    let shard = txn.coordinator().partition_of(&name).unwrap();
+    let verify = async || txn.verify(&name, Producer::new(1, 0), vec![(TopicName(text("t")), 0)]).await;
+
+    successor.lead(TRANSACTIONS_TOPIC, shard, 2).await;
+    nodes[1].store().refresh().await.unwrap();
+    assert_eq!(verify().await, Err(ResponseError::InvalidProducerIdMapping));
+
+    // The successor may have created this producer by now.
+    nodes[1].peers().entries_delay_ms.store(200, Ordering::SeqCst);
+    successor.lead(TRANSACTIONS_TOPIC, shard, 1).await;
+    assert_eq!(verify().await, Err(ResponseError::NotCoordinator));
 }

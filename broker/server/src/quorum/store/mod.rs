@@ -12,7 +12,7 @@ mod requests;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex as StdMutex, OnceLock, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use chronik_controller::{ControllerError, ProducerIdBlock};
@@ -128,6 +128,8 @@ pub struct MetadataStore {
     snapshots: SnapshotDir,
     wal: Arc<dyn MetaWal>,
     producer_ids: Mutex<ProducerIdBlock>,
+    /// When the last successful [`MetadataStore::refresh`] began. Held during one.
+    refreshed: Mutex<Option<Instant>>,
     snapshot_every: u64,
     tasks: StdMutex<JoinSet<()>>,
     resignation: Arc<Resignation>,

@@ -180,6 +180,7 @@ impl MetadataStore {
             snapshots: dir,
             wal,
             producer_ids: Mutex::new(ProducerIdBlock { first: ProducerId(0), count: 0 }),
+            refreshed: Mutex::default(),
             snapshot_every: options.snapshot_every.max(1),
             tasks: StdMutex::default(),
             resignation,

@@ -1,6 +1,6 @@
 //! Sends a broker's requests to the active controller, and decides on them there.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use chronik_controller::{BrokerAnswer, BrokerRequest, ControllerError, Join, ProducerIdBlock, decide};
 use chronik_core::log::LINKED_PRODUCER_IDS;
@@ -38,6 +38,26 @@ impl MetadataStore {
         };
         let answer = timeout(REQUEST_LIMIT, asking).await;
         answer.unwrap_or(Err(last))
+    }
+
+    /// Waits until this broker has applied all changes that were committed before the call. Concurrent calls share a request.
+    ///
+    /// # Errors
+    /// As for [`MetadataStore::request`].
+    pub async fn refresh(&self) -> Result<(), ControllerError> {
+        if self.peers.is_none() {
+            return Ok(());
+        }
+        let called = Instant::now();
+        let mut refreshed = self.refreshed.lock().await;
+        if refreshed.is_some_and(|began| began > called) {
+            return Ok(());
+        }
+
+        let began = Instant::now();
+        self.request(BrokerRequest::CatchUp).await?;
+        *refreshed = Some(began);
+        Ok(())
     }
 
     /// Asks the active controller once.
