@@ -11,6 +11,7 @@ mod metrics;
 mod progress;
 mod rate;
 mod reader;
+mod retention;
 mod settings;
 mod store;
 #[cfg(test)]
@@ -26,6 +27,7 @@ pub use metrics::StoreMetrics;
 pub use progress::UPLOADS_MAX;
 pub use rate::RateLimit;
 pub use reader::{Located, Reader};
+pub use retention::Expiry;
 pub use settings::{Credentials, Location, Settings};
 pub use store::Store;
 

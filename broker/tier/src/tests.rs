@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use chronik_core::log::StartState;
+use chronik_core::log::retention::Retention;
 use chronik_core::tier::{CopiedObjects, Entry, Manifest, Mark, ObjectBuilder, ObjectId};
 use chronik_protocol::ids::{Offset, TopicId};
 use chronik_protocol::record_batch::{BatchBuilder, patch_base};
@@ -201,4 +202,37 @@ fn locations_are_read_as_people_write_them() {
     for url in ["b/p", "https://b", "s3://", "s3://key:secret@b", "s3://b/p?x=1", "s3://b/../p", "file://d"] {
         assert_eq!(Location::parse(url), None, "{url}");
     }
+}
+
+/// Where a partition starts if records before `cutoff_ms` have expired.
+async fn start_after(tiered: &Tiered, entries: Vec<Entry>, cutoff_ms: i64) -> Offset {
+    let retention = Retention { max_age_ms: Some(0), max_bytes: None };
+    let mut expiry = Expiry { retention, now_ms: cutoff_ms, start: 0, entries, local: Vec::new() };
+    expiry.advance(&tiered.reader().0, &tiered.dir).await.unwrap();
+    expiry.start
+}
+
+#[tokio::test]
+async fn objects_expire_one_by_one_and_pages_without_the_store() {
+    let tiered = Tiered::new(70).await;
+    assert_eq!(start_after(&tiered, vec![tiered.reader().1], 805).await, 80);
+
+    std::fs::remove_dir_all(tiered.root.path()).unwrap();
+    assert_eq!(start_after(&tiered, vec![tiered.reader().1], 9999).await, 140);
+}
+
+#[tokio::test]
+async fn an_object_of_an_earlier_version_expires_with_its_latest_record() {
+    let tiered = Tiered::new(3).await;
+    // As if the headers had not shown the timestamps, which are up to 10, 30 and 50.
+    let mut entries = tiered.manifest.0.clone();
+    for entry in &mut entries {
+        (entry.extent.max_timestamp, entry.extent.newest_ms) = (1, 1);
+    }
+    for (cutoff_ms, start) in [(5, 0), (25, 2), (55, 6)] {
+        assert_eq!(start_after(&tiered, entries.clone(), cutoff_ms).await, start);
+    }
+
+    std::fs::remove_file(tiered.root.path().join(tiered.dir.object_key(&tiered.objects[0]))).unwrap();
+    assert_eq!(start_after(&tiered, entries, 35).await, 4, "a lost object holds nothing back");
 }

@@ -187,8 +187,11 @@ impl ObjectBuilder {
         now_ms: i64,
     ) -> (Vec<Bytes>, Footer) {
         self.close_chunk();
-        let ObjectBuilder { mut extent, chunks, mut parts, .. } = self;
-        extent.newest_ms = if extent.max_timestamp == NO_TIMESTAMP { now_ms } else { extent.max_timestamp };
+        let ObjectBuilder { extent, chunks, mut parts, .. } = self;
+        let extent = match extent.max_timestamp {
+            NO_TIMESTAMP => Extent { newest_ms: now_ms, ..extent },
+            latest => extent.with_latest(latest),
+        };
         let producers = extent.bytes()..extent.bytes() + state.producers.len() as u64;
         parts.push(std::mem::take(&mut state.producers));
         let footer = Footer { extent, chunks, aborted, state, producers, earlier, is_backup };

@@ -56,7 +56,7 @@ fn an_object_has_the_time_of_records_whose_batch_has_none() {
     patch_base(&mut hidden, 1, LeaderEpoch(0)).unwrap();
     builder.push(&hidden);
     let (_, footer) = builder.finish(Vec::new(), StartState::default(), Manifest::default(), false, 900);
-    assert_eq!((footer.extent.newest_ms, footer.chunks[0].max_timestamp), (70, 70));
+    assert_eq!((footer.extent.newest_ms, footer.chunks[0].max_timestamp), (71, 70));
 }
 
 #[test]

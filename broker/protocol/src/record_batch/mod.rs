@@ -37,4 +37,4 @@ pub use outline::RecordStream;
 pub use patch::{patch_base, patch_log_append_time, patch_max_timestamp};
 pub use records::{Headers, Record, RecordIter};
 pub use rewrite::BatchRewriter;
-pub use stored_time::latest_timestamp;
+pub use stored_time::{latest_record_timestamp, latest_timestamp, record_times};

@@ -3,8 +3,9 @@
 //! Some producers leave it out of the header. The broker fills it in, but earlier versions did not do that for compressed batches.
 //! Those remain in logs, and reach other brokers by replication and links.
 
-use super::header::{BatchHeader, COMPRESSION_MASK, NO_TIMESTAMP};
+use super::header::{BatchHeader, COMPRESSION_MASK, NO_TIMESTAMP, TimestampType};
 use super::outline::{Outlines, RecordStream};
+use crate::ids::Offset;
 
 impl BatchHeader {
     /// Whether its records may have timestamps although the header has none.
@@ -23,9 +24,31 @@ pub fn latest_timestamp(header: &BatchHeader, batch: &[u8]) -> i64 {
     if !header.may_hide_timestamps() {
         return header.max_timestamp;
     }
-    let Ok(mut records) = RecordStream::of_accepted(batch) else { return NO_TIMESTAMP };
-    (0..header.record_count)
-        .map_while(|index| records.next(index).ok())
-        .filter_map(|record| header.base_timestamp.checked_add(record.timestamp_delta))
-        .fold(NO_TIMESTAMP, i64::max)
+    latest_record_timestamp(header, batch)
+}
+
+/// Like [`latest_timestamp`], but does not rely on the header of any compressed batch. Earlier versions did not check it.
+pub fn latest_record_timestamp(header: &BatchHeader, batch: &[u8]) -> i64 {
+    if header.attributes & COMPRESSION_MASK == 0 {
+        return header.max_timestamp;
+    }
+    record_times(header, batch).map(|(_, timestamp)| timestamp).fold(header.max_timestamp, i64::max)
+}
+
+/// The offset and the timestamp of each readable record of a batch. Compressed records are read as a stream.
+pub fn record_times<'a>(
+    header: &'a BatchHeader,
+    batch: &'a [u8],
+) -> impl Iterator<Item = (Offset, i64)> + 'a {
+    let mut records = RecordStream::of_accepted(batch).ok();
+    (0..header.record_count).map_while(move |index| {
+        let record = records.as_mut()?.next(index).ok()?;
+        let timestamp = match header.timestamp_type() {
+            TimestampType::LogAppendTime => header.max_timestamp,
+            TimestampType::CreateTime => {
+                header.base_timestamp.checked_add(record.timestamp_delta).unwrap_or(NO_TIMESTAMP)
+            }
+        };
+        Some((header.base_offset.saturating_add(i64::from(record.offset_delta)), timestamp))
+    })
 }

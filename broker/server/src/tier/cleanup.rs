@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use chronik_core::log::retention::{Retention, deletable};
+use chronik_core::log::retention::Retention;
 use chronik_core::setting;
 use chronik_core::tier::{Entry, Mark, TierOp, TierState};
 use chronik_storage::clock::now_ms;
 use chronik_storage::handle::Logs;
-use chronik_tier::Garbage;
+use chronik_tier::{Expiry, Garbage};
 use tokio::time::{Instant, sleep};
 
 use super::Failure;
@@ -50,7 +50,7 @@ impl PartitionLeader {
         };
         let page = state.readable();
         let local = self.partition.stretches_from(page.map_or(state.start, |page| page.extent.end)).await?;
-        let mut entries = match (page, oldest.take()) {
+        let entries = match (page, oldest.take()) {
             (Some(page), Some(first)) if (state.start + 1..page.extent.end).contains(&first.extent.end) => {
                 vec![first.clone(), Entry { extent: page.extent.after(&first.extent), ..page.clone() }]
             }
@@ -58,20 +58,10 @@ impl PartitionLeader {
             (page, _) => Vec::from_iter(page.cloned()),
         };
         let now_ms = self.tier.logs.clock().now().confirmed_ms();
-        let mut start = state.start;
-        let (first, expanded) = loop {
-            let stretches: Vec<_> =
-                entries.iter().map(|entry| entry.extent.stretch()).chain(local.iter().copied()).collect();
-            start = deletable(&retention, &stretches, now_ms).unwrap_or(0).max(start);
-            entries.retain(|entry| entry.extent.end > start);
-            let Some(page) = entries.first().filter(|first| first.is_page()) else {
-                break (entries.first(), Ok(()));
-            };
-            match self.tier.reader.expand(&self.directory(&state), page).await {
-                Ok(manifest) => drop(entries.splice(..1, manifest.0)),
-                Err(e) => break (entries.first(), Err(e)),
-            }
-        };
+        let mut expiry = Expiry { retention, now_ms, start: state.start, entries, local };
+        let expanded = expiry.advance(&self.tier.reader, &self.directory(&state)).await;
+
+        let (start, first) = (expiry.start, expiry.entries.first());
         *oldest = first.filter(|first| !first.is_page()).cloned();
         let position = first.map(|first| first.extent.base_position);
         if start > state.start || position > page.map(|page| page.extent.base_position) {

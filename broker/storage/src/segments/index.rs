@@ -98,11 +98,6 @@ impl Indexed {
         self.to
     }
 
-    /// The latest timestamp of these batches; -1 if there is none.
-    pub fn latest(&self) -> i64 {
-        self.latest
-    }
-
     /// The number of entries.
     pub fn entries(&self) -> u64 {
         self.entries

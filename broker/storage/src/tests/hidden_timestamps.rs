@@ -4,7 +4,7 @@ use std::io;
 
 use chronik_protocol::compression::Codec;
 use chronik_protocol::ids::{Offset, TopicIdPartition};
-use chronik_protocol::record_batch::{BatchBuilder, NO_TIMESTAMP};
+use chronik_protocol::record_batch::{BatchBuilder, NO_TIMESTAMP, patch_max_timestamp};
 
 use crate::metrics::ScrubMetrics;
 use crate::partition::Acknowledge;
@@ -131,4 +131,21 @@ fn the_scrub_adds_them_to_an_old_segment_and_its_index() {
     index::rebuild(&path, std::fs::metadata(&path).unwrap().len()).unwrap();
     assert_eq!(index::entries(&path), entries, "rebuilt from the file");
     assert_eq!(log.start_after(LATER_MS + RETENTION_MS + 1), 5);
+}
+
+#[test]
+fn the_scrub_corrects_a_timestamp_that_is_too_low() {
+    let mut log = Log::new();
+    let late =
+        BatchBuilder::new().record(log.begun_ms, None, None).record(log.begun_ms + 2 * LATER_MS, None, None);
+    let mut late = late.build_without_max_timestamp(Codec::Gzip).unwrap();
+    patch_max_timestamp(&mut late, log.begun_ms).unwrap();
+    log.append(late);
+    log.storage.restart();
+    log.forget_hidden_timestamps();
+
+    let partition = log.storage.partition(log.id).unwrap();
+    verify_segment::<io::Error>(&partition, 0, &ScrubMetrics::default(), &mut |_| Ok(())).unwrap();
+    assert_eq!(log.start_after(2 * LATER_MS + RETENTION_MS), 0);
+    assert_eq!(log.start_after(2 * LATER_MS + RETENTION_MS + 1), 5);
 }

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use chronik_core::scrub::{Plan, Policy, ScrubSegment, plan};
 use chronik_core::wal::pacing::Pressure;
 use chronik_protocol::ids::{Offset, TopicIdPartition};
+use chronik_protocol::record_batch::latest_record_timestamp;
 
 use crate::metrics::ScrubMetrics;
 use crate::partition::disk::Disk;
@@ -184,7 +185,11 @@ pub(crate) fn verify_segment<E: From<io::Error>>(
     throttle: &mut dyn FnMut(u64) -> Result<(), E>,
 ) -> Result<Change, E> {
     let Some((state, path)) = partition.on_disk().segments.closed_at(base) else { return Ok(Change::Gone) };
-    let found = verify_file(&path, &Extent::of(&state), &mut |_, batch| {
+    let mut latest = state.max_timestamp;
+    let found = verify_file(&path, &Extent::of(&state), &mut |header, batch| {
+        if !state.has_all_timestamps {
+            latest = latest.max(latest_record_timestamp(header, batch));
+        }
         metrics.bytes.inc_by(batch.len() as u64);
         throttle(batch.len() as u64)
     })?;
@@ -193,7 +198,7 @@ pub(crate) fn verify_segment<E: From<io::Error>>(
         tracing::warn!(file = %path.display(), "the index of a segment did not match the segment and was rebuilt");
     }
     if found.damaged.is_empty() {
-        partition.on_disk().segments.complete_timestamps(&state, found.indexed.latest());
+        partition.on_disk().segments.complete_timestamps(&state, latest);
     }
 
     let damaged = found.damaged;

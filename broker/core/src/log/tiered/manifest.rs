@@ -61,13 +61,24 @@ pub struct Extent {
     pub end_position: u64,
     /// The latest timestamp of its records; -1 for none.
     pub max_timestamp: i64,
-    /// The time that retention uses: `max_timestamp` or, for objects without one, the time of the upload.
+    /// The time that retention uses: the millisecond after `max_timestamp` or, for objects without one, the time of the upload.
     pub newest_ms: i64,
 }
 
 impl Extent {
     pub fn bytes(&self) -> u64 {
         self.end_position.saturating_sub(self.base_position)
+    }
+
+    /// Whether a record may be later than `newest_ms`. Earlier versions believed the headers of compressed batches. Their objects are
+    /// recognized by having `max_timestamp` itself there; a new field would keep those versions from reading newer objects.
+    pub fn may_have_later_records(&self) -> bool {
+        self.newest_ms == self.max_timestamp
+    }
+
+    /// This extent with the latest timestamp of all its records.
+    pub fn with_latest(self, max_timestamp: i64) -> Extent {
+        Extent { max_timestamp, newest_ms: max_timestamp.saturating_add(1), ..self }
     }
 
     pub fn stretch(&self) -> Stretch {
