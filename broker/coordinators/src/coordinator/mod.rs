@@ -2,12 +2,14 @@
 //! pending requests.
 
 mod placement;
+mod subject;
 mod timers;
 mod wire;
 
 use bytes::Bytes;
 use kafka_protocol::protocol::StrBytes;
 pub use placement::partition_of_id;
+pub use subject::Subject;
 use thiserror::Error;
 pub(crate) use timers::Timers;
 pub(crate) use wire::{Reader, Writer, writable};

@@ -18,6 +18,7 @@ mod offsets;
 mod overrides;
 mod record;
 mod share;
+mod subjects;
 #[cfg(test)]
 mod tests;
 mod timers;

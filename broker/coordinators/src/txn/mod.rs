@@ -13,6 +13,7 @@ mod expiry;
 mod init;
 mod partitions;
 mod record;
+mod subjects;
 #[cfg(test)]
 mod tests;
 mod transaction;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chronik_coordinators::coordinator::RecordError;
+use chronik_coordinators::coordinator::{RecordError, Subject};
 use chronik_core::clock::Now;
 use chronik_core::expired::Expired;
 use chronik_core::metadata::MetadataImage;
@@ -77,6 +77,11 @@ pub trait Machine: Send + Sized + 'static {
         false
     }
 
+    /// What a call shows, if it is a query. It waits for earlier steps only if they have [changed](Outcome::changed) any of that.
+    fn shown(_call: &Self::Call) -> Option<Vec<Subject>> {
+        None
+    }
+
     /// Performs all actions that are due.
     fn tick(&mut self, now: Now) -> Outcome<Self>;
 
@@ -141,6 +146,8 @@ pub struct Outcome<M: Machine> {
     pub origin: Origin,
     /// A transaction marker, which is written instead of records.
     pub marker: Option<EndMarker>,
+    /// What the records or the marker change.
+    pub changed: Vec<Subject>,
     pub answers: Vec<(u64, M::Answer)>,
     /// Carried out when the records of this and all earlier steps are durable.
     pub effects: Vec<M::Effect>,
@@ -154,6 +161,7 @@ impl<M: Machine> Default for Outcome<M> {
             records: Vec::new(),
             origin: Origin::NONE,
             marker: None,
+            changed: Vec::new(),
             answers: Vec::new(),
             effects: Vec::new(),
             expired: Vec::new(),

@@ -9,6 +9,7 @@ mod load;
 mod machine;
 mod slot;
 mod timer;
+mod uncommitted;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

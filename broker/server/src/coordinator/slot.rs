@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use chronik_coordinators::coordinator::Subject;
 use chronik_core::clock::Now;
 use chronik_core::log::AppendError;
 use chronik_core::plant;
@@ -20,6 +21,7 @@ use chronik_storage::partition::waiting::Confirmation;
 use kafka_protocol::error::ResponseError;
 use tokio::sync::{mpsc, oneshot};
 
+use super::uncommitted::Uncommitted;
 use super::{Answered, Machine, Origin, Outcome, Parts, Record, Setup, Term, Transactional, load};
 
 /// How long to wait before another attempt to load a partition.
@@ -68,6 +70,7 @@ struct Active<M: Machine> {
     last_ticket: u64,
     waiting: Waiting<M::Answer>,
     release: mpsc::UnboundedSender<Release<M>>,
+    uncommitted: Arc<Uncommitted>,
 }
 
 type AnswerSender<A> = oneshot::Sender<Answered<A>>;
@@ -77,6 +80,7 @@ type Waiting<A> = HashMap<u64, AnswerSender<A>>;
 /// The answers and effects of a step, which are released when its append and all earlier ones are committed.
 struct Release<M: Machine> {
     committed: Option<Confirmation>,
+    changed: Vec<Subject>,
     /// The deadline until which the step's requests wait for other replicas.
     until: Instant,
     answers: Vec<(AnswerSender<M::Answer>, M::Answer)>,
@@ -195,9 +199,16 @@ impl<M: Machine> Slot<M> {
         let State::Loading(loading) = std::mem::replace(&mut *state, State::Closed) else { return };
         let Loading { calls } = loading;
         let (release, released) = mpsc::unbounded_channel();
-        tokio::spawn(release_in_order(self.term(), self.parts.setup.clone(), released));
-        let active =
-            Active { machine, metadata_offset: None, last_ticket: 0, waiting: HashMap::new(), release };
+        let uncommitted = Arc::new(Uncommitted::default());
+        tokio::spawn(release_in_order(self.term(), self.parts.setup.clone(), uncommitted.clone(), released));
+        let active = Active {
+            machine,
+            metadata_offset: None,
+            last_ticket: 0,
+            waiting: HashMap::new(),
+            release,
+            uncommitted,
+        };
         *state = State::Active(Box::new(active));
         self.pass_metadata(&mut state);
         self.act(&mut state, |active, now| active.machine.loaded(now));
@@ -245,11 +256,13 @@ impl<M: Machine> Slot<M> {
             return;
         }
         self.act(state, |active, now| {
+            let shows_only_committed =
+                M::shown(&call).is_some_and(|shown| !active.uncommitted.has_any(&shown));
             let (mut outcome, ticket) = active.handle(now, call);
             let own = outcome.answers.iter().position(|(answered, _)| *answered == ticket);
             let mut needs_commit = !outcome.records.is_empty();
             plant!(EpochsBeforeDurable => needs_commit = false);
-            match own.filter(|_| is_answered_at_once && !needs_commit) {
+            match own.filter(|_| (is_answered_at_once || shows_only_committed) && !needs_commit) {
                 // Fails if the request was cancelled.
                 Some(own) => _ = sender.send(Ok(outcome.answers.remove(own).1)),
                 None => _ = active.waiting.insert(ticket, sender),
@@ -310,7 +323,7 @@ impl<M: Machine> Slot<M> {
         let State::Active(active) = &mut **state else { return };
         let outcome = change(active, self.parts.setup.logs.clock().now());
         let appended = self.append(&outcome);
-        let Outcome { answers, effects, expired, .. } = outcome;
+        let Outcome { answers, effects, expired, changed, .. } = outcome;
         match appended {
             Ok(committed) => {
                 for expired in expired {
@@ -321,8 +334,9 @@ impl<M: Machine> Slot<M> {
                     answers.into_iter().filter_map(|(t, a)| Some((waiting.remove(&t)?, a))).collect();
                 if committed.is_some() || !answers.is_empty() || !effects.is_empty() {
                     let until = Instant::now() + self.parts.commit_limit;
+                    active.uncommitted.add(&changed);
                     // Cannot fail: the receiving task ends only after this sender is dropped.
-                    let _ = active.release.send(Release { committed, until, answers, effects });
+                    let _ = active.release.send(Release { committed, changed, until, answers, effects });
                 }
                 self.tick_at(active.machine.next_tick_ms());
             }
@@ -443,6 +457,7 @@ impl<M: Machine> Release<M> {
 async fn release_in_order<M: Machine>(
     term: Term,
     setup: Arc<Setup<M>>,
+    uncommitted: Arc<Uncommitted>,
     mut released: mpsc::UnboundedReceiver<Release<M>>,
 ) {
     // The steps that are not committed yet, and how many of them have timed out.
@@ -470,6 +485,7 @@ async fn release_in_order<M: Machine>(
                     step.refuse(ResponseError::NotCoordinator);
                     continue;
                 }
+                uncommitted.remove(step.changed);
                 for (sender, answer) in step.answers {
                     let _ = sender.send(Ok(answer));
                 }

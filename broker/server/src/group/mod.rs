@@ -3,13 +3,13 @@
 //! The state machine is [`chronik_coordinators::group::Shard`]. Loading, writing and timers are in [`crate::coordinator`].
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use chronik_coordinators::coordinator::RecordError;
+use chronik_coordinators::coordinator::{RecordError, Subject};
 use chronik_coordinators::group::{
     Answer, AssignorKind, Call, GroupConfig, MigrationPolicy, Shard, Step, Ticket,
 };
@@ -89,7 +89,10 @@ impl Machine for Shard {
     }
 
     fn handle(&mut self, now: Now, ticket: u64, call: Call) -> Outcome<Shard> {
-        outcome(Shard::handle(self, now, Ticket(ticket), call, Uuid::new_v4()))
+        let by_marker = self.changed_by_marker(&call);
+        let mut outcome = outcome(Shard::handle(self, now, Ticket(ticket), call, Uuid::new_v4()));
+        outcome.changed.extend(by_marker);
+        outcome
     }
 
     fn transactional(call: &Call) -> Option<Transactional> {
@@ -124,6 +127,10 @@ impl Machine for Shard {
         matches!(call, Call::Heartbeat(..))
     }
 
+    fn shown(call: &Call) -> Option<Vec<Subject>> {
+        call.shown()
+    }
+
     fn tick(&mut self, now: Now) -> Outcome<Shard> {
         outcome(Shard::tick(self, now))
     }
@@ -134,6 +141,7 @@ impl Machine for Shard {
 }
 
 fn outcome(step: Step) -> Outcome<Shard> {
+    let changed = step.changed();
     let records = step.records.into_iter().map(|r| Record { key: r.key, value: r.value });
     let answers = step.answers.into_iter().map(|(ticket, answer)| (ticket.0, answer));
     let origin = step
@@ -141,6 +149,7 @@ fn outcome(step: Step) -> Outcome<Shard> {
         .map_or(Origin::NONE, |(producer_id, producer_epoch)| Origin { producer_id, producer_epoch });
     Outcome {
         records: records.collect(),
+        changed,
         origin,
         marker: step.marker,
         answers: answers.collect(),

@@ -51,7 +51,7 @@ fn commit(group: &str, offset: i64) -> Call {
     commit_of(group, 0, offset)
 }
 
-pub(super) fn commit_of(group: &str, partition: i32, offset: i64) -> Call {
+pub(crate) fn commit_of(group: &str, partition: i32, offset: i64) -> Call {
     let partition = OffsetCommitRequestPartition::default()
         .with_partition_index(partition)
         .with_committed_offset(offset)
@@ -74,7 +74,7 @@ pub(super) fn fetch(group: &str) -> Call {
 }
 
 /// Sends a call, and retries until the shard is loaded.
-pub(super) async fn ask(coordinator: &Coordinator, group: &str, call: Call) -> Answered {
+pub(crate) async fn ask(coordinator: &Coordinator, group: &str, call: Call) -> Answered {
     let begun = std::time::Instant::now();
     loop {
         let answered = coordinator.call(group, call.clone()).await.unwrap();
@@ -122,6 +122,27 @@ async fn answers_wait_until_their_records_and_earlier_ones_are_durable() {
     }
     assert!(matches!(reads.await.unwrap(), Ok(Answer::OffsetFetch(_))));
     assert_eq!(committed(groups, "g").await, Some(4));
+}
+
+#[tokio::test]
+async fn a_query_waits_only_for_the_records_that_it_would_show() {
+    let fixture = fixture().await;
+    let groups = &fixture.broker.groups;
+    ask(groups, "other", commit("other", 1)).await.unwrap();
+    ask(groups, "decided", txn_commit_of("decided", 5, 0, 7)).await.unwrap();
+    log(&fixture).hold_flushes(true);
+    let (committing, ending) = (groups.call("g", commit("g", 4)), groups.write_marker(0, marker(5, true)));
+
+    let is_answered = |call: Call| groups.call("g", call).try_recv().is_ok();
+    assert!(is_answered(fetch("other")));
+    assert!(is_answered(Call::DescribeGroup(GroupId(StrBytes::from_static_str("g")), 5)));
+    assert!(is_answered(Call::ListGroups { states: Vec::new(), types: Vec::new() }));
+    assert!(!is_answered(fetch("g")) && !is_answered(fetch("decided")));
+
+    log(&fixture).flush();
+    committing.await.unwrap().unwrap();
+    ending.await.unwrap();
+    assert!(is_answered(fetch("g")) && is_answered(fetch("decided")));
 }
 
 /// The records stay in the log, where they may be committed later.

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use answers::Sessions;
 use batches::Batches;
-use chronik_coordinators::coordinator::RecordError;
+use chronik_coordinators::coordinator::{RecordError, Subject};
 use chronik_coordinators::txn::{
     Answer, Call, Markers, Producer, Shard, Step, Ticket, TransactionVersion, TxnConfig,
 };
@@ -394,6 +394,10 @@ impl Machine for Shard {
         matches!(call, Call::InitProducerId { .. } | Call::AddPartitions { .. } | Call::EndTxn { .. })
     }
 
+    fn shown(call: &Call) -> Option<Vec<Subject>> {
+        call.shown()
+    }
+
     fn tick(&mut self, now: Now) -> Outcome<Shard> {
         outcome(Shard::tick(self, now))
     }
@@ -419,10 +423,12 @@ fn is_fatal(answer: &Answer) -> bool {
 }
 
 fn outcome(step: Step) -> Outcome<Shard> {
+    let changed = step.changed();
     let records = step.records.into_iter().map(|r| Record { key: r.key, value: r.value });
     let answers = step.answers.into_iter().map(|(ticket, answer)| (ticket.0, answer));
     Outcome {
         records: records.collect(),
+        changed,
         answers: answers.collect(),
         expired: step.expired,
         effects: step.markers,

@@ -76,6 +76,11 @@ impl Offsets {
         self.pending.of(group).is_some()
     }
 
+    /// The groups for which this producer's undecided transaction has committed offsets.
+    pub fn pending_groups(&self, producer: ProducerId) -> BTreeSet<&StrBytes> {
+        self.producers.get(&producer).into_iter().flatten().map(|(group, ..)| group).collect()
+    }
+
     fn has(&self, group: &StrBytes, topic: &StrBytes, partition: i32) -> bool {
         self.committed.get(group, topic, partition).is_some() || self.is_pending(group, topic, partition)
     }
