@@ -17,6 +17,7 @@ pub fn start() -> io::Result<Handle> {
     let handle = runtime.handle().clone();
     std::thread::Builder::new().name("control".to_string()).spawn(move || {
         request_short_slices();
+        chronik_storage::threads::blocking::forbid();
         runtime.block_on(std::future::pending::<()>())
     })?;
     Ok(handle)

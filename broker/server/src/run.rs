@@ -69,7 +69,11 @@ pub fn runtime(config: &Config) -> Result<(Runtime, Arc<Workers>)> {
         .max_blocking_threads(64)
         .thread_name("chronik")
         .on_thread_start(chronik_storage::threads::priority::request_short_slices)
-        .on_thread_park(move || parking.park())
+        .on_thread_park(move || {
+            // Not at its start: only workers park, while the threads for blocking work start in the same way.
+            chronik_storage::threads::blocking::forbid();
+            parking.park();
+        })
         .on_thread_unpark(move || unparking.unpark())
         .enable_all()
         .build()

@@ -39,6 +39,7 @@ use crate::upkeep::segment_writer::SegmentWriter;
 use crate::wal::{ChosenMode, Engine, Entry, FlushMode, LoggedRun, WalClient, WalOptions, files};
 
 const BROKER: BrokerId = BrokerId(1);
+/// Small, so that short tests reuse files and evict records.
 const WAL_FILE_BYTES: u64 = 192 << 10;
 const WAL_FILES: usize = 4;
 const TAIL_BYTES: usize = 128 << 10;
@@ -92,6 +93,8 @@ impl WalClient for Barrier {
 
 pub struct TestStorage {
     root: TempDir,
+    wal_file_bytes: u64,
+    tail_bytes: usize,
     starts: u32,
     topics: u128,
     image: MetadataImage,
@@ -109,10 +112,16 @@ impl Default for TestStorage {
 
 impl TestStorage {
     pub fn new() -> TestStorage {
+        TestStorage::with_sizes(WAL_FILE_BYTES, TAIL_BYTES)
+    }
+
+    pub fn with_sizes(wal_file_bytes: u64, tail_bytes: usize) -> TestStorage {
         let local = LocalConfig { broker_id: BROKER, ..LocalConfig::default() };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         let mut storage = TestStorage {
             root: temp_dir(),
+            wal_file_bytes,
+            tail_bytes,
             starts: 0,
             topics: 0,
             image: MetadataImage::empty(Arc::new(local)),
@@ -159,18 +168,23 @@ impl TestStorage {
     }
 
     pub fn create_topic(&mut self, name: &str) -> TopicIdPartition {
+        self.create_partitions(name, 1)[0]
+    }
+
+    /// Creates a topic with this many partitions.
+    pub fn create_partitions(&mut self, name: &str, count: i32) -> Vec<TopicIdPartition> {
         self.topics += 1;
         let id = TopicId(Uuid::from_u128(self.topics));
         let topic = NewTopic {
             name: name.to_string(),
-            num_partitions: 1,
+            num_partitions: count,
             replication_factor: 1,
             ..NewTopic::default()
         };
         let (records, answers) = create_topics(&self.image, &[topic], false, &mut || id);
         answers[0].1.as_ref().unwrap();
         self.change(&records);
-        TopicIdPartition { topic_id: id, partition: 0 }
+        (0..count).map(|partition| TopicIdPartition { topic_id: id, partition }).collect()
     }
 
     /// Another broker has a replica, too, which is not in sync.
@@ -251,6 +265,23 @@ impl TestStorage {
         partition.set_settings(Settings { topic: Arc::new(topic), profile: now.profile.clone() });
     }
 
+    /// Removes the partition's records from memory, as newer ones would.
+    pub fn evict(&self, id: TopicIdPartition) {
+        self.partition(id).unwrap().state().log.evict(usize::MAX);
+    }
+
+    /// The bytes that reads and searches have taken from files.
+    pub fn read_bytes(&self) -> usize {
+        self.metrics.read_bytes.get() as usize
+    }
+
+    /// Keeps the partition's segments locked while `during` runs, as a write to a hanging disk does.
+    pub fn hang_segments(&self, id: TopicIdPartition, during: impl FnOnce()) {
+        let partition = self.partition(id).unwrap();
+        let _locked = partition.on_disk();
+        during();
+    }
+
     /// Sets up to where other replicas have the records, as if there were any.
     pub fn set_commit_limit(&self, id: TopicIdPartition, limit: Offset) {
         let answer = |waiter: Waiter| _ = waiter.send(Ok(()));
@@ -264,7 +295,7 @@ impl TestStorage {
         bytes: &Bytes,
     ) -> Result<(BatchSummary, Accepted), Refused> {
         let limits = BatchLimits {
-            max_message_bytes: 1 << 20,
+            max_message_bytes: usize::MAX,
             before_max_ms: i64::MAX,
             after_max_ms: i64::MAX,
             timestamp_type: TimestampType::CreateTime,
@@ -468,7 +499,7 @@ impl TestStorage {
             name: "data",
             dir: wal_dir.clone(),
             id: disk_uuid,
-            file_bytes: WAL_FILE_BYTES,
+            file_bytes: self.wal_file_bytes,
             max_files: WAL_FILES,
             engine: Engine::Pwrite,
             mode: ChosenMode::new(FlushMode::Fdatasync, 2, "test"),
@@ -478,7 +509,7 @@ impl TestStorage {
         };
         let (wal, recovered) = logs::open(&data_dir, options, ProducerBudget::UNLIMITED).unwrap().split();
         let wal = wal.start(observer.clone()).unwrap();
-        let mut disk = Disk::new(wal, &observer, data_dir, wal_dir, TAIL_BYTES, 0, Arc::default());
+        let mut disk = Disk::new(wal, &observer, data_dir, wal_dir, self.tail_bytes, 0, Arc::default());
         let clock = self.clock.clone();
         disk.clock = Box::new(move || clock.load(Ordering::Relaxed).into());
         let disk = Arc::new(disk);

@@ -8,7 +8,7 @@ use crate::broker::Broker;
 use crate::metrics::{DiskSpace, Space};
 
 pub async fn measure(broker: Arc<Broker>) -> Space {
-    // A partition's segments are locked while they are written.
+    // It asks the file systems.
     tokio::task::spawn_blocking(move || of(&broker)).await.unwrap_or_default()
 }
 

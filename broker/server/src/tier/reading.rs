@@ -50,7 +50,11 @@ impl Tier {
         let read_ahead = async { reads_ahead.then(|| self.reader.read_ahead(dir, &object, chunk.end)) };
         // In this order, so that the chunk that is needed now gets its memory first.
         let (bytes, _) = futures::future::join(self.reader.chunk(dir, &object.id, chunk), read_ahead).await;
-        Ok(ReadBytes { pieces: vec![bytes?], aborted: object.footer.aborted_between(from, chunk.end) })
+        Ok(ReadBytes {
+            pieces: vec![bytes?],
+            aborted: object.footer.aborted_between(from, chunk.end),
+            ..ReadBytes::default()
+        })
     }
 }
 

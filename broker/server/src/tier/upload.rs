@@ -228,7 +228,7 @@ impl PartitionLeader {
         }
         progress.compared = Some(Instant::now());
         // The log lacks the empty batches at the starts of epochs.
-        let size = self.partition.measure().await?.max(1 << 10);
+        let size = self.partition.size_bytes().max(1 << 10);
         let objects = progress
             .manifest
             .as_ref()
@@ -293,7 +293,7 @@ impl PartitionLeader {
     /// Uploads the whole log, and commits it in place of what the tier has. Returns its end.
     async fn upload_full_log(&self, state: &TierState, is_backup: bool) -> Result<Option<Offset>, Failure> {
         let _hold = self.partition.hold_compaction();
-        let (before, generation, size) = (self.log()?, state.generation, self.partition.measure().await?);
+        let (before, generation, size) = (self.log()?, state.generation, self.partition.size_bytes());
         let mut last: Option<(ObjectId, Footer)> = None;
         loop {
             let next = match &last {

@@ -23,13 +23,15 @@ pub async fn read_for_repair(
     request: RepairRequest,
 ) -> Result<RepairAnswer, SourceError> {
     let RepairRequest { offsets: Range { start, end }, is_whole_copy, .. } = request;
-    let check = || {
+    let check = || async {
+        let this = partition.clone();
+        let inspect = move || {
+            let on_disk = this.on_disk();
+            Ok((on_disk.segments.damaged(), on_disk.cleaned_to))
+        };
+        let (damaged, cleaned_to) = partition.disk.readers.run(inspect).await?;
         let offsets = partition.offsets();
         let limit = if is_whole_copy { offsets.last_stable } else { offsets.high_watermark };
-        let (damaged, cleaned_to) = {
-            let on_disk = partition.on_disk();
-            (on_disk.segments.damaged(), on_disk.cleaned_to)
-        };
         if !partition.is_whole() || is_whole_copy && damaged > 0 {
             Err(SourceError::Damaged)
         } else if start < offsets.log_start || end > limit {
@@ -38,14 +40,14 @@ pub async fn read_for_repair(
             Ok(cleaned_to)
         }
     };
-    let before = check()?;
+    let before = check().await?;
     let read = match is_whole_copy {
         true => partition.read_committed(start, end, ANSWER_BYTES, true),
         false => partition.read(start, end, ANSWER_BYTES, true),
     };
     let read = read.await?;
     // Records that were deleted meanwhile must not be mistaken for compacted ones.
-    let cleaned_to = (before, check()?);
+    let cleaned_to = (before, check().await?);
     let (transactions, mut batches) = (Transactions::new(read.aborted), Vec::new());
     for piece in read.pieces {
         for batch in Batches::new(&piece, Crc::Skip) {

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 pub use histogram::{Bucket, Histogram};
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 pub use traffic::{ReplicaTraffic, Traffic, TrafficByTopic};
 pub use upkeep::{CleanerMetrics, ScrubMetrics};
@@ -22,6 +23,8 @@ pub struct StorageMetrics {
     pub cleaner: CleanerMetrics,
     pub scrub: ScrubMetrics,
     pub traffic: TrafficByTopic,
+    /// Bytes that were read from segments and the write-ahead log to serve or search records.
+    pub read_bytes: Counter,
     wal: wal::Families,
     profiles: Mutex<BTreeMap<String, Arc<ProfileMetrics>>>,
 }
@@ -37,7 +40,20 @@ impl StorageMetrics {
     pub fn register(registry: &mut Registry) -> StorageMetrics {
         let (cleaner, scrub) = upkeep::register(registry);
         let wal = wal::Families::register(registry);
-        StorageMetrics { cleaner, scrub, traffic: TrafficByTopic::default(), wal, profiles: Mutex::default() }
+        let read_bytes = Counter::default();
+        registry.register(
+            "log_read_bytes",
+            "Bytes read from segments and the WAL to serve or search records",
+            read_bytes.clone(),
+        );
+        StorageMetrics {
+            cleaner,
+            scrub,
+            read_bytes,
+            traffic: TrafficByTopic::default(),
+            wal,
+            profiles: Mutex::default(),
+        }
     }
 
     /// The metrics of one write-ahead log, `data` or `metadata`.

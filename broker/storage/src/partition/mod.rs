@@ -10,6 +10,7 @@ mod deletion;
 pub mod disk;
 mod durability;
 mod listeners;
+mod on_disk;
 pub mod read;
 pub mod repair;
 pub mod replica;
@@ -21,7 +22,6 @@ pub mod waiting;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use chronik_core::log::retention::{Stretch, stretches};
@@ -33,12 +33,14 @@ pub(crate) use self::append::check_own;
 use self::disk::Disk;
 use self::disk::profiles::ProfileEntry;
 pub use self::listeners::{ListenerId, Listeners};
-pub use self::read::results::{FoundOffset, ReadBytes, ReadError};
+pub(crate) use self::on_disk::OnDisk;
+use self::on_disk::OnDiskLock;
+pub use self::read::results::{FoundOffset, ReadBytes, ReadError, Rest};
 use self::replica::Assignment;
 pub use self::results::{Accepted, Acknowledge, DeleteRefused, Refused};
 use self::waiting::{Unconfirmed, Waiter};
 use crate::metrics::ReplicaTraffic;
-use crate::segments::Segments;
+use crate::segments::Bookmarks;
 
 /// The settings in effect for a partition; replaced as a whole.
 pub struct Settings {
@@ -47,16 +49,6 @@ pub struct Settings {
 }
 
 pub(super) type State = Replica<Waiter>;
-
-/// The partition's segments, and the state of its producers at their end.
-pub(super) struct OnDisk {
-    pub segments: Segments,
-    pub producers: ProducerStateMap,
-    /// Everything below this offset has been compacted.
-    pub cleaned_to: Offset,
-    /// Since when writes to the segments have been failing, for another reason than a full disk.
-    pub failing_since: Option<Instant>,
-}
 
 /// This broker's replica of one partition.
 pub struct Partition {
@@ -79,7 +71,9 @@ pub struct Partition {
     pub(super) uses_tier: AtomicBool,
     /// The number of [`crate::partition::tier::CompactionHold`]s.
     pub(super) compaction_holds: AtomicU32,
-    on_disk: Mutex<OnDisk>,
+    on_disk: OnDiskLock,
+    /// Where reads have ended within runs of the write-ahead log.
+    wal_bookmarks: Bookmarks,
     pub(super) listeners: Listeners,
     /// Whether this partition is queued for the segment writer, because it has data that is only in the WAL.
     is_queued_for_writer: AtomicBool,
@@ -111,7 +105,8 @@ impl Partition {
             acknowledges_early: AtomicBool::new(false),
             uses_tier: AtomicBool::new(false),
             compaction_holds: AtomicU32::new(0),
-            on_disk: Mutex::new(on_disk),
+            on_disk: OnDiskLock::new(on_disk),
+            wal_bookmarks: Bookmarks::default(),
             listeners: Listeners::default(),
             is_queued_for_writer: AtomicBool::new(false),
         })
@@ -132,10 +127,6 @@ impl Partition {
         let result = change(&mut state);
         self.disk.space.update_wal_only_bytes(before, state.wal_only_bytes());
         result
-    }
-
-    pub(super) fn on_disk(&self) -> MutexGuard<'_, OnDisk> {
-        self.on_disk.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn settings(&self) -> arc_swap::Guard<Arc<Settings>> {
@@ -190,8 +181,7 @@ impl Partition {
 
     /// The size of the log, in segments and in the write-ahead log.
     pub fn size_bytes(&self) -> u64 {
-        let in_segments = self.on_disk().segments.bytes();
-        in_segments + self.wal_only_bytes()
+        self.on_disk.segment_bytes() + self.wal_only_bytes()
     }
 
     /// The end of the records that can be read from the tier, so that their segments may be evicted.
@@ -297,22 +287,3 @@ fn check_open<E>(state: &State, deleted: E, storage: fn(String) -> E) -> Result<
 }
 
 pub type PartitionMap = ArcSwap<HashMap<TopicIdPartition, Arc<Partition>>>;
-
-/// The right to write the next revisions of a partition's segments: the cleaner and a repair would give them the same names.
-pub(super) struct SegmentClaim<'a>(&'a Partition);
-
-impl Partition {
-    /// `None` while another thread has the claim.
-    pub(super) fn claim_segments(&self) -> Option<SegmentClaim<'_>> {
-        if std::mem::replace(&mut self.on_disk().segments.is_claimed, true) {
-            return None;
-        }
-        Some(SegmentClaim(self))
-    }
-}
-
-impl Drop for SegmentClaim<'_> {
-    fn drop(&mut self) {
-        self.0.on_disk().segments.is_claimed = false;
-    }
-}

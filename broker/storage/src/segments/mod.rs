@@ -7,9 +7,12 @@
 //! If a partition cannot write to its directory, its new files go to a *fallback* directory, so that its records can leave the
 //! write-ahead log that all partitions share.
 
+mod bookmarks;
+mod find;
 mod health;
 pub mod index;
 mod read;
+mod select;
 mod verify;
 mod walk;
 
@@ -18,14 +21,18 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+pub use bookmarks::Bookmarks;
 use chronik_core::metadata::TopicConfig;
 use chronik_core::plant;
 use chronik_core::store::checkpoint::SegmentState;
 use chronik_protocol::ids::{Offset, TopicIdPartition};
 use chronik_protocol::record_batch::{BatchHeader, Batches, Crc, NO_TIMESTAMP, latest_timestamp};
+pub use find::ReadPosition;
 pub use health::{Change, KnownDamage};
 pub use read::{read, records_of};
+pub use select::{Rest, Selected, Selection, select};
 pub use verify::{Damaged, Extent, UncachedFile, verify_file};
 pub use walk::{Cursor, Damage, is_damage, walk, walk_from, walk_part};
 
@@ -85,11 +92,12 @@ struct Segment {
     /// The state of the index, which is complete up to the synced end. `None` if it has not been loaded yet.
     indexed: Option<Indexed>,
     health: Health,
+    bookmarks: Arc<Bookmarks>,
 }
 
 impl Segment {
     fn new(state: SegmentState) -> Segment {
-        Segment { state, indexed: None, health: Health::default() }
+        Segment { state, indexed: None, health: Health::default(), bookmarks: Arc::default() }
     }
 }
 
@@ -100,29 +108,8 @@ struct Unsynced {
     /// Index entries that are not written yet, and the number of the first.
     entries: Vec<Entry>,
     first_entry: u64,
-}
-
-/// Where to start reading a segment.
-#[derive(Clone, Debug)]
-pub struct ReadPosition {
-    pub path: PathBuf,
-    /// The position of a batch at or before the requested one.
-    pub at: u64,
-    /// The offset of that batch. At the start of the file, the batch may have a later offset.
-    pub first: Offset,
-    /// The synced end of the file.
-    pub end: u64,
-    /// The offset at which the next file begins.
-    pub end_offset: Offset,
-    /// [`SegmentState::is_dense`]
-    pub is_dense: bool,
-}
-
-impl ReadPosition {
-    fn cursor(&self) -> Cursor {
-        let ReadPosition { at, first: next, end, end_offset, is_dense, .. } = *self;
-        Cursor { at, next, end, end_offset, is_dense }
-    }
+    /// Whether the file was flushed after the last append.
+    is_flushed: bool,
 }
 
 /// The segments of one partition.
@@ -133,7 +120,7 @@ pub struct Segments {
     uses_fallback: bool,
     segments: BTreeMap<Offset, Segment>,
     /// The file being written, and its base offset.
-    active: Option<(Offset, File)>,
+    active: Option<(Offset, Arc<File>)>,
     unsynced: Option<Unsynced>,
     /// Whether the directory entry of the active file still has to be synced.
     dir_dirty: bool,
@@ -343,6 +330,8 @@ impl Segments {
             (segment.state.bytes, segment.state.end_offset, segment.indexed) = (bytes, end, None);
             // What was damaged is verified again.
             segment.health = Health::default();
+            // Replaced and not cleared, since a read that is under way may still add one.
+            segment.bookmarks = Arc::default();
         }
         for segment in self.segments.split_off(&end).into_values() {
             self.bytes -= segment.state.bytes;
@@ -437,7 +426,7 @@ impl Segments {
         state.end_offset = next;
         state.max_timestamp = state.max_timestamp.max(max_timestamp);
         state.written_ms = now_ms;
-        self.unsynced = Some(Unsynced { state, ..index });
+        self.unsynced = Some(Unsynced { state, is_flushed: false, ..index });
         Ok(())
     }
 
@@ -454,7 +443,7 @@ impl Segments {
         // After damage, nothing can be indexed.
         let indexed = indexed.filter(|indexed| indexed.to() == state.bytes);
         let first_entry = indexed.map_or(0, |indexed| indexed.entries());
-        Unsynced { state: state.clone(), indexed, entries: Vec::new(), first_entry }
+        Unsynced { state: state.clone(), indexed, entries: Vec::new(), first_entry, is_flushed: false }
     }
 
     fn open_active(&mut self, state: &SegmentState) -> io::Result<&File> {
@@ -474,7 +463,7 @@ impl Segments {
             let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
             // The name of a file that has been synced is durable.
             self.dir_dirty |= !self.segments.contains_key(&base);
-            self.active = Some((base, file));
+            self.active = Some((base, Arc::new(file)));
         }
         match &self.active {
             Some((_, file)) => Ok(file),
@@ -482,21 +471,32 @@ impl Segments {
         }
     }
 
-    /// Flushes the appended batches, which still do not count.
-    pub fn flush(&self) -> io::Result<()> {
-        plant!(RecycleBeforeSync => return Ok(()));
-        self.active.as_ref().map_or(Ok(()), |(_, file)| file.sync_data())
+    /// The file with appended batches that are not flushed yet. The thread that appends can flush it without a lock, and then calls
+    /// [`Segments::mark_flushed`].
+    pub fn unflushed_file(&self) -> Option<Arc<File>> {
+        plant!(RecycleBeforeSync => return None);
+        let (unsynced, (_, file)) = self.unsynced.as_ref().zip(self.active.as_ref())?;
+        (!unsynced.is_flushed).then(|| file.clone())
+    }
+
+    /// Notes that the appended batches are flushed. They still do not count.
+    pub fn mark_flushed(&mut self) {
+        if let Some(unsynced) = &mut self.unsynced {
+            unsynced.is_flushed = true;
+        }
     }
 
     /// Makes the appended batches durable. From then on, they count.
     pub fn sync(&mut self) -> io::Result<()> {
         let Some(unsynced) = &self.unsynced else { return Ok(()) };
-        self.flush()?;
+        if let Some(file) = self.unflushed_file() {
+            file.sync_data()?;
+        }
         if self.dir_dirty {
             sync_dir(self.dir_of(&unsynced.state))?;
             self.dir_dirty = false;
         }
-        let Some(Unsynced { state, indexed, entries, first_entry }) = self.unsynced.take() else {
+        let Some(Unsynced { state, indexed, entries, first_entry, .. }) = self.unsynced.take() else {
             return Ok(());
         };
         let written = index::write(&self.path_of(&state), first_entry, &entries);
@@ -530,70 +530,6 @@ impl Segments {
                 let _ = file.set_len(synced);
             }
         }
-    }
-
-    /// Finds the batch that contains `offset`, or the first one after it, since offsets may have gaps. `None` after the last
-    /// segment.
-    ///
-    /// # Errors
-    /// [`KnownDamage`] when the batch is known to be damaged.
-    pub fn find(&mut self, offset: Offset) -> io::Result<Option<ReadPosition>> {
-        let Some(base) = self.base_at(offset) else { return Ok(None) };
-        let place = self.place(base, &|entry| entry.offset <= offset)?;
-        place.map(|place| place.excluding(self.damaged_in(base), offset)).transpose()
-    }
-
-    /// Finds where to search for the first record with `timestamp` or later, at or after the offset `from`. Returns the
-    /// place and the offset from which to read.
-    pub fn find_time(&mut self, timestamp: i64, from: Offset) -> io::Result<Option<(ReadPosition, Offset)>> {
-        let later = |s: &&Segment| s.state.end_offset > from && s.state.max_timestamp >= timestamp;
-        let Some(base) = self.segments.values().find(later).map(|s| s.state.base_offset) else {
-            return Ok(None);
-        };
-        let place = self.place(base, &|entry| entry.offset <= from || entry.latest_before < timestamp)?;
-        let Some(place) = place else { return Ok(None) };
-        let offset = place.first.max(from);
-        let place = place.excluding(self.damaged_in(base), offset)?;
-        Ok(Some((place, offset)))
-    }
-
-    /// The last indexed batch of a segment for which `is_before` is true, or the start of the segment.
-    fn place(
-        &mut self,
-        base: Offset,
-        is_before: &dyn Fn(&Entry) -> bool,
-    ) -> io::Result<Option<ReadPosition>> {
-        let path = self.segments.get(&base).map(|segment| self.path_of(&segment.state));
-        let Some((segment, path)) = self.segments.get_mut(&base).zip(path) else { return Ok(None) };
-        let known = match indexed(segment, &path) {
-            Some(known) => index::search(&path, &known, is_before),
-            None => Ok(None),
-        };
-        let entry = match known {
-            Err(e) if e.kind() == io::ErrorKind::InvalidData => {
-                tracing::warn!(file = %path.display(), "the index of a segment is damaged and will be rebuilt: {e}");
-                let rebuilt = index::rebuild(&path, segment.state.bytes)?;
-                segment.indexed = Some(rebuilt);
-                // If the index cannot be written, the segment is read from the start.
-                index::search(&path, &rebuilt, is_before).unwrap_or_default()
-            }
-            found => found?,
-        };
-        let (at, first) = entry.map_or((0, base), |entry| (entry.at, entry.offset));
-        let SegmentState { bytes: end, end_offset, is_dense, .. } = segment.state;
-        Ok(Some(ReadPosition { path, at, first, end, end_offset, is_dense }))
-    }
-
-    /// The segment that contains `offset`, or the first one after it.
-    fn base_at(&self, offset: Offset) -> Option<Offset> {
-        let before = self.segments.range(..=offset).next_back().filter(|(_, s)| s.state.end_offset > offset);
-        before.or_else(|| self.segments.range(offset..).next()).map(|(base, _)| *base)
-    }
-
-    /// The end of the segment that contains `offset`, or of the first one after it.
-    pub fn end_of_segment_at(&self, offset: Offset) -> Option<Offset> {
-        let segment = self.segments.get(&self.base_at(offset)?)?;
-        Some(segment.state.end_offset)
     }
 
     /// Removes the partition's directories.

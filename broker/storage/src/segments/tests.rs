@@ -10,6 +10,16 @@ pub fn batch(offset: Offset, len: usize) -> Vec<u8> {
     BatchBuilder::new().at(offset, LeaderEpoch(0)).record(1000 + offset, None, Some(&value)).build()
 }
 
+pub fn read(
+    place: &ReadPosition,
+    from: Offset,
+    to: Offset,
+    max_bytes: usize,
+    min_one: bool,
+) -> io::Result<bytes::Bytes> {
+    Ok(super::read(place, Selection { from, to, max_bytes, min_one }, &|_| {})?.bytes)
+}
+
 const LIMITS: Limits = Limits { bytes: 100_000, age_ms: i64::MAX };
 
 fn append(segments: &mut Segments, offset: Offset, len: usize) {

@@ -124,6 +124,11 @@ impl Admission {
         self.usage.held()
     }
 
+    /// Whether a request is waiting for room.
+    pub fn has_waiters(&self) -> bool {
+        !self.waiters().is_empty()
+    }
+
     /// Reserves room for the waiters that fit, and wakes only those.
     fn admit_waiters(&self) {
         let (usage, mut waiters, mut at) = (&self.usage, self.waiters(), 0);

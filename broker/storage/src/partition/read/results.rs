@@ -1,10 +1,16 @@
 //! The results of reads.
 
+use std::io;
+
 use bytes::Bytes;
 use chronik_core::log::AbortedTransaction;
 use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
+use chronik_protocol::record_batch::{Batches, Crc};
 use kafka_protocol::error::ResponseError;
 use thiserror::Error;
+
+use crate::segments::KnownDamage;
+pub use crate::segments::Rest;
 
 /// Complete batches, as stored.
 #[derive(Clone, Debug, Default)]
@@ -13,6 +19,7 @@ pub struct ReadBytes {
     pub pieces: Vec<Bytes>,
     /// For `read_committed`: the aborted transactions, whose records the consumer skips.
     pub aborted: Vec<AbortedTransaction>,
+    pub rest: Rest,
 }
 
 impl ReadBytes {
@@ -23,6 +30,25 @@ impl ReadBytes {
     pub fn is_empty(&self) -> bool {
         self.pieces.iter().all(Bytes::is_empty)
     }
+
+    /// The size of the first batch, if nothing was read because it exceeds the limit.
+    pub fn oversized_batch(&self) -> Option<usize> {
+        match self.rest {
+            Rest::TooLarge(bytes) if self.is_empty() => Some(bytes),
+            _ => None,
+        }
+    }
+
+    /// The offset after the last batch.
+    pub fn end(&self) -> Option<Offset> {
+        self.pieces.iter().rev().find_map(|piece| end_of_batches(piece))
+    }
+}
+
+/// The offset after the last of these batches.
+pub(crate) fn end_of_batches(batches: &[u8]) -> Option<Offset> {
+    let (header, _) = Batches::new(batches, Crc::Skip).flatten().last()?;
+    Some(header.next_offset())
 }
 
 /// The result of looking up an offset.
@@ -56,6 +82,15 @@ pub enum ReadError {
 }
 
 impl ReadError {
+    /// Converts an error of the disk, and logs it unless it is known already.
+    pub(super) fn of_disk(e: &io::Error) -> ReadError {
+        if KnownDamage::is(e) {
+            return ReadError::Damaged(e.to_string());
+        }
+        tracing::error!("cannot read records: {e}");
+        ReadError::Storage(e.to_string())
+    }
+
     /// Returns Kafka's error for the client, and logs the details.
     pub fn respond(self, partition: TopicIdPartition, offset: Option<Offset>) -> ResponseError {
         match self {

@@ -6,7 +6,6 @@ use std::sync::OnceLock;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::partition::ReadError;
-use crate::segments::KnownDamage;
 use crate::threads::priority::lower_priority;
 
 const THREADS_MAX: usize = 32;
@@ -29,12 +28,7 @@ impl Readers {
                 .build()
         });
         match runtime.as_ref().map_err(|e| ReadError::Storage(e.to_string()))?.spawn_blocking(io).await {
-            Ok(Ok(done)) => Ok(done),
-            Ok(Err(e)) if KnownDamage::is(&e) => Err(ReadError::Damaged(e.to_string())),
-            Ok(Err(e)) => {
-                tracing::error!("cannot read records: {e}");
-                Err(ReadError::Storage(e.to_string()))
-            }
+            Ok(done) => done.map_err(|e| ReadError::of_disk(&e)),
             Err(e) => Err(ReadError::Storage(format!("the read was cancelled: {e}"))),
         }
     }

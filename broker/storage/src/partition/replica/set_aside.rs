@@ -145,8 +145,7 @@ async fn save(partition: &Arc<Partition>, found: Divergence) -> io::Result<Saved
 pub(super) async fn save_whole(partition: &Arc<Partition>, label: &str) -> io::Result<PathBuf> {
     let end = flushed_end(partition).await;
     let from = partition.log_start();
-    let this = partition.clone();
-    store(partition, from..end, spawn_blocking(move || this.size_bytes()).await?, label).await
+    store(partition, from..end, partition.size_bytes(), label).await
 }
 
 pub(super) async fn save_from(partition: &Arc<Partition>, from: Offset, label: &str) -> io::Result<PathBuf> {

@@ -8,11 +8,12 @@ use chronik_core::log::trim_run;
 use chronik_core::plant;
 use chronik_core::tier::TierState;
 use chronik_protocol::ids::Offset;
-use chronik_protocol::record_batch::{BatchHeader, Batches, Crc};
+use chronik_protocol::record_batch::BatchHeader;
 
 use super::{Tier, TieredLog};
-use crate::partition::read::{end_of, latest_in, times_of};
-use crate::partition::{FoundOffset, Partition, ReadBytes, ReadError};
+use crate::partition::read::rest_in;
+use crate::partition::read::search::{first_at, latest_in};
+use crate::partition::{FoundOffset, Partition, ReadBytes, ReadError, Rest};
 
 /// The records that only the tier has.
 struct Remote {
@@ -93,7 +94,11 @@ impl Partition {
                 continue;
             };
             read.pieces = vec![trim_run(&chunk, from, max_bytes, min_one, to)];
-            let end = end_of(&read).filter(|_| is_decided).unwrap_or(Offset::MIN);
+            let next = read.end().unwrap_or(from);
+            if next < to {
+                read.rest = rest_in(&chunk, next, to).unwrap_or(Rest::Unread);
+            }
+            let end = read.end().filter(|_| is_decided).unwrap_or(Offset::MIN);
             read.aborted.retain(|transaction| transaction.first_offset < end);
             plant!(AbortedFromLocalLog if is_decided => read.aborted = self.state().log.aborted_between(from, end));
             return Ok(read);
@@ -115,8 +120,10 @@ impl Partition {
             && offset < end
         {
             let read = remote.tier.read(remote.log.clone(), offset, false).await?;
-            let Some(next) = end_of(&read).filter(|next| *next > from) else { break };
-            if let Some(found) = self.disk.readers.run(move || first_at(&read, timestamp, offset)).await? {
+            let Some(next) = read.end().filter(|next| *next > from) else { break };
+            if let Some(found) =
+                self.disk.readers.run(move || Ok(first_at(&read.pieces, timestamp, offset))).await?
+            {
                 return Ok(Some(found).filter(|found| found.offset < to));
             }
             from = next;
@@ -136,24 +143,8 @@ impl Partition {
         latest = latest.max(indexed.timestamp);
         if start < indexed.known_from {
             let read = tier.read(log, start, false).await?;
-            latest = self.disk.readers.run(move || latest_in(&read.pieces, start, latest)).await?;
+            latest = self.disk.readers.run(move || Ok(latest_in(&read.pieces, start, latest))).await?;
         }
         if latest < 0 { Ok(None) } else { self.find_time(latest, to).await }
     }
-}
-
-/// The first record from `from` on with this timestamp or a later one.
-fn first_at(read: &ReadBytes, timestamp: i64, from: Offset) -> std::io::Result<Option<FoundOffset>> {
-    for piece in &read.pieces {
-        let batches = Batches::new(piece, Crc::Skip).map_while(Result::ok);
-        for (header, range) in batches.filter(|(header, _)| header.timestamp_bound() >= timestamp) {
-            let mut times = times_of(&piece.slice(range))?.into_iter();
-            if let Some((offset, timestamp)) =
-                times.find(|(offset, time)| *offset >= from && *time >= timestamp)
-            {
-                return Ok(Some(FoundOffset { timestamp, offset, leader_epoch: header.leader_epoch }));
-            }
-        }
-    }
-    Ok(None)
 }

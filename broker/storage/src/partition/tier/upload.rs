@@ -10,6 +10,7 @@ use chronik_core::log::{
 };
 use chronik_protocol::ids::{LeaderEpoch, Offset};
 
+use crate::partition::read::results::end_of_batches;
 use crate::partition::{Partition, ReadError};
 
 /// Each object has a snapshot of the producers. A large snapshot omits producers that have been idle for this long, which
@@ -74,10 +75,13 @@ impl Partition {
     ) -> Result<Vec<Bytes>, ReadError> {
         let read = self.clone().read_pieces(from, to, max_bytes, true).await?;
         let epochs = self.state().log.leader_epochs().clone();
-        // Only a read from a segment, which has one piece, can have gaps.
-        let marked =
-            read.pieces.into_iter().map(|piece| epochs.mark_starts(piece, std::mem::replace(&mut from, to)));
-        Ok(marked.collect())
+        let mut marked = Vec::with_capacity(read.pieces.len());
+        for piece in read.pieces {
+            let end = end_of_batches(&piece).unwrap_or(from);
+            marked.push(epochs.mark_starts(piece, from));
+            from = end;
+        }
+        Ok(marked)
     }
 
     /// The offsets that are known to be damaged in this replica.
@@ -121,14 +125,5 @@ impl Partition {
             0 => backup.map_or(Offset::MAX, |tier| tier.end()),
             _ => 0,
         }
-    }
-
-    /// [`Partition::size_bytes`], which may wait for the disk.
-    ///
-    /// # Errors
-    /// When no thread is available.
-    pub async fn measure(self: &Arc<Self>) -> Result<u64, ReadError> {
-        let this = self.clone();
-        self.disk.readers.run(move || Ok(this.size_bytes())).await
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use chronik_protocol::record_batch::{BatchHeader, Batches, Crc};
 
-use crate::segments::tests::batch;
+use crate::segments::tests::{batch, read};
 use crate::segments::*;
 
 const BATCHES: i64 = 100;

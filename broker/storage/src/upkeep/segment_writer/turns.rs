@@ -147,7 +147,7 @@ impl Turn {
             partition.disk.space.check_regularly();
             written.bytes += unfinished.chunk(self.piece_bytes, partition.disk.now_ms())?;
             if written.bytes < self.bytes && unfinished.has_more() {
-                partition.on_disk().segments.flush()?;
+                partition.flush_segments()?;
                 write = Some(unfinished);
             } else {
                 unfinished.finish()?;

@@ -76,6 +76,8 @@ impl<'a> SegmentWrite<'a> {
     /// Syncs the segments. From then on, the written batches are read from there.
     pub fn finish(self) -> io::Result<()> {
         let (producers, end) = self.state.finish();
+        self.partition.flush_segments()?;
+
         let mut on_disk = self.partition.on_disk();
         on_disk.segments.sync()?;
         on_disk.segments.close();

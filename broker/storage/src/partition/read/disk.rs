@@ -1,0 +1,216 @@
+//! A read that begins on a disk. It continues through segments, the write-ahead log and memory until it is full.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use chronik_core::log::WalSpan;
+use chronik_protocol::ids::{LeaderEpoch, Offset, WalPosition};
+
+use super::{Check, MAX_ATTEMPTS, Source, plan};
+use crate::partition::{Partition, ReadBytes, ReadError, Rest};
+use crate::segments::{self, Cursor, KnownDamage, Selected, Selection};
+
+/// Limits the time of one read. A run may be a single record, and each takes a request to the device.
+const PIECES_MAX: usize = 1024;
+
+/// Reads the `wanted` batches. Blocks.
+pub(super) fn read(
+    partition: &Arc<Partition>,
+    wanted: Selection,
+    check: Check,
+) -> Result<ReadBytes, ReadError> {
+    let mut reader = Reader::new(partition, wanted, check);
+    let rest = loop {
+        match reader.step() {
+            Ok(Step::Continue) => {}
+            Ok(Step::Done(rest)) => break rest,
+            // The next read reports the error.
+            Err(_) if reader.has_batches() => break Rest::Unread,
+            Err(e) => return Err(e),
+        }
+    };
+    Ok(ReadBytes { rest, ..reader.read })
+}
+
+/// Converts an error of reading segments, and requests a repair if it is damage.
+pub(super) fn segment_error(partition: &Arc<Partition>, e: &io::Error) -> ReadError {
+    if e.kind() == io::ErrorKind::InvalidData && partition.disk.repairs.request(partition) {
+        return ReadError::Repairing;
+    }
+    ReadError::of_disk(e)
+}
+
+struct Reader<'a> {
+    partition: &'a Arc<Partition>,
+    /// What is still wanted after `read`.
+    wanted: Selection,
+    check: Check,
+    read: ReadBytes,
+    /// The log's epoch and last truncation in the previous step. If they change, it may have other records at the same offsets.
+    version: Option<(LeaderEpoch, WalPosition)>,
+    attempts: usize,
+}
+
+enum Step {
+    Continue,
+    Done(Rest),
+}
+
+impl<'a> Reader<'a> {
+    fn new(partition: &'a Arc<Partition>, wanted: Selection, check: Check) -> Reader<'a> {
+        Reader { partition, wanted, check, read: ReadBytes::default(), version: None, attempts: 1 }
+    }
+
+    fn has_batches(&self) -> bool {
+        !self.read.pieces.is_empty()
+    }
+
+    /// Reads from one segment, from one run, or from memory.
+    fn step(&mut self) -> Result<Step, ReadError> {
+        let (source, version) = {
+            let state = self.partition.state();
+            (plan(&state, self.wanted, self.check)?, (state.log.epoch(), state.log.truncated_at()))
+        };
+        let has_changed = self.version.replace(version) != Some(version);
+        if (has_changed && self.has_batches()) || self.read.pieces.len() >= PIECES_MAX {
+            return Ok(Step::Done(Rest::Unread));
+        }
+
+        match source {
+            Source::Memory(read) => {
+                self.read.pieces.extend(read.pieces);
+                Ok(Step::Done(read.rest))
+            }
+            Source::Wal(span, to) => self.read_run(span, to).or_else(|e| self.retry(e)).map_err(|e| {
+                let name = self.partition.name();
+                ReadError::of_disk(&io::Error::other(format!("{name}: WAL position {}: {e}", span.position)))
+            }),
+            Source::Segment(to) => {
+                self.read_segment(to).or_else(|e| self.retry(e)).map_err(|e| self.segment_failed(e))
+            }
+        }
+    }
+
+    /// Plans again if the records have been moved: into a segment, or by compaction into another file.
+    fn retry(&mut self, e: io::Error) -> io::Result<Step> {
+        if e.kind() != io::ErrorKind::NotFound || self.attempts == MAX_ATTEMPTS {
+            return Err(e);
+        }
+        self.attempts += 1;
+        Ok(Step::Continue)
+    }
+
+    /// If the error means new damage, the scrub verifies the segment next.
+    fn segment_failed(&self, e: io::Error) -> ReadError {
+        let (partition, from) = (self.partition, self.wanted.from);
+        let why = if e.kind() == io::ErrorKind::NotFound {
+            format!("{}: the segment file for offset {from} is missing", partition.name())
+        } else if segments::is_damage(&e) && !KnownDamage::is(&e) {
+            e.to_string()
+        } else {
+            return segment_error(partition, &e);
+        };
+        partition.on_disk().segments.suspect(from);
+        segment_error(partition, &io::Error::new(io::ErrorKind::InvalidData, why))
+    }
+
+    fn read_segment(&mut self, to: Offset) -> io::Result<Step> {
+        let wanted = Selection { to, ..self.wanted };
+        let place = self.partition.on_disk().segments.plan_read(wanted)?;
+        if wanted.from < self.partition.log_start() {
+            // The segment was deleted since the plan. That is no gap to skip: the tier may have its records.
+            return Ok(Step::Continue);
+        }
+
+        // Compaction may have run since the last step. A follower must not get an old value without the tombstone after it.
+        let is_seamless = place.as_ref().is_some_and(|place| place.is_original && place.first <= wanted.from);
+        if self.has_batches() && !is_seamless {
+            return Ok(Step::Done(Rest::Unread));
+        }
+
+        let Some(place) = place else { return Ok(self.continue_at(to)) };
+        let selected = segments::read(&place, wanted, &|bytes| self.count(bytes))?;
+        if selected.bytes.is_empty() && selected.rest == Rest::Nothing && !self.has_batches() {
+            // Compaction has removed the rest of this segment.
+            return Ok(self.continue_at(place.end_offset.min(to)));
+        }
+        Ok(self.add(selected))
+    }
+
+    fn read_run(&mut self, span: WalSpan, to: Offset) -> io::Result<Step> {
+        let (wanted, bookmarks) = (Selection { to, ..self.wanted }, &self.partition.wal_bookmarks);
+        let run = span.position.0..span.position.0 + u64::from(span.len);
+        let at = bookmarks.take(wanted.from).filter(|at| run.contains(at)).unwrap_or(run.start);
+        let cursor = Cursor { at, next: 0, end: run.end, end_offset: Offset::MAX, is_dense: false };
+        let certain_end = if run.end - at <= wanted.max_bytes as u64 { run.end } else { at };
+
+        let source = |buffer: &mut Vec<u8>, range: Range<u64>| {
+            self.count(range.end - range.start);
+            let read =
+                self.partition.disk.wal.read(WalPosition(range.start), (range.end - range.start) as usize)?;
+            let moved =
+                || io::Error::new(io::ErrorKind::NotFound, "the records were moved while they were read");
+            buffer.extend_from_slice(&read.ok_or_else(moved)?);
+            Ok(())
+        };
+        let selected = segments::select(&source, cursor, certain_end..run.end, wanted)?;
+        if selected.cursor.at < run.end {
+            bookmarks.put(selected.cursor.next.max(wanted.from), selected.cursor.at);
+        }
+        Ok(self.add(selected))
+    }
+
+    fn count(&self, bytes: u64) {
+        self.partition.disk.profiles.metrics.read_bytes.inc_by(bytes);
+    }
+
+    fn add(&mut self, Selected { bytes, cursor, rest }: Selected) -> Step {
+        if bytes.is_empty() {
+            return Step::Done(rest);
+        }
+        self.wanted.max_bytes = self.wanted.max_bytes.saturating_sub(bytes.len());
+        self.wanted.min_one = false;
+        let epochs = self.partition.state().log.leader_epochs().clone();
+        self.read.pieces.push(epochs.correct(bytes));
+
+        if rest == Rest::Nothing { self.continue_at(cursor.next) } else { Step::Done(rest) }
+    }
+
+    fn continue_at(&mut self, offset: Offset) -> Step {
+        if offset <= self.wanted.from || offset >= self.wanted.to {
+            return Step::Done(Rest::Nothing);
+        }
+        (self.wanted.from, self.attempts) = (offset, 1);
+        Step::Continue
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_protocol::record_batch::BatchBuilder;
+
+    use super::super::check_readable;
+    use super::*;
+    use crate::testing::TestStorage;
+
+    #[test]
+    fn a_segment_that_is_deleted_after_the_plan_is_not_skipped() {
+        let mut storage = TestStorage::new();
+        let id = storage.create_topic("t");
+        storage.configure(id, |config| config.segment_bytes = 1);
+        let partition = storage.partition(id).unwrap();
+        for _ in 0..2 {
+            storage.append(&partition, &BatchBuilder::new().record(0, None, None).build().into()).unwrap();
+            storage.settle();
+            storage.checkpoint(true).unwrap();
+        }
+        storage.wait(partition.delete_before(1).unwrap().unwrap());
+        storage.checkpoint(true).unwrap();
+
+        let wanted = Selection { from: 0, to: 2, max_bytes: 1000, min_one: true };
+        let mut reader = Reader::new(&partition, wanted, check_readable);
+        reader.read_segment(2).unwrap();
+        assert!(matches!(reader.step(), Err(ReadError::OutOfRange { offset: 0, .. })));
+    }
+}

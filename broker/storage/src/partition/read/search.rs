@@ -1,0 +1,202 @@
+//! Searches the records on this broker by their timestamps.
+
+use std::cmp::Reverse;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chronik_core::log::{TimestampAndOffset, TimestampPlan};
+use chronik_protocol::ids::Offset;
+use chronik_protocol::record_batch::{BatchHeader, Batches, Compression, Crc, NO_TIMESTAMP, record_times};
+
+use super::{check_readable, disk};
+use crate::partition::{FoundOffset, Partition, ReadError};
+use crate::segments::Selection;
+
+/// The bytes that a search reads at a time. The index leads it to within twice as many.
+const SEARCH_BYTES: usize = 32 << 10;
+/// The bytes that are read at a time where no index helps.
+const SCAN_BYTES: usize = 1 << 20;
+
+/// The result of searching a part of the log.
+enum Searched {
+    Found(FoundOffset),
+    /// There is no such record before this offset.
+    ContinueAt(Offset),
+}
+
+impl Partition {
+    /// Finds the first record with the latest timestamp below the offset `to`.
+    pub(crate) async fn latest_record(self: Arc<Self>, to: Offset) -> Result<Option<FoundOffset>, ReadError> {
+        let this = self.clone();
+        let (log_start, parts) = self.disk.readers.run(move || Ok(this.parts_by_time(to))).await?;
+
+        let mut latest = NO_TIMESTAMP;
+        for (bound, Range { start, end }) in parts {
+            if bound <= latest {
+                break;
+            }
+            // The bound may be the timestamp of a record that was deleted or compacted, or is not visible yet.
+            match self.clone().search_time(bound, start, end).await? {
+                Some(found) => return Ok(Some(found)),
+                None => latest = self.clone().latest_between(start, end, latest).await?,
+            }
+        }
+        if latest < 0 {
+            return Ok(None);
+        }
+        self.search_time(latest, log_start, to).await
+    }
+
+    /// The first readable offset, and the segments and runs from there to `to`, each with an upper bound of its timestamps. The
+    /// latest bound comes first, and of equal ones the lowest offset. Blocks.
+    fn parts_by_time(&self, to: Offset) -> (Offset, Vec<(i64, Range<Offset>)>) {
+        // The runs first: they may be written to a segment meanwhile.
+        let (log_start, mut parts) = {
+            let log = &self.state().log;
+            let runs = log.tail().runs().map(|run| (run.max_timestamp, run.base_offset..run.next_offset()));
+            (log.log_start().max(log.first_offset()), runs.collect::<Vec<_>>())
+        };
+        let segments = self.on_disk().segments.states();
+        parts.extend(
+            segments.iter().map(|segment| (segment.max_timestamp, segment.base_offset..segment.end_offset)),
+        );
+
+        for (_, offsets) in &mut parts {
+            *offsets = offsets.start.max(log_start)..offsets.end.min(to);
+        }
+        parts.retain(|(_, offsets)| !offsets.is_empty());
+        parts.sort_unstable_by_key(|(bound, offsets)| (Reverse(*bound), offsets.start));
+        (log_start, parts)
+    }
+
+    /// Reads a part of the log to find the latest timestamp of its records, if there is a later one than `latest`.
+    async fn latest_between(
+        self: Arc<Self>,
+        from: Offset,
+        up_to: Offset,
+        mut latest: i64,
+    ) -> Result<i64, ReadError> {
+        let mut at = from;
+        while at < up_to {
+            let read = self.clone().read_pieces(at, up_to, SCAN_BYTES, true).await?;
+            let Some(end) = read.end() else { break };
+            latest = self.disk.readers.run(move || Ok(latest_in(&read.pieces, from, latest))).await?;
+            at = end;
+        }
+        Ok(latest)
+    }
+
+    /// Finds the first record of `timestamp` or later, from `from` on and below the offset `to`.
+    pub(crate) async fn search_time(
+        self: Arc<Self>,
+        timestamp: i64,
+        mut from: Offset,
+        to: Offset,
+    ) -> Result<Option<FoundOffset>, ReadError> {
+        check_readable(&self.state())?;
+        while from < to {
+            let plan = self.state().log.offset_for_timestamp(timestamp, from);
+            let (this, readers) = (self.clone(), &self.disk.readers);
+            let searched = match plan {
+                TimestampPlan::Found(found) if found.offset < to => {
+                    this.search_batch(found, timestamp, to).await
+                }
+                TimestampPlan::Found(_) | TimestampPlan::NotFound => break,
+                TimestampPlan::Wal { from, up_to, .. } => {
+                    readers.run(move || Ok(this.search_next_batches(timestamp, from..up_to))).await?
+                }
+                TimestampPlan::Segment { from, up_to } => {
+                    readers.run(move || Ok(this.search_segments(timestamp, from..up_to))).await?
+                }
+            };
+            from = match searched {
+                Ok(Searched::Found(found)) => return Ok(Some(found).filter(|found| found.offset < to)),
+                Ok(Searched::ContinueAt(next)) => next,
+                // Records were deleted meanwhile.
+                Err(ReadError::OutOfRange { offset, log_start, .. }) if offset < log_start => log_start,
+                Err(e) => return Err(e),
+            };
+        }
+        Ok(None)
+    }
+
+    /// Finds the exact record in a batch in memory. If it is compressed, the plan has only looked at its header.
+    async fn search_batch(
+        self: Arc<Self>,
+        found: TimestampAndOffset,
+        timestamp: i64,
+        to: Offset,
+    ) -> Result<Searched, ReadError> {
+        let read = self.clone().read_pieces(found.offset, to, 1, true).await?;
+        let header = read.pieces.first().and_then(|batch| BatchHeader::parse(batch).ok());
+        let Some(header) = header.filter(|header| header.compression() != Ok(Compression::None)) else {
+            let TimestampAndOffset { timestamp, offset, leader_epoch } = found;
+            return Ok(Searched::Found(FoundOffset { timestamp, offset, leader_epoch }));
+        };
+        let exact =
+            self.disk.readers.run(move || Ok(first_at(&read.pieces, timestamp, found.offset))).await?;
+        Ok(exact.map_or(Searched::ContinueAt(header.next_offset()), Searched::Found))
+    }
+
+    /// Searches at the first place to which the indexes point. Blocks.
+    fn search_segments(
+        self: &Arc<Self>,
+        timestamp: i64,
+        offsets: Range<Offset>,
+    ) -> Result<Searched, ReadError> {
+        let found = self.on_disk().segments.find_time(timestamp, offsets.start);
+        match found.map_err(|e| disk::segment_error(self, &e))? {
+            Some((_, start)) if start < offsets.end => {
+                self.search_next_batches(timestamp, start..offsets.end)
+            }
+            _ => Ok(Searched::ContinueAt(offsets.end)),
+        }
+    }
+
+    /// Searches the first batches with these offsets. Blocks.
+    fn search_next_batches(
+        self: &Arc<Self>,
+        timestamp: i64,
+        offsets: Range<Offset>,
+    ) -> Result<Searched, ReadError> {
+        let wanted =
+            Selection { from: offsets.start, to: offsets.end, max_bytes: SEARCH_BYTES, min_one: true };
+        let read = disk::read(self, wanted, check_readable)?;
+        Ok(match first_at(&read.pieces, timestamp, offsets.start) {
+            Some(found) => Searched::Found(found),
+            None => Searched::ContinueAt(read.end().unwrap_or(offsets.end)),
+        })
+    }
+}
+
+/// The first record from the offset `from` on with this timestamp or a later one.
+pub(crate) fn first_at(pieces: &[Bytes], timestamp: i64, from: Offset) -> Option<FoundOffset> {
+    for piece in pieces {
+        let batches = Batches::new(piece, Crc::Skip).flatten();
+        for (header, range) in batches.filter(|(header, _)| header.timestamp_bound() >= timestamp) {
+            let mut times = record_times(&header, &piece[range]);
+            if let Some((offset, timestamp)) =
+                times.find(|(offset, time)| *offset >= from && *time >= timestamp)
+            {
+                return Some(FoundOffset { timestamp, offset, leader_epoch: header.leader_epoch });
+            }
+        }
+    }
+    None
+}
+
+/// The latest timestamp of the records from `from` on, if it is later than `latest`. Begins with the newest batch, so that
+/// usually no other batch has to be decompressed.
+pub(crate) fn latest_in(pieces: &[Bytes], from: Offset, mut latest: i64) -> i64 {
+    for piece in pieces.iter().rev() {
+        let batches: Vec<_> = Batches::new(piece, Crc::Skip).flatten().collect();
+        for (header, range) in batches.into_iter().rev() {
+            if header.timestamp_bound() > latest {
+                let times = record_times(&header, &piece[range]).filter(|(offset, _)| *offset >= from);
+                latest = times.map(|(_, time)| time).fold(latest, i64::max);
+            }
+        }
+    }
+    latest
+}
