@@ -7,23 +7,28 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 /// The most bytes in one write call.
 const WRITE_BYTES: usize = 256 << 10;
+/// The most buffers that the kernel takes in one call.
+const WRITE_PIECES: usize = 1024;
 
 /// Writes and flushes all buffers, and leaves `out` empty. A large message is written in parts, and yields to other tasks in between: the kernel
 /// copies the bytes on this thread, which serves other connections, too.
+///
+/// If it is cancelled, `out` has the bytes that are not written yet.
 pub async fn write_all(write: &mut (dyn AsyncWrite + Send + Unpin), out: &mut Vec<Bytes>) -> io::Result<()> {
-    if let [one] = &out[..]
+    if let [one] = &mut out[..]
         && one.len() <= WRITE_BYTES
     {
-        write.write_all(one).await?;
+        (&mut &mut *write).write_all_buf(one).await?;
         out.clear();
         return write.flush().await;
     }
-    let mut from = 0;
+    let mut from = out.iter().take_while(|piece| piece.is_empty()).count();
     let mut since_yield = 0;
     while from < out.len() {
         let mut room = WRITE_BYTES;
         let slices: Vec<io::IoSlice<'_>> = out[from..]
             .iter()
+            .take(WRITE_PIECES)
             .map_while(|piece| {
                 let part = piece.get(..piece.len().min(room))?;
                 room -= part.len();
@@ -36,7 +41,7 @@ pub async fn write_all(write: &mut (dyn AsyncWrite + Send + Unpin), out: &mut Ve
         }
         since_yield += written;
         while from < out.len() && written >= out[from].len() {
-            written -= out[from].len();
+            written -= std::mem::take(&mut out[from]).len();
             from += 1;
         }
         if from < out.len() {

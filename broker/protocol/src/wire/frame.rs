@@ -13,7 +13,8 @@ pub const READ_BUFFER_MIN: usize = 8 * 1024;
 /// in system calls than the copy costs.
 const SPARE_BYTES_MIN: usize = 1024;
 
-const SIZE_LEN: usize = 4;
+/// The bytes before each frame, which give its size.
+pub const SIZE_LEN: usize = 4;
 
 /// An invalid frame size. The connection cannot be used after it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -61,7 +62,7 @@ impl FrameSplitter {
     }
 
     /// The size of the frame at the front, if its four bytes are there.
-    fn size(&self, buffer: &BytesMut) -> Result<Option<usize>, FrameError> {
+    pub fn size(&self, buffer: &BytesMut) -> Result<Option<usize>, FrameError> {
         let Some(&prefix) = buffer.first_chunk::<SIZE_LEN>() else { return Ok(None) };
         let claimed = i32::from_be_bytes(prefix);
         let size = usize::try_from(claimed).map_err(|_| FrameError::Negative { size: claimed })?;

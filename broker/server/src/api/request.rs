@@ -26,8 +26,8 @@ pub struct RequestHead {
     pub client_id: Option<StrBytes>,
 }
 
-/// A request's reservation in the broker's budget (memory, number of requests), released when dropped. A
-/// handler must drop it before it waits for long.
+/// The memory for which a request is charged, released when dropped. Holding it while waiting for a disk or a replica blocks no
+/// other client (`net/budget`). A handler drops it if clients decide how long it waits.
 #[derive(Default)]
 pub struct RequestPermit(Option<Box<dyn Any + Send>>);
 

@@ -1,6 +1,8 @@
 //! A broker without disks and sockets, for tests of the handlers. Its metadata is real, its partitions are
 //! fake.
 
+pub mod samples;
+
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -23,7 +25,7 @@ use chronik_storage::metrics::StorageMetrics;
 use chronik_storage::partition::replica::ResyncRefused;
 use chronik_storage::partition::waiting::{Confirmation, Unconfirmed, Waiter};
 use chronik_storage::partition::{
-    DeleteRefused, FoundOffset, Listeners, Partition, ReadBytes, ReadError, Refused,
+    DeleteRefused, FoundOffset, Listeners, Partition, ReadBytes, ReadError, Refused, Rest,
 };
 use chronik_storage::wal::{ChosenMode, FlushMode};
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
@@ -281,10 +283,10 @@ impl Fixture {
         self.log(topic, 0).0.lock().unwrap().epoch = epoch;
     }
 
-    /// Lets clients produce to the only partition of this topic. It is a real one, see [`chronik_storage::testing`].
+    /// Lets clients produce to a partition of this topic. It is a real one, see [`chronik_storage::testing`].
     pub fn store_in(&self, topic: &str, partition: Arc<Partition>) {
         let topic_id = self.broker.metadata.image().topic(topic).unwrap().id;
-        self.logs.1.lock().unwrap().insert(TopicIdPartition { topic_id, partition: 0 }, partition);
+        self.logs.1.lock().unwrap().insert(TopicIdPartition { topic_id, ..partition.id }, partition);
     }
 
     pub fn log(&self, topic: &str, partition: i32) -> Arc<FakePartition> {
@@ -695,6 +697,7 @@ impl PartitionHandle for FakePartition {
                 let fits = read.len() + batch.bytes.len() <= max_bytes;
                 let required = min_one && read.is_empty();
                 if !(fits || required) {
+                    read.rest = Rest::TooLarge(batch.bytes.len());
                     break;
                 }
                 read.pieces.push(batch.bytes.clone());

@@ -1,68 +1,120 @@
 //! The memory for the records in Fetch responses, from their reading until they are sent.
 //!
-//! No request waits for this memory; otherwise consumers that do not read their responses would block all others.
-//! Instead, a response gets at most half of the free memory, so responses become smaller as it runs out.
+//! A response gets at most half of the free memory, so responses become smaller as it runs out. A request waits only if its first
+//! batch is larger than that.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use prometheus_client::metrics::counter::Counter;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
-/// A response may always have this many bytes, or one batch. Smaller ones are not counted.
+/// A response may always have this many bytes. Smaller ones are not counted, since the socket usually takes them at once.
 const ALWAYS_BYTES: usize = 64 << 10;
+/// A request waits this long for memory even if its own time is up. Otherwise its client would ask again at once.
+const WAIT_MIN: Duration = Duration::from_millis(500);
+/// One partition may be read at a time for this many bytes of the limit. Its result takes about a quarter of that, without records.
+const BYTES_PER_PARTITION: usize = 1 << 10;
+/// A request may always read this many partitions.
+const ALWAYS_PARTITIONS: usize = 64;
 
 pub struct FetchMemory {
     limit: usize,
-    used: Arc<AtomicUsize>,
+    /// A permit for each byte. Requests that wait get them in order, and before all others.
+    free: Arc<Semaphore>,
+    partitions: Semaphore,
+    waits: Counter,
 }
 
 /// A part of the memory, released when dropped.
 pub struct Reservation {
-    used: Arc<AtomicUsize>,
+    permit: Option<OwnedSemaphorePermit>,
     bytes: usize,
 }
 
 impl FetchMemory {
-    pub fn new(limit: usize) -> FetchMemory {
-        FetchMemory { limit, used: Arc::default() }
+    pub fn new(limit: usize, waits: Counter) -> FetchMemory {
+        let partitions = Semaphore::new(limit / BYTES_PER_PARTITION);
+        FetchMemory { limit, partitions, free: Arc::new(Semaphore::new(limit)), waits }
     }
 
     pub fn used(&self) -> usize {
-        self.used.load(Ordering::Relaxed)
+        self.limit - self.free.available_permits()
+    }
+
+    /// Whether nothing is free, which is the case while a request waits.
+    pub fn is_exhausted(&self) -> bool {
+        self.used() == self.limit || self.partitions.available_permits() == 0
+    }
+
+    /// Waits for the memory for the results of this many partitions. The caller keeps it only while it reads them.
+    pub async fn admit_partitions(&self, count: usize) -> Option<SemaphorePermit<'_>> {
+        if count <= ALWAYS_PARTITIONS {
+            return None;
+        }
+        let needed = count.min(self.limit / BYTES_PER_PARTITION);
+        if self.partitions.available_permits() < needed {
+            self.waits.inc();
+        }
+        self.partitions.acquire_many(permits(needed)).await.ok()
     }
 
     /// Reserves up to `wanted` bytes.
     pub fn reserve(&self, wanted: usize) -> Reservation {
-        let share = |used: usize| wanted.min((self.limit.saturating_sub(used) / 2).max(ALWAYS_BYTES));
-        let before = self.used.update(Ordering::Relaxed, Ordering::Relaxed, |used| used + share(used));
-        Reservation { used: self.used.clone(), bytes: share(before) }
+        let share = wanted.min(self.free.available_permits() / 2);
+        let permit = (share > ALWAYS_BYTES)
+            .then(|| self.free.clone().try_acquire_many_owned(permits(share)).ok())
+            .flatten();
+        Reservation { bytes: permit.as_ref().map_or(ALWAYS_BYTES, OwnedSemaphorePermit::num_permits), permit }
+    }
+
+    /// Waits for the memory of one batch, and adds up to `more` bytes. A batch above the limit waits for all of the memory. `None` if
+    /// the time is up. The caller must not hold a reservation.
+    pub async fn reserve_batch(
+        &self,
+        batch_bytes: usize,
+        more: usize,
+        deadline: Instant,
+    ) -> Option<Reservation> {
+        let needed = batch_bytes.min(self.limit);
+        if self.free.available_permits() < needed {
+            self.waits.inc();
+        }
+        let deadline = deadline.max(Instant::now() + WAIT_MIN);
+        let acquire = self.free.clone().acquire_many_owned(permits(needed));
+        let mut permit = tokio::time::timeout_at(deadline.into(), acquire).await.ok()?.ok()?;
+
+        let rest = self.reserve(more);
+        if let Some(more) = rest.permit {
+            permit.merge(more);
+        }
+        Some(Reservation { permit: Some(permit), bytes: batch_bytes + rest.bytes })
     }
 }
 
+/// No response is larger than a frame.
+fn permits(bytes: usize) -> u32 {
+    bytes.min(i32::MAX as usize) as u32
+}
+
 impl Reservation {
+    /// The bytes of records that the response may have.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// An empty buffer to append to a response with `bytes` of records. It keeps that memory reserved until the
     /// response has been sent.
-    pub fn into_trailer(mut self, bytes: usize) -> Option<Bytes> {
-        (bytes >= ALWAYS_BYTES).then(|| {
-            self.used.fetch_add(bytes, Ordering::Relaxed);
-            self.used.fetch_sub(std::mem::replace(&mut self.bytes, bytes), Ordering::Relaxed);
-            Bytes::from_owner(self)
-        })
+    pub fn into_trailer(self, bytes: usize) -> Option<Bytes> {
+        let mut permit = self.permit.filter(|_| bytes >= ALWAYS_BYTES)?;
+        let permit = permit.split(bytes.min(permit.num_permits()));
+        Some(Bytes::from_owner(Reservation { permit, bytes }))
     }
 }
 
 impl AsRef<[u8]> for Reservation {
     fn as_ref(&self) -> &[u8] {
         &[]
-    }
-}
-
-impl Drop for Reservation {
-    fn drop(&mut self) {
-        self.used.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }

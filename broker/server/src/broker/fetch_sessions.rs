@@ -14,11 +14,15 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::TopicName;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::metrics::Metrics;
 
 /// A session may be evicted in favour of another only after this time.
 const EVICTABLE_AFTER: Duration = Duration::from_secs(120);
+
+/// About the memory of one partition in a session.
+const PARTITION_BYTES: usize = 256;
 
 /// The epoch of a request that starts a session.
 const INITIAL: i32 = 0;
@@ -82,6 +86,8 @@ pub struct Session {
     next_place: u64,
     places: HashMap<PartitionKey, u64>,
     partitions: BTreeMap<u64, Cached>,
+    /// A permit for each of the most partitions that it has had.
+    room: OwnedSemaphorePermit,
 }
 
 impl Session {
@@ -151,9 +157,11 @@ pub struct SessionFields<'a> {
     pub by_id: bool,
 }
 
-/// All sessions, up to a maximum number.
+/// All sessions, up to a maximum number and size. Clients that get none send all their partitions with each request.
 pub struct FetchSessions {
     max: usize,
+    /// A permit for each partition that still fits.
+    room: Arc<Semaphore>,
     sessions: Mutex<HashMap<i32, Arc<Mutex<Session>>>>,
     count: Gauge,
     evictions: Counter,
@@ -164,9 +172,10 @@ fn next(epoch: i32) -> i32 {
 }
 
 impl FetchSessions {
-    pub fn new(max: usize, metrics: &Metrics) -> FetchSessions {
+    pub fn new(max: usize, memory_bytes: usize, metrics: &Metrics) -> FetchSessions {
         let (count, evictions) = (metrics.fetch_sessions.clone(), metrics.fetch_session_evictions.clone());
-        FetchSessions { max, sessions: Mutex::default(), count, evictions }
+        let room = Arc::new(Semaphore::new(memory_bytes / PARTITION_BYTES));
+        FetchSessions { max, room, sessions: Mutex::default(), count, evictions }
     }
 
     /// Finds the session of a request, and applies the changes. `wanted` has the request's partitions,
@@ -208,12 +217,25 @@ impl FetchSessions {
             self.remove(fields.session_id);
             return Context::Sessionless(Vec::new());
         }
+        if let added @ 1.. = state.partitions.len().saturating_sub(state.room.num_permits()) {
+            let Some(room) = self.room_for(added) else {
+                drop(state);
+                self.remove(fields.session_id);
+                self.evictions.inc();
+                return Context::Rejected(ResponseError::FetchSessionIdNotFound);
+            };
+            state.room.merge(room);
+        }
         state.used = now;
         state.epoch = next(state.epoch);
         let epoch = state.epoch;
         let wanted = state.partitions.values().map(|c| c.wanted.clone()).collect();
         drop(state);
         Context::Incremental { session, epoch, wanted }
+    }
+
+    fn room_for(&self, partitions: usize) -> Option<OwnedSemaphorePermit> {
+        self.room.clone().try_acquire_many_owned(partitions.try_into().ok()?).ok()
     }
 
     fn find(&self, fields: SessionFields<'_>) -> Option<Arc<Mutex<Session>>> {
@@ -231,9 +253,11 @@ impl FetchSessions {
         now: Instant,
     ) -> i32 {
         let mut sessions = lock(&self.sessions);
-        if sessions.len() >= self.max && !self.evict_one(&mut sessions, partitions.len(), now) {
+        let is_full = sessions.len() >= self.max || self.room.available_permits() < partitions.len();
+        if is_full && !self.evict_one(&mut sessions, partitions.len(), now) {
             return 0;
         }
+        let Some(room) = self.room_for(partitions.len()) else { return 0 };
         let id = loop {
             let id = i32::from_ne_bytes(first_four(Uuid::new_v4())) & i32::MAX;
             if id != 0 && !sessions.contains_key(&id) {
@@ -250,6 +274,7 @@ impl FetchSessions {
             next_place: 0,
             places: HashMap::new(),
             partitions: BTreeMap::new(),
+            room,
         };
         for (wanted, status) in partitions {
             let high_watermark = if status.is_urgent { -1 } else { status.high_watermark };
@@ -273,6 +298,7 @@ impl FetchSessions {
         let smallest = || facts.iter().filter(|f| past(f.1)).min_by_key(|f| f.2).filter(|f| f.2 < size);
         let Some(evicted) = unused.or_else(smallest) else { return false };
         sessions.remove(&evicted.3);
+        self.count.dec();
         self.evictions.inc();
         true
     }
@@ -335,7 +361,7 @@ mod tests {
     }
 
     fn sessions(max: usize) -> FetchSessions {
-        FetchSessions::new(max, &Metrics::new([]))
+        FetchSessions::new(max, 1000 * PARTITION_BYTES, &Metrics::new([]))
     }
 
     fn fields(session_id: i32, epoch: i32) -> SessionFields<'static> {
@@ -469,5 +495,17 @@ mod tests {
         let id = make(&all, 1, now);
         assert!(matches!(all.begin(fields(id, -1), vec![], &[], now), Context::Sessionless(_)));
         assert!(all.is_empty());
+    }
+
+    #[test]
+    fn sessions_are_limited_by_their_partitions() {
+        let (sessions, now) = (sessions(10), Instant::now());
+        let first = make(&sessions, 600, now);
+        assert_eq!(make(&sessions, 600, now), 0);
+
+        let grown = sessions.begin(fields(first, 1), (600..1001).map(want).collect(), &[], now);
+        assert!(matches!(grown, Context::Rejected(ResponseError::FetchSessionIdNotFound)));
+        assert_ne!(make(&sessions, 1000, now), 0);
+        assert_ne!(make(&sessions, 1000, now + 2 * EVICTABLE_AFTER), 0, "in place of an unused one");
     }
 }

@@ -100,7 +100,8 @@ impl Broker {
         logs: Arc<dyn Logs>,
         metrics: Arc<Metrics>,
     ) -> Broker {
-        let fetch_sessions = FetchSessions::new(config.fetch_sessions_max, &metrics);
+        let fetch_sessions =
+            FetchSessions::new(config.fetch_sessions_max, config.fetch_memory_bytes / 2, &metrics);
         let groups = group::start(config.broker_id, metadata.clone(), logs.clone(), &metrics.groups);
         let txn = Transactions::start(
             config.broker_id,
@@ -117,7 +118,7 @@ impl Broker {
         let throttler = Throttler::new(&config, metadata.clone());
         Broker {
             balance: Balance::new(&config, metadata.clone(), logs.clone(), metrics.balance.clone()),
-            fetch_memory: FetchMemory::new(config.fetch_memory_bytes),
+            fetch_memory: FetchMemory::new(config.fetch_memory_bytes, metrics.network.memory_waits("fetch")),
             config,
             identity,
             metadata,

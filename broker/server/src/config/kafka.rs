@@ -323,7 +323,7 @@ const TABLE: &[(&str, Meaning)] = &[
         replica.socket.receive.buffer.bytes replica.socket.timeout.ms replication.quota.window.num
         replication.quota.window.size.seconds request.timeout.ms reserved.broker.max.id
         security.inter.broker.protocol security.providers server.max.startup.time.ms
-        socket.connection.setup.timeout.max.ms socket.connection.setup.timeout.ms socket.listen.backlog.size
+        socket.connection.setup.timeout.max.ms socket.connection.setup.timeout.ms
         socket.receive.buffer.bytes socket.send.buffer.bytes
         transaction.partition.verification.enable transaction.state.log.load.buffer.size
         transaction.state.log.min.isr unclean.leader.election.interval.ms unstable.api.versions.enable

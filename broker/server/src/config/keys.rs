@@ -392,6 +392,12 @@ static OWN: &[Key] = &[
         "The largest request accepted, in bytes. A connection that sends a larger one is closed.",
     ),
     key(
+        "socket.listen.backlog.size",
+        "1024",
+        int(1, INT_MAX, |c, n| c.listen_backlog = n as u32),
+        "The number of new connections that may wait at each listener until the broker accepts them. The kernel lowers it to net.core.somaxconn.",
+    ),
+    key(
         "connections.max.idle.ms",
         "600000",
         int(-1, i64::MAX, |c, n| c.connection_idle_ms = u64::try_from(n).ok()),
@@ -533,13 +539,13 @@ static OWN: &[Key] = &[
         "chronik.request.memory.bytes",
         "268435456",
         int(MIB, 1024 * GIB, |c, n| c.request_memory_bytes = n as usize),
-        "The memory that all requests in progress may use together, in bytes. When it is used up, the broker stops reading from its connections until some is free again.",
+        "The memory that all requests in progress may use together, in bytes. Above half of it, each connection is served one request at a time. When it is used up, large requests wait, and only one at a time may exceed it.",
     ),
     key(
         "chronik.fetch.memory.bytes",
         "134217728",
         int(MIB, 1024 * GIB, |c, n| c.fetch_memory_bytes = n as usize),
-        "The memory for the records in all Fetch responses that have not been sent yet, in bytes. A response gets at most half of what is free, but always 64 KiB or one batch.",
+        "The memory for the records in all Fetch responses that have not been sent yet, in bytes. A response gets at most half of what is free, but always 64 KiB. A larger batch waits for its memory.",
     ),
     key(
         "chronik.check.compressed.records",

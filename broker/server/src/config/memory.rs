@@ -13,12 +13,12 @@ const TAIL_CACHE: &str = "chronik.tail.cache.bytes";
 const CLEANER: &str = "log.cleaner.dedupe.buffer.size";
 const TIER: &str = "chronik.tier.memory.bytes";
 /// Each buffer's setting, and two divisors of the memory limit: the first gives its size up to its default, the second above that, if
-/// it may grow. At 1 GiB, the first four have their defaults. Most of a large limit is left to the page cache.
+/// it may grow. Together they take less than the limit, which a test checks. Most of a large limit is left to the page cache.
 const SHARES: [(&str, u64, Option<u64>); 6] = [
-    (REQUESTS, 4, Some(16)),
-    ("chronik.fetch.memory.bytes", 8, Some(32)),
+    (REQUESTS, 8, Some(16)),
+    ("chronik.fetch.memory.bytes", 16, Some(32)),
     (TAIL_CACHE, 8, Some(12)),
-    (CLEANER, 8, None),
+    (CLEANER, 16, None),
     (TIER, 8, None),
     ("chronik.producer.memory.bytes", 4, None),
 ];
@@ -38,15 +38,26 @@ const WAL_FILES_MAX: u64 = 128;
 pub(super) fn limit(root: &Path) -> Option<u64> {
     let mount = root.join("sys/fs/cgroup");
     let groups = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
-    let own = Path::new(groups.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default());
-    let version_2 = own.ancestors().map(|group| mount.join(group).join("memory.max"));
-    let files = version_2.chain([mount.join("memory/memory.limit_in_bytes")]);
+    let version_2 = own_group(&groups, "").ancestors().map(|group| mount.join(group).join("memory.max"));
+    let version_1 = own_group(&groups, "memory")
+        .ancestors()
+        .map(|group| mount.join("memory").join(group).join("memory.limit_in_bytes"));
+    let files = version_2.chain(version_1);
     let limit = files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).min()?;
     let info = fs::read_to_string(root.join("proc/meminfo")).unwrap_or_default();
     let total_kib: Option<u64> =
         info.strip_prefix("MemTotal:").and_then(|rest| rest.split_whitespace().next()?.parse().ok());
     // Without a limit, cgroup v1 reports a huge number.
     (limit >> 10 < total_kib.unwrap_or(1 << 50)).then_some(limit)
+}
+
+/// The group of a controller in the text of `/proc/self/cgroup`, relative to the root. In version 2, the controller has no name.
+fn own_group<'a>(groups: &'a str, controller: &str) -> &'a Path {
+    let group = groups.lines().find_map(|line| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
+        controllers.split(',').any(|name| name == controller).then_some(group)
+    });
+    Path::new(group.unwrap_or_default())
 }
 
 /// The size of the file system in which a directory is, or will be created.
@@ -61,10 +72,9 @@ pub(super) fn fit(config: &mut Config, values: &mut Values, limit: u64) {
     for (name, divisor, large) in SHARES.into_iter().filter(|(name, ..)| has_tier || *name != TIER) {
         let Some(key) = find(name).filter(|_| !values.set.contains_key(name)) else { continue };
         let Ok(default) = key.default.parse::<u64>() else { continue };
-        let least = if name == REQUESTS { config.request_bytes_max as u64 } else { 0 };
         let large = large.map_or(0, |divisor| limit / divisor);
         let most = default.max(large.min(BUFFER_BYTES_MAX) & !(BUFFER_BYTES_MIN - 1));
-        let share = (limit / divisor).max(least).max(BUFFER_BYTES_MIN).min(most);
+        let share = (limit / divisor).max(BUFFER_BYTES_MIN).min(most);
         if share != default && key.apply(config, &share.to_string()).is_ok() {
             values.set.insert(name.to_string(), (share.to_string(), Source::MemoryLimit));
         }
@@ -102,7 +112,13 @@ mod tests {
         assert_eq!(write("sys/fs/cgroup/memory.max", "3000\n"), Some(3000));
         assert_eq!(write("sys/fs/cgroup/slice/memory.max", "2000\n"), Some(2000));
         assert_eq!(write("sys/fs/cgroup/memory/memory.limit_in_bytes", "1000\n"), Some(1000));
-        assert_eq!(write("proc/meminfo", "MemTotal:   1 kB\n"), Some(1000));
+        assert_eq!(write("sys/fs/cgroup/memory/system/memory.limit_in_bytes", "900\n"), Some(1000));
+        assert_eq!(
+            write("proc/self/cgroup", "5:cpu:/\n4:blkio,memory:/system/unit\n"),
+            Some(900),
+            "a service"
+        );
+        assert_eq!(write("proc/meminfo", "MemTotal:   1 kB\n"), Some(900));
         assert_eq!(write("proc/meminfo", "MemTotal:   0 kB\n"), None, "more than the machine has");
     }
 
@@ -124,9 +140,17 @@ mod tests {
         };
         assert_eq!(buffers(256 << 10, &[]), [2048, 2048, 2048, 128, 2048]);
         assert_eq!(buffers(8192, &[]), [512, 256, 682, 128, 2048]);
-        assert_eq!(buffers(1024, &[]), [256, 128, 128, 128, 256]);
-        assert_eq!(buffers(512, &[]), [128, 64, 64, 64, 128]);
-        assert_eq!(buffers(256, &["chronik.tail.cache.bytes=134217728"]), [100, 32, 128, 32, 64]);
+        assert_eq!(buffers(1024, &[]), [128, 64, 128, 64, 256]);
+        assert_eq!(buffers(512, &[]), [64, 32, 64, 32, 128]);
+        assert_eq!(buffers(256, &["chronik.tail.cache.bytes=134217728"]), [32, 16, 128, 16, 64]);
+    }
+
+    #[test]
+    fn all_buffers_fit_into_512_mib_beside_an_idle_broker() {
+        let shares_mib = SHARES.map(|(_, divisor, _)| 512 / divisor);
+        let [requests, fetch, ..] = shares_mib;
+        let [decompression, replication, sessions, idle] = [requests / 2, requests / 2, fetch / 2, 33];
+        assert!(shares_mib.iter().sum::<u64>() + decompression + replication + sessions + idle < 512);
     }
 
     #[test]

@@ -83,6 +83,7 @@ pub struct Config {
     /// `None`: every client may do everything.
     pub authorizer: Option<Policy>,
     pub request_bytes_max: usize,
+    pub listen_backlog: u32,
     /// `None`: connections may stay open without a request.
     pub connection_idle_ms: Option<u64>,
     pub fetch_bytes_max: usize,
@@ -516,11 +517,6 @@ impl Config {
         match listeners::peers(&self.raw, &self.listeners, process.host_name.as_deref()) {
             Ok((listener, seeds)) => (self.peer_listener, self.seeds) = (listener, seeds),
             Err(invalid) => reject(invalid.key, invalid.why),
-        }
-        if self.request_memory_bytes < self.request_bytes_max {
-            let why =
-                format!("must be at least socket.request.max.bytes, which is {}", self.request_bytes_max);
-            reject("chronik.request.memory.bytes", why);
         }
         if self.wal_size_bytes < 4 * self.wal_file_bytes {
             let why = format!("must be at least four WAL files of {} bytes", self.wal_file_bytes);

@@ -262,7 +262,6 @@ fn two_names_of_one_key_must_agree() {
 #[test]
 fn keys_that_contradict_each_other_are_rejected() {
     for (pairs, word) in [
-        (&[("chronik.request.memory.bytes", "2000000")][..], "socket.request.max.bytes"),
         (&[("chronik.wal.size.bytes", "67108864")][..], "four WAL files"),
         (&[("chronik.metadata.dir", "/d"), ("chronik.data.dir", "/d")][..], "a directory of its own"),
         (&[("chronik.wal.profile", "turbo")][..], "one of the WAL profiles: high, low, medium, ultra"),

@@ -136,6 +136,14 @@ pub struct NetworkMetrics {
     pub fetch_memory_bytes: Gauge,
     /// How often reading from a connection was paused because of the limits for requests in progress.
     pub read_pauses: Counter,
+    memory_waits: Family<[(&'static str, &'static str); 1], Counter>,
+}
+
+impl NetworkMetrics {
+    /// Counts how often work waits for the memory of one budget.
+    pub fn memory_waits(&self, budget: &'static str) -> Counter {
+        self.memory_waits.get_or_create(&[("budget", budget)]).clone()
+    }
 }
 
 impl Metrics {
@@ -266,6 +274,7 @@ impl Metrics {
             "When the certificate of a listener expires",
             net.tls_expiry.clone(),
         );
+        registry.register("memory_waits", "Requests that had to wait for memory", net.memory_waits.clone());
         for (name, help, gauge) in [
             ("connections", "Open connections", &net.connections),
             (

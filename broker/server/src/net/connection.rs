@@ -2,224 +2,45 @@
 //! writer that sends the responses in the same order. Both are parts of one task: waking another one for each
 //! response would cost as much as building it.
 //!
-//! Memory is bounded everywhere: the buffer grows only as bytes arrive, a request holds its share of the broker's
-//! budget while it is processed, and the queue of responses is limited. At a limit, and while the client is over a
-//! quota, the broker stops reading from the connection.
+//! Small requests arrive in the connection's own buffer of a few kilobytes. A larger one gets a buffer of its own, which is charged
+//! to the broker's [`Budget`]. At a limit, and while the client is over a quota, the broker stops reading from the connection.
 
-use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, Bytes, BytesMut};
-use chronik_protocol::wire::frame::FrameSplitter;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use chronik_protocol::wire::frame::{FrameError, FrameSplitter, READ_BUFFER_MIN, SIZE_LEN};
 use chronik_protocol::wire::guard;
-use chronik_storage::partition::disk::admission::Admission;
 use kafka_protocol::messages::ApiKey;
 use kafka_protocol::protocol::StrBytes;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
 
+use super::activity::{Activity, CloseReason};
 use super::authentication::{self, Session};
+use super::budget::{Budget, Charge};
+use super::responses::{self, Pending, Responses, WriteError, WriteHalf, WriterGone};
 use crate::api::quota::Account;
-use crate::api::{self, Close, Frame, Reply, Request, RequestHead, RequestPermit};
+use crate::api::{self, Close, Reply, Request, RequestHead, RequestPermit};
 use crate::broker::{Broker, ConnectionInfo};
 use crate::logging::LineLimit;
-use crate::vectored;
 
 /// How long a connection that is being closed may take to receive its remaining responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How soon a muted connection notices that its quotas have changed.
 const MUTE_CHECK: Duration = Duration::from_millis(500);
-/// An incomplete frame is charged to the budget in steps of this many bytes; a smaller rest is not charged.
-const CHARGE_STEP: usize = 256 << 10;
-/// The most buffers in one batch of writes.
-const BUFFERS_MAX: usize = 256;
+/// The buffer of a large request begins with at most this size, which is enough for the defaults of all clients. Beyond that, it
+/// grows by [`GROWTH_FACTOR`] whenever it is full.
+const FIRST_BUFFER_BYTES: usize = 2 << 20;
+const GROWTH_FACTOR: usize = 4;
+/// What a request takes beside its decoded form: its task, and its places in queues.
+const REQUEST_OVERHEAD_BYTES: usize = 2 << 10;
 
 type ReadHalf<'a> = &'a mut (dyn AsyncRead + Send + Sync + Unpin);
-type WriteHalf<'a> = &'a mut (dyn AsyncWrite + Send + Unpin);
-
-/// Limits the number and the bytes of all requests that are being processed.
-pub struct Budget {
-    pub requests: Arc<Admission>,
-    /// Permits one request at a time to exceed the budget. A connection that already holds part of an
-    /// exhausted budget must acquire it to get more. This prevents a deadlock between connections that each
-    /// hold a part.
-    overcommit: Arc<tokio::sync::Semaphore>,
-}
-
-impl Budget {
-    pub fn new(requests_max: usize, bytes_max: usize) -> Budget {
-        Budget {
-            requests: Arc::new(Admission::new(requests_max as u64, bytes_max as u64)),
-            overcommit: Arc::new(tokio::sync::Semaphore::new(1)),
-        }
-    }
-}
-
-/// A reservation in the budget, released when dropped.
-struct Reservation {
-    budget: Arc<Admission>,
-    requests: u64,
-    bytes: u64,
-    /// Held if this reservation exceeds the budget.
-    overcommit: Option<tokio::sync::OwnedSemaphorePermit>,
-}
-
-impl Drop for Reservation {
-    fn drop(&mut self) {
-        self.budget.release(self.requests, self.bytes);
-    }
-}
-
-/// Why a connection has to be closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub enum CloseReason {
-    /// The connection stays open.
-    None = 0,
-    Idle = 1,
-    /// The rest of a request did not arrive in time.
-    Stalled = 2,
-    /// The broker is shutting down: requests that are being processed still get their responses.
-    Stopping = 3,
-    /// Writing to the peer failed.
-    PeerGone = 4,
-}
-
-/// State that the listener's sweep checks, and its request to close the connection.
-pub struct Activity {
-    /// When the last byte arrived, in milliseconds since the listener started.
-    last_ms: AtomicU64,
-    partial: AtomicBool,
-    close_reason: AtomicU8,
-    close_requested: Notify,
-    started: Instant,
-}
-
-impl Activity {
-    pub fn new(started: Instant) -> Activity {
-        Activity {
-            last_ms: AtomicU64::new(started.elapsed().as_millis() as u64),
-            partial: AtomicBool::new(false),
-            close_reason: AtomicU8::new(CloseReason::None as u8),
-            close_requested: Notify::new(),
-            started,
-        }
-    }
-
-    fn touch(&self, now: Instant) {
-        self.last_ms.store((now - self.started).as_millis() as u64, Ordering::Relaxed);
-    }
-
-    /// The time since the last byte arrived, and whether a frame is incomplete.
-    pub fn idle_time(&self) -> (Duration, bool) {
-        let now_ms = self.started.elapsed().as_millis() as u64;
-        let idle_ms = now_ms.saturating_sub(self.last_ms.load(Ordering::Relaxed));
-        (Duration::from_millis(idle_ms), self.partial.load(Ordering::Relaxed))
-    }
-
-    pub fn request_close(&self, reason: CloseReason) {
-        self.close_reason.store(reason as u8, Ordering::Relaxed);
-        self.close_requested.notify_one();
-    }
-
-    fn close_reason(&self) -> CloseReason {
-        match self.close_reason.load(Ordering::Relaxed) {
-            1 => CloseReason::Idle,
-            2 => CloseReason::Stalled,
-            3 => CloseReason::Stopping,
-            4 => CloseReason::PeerGone,
-            _ => CloseReason::None,
-        }
-    }
-}
-
-/// A response that is to be sent.
-enum Pending {
-    Ready(Frame),
-    Later(Pin<Box<dyn Future<Output = Result<Frame, Close>> + Send>>),
-}
-
-/// The responses that are to be sent, in the order of their requests. Reader and writer are polled together, the reader
-/// first. So neither has to wake the other, unless the reader waits for space in the queue.
-struct Responses {
-    queue: Mutex<Queue>,
-    max: usize,
-}
-
-#[derive(Default)]
-struct Queue {
-    pending: VecDeque<Pending>,
-    /// No responses are added any more.
-    closed: bool,
-}
-
-impl Responses {
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn close(&self) {
-        self.queue().closed = true;
-    }
-
-    /// Drops the responses when they can no longer be sent. They must not hold memory, for which the reader may be waiting.
-    fn discard(&self) {
-        let discarded = std::mem::replace(&mut *self.queue(), Queue { closed: true, ..Queue::default() });
-        drop(discarded);
-    }
-
-    /// Adds a response, and waits while the queue is full.
-    async fn push(&self, response: Pending) -> Result<(), Shutdown> {
-        let mut response = Some(response);
-        let push = |_: &mut Context<'_>| {
-            let mut queue = self.queue();
-            if queue.closed {
-                return Poll::Ready(Err(Shutdown::Abort));
-            }
-            if queue.pending.len() >= self.max {
-                return Poll::Pending; // `poll_take` wakes the task.
-            }
-            queue.pending.extend(response.take());
-            Poll::Ready(Ok(()))
-        };
-        poll_fn(push).await
-    }
-
-    /// Moves the responses that are ready into `out`, up to the first that is not, and waits until there are any. `out`
-    /// stays empty if there will be none.
-    fn poll_take(&self, context: &mut Context<'_>, out: &mut Vec<Bytes>) -> Poll<Result<(), Close>> {
-        let mut queue = self.queue();
-        let was_full = queue.pending.len() >= self.max;
-        while out.len() < BUFFERS_MAX
-            && let Some(next) = queue.pending.front_mut()
-        {
-            let frame = match next {
-                Pending::Ready(frame) => std::mem::take(frame),
-                Pending::Later(response) => match response.as_mut().poll(context) {
-                    // Responses cannot be skipped: the client would match the next one to the wrong request.
-                    Poll::Ready(done) => done?,
-                    Poll::Pending => break,
-                },
-            };
-            out.extend(frame.pieces);
-            queue.pending.pop_front();
-        }
-        if out.is_empty() && !(queue.closed && queue.pending.is_empty()) {
-            return Poll::Pending;
-        }
-        if was_full {
-            context.waker().wake_by_ref();
-        }
-        Poll::Ready(Ok(()))
-    }
-}
 
 /// What becomes of the writer after the reader has ended.
 enum Shutdown {
@@ -264,7 +85,7 @@ async fn serve_requests(
     budget: Arc<Budget>,
     activity: Arc<Activity>,
 ) {
-    let responses = Responses { queue: Mutex::default(), max: broker.config.responses_per_connection.max(1) };
+    let responses = Responses::new(broker.config.responses_per_connection);
     let reader = Reader {
         read,
         conn: &conn,
@@ -272,19 +93,25 @@ async fn serve_requests(
         budget: &budget,
         activity: &activity,
         responses: &responses,
-        held: None,
-        overcommit: None,
+        closing: Box::pin(activity.close_requested.notified()),
+        received: Instant::now(),
         client_id: ClientId::default(),
         session: Session::new(&broker, &conn),
     };
     let has_sasl = reader.session.is_some();
     let mut reader = pin!(reader.run());
-    let mut writer = pin!(write_responses(write, &responses, &broker, &conn));
+    let mut writer = pin!(async {
+        if let Err(WriteError::Closed(Close(why))) =
+            responses::write_all(write, &responses, &broker, &budget).await
+        {
+            log_closed(&broker, &conn, &why);
+        }
+    });
     let shutdown = tokio::select! {
         biased;
         shutdown = &mut reader => shutdown,
         // Writing has failed. Requests that have arrived are still processed: those with acks=0 expect no response.
-        _ = &mut writer => {
+        () = &mut writer => {
             responses.discard();
             activity.request_close(CloseReason::PeerGone);
             reader.await;
@@ -305,9 +132,10 @@ struct Reader<'a> {
     budget: &'a Budget,
     activity: &'a Activity,
     responses: &'a Responses,
-    /// The reservation for the bytes in the buffer.
-    held: Option<Reservation>,
-    overcommit: Option<tokio::sync::OwnedSemaphorePermit>,
+    /// Resolves when the connection has to be closed.
+    closing: Pin<Box<Notified<'a>>>,
+    /// When the last bytes have arrived, or the last pause has ended.
+    received: Instant,
     client_id: ClientId,
     /// `None` on a listener without SASL.
     session: Option<Session<'a>>,
@@ -328,68 +156,131 @@ impl ClientId {
 
 impl Reader<'_> {
     async fn run(mut self) -> Shutdown {
-        let mut close_requested = pin!(self.activity.close_requested.notified());
         let mut buffer = BytesMut::new();
-        let mut received = Instant::now();
         loop {
-            loop {
-                // A muted connection pauses here. With an empty buffer it keeps reading, to notice if the client
-                // disconnects. If it holds budget, it completes its frame first, because others may be waiting for that
-                // budget.
-                while !buffer.is_empty()
-                    && let Some(left) = self.broker.throttler.pause_left(self.conn)
-                    && !self.holds_budget()
-                {
-                    if tokio::time::timeout(left.min(MUTE_CHECK), &mut close_requested).await.is_ok() {
-                        return self.close_requested();
-                    }
-                    received = Instant::now();
-                }
-                let frame = match self.splitter().next_frame(&mut buffer) {
-                    Ok(Some(frame)) => frame,
-                    Ok(None) => break,
-                    Err(_) if buffer.starts_with(&[chronik_tls::HANDSHAKE_BYTE, 3]) => {
-                        return self.protocol_error("the client uses TLS, but this listener does not");
-                    }
-                    Err(_) if HTTP_METHODS.iter().any(|method| buffer.starts_with(method)) => {
-                        log_http_request(self.broker, self.conn);
-                        return Shutdown::Drain;
-                    }
-                    Err(_) if self.sasl_limit().is_some() => {
-                        return self.protocol_error("a frame is larger than sasl.server.max.receive.size");
-                    }
-                    Err(e) => return self.protocol_error(&e.to_string()),
-                };
-                if let Err(why) = self.request(frame, received).await {
-                    return why;
-                }
+            if let Err(shutdown) = self.next_request(&mut buffer).await {
+                return shutdown;
             }
-            self.activity.partial.store(!buffer.is_empty(), Ordering::Relaxed);
-            if let Err(e) = self.splitter().reserve(&mut buffer) {
-                return self.protocol_error(&e.to_string());
+        }
+    }
+
+    /// Receives and processes one request.
+    async fn next_request(&mut self, buffer: &mut BytesMut) -> Result<(), Shutdown> {
+        let (frame, charge) = loop {
+            // With an empty buffer, a paused connection keeps reading, to notice if the client disconnects.
+            if !buffer.is_empty() {
+                self.pause_if_needed().await?;
             }
-            if self.sasl_limit().is_none() {
-                self.charge(buffer.len()).await;
+
+            let splitter = self.splitter();
+            if let Some(frame) = splitter.next_frame(buffer).map_err(|e| self.frame_error(buffer, e))? {
+                break (frame, None);
             }
-            let arrived = tokio::select! {
-                biased;
-                arrived = self.read.read_buf(&mut buffer) => arrived,
-                () = &mut close_requested => return self.close_requested(),
-            };
-            match arrived {
-                Ok(0) => return Shutdown::Abort,
-                Ok(n) => {
-                    self.broker.metrics.network.bytes_received.inc_by(n as u64);
-                    received = Instant::now();
-                    self.activity.touch(received);
+            if let Some(size) = self.large_frame_size(buffer) {
+                // Boxed, so that the future of every other request stays small.
+                let (frame, charge) = Box::pin(self.receive_large(buffer, size)).await?;
+                break (frame, Some(charge));
+            }
+
+            splitter.reserve(buffer).map_err(|e| self.frame_error(buffer, e))?;
+            if !buffer.is_empty() {
+                self.activity.expect_rest();
+            }
+            self.receive(buffer).await?;
+        };
+        self.request(frame, charge).await
+    }
+
+    /// Waits while the client is over a quota, and for its earlier responses if memory is short.
+    async fn pause_if_needed(&mut self) -> Result<(), Shutdown> {
+        while let Some(left) = self.broker.throttler.pause_left(self.conn) {
+            self.unless_closed(Box::pin(tokio::time::sleep(left.min(MUTE_CHECK)))).await?;
+            self.received = Instant::now();
+        }
+        if !self.budget.allows_pipelining() && !self.responses.is_empty() {
+            self.budget.count_wait();
+            self.unless_closed(self.responses.until_empty()).await?;
+            self.received = Instant::now();
+        }
+        Ok(())
+    }
+
+    async fn unless_closed(&mut self, wait: impl Future<Output = ()>) -> Result<(), Shutdown> {
+        tokio::select! {
+            biased;
+            () = wait => Ok(()),
+            () = &mut self.closing => Err(self.close_requested()),
+        }
+    }
+
+    /// The size of the incomplete frame in `buffer`, if it is to get a buffer of its own now. An announced size alone allocates
+    /// nothing, and a client that has yet to authenticate takes nothing from the budget.
+    fn large_frame_size(&self, buffer: &BytesMut) -> Option<usize> {
+        if buffer.len() < READ_BUFFER_MIN / 2 || self.sasl_limit().is_some() {
+            return None;
+        }
+        self.splitter().size(buffer).ok()?.filter(|size| *size > READ_BUFFER_MIN)
+    }
+
+    /// Receives the rest of a frame of `size` bytes, whose start it takes from `buffer`.
+    async fn receive_large(
+        &mut self,
+        buffer: &mut BytesMut,
+        size: usize,
+    ) -> Result<(Bytes, Charge), Shutdown> {
+        let mut frame = buffer[SIZE_LEN..].to_vec();
+        buffer.clear();
+
+        let (mut charge, mut capacity) = (self.budget.empty_charge(), 0);
+        while frame.len() < size {
+            if frame.len() >= capacity {
+                let next = next_capacity(frame.len(), size);
+                self.budget.grow(&mut charge, next - capacity).await;
+                frame.reserve_exact(next - frame.len());
+                capacity = next;
+            }
+            let room = capacity - frame.len();
+            self.activity.expect_rest();
+            self.receive(&mut (&mut frame).limit(room)).await?;
+        }
+        Ok((frame.into(), charge))
+    }
+
+    /// Waits for more bytes.
+    async fn receive(&mut self, buffer: &mut impl BufMut) -> Result<(), Shutdown> {
+        let arrived = tokio::select! {
+            biased;
+            arrived = self.read.read_buf(buffer) => arrived,
+            () = &mut self.closing => return Err(self.close_requested()),
+        };
+        match arrived {
+            Ok(0) => Err(Shutdown::Abort),
+            Ok(bytes) => {
+                self.broker.metrics.network.bytes_received.inc_by(bytes as u64);
+                self.received = Instant::now();
+                self.activity.arrived(self.received);
+                Ok(())
+            }
+            Err(e) => {
+                if e.kind() != io::ErrorKind::ConnectionReset {
+                    tracing::debug!(peer = %self.conn.peer, "read: {e}");
                 }
-                Err(e) => {
-                    if e.kind() != io::ErrorKind::ConnectionReset {
-                        tracing::debug!(peer = %self.conn.peer, "read: {e}");
-                    }
-                    return Shutdown::Abort;
-                }
+                Err(Shutdown::Abort)
             }
+        }
+    }
+
+    /// Closes the connection because `buffer` does not begin with a valid size.
+    fn frame_error(&self, buffer: &[u8], error: FrameError) -> Shutdown {
+        if buffer.starts_with(&[chronik_tls::HANDSHAKE_BYTE, 3]) {
+            self.protocol_error("the client uses TLS, but this listener does not")
+        } else if HTTP_METHODS.iter().any(|method| buffer.starts_with(method)) {
+            log_http_request(self.broker, self.conn);
+            Shutdown::Drain
+        } else if self.sasl_limit().is_some() {
+            self.protocol_error("a frame is larger than sasl.server.max.receive.size")
+        } else {
+            self.protocol_error(&error.to_string())
         }
     }
 
@@ -402,83 +293,17 @@ impl Reader<'_> {
         FrameSplitter::new(self.sasl_limit().unwrap_or(self.broker.config.request_bytes_max))
     }
 
-    fn holds_budget(&self) -> bool {
-        self.overcommit.is_some() || self.held.as_ref().is_some_and(|held| held.bytes > 0)
-    }
-
-    /// Reserves budget for the bytes of an incomplete frame.
-    async fn charge(&mut self, arrived: usize) {
-        let steps = (arrived / CHARGE_STEP) as u64 * CHARGE_STEP as u64;
-        let held = self.held.as_ref().map_or(0, |share| share.bytes);
-        if steps < held {
-            drop(self.split_held(held - steps));
-        }
-        if steps <= held || self.overcommit.is_some() {
-            return;
-        }
-        let budget = &self.budget.requests;
-        if budget.try_admit(0, steps - held) {
-            match &mut self.held {
-                Some(share) => share.bytes = steps,
-                None => {
-                    let budget = budget.clone();
-                    self.held = Some(Reservation { budget, requests: 0, bytes: steps, overcommit: None });
-                }
-            }
-            return;
-        }
-        self.broker.metrics.network.read_pauses.inc();
-        self.overcommit = self.budget.overcommit.clone().acquire_owned().await.ok();
-    }
-
-    /// Splits up to `at_most` bytes off the buffer's reservation.
-    fn split_held(&mut self, at_most: u64) -> Reservation {
-        let held = self.held.as_mut().map_or(0, |share| {
-            let taken = share.bytes.min(at_most);
-            share.bytes -= taken;
-            taken
-        });
-        Reservation { budget: self.budget.requests.clone(), requests: 0, bytes: held, overcommit: None }
-    }
-
-    /// Reserves budget for a request. What was reserved while its frame arrived is reused, and not released
-    /// in between.
-    async fn admit(&mut self, cost: u64) -> Reservation {
-        let mut share = self.split_held(cost);
-        let rest = cost - share.bytes;
-        let budget = &self.budget.requests;
-        share.overcommit = self.overcommit.take();
-        if budget.try_admit(1, rest) {
-            share.overcommit = None;
-        } else {
-            self.broker.metrics.network.read_pauses.inc();
-            if share.bytes == 0
-                && self.held.as_ref().is_none_or(|held| held.bytes == 0)
-                && share.overcommit.is_none()
-            {
-                // This connection holds no budget, so waiting cannot cause a deadlock.
-                budget.admit(1, rest).await;
-            } else {
-                if share.overcommit.is_none() {
-                    share.overcommit = self.budget.overcommit.clone().acquire_owned().await.ok();
-                }
-                budget.force(1, rest);
-            }
-        }
-        share.requests = 1;
-        share.bytes += rest;
-        share
-    }
-
-    /// Processes one request until its response is in the writer's queue.
-    async fn request(&mut self, mut frame: Bytes, received: Instant) -> Result<(), Shutdown> {
+    /// Processes one request until its response is in the writer's queue. A large frame comes with its charge.
+    async fn request(&mut self, mut frame: Bytes, charge: Option<Charge>) -> Result<(), Shutdown> {
+        let received = self.received;
         if let Some(session) = self.session.as_mut().filter(|session| !session.admits(&frame, received)) {
-            (self.held, self.overcommit) = (None, None);
+            drop(charge);
             return match Box::pin(session.answer(frame)).await {
                 Ok(reply) => self.send(reply).await,
                 Err(last) => self.send(last).await.and(Err(Shutdown::Drain)),
             };
         }
+
         let facts = guard::check_header(&frame).map_err(|e| self.protocol_error(&e.to_string()))?;
         let head = RequestHead {
             api_key: facts.api_key,
@@ -488,27 +313,48 @@ impl Reader<'_> {
         };
         let header_bytes = facts.header_bytes;
         // A body must pass the guard before it is decoded. Requests that are not served are not decoded.
-        let mut cost = frame.len();
+        let mut cost = REQUEST_OVERHEAD_BYTES;
         if api::is_served(head.api_key, head.version) {
             let limits = guard::Limits::default();
             let body = guard::check_body(head.api_key, head.version, &frame[header_bytes..], &limits);
             cost += body.map_err(|e| self.protocol_error(&format!("{}: {e}", name_of(&head))))?.decoded_bytes;
         }
-        let share = self.admit(cost as u64).await;
+
         let bytes = frame.len();
+        let charge = match charge {
+            None => self.budget.charge(bytes + cost).await,
+            Some(mut charge) => {
+                self.budget.grow_to_decode(&mut charge, cost).await;
+                // Its batches are needed until the write-ahead log has copied them, which may be before or after the response.
+                if head.api_key == ApiKey::Produce as i16 {
+                    frame = self.budget.attach(&mut charge, frame);
+                }
+                charge
+            }
+        };
+        let mut slot = Some(self.budget.slot().await);
+
         frame.advance(header_bytes);
         let request = Request {
             broker: self.broker.clone(),
             conn: self.conn.clone(),
             head,
             body: frame,
-            permit: RequestPermit::new(share),
+            permit: RequestPermit::new(charge),
             received,
         };
-        let reply = match Account::of(&request) {
-            None => api::dispatch(request).await,
-            Some(account) => Box::pin(account.dispatch(request, bytes)).await,
-        };
+        let mut handler = pin!(async {
+            match Account::of(&request) {
+                None => api::dispatch(request).await,
+                Some(account) => Box::pin(account.dispatch(request, bytes)).await,
+            }
+        });
+        let reply = poll_fn(|context| {
+            // Released after the first poll, so no handler can keep it while it waits.
+            let _slot = slot.take();
+            handler.as_mut().poll(context)
+        })
+        .await;
         let reply = reply.map_err(|Close(why)| self.protocol_error(&why))?;
         self.send(reply).await
     }
@@ -519,7 +365,7 @@ impl Reader<'_> {
             Reply::Now(frame) => Pending::Ready(frame),
             Reply::Later(response) => Pending::Later(response),
         };
-        self.responses.push(pending).await
+        self.responses.push(pending).await.map_err(|WriterGone| Shutdown::Abort)
     }
 
     /// Closes the connection because of an invalid request or a response that could not be built.
@@ -547,6 +393,16 @@ impl Reader<'_> {
     }
 }
 
+/// The next size of the buffer for a frame, of which `arrived` bytes are there. The sizes are counted down from the frame's, so that
+/// growing copies at most a third of it.
+fn next_capacity(arrived: usize, frame_size: usize) -> usize {
+    let mut capacity = frame_size;
+    while capacity > FIRST_BUFFER_BYTES.max(arrived * GROWTH_FACTOR) {
+        capacity = capacity.div_ceil(GROWTH_FACTOR);
+    }
+    capacity
+}
+
 fn log_closed(broker: &Broker, conn: &ConnectionInfo, reason: &str) {
     broker.metrics.network.connections_broken.inc();
     tracing::info!(peer = %conn.peer, listener = &*conn.listener, "connection closed: {reason}");
@@ -555,28 +411,6 @@ fn log_closed(broker: &Broker, conn: &ConnectionInfo, reason: &str) {
 fn name_of(head: &RequestHead) -> String {
     let name = ApiKey::try_from(head.api_key).map(api::name).unwrap_or("Other");
     format!("{name} v{}", head.version)
-}
-
-/// Writes responses in the order of their requests. Responses that are ready are written together.
-async fn write_responses(
-    write: WriteHalf<'_>,
-    responses: &Responses,
-    broker: &Broker,
-    conn: &ConnectionInfo,
-) -> io::Result<()> {
-    let mut out: Vec<Bytes> = Vec::new();
-    loop {
-        if let Err(Close(why)) = poll_fn(|context| responses.poll_take(context, &mut out)).await {
-            log_closed(broker, conn, &why);
-            return Err(io::Error::other(why));
-        }
-        if out.is_empty() {
-            return Ok(());
-        }
-        let total: usize = out.iter().map(Bytes::len).sum();
-        vectored::write_all(write, &mut out).await?;
-        broker.metrics.network.bytes_sent.inc_by(total as u64);
-    }
 }
 
 /// The first four bytes of HTTP requests. As the size of a frame, each is above a gigabyte.

@@ -1,25 +1,21 @@
 //! Accepts connections within the configured limits, closes idle ones, and stops all of them at shutdown.
 
 use std::collections::HashMap;
-use std::io;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::setting;
-use socket2::SockRef;
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
-use super::connection::{self, Activity, Budget, CloseReason};
+use super::activity::{Activity, CloseReason};
+use super::budget::{Budget, HOLD_LIMIT};
 use super::creation_rate::CreationRateLimiter;
+use super::{connection, socket};
 use crate::broker::{Broker, ConnectionInfo};
-use crate::config::HostPort;
-
-/// Connections that wait to be accepted. The kernel lowers this to `net.core.somaxconn`.
-const BACKLOG: u32 = 1024;
 
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 /// The pause after a failed accept, for example when the process has no free file descriptors.
@@ -49,7 +45,8 @@ impl Connections {
     /// Clients never get more than `descriptors` file descriptors, whatever `max.connections` is.
     pub fn new(broker: Arc<Broker>, descriptors: usize) -> Arc<Connections> {
         let config = &broker.config;
-        let budget = Arc::new(Budget::new(config.requests_max, config.request_memory_bytes));
+        let budget =
+            Arc::new(Budget::new(config.requests_max, config.request_memory_bytes, &broker.metrics.network));
         let descriptors = Arc::new(Semaphore::new(descriptors.min(Semaphore::MAX_PERMITS)));
         Arc::new(Connections { broker, budget, descriptors, open: Mutex::default(), started: Instant::now() })
     }
@@ -112,8 +109,8 @@ impl Connections {
         open.by_address.insert(address, from_address + 1);
         network.connections_accepted.inc();
         network.connections.inc();
-        if let Err(e) = stream.set_nodelay(true) {
-            tracing::debug!(%peer, "TCP_NODELAY: {e}");
+        if let Err(e) = socket::configure_client(&stream) {
+            tracing::debug!(%peer, "cannot set the options of a socket: {e}");
         }
         let activity = Arc::new(Activity::new(self.started));
         let id = open.next;
@@ -132,14 +129,17 @@ impl Connections {
     pub async fn sweep(self: Arc<Self>) {
         let config = &self.broker.config;
         let idle = config.connection_idle_ms.map_or(Duration::MAX, Duration::from_millis);
-        let stalled = Duration::from_millis(config.partial_frame_timeout_ms);
+        let partial_limit = Duration::from_millis(config.partial_frame_timeout_ms);
         let mut tick = tokio::time::interval(SWEEP_EVERY);
         loop {
             tick.tick().await;
-            let (requests, bytes) = self.budget.requests.held();
+            let (requests, bytes) = (self.budget.requests(), self.budget.used_bytes());
             self.broker.metrics.network.requests_in_work.set(requests as i64);
             self.broker.metrics.network.request_memory_bytes.set(bytes as i64);
             self.broker.metrics.network.fetch_memory_bytes.set(self.broker.fetch_memory.used() as i64);
+
+            let stalled =
+                if self.budget.has_waiters() { partial_limit.min(HOLD_LIMIT) } else { partial_limit };
             for (activity, conn) in self.open().activities.values() {
                 let (time, partial) = activity.idle_time();
                 // The time for which a connection was muted does not count as idle.
@@ -197,27 +197,6 @@ impl Drop for ConnectionGuard {
     }
 }
 
-/// Binds a listener. The error names the listener and its address.
-pub async fn bind(name: &str, address: &HostPort) -> io::Result<TcpListener> {
-    let bound = listen(address).await;
-    bound.map_err(|e| io::Error::new(e.kind(), format!("listener {name} cannot bind {address}: {e}")))
-}
-
-/// As in Kafka, an address without a host accepts both IPv4 and IPv6, if the machine has IPv6.
-pub async fn listen(address: &HostPort) -> io::Result<TcpListener> {
-    if address.host.is_empty()
-        && let Ok(socket) = TcpSocket::new_v6()
-    {
-        SockRef::from(&socket).set_only_v6(false)?;
-        socket.set_reuseaddr(true)?;
-        match socket.bind((Ipv6Addr::UNSPECIFIED, address.port).into()) {
-            Err(e) if e.kind() == io::ErrorKind::AddrNotAvailable => {}
-            bound => return bound.and_then(|()| socket.listen(BACKLOG)),
-        }
-    }
-    TcpListener::bind(address.to_string()).await
-}
-
 #[cfg(test)]
 mod tests {
     use chronik_controller::{AlterOp, ConfigOp, incremental_alter_configs};
@@ -257,18 +236,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_listener_without_a_host_accepts_both_families() {
-        let listener = listen(&HostPort::parse(":0").unwrap()).await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-        let has_ipv6 = TcpListener::bind("[::1]:0").await.is_ok();
-        assert_eq!(TcpStream::connect(("::1", port)).await.is_ok(), has_ipv6);
-    }
-
-    #[tokio::test]
     async fn changed_limits_apply_to_new_connections() {
         let fixture = Fixture::new().await;
-        let listener = bind("PLAINTEXT", &HostPort::parse("127.0.0.1:0").unwrap()).await.unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let connections = Connections::new(fixture.broker.clone(), 100);
         tokio::spawn(connections.clone().accept(listener, "PLAINTEXT".into()));

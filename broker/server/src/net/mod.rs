@@ -1,8 +1,12 @@
 //! Listeners and connections: splits bytes into requests, and writes responses.
 
+mod activity;
 pub mod authentication;
+mod budget;
 pub mod connection;
 mod creation_rate;
 pub mod descriptors;
 pub mod listener;
+mod responses;
+pub mod socket;
 pub mod tls;

@@ -18,6 +18,8 @@ pub const HANDSHAKE_BYTES_MAX: usize = 16 << 10;
 /// How long a connection may stall in the middle of a message.
 const STALL_LIMIT: Duration = Duration::from_secs(30);
 
+/// After a larger message, the connection gives up its buffer, which an idle one would keep for ever.
+const KEPT_BUFFER_BYTES: usize = 256 << 10;
 /// Enough for the JSON of most messages.
 const HEAD_BYTES: usize = 1 << 10;
 /// If attachments are smaller on average, copying them costs less than writing each from its own memory.
@@ -133,6 +135,9 @@ impl Messages {
         };
         loop {
             if let Some(frame) = self.splitter.next_frame(&mut self.buffer).map_err(wrong)? {
+                if frame.len() > KEPT_BUFFER_BYTES {
+                    self.buffer = BytesMut::from(&self.buffer[..]);
+                }
                 return decode(&frame)
                     .map(Some)
                     .map_err(|why| invalid(format!("a malformed message: {why}")));

@@ -139,8 +139,11 @@ impl Replication {
         fetches: Vec<(TopicIdPartition, Fetch)>,
         limits: &mut Limits,
     ) -> Result<Vec<(TopicIdPartition, u64, Answer)>, ReplicationError> {
-        let request =
-            CatchUpRequest { broker_epoch: self.own_epoch()?, fetches, bytes_max: limits.window.asked() };
+        let request = CatchUpRequest {
+            broker_epoch: self.own_epoch()?,
+            fetches,
+            bytes_max: self.asked_bytes(limits.window),
+        };
         // After a failure, perhaps because the network has become too slow for it, the window is reset.
         let (mut window, asked) = (std::mem::take(&mut limits.window), Instant::now());
         let PeerResponse::Replicated(answers) =

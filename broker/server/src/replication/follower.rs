@@ -134,7 +134,7 @@ impl Replication {
             session.unflushed_bytes_max = 0;
         }
         let share = session.unflushed_bytes_max / usize::from(session.fetcher.count);
-        session.unflushed_bytes < session.window.bytes().max(share)
+        session.unflushed_bytes < session.window.bytes().max(share).min(self.window_bytes_max())
     }
 
     fn request(
@@ -180,7 +180,7 @@ impl Replication {
             flushed,
             dropped,
             has_room,
-            bytes_max: session.window.asked(),
+            bytes_max: self.asked_bytes(session.window),
         })
     }
 

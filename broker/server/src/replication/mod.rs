@@ -33,7 +33,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use chronik_core::replication::Throttles;
+use chronik_core::replication::{Throttles, Window};
 use chronik_protocol::ids::{BrokerEpoch, BrokerId};
 use chronik_storage::lock;
 use chronik_storage::logs::LogManager;
@@ -48,6 +48,8 @@ use crate::quorum::MetadataStore;
 
 /// The longest time for which a leader lets a follower wait for records.
 const POLL_MAX_MS: i64 = 2_500;
+/// Two responses in flight, the unflushed records, and a response for replicas that catch up.
+const WINDOWS_PER_FETCHER: usize = 4;
 
 /// The part of a broker in the replication of its cluster's partitions.
 pub struct Replication {
@@ -61,6 +63,8 @@ pub struct Replication {
     poll: Duration,
     /// `num.replica.fetchers`
     fetchers: u8,
+    /// The memory for the records that are on their way from all leaders, or not flushed yet.
+    memory_bytes: usize,
     /// The sessions of followers, by broker and the index of the fetcher.
     sessions: Mutex<BTreeMap<(BrokerId, u8), Arc<Session>>>,
     /// Notified when registrations change, since the replicas of an unfenced broker may join the ISR.
@@ -95,9 +99,10 @@ impl Replication {
         metadata: Arc<MetadataStore>,
         lag_max_ms: i64,
         fetchers: u8,
+        memory_bytes: usize,
     ) -> Option<Arc<Self>> {
         let poll = Duration::from_millis((lag_max_ms / 4).clamp(1, POLL_MAX_MS).unsigned_abs());
-        Replication::start_polling(logs, metadata, lag_max_ms, fetchers, poll)
+        Replication::start_polling(logs, metadata, lag_max_ms, fetchers, memory_bytes, poll)
     }
 
     fn start_polling(
@@ -105,6 +110,7 @@ impl Replication {
         metadata: Arc<MetadataStore>,
         lag_max_ms: i64,
         fetchers: u8,
+        memory_bytes: usize,
         poll: Duration,
     ) -> Option<Arc<Self>> {
         let peers = metadata.peers()?.clone();
@@ -115,6 +121,7 @@ impl Replication {
             lag_max_ms,
             poll,
             fetchers,
+            memory_bytes,
             sessions: Mutex::default(),
             brokers_changed: Notify::new(),
             throttles: Mutex::default(),
@@ -151,6 +158,18 @@ impl Replication {
                 tasks.running.spawn(catching_up::catch_up(self.clone(), *id));
             }
         }
+    }
+
+    /// The largest window with which all fetchers together stay within their memory.
+    fn window_bytes_max(&self) -> usize {
+        let leaders = self.metadata.image().brokers().len().saturating_sub(1).max(1);
+        let windows = leaders * usize::from(self.fetchers) * WINDOWS_PER_FETCHER;
+        (self.memory_bytes / windows).max(Window::BYTES_MIN)
+    }
+
+    /// The size of a window for a request.
+    fn asked_bytes(&self, window: Window) -> Option<usize> {
+        window.asked().map(|bytes| bytes.min(self.window_bytes_max()))
     }
 
     /// This incarnation of the broker, which leaders must know.

@@ -43,6 +43,7 @@ use crate::peer::message::replication::{ReplicateRequest, ReplicateResponse};
 use crate::quorum::tests::cluster::{Node, cluster, until};
 
 const LAG_MAX_MS: i64 = 1_500;
+const MEMORY_BYTES: usize = 32 << 20;
 
 struct Member {
     node: Node,
@@ -101,7 +102,8 @@ impl Member {
         logs.apply(&image, &Changes::between(&before, &image));
         let poll = Duration::from_millis(lag_max_ms.unsigned_abs() / 4);
         let replication =
-            Replication::start_polling(logs.clone(), store.clone(), lag_max_ms, 1, poll).unwrap();
+            Replication::start_polling(logs.clone(), store.clone(), lag_max_ms, 1, MEMORY_BYTES, poll)
+                .unwrap();
         Member { node, logs, replication, _dir: dir }
     }
 
@@ -247,7 +249,8 @@ async fn records_are_committed_by_the_replicas_in_sync() {
     // Two are enough.
     let again = &mut members[0];
     again.replication =
-        Replication::start(again.logs.clone(), again.node.store().clone(), LAG_MAX_MS, 1).unwrap();
+        Replication::start(again.logs.clone(), again.node.store().clone(), LAG_MAX_MS, 1, MEMORY_BYTES)
+            .unwrap();
     again.partition(id).notify_subscribers();
     waiting.await.unwrap();
     until("it has everything", || members[0].high_watermark(id) == 3).await;
@@ -314,8 +317,14 @@ async fn a_follower_changes_its_number_of_fetchers() {
         again.replication.stop();
         // As after a restart.
         again.logs.queues.leader(BrokerId(3)).set_count(1);
-        again.replication =
-            Replication::start(again.logs.clone(), again.node.store().clone(), 3_600_000, fetchers).unwrap();
+        again.replication = Replication::start(
+            again.logs.clone(),
+            again.node.store().clone(),
+            3_600_000,
+            fetchers,
+            MEMORY_BYTES,
+        )
+        .unwrap();
         ids.iter().for_each(|id| again.partition(*id).notify_subscribers());
         for id in ids {
             append(&members[2].partition(id), "a", Until::Committed).await.unwrap();
@@ -351,7 +360,8 @@ async fn a_replica_that_was_away_catches_up() {
     members[2].logs.queues.draining.store(Arc::new(BTreeSet::from([BrokerId(1)])));
     let again = &mut members[0];
     again.replication =
-        Replication::start(again.logs.clone(), again.node.store().clone(), LAG_MAX_MS, 1).unwrap();
+        Replication::start(again.logs.clone(), again.node.store().clone(), LAG_MAX_MS, 1, MEMORY_BYTES)
+            .unwrap();
     until("it has everything", || members[0].high_watermark(id) == 61 && leader.replica_lag() == Some(0))
         .await;
     members[2].logs.queues.draining.store(Arc::default());
@@ -572,4 +582,14 @@ fn answers_arrive_with_their_records() {
     arrived.attach(bytes.slice(1..)).unwrap_err();
     arrived.attach(bytes).unwrap();
     assert_eq!(arrived, sent);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_windows_of_all_leaders_share_the_memory() {
+    let [first, _second, _third] = cluster().await;
+    let mut window = Window::default();
+    while window.bytes() < Window::BYTES_MAX {
+        window.answered(window.bytes(), Duration::from_millis(100), || Duration::from_millis(100));
+    }
+    assert_eq!(Member::new(first, LAG_MAX_MS).replication.asked_bytes(window), Some(4 << 20));
 }

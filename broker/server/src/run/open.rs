@@ -41,7 +41,7 @@ use crate::controller::Controller;
 use crate::health::Health;
 use crate::link::LinkService;
 use crate::metrics::Metrics;
-use crate::net::listener::{bind, listen};
+use crate::net::socket::{bind, listen};
 use crate::peer::{Introduction, PEER_LISTENER, Part, Peers};
 use crate::placement::{self, Placement, PlacementWatcher};
 use crate::quorum::{DiskWal, MetadataStore, QuorumError, QuorumOptions, Seeds, is_founder, join_cluster};
@@ -131,6 +131,7 @@ pub(super) async fn open(
         metadata.clone(),
         config.replica_lag_max_ms,
         config.replica_fetchers,
+        config.request_memory_bytes / 2,
     );
     let tier = Tier::start(store, metadata.clone(), logs.clone(), metrics.tier.clone());
     let tier = tier.context("cannot start the threads `tier`")?;
@@ -309,7 +310,8 @@ impl Startup<'_> {
         for (name, definition) in metadata.image().wal_profiles() {
             profiles.define(name, definition);
         }
-        let queue = Admission::new(QUEUE_RECORDS, config.request_memory_bytes as u64);
+        // Queued records keep the memory of their requests. The other half is for the requests that arrive meanwhile.
+        let queue = Admission::new(QUEUE_RECORDS, config.request_memory_bytes as u64 / 2);
         let observer = Arc::new(DataObserver::new(profiles, queue, metrics.storage.wal("data"), failure));
         let options = WalOptions {
             name: "data",
@@ -460,8 +462,8 @@ async fn listen_to_peers(
 ) -> Result<Option<(Arc<Peers>, AdvertisedListener)>> {
     let Some(listener) = &config.peer_listener else { return Ok(None) };
     let control = control::start().context("cannot start the thread `control`")?;
-    let address = listener.bind.clone();
-    let socket = control.spawn(async move { bind(PEER_LISTENER, &address).await }).await??;
+    let (address, backlog) = (listener.bind.clone(), config.listen_backlog);
+    let socket = control.spawn(async move { bind(PEER_LISTENER, &address, backlog).await }).await??;
     let mut advertised = listener.advertised.clone();
     if advertised.port == 0 {
         advertised.port = socket.local_addr()?.port();
@@ -557,7 +559,7 @@ async fn bind_all(config: &Config) -> Result<Vec<(String, TcpListener)>> {
     let mut bound = Vec::new();
     for listener in &config.listeners {
         let name = listener.name.clone();
-        let listener = bind(&name, &listener.bind).await?;
+        let listener = bind(&name, &listener.bind, config.listen_backlog).await?;
         bound.push((name, listener));
     }
     Ok(bound)
@@ -565,7 +567,7 @@ async fn bind_all(config: &Config) -> Result<Vec<(String, TcpListener)>> {
 
 pub(super) async fn admin_listener(config: &Config) -> Result<Option<(TcpListener, SocketAddr)>> {
     let Some(address) = &config.admin_listen else { return Ok(None) };
-    let listener = listen(address).await;
+    let listener = listen(address, config.listen_backlog).await;
     let listener =
         listener.with_context(|| format!("the admin server cannot bind {address} (chronik.admin.listen)"))?;
     let bound = listener.local_addr()?;

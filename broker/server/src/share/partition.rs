@@ -12,7 +12,7 @@ use chronik_protocol::ids::{LeaderEpoch, Offset};
 use chronik_protocol::record_batch::{Batches, Crc};
 use chronik_storage::clock::steady_ms;
 use chronik_storage::handle::{Offsets, PartitionHandle};
-use chronik_storage::partition::{Listeners, ReadBytes, ReadError};
+use chronik_storage::partition::{Listeners, ReadBytes, ReadError, Rest};
 use chronik_storage::{BoxFuture, lock};
 use futures::FutureExt;
 use kafka_protocol::error::ResponseError;
@@ -29,7 +29,7 @@ const IDLE_RENEWAL: Duration = Duration::from_secs(60);
 /// How long a fetch waits for its turn. A fetch that keeps the turn longer may belong to a blocked connection.
 const TURN_LIMIT: Duration = Duration::from_millis(50);
 /// The maximum number of reads with which a fetch gets past markers and aborted records before it lets others have their turn.
-const READS_MAX: usize = 16;
+const READS_MAX: usize = 32;
 
 pub struct SharePartition {
     pub(super) key: ShareKey,
@@ -67,6 +67,8 @@ pub struct Fetched {
     pub acquired: Vec<Delivery>,
     /// Bytes that were not delivered because they are fewer than the fetch's minimum.
     pub withheld: usize,
+    /// The size of the first batch, if it exceeds the limit.
+    pub oversized_batch: Option<usize>,
     /// There are records, but the lease has to be renewed first.
     pub awaits_lease: bool,
     /// Resolves when another attempt may get more. Set if neither the log nor the listeners will signal that.
@@ -142,7 +144,7 @@ impl SharePartition {
         stored.map(drop).ok_or(ResponseError::NotLeaderOrFollower)
     }
 
-    /// Acquires records, with at least one batch and otherwise at most `max_bytes`. Leaves the end of the log alone while it has fewer
+    /// Acquires records, in batches of at most `max_bytes` together. Leaves the end of the log alone while it has fewer
     /// than `min_bytes`. If the lease has ended, it is renewed only with `may_renew`.
     ///
     /// # Errors
@@ -158,6 +160,7 @@ impl SharePartition {
         if self.state().is_unknown {
             return Err(ResponseError::UnknownTopicOrPartition);
         }
+        let mut first_batch_bytes = 0;
         for _ in 0..READS_MAX {
             let (offsets, is_first) = (self.log.offsets(), fetched.acquired.is_empty());
             let end = readable_end(&offsets, config);
@@ -174,14 +177,16 @@ impl SharePartition {
             if !self.has_lease(may_renew) {
                 return Ok(Fetched { awaits_lease: true, ..fetched });
             }
-            let useful =
-                bytes_per_offset.saturating_mul(demand.records.min(config.window) as usize).max(min_bytes);
+            let useful = bytes_per_offset
+                .saturating_mul(demand.records.min(config.window) as usize)
+                .max(min_bytes)
+                .max(first_batch_bytes);
             let (log, limit) = (self.log.clone(), useful.min(max_bytes.saturating_sub(fetched.bytes())));
             let is_committed = config.reads_committed;
             let mut read = async move {
                 match is_committed {
-                    true => log.read_committed(from, end, limit, is_first).await,
-                    false => log.read(from, end, limit, is_first).await,
+                    true => log.read_committed(from, end, limit, false).await,
+                    false => log.read(from, end, limit, false).await,
                 }
             }
             .boxed();
@@ -194,6 +199,13 @@ impl SharePartition {
             let read = match read {
                 Err(download) => return Ok(Fetched { pending: Some(download.map(drop).boxed()), ..fetched }),
                 Ok(Ok(read)) if !read.is_empty() => read,
+                Ok(Ok(ReadBytes { rest: Rest::TooLarge(bytes), .. })) if is_first => {
+                    if bytes > max_bytes {
+                        return Ok(Fetched { oversized_batch: Some(bytes), ..fetched });
+                    }
+                    first_batch_bytes = bytes;
+                    continue;
+                }
                 // A deletion that is not committed yet is out of range, too.
                 Ok(
                     Ok(_)
@@ -202,6 +214,7 @@ impl SharePartition {
                 Ok(Err(_)) if !is_first => return Ok(fetched),
                 Ok(Err(e)) => return Err(e.respond(self.key.partition, Some(from))),
             };
+            first_batch_bytes = 0;
             let (batches, bytes) = split(&read);
             let read_end = batches.last().map_or(from, |batch| batch.offsets.end);
             if is_first && read.len() < min_bytes && read_end >= end {

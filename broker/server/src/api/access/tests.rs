@@ -2,12 +2,9 @@
 
 use std::time::Duration;
 
-use bytes::BufMut;
 use chronik_core::feature_level::SECURITY_LEVEL;
 use chronik_core::metadata::MetadataRecord;
 use chronik_core::security::acl::{Acl, PatternType, Permission};
-use chronik_protocol::ids::Uuid;
-use chronik_protocol::wire::guard::{Kind, REQUESTS};
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
@@ -17,6 +14,7 @@ use kafka_protocol::messages::*;
 use super::Operation::{Create, Describe, Read};
 use super::Resource::{Group, Topic};
 use super::*;
+use crate::api::testing::samples::samples;
 use crate::api::testing::{Fixture, decode, settle};
 use crate::api::{Reply, TABLE, text};
 use crate::broker::CHANGES_MAX;
@@ -51,46 +49,6 @@ async fn set_right(user: &Fixture, operation: Operation, resource: Resource<'_>,
     record(user, MetadataRecord::Acl { acl, exists }).await;
 }
 
-/// Writes a request of any API from its shape, with one element in every array and "t" for every name.
-struct Sample {
-    version: i16,
-    flexible: bool,
-    /// For all enumerations and flags.
-    code: u8,
-    /// For all numbers of four bytes.
-    number: i32,
-    id: Uuid,
-}
-
-impl Sample {
-    fn write(&self, kind: &Kind, out: &mut Vec<u8>) {
-        let mut length_one = |bytes| if self.flexible { out.put_u8(2) } else { out.put_uint(1, bytes) };
-        match kind {
-            Kind::Fixed(1) => out.put_u8(self.code),
-            Kind::Fixed(4) => out.put_i32(self.number),
-            Kind::Fixed(16) => out.put_slice(self.id.as_bytes()),
-            Kind::Fixed(bytes) => out.put_uint(1, *bytes),
-            Kind::String | Kind::Bytes => {
-                length_one(if matches!(kind, Kind::String) { 2 } else { 4 });
-                out.put_u8(b't');
-            }
-            Kind::Array(element) => {
-                length_one(4);
-                self.write(element, out);
-            }
-            Kind::Struct(of) => {
-                for field in of.fields.iter().filter(|field| field.versions.contain(self.version)) {
-                    match field.kind {
-                        Kind::Struct(_) if field.nullable.contain(self.version) => out.put_i8(-1),
-                        _ => self.write(&field.kind, out),
-                    }
-                }
-                out.extend(self.flexible.then_some(0));
-            }
-        }
-    }
-}
-
 #[tokio::test]
 async fn every_api_denies_a_client_without_rights_in_every_version() {
     /// These deny nothing, but leave things out: see the next test.
@@ -104,17 +62,12 @@ async fn every_api_denies_a_client_without_rights_in_every_version() {
     for api in
         TABLE.iter().filter(|api| !UNRESTRICTED_APIS.contains(&api.key) && !FILTERING.contains(&api.key))
     {
-        let shape = REQUESTS.iter().flatten().find(|shape| shape.api_key == api.key as i16).unwrap();
-        for version in (api.min..=api.max).filter(|version| shape.versions.contain(*version)) {
-            let mut denied = false;
-            // At least one of these is valid enough to be judged.
-            for (code, number, id) in [(0, -1, topic_id), (1, 0, topic_id), (2, 1000, Uuid::nil())] {
-                let (mut body, counted) = (Vec::new(), denials.get());
-                let flexible = version >= shape.flexible_from;
-                Sample { version, flexible, code, number, id }.write(&Kind::Struct(shape.body), &mut body);
-                let call = nobody.call_raw(shape.api_key, version, body.into());
-                let Some(response) =
-                    tokio::time::timeout(Duration::from_secs(30), call).await.expect(shape.name)
+        for (version, bodies) in samples(api, topic_id) {
+            let (mut denied, name) = (false, crate::api::name(api.key));
+            for body in bodies {
+                let counted = denials.get();
+                let call = nobody.call_raw(api.key as i16, version, body.into());
+                let Some(response) = tokio::time::timeout(Duration::from_secs(30), call).await.expect(name)
                 else {
                     continue;
                 };

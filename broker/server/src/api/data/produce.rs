@@ -33,8 +33,8 @@ use transaction::Verifications;
 
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::by_topic::group_by_topic;
-use crate::api::{Api, Close, Reply, Request, RequestHead, Responder, Serve};
-use crate::broker::{Broker, ConnectionInfo};
+use crate::api::{Api, Close, Reply, Request, RequestHead, Serve, text};
+use crate::broker::Broker;
 
 /// Versions 0 to 2 are advertised because librdkafka decides on compression codecs by them. A request in one of them closes the
 /// connection, as in Kafka: the guard has no message shapes for them.
@@ -46,10 +46,14 @@ const BY_ID: i16 = 13;
 /// From this version on, batches may be compressed with zstd (KIP-110).
 const ZSTD_FROM: i16 = 7;
 
+/// Up to this size, keeping a frame costs less than copying the names in it.
+const SMALL_FRAME_BYTES: usize = 4 << 10;
+
 /// The result of appending one partition's batch.
 type Outcome = Result<Accepted, Rejection>;
 
 async fn serve(mut request: Request) -> Result<Reply, Close> {
+    let frame_bytes = request.body.len();
     let (mut produce, access) = request.open::<ProduceRequest>()?;
     produce.topic_data = deduplicate(produce.topic_data);
     let decoded = Instant::now();
@@ -88,7 +92,7 @@ async fn serve(mut request: Request) -> Result<Reply, Close> {
             });
             let checked = match checked {
                 Ok(checked) if repack::is_needed(&checked, &broker.config) => {
-                    Box::pin(repack::as_stored(checked)).await
+                    Box::pin(repack::as_stored(checked, &broker)).await
                 }
                 checked => checked,
             };
@@ -107,9 +111,7 @@ async fn serve(mut request: Request) -> Result<Reply, Close> {
             stages.admission.observe(waited.as_micros() as u64);
         }
     }
-    // The bytes are in the WAL's queue now, which has its own limits.
-    drop(std::mem::take(&mut request.permit));
-    produce.topic_data.iter_mut().flat_map(|it| &mut it.partition_data).for_each(|it| it.records = None);
+    release_frame(&mut produce.topic_data, frame_bytes);
     for rejected in outcomes.iter().filter_map(|outcome| outcome.as_ref().err()) {
         broker.metrics.error(ApiKey::Produce as i16, rejected.error.code());
     }
@@ -122,22 +124,35 @@ async fn serve(mut request: Request) -> Result<Reply, Close> {
             None => Ok(Reply::None),
         };
     }
-    let conn = request.conn.clone();
     let timeout = Duration::from_millis(u64::try_from(produce.timeout_ms).unwrap_or(0));
     let until = request.received + timeout;
-    Ok(respond_when_stored(request.into_responder().0, conn, produce.topic_data, outcomes, profile, until))
+    Ok(respond_when_stored(request, produce.topic_data, outcomes, profile, until))
+}
+
+/// Drops what refers to the request's frame, so that its memory is free while the response waits for other replicas.
+fn release_frame(topics: &mut [TopicProduceData], frame_bytes: usize) {
+    for topic in topics {
+        if frame_bytes > SMALL_FRAME_BYTES {
+            topic.name.0 = text(topic.name.as_str());
+        }
+        for partition in &mut topic.partition_data {
+            partition.records = None;
+        }
+    }
 }
 
 /// Responds when the records are durable or, with `acks=all`, committed.
 fn respond_when_stored(
-    responder: Responder,
-    conn: Arc<ConnectionInfo>,
+    request: Request,
     topics: Vec<TopicProduceData>,
     mut outcomes: Vec<Outcome>,
     profile: Option<Arc<ProfileMetrics>>,
     until: Instant,
 ) -> Reply {
+    let conn = request.conn.clone();
+    let (responder, permit) = request.into_responder();
     Reply::Later(Box::pin(async move {
+        let _permit = permit;
         for outcome in &mut outcomes {
             let Ok(Accepted { acknowledge: Acknowledge::When(stored), .. }) = outcome else { continue };
             if let Err(why) = stored.until(until).await {

@@ -1,6 +1,4 @@
 //! OffsetCommit (8): commits a group's offsets, and responds when they are durable.
-//!
-//! The request keeps its permit until then, which limits the number of commits that wait for the disk.
 
 use std::collections::HashMap;
 use std::hash::Hash;

@@ -93,7 +93,17 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     };
     let min_bytes = usize::try_from(body.min_bytes).unwrap_or(0).min(max_bytes / 2);
     let lock_ms = config.lock_ms;
-    let mut fetch = Fetch { key, config, access, partitions, demand, min_bytes, max_bytes, deadline };
+    let mut fetch = Fetch {
+        key,
+        config,
+        access,
+        partitions,
+        demand,
+        min_bytes,
+        max_bytes,
+        deadline,
+        waits_for_memory: true,
+    };
     let listener = request.conn.listener.clone();
     let (responder, _permit) = request.into_responder();
     Ok(Reply::Later(Box::pin(async move {

@@ -1,4 +1,5 @@
-use bytes::BufMut;
+mod isolation;
+
 use chronik_core::metadata::MetadataRecord;
 use chronik_core::security::quota::{Entity, Kind, Rate};
 use chronik_protocol::record_batch::BatchBuilder;
@@ -20,28 +21,36 @@ struct Client {
 
 impl Client {
     async fn connect(fixture: &Fixture) -> Client {
+        Client::sharing(fixture, &small_budget(fixture)).await
+    }
+
+    async fn sharing(fixture: &Fixture, budget: &Arc<Budget>) -> Client {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (accepted, _) = listener.accept().await.unwrap();
         let (broker, conn) = (fixture.broker.clone(), fixture.conn.clone());
         let activity = Arc::new(Activity::new(Instant::now()));
-        tokio::spawn(serve(accepted, conn, broker, Arc::new(Budget::new(100, 1 << 20)), activity.clone()));
+        for socket in [&stream, &accepted] {
+            socket.set_nodelay(true).unwrap();
+        }
+        tokio::spawn(serve(accepted, conn, broker, budget.clone(), activity.clone()));
         Client { stream, sent: 0, activity }
     }
 
     async fn send<Q: Message>(&mut self, version: i16, request: &Q) {
+        let frame = self.frame(ApiKey::try_from(Q::KEY).unwrap(), version, &encoded(request, version));
+        self.stream.write_all(&frame).await.unwrap();
+    }
+
+    /// The next request, with its size and header.
+    fn frame(&mut self, api: ApiKey, version: i16, body: &[u8]) -> Vec<u8> {
         let header = RequestHeader::default()
-            .with_request_api_key(Q::KEY)
+            .with_request_api_key(api as i16)
             .with_request_api_version(version)
             .with_correlation_id(self.sent);
-        let mut frame = BytesMut::new();
-        header.encode(&mut frame, Q::header_version(version)).unwrap();
-        request.encode(&mut frame, version).unwrap();
-        let mut bytes = BytesMut::new();
-        bytes.put_i32(frame.len() as i32);
-        bytes.extend_from_slice(&frame);
-        self.stream.write_all(&bytes).await.unwrap();
         self.sent += 1;
+        let header = encoded(&header, api.request_header_version(version));
+        [&((header.len() + body.len()) as i32).to_be_bytes(), &header[..], body].concat()
     }
 
     /// The number of the request that is answered next; `None` if the broker has closed the connection.
@@ -51,6 +60,25 @@ impl Client {
         self.stream.read_exact(&mut frame).await.unwrap();
         Some(i32::from_be_bytes(*frame.first_chunk().unwrap()))
     }
+}
+
+fn small_budget(fixture: &Fixture) -> Arc<Budget> {
+    Arc::new(Budget::new(2, 1 << 20, &fixture.broker.metrics.network))
+}
+
+fn encoded(message: &impl Encodable, version: i16) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    message.encode(&mut bytes, version).unwrap();
+    bytes
+}
+
+/// A request with `acks=all` and one record of this size.
+fn produce_to(topic: &'static str, bytes: usize) -> ProduceRequest {
+    let records = BatchBuilder::new().record(0, None, Some(&vec![0; bytes])).build();
+    let data = PartitionProduceData::default().with_records(Some(records.into()));
+    let topic = TopicProduceData::default().with_name(TopicName(StrBytes::from_static_str(topic)));
+    let produce = ProduceRequest::default().with_acks(-1).with_timeout_ms(i32::MAX);
+    produce.with_topic_data(vec![topic.with_partition_data(vec![data])])
 }
 
 /// Runs `test` with a broker that allows two unanswered requests on a connection. A request to produce to its topic is
@@ -64,12 +92,7 @@ fn with_broker(test: impl AsyncFnOnce(&Fixture, &ProduceRequest, &dyn Fn())) {
         fixture.create_topic("t", 1).await;
         fixture.store_in("t", storage.partition(id).unwrap());
         storage.set_commit_limit(id, 0);
-        let records = BatchBuilder::new().record(0, None, None).build();
-        let data = PartitionProduceData::default().with_records(Some(records.into()));
-        let topic = TopicProduceData::default().with_name(TopicName(StrBytes::from_static_str("t")));
-        let produce = ProduceRequest::default().with_acks(-1).with_timeout_ms(i32::MAX);
-        let produce = produce.with_topic_data(vec![topic.with_partition_data(vec![data])]);
-        test(&fixture, &produce, &|| storage.set_commit_limit(id, 1)).await;
+        test(&fixture, &produce_to("t", 0), &|| storage.set_commit_limit(id, 1)).await;
     });
 }
 
@@ -123,5 +146,41 @@ fn a_muted_connection_does_not_delay_the_shutdown() {
         assert_eq!(client.answered().await, Some(0));
         client.activity.request_close(CloseReason::Stopping);
         assert_eq!(client.answered().await, None);
+    });
+}
+
+#[test]
+fn a_large_request_gives_up_its_buffer_before_other_replicas_have_its_records() {
+    with_broker(async |fixture, _, commit| {
+        let budget = small_budget(fixture);
+        let mut client = Client::sharing(fixture, &budget).await;
+        let frame = client.frame(ApiKey::Produce, 9, &encoded(&produce_to("t", 100_000), 9));
+        let received = &fixture.broker.metrics.network.bytes_received;
+
+        client.stream.write_all(&frame[..100]).await.unwrap();
+        until(|| received.get() == 100).await;
+        assert_eq!(budget.used_bytes(), 0, "an announced size takes nothing");
+        client.stream.write_all(&frame[100..20_000]).await.unwrap();
+        until(|| received.get() == 20_000).await;
+        assert_eq!(budget.used_bytes() as usize, frame.len() - SIZE_LEN);
+
+        client.stream.write_all(&frame[20_000..]).await.unwrap();
+        until(|| budget.used_bytes() < 10_000).await;
+        commit();
+        assert_eq!((client.answered().await, budget.used_bytes()), (Some(0), 0));
+    });
+}
+
+#[test]
+fn requests_that_are_larger_than_the_budget_complete_one_by_one() {
+    with_broker(async |fixture, _, _| {
+        let (budget, request) = (small_budget(fixture), produce_to("unknown", 9_000_000));
+        let call = async |_| {
+            let mut client = Client::sharing(fixture, &budget).await;
+            client.send(9, &request).await;
+            assert!(budget.used_bytes() < 11_000_000);
+            client.answered().await
+        };
+        assert_eq!(futures::future::join_all((0..4).map(call)).await, [Some(0); 4]);
     });
 }

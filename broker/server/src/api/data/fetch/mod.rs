@@ -1,9 +1,10 @@
 //! Fetch (1): returns records of several partitions, and waits if there are too few.
 //!
-//! A request reads its partitions once. If the records are fewer than `min.bytes`, it waits until there are
+//! A request reads its partitions once. If that was all they have, and it is less than `min.bytes`, it waits until there is
 //! enough or its time is up, and reads again. It holds no permit while it waits.
 
 mod encode;
+mod pass;
 mod read;
 mod wait;
 
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use chronik_core::metadata::MetadataImage;
 use chronik_protocol::ids::BrokerId;
 use encode::{FetchResponseBody, PartitionResponse, encode};
 use futures::StreamExt;
@@ -19,20 +21,19 @@ use futures::stream::FuturesUnordered;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::ApiKey;
 use kafka_protocol::messages::fetch_request::FetchRequest;
-use read::{Pass, Reader, read_all};
+use pass::Pass;
+use read::Reader;
 
 use crate::api::leader_hint::endpoints;
 use crate::api::quota::Account;
-use crate::api::{Api, Close, ISOLATION_LEVELS, READ_COMMITTED, Reply, Request, RequestPermit, Responder};
+use crate::api::{
+    Api, Close, ISOLATION_LEVELS, READ_COMMITTED, Reply, Request, RequestPermit, Responder, text,
+};
 pub use crate::broker::fetch_sessions::FetchSessions;
 use crate::broker::fetch_sessions::{Context, PartitionKey, SessionFields, TopicKey, Wanted, select_changed};
 use crate::broker::{Broker, ConnectionInfo};
 
 pub const API: Api = Api { key: ApiKey::Fetch, min: 4, max: 18, serve: crate::api::Serve::Call(serve) };
-
-/// Requests up to this size do not hold a permit, because they may have to wait behind a long poll on their
-/// connection. Larger ones hold it for their memory.
-const SMALL_REQUEST_BYTES: usize = 64 << 10;
 
 /// From this version on, consumers can read from followers.
 const FROM_FOLLOWERS: i16 = 11;
@@ -41,9 +42,6 @@ const FROM_FOLLOWERS: i16 = 11;
 const BY_ID: i16 = 13;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    if request.body.len() <= SMALL_REQUEST_BYTES {
-        request.permit = RequestPermit::none();
-    }
     let (body, access) = request.open::<FetchRequest>()?;
     let version = request.head.version;
     if !ISOLATION_LEVELS.contains(&body.isolation_level) {
@@ -72,6 +70,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             .min(i64::try_from(request.broker.config.fetch_bytes_max).unwrap_or(i64::MAX))
             .min(quota_bytes),
         throttled: false,
+        waits_for_memory: true,
     };
     let context = request.broker.fetch_sessions.begin(
         fields,
@@ -128,7 +127,7 @@ fn invalid_request(body: &FetchRequest, version: i16, error: ResponseError) -> F
 async fn fetch(
     Responder { broker, head, .. }: &Responder,
     conn: &ConnectionInfo,
-    mut permit: RequestPermit,
+    permit: RequestPermit,
     context: Context,
     mut reader: Reader,
     min_bytes: usize,
@@ -141,46 +140,12 @@ async fn fetch(
         }
         Context::Rejected(_) => &none,
     };
-    let requested_bytes = reader.max_bytes;
-    let most =
-        requested_bytes.min(wanted.iter().map(|partition| i64::from(partition.max_bytes.max(0))).sum());
-    let most = usize::try_from(most).unwrap_or(0);
-    let (pass, image, memory) = loop {
-        let image = broker.metadata.image();
-        // A right may have been revoked while the request waited.
-        reader.access.renew(&image);
-        let memory = broker.fetch_memory.reserve(most);
-        // As with a quota, the request is satisfied with half of the memory that it was granted.
-        let (limit, useful) = if memory.bytes() < most {
-            (memory.bytes() as i64, memory.bytes() / 2)
-        } else {
-            (requested_bytes, usize::MAX)
-        };
-        reader.max_bytes = limit;
-        let mut pass = read_all(broker, &image, wanted, &reader).await;
-        let enough =
-            pass.bytes >= min_bytes.min(useful) || pass.urgent || reader.throttled || wanted.is_empty();
-        if enough || deadline <= Instant::now() {
-            break (pass, image, memory);
-        }
-        // While waiting, the request holds neither a permit nor records, which would keep their buffers in
-        // memory.
-        drop((std::mem::take(&mut permit), memory));
-        let mut downloads: FuturesUnordered<_> =
-            pass.results.iter_mut().filter_map(|r| r.download.take()).collect();
-        let (sources, bytes) =
-            (Vec::from_iter(pass.results.into_iter().filter_map(|r| r.source)), pass.bytes);
-        tokio::select! {
-            Some(()) = downloads.next() => {}
-            () = wait::for_more(broker, &image, &sources, bytes, min_bytes.min(useful), deadline) => {}
-        }
-    };
+    let (pass, image, trailer) = read_enough(broker, permit, wanted, &mut reader, min_bytes, deadline).await;
     broker.metrics.fetched_bytes.inc_by(pass.bytes as u64);
     for result in &pass.results {
         result.count_traffic();
         broker.metrics.error(API.key as i16, result.response.error_code);
     }
-    let trailer = memory.into_trailer(pass.bytes);
     let mut response = compose(broker, conn.user(), context, pass);
     if head.version >= 16 {
         // Brokers do not need each other's addresses.
@@ -193,6 +158,51 @@ async fn fetch(
         response.topics.iter_mut().flat_map(|(_, p)| p).for_each(|p| p.current_leader = None);
     }
     (response, trailer)
+}
+
+/// Reads until there is enough to respond with. Returns that, the metadata by which it was read, and the response's trailer.
+async fn read_enough(
+    broker: &Broker,
+    mut permit: RequestPermit,
+    wanted: &[Wanted],
+    reader: &mut Reader,
+    min_bytes: usize,
+    deadline: Instant,
+) -> (Pass, Arc<MetadataImage>, Option<Bytes>) {
+    let of_partitions = wanted.iter().map(|partition| i64::from(partition.max_bytes.max(0))).sum();
+    let max_bytes = usize::try_from(reader.max_bytes.min(of_partitions)).unwrap_or(0);
+    let mut for_batch = None;
+    loop {
+        let admitted = broker.fetch_memory.admit_partitions(wanted.len()).await;
+        let memory = for_batch.take().unwrap_or_else(|| broker.fetch_memory.reserve(max_bytes));
+        let image = broker.metadata.image();
+        // A right may have been revoked while the request waited.
+        reader.access.renew(&image);
+        let mut pass = Pass::read(broker, &image, wanted, reader, memory.bytes()).await;
+        drop((admitted, std::mem::take(&mut permit)));
+
+        if let Some(batch_bytes) = pass.needs_memory {
+            drop((pass, memory));
+            for_batch = broker.fetch_memory.reserve_batch(batch_bytes, max_bytes, deadline).await;
+            reader.waits_for_memory = for_batch.is_some();
+            continue;
+        }
+        if pass.is_enough(min_bytes) || reader.throttled || wanted.is_empty() || deadline <= Instant::now() {
+            let trailer = memory.into_trailer(pass.bytes);
+            return (pass, image, trailer);
+        }
+
+        // While waiting, the request holds no records.
+        let mut downloads: FuturesUnordered<_> =
+            pass.results.iter_mut().filter_map(|result| result.download.take()).collect();
+        let mut sources: Vec<_> = pass.results.into_iter().filter_map(|result| result.source).collect();
+        sources.shrink_to_fit();
+        drop(memory);
+        tokio::select! {
+            Some(()) = downloads.next() => {}
+            () = wait::for_more(broker, &image, &sources, pass.bytes, min_bytes, deadline) => {}
+        }
+    }
 }
 
 /// Omits unchanged partitions from an incremental response, and groups the rest by topic.
@@ -238,13 +248,14 @@ fn wanted(body: &FetchRequest, version: i16) -> Vec<Wanted> {
     let mut all: Vec<Wanted> = Vec::new();
     let mut places: HashMap<PartitionKey, usize> = HashMap::new();
     for topic in &body.topics {
+        let key = match version {
+            BY_ID.. => TopicKey::Id(topic.topic_id),
+            // A copy, or a session would keep the whole request in memory.
+            _ => TopicKey::Name(text(topic.topic.as_str()).into()),
+        };
         for p in &topic.partitions {
-            let topic = match version {
-                BY_ID.. => TopicKey::Id(topic.topic_id),
-                _ => TopicKey::Name(topic.topic.clone()),
-            };
             let wanted = Wanted {
-                key: PartitionKey { topic, partition: p.partition },
+                key: PartitionKey { topic: key.clone(), partition: p.partition },
                 offset: p.fetch_offset,
                 max_bytes: p.partition_max_bytes,
                 current_leader_epoch: if version >= 9 { p.current_leader_epoch } else { -1 },

@@ -1,14 +1,14 @@
-//! Reads the state of all requested partitions, and their records within the request's limits.
+//! Reads one requested partition: first its state, then its records.
 
+use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use chronik_core::metadata::MetadataImage;
-use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset};
+use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
 use chronik_protocol::record_batch::{Batches, Crc};
 use chronik_storage::BoxFuture;
 use chronik_storage::handle::PartitionHandle;
-use chronik_storage::partition::ReadError;
+use chronik_storage::partition::{ReadBytes, ReadError};
 use futures::FutureExt;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
@@ -33,15 +33,8 @@ pub struct Reader {
     pub max_bytes: i64,
     /// The client is over its quota, and gets no records.
     pub throttled: bool,
-}
-
-/// The result of reading all partitions once.
-pub struct Pass {
-    /// In the order of the requested partitions.
-    pub results: Vec<PartitionResult>,
-    pub bytes: usize,
-    /// The response has an error, a diverging epoch, or another replica to read from, and must be sent at once.
-    pub urgent: bool,
+    /// False once the time for that is up. Partitions whose next batch does not fit into the memory are then passed over.
+    pub waits_for_memory: bool,
 }
 
 /// One partition's part of the response, and its log, to wait for more records.
@@ -85,35 +78,58 @@ impl PartitionResult {
     }
 }
 
-/// Reads all partitions in order. When the limit of bytes is reached, the remaining ones are returned without
-/// records.
-pub async fn read_all(broker: &Broker, image: &MetadataImage, wanted: &[Wanted], reader: &Reader) -> Pass {
-    let mut pass = Pass { results: Vec::with_capacity(wanted.len()), bytes: 0, urgent: false };
-    let mut bytes_left = reader.max_bytes;
-    for partition in wanted {
-        let result = match read_one(broker, image, partition, reader, bytes_left, pass.bytes == 0).await {
-            Ok(result) => result,
-            Err(error) => {
-                PartitionResult { response: rejected(image, partition, error), source: None, download: None }
-            }
-        };
-        let bytes = result.response.records.iter().map(Bytes::len).sum::<usize>();
-        pass.bytes += bytes;
-        bytes_left = bytes_left.saturating_sub_unsigned(bytes as u64).max(0);
-        pass.urgent |= result.status().is_urgent;
-        pass.results.push(result);
-    }
-    pass
+/// The records of a partition that the client may read and does not have.
+#[derive(Clone)]
+pub struct Backlog {
+    id: TopicIdPartition,
+    log: Arc<dyn PartitionHandle>,
+    offsets: Range<Offset>,
+    is_in_tier: bool,
+    read_committed: bool,
 }
 
-async fn read_one(
+/// The result of [`Backlog::read`].
+pub enum Records {
+    Read(ReadBytes),
+    /// No records yet, and no error: the consumer asks again. They are being repaired, or come with this download from the tier.
+    Later(Option<BoxFuture<'static, ()>>),
+}
+
+impl Backlog {
+    /// Reads the batches that fit into `max_bytes`.
+    pub async fn read(&self, max_bytes: usize) -> Result<Records, ResponseError> {
+        let Backlog { log, offsets: Range { start, end }, read_committed, .. } = self.clone();
+        let read = async move {
+            match read_committed {
+                true => log.read_committed(start, end, max_bytes, false).await,
+                false => log.read(start, end, max_bytes, false).await,
+            }
+        };
+        let read = if self.is_in_tier {
+            // The other partitions do not wait for the tier.
+            let mut read = read.boxed();
+            let Some(ready) = (&mut read).now_or_never() else {
+                return Ok(Records::Later(Some(read.map(drop).boxed())));
+            };
+            ready
+        } else {
+            read.await
+        };
+        match read {
+            Ok(read) => Ok(Records::Read(read)),
+            Err(ReadError::Repairing | ReadError::TierUnavailable) => Ok(Records::Later(None)),
+            Err(e) => Err(e.respond(self.id, Some(start))),
+        }
+    }
+}
+
+/// A partition's part of the response without records, and the records that there are to read.
+pub fn inspect(
     broker: &Broker,
     image: &MetadataImage,
     wanted: &Wanted,
     reader: &Reader,
-    bytes_left: i64,
-    first: bool,
-) -> Result<PartitionResult, ResponseError> {
+) -> Result<(PartitionResult, Option<Backlog>), ResponseError> {
     let PartitionKey { topic, partition } = &wanted.key;
     if reader.replica.is_some() {
         // As in Kafka, a broker needs ClusterAction instead of rights on topics, but a denial is reported as a topic's error.
@@ -168,7 +184,7 @@ async fn read_one(
     });
     if response.preferred_read_replica.is_some() {
         response.aborted = None;
-        return Ok(PartitionResult { response, source, download: None });
+        return Ok((PartitionResult { response, source, download: None }, None));
     }
     // At a follower, this sends the consumer back to the leader, which may have the offset.
     if wanted.offset < offsets.log_start || wanted.offset > offsets.log_end {
@@ -185,48 +201,18 @@ async fn read_one(
             }
             response.diverging = Some((epoch.0, end));
             response.aborted = None;
-            return Ok(PartitionResult { response, source, download: None });
+            return Ok((PartitionResult { response, source, download: None }, None));
         }
     }
     let end = if reader.read_committed { offsets.last_stable } else { offsets.high_watermark };
-    if wanted.offset < end && !reader.throttled {
-        let limit = usize::try_from(bytes_left.min(i64::from(wanted.max_bytes)));
-        let limit = limit.map_err(|_| ResponseError::InvalidRequest)?;
-        if limit == 0 && !first {
-            return Ok(PartitionResult { response, source, download: None });
-        }
-        let (from, is_committed) = (wanted.offset, reader.read_committed);
-        let read = async move {
-            match is_committed {
-                true => log.read_committed(from, end, limit, first).await,
-                false => log.read(from, end, limit, first).await,
-            }
-        };
-        let read = if from < offsets.local_start {
-            // The other partitions do not wait for the tier.
-            let mut read = read.boxed();
-            let Some(ready) = (&mut read).now_or_never() else {
-                return Ok(PartitionResult {
-                    response,
-                    source: None,
-                    download: Some(read.map(drop).boxed()),
-                });
-            };
-            ready
-        } else {
-            read.await
-        };
-        let read = match read {
-            // No records yet, and no error: the consumer asks again. New records are no reason to answer earlier.
-            Err(ReadError::Repairing | ReadError::TierUnavailable) => {
-                return Ok(PartitionResult { response, source: None, download: None });
-            }
-            read => read.map_err(|e| e.respond(replica.id, Some(wanted.offset)))?,
-        };
-        response.records = read.pieces;
-        response.aborted = reader.read_committed.then_some(read.aborted);
-    }
-    Ok(PartitionResult { response, source, download: None })
+    let backlog = (wanted.offset < end && !reader.throttled).then_some(Backlog {
+        id: replica.id,
+        log,
+        offsets: wanted.offset..end,
+        is_in_tier: wanted.offset < offsets.local_start,
+        read_committed: reader.read_committed,
+    });
+    Ok((PartitionResult { response, source, download: None }, backlog))
 }
 
 /// The follower in the rack of this consumer, if there is one, and this broker is the leader and has another rack.
@@ -246,13 +232,14 @@ fn preferred_read_replica(
     })
 }
 
-fn rejected(image: &MetadataImage, wanted: &Wanted, error: ResponseError) -> PartitionResponse {
+pub fn rejected(image: &MetadataImage, wanted: &Wanted, error: ResponseError) -> PartitionResult {
     let topic = match &wanted.key.topic {
         TopicKey::Name(name) => image.topic(name),
         TopicKey::Id(id) => image.topic_by_id(chronik_protocol::ids::TopicId(*id)),
     };
-    PartitionResponse {
+    let response = PartitionResponse {
         current_leader: current_leader(topic.map(|t| &**t), wanted.key.partition, error),
         ..PartitionResponse::rejected(wanted.key.partition, error)
-    }
+    };
+    PartitionResult { response, source: None, download: None }
 }

@@ -1,3 +1,5 @@
+mod cost;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use chronik_core::log::AbortedTransaction;
@@ -77,6 +79,44 @@ async fn responses_that_are_not_sent_make_the_next_ones_smaller() {
     assert_eq!(fixture.broker.fetch_memory.used(), 917_000);
     unsent.clear();
     assert_eq!(fixture.broker.fetch_memory.used(), 0);
+}
+
+#[tokio::test]
+async fn a_large_batch_waits_for_its_memory_and_small_ones_do_not() {
+    let fixture = Fixture::with(&[("chronik.fetch.memory.bytes", "1048576")]).await;
+    fixture.create_topic("a", 3).await;
+    for (partition, records) in [(0, 9_000), (1, 10), (2, 50_000)] {
+        fixture.log("a", partition).append(records, 0);
+        fixture.log("a", partition).commit(records);
+    }
+    let request = ask(&fixture, 12, vec![part(0, 0)]).with_max_wait_ms(i32::MAX);
+    let unsent = settle(fixture.start(12, &request).await).await.unwrap();
+    let waiting = tokio::spawn(settle(fixture.start(12, &request).await));
+    while !fixture.broker.fetch_memory.is_exhausted() {
+        assert!(!waiting.is_finished());
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(fixture.broker.metrics.network.memory_waits("fetch").get(), 1);
+    assert_eq!(bytes(&one(&fixture, 12, part(1, 0)).await), 1000);
+    let both = fixture.call(12, &ask(&fixture, 12, vec![part(0, 0), part(1, 0)])).await;
+    assert_eq!(
+        both.responses[0].partitions.iter().map(bytes).collect::<Vec<_>>(),
+        [0, 1000],
+        "its time is up"
+    );
+
+    drop(unsent);
+    assert!(waiting.await.unwrap().unwrap().len() > 900_000);
+    assert_eq!(bytes(&one(&fixture, 12, part(2, 0)).await), 5_000_000, "more than all of the memory");
+}
+
+#[tokio::test]
+async fn a_consumer_that_is_behind_does_not_wait_for_its_minimum() {
+    let fixture = filled(1).await;
+    let request = ask(&fixture, 12, vec![part(0, 0).with_partition_max_bytes(2500)]);
+    let request = request.with_min_bytes(2500).with_max_wait_ms(i32::MAX);
+    let response = tokio::time::timeout(Duration::from_secs(20), fixture.call(12, &request)).await.unwrap();
+    assert_eq!(bytes(&response.responses[0].partitions[0]), 2000);
 }
 
 #[tokio::test]

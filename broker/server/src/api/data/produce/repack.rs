@@ -14,6 +14,7 @@ use kafka_protocol::error::ResponseError;
 use tokio::sync::Semaphore;
 
 use super::{Checked, Rejection};
+use crate::broker::Broker;
 use crate::config::Config;
 
 /// A batch up to this size is checked on the worker, since handing it to another thread would take about as long.
@@ -21,7 +22,7 @@ const SMALL_BATCH_BYTES: usize = 16 << 10;
 /// The worker gives up on a small batch that decompresses to more than this.
 const SMALL_RECORDS_BYTES: u64 = 128 << 10;
 
-/// A small batch may be large when decompressed. So the memory for the largest batch is divided into shares: a batch
+/// A small batch may be large when decompressed. So half as much memory as requests have is divided into shares: a batch
 /// takes one, or all if it needs more. A recompressed one keeps them until it is in the WAL's queue. This also limits the
 /// number of threads that decompress.
 const SHARES: u32 = 8;
@@ -46,7 +47,7 @@ fn other_compression(topic: &TopicConfig, batch: &BatchSummary) -> Option<Stored
 }
 
 /// Returns the batch as the topic stores it.
-pub async fn as_stored(checked: Checked) -> Result<Checked, Rejection> {
+pub async fn as_stored(checked: Checked, broker: &Broker) -> Result<Checked, Rejection> {
     let job = Job::new(&checked);
     let partition = &checked.partition;
 
@@ -59,9 +60,12 @@ pub async fn as_stored(checked: Checked) -> Result<Checked, Rejection> {
         }
     }
 
-    for shares in [1, SHARES] {
+    let memory_bytes = DECOMPRESSED_BYTES_MAX.min(broker.config.request_memory_bytes as u64 / 2);
+    for (shares, bytes_max) in [(1, memory_bytes / u64::from(SHARES)), (SHARES, DECOMPRESSED_BYTES_MAX)] {
+        if FREE_SHARES.available_permits() < shares as usize {
+            broker.metrics.network.memory_waits("decompression").inc();
+        }
         let share = FREE_SHARES.acquire_many(shares).await.ok();
-        let bytes_max = DECOMPRESSED_BYTES_MAX / u64::from(SHARES) * u64::from(shares);
         let (job, partition) = (job.clone(), Arc::clone(partition));
         let work = move || {
             let attempt = job.attempt(bytes_max, &*partition);

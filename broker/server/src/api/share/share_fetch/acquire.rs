@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::super::readable;
 use crate::api::Access;
 use crate::broker::Broker;
+use crate::broker::fetch_memory::Reservation;
 use crate::share::{Fetched, LEASE, SharePartition};
 
 /// How often a waiting request checks the metadata. Changes of its partitions wake it at once.
@@ -40,6 +41,8 @@ pub struct Fetch {
     pub min_bytes: usize,
     pub max_bytes: usize,
     pub deadline: Instant,
+    /// False once the time for that is up. Partitions whose next batch does not fit are then passed over.
+    pub waits_for_memory: bool,
 }
 
 /// Registers a request with share-partitions and their logs, until dropped.
@@ -49,6 +52,8 @@ struct Waiting {
     partitions: Vec<(Arc<SharePartition>, ListenerId, ListenerId)>,
     /// The share-partitions whose leases are being renewed.
     renewing: Vec<(TopicIdPartition, Arc<SharePartition>)>,
+    /// The size of the first batch, if it did not fit. Nothing was acquired then.
+    needs_memory: Option<usize>,
 }
 
 impl Waiting {
@@ -75,15 +80,30 @@ impl Fetch {
     pub async fn run(mut self, broker: &Broker) -> (Results, Option<Bytes>) {
         // Even a request that does not want to wait has to wait for a lease, or a slow member would never get a record.
         let lease_deadline = self.deadline.max(Instant::now() + LEASE);
+        let mut for_batch: Option<(Reservation, usize)> = None;
         loop {
             if !broker.shares.sessions().is_open(&self.key) {
                 self.partitions.clear();
             }
             let is_last =
                 self.deadline <= Instant::now() || self.partitions.is_empty() || self.demand.records <= 0;
-            let (memory, mut waiting) = (broker.fetch_memory.reserve(self.max_bytes), Waiting::default());
-            let min_bytes = if is_last { 0 } else { self.min_bytes.min(memory.bytes() / 2) };
-            let mut results = self.pass(broker, (min_bytes, memory.bytes()), &mut waiting).await;
+            let (memory, batch_bytes) =
+                for_batch.take().unwrap_or_else(|| (broker.fetch_memory.reserve(self.max_bytes), 0));
+            // The first batch of a response may exceed the member's limit.
+            let max_bytes = self.max_bytes.max(batch_bytes).min(memory.bytes());
+            let min_bytes = if is_last { 0 } else { self.min_bytes.min(max_bytes / 2) };
+            let mut waiting = Waiting::default();
+            let mut results = self.pass(broker, (min_bytes, max_bytes), &mut waiting).await;
+
+            if let Some(batch_bytes) = waiting.needs_memory {
+                drop(memory);
+                let reserved =
+                    broker.fetch_memory.reserve_batch(batch_bytes, 0, self.deadline.into_std()).await;
+                for_batch = reserved.map(|reserved| (reserved, batch_bytes));
+                self.waits_for_memory = for_batch.is_some();
+                continue;
+            }
+
             let awaits_lease = !waiting.renewing.is_empty() && Instant::now() < lease_deadline;
             let all = results.values_mut().flatten();
             let mut pending: FuturesUnordered<_> = all.filter_map(|fetched| fetched.pending.take()).collect();
@@ -156,6 +176,10 @@ impl Fetch {
             let result =
                 partition.fetch(&mut self.demand, &self.config, (min_bytes, max_bytes), may_renew).await;
             if let Ok(fetched) = &result {
+                if self.waits_for_memory && !has_records && fetched.oversized_batch.is_some() {
+                    waiting.needs_memory = fetched.oversized_batch;
+                    break;
+                }
                 let (bytes, acquired) = (fetched.bytes(), fetched.acquired.iter());
                 let count = acquired.map(|it| it.offsets.end.abs_diff(it.offsets.start)).sum();
                 partition
