@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use chronik_client::compression::Codec;
 use chronik_client::{BatchBuilder, NewRecord, Producer};
 use chronik_storage::clock::now_ms;
 use kafka_protocol::error::ResponseError;
@@ -68,7 +69,9 @@ impl Batch {
         };
         let ids: Vec<RecordId> = (0..number(1..=3)).map(&mut add).collect();
         *sequence += ids.len() as i32;
-        let request = produce_request(records.topic_ids[&partition.0], partition.1, builder.build());
+        let codec = if one_in(8) { Codec::Snappy } else { Codec::None };
+        let batch = builder.build_compressed(codec).expect("a few small records");
+        let request = produce_request(records.topic_ids[&partition.0], partition.1, batch);
         Batch { partition, ids, request }
     }
 
