@@ -56,8 +56,8 @@ jobs:
           options=(--install)
           if [ "$LEVEL" != full ]; then options+=("--$LEVEL"); fi
           if [ "$RUNNER_ENVIRONMENT" = github-hosted ]; then
-            echo "::notice::The step e2e is left out: it needs cgroups v1, which GitHub's runners do not have."
-            options+=(--skip e2e)
+            echo "::notice::The steps e2e and memory are left out: they need cgroups v1, which GitHub's runners do not have."
+            options+=(--skip e2e --skip memory)
           fi
           # Faults of disks and networks need root.
           sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask test "${options[@]}"

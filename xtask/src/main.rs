@@ -25,7 +25,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use chronik_rig::workspace::{cargo, target_dir};
-use chronik_suites::bench::{self, coordinators, endurance, partitions, throughput};
+use chronik_suites::bench::{self, coordinators, cost, endurance, partitions, throughput};
 use chronik_suites::kafka::{compare, differential, link, mirror};
 use chronik_suites::{clients, monitoring};
 use clap::Parser;
@@ -57,6 +57,10 @@ enum Task {
     Failover(failover::Args),
     /// Grow, shrink, restart and upgrade a cluster under load, and replace a disk.
     Lifecycle(failover::Args),
+    /// Give three brokers with 512 MiB bursts of clients that need much memory.
+    Memory(failover::Args),
+    /// Measure the processor time for compressed batches and for a backlog, for Chronik and Kafka.
+    Cost(cost::Args),
     /// Build the older versions that `lifecycle` and `e2e` upgrade.
     Versions,
     /// Give five brokers on small disks a skewed load, without and with balancing.
@@ -118,6 +122,8 @@ fn run(task: &Task) -> Result<()> {
         Task::Endurance(args) => endurance::run(&root, args),
         Task::Failover(args) => failover::run(&root, args),
         Task::Lifecycle(args) => lifecycle::run(&root, args),
+        Task::Memory(args) => args.run(&root, "memory", Vec::new()),
+        Task::Cost(args) => cost::run(&root, args),
         Task::Versions => versions::build_all(&root),
         Task::Balance(args) => args.run(&root, "lifecycle", vec![("--part", "balance".into())]),
         Task::Partitions(args) => partitions::run(&root, args),

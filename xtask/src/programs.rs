@@ -7,12 +7,13 @@ use anyhow::Result;
 use chronik_rig::workspace::{OPTIMISED, build_command, profile_of, program_path, succeed, target_dir};
 
 /// These mostly wait for other programs.
-const UNOPTIMISED: [&str; 6] = [
+const UNOPTIMISED: [&str; 7] = [
     "chronik-differential",
     "chronik-e2e",
     "chronik-e2e-client",
     "chronik-failover",
     "chronik-lifecycle",
+    "chronik-memory",
     "chronik-operator",
 ];
 

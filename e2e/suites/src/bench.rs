@@ -6,6 +6,7 @@
 mod chart;
 mod cluster;
 pub mod coordinators;
+pub mod cost;
 mod counts;
 pub mod endurance;
 mod fetchers;

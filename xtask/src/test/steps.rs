@@ -17,7 +17,7 @@ use crate::{cargo, programs};
 /// In the order in which they start. Kubernetes and Kafka's clients come last: their sessions and retries go by the clock, and by
 /// then the side lane is nearly done.
 #[rustfmt::skip]
-pub static STEPS: [Step; 29] = [
+pub static STEPS: [Step; 30] = [
     step("format", "rustfmt finds nothing to change", Push, Main, &[], format),
     step("build", "builds the programs without optimisation", Push, Main, &[], build),
     step("broker", "builds the optimised broker, simulator and crash tests", Full, Side, &[], broker),
@@ -38,6 +38,7 @@ pub static STEPS: [Step; 29] = [
     step("e2e", "operator, brokers and clients on a real Kubernetes", Push, Main, &["build", "broker", "versions"], e2e),
     step("clients", "Kafka's own clients, over restarts and deaths, theirs and the broker's", Push, Main, &["build", "broker"], clients),
     step("lifecycle", "a cluster under load grows, shrinks, is upgraded and is balanced", Nightly, Main, &["build", "broker", "versions"], lifecycle),
+    step("memory", "bursts of clients get no broker with 512 MiB killed", Nightly, Main, &["build", "broker"], memory),
 
     // Other builds would wait for its lock.
     step("lints", "clippy and actionlint find nothing; generated files are up to date", Push, Background, &["build", "harness"], lints),
@@ -207,6 +208,11 @@ fn failover(shell: &Shell<'_>) -> Result<()> {
 /// All parts, among them `balance`.
 fn lifecycle(shell: &Shell<'_>) -> Result<()> {
     with_programs(shell, "lifecycle", &[])
+}
+
+/// Skips itself without root and cgroups v1, unless CHRONIK_E2E=required.
+fn memory(shell: &Shell<'_>) -> Result<()> {
+    with_programs(shell, "memory", &["--minutes", "2", "--scale", "10"])
 }
 
 fn alerts(shell: &Shell<'_>) -> Result<()> {

@@ -55,6 +55,28 @@ impl PerfTools<'_> {
         parse_produced(&output).with_context(|| format!("unexpected output: {output}"))
     }
 
+    /// Writes random lines of a file as fast as possible, with `acks=all` and this `compression.type`.
+    ///
+    /// # Errors
+    /// When the tool fails.
+    pub fn produce_lines(
+        &self,
+        bootstrap: &str,
+        topic: &str,
+        records: u64,
+        lines: &Path,
+        codec: &str,
+    ) -> Result<()> {
+        let tool = self.tool("ProducerPerformance", bootstrap, topic, records);
+        let tool = tool.args(["--throughput", "-1", "--payload-file"]).args([lines]);
+        let output = tool
+            .args(["--command-property", "acks=all", &format!("compression.type={codec}")])
+            .output()?
+            .text();
+        ensure!(output.contains(&format!("{records} records sent")), "unexpected output: {output}");
+        Ok(())
+    }
+
     /// Reads a topic from its beginning, and returns the records per second, without the time for joining the group.
     ///
     /// # Errors

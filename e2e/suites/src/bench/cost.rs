@@ -1,0 +1,187 @@
+//! `cargo xtask cost`: a broker's processor time for a megabyte that is produced with each codec, or read from a backlog. Kafka's own
+//! tools are the clients.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, anyhow, ensure};
+use chronik_rig::kafka;
+use chronik_rig::process::Run;
+use chronik_rig::server::Server;
+use chronik_rig::workspace::{build_dist, target_dir};
+
+use super::host::{Disk, machine, processor_s};
+use super::perf_tools::PerfTools;
+use super::rows::median;
+use super::verdict::{cell, columns, grouped};
+use crate::place::Place;
+
+const CODECS: [&str; 5] = ["none", "lz4", "snappy", "zstd", "gzip"];
+const RECORD_BYTES: usize = 1024;
+/// The groups that read the backlog at the same time.
+const GROUPS: u32 = 8;
+/// With it, nearly all of the backlog comes from segments.
+const SMALL_CACHE: &str = "chronik.tail.cache.bytes=16777216";
+
+/// Options of `cargo xtask cost`.
+#[derive(clap::Args)]
+pub struct Args {
+    /// Rounds after the one that warms the brokers up; the table shows medians
+    #[arg(long, default_value_t = 3)]
+    rounds: usize,
+    /// Amount of uncompressed data in a run, in MiB
+    #[arg(long, default_value_t = 256)]
+    mib: u32,
+    /// Also read the backlog from this other `chronik` program
+    #[arg(long)]
+    previous: Option<PathBuf>,
+    #[command(flatten)]
+    place: Place,
+}
+
+/// One load on one broker.
+struct Row<'a> {
+    broker: &'a (&'static str, Server),
+    /// `None`: the backlog is read.
+    codec: Option<&'static str>,
+    us_per_mib: Vec<f64>,
+}
+
+/// What all runs have in common.
+struct Loads<'a> {
+    program: &'a Path,
+    tools: PerfTools<'a>,
+    lines: PathBuf,
+    mib: u32,
+}
+
+/// Runs the measurements and prints the table.
+///
+/// # Errors
+/// When something cannot be built, fetched or started, or a run fails.
+pub fn run(root: &Path, args: &Args) -> Result<()> {
+    ensure!(args.rounds > 0 && args.mib > 0, "nothing to measure");
+    let dir = args.place.run_dir(&target_dir(root).join("cost"))?;
+    let (program, jars) = (args.place.program(|| build_dist(root))?, kafka::fetch_jars(root)?);
+    let loads = Loads {
+        program: &program,
+        tools: PerfTools { jars: &jars },
+        lines: dir.join("lines"),
+        mib: args.mib,
+    };
+    fs::write(&loads.lines, log_lines())?;
+
+    let settings = [&[SMALL_CACHE.to_owned()], &args.place.set[..]].concat();
+    let start = |name: &'static str, program: &Path, more: &[String]| -> Result<(&'static str, Server)> {
+        let mut broker = Server::chronik(program, &dir.join(name), &[&settings[..], more].concat())?;
+        broker.wait_ready()?;
+        Ok((name, broker))
+    };
+    let both = super::side_by_side(&program, &jars, &dir, &settings, true)?;
+    let unchecked =
+        start("Chronik unchecked", &program, &["chronik.check.compressed.records=false".to_owned()])?;
+    let previous =
+        args.previous.as_ref().map(|previous| start("Chronik previous", previous, &[])).transpose()?;
+
+    let mut rows = Vec::new();
+    for codec in CODECS.map(Some).into_iter().chain([None]) {
+        let third = if codec.is_some() { Some(&unchecked) } else { previous.as_ref() };
+        rows.extend(both.iter().chain(third).map(|broker| Row { broker, codec, us_per_mib: Vec::new() }));
+    }
+    for round in 0..=args.rounds {
+        for (number, row) in rows.iter_mut().enumerate() {
+            let us = loads.measure(&row.broker.1, &format!("cost-{round}-{number}"), row.codec)?;
+            eprintln!("round {round}/{}  {}: {us:.0} us", args.rounds, row.title());
+            row.us_per_mib.extend((round > 0).then_some(us));
+        }
+    }
+
+    println!("\n{}\n{}", machine(&Disk::below(&dir)?), table(&rows));
+    drop((both, unchecked, previous));
+    Ok(fs::remove_dir_all(&dir)?)
+}
+
+impl Loads<'_> {
+    /// The broker's processor time for a MiB of uncompressed records, in microseconds.
+    fn measure(&self, broker: &Server, topic: &str, codec: Option<&str>) -> Result<f64> {
+        let bootstrap = &*broker.bootstrap;
+        let topics = |rest: &[&str]| {
+            Run::new(self.program).args(["topics", "--bootstrap", bootstrap]).args(rest).output()
+        };
+        topics(&["create", topic, "--partitions", "6"])?;
+        let records = (u64::from(self.mib) << 20) / RECORD_BYTES as u64;
+
+        let mut used_s = used_by(broker, || {
+            self.tools.produce_lines(bootstrap, topic, records, &self.lines, codec.unwrap_or("none"))
+        })?;
+        if codec.is_none() {
+            used_s =
+                used_by(broker, || self.consume_in_groups(bootstrap, topic, records))? / f64::from(GROUPS);
+        }
+        topics(&["delete", topic])?;
+        Ok(used_s * 1e6 / f64::from(self.mib))
+    }
+
+    fn consume_in_groups(&self, bootstrap: &str, topic: &str, records: u64) -> Result<()> {
+        std::thread::scope(|scope| {
+            let groups: Vec<_> =
+                (0..GROUPS).map(|_| scope.spawn(|| self.tools.consume(bootstrap, topic, records))).collect();
+            for group in groups {
+                group.join().map_err(|_| anyhow!("a consumer's thread has panicked"))??;
+            }
+            Ok(())
+        })
+    }
+}
+
+/// The seconds of processor time that a broker uses during a load.
+fn used_by(broker: &Server, load: impl FnOnce() -> Result<()>) -> Result<f64> {
+    let before = processor_s(broker.pid());
+    load()?;
+    Ok(processor_s(broker.pid()) - before)
+}
+
+/// Records that can be compressed like those of an access log. The tool's own are random letters.
+fn log_lines() -> String {
+    let event = |number: u64| {
+        let id = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        format!(
+            r#"{{"trace":"{id:016x}","path":"/orders/{}","status":200,"ms":{}}},"#,
+            id % 100_000,
+            id % 997
+        )
+    };
+    let line = |number: u64| {
+        (20 * number..20 * (number + 1)).map(event).collect::<String>()[..RECORD_BYTES].to_owned()
+    };
+    (0..4096).map(line).collect::<Vec<_>>().join("\n")
+}
+
+impl Row<'_> {
+    fn title(&self) -> String {
+        match self.codec {
+            Some(codec) => format!("produce {codec}, {}", self.broker.0),
+            None => format!("backlog, {}", self.broker.0),
+        }
+    }
+
+    fn median(&self) -> Option<f64> {
+        median(self.us_per_mib.iter().copied())
+    }
+}
+
+fn table(rows: &[Row<'_>]) -> String {
+    let mut lines = vec![["", "to Kafka", "CPU us per MiB", "highest"].map(str::to_owned).to_vec()];
+    for row in rows {
+        let kafka = rows.iter().find(|other| other.codec == row.codec && other.broker.0.starts_with("Kafka"));
+        let ratio = row.median().zip(kafka.and_then(Row::median)).map(|(own, kafka)| own / kafka);
+        let highest = row.us_per_mib.iter().copied().reduce(f64::max);
+        lines.push(vec![
+            row.title(),
+            cell(ratio, |ratio| format!("{ratio:.2}")),
+            cell(row.median(), grouped),
+            cell(highest, grouped),
+        ]);
+    }
+    columns(&lines)
+}
