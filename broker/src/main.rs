@@ -2,6 +2,8 @@
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod allocator;
+
 use std::io::Write;
 use std::path::PathBuf;
 
@@ -29,9 +31,6 @@ use chronik_broker::cli::{install, is_closed_pipe, note};
 use chronik_server::config::{BrokerArgs, Config, ProcessContext};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// A Kafka-protocol broker that flushes records to disk before it acknowledges them.
 #[derive(Parser)]
@@ -190,6 +189,11 @@ fn run_broker(args: &BrokerArgs) -> Result<()> {
     let filter = std::env::var("CHRONIK_LOG").ok();
     let shown = || format!("CHRONIK_LOG={}", filter.as_deref().unwrap_or_default());
     chronik_server::logging::start(filter.as_deref()).with_context(shown)?;
-    let config = Config::load(args, &ProcessContext::current())?;
+
+    let process = ProcessContext::current();
+    let config = Config::load(args, &process)?;
+    if let Some(limit) = process.memory_limit {
+        allocator::watch(limit).context("cannot start the thread `allocator`")?;
+    }
     chronik_server::run::run(config)
 }

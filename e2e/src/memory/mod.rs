@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use chronik_client::compression::Codec;
-use chronik_client::{Acks, Client, CommittedOffset, Connection, NewTopic, batches};
+use chronik_client::{Acks, Client, CommittedOffset, Connection, NewTopic, Position, batches};
 use chronik_rig::process::peak_resident_bytes;
 use chronik_rig::server::{Server, chronik_cluster};
 use chronik_rig::system::skip_named;
@@ -94,6 +94,7 @@ pub async fn run(options: &Options) -> Result<()> {
     let settings = [&["offsets.topic.num.partitions=1".to_owned()], &options.set[..]].concat();
     let mut brokers = chronik_cluster(&launcher, &dir, &settings, 3)?;
     let mut client = Client::connect(&brokers[0].bootstrap, TIMEOUT).await?;
+    client.set_retry_limit(TIMEOUT);
     create_backlog(&mut client).await?;
 
     let mut load = Load { random: options.seed, scale: options.scale, ..Load::default() };
@@ -124,6 +125,8 @@ async fn create_backlog(client: &mut Client) -> Result<()> {
         };
         client.create_topic(&topic).await?;
         for partition in 0..partitions {
+            // Unlike Produce, this is retried until the partition is open.
+            client.list_offset(name, partition, Position::Latest).await?;
             client.produce(name, partition, Acks::All, batch(0, bytes, Codec::None)?).await?;
         }
     }
@@ -196,7 +199,10 @@ fn report(options: &Options, load: &Load, brokers: &[Server]) -> Result<()> {
     for (id, broker) in (1..).zip(brokers) {
         let (peak_mib, metrics) = (peak_resident_bytes(broker.pid())? >> 20, broker.metrics()?);
         let waits = ["requests", "fetch", "decompression"].map(|budget| {
-            format!("{budget} {}", metrics.sum("chronik_memory_waits_total", &[("budget", budget)]))
+            format!(
+                "{budget} {}",
+                metrics.value("chronik_memory_waits_total", &[("budget", budget)]).unwrap_or(0.0)
+            )
         });
         println!(
             "broker {id}: peak {peak_mib} of {} MiB; waits for memory: {}",

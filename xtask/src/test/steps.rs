@@ -212,7 +212,7 @@ fn lifecycle(shell: &Shell<'_>) -> Result<()> {
 
 /// Skips itself without root and cgroups v1, unless CHRONIK_E2E=required.
 fn memory(shell: &Shell<'_>) -> Result<()> {
-    with_programs(shell, "memory", &["--minutes", "2", "--scale", "10"])
+    with_programs(shell, "memory", &["--minutes", "2", "--scale", "10", "--set", "chronik.worker.threads=64"])
 }
 
 fn alerts(shell: &Shell<'_>) -> Result<()> {
