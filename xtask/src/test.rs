@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(nightly.len(), STEPS.len());
 
         let only_at_night: Vec<_> = nightly.into_iter().filter(|name| !full.contains(name)).collect();
-        assert_eq!(only_at_night, ["versions", "acls", "alerts", "page", "lifecycle"]);
+        assert_eq!(only_at_night, ["versions", "acls", "alerts", "page", "lifecycle", "memory"]);
     }
 
     #[test]

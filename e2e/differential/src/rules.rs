@@ -78,6 +78,12 @@ pub const RULES: &[Rule] = &[
     ),
     allowed(
         "DescribeConfigs",
+        "Results[4,1].Configs[socket.listen.backlog.size].Value",
+        ["\"50\"", "\"1024\""],
+        "a longer queue, so that clients which all reconnect at once are not dropped",
+    ),
+    allowed(
+        "DescribeConfigs",
         "Results[4,1].Configs[group.coordinator.rebalance.protocols].Value",
         ["*streams*", "*"],
         "Chronik does not support this group protocol",
