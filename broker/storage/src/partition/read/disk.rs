@@ -211,6 +211,7 @@ mod tests {
         let wanted = Selection { from: 0, to: 2, max_bytes: 1000, min_one: true };
         let mut reader = Reader::new(&partition, wanted, check_readable);
         reader.read_segment(2).unwrap();
+        assert!(!reader.has_batches());
         assert!(matches!(reader.step(), Err(ReadError::OutOfRange { offset: 0, .. })));
     }
 }
