@@ -77,7 +77,8 @@ impl FetchMemory {
         more: usize,
         deadline: Instant,
     ) -> Option<Reservation> {
-        let needed = batch_bytes.min(self.limit);
+        let mut bytes = batch_bytes + more.min(ALWAYS_BYTES);
+        let needed = bytes.min(self.limit);
         if self.free.available_permits() < needed {
             self.waits.inc();
         }
@@ -85,11 +86,11 @@ impl FetchMemory {
         let acquire = self.free.clone().acquire_many_owned(permits(needed));
         let mut permit = tokio::time::timeout_at(deadline.into(), acquire).await.ok()?.ok()?;
 
-        let rest = self.reserve(more);
-        if let Some(more) = rest.permit {
-            permit.merge(more);
+        if let Some(rest) = self.reserve(more.saturating_sub(ALWAYS_BYTES)).permit {
+            bytes += rest.num_permits();
+            permit.merge(rest);
         }
-        Some(Reservation { permit: Some(permit), bytes: batch_bytes + rest.bytes })
+        Some(Reservation { permit: Some(permit), bytes })
     }
 }
 

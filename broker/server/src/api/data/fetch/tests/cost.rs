@@ -252,3 +252,9 @@ fn a_full_response_reads_no_further_batches() {
 fn single_records_of_many_partitions_hold_only_their_own_bytes() {
     assert_eq!(check(&Shape { batches_per_flush: 1000, ..usual(1000, 100, [1000, 0, 0]) }), 1);
 }
+
+#[test]
+fn small_batches_after_an_oversized_one_are_charged_too() {
+    let shape = Shape { sizes: vec![2_000_000, 100], partition_max_bytes: 3000, ..usual(2, 0, [0, 0, 2]) };
+    assert_eq!(check(&shape), 1);
+}
