@@ -2,8 +2,10 @@
 //!
 //! A file is recycled only when everything in it is in synced segments and the checkpoint that says so is synced as
 //! well (invariant 11): [`Pool::recycle`] must only be called with a synced checkpoint.
+//!
+//! A file in which damage was found is not written again, since a bad block may stay unreadable when it is overwritten.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_protocol::ids::WalPosition;
 
@@ -25,6 +27,8 @@ enum Slot {
 pub struct Pool {
     max_files: usize,
     slots: BTreeMap<u32, Slot>,
+    /// The slots whose files are removed instead of being reused.
+    damaged: BTreeSet<u32>,
     generation: u64,
     /// The file before the first one opened by this process, as found by recovery.
     found_previous: Option<PreviousFile>,
@@ -32,7 +36,13 @@ pub struct Pool {
 
 impl Pool {
     pub fn new(max_files: usize) -> Pool {
-        Pool { max_files: max_files.max(2), slots: BTreeMap::new(), generation: 0, found_previous: None }
+        Pool {
+            max_files: max_files.max(2),
+            slots: BTreeMap::new(),
+            damaged: BTreeSet::new(),
+            generation: 0,
+            found_previous: None,
+        }
     }
 
     /// The number of existing files.
@@ -54,12 +64,42 @@ impl Pool {
 
     /// The slot of a file that can be written, if there is one.
     pub fn free_slot(&self) -> Option<u32> {
-        self.slots.iter().find(|(_, s)| **s == Slot::Free).map(|(n, _)| *n)
+        self.free_slots().next()
+    }
+
+    fn free_slots(&self) -> impl Iterator<Item = u32> {
+        self.unused_slots().filter(|slot| !self.damaged.contains(slot))
+    }
+
+    fn unused_slots(&self) -> impl Iterator<Item = u32> {
+        self.slots.iter().filter(|(_, state)| **state == Slot::Free).map(|(slot, _)| *slot)
     }
 
     /// The number of free files.
     pub fn free(&self) -> usize {
-        self.slots.values().filter(|s| **s == Slot::Free).count()
+        self.free_slots().count()
+    }
+
+    /// Keeps the file in this slot from being reused.
+    pub fn mark_damaged(&mut self, slot: u32) {
+        if self.slots.contains_key(&slot) {
+            self.damaged.insert(slot);
+        }
+    }
+
+    /// The damaged files whose contents are no longer needed. Each keeps its slot until [`Pool::remove`].
+    pub fn unused_damaged(&self) -> Vec<u32> {
+        self.unused_slots().filter(|slot| self.damaged.contains(slot)).collect()
+    }
+
+    /// The file in this slot has been removed, so that a new one may be created.
+    pub fn remove(&mut self, slot: u32) {
+        let state = self.slots.remove(&slot);
+        assert!(
+            !matches!(state, Some(Slot::Holds { .. })),
+            "a WAL file that is still needed must not be removed"
+        );
+        self.damaged.remove(&slot);
     }
 
     /// The slot for an additional file, unless the pool has reached its limit. `beyond_limit` is for a start with all
@@ -73,8 +113,7 @@ impl Pool {
 
     /// Forgets the free files beyond the limit, and returns their slots. The one that [`Pool::free_slot`] returns stays.
     pub fn remove_surplus(&mut self) -> Vec<u32> {
-        let free = self.slots.iter().filter(|(_, state)| **state == Slot::Free).map(|(slot, _)| *slot);
-        let mut surplus: Vec<u32> = free.skip(1).collect();
+        let mut surplus: Vec<u32> = self.free_slots().skip(1).collect();
         surplus.drain(..surplus.len().saturating_sub(self.slots.len().saturating_sub(self.max_files)));
         surplus.iter().for_each(|slot| _ = self.slots.remove(slot));
         surplus
@@ -170,6 +209,25 @@ mod tests {
         pool.recycle(WalPosition(700));
         assert_eq!((pool.remove_surplus(), pool.files()), (vec![5, 6], 3));
         assert!(pool.remove_surplus().is_empty());
+    }
+
+    #[test]
+    fn a_damaged_file_is_read_until_it_is_released_and_then_makes_room_for_a_new_one() {
+        let mut pool = Pool::new(2);
+        pool.add_free(0);
+        pool.add_free(1);
+        pool.open(0, WalPosition(0));
+        pool.mark_damaged(0);
+        pool.open(1, WalPosition(4096));
+        assert_eq!(pool.locate(WalPosition(0)), Some((0, FILE_HEADER_LEN)));
+        assert!(pool.unused_damaged().is_empty());
+
+        pool.recycle(WalPosition(4096));
+        assert_eq!((pool.free_slot(), pool.slot_to_add(false), pool.unused_damaged()), (None, None, vec![0]));
+        pool.remove(0);
+        assert_eq!(pool.slot_to_add(false), Some(0));
+        pool.add_free(0);
+        assert_eq!(pool.free_slot(), Some(0));
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! `PROPTEST_CASES` sets the number of random sequences. A sequence that fails is reduced to the necessary operations
 //! and printed. It then becomes a regression test in `regressions.rs`.
 
+mod damaged_wal;
 mod hidden_timestamps;
 mod model;
 mod regressions;

@@ -213,7 +213,11 @@ impl Committer {
         for control in self.inbox.take(entries) {
             match control {
                 Control::Profiles(profiles) => self.commit.set_profiles(&profiles),
-                Control::FileFree => self.reported_full = false,
+                Control::FileFree => {
+                    self.reported_full = false;
+                    // Replaces a damaged file before others take its space.
+                    self.create_spare_file();
+                }
                 Control::FilePrepared(result) => {
                     self.preparing.set(false);
                     match result {

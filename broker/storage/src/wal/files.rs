@@ -1,5 +1,6 @@
 //! The files of the WAL directory: names, creation, headers, reading.
 
+use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -152,8 +153,8 @@ pub fn read_aligned(file: &File, at: u64, len: usize) -> io::Result<(AlignedBuf,
 /// The WAL directory, opened for recovery.
 pub struct DirMedia {
     files: Vec<(u32, u64, File)>,
-    /// The last read error, for logging.
-    pub last_error: Option<(u32, u64, io::Error)>,
+    /// The last read error in each file, by slot, with its place.
+    pub errors: BTreeMap<u32, (u64, io::Error)>,
 }
 
 impl DirMedia {
@@ -162,7 +163,7 @@ impl DirMedia {
             .into_iter()
             .map(|(slot, len)| Ok((slot, len, open_for_reading(dir, slot)?)))
             .collect::<io::Result<_>>()?;
-        Ok(DirMedia { files, last_error: None })
+        Ok(DirMedia { files, errors: BTreeMap::new() })
     }
 
     /// Flushes every file. The data may so far be in a cache only, and must not be lost in a power failure after it was
@@ -185,7 +186,7 @@ impl Media for DirMedia {
                 Ok(())
             }
             Err(e) => {
-                self.last_error = Some((slot, at, e));
+                self.errors.insert(slot, (at, e));
                 Err(Unreadable)
             }
         }

@@ -11,7 +11,7 @@ use super::Entry;
 /// Messages to the WAL thread other than entries.
 pub enum Control {
     Profiles(Vec<WalProfile>),
-    /// Files of the pool have been released.
+    /// Files of the pool have been released or removed.
     FileFree,
     /// The file that was being created or extended is ready, or could not be.
     FilePrepared(std::io::Result<()>),

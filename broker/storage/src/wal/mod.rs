@@ -42,6 +42,8 @@ pub use mode::{ChosenMode, FlushMode, WriteMode};
 pub use pacer::Pacer;
 pub use workers::Workers;
 
+use crate::lock;
+
 pub type Entry = format::Entry<Arc<dyn WalClient>>;
 
 /// A run of entries as it stands in the log.
@@ -120,6 +122,8 @@ pub struct Recovering {
     options: WalOptions,
     checkpoint: WalPosition,
     pub recovered: Recovered,
+    /// The slots of the files in which recovery has found damage.
+    damaged: Vec<u32>,
 }
 
 /// Reads the log from `checkpoint` on, and passes its contents to `sink` in order. Flushes it, so that data that is served
@@ -130,8 +134,9 @@ pub fn recover(
     sink: &mut dyn FnMut(Event<'_>),
 ) -> Result<Recovering, WalError> {
     sync_files(&options.dir)?;
-    let recovered = inspect(&options.dir, options.id, checkpoint, sink)?;
-    Ok(Recovering { options, checkpoint, recovered })
+    let (recovered, mut damaged) = read_files(&options.dir, options.id, checkpoint, sink)?;
+    damaged.extend(recovered.holes.iter().filter_map(|hole| hole.place).map(|(slot, _)| slot));
+    Ok(Recovering { options, checkpoint, recovered, damaged })
 }
 
 /// After a kill, the page cache may have groups that the disk lacks.
@@ -147,21 +152,31 @@ pub fn inspect(
     checkpoint: WalPosition,
     sink: &mut dyn FnMut(Event<'_>),
 ) -> Result<Recovered, WalError> {
+    read_files(dir, id, checkpoint, sink).map(|(recovered, _)| recovered)
+}
+
+/// Also returns the slots of the files in which a read has failed.
+fn read_files(
+    dir: &Path,
+    id: DiskUuid,
+    checkpoint: WalPosition,
+    sink: &mut dyn FnMut(Event<'_>),
+) -> Result<(Recovered, Vec<u32>), WalError> {
     let mut media = at(dir, files::DirMedia::open(dir))?;
     let mut bugs = PlantedBugs::default();
     plant!(ParseStaleGroups => bugs.parse_stale_groups = true);
     let recovered = recovery::recover(&mut media, id, Some(checkpoint), bugs, sink)
         .map_err(|source| WalError::Recovery { dir: dir.to_path_buf(), source })?;
-    if let Some((slot, place, e)) = &media.last_error {
+    for (slot, (place, e)) in &media.errors {
         tracing::error!(file = %files::path_of(dir, *slot).display(), at = place, "cannot read the write-ahead log: {e}");
     }
-    Ok(recovered)
+    Ok((recovered, media.errors.into_keys().collect()))
 }
 
 impl Recovering {
     /// Begins a new generation after the recovered data, and starts the thread.
     pub fn start(self, observer: Arc<dyn WalObserver>) -> Result<Wal, WalError> {
-        let Recovering { options, checkpoint, recovered } = self;
+        let Recovering { options, checkpoint, recovered, damaged } = self;
         let mut pool = Pool::new(options.max_files);
         pool.set_previous(recovered.previous);
         let lengths = at(&options.dir, files::list(&options.dir))?;
@@ -173,6 +188,9 @@ impl Recovering {
             } else {
                 at(&options.dir, std::fs::remove_file(files::path_of(&options.dir, file.slot)))?;
             }
+        }
+        for slot in damaged {
+            pool.mark_damaged(slot);
         }
         // Files that the previous run had released but not reused are still free.
         pool.recycle(checkpoint);
@@ -201,7 +219,9 @@ impl Recovering {
                 tracing::warn!(file = %path.display(), "cannot remove a WAL file beyond chronik.wal.size.bytes: {e}");
             }
         }
-        Ok(Wal { dir, file_bytes, shared, inbox, thread: Mutex::new(Some(thread)) })
+        let wal = Wal { dir, file_bytes, shared, inbox, thread: Mutex::new(Some(thread)) };
+        wal.remove_damaged_files();
+        Ok(wal)
     }
 }
 
@@ -217,19 +237,26 @@ pub struct Shared {
     pacer: Pacer,
     /// Whether the log cannot continue before another file is ready.
     awaits_file: AtomicBool,
-    /// The files that are open for reading, by slot. A slot keeps the same file as long as the log runs.
+    /// The files that are open for reading, by slot. A slot keeps the same file unless that is damaged.
     open_for_reading: Mutex<BTreeMap<u32, Arc<File>>>,
 }
 
 impl Shared {
     fn open_to_read(&self, dir: &Path, slot: u32) -> io::Result<Arc<File>> {
-        let mut open = self.open_for_reading.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = lock(&self.open_for_reading);
         if let Some(file) = open.get(&slot) {
             return Ok(file.clone());
         }
         let file = Arc::new(files::open_for_reading(dir, slot)?);
         open.insert(slot, file.clone());
         Ok(file)
+    }
+
+    fn mark_damaged(&self, position: WalPosition) {
+        let mut pool = self.pool();
+        if let Some((slot, _)) = pool.locate(position) {
+            pool.mark_damaged(slot);
+        }
     }
 
     pub fn pool(&self) -> std::sync::MutexGuard<'_, Pool> {
@@ -269,7 +296,33 @@ impl Wal {
         if freed > 0 {
             self.inbox.control(inbox::Control::FileFree);
         }
+        self.remove_damaged_files();
         freed
+    }
+
+    /// Reports that the bytes at `position` are not those that were written. Their file is replaced once it is released.
+    pub fn mark_damaged(&self, position: WalPosition) {
+        self.shared.mark_damaged(position);
+    }
+
+    /// Removes the released files in which damage was found. The log creates new ones when it needs them.
+    fn remove_damaged_files(&self) {
+        let slots = self.shared.pool().unused_damaged();
+        for slot in slots {
+            let path = files::path_of(&self.dir, slot);
+            match std::fs::remove_file(&path) {
+                Err(e) if e.kind() != io::ErrorKind::NotFound => {
+                    tracing::warn!(file = %path.display(), "cannot remove a damaged WAL file: {e}");
+                    continue;
+                }
+                _ => {
+                    tracing::info!(file = %path.display(), "removed a damaged WAL file, which is no longer needed")
+                }
+            }
+            lock(&self.shared.open_for_reading).remove(&slot);
+            self.shared.pool().remove(slot);
+            self.inbox.control(inbox::Control::FileFree);
+        }
     }
 
     /// Everything before this position is durable, and its clients have been notified.

@@ -17,11 +17,14 @@ pub(super) fn read(
     len: usize,
 ) -> io::Result<Option<Bytes>> {
     let Some((slot, place)) = shared.pool().locate(position) else { return Ok(None) };
-    let file = shared.open_to_read(dir, slot)?;
-    let (buf, lead) = files::read_aligned(&file, place, len)?;
-    // Check that the file was not reused during the read.
+    let read = shared.open_to_read(dir, slot).and_then(|file| {
+        files::read_aligned(&file, place, len).inspect_err(|_| shared.mark_damaged(position))
+    });
+
+    // Check that the file was not reused or removed during the read.
     if shared.pool().locate(position) != Some((slot, place)) {
         return Ok(None);
     }
+    let (buf, lead) = read?;
     Ok(Some(buf.into_bytes().slice(lead..lead + len)))
 }

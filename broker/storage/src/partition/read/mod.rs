@@ -164,10 +164,9 @@ impl Partition {
     /// Reads a run from the write-ahead log, and verifies the checksum of every batch.
     pub(crate) fn read_span(&self, span: WalSpan) -> io::Result<Option<Bytes>> {
         let Some(bytes) = self.disk.wal.read(span.position, span.len as usize)? else { return Ok(None) };
-        for batch in Batches::new(&bytes, Crc::Check) {
-            batch.map_err(|e| {
-                io::Error::other(format!("{}: WAL position {}: {e}", self.name(), span.position))
-            })?;
+        if let Some(e) = Batches::new(&bytes, Crc::Check).find_map(Result::err) {
+            self.disk.wal.mark_damaged(span.position);
+            return Err(io::Error::other(format!("{}: WAL position {}: {e}", self.name(), span.position)));
         }
         Ok(Some(bytes))
     }

@@ -1,0 +1,87 @@
+//! A file of the write-ahead log in which damage was found is replaced, since a bad block may stay bad when it is overwritten.
+
+use std::fs::File;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::PathBuf;
+
+use chronik_protocol::ids::TopicIdPartition;
+use chronik_protocol::record_batch::BatchBuilder;
+
+use crate::testing::TestStorage;
+
+const NEEDLE: &[u8] = b"needle";
+
+fn append(storage: &mut TestStorage, id: TopicIdPartition, value: &[u8]) {
+    let batch = BatchBuilder::new().record(0, None, Some(value)).build();
+    storage.append(&storage.partition(id).unwrap(), &batch.into()).unwrap();
+    storage.settle();
+}
+
+fn first_wal_file(storage: &TestStorage, id: TopicIdPartition) -> PathBuf {
+    storage.partition(id).unwrap().disk.data_dir.join("../wal/00000.wal")
+}
+
+/// Writes twice as much as all files hold, and returns the number of records.
+fn write_through_all_files(storage: &mut TestStorage, id: TopicIdPartition) -> i64 {
+    let capacity = storage.partition(id).unwrap().disk.wal.capacity();
+    let records = 2 * capacity / 30_000;
+    for _ in 0..records {
+        append(storage, id, &[7; 30_000]);
+    }
+    storage.checkpoint(true).unwrap();
+    records as i64
+}
+
+#[test]
+fn only_a_file_with_damage_is_replaced() {
+    for is_damaged in [false, true] {
+        let mut storage = TestStorage::new();
+        let id = storage.create_topic("t");
+        append(&mut storage, id, NEEDLE);
+        storage.evict(id);
+        let path = first_wal_file(&storage, id);
+        let file = File::options().write(true).open(&path).unwrap();
+
+        if is_damaged {
+            let at = std::fs::read(&path)
+                .unwrap()
+                .windows(NEEDLE.len())
+                .position(|bytes| bytes == NEEDLE)
+                .unwrap();
+            file.write_all_at(b"N", at as u64).unwrap();
+            storage.checkpoint(true).unwrap_err();
+            file.write_all_at(b"n", at as u64).unwrap();
+        }
+        let records = 1 + write_through_all_files(&mut storage, id);
+        assert_eq!(file.metadata().unwrap().nlink() == 0, is_damaged);
+
+        // What is written to the new file is not read from the old one.
+        for _ in 0..30 {
+            append(&mut storage, id, &[8; 30_000]);
+            storage.evict(id);
+            storage.checkpoint(true).unwrap();
+        }
+        storage.restart();
+        assert_eq!(storage.partition(id).unwrap().high_watermark(), records + 30);
+    }
+}
+
+#[test]
+fn a_file_in_which_recovery_finds_damage_is_replaced() {
+    let mut storage = TestStorage::new();
+    let (damaged, intact) = (storage.create_topic("damaged"), storage.create_topic("intact"));
+    storage.add_replica(damaged);
+    append(&mut storage, damaged, NEEDLE);
+    append(&mut storage, intact, b"later");
+    let path = first_wal_file(&storage, intact);
+    let at = std::fs::read(&path).unwrap().windows(NEEDLE.len()).position(|bytes| bytes == NEEDLE).unwrap();
+    File::options().write(true).open(&path).unwrap().write_all_at(b"N", at as u64).unwrap();
+
+    let durable = storage.delivered();
+    storage.crash(Default::default(), durable);
+    assert_eq!(storage.damaged(), [damaged]);
+    let file = File::open(first_wal_file(&storage, intact)).unwrap();
+    let records = 1 + write_through_all_files(&mut storage, intact);
+    assert_eq!(file.metadata().unwrap().nlink(), 0);
+    assert_eq!(storage.partition(intact).unwrap().high_watermark(), records);
+}
