@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use chronik_core::log::WalSpan;
+use chronik_core::log::{PartitionLog, WalSpan};
 use chronik_protocol::ids::{LeaderEpoch, Offset, WalPosition};
 
 use super::{Check, MAX_ATTEMPTS, Source, plan};
@@ -47,9 +47,19 @@ struct Reader<'a> {
     wanted: Selection,
     check: Check,
     read: ReadBytes,
-    /// The log's epoch and last truncation in the previous step. If they change, it may have other records at the same offsets.
-    version: Option<(LeaderEpoch, WalPosition)>,
+    /// The log's version in the last plan.
+    version: Option<Version>,
     attempts: usize,
+}
+
+/// A log's epoch and last truncation. If they change, it may have other records at the same offsets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Version(LeaderEpoch, WalPosition);
+
+impl Version {
+    fn of(log: &PartitionLog) -> Version {
+        Version(log.epoch(), log.truncated_at())
+    }
 }
 
 enum Step {
@@ -70,7 +80,7 @@ impl<'a> Reader<'a> {
     fn step(&mut self) -> Result<Step, ReadError> {
         let (source, version) = {
             let state = self.partition.state();
-            (plan(&state, self.wanted, self.check)?, (state.log.epoch(), state.log.truncated_at()))
+            (plan(&state, self.wanted, self.check)?, Version::of(&state.log))
         };
         let has_changed = self.version.replace(version) != Some(version);
         if (has_changed && self.has_batches()) || self.read.pieces.len() >= PIECES_MAX {
@@ -115,11 +125,17 @@ impl<'a> Reader<'a> {
         segment_error(partition, &io::Error::new(io::ErrorKind::InvalidData, why))
     }
 
+    /// Whether the wanted records have been neither deleted nor truncated since the plan.
+    fn is_plan_current(&self) -> bool {
+        let log = &self.partition.state().log;
+        self.wanted.from >= log.log_start() && self.version == Some(Version::of(log))
+    }
+
     fn read_segment(&mut self, to: Offset) -> io::Result<Step> {
         let wanted = Selection { to, ..self.wanted };
         let place = self.partition.on_disk().segments.plan_read(wanted)?;
-        if wanted.from < self.partition.log_start() {
-            // The segment was deleted since the plan. That is no gap to skip: the tier may have its records.
+        if !self.is_plan_current() {
+            // A missing segment is no gap to skip then: the tier may have its records, or the replica gets them again.
             return Ok(Step::Continue);
         }
 
@@ -188,15 +204,15 @@ impl<'a> Reader<'a> {
 
 #[cfg(test)]
 mod tests {
+    use chronik_protocol::ids::BrokerId;
     use chronik_protocol::record_batch::BatchBuilder;
 
     use super::super::check_readable;
     use super::*;
     use crate::testing::TestStorage;
 
-    #[test]
-    fn a_segment_that_is_deleted_after_the_plan_is_not_skipped() {
-        let mut storage = TestStorage::new();
+    /// A partition with two segments of one record each.
+    fn two_segments(storage: &mut TestStorage) -> Arc<Partition> {
         let id = storage.create_topic("t");
         storage.configure(id, |config| config.segment_bytes = 1);
         let partition = storage.partition(id).unwrap();
@@ -205,13 +221,40 @@ mod tests {
             storage.settle();
             storage.checkpoint(true).unwrap();
         }
+        partition
+    }
+
+    /// A reader that has just planned to read both segments.
+    fn after_plan(partition: &Arc<Partition>) -> Reader<'_> {
+        let wanted = Selection { from: 0, to: 3, max_bytes: 1000, min_one: true };
+        let version = Some(Version::of(&partition.state().log));
+        Reader { version, ..Reader::new(partition, wanted, check_readable) }
+    }
+
+    #[test]
+    fn a_segment_that_is_deleted_after_the_plan_is_not_skipped() {
+        let mut storage = TestStorage::new();
+        let partition = two_segments(&mut storage);
+        let mut reader = after_plan(&partition);
         storage.wait(partition.delete_before(1).unwrap().unwrap());
         storage.checkpoint(true).unwrap();
 
-        let wanted = Selection { from: 0, to: 2, max_bytes: 1000, min_one: true };
-        let mut reader = Reader::new(&partition, wanted, check_readable);
         reader.read_segment(2).unwrap();
         assert!(!reader.has_batches());
         assert!(matches!(reader.step(), Err(ReadError::OutOfRange { offset: 0, .. })));
+    }
+
+    #[test]
+    fn the_segments_of_a_replica_that_is_discarded_after_the_plan_are_not_skipped() {
+        let mut storage = TestStorage::new();
+        let partition = two_segments(&mut storage);
+        let mut reader = after_plan(&partition);
+        storage.move_to(partition.id, &[BrokerId(2)]);
+        storage.settle();
+        storage.checkpoint(false).unwrap();
+        assert_eq!(partition.state().log.log_end(), 0);
+
+        assert!(matches!(reader.read_segment(2), Ok(Step::Continue)));
+        assert_eq!(reader.wanted.from, 0);
     }
 }
