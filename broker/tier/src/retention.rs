@@ -28,7 +28,7 @@ impl Expiry {
     /// If the store cannot be read. `start` is valid then, too: whole pages still expire.
     pub async fn advance(&mut self, reader: &Arc<Reader>, dir: &Directory) -> Result<(), TierError> {
         loop {
-            // A page may have objects of several versions.
+            // Pages are opened if possible: those of earlier versions do not show all objects that may have later records.
             self.drop_expired(|entry| !entry.is_page() && !entry.extent.may_have_later_records());
             let Some(first) = self.entries.first().cloned() else { return Ok(()) };
 

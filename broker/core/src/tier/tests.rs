@@ -59,6 +59,23 @@ fn an_object_has_the_time_of_records_whose_batch_has_none() {
     assert_eq!((footer.extent.newest_ms, footer.chunks[0].max_timestamp), (71, 70));
 }
 
+/// Otherwise it would expire by its claimed time while the store is unavailable.
+#[test]
+fn a_page_may_have_later_records_if_one_of_its_objects_may() {
+    let (id, _, footer) = object(0..1, 1, Manifest::default());
+    let checked = |latest| footer.extent.with_latest(latest);
+    let unchecked = |latest| Extent { newest_ms: latest, ..checked(latest) };
+    for (first, second, expected) in [
+        (checked(10), checked(20), false),
+        (unchecked(10), checked(20), true),
+        (checked(20), unchecked(10), true),
+        (unchecked(20), checked(10), true),
+    ] {
+        let page = Manifest::default().with(first, id.clone()).with(second, id.clone()).as_page().unwrap();
+        assert_eq!((page.extent.max_timestamp, page.extent.may_have_later_records()), (20, expected));
+    }
+}
+
 #[test]
 fn any_damage_of_a_footer_is_noticed() {
     let (id, bytes, footer) = object(0..2, 10, Manifest::default());

@@ -97,13 +97,15 @@ impl Extent {
     }
 
     fn followed_by(self, later: Extent) -> Extent {
-        Extent {
-            end: later.end,
-            end_position: later.end_position,
-            max_timestamp: self.max_timestamp.max(later.max_timestamp),
-            newest_ms: self.newest_ms.max(later.newest_ms),
-            ..self
+        let max_timestamp = self.max_timestamp.max(later.max_timestamp);
+        let mut newest_ms = self.newest_ms.max(later.newest_ms);
+
+        // A page may have later records if any of its objects may. The time of an upload must stay, though.
+        let is_unchecked = self.may_have_later_records() || later.may_have_later_records();
+        if is_unchecked && newest_ms == max_timestamp.saturating_add(1) {
+            newest_ms = max_timestamp;
         }
+        Extent { end: later.end, end_position: later.end_position, max_timestamp, newest_ms, ..self }
     }
 }
 
