@@ -33,7 +33,8 @@ pub struct Reader {
     pub max_bytes: i64,
     /// The client is over its quota, and gets no records.
     pub throttled: bool,
-    /// False once the time for that is up. Partitions whose next batch does not fit into the memory are then passed over.
+    /// Whether the request waits for more memory if its first batch does not fit. Once such a wait has timed out, those partitions
+    /// are answered without records.
     pub waits_for_memory: bool,
 }
 
