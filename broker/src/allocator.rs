@@ -1,6 +1,6 @@
 //! The program's allocator, and how much freed memory it may keep.
 //!
-//! mimalloc returns freed memory to the kernel only after a second, which saves page faults. But meanwhile it reuses large buffers as
+//! mimalloc returns freed memory to the kernel only after a delay, which saves page faults. But meanwhile it reuses large buffers as
 //! the pages of its threads, which stay resident however little of them is used. With many threads, that can double a broker's memory.
 #![allow(unsafe_code)]
 
@@ -19,13 +19,21 @@ const AMPLE_BELOW_PERCENT: u64 = 30;
 
 /// `mi_option_purge_delay`, in milliseconds. The numbers of options are part of mimalloc's binary interface.
 const PURGE_DELAY: c_int = 15;
+/// With mimalloc's default of one second, a quarter of the pages that a backlog is read into have to be faulted in again.
+const USUAL_PURGE_DELAY_MS: c_long = 10_000;
 
 // SAFETY: these are the signatures in `mimalloc.h`. The functions take no pointers. Other threads may still see the old value of an
 // option, which only changes when they return memory.
 unsafe extern "C" {
     safe fn mi_option_get(option: c_int) -> c_long;
     safe fn mi_option_set(option: c_int, value: c_long);
+    safe fn mi_option_set_default(option: c_int, value: c_long);
     safe fn mi_collect(force: bool);
+}
+
+/// Lets the allocator keep freed memory for reuse, unless `MIMALLOC_PURGE_DELAY` sets another delay.
+pub fn keep_freed_memory() {
+    mi_option_set_default(PURGE_DELAY, USUAL_PURGE_DELAY_MS);
 }
 
 /// Starts a thread that makes the allocator return freed memory at once while the process uses much of `limit_bytes`.
