@@ -32,6 +32,9 @@ pub struct Args {
     /// Amount of uncompressed data in a run, in MiB
     #[arg(long, default_value_t = 256)]
     mib: u32,
+    /// Only read the backlog, without comparing the codecs
+    #[arg(long)]
+    backlog: bool,
     /// Also read the backlog from this other `chronik` program
     #[arg(long)]
     previous: Option<PathBuf>,
@@ -84,7 +87,8 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
         args.previous.as_ref().map(|previous| start("Chronik previous", previous, &[])).transpose()?;
 
     let mut rows = Vec::new();
-    for codec in CODECS.map(Some).into_iter().chain([None]) {
+    let codecs: &[&'static str] = if args.backlog { &[] } else { &CODECS };
+    for codec in codecs.iter().copied().map(Some).chain([None]) {
         let third = if codec.is_some() { Some(&unchecked) } else { previous.as_ref() };
         rows.extend(both.iter().chain(third).map(|broker| Row { broker, codec, us_per_mib: Vec::new() }));
     }
