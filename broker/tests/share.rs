@@ -81,6 +81,22 @@ async fn confirmed_records_stay_done_when_all_brokers_are_killed() -> Result<()>
     worker.take("a3 c3 e2").await.map(drop)
 }
 
+/// A response gets half of the free memory, unless its first batch needs more.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_that_exceeds_the_memory_of_a_response_comes_in_one_of_its_own() -> Result<()> {
+    let cluster = start(1, "chronik.fetch.memory.bytes: 1048576\n", "a", "").await?;
+    let large = "x".repeat(700_000);
+    write(&cluster, &large).await?;
+    write(&cluster, "b").await?;
+
+    let mut worker = Worker::new(&cluster).await?;
+    for value in ["a", &large, "b"] {
+        let acquired = worker.take(&format!("{value}1")).await?;
+        worker.say(&acquired, |_| Verdict::Accept).await?;
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_letters_wait_until_their_topic_can_take_them() -> Result<()> {
     let of_group = "-c errors.deadletterqueue.topic.name=dlq.t -c errors.deadletterqueue.copy.record.enable=true \
