@@ -64,6 +64,26 @@ fn refuses(cluster: &Cluster, line: &str, words: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn links_take_turns_if_their_batches_exceed_their_memory() -> Result<()> {
+    let (source, mut client, target) = start(1, "chronik.request.memory.bytes: 1048576\n").await?;
+    let (names, large) = (["a", "b", "c"], "x".repeat(600_000));
+    for name in names {
+        topic(&mut client, name, &[]).await?;
+        write(&mut client, name, &format!("{large} {large} {name}")).await?;
+    }
+    for name in names {
+        let bootstrap = &source.running[&1].bootstrap;
+        target
+            .expect(&format!("link create {name} --source {bootstrap} --topics {name}"), "mirroring")
+            .await?;
+    }
+    for name in names {
+        has(&target, name, &format!("0:{large} 1:{large} 2:{name}")).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_move_keeps_offsets_and_waits_for_the_producers() -> Result<()> {
     let store = tempfile::tempdir()?;
     let (source, mut old, mut target) = start(3, &tier_settings(&store)).await?;

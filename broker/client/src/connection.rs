@@ -113,6 +113,10 @@ pub(super) fn encode(message: &impl Encodable, frame: &mut BytesMut, version: i1
     message.encode(frame, version).map_err(|error| error.to_string())
 }
 
+fn decode<R: Request>(body: &mut Bytes, version: i16) -> Result<R::Response, String> {
+    R::Response::decode(body, version).map_err(|error| error.to_string())
+}
+
 /// A connection to one server.
 #[derive(Debug)]
 pub struct Connection {
@@ -221,16 +225,33 @@ impl Connection {
         self.call_now(versions, request).await
     }
 
+    /// Like [`Connection::call_in`], for a caller that limits its memory. `admit` gets the size of the response, which is received only
+    /// after it has returned. That wait has no timeout.
+    ///
+    /// # Errors
+    /// As [`Connection::call`].
+    pub async fn call_admitted<R: Request, A: Future>(
+        &mut self,
+        versions: VersionRange,
+        request: &R,
+        admit: impl FnOnce(usize) -> A,
+    ) -> Result<(R::Response, A::Output), ClientError> {
+        self.authenticate_if_due().await?;
+        let (api, frame, version) =
+            self.frame::<R>(versions, |frame, version| encode(request, frame, version))?;
+        let length = self.begin_exchange(&frame, api).await?;
+        let admitted = admit(length).await;
+        let response = self.finish_exchange(length, api, self.timeout).await?;
+        Ok((self.decode_with::<R, _>(response, api, version, decode::<R>)?, admitted))
+    }
+
     async fn call_now<R: Request>(
         &mut self,
         versions: VersionRange,
         request: &R,
     ) -> Result<R::Response, ClientError> {
         let frame = self.frame::<R>(versions, |frame, version| encode(request, frame, version))?;
-        self.exchange_with::<R, _>(frame, |body, version| {
-            R::Response::decode(body, version).map_err(|e| e.to_string())
-        })
-        .await
+        self.exchange_with::<R, _>(frame, decode::<R>).await
     }
 
     /// For a version that the codec lacks: `write` appends the request's body, and `read` gets a checked response.
@@ -252,6 +273,16 @@ impl Connection {
         decode: impl FnOnce(&mut Bytes, i16) -> Result<T, String>,
     ) -> Result<T, ClientError> {
         let response = self.exchange(&frame, api).await?;
+        self.decode_with::<R, T>(response, api, version, decode)
+    }
+
+    fn decode_with<R: Request, T>(
+        &mut self,
+        response: Bytes,
+        api: ApiKey,
+        version: i16,
+        decode: impl FnOnce(&mut Bytes, i16) -> Result<T, String>,
+    ) -> Result<T, ClientError> {
         let mut body = self.without_header(response, R::Response::header_version(version))?;
         let malformed = |what: String| ClientError::Malformed {
             address: self.address.clone(),
@@ -305,29 +336,47 @@ impl Connection {
 
     /// Sends a frame and reads the response, including its correlation id.
     async fn exchange(&mut self, frame: &[u8], api: ApiKey) -> Result<Bytes, ClientError> {
-        let after = self.timeout;
+        let began = tokio::time::Instant::now();
+        let length = self.begin_exchange(frame, api).await?;
+        self.finish_exchange(length, api, self.timeout.saturating_sub(began.elapsed())).await
+    }
+
+    /// Sends a frame, and reads the length of the response.
+    async fn begin_exchange(&mut self, frame: &[u8], api: ApiKey) -> Result<usize, ClientError> {
         // Until the response is complete, a timeout or dropping this future leaves the connection unusable.
         self.broken = true;
-        let response = match timeout(after, exchange(&mut self.stream, frame)).await {
-            Err(_) => {
-                let address = self.address.clone();
-                return Err(ClientError::Timeout { address, api: format!("{api:?}"), after });
-            }
-            // This is all that a listener with SASL tells a client without it, at the first request after ApiVersions.
-            Ok(Err(e))
-                if self.correlation == 2
-                    && api != ApiKey::SaslHandshake
-                    && e.kind() == std::io::ErrorKind::UnexpectedEof =>
-            {
-                let hint = "the server has closed the connection; if it needs SASL, set security.protocol";
-                return Err(self.io(std::io::Error::new(e.kind(), hint)));
-            }
-            Ok(Err(source)) => return Err(self.io(source)),
-            Ok(Ok(response)) => response,
-        };
+        let length = timeout(self.timeout, send_and_read_length(&mut self.stream, frame)).await;
+        length.map_err(|_| self.timed_out(api))?.map_err(|e| self.exchange_failed(api, e))
+    }
+
+    async fn finish_exchange(
+        &mut self,
+        length: usize,
+        api: ApiKey,
+        limit: Duration,
+    ) -> Result<Bytes, ClientError> {
+        let response = timeout(limit, read_response(&mut self.stream, length)).await;
+        let response =
+            response.map_err(|_| self.timed_out(api))?.map_err(|e| self.exchange_failed(api, e))?;
         self.broken = false;
         self.last_call = Instant::now();
         Ok(response)
+    }
+
+    fn timed_out(&self, api: ApiKey) -> ClientError {
+        ClientError::Timeout { address: self.address.clone(), api: format!("{api:?}"), after: self.timeout }
+    }
+
+    fn exchange_failed(&mut self, api: ApiKey, e: std::io::Error) -> ClientError {
+        // This is all that a listener with SASL tells a client without it, at the first request after ApiVersions.
+        if self.correlation == 2
+            && api != ApiKey::SaslHandshake
+            && e.kind() == std::io::ErrorKind::UnexpectedEof
+        {
+            let hint = "the server has closed the connection; if it needs SASL, set security.protocol";
+            return self.io(std::io::Error::new(e.kind(), hint));
+        }
+        self.io(e)
     }
 
     fn without_header(&mut self, mut response: Bytes, header_version: i16) -> Result<Bytes, ClientError> {
@@ -373,10 +422,10 @@ async fn write(stream: &mut Box<dyn Stream>, frame: &[u8]) -> std::io::Result<()
     stream.flush().await
 }
 
-async fn exchange(stream: &mut Box<dyn Stream>, frame: &[u8]) -> std::io::Result<Bytes> {
+async fn send_and_read_length(stream: &mut Box<dyn Stream>, frame: &[u8]) -> std::io::Result<usize> {
     write(stream, frame).await?;
     let length = stream.read_i32().await?;
-    let length = usize::try_from(length).ok().filter(|n| *n <= RESPONSE_BYTES_MAX).ok_or_else(|| {
+    usize::try_from(length).ok().filter(|n| *n <= RESPONSE_BYTES_MAX).ok_or_else(|| {
         std::io::Error::new(
             std::io::ErrorKind::InvalidData,
             match length.to_be_bytes() {
@@ -385,7 +434,10 @@ async fn exchange(stream: &mut Box<dyn Stream>, frame: &[u8]) -> std::io::Result
                 _ => format!("invalid response length {length} (is this a Kafka listener without TLS?)"),
             },
         )
-    })?;
+    })
+}
+
+async fn read_response(stream: &mut Box<dyn Stream>, length: usize) -> std::io::Result<Bytes> {
     // The buffer grows with the received bytes, not with the claimed length.
     let mut response = BytesMut::with_capacity(length.min(64 << 10));
     let mut rest = stream.take(length as u64);

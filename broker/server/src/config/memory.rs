@@ -149,8 +149,9 @@ mod tests {
     fn all_buffers_fit_into_512_mib_beside_an_idle_broker() {
         let shares_mib = SHARES.map(|(_, divisor, _)| 512 / divisor);
         let [requests, fetch, ..] = shares_mib;
-        let [decompression, replication, sessions, idle] = [requests / 2, requests / 2, fetch / 2, 33];
-        assert!(shares_mib.iter().sum::<u64>() + decompression + replication + sessions + idle < 512);
+        let [decompression, replication, links] = [requests / 2, requests / 2, requests / 8];
+        let [sessions, idle] = [fetch / 2, 33];
+        assert!(shares_mib.iter().sum::<u64>() + decompression + replication + links + sessions + idle < 512);
     }
 
     #[test]

@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::METADATA_UNAVAILABLE;
 use super::fetcher;
+use super::memory::LinkMemory;
 use super::partition::PartitionCopy;
 use super::source::{Leader, SourceClient};
 use crate::peer::message::link::PartitionProgress;
@@ -40,6 +41,7 @@ pub(super) struct Copier {
     pub spec: LinkSpec,
     source_cluster_id: String,
     pub metadata: Arc<MetadataStore>,
+    pub memory: Arc<LinkMemory>,
     /// Whether what the source deletes is deleted here, too.
     pub follows_retention: bool,
     pub rate: RateLimit,
@@ -51,7 +53,7 @@ pub(super) struct Copier {
 }
 
 impl Copier {
-    pub fn new(metadata: Arc<MetadataStore>, name: &str, link: &Link) -> Copier {
+    pub fn new(metadata: Arc<MetadataStore>, memory: Arc<LinkMemory>, name: &str, link: &Link) -> Copier {
         let rate = RateLimit::default();
         rate.set(link.spec.throttle.unwrap_or(u64::MAX));
         Copier {
@@ -59,6 +61,7 @@ impl Copier {
             spec: link.spec.clone(),
             source_cluster_id: link.source_cluster_id.clone(),
             metadata,
+            memory,
             follows_retention: link.spec.check().is_ok_and(|filters| filters.follows_setting("retention.ms")),
             rate,
             copied_bytes: AtomicU64::new(0),

@@ -14,6 +14,7 @@ use chronik_storage::partition::waiting::Confirmation;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
 
 use super::copier::Copier;
@@ -38,6 +39,8 @@ type Requested = (Arc<PartitionCopy>, Cursor);
 #[derive(Default)]
 struct Written {
     durable: Vec<Confirmation>,
+    /// Other links may need it, so a fetcher waits until its records are durable before any long pause.
+    memory: Option<OwnedSemaphorePermit>,
     /// Set while a backlog is being copied: when the append began, and a partition whose pacer sets the pause.
     paced: Option<(Instant, Arc<PartitionCopy>)>,
 }
@@ -48,6 +51,7 @@ impl Written {
             // Whoever leads next continues at the end of its own log.
             let _ = durable.await;
         }
+        drop(self.memory);
         if let Some((began, copy)) = self.paced {
             let worked = began.elapsed();
             sleep(copy.partition.pacer().pause_after(worked, PRESSURE).min(worked)).await;
@@ -65,6 +69,7 @@ pub(super) async fn run(copier: Arc<Copier>, address: Arc<str>) {
             .map(|(cursor, copy)| (copy, cursor))
             .collect();
         if requested.is_empty() {
+            std::mem::take(&mut written).wait_until_durable().await;
             sleep(LINGER * 4).await;
             continue;
         }
@@ -97,13 +102,15 @@ async fn round(
     limits: &mut FetchLimits,
     before: Written,
 ) -> Result<Written> {
-    let share = (LINK_BYTES_MAX / copier.fetchers.load(Ordering::Relaxed).max(1)).clamp(BYTES_MIN, BYTES_MAX);
+    let share = LINK_BYTES_MAX / copier.fetchers.load(Ordering::Relaxed).max(1);
+    let share = share.min(copier.memory.response_bytes_max()).clamp(BYTES_MIN, BYTES_MAX);
     let bytes_max =
         copier.spec.throttle.map_or(share, |rate| share.min(usize::try_from(rate / 4).unwrap_or(share)));
     let have_ids = requested.iter().all(|(copy, _)| copy.source_id().is_some());
     let (versions, request) = (source::fetch_versions(have_ids), request(requested, bytes_max, limits));
-    let (response, ()) = tokio::join!(connection.call_in(versions, &request), before.wait_until_durable());
-    let response = response?;
+    let call = connection.call_admitted(versions, &request, |bytes| copier.memory.reserve(bytes));
+    let (response, ()) = tokio::join!(call, before.wait_until_durable());
+    let (response, memory) = response?;
     ensure!(response.error_code == 0, "it answers Fetch with {}", error_name(response.error_code));
     let throttle = Duration::from_millis(response.throttle_time_ms.try_into().unwrap_or(0)).min(THROTTLE_MAX);
     let answers = match_answers(requested, response);
@@ -120,7 +127,8 @@ async fn round(
     if bytes > 0 {
         copier.rate.admit(bytes as u64).await;
     }
-    let (began, mut written, mut out_of_range) = (Instant::now(), Written::default(), Vec::new());
+    let (began, mut out_of_range) = (Instant::now(), Vec::new());
+    let mut written = Written { memory, ..Written::default() };
     for ((copy, cursor), data) in answers {
         match ResponseError::try_from_code(data.error_code) {
             None => written.durable.extend(copy.handle_response(copier, connection, cursor, data).await?),
@@ -148,6 +156,9 @@ async fn round(
     written.paced = requested.first().filter(|_| is_backlog).map(|(copy, _)| (began, copy.clone()));
     let linger =
         if is_backlog { Duration::ZERO } else { LINGER + LINGER_PER_PARTITION * requested.len() as u32 };
+    if !throttle.is_zero() {
+        std::mem::take(&mut written).wait_until_durable().await;
+    }
     if !throttle.max(linger).is_zero() {
         sleep(throttle.max(linger)).await;
     }

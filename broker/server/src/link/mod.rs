@@ -9,6 +9,7 @@ mod fetch_limits;
 mod fetcher;
 mod late_records;
 mod markers;
+mod memory;
 mod offsets;
 mod partition;
 mod preview;
@@ -34,9 +35,11 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use self::copier::Copier;
+use self::memory::LinkMemory;
 use self::source::SourceClient;
 use crate::config::Config;
 use crate::group;
+use crate::metrics::Metrics;
 use crate::peer::message::link::{ControllerReport, LinkRequest, LinkResponse};
 use crate::peer::{PeerRequest, PeerResponse};
 use crate::quorum::MetadataStore;
@@ -65,6 +68,7 @@ pub struct LinkService {
     metadata: Arc<MetadataStore>,
     logs: Arc<LogManager>,
     groups: Arc<group::Coordinator>,
+    memory: Arc<LinkMemory>,
     /// Signals a change of a link, or of the state of one of its topics.
     changed: watch::Sender<()>,
     /// The running copiers, by the name of their link.
@@ -81,7 +85,9 @@ impl LinkService {
         metadata: Arc<MetadataStore>,
         logs: Arc<LogManager>,
         groups: Arc<group::Coordinator>,
+        metrics: &Metrics,
     ) -> Arc<LinkService> {
+        let memory = LinkMemory::new(config.request_memory_bytes / 8, metrics.network.memory_waits("links"));
         let (changed, partitions_changed) = (watch::Sender::new(()), watch::Sender::new(()));
         let service = Arc::new(LinkService {
             broker_id: config.broker_id,
@@ -89,6 +95,7 @@ impl LinkService {
             metadata,
             logs,
             groups,
+            memory: Arc::new(memory),
             changed: changed.clone(),
             copiers: Mutex::default(),
             reports: Mutex::default(),

@@ -33,7 +33,8 @@ pub(super) async fn run_copiers(service: Arc<LinkService>, mut changed: watch::R
         }
         for (name, link) in image.links().links.iter().filter(|(name, _)| spec_of(name).is_some()) {
             let (copier, _) = running.entry(name.clone()).or_insert_with(|| {
-                let copier = Arc::new(Copier::new(service.metadata.clone(), name, link));
+                let copier =
+                    Arc::new(Copier::new(service.metadata.clone(), service.memory.clone(), name, link));
                 (copier.clone(), tasks.spawn(copier.run()))
             });
             copier.update(&image, &service.logs);

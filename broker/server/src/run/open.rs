@@ -182,6 +182,7 @@ pub(super) async fn open(
         broker.metadata.clone(),
         logs.clone(),
         broker.groups.clone(),
+        &broker.metrics,
     ));
     broker.controller = peers.is_some().then(|| controller.clone());
     let broker = Arc::new(broker);
