@@ -86,6 +86,8 @@ pub struct Broker {
     pub txn: Arc<Transactions>,
     /// The same as `txn`, except in tests.
     pub verifier: Arc<dyn TransactionVerifier>,
+    /// A permit for each byte of the Produce requests that may wait long for a transaction coordinator.
+    pub(crate) unverified_bytes: Semaphore,
     pub(crate) change_slots: Arc<Semaphore>,
     /// Held during each metadata change of a client, so that fencing and changes of the ISR wait for at most one such change.
     pub(crate) change_turn: Mutex<()>,
@@ -119,6 +121,7 @@ impl Broker {
         Broker {
             balance: Balance::new(&config, metadata.clone(), logs.clone(), metrics.balance.clone()),
             fetch_memory: FetchMemory::new(config.fetch_memory_bytes, metrics.network.memory_waits("fetch")),
+            unverified_bytes: Semaphore::new(config.request_memory_bytes / 4),
             config,
             identity,
             metadata,

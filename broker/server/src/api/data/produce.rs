@@ -64,7 +64,14 @@ async fn serve(mut request: Request) -> Result<Reply, Close> {
     let (verifications, append_start) = match &produce.transactional_id {
         Some(id) if refused.is_none() => {
             // Boxed, so that the future of every other request stays small.
-            let verify = Box::pin(transaction::verify(&broker, &access, id, &produce, request.head.version));
+            let verify = Box::pin(transaction::verify(
+                &broker,
+                &access,
+                id,
+                &produce,
+                request.head.version,
+                frame_bytes,
+            ));
             (verify.await, Instant::now())
         }
         _ => (Verifications::default(), decoded),

@@ -10,6 +10,7 @@ use chronik_protocol::record_batch::{BatchHeader, Verified};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::produce_request::ProduceRequest;
 use kafka_protocol::messages::{TopicName, TransactionalId};
+use tokio::sync::Semaphore;
 
 use super::{Rejection, topic_of};
 use crate::api::access::{Access, Operation, Resource};
@@ -21,6 +22,9 @@ use crate::txn::backoff::{RETRY_TIMEOUT, until_complete};
 const ADDS_FROM: i16 = 12;
 /// From this version on, clients know TRANSACTION_ABORTABLE.
 const ABORTABLE_FROM: i16 = 11;
+
+/// After this time, a request continues to wait for the coordinator only if such requests hold little of the memory.
+const PATIENCE: Duration = Duration::from_millis(500);
 
 /// The indexes of a batch's topic and partition in the request.
 type Position = (usize, usize);
@@ -51,9 +55,15 @@ pub async fn verify(
     id: &TransactionalId,
     produce: &ProduceRequest,
     version: i16,
+    frame_bytes: usize,
 ) -> Verifications {
     let retry_timeout = if version >= ADDS_FROM { RETRY_TIMEOUT } else { Duration::ZERO };
-    match until_complete(retry_timeout, || try_verify(broker, access, id, produce, version)).await {
+    let verified = tokio::select! {
+        biased;
+        verified = until_complete(retry_timeout, || try_verify(broker, access, id, produce, version)) => verified,
+        () = until_memory_is_needed(&broker.unverified_bytes, frame_bytes) => Err(ResponseError::CoordinatorNotAvailable),
+    };
+    match verified {
         Ok(verifications) => verifications,
         Err(error) => {
             let rejected = rejection(error, version);
@@ -61,6 +71,15 @@ pub async fn verify(
             let rejected = batches.into_iter().map(|batch| (batch.position, rejected.clone()));
             Verifications(rejected.chain(elsewhere).map(|(at, rejected)| (at, Err(rejected))).collect())
         }
+    }
+}
+
+/// Resolves if a request must not wait any longer. Those that wait for a hanging coordinator would otherwise take the memory of all
+/// other producers.
+async fn until_memory_is_needed(unverified_bytes: &Semaphore, frame_bytes: usize) {
+    tokio::time::sleep(PATIENCE).await;
+    if let Ok(_held) = unverified_bytes.try_acquire_many(u32::try_from(frame_bytes).unwrap_or(u32::MAX)) {
+        std::future::pending().await
     }
 }
 
@@ -174,6 +193,19 @@ fn rejection(error: ResponseError, version: i16) -> Rejection {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_some_requests_wait_long_for_a_hanging_coordinator() {
+        let unverified_bytes = Semaphore::new(2500);
+        let gives_up = async |frame_bytes, limit| {
+            tokio::time::timeout(limit, until_memory_is_needed(&unverified_bytes, frame_bytes)).await.is_ok()
+        };
+        assert!(!gives_up(9000, PATIENCE / 2).await);
+
+        let requests = [1000, 1000, 1000, 100].map(|frame_bytes| gives_up(frame_bytes, 100 * PATIENCE));
+        assert_eq!(futures::future::join_all(requests).await, [false, false, true, false]);
+        assert_eq!(unverified_bytes.available_permits(), 2500);
+    }
 
     #[test]
     fn clients_get_errors_that_they_know() {
