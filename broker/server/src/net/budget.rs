@@ -1,9 +1,10 @@
 //! The limits for all requests of clients: `chronik.requests.max` and `chronik.request.memory.bytes`.
 //!
-//! A request has a slot only until its handler first waits. It is charged for its memory as long as it has it. Three rules keep
+//! A request has a slot only until its handler first waits. It is charged for its memory as long as it has it. Four rules keep
 //! requests that wait from blocking others:
 //!
 //! - Once half of the memory is used, each connection is served one request at a time, as Kafka always does.
+//! - The smallest requests never wait. Their frames are in the connection's buffer anyway.
 //! - Small requests have a reserve, which large ones cannot take.
 //! - One request at a time is counted outside of the limit. So requests that have partly arrived cannot all wait for each other.
 
@@ -15,11 +16,14 @@ use chronik_storage::partition::disk::admission::Admission;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::slow_readers::SlowReaders;
 use crate::metrics::NetworkMetrics;
 
 /// While others wait for memory, a client that holds some is closed if it neither sends nor reads for this long.
 pub const HOLD_LIMIT: Duration = Duration::from_secs(10);
 
+/// A request up to this cost is admitted even if no memory is left.
+const SMALLEST_BYTES: usize = 12 << 10;
 /// A request up to this cost may use the reserve.
 const SMALL_BYTES: usize = 32 << 10;
 /// The reserve is this part of the memory.
@@ -31,9 +35,11 @@ pub struct Budget {
     slots: Admission,
     memory: Arc<Admission>,
     reserve: Arc<Admission>,
-    /// The right to exceed the limit, and the memory of the request that has it. However slow that is, it delays no other.
+    /// The right to exceed the limit. However slow the request is that has it, it delays no other.
     overcommit: Arc<Semaphore>,
+    /// The memory of that request, and of the smallest ones beyond the limit.
     excess: Arc<Admission>,
+    pub slow_readers: SlowReaders,
     bytes_max: u64,
     read_pauses: Counter,
     memory_waits: Counter,
@@ -51,6 +57,7 @@ pub struct Charge {
 
 impl Budget {
     pub fn new(requests_max: usize, bytes_max: usize, metrics: &NetworkMetrics) -> Budget {
+        let slow_readers = SlowReaders::new(bytes_max);
         let bytes_max = bytes_max as u64;
         let reserve_bytes = bytes_max / RESERVE_DIVISOR;
         Budget {
@@ -59,6 +66,7 @@ impl Budget {
             reserve: Arc::new(Admission::new(UNLIMITED, reserve_bytes)),
             overcommit: Arc::new(Semaphore::new(1)),
             excess: Arc::new(Admission::new(UNLIMITED, UNLIMITED)),
+            slow_readers,
             bytes_max,
             read_pauses: metrics.read_pauses.clone(),
             memory_waits: metrics.memory_waits("requests"),
@@ -108,6 +116,10 @@ impl Budget {
             |pool: &Arc<Admission>| Charge { pool: pool.clone(), bytes: bytes as u64, overcommit: None };
         if self.memory.try_admit(0, bytes as u64) {
             return admitted(&self.memory);
+        }
+        if bytes <= SMALLEST_BYTES {
+            self.excess.force(0, bytes as u64);
+            return admitted(&self.excess);
         }
         if may_use_reserve && self.reserve.try_admit(0, bytes as u64) {
             return admitted(&self.reserve);
@@ -240,6 +252,19 @@ mod tests {
         assert!(grows(&mut second, 10));
         drop(second);
         assert_eq!((budget.used_bytes(), budget.memory_waits.get()), (0, 4));
+    }
+
+    /// As with a hanging disk, and a thousand producers of small batches.
+    #[test]
+    fn the_smallest_requests_take_no_memory_that_others_need() {
+        let budget = Budget::new(1, MIB, &NetworkMetrics::default());
+        let charge = |bytes: usize| budget.charge(bytes).now_or_never();
+        let waiting: Vec<Charge> = (0..1000).map(|_| charge(9000).unwrap()).collect();
+
+        assert!(!budget.allows_pipelining(), "so each connection has only one of them");
+        assert!(charge(3000).is_some() && charge(20_000).is_some());
+        drop(waiting);
+        assert_eq!(budget.used_bytes(), 0);
     }
 
     #[test]

@@ -14,6 +14,7 @@ use tokio::io::AsyncWrite;
 use tokio::time::{Instant, timeout};
 
 use super::budget::{Budget, HOLD_LIMIT};
+use super::slow_readers::{SlowReader, SlowReaders};
 use crate::api::{Close, Frame};
 use crate::broker::Broker;
 use crate::vectored;
@@ -165,7 +166,7 @@ pub async fn write_all(
             Some(written) => written?,
             None => {
                 let is_memory_needed = || budget.has_waiters() || broker.fetch_memory.is_exhausted();
-                Box::pin(write_rest(write, &mut out, is_memory_needed)).await?;
+                Box::pin(write_rest(write, &mut out, &budget.slow_readers, is_memory_needed)).await?;
             }
         }
         out.shrink_to(BUFFERS_MAX);
@@ -177,28 +178,47 @@ pub async fn write_all(
 async fn write_rest(
     write: WriteHalf<'_>,
     out: &mut Vec<Bytes>,
+    slow_readers: &SlowReaders,
     is_memory_needed: impl Fn() -> bool,
 ) -> Result<(), WriteError> {
-    if let Ok(written) = timeout(DETACH_AFTER, vectored::write_all(write, out)).await {
-        return Ok(written?);
+    let mut reader = slow_readers.add();
+    if write_for(DETACH_AFTER, write, out, &mut reader).await? {
+        return Ok(());
     }
     detach(out).await;
 
     let mut last_progress = Instant::now();
     loop {
         let before = total_bytes(out);
-        if let Ok(written) = timeout(STALL_CHECK, vectored::write_all(write, out)).await {
-            return Ok(written?);
+        if write_for(STALL_CHECK, write, out, &mut reader).await? {
+            return Ok(());
         }
         if total_bytes(out) < before {
             last_progress = Instant::now();
+            drop(reader);
+            reader = slow_readers.add();
         } else if last_progress.elapsed() >= HOLD_LIMIT && is_memory_needed() {
-            return Err(Close(
-                "the client does not read its responses, and others wait for their memory".to_string(),
-            )
-            .into());
+            return Err(not_reading());
         }
     }
+}
+
+/// Writes for at most `limit`, and returns whether everything is written.
+async fn write_for(
+    limit: Duration,
+    write: WriteHalf<'_>,
+    out: &mut Vec<Bytes>,
+    reader: &mut SlowReader<'_>,
+) -> Result<bool, WriteError> {
+    tokio::select! {
+        biased;
+        written = timeout(limit, vectored::write_all(write, out)) => Ok(written.ok().transpose()?.is_some()),
+        () = reader.displaced() => Err(not_reading()),
+    }
+}
+
+fn not_reading() -> WriteError {
+    Close("the client does not read its responses, and others need their memory".to_string()).into()
 }
 
 /// Copies the pieces that share a buffer, such as a group of the write-ahead log or a chunk of the tier. A response is charged only
@@ -218,6 +238,8 @@ fn total_bytes(pieces: &[Bytes]) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use tokio::io::AsyncReadExt;
 
     use super::*;
@@ -227,7 +249,10 @@ mod tests {
         let cached = Bytes::from_iter((0..100_000).map(|n| n as u8));
         let (mut socket, mut client) = tokio::io::duplex(10);
         let mut out = vec![cached.slice(..100), cached.slice(100..200)];
-        let writer = tokio::spawn(async move { write_rest(&mut socket, &mut out, || false).await });
+        let writer =
+            tokio::spawn(
+                async move { write_rest(&mut socket, &mut out, &SlowReaders::new(0), || false).await },
+            );
 
         tokio::time::sleep(10 * HOLD_LIMIT).await;
         assert!(cached.is_unique());
@@ -241,11 +266,38 @@ mod tests {
     async fn only_a_client_that_has_stopped_reading_is_closed_for_its_memory() {
         let (mut socket, mut client) = tokio::io::duplex(10);
         let mut out = vec![Bytes::from(vec![0; 1000])];
-        let writer = tokio::spawn(async move { write_rest(&mut socket, &mut out, || true).await });
+        let writer =
+            tokio::spawn(
+                async move { write_rest(&mut socket, &mut out, &SlowReaders::new(0), || true).await },
+            );
         for _ in 0..10 {
             tokio::time::sleep(HOLD_LIMIT / 2).await;
             client.read_exact(&mut [0; 10]).await.unwrap();
         }
         assert!(matches!(writer.await.unwrap(), Err(WriteError::Closed(_))));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn of_too_many_slow_clients_the_one_that_has_not_read_for_longest_is_closed() {
+        let slow_readers = Arc::new(SlowReaders::new(64 << 20));
+        let connect = async || {
+            let ((mut socket, client), slow_readers) = (tokio::io::duplex(10), slow_readers.clone());
+            let mut out = vec![Bytes::from(vec![0; 1000])];
+            let writer =
+                tokio::spawn(async move { write_rest(&mut socket, &mut out, &slow_readers, || false).await });
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            (client, writer)
+        };
+        let mut clients = Vec::new();
+        for _ in 0..512 {
+            clients.push(connect().await);
+        }
+        clients[0].0.read_exact(&mut [0; 10]).await.unwrap();
+        tokio::time::sleep(2 * STALL_CHECK).await;
+
+        clients.push(connect().await);
+        let closed: Vec<usize> =
+            (0..clients.len()).filter(|number| clients[*number].1.is_finished()).collect();
+        assert_eq!(closed, [1]);
     }
 }
