@@ -25,7 +25,7 @@ impl Expiry {
     /// Advances `start`, until the first entry is an object that stays.
     ///
     /// # Errors
-    /// If the store cannot be read. `start` is valid then, too: whole pages still expire.
+    /// If the store cannot be read. `start` is valid then, too: whole pages expire when they hold back local segments.
     pub async fn advance(&mut self, reader: &Arc<Reader>, dir: &Directory) -> Result<(), TierError> {
         loop {
             // Pages are opened if possible: those of earlier versions do not show all objects that may have later records.
@@ -45,13 +45,24 @@ impl Expiry {
                 Ok(entries) => drop(self.entries.splice(..1, entries)),
                 Err(e) => {
                     let is_lost = |entry: &Entry| e.is_lost_object() && *entry == first;
-                    self.drop_expired(|entry| !entry.extent.may_have_later_records() || is_lost(entry));
+                    let are_pages_old = self.was_written_before_retention();
+                    let is_age_known = |entry: &Entry| {
+                        !entry.extent.may_have_later_records() && (are_pages_old || !entry.is_page())
+                    };
+                    self.drop_expired(|entry| is_age_known(entry) || is_lost(entry));
                     if self.start < first.extent.end {
                         return Err(e);
                     }
                 }
             }
         }
+    }
+
+    /// Whether all records in the tier arrived longer ago than they are kept. That is so if a later segment did.
+    fn was_written_before_retention(&self) -> bool {
+        let Some(max_age_ms) = self.retention.max_age_ms else { return false };
+        let mut times = self.local.iter().filter_map(|segment| segment.written_ms);
+        times.any(|written_ms| self.now_ms.saturating_sub(written_ms) > max_age_ms)
     }
 
     fn drop_expired(&mut self, is_age_known: impl Fn(&Entry) -> bool) {

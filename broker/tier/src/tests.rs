@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use chronik_core::log::StartState;
-use chronik_core::log::retention::Retention;
+use chronik_core::log::retention::{Retention, Stretch};
 use chronik_core::tier::{CopiedObjects, Entry, Manifest, Mark, ObjectBuilder, ObjectId};
 use chronik_protocol::ids::{Offset, TopicId};
 use chronik_protocol::record_batch::{BatchBuilder, patch_base};
@@ -213,12 +213,35 @@ async fn start_after(tiered: &Tiered, entries: Vec<Entry>, cutoff_ms: i64) -> Of
 }
 
 #[tokio::test]
-async fn objects_expire_one_by_one_and_pages_without_the_store() {
+async fn objects_expire_one_by_one_and_lost_pages_as_a_whole() {
     let tiered = Tiered::new(70).await;
     assert_eq!(start_after(&tiered, vec![tiered.reader().1], 805).await, 80);
 
     std::fs::remove_dir_all(tiered.root.path()).unwrap();
     assert_eq!(start_after(&tiered, vec![tiered.reader().1], 9999).await, 140);
+}
+
+/// A page that an earlier version has merged may claim too early a time.
+#[tokio::test]
+async fn without_the_store_a_page_is_as_old_as_the_segment_after_it() {
+    let tiered = Tiered::new(3).await;
+    for object in &tiered.objects {
+        // A link to itself cannot be read, but is not missing.
+        let path = tiered.root.path().join(tiered.dir.object_key(object));
+        std::fs::remove_file(&path).unwrap();
+        std::os::unix::fs::symlink(&path, &path).unwrap();
+    }
+
+    for (written_ms, start) in [(None, 0), (Some(950), 0), (Some(850), 10)] {
+        let (reader, page) = tiered.reader();
+        let backdated =
+            Stretch { end_offset: 10, bytes: 1, max_timestamp: 0, written_ms, is_closed_segment: true };
+        let retention = Retention { max_age_ms: Some(100), max_bytes: None };
+        let mut expiry =
+            Expiry { retention, now_ms: 1000, start: 0, entries: vec![page], local: vec![backdated] };
+        let result = expiry.advance(&reader, &tiered.dir).await;
+        assert_eq!((expiry.start, result.is_ok()), (start, start > 0));
+    }
 }
 
 #[tokio::test]

@@ -41,8 +41,7 @@ impl PartitionLeader {
         }
     }
 
-    /// Commits a new start offset of the tier. The store is not read as long as the cached `oldest` object stays. If the store is
-    /// unavailable, whole pages still expire.
+    /// Commits a new start offset of the tier. The store is not read as long as the cached `oldest` object stays.
     async fn apply_retention(&self, oldest: &mut Option<Entry>) -> Result<(), Failure> {
         let retention = self.partition.settings().topic.retention();
         let Some(state) = self.partition.tier().filter(|_| retention != Retention::default()) else {
