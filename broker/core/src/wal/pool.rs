@@ -3,7 +3,7 @@
 //! A file is recycled only when everything in it is in synced segments and the checkpoint that says so is synced as
 //! well (invariant 11): [`Pool::recycle`] must only be called with a synced checkpoint.
 //!
-//! A file in which damage was found is not written again, since a bad block may stay unreadable when it is overwritten.
+//! A file in which damage was found is replaced if possible, since a bad block may stay unreadable when it is overwritten.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,6 +85,11 @@ impl Pool {
         if self.slots.contains_key(&slot) {
             self.damaged.insert(slot);
         }
+    }
+
+    /// Lets a damaged file be reused after all, since it cannot be replaced.
+    pub fn keep_damaged(&mut self, slot: u32) {
+        self.damaged.remove(&slot);
     }
 
     /// The damaged files whose contents are no longer needed. Each keeps its slot until [`Pool::remove`].

@@ -4,10 +4,11 @@ use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 
-use chronik_protocol::ids::TopicIdPartition;
+use chronik_protocol::ids::{TopicIdPartition, WalPosition};
 use chronik_protocol::record_batch::BatchBuilder;
 
-use crate::testing::TestStorage;
+use crate::testing::{Obstacles, TestStorage};
+use crate::wal::files::remove_to_replace;
 
 const NEEDLE: &[u8] = b"needle";
 
@@ -84,4 +85,34 @@ fn a_file_in_which_recovery_finds_damage_is_replaced() {
     let records = 1 + write_through_all_files(&mut storage, intact);
     assert_eq!(file.metadata().unwrap().nlink(), 0);
     assert_eq!(storage.partition(intact).unwrap().high_watermark(), records);
+}
+
+#[test]
+fn a_damaged_file_that_cannot_be_removed_is_reused() {
+    let mut storage = TestStorage::new();
+    let id = storage.create_topic("t");
+    append(&mut storage, id, &[1; 100_000]);
+    storage.checkpoint(true).unwrap();
+    storage.partition(id).unwrap().disk.wal.mark_damaged(WalPosition(0));
+    append(&mut storage, id, &[2; 100_000]);
+
+    let path = first_wal_file(&storage, id);
+    let (file, aside) = (File::open(&path).unwrap(), path.with_extension("aside"));
+    std::fs::rename(&path, &aside).unwrap();
+    let obstacle = Obstacles::at(vec![path.clone()]);
+    storage.checkpoint(true).unwrap();
+    drop(obstacle);
+    std::fs::rename(&aside, &path).unwrap();
+
+    let before = std::fs::read(&path).unwrap();
+    write_through_all_files(&mut storage, id);
+    assert_eq!(file.metadata().unwrap().nlink(), 1);
+    assert!(std::fs::read(&path).unwrap() != before);
+}
+
+#[test]
+fn a_damaged_file_stays_if_its_disk_has_no_room_for_another() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    assert!(remove_to_replace(file.path(), u64::MAX).is_err() && file.path().exists());
+    assert!(remove_to_replace(file.path(), 1).is_ok() && !file.path().exists());
 }

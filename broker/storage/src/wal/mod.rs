@@ -310,17 +310,18 @@ impl Wal {
         let slots = self.shared.pool().unused_damaged();
         for slot in slots {
             let path = files::path_of(&self.dir, slot);
-            match std::fs::remove_file(&path) {
-                Err(e) if e.kind() != io::ErrorKind::NotFound => {
-                    tracing::warn!(file = %path.display(), "cannot remove a damaged WAL file: {e}");
-                    continue;
+            match files::remove_to_replace(&path, self.file_bytes) {
+                Ok(()) => {
+                    tracing::info!(file = %path.display(), "removed a damaged WAL file, which is no longer needed");
+                    lock(&self.shared.open_for_reading).remove(&slot);
+                    self.shared.pool().remove(slot);
                 }
-                _ => {
-                    tracing::info!(file = %path.display(), "removed a damaged WAL file, which is no longer needed")
+                // Without it, the log might have no file to continue in.
+                Err(e) => {
+                    tracing::warn!(file = %path.display(), "cannot replace a damaged WAL file, so it is reused: {e}");
+                    self.shared.pool().keep_damaged(slot);
                 }
             }
-            lock(&self.shared.open_for_reading).remove(&slot);
-            self.shared.pool().remove(slot);
             self.inbox.control(inbox::Control::FileFree);
         }
     }
