@@ -11,6 +11,9 @@ use chronik_protocol::ids::Offset;
 use super::index::{self, Entry, INDEX_EVERY};
 use super::{Bookmarks, Cursor, Segment, Segments, Selection, indexed};
 
+/// If no batch is larger than this part of a read, reading up to the limit costs less than searching the index for the last one.
+const SMALL_BATCH_DIVISOR: usize = 16;
+
 /// Where to start reading a segment.
 #[derive(Clone, Debug)]
 pub struct ReadPosition {
@@ -65,9 +68,12 @@ impl Segments {
             return Ok(None);
         };
         let limit = place.at.saturating_add(wanted.max_bytes as u64);
+        let batch_bytes_max = self.segments[&base].indexed.and_then(|indexed| indexed.batch_bytes_max());
+        let has_small_batches =
+            batch_bytes_max.is_some_and(|max| max <= wanted.max_bytes / SMALL_BATCH_DIVISOR);
 
-        let certain_end = if place.end <= limit && place.end_offset <= wanted.to {
-            place.end
+        let certain_end = if place.end_offset <= wanted.to && (place.end <= limit || has_small_batches) {
+            place.end.min(limit)
         } else if wanted.max_bytes as u64 >= INDEX_EVERY {
             let last = self.place(base, &|entry| entry.at <= limit && entry.offset <= wanted.to)?;
             last.map_or(0, |last| last.at).max(place.at)

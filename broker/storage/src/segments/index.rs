@@ -68,11 +68,13 @@ pub struct Indexed {
     entries: u64,
     last_at: u64,
     latest: i64,
+    /// `None` unless all batches were added by this process.
+    batch_bytes_max: Option<usize>,
 }
 
 impl Default for Indexed {
     fn default() -> Self {
-        Indexed { to: 0, entries: 0, last_at: 0, latest: NO_TIMESTAMP }
+        Indexed { to: 0, entries: 0, last_at: 0, latest: NO_TIMESTAMP, batch_bytes_max: Some(0) }
     }
 }
 
@@ -89,6 +91,7 @@ impl Indexed {
             self.entries += 1;
         }
         self.latest = self.latest.max(latest);
+        self.batch_bytes_max = self.batch_bytes_max.map(|max| max.max(header.size_in_bytes()));
         self.to += header.size_in_bytes() as u64;
         entry
     }
@@ -96,6 +99,11 @@ impl Indexed {
     /// The position up to which batches have been added.
     pub fn to(&self) -> u64 {
         self.to
+    }
+
+    /// The size of the largest batch, if that is known.
+    pub fn batch_bytes_max(&self) -> Option<usize> {
+        self.batch_bytes_max
     }
 
     /// The number of entries.
@@ -161,6 +169,7 @@ fn last_good(log: &Path, end: u64) -> Option<Indexed> {
         entries: count + 1,
         last_at: entry.at,
         latest: entry.latest_before,
+        batch_bytes_max: None,
     })
 }
 
@@ -287,6 +296,10 @@ mod tests {
         (path, bytes.len() as u64)
     }
 
+    fn reopened(indexed: Indexed) -> Indexed {
+        Indexed { batch_bytes_max: None, ..indexed }
+    }
+
     /// Checks the index by searching for every offset and timestamp in the file.
     fn check(path: &Path, indexed: &Indexed, end: u64, batches: i64) {
         let mut all = Vec::new();
@@ -315,7 +328,7 @@ mod tests {
         let indexed = complete(&path, end).unwrap();
         assert!(indexed.entries() > 20);
         check(&path, &indexed, end, 200);
-        assert_eq!(complete(&path, end).unwrap(), indexed, "it is complete already");
+        assert_eq!(complete(&path, end).unwrap(), reopened(indexed), "it is complete already");
     }
 
     #[test]
@@ -328,12 +341,12 @@ mod tests {
 
         // A truncated index: the remaining entries are kept, the others rebuilt.
         std::fs::write(&index, &bytes[..bytes.len() / 2 + 5]).unwrap();
-        assert_eq!(complete(&path, end).unwrap(), whole);
+        assert_eq!(complete(&path, end).unwrap(), reopened(whole));
         assert_eq!(std::fs::read(&index).unwrap(), bytes);
         // Entries of batches that were never synced.
         let stale = Entry { offset: 5000, at: end + 10, latest_before: 1 }.encode();
         std::fs::write(&index, [&bytes[..], &stale].concat()).unwrap();
-        assert_eq!(complete(&path, end).unwrap(), whole);
+        assert_eq!(complete(&path, end).unwrap(), reopened(whole));
         assert_eq!(std::fs::read(&index).unwrap(), bytes);
         // A flipped bit in the middle is found by a search.
         let mut rotten = bytes.clone();

@@ -233,3 +233,19 @@ fn the_index_is_removed_together_with_its_segment() {
     Segments::new(dir.path().join("topic/0"), segments.states()).check().unwrap();
     assert!(!index.exists(), "files without a segment are removed at startup");
 }
+
+#[test]
+fn a_consumer_of_small_batches_needs_no_index_after_its_first_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut segments = filled(dir.path());
+    let first = segments.find(0).unwrap().unwrap();
+    read(&first, 0, 1, 10_000, true).unwrap();
+    let index = index::path_of(&first.path);
+    std::fs::remove_file(&index).unwrap();
+
+    let wanted = Selection { from: 1, to: 100, max_bytes: 80_000, min_one: false };
+    let (place, calls) = (segments.plan_read(wanted).unwrap().unwrap(), std::cell::Cell::new(0));
+    let selected = super::read(&place, wanted, &|_| calls.set(calls.get() + 1)).unwrap();
+    assert_eq!((selected.cursor.next, calls.get()), (27, 1));
+    assert!(!index.exists(), "a search would have rebuilt it");
+}
