@@ -1,4 +1,4 @@
-//! Sizes the large buffers by the memory limit of the broker's container, and the write-ahead log by its cache and its disk.
+//! Sizes the large buffers and the number of connections by the memory limit of the broker's container, and the write-ahead log by its cache and its disk.
 
 use std::fs;
 use std::path::Path;
@@ -25,6 +25,12 @@ const SHARES: [(&str, u64, Option<u64>); 6] = [
 const BUFFER_BYTES_MIN: u64 = 1 << 20;
 /// A start after a crash replays about as much as the cache holds.
 const BUFFER_BYTES_MAX: u64 = 2 << 30;
+const CONNECTIONS: &str = "max.connections";
+/// Unless their number is set, connections take at most this part of the memory limit.
+const CONNECTIONS_DIVISOR: u64 = 4;
+/// About what a connection keeps between its requests.
+const CONNECTION_BYTES: u64 = 16 << 10;
+const TLS_CONNECTION_BYTES: u64 = 32 << 10;
 const WAL_SIZE: &str = "chronik.wal.size.bytes";
 /// The segment writer delays writing to segments for at most a quarter of the write-ahead log.
 const WAL_PER_CACHE: u64 = 4;
@@ -81,6 +87,18 @@ pub(super) fn fit(config: &mut Config, values: &mut Values, limit: u64) {
     }
 }
 
+/// Lowers `max.connections` to what fits into `limit`, unless it was set.
+pub(super) fn fit_connections(config: &mut Config, values: &mut Values, limit: u64) {
+    let Some(key) = find(CONNECTIONS).filter(|_| !values.set.contains_key(CONNECTIONS)) else { return };
+    let bytes = if config.tls.clients.is_empty() { CONNECTION_BYTES } else { TLS_CONNECTION_BYTES };
+    let fitting = limit / CONNECTIONS_DIVISOR / bytes;
+
+    let is_lower = key.default.parse().is_ok_and(|default: u64| fitting < default);
+    if is_lower && key.apply(config, &fitting.to_string()).is_ok() {
+        values.set.insert(CONNECTIONS.to_string(), (fitting.to_string(), Source::MemoryLimit));
+    }
+}
+
 /// Enlarges a write-ahead log whose size was not set, so that records stay in it for as long as they are in the cache.
 pub(super) fn fit_wal(config: &mut Config, values: &mut Values, disk_bytes: u64) {
     let wanted = WAL_PER_CACHE * (config.tail_cache_bytes as u64).min(BUFFER_BYTES_MAX);
@@ -122,17 +140,28 @@ mod tests {
         assert_eq!(write("proc/meminfo", "MemTotal:   0 kB\n"), None, "more than the machine has");
     }
 
+    fn load(limit_mib: u64, set: &[&str]) -> Config {
+        let args = BrokerArgs { set: set.iter().map(ToString::to_string).collect(), ..BrokerArgs::default() };
+        let process = ProcessContext {
+            is_root: true,
+            memory_limit: Some(limit_mib << 20),
+            ..ProcessContext::default()
+        };
+        Config::load(&args, &process).unwrap()
+    }
+
+    #[test]
+    fn a_small_limit_allows_fewer_connections_unless_they_are_set() {
+        let connections = |limit_mib, set| load(limit_mib, set).local().settings.get(CONNECTIONS).cloned();
+        assert_eq!(connections(512, &[]).as_deref(), Some("8192"));
+        assert_eq!(connections(512, &["max.connections=9000"]).as_deref(), Some("9000"));
+        assert_eq!(connections(1024, &[]), None);
+    }
+
     #[test]
     fn buffers_that_are_not_set_follow_the_limit() {
         let buffers = |limit_mib: u64, set: &[&str]| {
-            let args =
-                BrokerArgs { set: set.iter().map(ToString::to_string).collect(), ..BrokerArgs::default() };
-            let process = ProcessContext {
-                is_root: true,
-                memory_limit: Some(limit_mib << 20),
-                ..ProcessContext::default()
-            };
-            let config = Config::load(&args, &process).unwrap();
+            let config = load(limit_mib, set);
             let keys = config.local().settings.get(CLEANER).map_or(128 << 20, |bytes| bytes.parse().unwrap());
             let producers = config.producer_memory_bytes;
             [config.request_memory_bytes, config.fetch_memory_bytes, config.tail_cache_bytes, keys, producers]
@@ -150,8 +179,9 @@ mod tests {
         let shares_mib = SHARES.map(|(_, divisor, _)| 512 / divisor);
         let [requests, fetch, ..] = shares_mib;
         let [decompression, replication, links] = [requests / 2, requests / 2, requests / 8];
-        let [sessions, idle] = [fetch / 2, 33];
-        assert!(shares_mib.iter().sum::<u64>() + decompression + replication + links + sessions + idle < 512);
+        let [sessions, waiting_fetches, send_queues, idle] = [fetch / 2, fetch / 2, requests / 4, 33];
+        let derived = decompression + replication + links + sessions + waiting_fetches + send_queues;
+        assert!(shares_mib.iter().sum::<u64>() + derived + idle < 512);
     }
 
     #[test]

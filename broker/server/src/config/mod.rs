@@ -377,6 +377,9 @@ impl Config {
         tier::check(config, &mut values, &mut errors);
         config.tls = tls::load(config, &mut values, &mut errors);
         config.warnings.extend(tls::open_peer_port(config));
+        if let Some(limit) = process.memory_limit {
+            memory::fit_connections(config, &mut values, limit);
+        }
         authentication::load(config, &mut values, &mut errors);
         (config.set_keys, config.without_effect, config.other_names) =
             (values.set, values.without_effect, values.other_names);
