@@ -10,6 +10,7 @@ pub mod build_info;
 pub mod control;
 pub mod health;
 pub mod logging;
+mod memory_budget;
 pub mod metrics;
 pub mod time;
 mod vectored;

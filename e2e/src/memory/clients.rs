@@ -33,6 +33,8 @@ pub enum Kind {
     BacklogConsumer,
     /// Is one record behind in hundreds of partitions.
     WideConsumer,
+    /// Waits for new records in hundreds of partitions.
+    WaitingConsumer,
     /// Asks for large batches, and does not read the response.
     StalledConsumer,
     /// Commits without waiting for the responses.
@@ -71,7 +73,7 @@ pub fn batch(key: u64, bytes: usize, codec: Codec) -> Result<Bytes> {
 /// Runs one client. `random` chooses its broker, and what it sends.
 pub async fn run(kind: Kind, cluster: &Cluster, random: u64) -> Result<Outcome> {
     let topic = match kind {
-        Kind::WideConsumer => WIDE,
+        Kind::WideConsumer | Kind::WaitingConsumer => WIDE,
         Kind::Committer => OFFSETS_TOPIC,
         Kind::Producer | Kind::BacklogConsumer | Kind::StalledConsumer => LARGE,
     };
@@ -88,6 +90,14 @@ pub async fn run(kind: Kind, cluster: &Cluster, random: u64) -> Result<Outcome> 
         Kind::BacklogConsumer | Kind::WideConsumer => consume(connection, &fetch()).await,
         Kind::StalledConsumer => {
             connection.send(&fetch()).await?;
+            Ok(Outcome { open: Some(connection), ..Outcome::default() })
+        }
+        Kind::WaitingConsumer => {
+            let mut request = fetch().with_max_wait_ms(i32::MAX);
+            for partition in &mut request.topics[0].partitions {
+                partition.fetch_offset = 1;
+            }
+            connection.send(&request).await?;
             Ok(Outcome { open: Some(connection), ..Outcome::default() })
         }
         Kind::Committer => commit(connection, random % 100).await,

@@ -24,10 +24,11 @@ use crate::client::record::next;
 
 const BURST_INTERVAL: Duration = Duration::from_secs(20);
 /// The average number of clients in a burst, which `--scale` multiplies.
-const CLIENTS: [(Kind, u64); 5] = [
+const CLIENTS: [(Kind, u64); 6] = [
     (Kind::Producer, 45),
     (Kind::BacklogConsumer, 30),
     (Kind::WideConsumer, 30),
+    (Kind::WaitingConsumer, 15),
     (Kind::StalledConsumer, 3),
     (Kind::Committer, 12),
 ];
@@ -104,6 +105,7 @@ pub async fn run(options: &Options) -> Result<()> {
         let burst = load.burst(&mut client, &brokers).await;
         brokers.iter_mut().try_for_each(|broker| broker.check_alive())?;
         burst?;
+        print_progress(&load, &brokers)?;
         sleep_until(next_burst.into()).await;
     }
 
@@ -182,6 +184,14 @@ async fn read_back(client: &mut Client, acknowledged: &[Acknowledged]) -> Result
             "{expected:?} was replaced"
         );
     }
+    Ok(())
+}
+
+/// Shows whether the memory levels off.
+fn print_progress(load: &Load, brokers: &[Server]) -> Result<()> {
+    let peaks = brokers.iter().map(|broker| Ok(peak_resident_bytes(broker.pid())? >> 20));
+    let peaks: Vec<_> = peaks.collect::<Result<_>>()?;
+    eprintln!("{} clients, {} idle connections: peaks of {peaks:?} MiB", load.clients, load.idle.len());
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use chronik_core::security::ANONYMOUS;
 use chronik_core::security::acl::Standing;
@@ -28,6 +29,24 @@ pub struct ConnectionInfo {
     /// The user name that the client has authenticated as, by its certificate or by SASL. It never changes.
     pub authenticated: OnceLock<String>,
     pub quotas: ConnectionQuotas,
+    pub read_pause: ReadPause,
+}
+
+/// A pause before the connection's next request is read. Unlike a request that waits, it takes no memory.
+#[derive(Debug, Default)]
+pub struct ReadPause {
+    ms: AtomicU64,
+}
+
+impl ReadPause {
+    pub fn set(&self, pause: Duration) {
+        self.ms.store(pause.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    pub fn take(&self) -> Option<Duration> {
+        let is_set = self.ms.load(Ordering::Relaxed) > 0;
+        is_set.then(|| Duration::from_millis(self.ms.swap(0, Ordering::Relaxed)))
+    }
 }
 
 impl ConnectionInfo {
@@ -42,6 +61,7 @@ impl ConnectionInfo {
             standing_via: None,
             authenticated: OnceLock::new(),
             quotas: ConnectionQuotas::default(),
+            read_pause: ReadPause::default(),
         }
     }
 

@@ -3,12 +3,13 @@
 //! A response gets at most half of the free memory, so responses become smaller as it runs out. A request waits only if its first
 //! batch is larger than that.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::memory_budget::MemoryBudget;
 
 /// A response may always have this many bytes. Smaller ones are not counted, since the socket usually takes them at once.
 const ALWAYS_BYTES: usize = 64 << 10;
@@ -16,15 +17,15 @@ const ALWAYS_BYTES: usize = 64 << 10;
 const WAIT_MIN: Duration = Duration::from_millis(500);
 /// One partition may be read at a time for this many bytes of the limit. Its result takes about a quarter of that, without records.
 const BYTES_PER_PARTITION: usize = 1 << 10;
-/// A request may always read this many partitions.
+/// What a request keeps for each partition while it waits.
+const BYTES_PER_WAITING_PARTITION: usize = 160;
+/// A request may always read this many partitions, and wait for them.
 const ALWAYS_PARTITIONS: usize = 64;
 
 pub struct FetchMemory {
-    limit: usize,
-    /// A permit for each byte. Requests that wait get them in order, and before all others.
-    free: Arc<Semaphore>,
-    partitions: Semaphore,
-    waits: Counter,
+    records: MemoryBudget,
+    partitions: MemoryBudget,
+    waiting: MemoryBudget,
 }
 
 /// A part of the memory, released when dropped.
@@ -35,37 +36,39 @@ pub struct Reservation {
 
 impl FetchMemory {
     pub fn new(limit: usize, waits: Counter) -> FetchMemory {
-        let partitions = Semaphore::new(limit / BYTES_PER_PARTITION);
-        FetchMemory { limit, partitions, free: Arc::new(Semaphore::new(limit)), waits }
+        FetchMemory {
+            records: MemoryBudget::new(limit, waits.clone()),
+            partitions: MemoryBudget::new(limit, waits.clone()),
+            waiting: MemoryBudget::new(limit / 4, waits),
+        }
     }
 
     pub fn used(&self) -> usize {
-        self.limit - self.free.available_permits()
+        self.records.limit() - self.records.free_bytes()
     }
 
     /// Whether nothing is free, which is the case while a request waits.
     pub fn is_exhausted(&self) -> bool {
-        self.used() == self.limit || self.partitions.available_permits() == 0
+        self.records.free_bytes() == 0 || self.partitions.free_bytes() == 0
     }
 
     /// Waits for the memory for the results of this many partitions. The caller keeps it only while it reads them.
-    pub async fn admit_partitions(&self, count: usize) -> Option<SemaphorePermit<'_>> {
+    pub async fn admit_partitions(&self, count: usize) -> Option<OwnedSemaphorePermit> {
         if count <= ALWAYS_PARTITIONS {
             return None;
         }
-        let needed = count.min(self.limit / BYTES_PER_PARTITION);
-        if self.partitions.available_permits() < needed {
-            self.waits.inc();
-        }
-        self.partitions.acquire_many(permits(needed)).await.ok()
+        Some(self.partitions.reserve(count * BYTES_PER_PARTITION).await)
+    }
+
+    /// The memory that a request for this many partitions keeps while it waits; `None` if that is not free.
+    pub fn admit_wait(&self, partitions: usize) -> Option<OwnedSemaphorePermit> {
+        self.waiting.try_reserve(partitions.saturating_sub(ALWAYS_PARTITIONS) * BYTES_PER_WAITING_PARTITION)
     }
 
     /// Reserves up to `wanted` bytes.
     pub fn reserve(&self, wanted: usize) -> Reservation {
-        let share = wanted.min(self.free.available_permits() / 2);
-        let permit = (share > ALWAYS_BYTES)
-            .then(|| self.free.clone().try_acquire_many_owned(permits(share)).ok())
-            .flatten();
+        let share = wanted.min(self.records.free_bytes() / 2);
+        let permit = if share > ALWAYS_BYTES { self.records.try_reserve(share) } else { None };
         Reservation { bytes: permit.as_ref().map_or(ALWAYS_BYTES, OwnedSemaphorePermit::num_permits), permit }
     }
 
@@ -78,13 +81,8 @@ impl FetchMemory {
         deadline: Instant,
     ) -> Option<Reservation> {
         let mut bytes = batch_bytes + more.min(ALWAYS_BYTES);
-        let needed = bytes.min(self.limit);
-        if self.free.available_permits() < needed {
-            self.waits.inc();
-        }
         let deadline = deadline.max(Instant::now() + WAIT_MIN);
-        let acquire = self.free.clone().acquire_many_owned(permits(needed));
-        let mut permit = tokio::time::timeout_at(deadline.into(), acquire).await.ok()?.ok()?;
+        let mut permit = tokio::time::timeout_at(deadline.into(), self.records.reserve(bytes)).await.ok()?;
 
         if let Some(rest) = self.reserve(more.saturating_sub(ALWAYS_BYTES)).permit {
             bytes += rest.num_permits();
@@ -92,11 +90,6 @@ impl FetchMemory {
         }
         Some(Reservation { permit: Some(permit), bytes })
     }
-}
-
-/// No response is larger than a frame.
-fn permits(bytes: usize) -> u32 {
-    bytes.min(i32::MAX as usize) as u32
 }
 
 impl Reservation {

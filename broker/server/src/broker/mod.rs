@@ -33,6 +33,7 @@ use crate::controller::Controller;
 use crate::group;
 use crate::link::LinkService;
 use crate::logging::LineLimit;
+use crate::memory_budget::MemoryBudget;
 use crate::metrics::{Lags, Metrics, Space, TierReport};
 use crate::quorum::MetadataStore;
 use crate::share::Shares;
@@ -86,8 +87,8 @@ pub struct Broker {
     pub txn: Arc<Transactions>,
     /// The same as `txn`, except in tests.
     pub verifier: Arc<dyn TransactionVerifier>,
-    /// A permit for each byte of the Produce requests that may wait long for a transaction coordinator.
-    pub(crate) unverified_bytes: Semaphore,
+    /// The memory of the Produce requests that may wait long for a transaction coordinator.
+    pub(crate) unverified_bytes: MemoryBudget,
     pub(crate) change_slots: Arc<Semaphore>,
     /// Held during each metadata change of a client, so that fencing and changes of the ISR wait for at most one such change.
     pub(crate) change_turn: Mutex<()>,
@@ -121,7 +122,10 @@ impl Broker {
         Broker {
             balance: Balance::new(&config, metadata.clone(), logs.clone(), metrics.balance.clone()),
             fetch_memory: FetchMemory::new(config.fetch_memory_bytes, metrics.network.memory_waits("fetch")),
-            unverified_bytes: Semaphore::new(config.request_memory_bytes / 4),
+            unverified_bytes: MemoryBudget::new(
+                config.request_memory_bytes / 4,
+                metrics.network.memory_waits("requests"),
+            ),
             config,
             identity,
             metadata,

@@ -18,7 +18,7 @@ const SHARES: [(&str, u64, Option<u64>); 6] = [
     (REQUESTS, 8, Some(16)),
     ("chronik.fetch.memory.bytes", 16, Some(32)),
     (TAIL_CACHE, 8, Some(12)),
-    (CLEANER, 16, None),
+    (CLEANER, 32, None),
     (TIER, 8, None),
     ("chronik.producer.memory.bytes", 4, None),
 ];
@@ -169,9 +169,9 @@ mod tests {
         };
         assert_eq!(buffers(256 << 10, &[]), [2048, 2048, 2048, 128, 2048]);
         assert_eq!(buffers(8192, &[]), [512, 256, 682, 128, 2048]);
-        assert_eq!(buffers(1024, &[]), [128, 64, 128, 64, 256]);
-        assert_eq!(buffers(512, &[]), [64, 32, 64, 32, 128]);
-        assert_eq!(buffers(256, &["chronik.tail.cache.bytes=134217728"]), [32, 16, 128, 16, 64]);
+        assert_eq!(buffers(1024, &[]), [128, 64, 128, 32, 256]);
+        assert_eq!(buffers(512, &[]), [64, 32, 64, 16, 128]);
+        assert_eq!(buffers(256, &["chronik.tail.cache.bytes=134217728"]), [32, 16, 128, 8, 64]);
     }
 
     #[test]
@@ -179,7 +179,7 @@ mod tests {
         let shares_mib = SHARES.map(|(_, divisor, _)| 512 / divisor);
         let [requests, fetch, ..] = shares_mib;
         let [decompression, replication, links] = [requests / 2, requests / 2, requests / 8];
-        let [sessions, waiting_fetches, send_queues, idle] = [fetch / 2, fetch / 2, requests / 4, 33];
+        let [sessions, waiting_fetches, send_queues, idle] = [fetch / 2, fetch / 4, requests / 8, 33];
         let derived = decompression + replication + links + sessions + waiting_fetches + send_queues;
         assert!(shares_mib.iter().sum::<u64>() + derived + idle < 512);
     }

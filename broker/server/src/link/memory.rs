@@ -1,29 +1,23 @@
 //! The memory for the responses of all links, from their arrival until their records are durable.
 
-use std::sync::Arc;
-
 use prometheus_client::metrics::counter::Counter;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::memory_budget::MemoryBudget;
 
 /// Smaller responses are not counted, so that a link which is up to date does not wait for those that catch up.
 const UNCOUNTED_BYTES: usize = 64 << 10;
 
-pub(super) struct LinkMemory {
-    limit: u32,
-    /// A permit for each byte.
-    free: Arc<Semaphore>,
-    waits: Counter,
-}
+pub(super) struct LinkMemory(MemoryBudget);
 
 impl LinkMemory {
     pub fn new(limit: usize, waits: Counter) -> LinkMemory {
-        let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-        LinkMemory { limit, free: Arc::new(Semaphore::new(limit as usize)), waits }
+        LinkMemory(MemoryBudget::new(limit.min(u32::MAX as usize), waits))
     }
 
     /// The size of a response that can be received while the previous one is being flushed.
     pub fn response_bytes_max(&self) -> usize {
-        self.limit as usize / 2
+        self.0.limit() / 2
     }
 
     /// Waits for the memory of a response. One above the limit waits for all of it.
@@ -31,11 +25,7 @@ impl LinkMemory {
         if bytes <= UNCOUNTED_BYTES {
             return None;
         }
-        let needed = bytes.min(self.limit as usize);
-        if self.free.available_permits() < needed {
-            self.waits.inc();
-        }
-        self.free.clone().acquire_many_owned(needed as u32).await.ok()
+        Some(self.0.reserve(bytes).await)
     }
 }
 
@@ -47,7 +37,8 @@ mod tests {
 
     #[test]
     fn large_responses_wait_for_each_other_and_small_ones_for_none() {
-        let memory = LinkMemory::new(1 << 20, Counter::default());
+        let waits = Counter::default();
+        let memory = LinkMemory::new(1 << 20, waits.clone());
         let reserve = |bytes: usize| memory.reserve(bytes).now_or_never();
         let first = reserve(700_000).unwrap();
         assert!(reserve(700_000).is_none() && reserve(300_000).is_some());
@@ -55,6 +46,6 @@ mod tests {
         drop(first);
         let _oversized = reserve(5 << 20).unwrap();
         assert!(reserve(100_000).is_none() && reserve(1000).is_some());
-        assert_eq!(memory.waits.get(), 2);
+        assert_eq!(waits.get(), 2);
     }
 }

@@ -7,6 +7,7 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -58,9 +59,13 @@ pub async fn serve(
     budget: Arc<Budget>,
     activity: Arc<Activity>,
 ) {
+    // SAFETY: it is used only in `serve_requests`, which borrows the stream that owns it. The halves of a TLS stream do not lend it.
+    #[allow(unsafe_code)]
+    let socket = unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) };
+
     let Some(tls) = broker.config.tls.clients.get(&*conn.listener) else {
         let (mut read, mut write) = stream.split();
-        return serve_requests(&mut read, &mut write, conn, broker, budget, activity).await;
+        return serve_requests(&mut read, &mut write, socket, conn, broker, budget, activity).await;
     };
     let accepted = tokio::select! {
         biased;
@@ -72,7 +77,7 @@ pub async fn serve(
         return authentication::log_failure(&broker, &conn, &why.to_string());
     }
     let (mut read, mut write) = tokio::io::split(stream);
-    serve_requests(&mut read, &mut write, conn, broker, budget, activity).await;
+    serve_requests(&mut read, &mut write, socket, conn, broker, budget, activity).await;
     // Clients log an error if TLS ends without close_notify. A client that does not read is not waited for.
     let _ = tokio::time::timeout(Duration::ZERO, write.shutdown()).await;
 }
@@ -80,6 +85,7 @@ pub async fn serve(
 async fn serve_requests(
     read: ReadHalf<'_>,
     write: WriteHalf<'_>,
+    socket: BorrowedFd<'_>,
     conn: Arc<ConnectionInfo>,
     broker: Arc<Broker>,
     budget: Arc<Budget>,
@@ -102,7 +108,7 @@ async fn serve_requests(
     let mut reader = pin!(reader.run());
     let mut writer = pin!(async {
         if let Err(WriteError::Closed(Close(why))) =
-            responses::write_all(write, &responses, &broker, &budget).await
+            responses::write_all(write, socket, &responses, &broker, &budget).await
         {
             log_closed(&broker, &conn, &why);
         }
@@ -191,10 +197,14 @@ impl Reader<'_> {
         self.request(frame, charge).await
     }
 
-    /// Waits while the client is over a quota, and for its earlier responses if memory is short.
+    /// Waits while the client is over a quota. If memory is short, waits in place of its last Fetch, and for its earlier responses.
     async fn pause_if_needed(&mut self) -> Result<(), Shutdown> {
         while let Some(left) = self.broker.throttler.pause_left(self.conn) {
             self.unless_closed(Box::pin(tokio::time::sleep(left.min(MUTE_CHECK)))).await?;
+            self.received = Instant::now();
+        }
+        if let Some(pause) = self.conn.read_pause.take() {
+            self.unless_closed(Box::pin(tokio::time::sleep(pause))).await?;
             self.received = Instant::now();
         }
         if !self.budget.allows_pipelining() && !self.responses.is_empty() {

@@ -8,6 +8,7 @@ mod creation_rate;
 pub mod descriptors;
 pub mod listener;
 mod responses;
+mod send_queue;
 mod slow_readers;
 pub mod socket;
 pub mod tls;

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
+use std::os::fd::BorrowedFd;
 use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
@@ -14,6 +15,7 @@ use tokio::io::AsyncWrite;
 use tokio::time::{Instant, timeout};
 
 use super::budget::{Budget, HOLD_LIMIT};
+use super::send_queue::SendQueue;
 use super::slow_readers::{SlowReader, SlowReaders};
 use crate::api::{Close, Frame};
 use crate::broker::Broker;
@@ -26,6 +28,8 @@ const BATCH_BYTES: usize = 64 << 10;
 const DETACH_AFTER: Duration = Duration::from_millis(50);
 /// How often a client that does not read is checked.
 const STALL_CHECK: Duration = Duration::from_secs(1);
+/// A client that takes a large response within this time gets a long [`SendQueue`].
+const QUICK_WRITE: Duration = Duration::from_secs(2);
 
 pub type WriteHalf<'a> = &'a mut (dyn AsyncWrite + Send + Unpin);
 
@@ -149,11 +153,14 @@ impl Responses {
 /// Writes responses in the order of their requests, until the queue is closed. Responses that are ready are written together.
 pub async fn write_all(
     write: WriteHalf<'_>,
+    socket: BorrowedFd<'_>,
     responses: &Responses,
     broker: &Broker,
     budget: &Budget,
 ) -> Result<(), WriteError> {
     let mut out: Vec<Bytes> = Vec::new();
+    let mut send_queue = SendQueue::new(socket, &budget.long_send_queues);
+    let mut is_slow = false;
     loop {
         poll_fn(|context| responses.poll_take(context, &mut out)).await?;
         if out.is_empty() {
@@ -161,12 +168,19 @@ pub async fn write_all(
         }
 
         let total = total_bytes(&out);
+        let _long_queue = if total < BATCH_BYTES || is_slow { send_queue.shorten() } else { None };
+
         // Most responses fit into the socket at once, and need no timer.
         match vectored::write_all(write, &mut out).now_or_never() {
             Some(written) => written?,
             None => {
                 let is_memory_needed = || budget.has_waiters() || broker.fetch_memory.is_exhausted();
+                let started = Instant::now();
                 Box::pin(write_rest(write, &mut out, &budget.slow_readers, is_memory_needed)).await?;
+                is_slow = started.elapsed() > QUICK_WRITE;
+                if !is_slow && total >= BATCH_BYTES {
+                    send_queue.lengthen();
+                }
             }
         }
         out.shrink_to(BUFFERS_MAX);
@@ -198,7 +212,7 @@ async fn write_rest(
             drop(reader);
             reader = slow_readers.add();
         } else if last_progress.elapsed() >= HOLD_LIMIT && is_memory_needed() {
-            return Err(not_reading());
+            return Err(not_reading("others wait for their memory"));
         }
     }
 }
@@ -213,12 +227,12 @@ async fn write_for(
     tokio::select! {
         biased;
         written = timeout(limit, vectored::write_all(write, out)) => Ok(written.ok().transpose()?.is_some()),
-        () = reader.displaced() => Err(not_reading()),
+        () = reader.displaced() => Err(not_reading("there are too many such clients")),
     }
 }
 
-fn not_reading() -> WriteError {
-    Close("the client does not read its responses, and others need their memory".to_string()).into()
+fn not_reading(why_closed: &str) -> WriteError {
+    Close(format!("the client does not read its responses, and {why_closed}")).into()
 }
 
 /// Copies the pieces that share a buffer, such as a group of the write-ahead log or a chunk of the tier. A response is charged only
@@ -238,11 +252,51 @@ fn total_bytes(pieces: &[Bytes]) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use std::os::fd::AsFd;
     use std::sync::Arc;
 
+    use socket2::SockRef;
     use tokio::io::AsyncReadExt;
 
+    use super::super::send_queue::{LONG_BYTES, SHORT_BYTES};
     use super::*;
+    use crate::api::testing::Fixture;
+
+    #[tokio::test]
+    async fn a_long_send_queue_is_only_for_large_responses_that_are_read_quickly() {
+        let fixture = Fixture::new().await;
+        let budget = Budget::new(1, 8 * LONG_BYTES as usize, &fixture.broker.metrics.network);
+        tokio::time::pause();
+        // The limit of a socket whose client takes responses of these sizes after these delays.
+        let limit_after = async |steps: &[(usize, Duration)]| {
+            let socket = tokio::net::TcpSocket::new_v4().unwrap();
+            SockRef::from(&socket).set_tcp_notsent_lowat(SHORT_BYTES).unwrap();
+            let ((mut write, mut client), responses) = (tokio::io::duplex(10_000), Responses::new(9));
+            for (bytes, _) in steps {
+                let frame = Frame { pieces: vec![vec![0; *bytes].into()] };
+                responses.queue().pending.push_back(Pending::Ready(frame));
+            }
+            responses.close();
+            let read = async {
+                for (bytes, delay) in steps {
+                    tokio::time::sleep(*delay).await;
+                    client.read_exact(&mut vec![0; *bytes]).await.unwrap();
+                }
+            };
+            let written = write_all(&mut write, socket.as_fd(), &responses, &fixture.broker, &budget);
+            tokio::join!(written, read).0.unwrap();
+            SockRef::from(&socket).tcp_notsent_lowat().unwrap()
+        };
+
+        let (quick, slow, small) =
+            ((99_000, Duration::ZERO), (99_000, 2 * QUICK_WRITE), (99, Duration::ZERO));
+        assert_eq!(limit_after(&[quick]).await, LONG_BYTES);
+        assert_eq!(limit_after(&[slow]).await, SHORT_BYTES);
+        assert_eq!(limit_after(&[quick, small]).await, SHORT_BYTES);
+        assert_eq!(limit_after(&[quick, slow, slow]).await, SHORT_BYTES);
+        let _taken = budget.long_send_queues.try_acquire().unwrap();
+        assert_eq!(limit_after(&[quick]).await, SHORT_BYTES);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_client_keeps_no_buffer_of_a_cache() {

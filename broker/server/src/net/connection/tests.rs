@@ -184,3 +184,14 @@ fn requests_that_are_larger_than_the_budget_complete_one_by_one() {
         assert_eq!(futures::future::join_all((0..4).map(call)).await, [Some(0); 4]);
     });
 }
+
+#[tokio::test]
+async fn a_pause_delays_only_the_next_request() {
+    let fixture = Fixture::new().await;
+    let mut client = Client::connect(&fixture).await;
+    let (started, pause) = (Instant::now(), Duration::from_millis(100));
+    fixture.conn.read_pause.set(pause);
+    client.send(3, &ApiVersionsRequest::default()).await;
+    assert_eq!(client.answered().await, Some(0));
+    assert!(started.elapsed() >= pause && fixture.conn.read_pause.take().is_none());
+}

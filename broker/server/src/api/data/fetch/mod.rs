@@ -1,7 +1,8 @@
 //! Fetch (1): returns records of several partitions, and waits if there are too few.
 //!
 //! A request reads its partitions once. If that was all they have, and it is less than `min.bytes`, it waits until there is
-//! enough or its time is up, and reads again. It holds no permit while it waits.
+//! enough or its time is up, and reads again. It holds no permit while it waits. If too many partitions are waited for, it is
+//! answered at once, and its connection pauses instead.
 
 mod encode;
 mod pass;
@@ -41,6 +42,9 @@ const FROM_FOLLOWERS: i16 = 11;
 /// From this version on, requests contain topic ids instead of names.
 const BY_ID: i16 = 13;
 
+/// The longest pause of a client whose request could not wait. It is the default of `fetch.max.wait.ms`.
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<FetchRequest>()?;
     let version = request.head.version;
@@ -63,7 +67,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let mut reader = Reader {
         access,
         replica: (replica >= 0).then_some(BrokerId(replica)),
-        rack: (replica < 0 && version >= FROM_FOLLOWERS).then(|| body.rack_id.clone()),
+        // A copy, like the names of the topics.
+        rack: (replica < 0 && version >= FROM_FOLLOWERS).then(|| text(body.rack_id.as_str())),
         listener: request.conn.listener.clone(),
         read_committed: body.isolation_level == READ_COMMITTED,
         max_bytes: i64::from(body.max_bytes)
@@ -140,7 +145,8 @@ async fn fetch(
         }
         Context::Rejected(_) => &none,
     };
-    let (pass, image, trailer) = read_enough(broker, permit, wanted, &mut reader, min_bytes, deadline).await;
+    let (pass, image, trailer) =
+        read_enough(broker, conn, permit, wanted, &mut reader, min_bytes, deadline).await;
     broker.metrics.fetched_bytes.inc_by(pass.bytes as u64);
     for result in &pass.results {
         result.count_traffic();
@@ -163,6 +169,7 @@ async fn fetch(
 /// Reads until there is enough to respond with. Returns that, the metadata by which it was read, and the response's trailer.
 async fn read_enough(
     broker: &Broker,
+    conn: &ConnectionInfo,
     mut permit: RequestPermit,
     wanted: &[Wanted],
     reader: &mut Reader,
@@ -171,7 +178,7 @@ async fn read_enough(
 ) -> (Pass, Arc<MetadataImage>, Option<Bytes>) {
     let of_partitions = wanted.iter().map(|partition| i64::from(partition.max_bytes.max(0))).sum();
     let max_bytes = usize::try_from(reader.max_bytes.min(of_partitions)).unwrap_or(0);
-    let mut for_batch = None;
+    let (mut for_batch, mut for_waiting) = (None, None);
     loop {
         let admitted = broker.fetch_memory.admit_partitions(wanted.len()).await;
         let memory = for_batch.take().unwrap_or_else(|| broker.fetch_memory.reserve(max_bytes));
@@ -179,15 +186,29 @@ async fn read_enough(
         // A right may have been revoked while the request waited.
         reader.access.renew(&image);
         let mut pass = Pass::read(broker, &image, wanted, reader, memory.bytes()).await;
-        drop((admitted, std::mem::take(&mut permit)));
+        drop(admitted);
 
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        let is_due =
+            pass.is_enough(min_bytes) || reader.throttled || wanted.is_empty() || time_left.is_zero();
+        if is_due && pass.needs_memory.is_none() {
+            let trailer = memory.into_trailer(pass.bytes);
+            return (pass, image, trailer);
+        }
+
+        for_waiting = for_waiting.or_else(|| broker.fetch_memory.admit_wait(wanted.len()));
+        // Without that memory, a request that waits for room for its batch stays charged as a request.
+        if for_waiting.is_some() {
+            drop(std::mem::take(&mut permit));
+        }
         if let Some(batch_bytes) = pass.needs_memory {
             drop((pass, memory));
             for_batch = broker.fetch_memory.reserve_batch(batch_bytes, max_bytes, deadline).await;
             reader.waits_for_memory = for_batch.is_some();
             continue;
         }
-        if pass.is_enough(min_bytes) || reader.throttled || wanted.is_empty() || deadline <= Instant::now() {
+        if for_waiting.is_none() {
+            conn.read_pause.set(time_left.min(PAUSE_MAX));
             let trailer = memory.into_trailer(pass.bytes);
             return (pass, image, trailer);
         }
@@ -270,6 +291,7 @@ fn wanted(body: &FetchRequest, version: i16) -> Vec<Wanted> {
             }
         }
     }
+    all.shrink_to_fit();
     all
 }
 

@@ -387,6 +387,39 @@ async fn a_waiting_request_holds_no_permit() {
 }
 
 #[tokio::test]
+async fn a_request_without_the_memory_to_wait_pauses_its_connection_instead() {
+    let fixture = Fixture::with(&[("chronik.fetch.memory.bytes", "2097152")]).await;
+    fixture.create_topic("a", 1000).await;
+    let logs: Vec<_> = (0..1000).map(|partition| fixture.log("a", partition)).collect();
+    let request =
+        |count| ask(&fixture, 12, (0..count).map(|p| part(p, 0)).collect()).with_max_wait_ms(i32::MAX);
+    let mut waiting = Vec::new();
+    let mut waits = async |partitions| {
+        let task = tokio::spawn(settle(fixture.start(12, &request(partitions)).await));
+        let listeners = chronik_storage::handle::PartitionHandle::listeners(&*logs[0]);
+        while listeners.len() == waiting.len() {
+            if task.is_finished() {
+                return false;
+            }
+            tokio::task::yield_now().await;
+        }
+        waiting.push(task);
+        true
+    };
+
+    assert!(waits(1000).await && waits(1000).await && waits(1000).await);
+    assert_eq!(fixture.conn.read_pause.take(), None);
+    assert!(!waits(1000).await);
+    assert_eq!(fixture.conn.read_pause.take(), Some(PAUSE_MAX));
+    assert!(waits(64).await);
+
+    logs[0].append(10, 0);
+    logs[0].commit(10);
+    futures::future::try_join_all(waiting).await.unwrap();
+    assert!(fixture.broker.fetch_memory.admit_wait(3000).is_some());
+}
+
+#[tokio::test]
 async fn a_request_waits_no_longer_than_its_limit() {
     let fixture = filled(1).await;
     let request = ask(&fixture, 12, vec![part(0, 30)]).with_max_wait_ms(50);

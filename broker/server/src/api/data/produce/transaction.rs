@@ -10,12 +10,12 @@ use chronik_protocol::record_batch::{BatchHeader, Verified};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::produce_request::ProduceRequest;
 use kafka_protocol::messages::{TopicName, TransactionalId};
-use tokio::sync::Semaphore;
 
 use super::{Rejection, topic_of};
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::text;
 use crate::broker::Broker;
+use crate::memory_budget::MemoryBudget;
 use crate::txn::backoff::{RETRY_TIMEOUT, until_complete};
 
 /// From this version on, writing to a partition adds it to the transaction.
@@ -24,7 +24,7 @@ const ADDS_FROM: i16 = 12;
 const ABORTABLE_FROM: i16 = 11;
 
 /// After this time, a request continues to wait for the coordinator only if such requests hold little of the memory.
-const PATIENCE: Duration = Duration::from_millis(500);
+const UNCOUNTED_WAIT: Duration = Duration::from_millis(500);
 
 /// The indexes of a batch's topic and partition in the request.
 type Position = (usize, usize);
@@ -76,9 +76,9 @@ pub async fn verify(
 
 /// Resolves if a request must not wait any longer. Those that wait for a hanging coordinator would otherwise take the memory of all
 /// other producers.
-async fn until_memory_is_needed(unverified_bytes: &Semaphore, frame_bytes: usize) {
-    tokio::time::sleep(PATIENCE).await;
-    if let Ok(_held) = unverified_bytes.try_acquire_many(u32::try_from(frame_bytes).unwrap_or(u32::MAX)) {
+async fn until_memory_is_needed(unverified_bytes: &MemoryBudget, frame_bytes: usize) {
+    tokio::time::sleep(UNCOUNTED_WAIT).await;
+    if let Some(_held) = unverified_bytes.try_reserve(frame_bytes) {
         std::future::pending().await
     }
 }
@@ -196,15 +196,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_some_requests_wait_long_for_a_hanging_coordinator() {
-        let unverified_bytes = Semaphore::new(2500);
+        let unverified_bytes = MemoryBudget::new(2500, Default::default());
         let gives_up = async |frame_bytes, limit| {
             tokio::time::timeout(limit, until_memory_is_needed(&unverified_bytes, frame_bytes)).await.is_ok()
         };
-        assert!(!gives_up(9000, PATIENCE / 2).await);
+        assert!(!gives_up(9000, UNCOUNTED_WAIT / 2).await);
 
-        let requests = [1000, 1000, 1000, 100].map(|frame_bytes| gives_up(frame_bytes, 100 * PATIENCE));
+        let requests = [1000, 1000, 1000, 100].map(|frame_bytes| gives_up(frame_bytes, 100 * UNCOUNTED_WAIT));
         assert_eq!(futures::future::join_all(requests).await, [false, false, true, false]);
-        assert_eq!(unverified_bytes.available_permits(), 2500);
+        assert_eq!(unverified_bytes.free_bytes(), 2500);
     }
 
     #[test]
