@@ -1,10 +1,14 @@
 //! Writes durable runs from the write-ahead log to segments. Records may be appended and deleted between any two runs.
 
+use bytes::{Bytes, BytesMut};
 use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::{Batches, Crc, EndMarker};
 
 use super::producer_state::ProducerStateMap;
 use super::tail::Run;
+
+/// Smaller runs are copied together. Each may keep a much larger buffer alive, and a write takes a limited number of pieces.
+const OWN_PIECE_BYTES_MIN: usize = 16 << 10;
 
 /// The segment writer's progress in one partition.
 #[derive(Clone, Debug)]
@@ -18,16 +22,42 @@ pub struct SegmentWriteProgress {
 }
 
 /// Whole batches from some runs that are not in a segment yet.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct SegmentBatches {
-    pub bytes: Vec<u8>,
+    pieces: Vec<Bytes>,
+    /// The small runs after `pieces`.
+    gathered: BytesMut,
     /// The base offset of the first run; `None` while there are no bytes.
     pub first: Option<Offset>,
 }
 
 impl SegmentBatches {
-    pub fn with_capacity(bytes: usize) -> SegmentBatches {
-        SegmentBatches { bytes: Vec::with_capacity(bytes), first: None }
+    /// Makes room for those of the runs that are copied.
+    pub fn for_runs(runs: &[Run]) -> SegmentBatches {
+        let sizes = runs.iter().map(|run| run.span.len as usize);
+        let small_bytes = sizes.filter(|bytes| *bytes < OWN_PIECE_BYTES_MIN).sum();
+        SegmentBatches { gathered: BytesMut::with_capacity(small_bytes), ..SegmentBatches::default() }
+    }
+
+    fn push(&mut self, batches: Bytes) {
+        if batches.len() < OWN_PIECE_BYTES_MIN {
+            self.gathered.extend_from_slice(&batches);
+        } else {
+            self.end_gathering();
+            self.pieces.push(batches);
+        }
+    }
+
+    fn end_gathering(&mut self) {
+        if !self.gathered.is_empty() {
+            self.pieces.push(self.gathered.split().freeze());
+        }
+    }
+
+    /// The batches in their order. Each piece has whole ones.
+    pub fn into_pieces(mut self) -> Vec<Bytes> {
+        self.end_gathering();
+        self.pieces
     }
 }
 
@@ -48,7 +78,7 @@ impl SegmentWriteProgress {
     pub fn take(
         &mut self,
         run: &Run,
-        bytes: &[u8],
+        mut bytes: Bytes,
         batches: &mut SegmentBatches,
         producers_at: impl FnOnce(Offset) -> ProducerStateMap,
     ) {
@@ -56,7 +86,7 @@ impl SegmentWriteProgress {
             self.producers = producers_at(run.base_offset);
         }
         let mut end = 0;
-        for (header, range) in Batches::new(bytes, Crc::Skip).flatten() {
+        for (header, range) in Batches::new(&bytes, Crc::Skip).flatten() {
             if header.last_offset() > run.last_offset {
                 // The log was truncated, but not what the WAL holds.
                 break;
@@ -68,12 +98,30 @@ impl SegmentWriteProgress {
         self.next = run.next_offset();
         if run.base_offset >= self.synced_end {
             batches.first.get_or_insert(run.base_offset);
-            batches.bytes.extend_from_slice(bytes.get(..end).unwrap_or_default());
+            bytes.truncate(end);
+            batches.push(bytes);
         }
     }
 
     /// Called when everything is synced: returns the producers' state at the end, and that offset.
     pub fn finish(self) -> (ProducerStateMap, Offset) {
         (self.producers.reaching(self.next), self.next)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_small_runs_are_copied() {
+        let runs = [10, 20, 20_000, 30_000, 30].map(|bytes| Bytes::from(vec![bytes as u8; bytes]));
+        let mut batches = SegmentBatches::default();
+        for run in &runs {
+            batches.push(run.clone());
+        }
+        let pieces = batches.into_pieces();
+        assert_eq!(pieces.concat(), runs.concat());
+        assert_eq!((pieces.len(), pieces[1].as_ptr()), (4, runs[2].as_ptr()));
     }
 }

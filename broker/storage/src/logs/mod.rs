@@ -191,7 +191,7 @@ impl LogManager {
                 let read = self.disk.wal.read(run.span.position, run.span.len as usize).map_err(io)?;
                 if let Some(bytes) = read {
                     let chunk = Chunk {
-                        bytes: &bytes,
+                        pieces: &[bytes],
                         first: run.base_offset,
                         next: run.last_offset + 1,
                         now_ms: now_ms(),

@@ -8,6 +8,7 @@
 //! write-ahead log that all partitions share.
 
 mod bookmarks;
+mod chunk;
 mod find;
 mod health;
 pub mod index;
@@ -19,7 +20,6 @@ mod walk;
 use std::collections::{BTreeMap, HashSet};
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ use chronik_core::metadata::TopicConfig;
 use chronik_core::plant;
 use chronik_core::store::checkpoint::SegmentState;
 use chronik_protocol::ids::{Offset, TopicIdPartition};
-use chronik_protocol::record_batch::{BatchHeader, Batches, Crc, NO_TIMESTAMP, latest_timestamp};
+use chronik_protocol::record_batch::NO_TIMESTAMP;
 pub use find::ReadPosition;
 pub use health::{Change, KnownDamage};
 pub use read::{read, records_of};
@@ -36,6 +36,7 @@ pub use select::{Rest, Selected, Selection, select};
 pub use verify::{Damaged, Extent, UncachedFile, verify_file};
 pub use walk::{Cursor, Damage, is_damage, walk, walk_from, walk_part};
 
+pub use self::chunk::Chunk;
 use self::health::Health;
 use self::index::{Entry, Indexed};
 use crate::wal::files::sync_dir;
@@ -66,24 +67,6 @@ impl Limits {
     pub fn of(config: &TopicConfig) -> Limits {
         let bytes = u64::try_from(config.segment_bytes).unwrap_or(1 << 30);
         Limits { bytes, age_ms: config.segment_ms }
-    }
-}
-
-/// Complete batches, to be appended together.
-#[derive(Clone, Copy, Debug)]
-pub struct Chunk<'a> {
-    pub bytes: &'a [u8],
-    pub first: Offset,
-    /// The offset after the last record.
-    pub next: Offset,
-    pub now_ms: i64,
-}
-
-impl Chunk<'_> {
-    /// The header and the latest timestamp of each batch.
-    fn batches(&self) -> Vec<(BatchHeader, i64)> {
-        let batches = Batches::new(self.bytes, Crc::Skip).flatten();
-        batches.map(|(header, range)| (header, latest_timestamp(&header, &self.bytes[range]))).collect()
     }
 }
 
@@ -388,16 +371,15 @@ impl Segments {
 
     /// Appends complete batches. They do not count before [`Segments::sync`].
     pub fn append(&mut self, chunk: &Chunk<'_>, limits: &Limits) -> io::Result<()> {
-        let Chunk { bytes, first, next, now_ms } = *chunk;
-        let batches = chunk.batches();
+        let Chunk { first, next, now_ms, .. } = *chunk;
+        let (batches, bytes) = (chunk.batches(), chunk.bytes());
         let first_timestamp = batches.first().map_or(NO_TIMESTAMP, |(_, latest)| *latest);
         let max_timestamp = batches.iter().map(|(_, latest)| *latest).fold(NO_TIMESTAMP, i64::max);
 
         let is_young = |s: &SegmentState| {
             s.first_timestamp < 0 || max_timestamp.saturating_sub(s.first_timestamp) <= limits.age_ms
         };
-        let fits =
-            |s: &SegmentState| s.bytes == 0 || (s.bytes + bytes.len() as u64 <= limits.bytes && is_young(s));
+        let fits = |s: &SegmentState| s.bytes == 0 || (s.bytes + bytes <= limits.bytes && is_young(s));
         let mut state = match self.active() {
             Some(state) if fits(state) => state.clone(),
             _ => {
@@ -415,14 +397,14 @@ impl Segments {
 
         let mut index = self.begin_indexing(&state);
         let file = self.open_active(&state)?;
-        file.write_all_at(bytes, state.bytes)?;
+        chunk.write_to(file, state.bytes)?;
         for (header, latest) in batches {
             index.entries.extend(index.indexed.as_mut().and_then(|indexed| indexed.note(&header, latest)));
             state.is_dense &= header.base_offset == state.end_offset;
             state.end_offset = header.next_offset();
         }
         state.is_dense &= state.end_offset == next;
-        state.bytes += bytes.len() as u64;
+        state.bytes += bytes;
         state.end_offset = next;
         state.max_timestamp = state.max_timestamp.max(max_timestamp);
         state.written_ms = now_ms;

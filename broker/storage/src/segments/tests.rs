@@ -1,7 +1,9 @@
 //! Tests of segment files: appending, reading, releasing, replacing, and damage.
 
+use std::os::unix::fs::FileExt;
+
 use chronik_protocol::ids::LeaderEpoch;
-use chronik_protocol::record_batch::BatchBuilder;
+use chronik_protocol::record_batch::{BatchBuilder, Batches, Crc};
 
 use super::*;
 
@@ -24,7 +26,7 @@ const LIMITS: Limits = Limits { bytes: 100_000, age_ms: i64::MAX };
 
 fn append(segments: &mut Segments, offset: Offset, len: usize) {
     let bytes = batch(offset, len);
-    let chunk = Chunk { bytes: &bytes, first: offset, next: offset + 1, now_ms: 5000 + offset };
+    let chunk = Chunk { pieces: &[bytes.into()], first: offset, next: offset + 1, now_ms: 5000 + offset };
     segments.append(&chunk, &LIMITS).unwrap();
 }
 
@@ -137,7 +139,7 @@ fn the_newest_file_is_closed_by_age() {
     assert_eq!(segments.states().len(), all.len() + 1);
     // By the records' own times, too.
     let bytes = BatchBuilder::new().at(101, LeaderEpoch(0)).record(9999, None, None).build();
-    let late = Chunk { bytes: &bytes, first: 101, next: 102, now_ms: 0 };
+    let late = Chunk { pieces: &[bytes.into()], first: 101, next: 102, now_ms: 0 };
     segments.append(&late, &Limits { bytes: 100_000, age_ms: 100 }).unwrap();
     segments.sync().unwrap();
     assert_eq!(segments.states().last().unwrap().base_offset, 101);
@@ -248,4 +250,15 @@ fn a_consumer_of_small_batches_needs_no_index_after_its_first_read() {
     let selected = super::read(&place, wanted, &|_| calls.set(calls.get() + 1)).unwrap();
     assert_eq!((selected.cursor.next, calls.get()), (27, 1));
     assert!(!index.exists(), "a search would have rebuilt it");
+}
+
+#[test]
+fn a_chunk_may_have_more_pieces_than_one_write_takes() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut segments = Segments::new(dir.path().join("topic/0"), Vec::new());
+    let pieces: Vec<bytes::Bytes> = (0..3000).map(|offset| batch(offset, 10).into()).collect();
+    segments.append(&Chunk { pieces: &pieces, first: 0, next: 3000, now_ms: 0 }, &LIMITS).unwrap();
+    segments.sync().unwrap();
+    let place = segments.find(0).unwrap().unwrap();
+    assert!(read(&place, 0, 3000, 1 << 20, true).unwrap() == pieces.concat());
 }

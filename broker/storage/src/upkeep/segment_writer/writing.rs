@@ -49,7 +49,7 @@ impl<'a> SegmentWrite<'a> {
         let runs = self.partition.runs_from(self.state.next(), max_bytes);
         let run_bytes = runs.iter().map(|run| run.span.len as usize).sum();
         // One write for the whole chunk, since a run may be as small as a record.
-        let mut batches = SegmentBatches::with_capacity(run_bytes);
+        let mut batches = SegmentBatches::for_runs(&runs);
         for run in runs {
             let bytes = match &run.bytes {
                 Some(bytes) => bytes.clone(),
@@ -64,10 +64,10 @@ impl<'a> SegmentWrite<'a> {
                     ))
                 })?,
             };
-            self.state.take(&run, &bytes, &mut batches, |offset| self.partition.producers_at(offset));
+            self.state.take(&run, bytes, &mut batches, |offset| self.partition.producers_at(offset));
         }
         if let Some(first) = batches.first {
-            let chunk = Chunk { bytes: &batches.bytes, first, next: self.state.next(), now_ms };
+            let chunk = Chunk { pieces: &batches.into_pieces(), first, next: self.state.next(), now_ms };
             self.partition.on_disk().segments.append(&chunk, &self.limits)?;
         }
         Ok(run_bytes)
