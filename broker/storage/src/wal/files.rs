@@ -2,18 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
-use std::io::{self, Seek, SeekFrom, Write};
+use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
-use chronik_core::wal::format::{BLOCK, FileHeader};
-use chronik_core::wal::pacing::Pressure;
+use chronik_core::wal::format::{BLOCK, FileHeader, round_up};
+use chronik_core::wal::pacing::{Pressure, Rate};
 use chronik_core::wal::recovery::{Media, Unreadable};
 
 use super::buffer::AlignedBuf;
 use super::filesystem::overwrite_in_place;
 use super::{FlushMode, Pacer};
 use crate::directory::capacity::Capacity;
+
+/// The most zeros in one write.
+const ZEROS_BYTES: u64 = 1 << 20;
 
 pub fn file_name(slot: u32) -> String {
     format!("{slot:05}.wal")
@@ -84,7 +88,7 @@ pub fn create_zeroed(
 ) -> io::Result<()> {
     let path = dir.join(name);
     let file = OpenOptions::new().write(true).create_new(true).open(&path)?;
-    let filled = overwrite_in_place(&file).and_then(|()| fill_with_zeros(&file, file_bytes, pacer, pressure));
+    let filled = overwrite_in_place(&file).and_then(|()| fill_with_zeros(&path, file_bytes, pacer, pressure));
     let result = filled.and_then(|()| sync_dir(dir));
     if result.is_err() {
         let _ = std::fs::remove_file(&path);
@@ -108,27 +112,35 @@ pub fn extend(path: &Path, file_bytes: u64, pacer: &Pacer) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
     let len = file.metadata()?.len();
     // Full pressure, since the log waits for this file.
-    let result = fill_with_zeros(&file, file_bytes, pacer, &|| Pressure::FULL);
+    let result = fill_with_zeros(path, file_bytes, pacer, &|| Pressure::FULL);
     if result.is_err() {
         let _ = file.set_len(len);
     }
     result
 }
 
-fn fill_with_zeros(
-    mut file: &File,
-    to: u64,
-    pacer: &Pacer,
-    pressure: &dyn Fn() -> Pressure,
-) -> io::Result<()> {
-    let from = file.seek(SeekFrom::End(0))?;
-    let mut writer = pacer.writer(file, pressure);
-    // `io::repeat` would produce them byte by byte in a build without optimisation.
-    static ZEROS: [u8; 8192] = [0; 8192];
-    for at in (from..to).step_by(ZEROS.len()) {
-        writer.write_all(&ZEROS[..(to - at).min(ZEROS.len() as u64) as usize])?;
+/// Appends zeros up to `to`, which must be whole blocks. They bypass the page cache, where they would cost time and displace records.
+fn fill_with_zeros(path: &Path, to: u64, pacer: &Pacer, pressure: &dyn Fn() -> Pressure) -> io::Result<()> {
+    let file = open_for_groups(path, FlushMode::Fdatasync)?;
+    let zeros = AlignedBuf::zeroed(ZEROS_BYTES.min(to) as usize);
+    let mut rate = Rate::default();
+
+    let mut filled = file.metadata()?.len() / BLOCK as u64 * BLOCK as u64;
+    while filled < to {
+        let started = Instant::now();
+        let piece_end = to.min(filled + round_up(pacer.piece_bytes(&rate, pressure())) as u64);
+        for at in (filled..piece_end).step_by(ZEROS_BYTES as usize) {
+            file.write_all_at(&zeros.as_ref()[..ZEROS_BYTES.min(piece_end - at) as usize], at)?;
+        }
+        file.sync_data()?;
+
+        rate.add(piece_end - filled, started.elapsed());
+        filled = piece_end;
+        if filled < to {
+            pacer.rest(started, pressure());
+        }
     }
-    writer.flush()
+    Ok(())
 }
 
 /// Writes both copies of a file's header and makes them durable.
