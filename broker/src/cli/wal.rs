@@ -12,7 +12,7 @@ use chronik_protocol::ids::{DiskUuid, WalPosition};
 use chronik_storage::directory::{durable, identity};
 use chronik_storage::upkeep::checkpoints;
 use chronik_storage::upkeep::checkpoints::CHECKPOINT_FILE;
-use chronik_storage::wal::{Engine, EngineChoice, choice, files, probe};
+use chronik_storage::wal::{DirMedia, Engine, EngineChoice, choice, files, probe};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -121,7 +121,7 @@ fn wal_of(dir: &Path) -> Result<DiskUuid> {
 
 fn walk(dir: &Path, checkpoint: Option<WalPosition>, sink: &mut dyn FnMut(Event<'_>)) -> Result<Recovered> {
     let wal = wal_of(dir)?;
-    let mut media = files::DirMedia::open(dir)?;
+    let mut media = DirMedia::open(dir)?;
     Ok(recover(&mut media, wal, checkpoint, PlantedBugs::default(), sink)?)
 }
 

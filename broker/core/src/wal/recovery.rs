@@ -483,11 +483,21 @@ impl<'a> Window<'a> {
         self.buf.get(from..from + len)
     }
 
+    /// Moves the window to `len` bytes at `at`. Those that it has already are not read again.
     fn fill(&mut self, file: &WalkFile, at: u64, len: usize) -> bool {
+        let overlaps =
+            self.slot == file.slot && (self.start..self.start + self.buf.len() as u64).contains(&at);
+        let kept_from = if overlaps { (at - self.start) as usize } else { self.buf.len() };
+        let kept = (self.buf.len() - kept_from).min(len);
+        self.buf.copy_within(kept_from..kept_from + kept, 0);
         self.buf.resize(len, 0);
-        self.slot = file.slot;
-        self.start = at;
-        self.media.read(file.slot, at, &mut self.buf).is_ok()
+        (self.slot, self.start) = (file.slot, at);
+
+        let is_read = self.media.read(file.slot, at + kept as u64, &mut self.buf[kept..]).is_ok();
+        if !is_read {
+            self.buf.truncate(kept);
+        }
+        is_read
     }
 
     /// Determines where the content of each file ends. The files must be ordered by generation.

@@ -1,6 +1,5 @@
 //! The files of the WAL directory: names, creation, headers, reading.
 
-use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -9,7 +8,6 @@ use std::time::Instant;
 
 use chronik_core::wal::format::{BLOCK, FileHeader, round_up};
 use chronik_core::wal::pacing::{Pressure, Rate};
-use chronik_core::wal::recovery::{Media, Unreadable};
 
 use super::buffer::AlignedBuf;
 use super::filesystem::overwrite_in_place;
@@ -158,7 +156,12 @@ pub fn write_header(file: &File, header: &FileHeader) -> io::Result<()> {
 pub fn read_aligned(file: &File, at: u64, len: usize) -> io::Result<(AlignedBuf, usize)> {
     let lead = (at % BLOCK as u64) as usize;
     let mut buf = AlignedBuf::zeroed(lead + len);
-    let start = at - lead as u64;
+    read_blocks(file, at - lead as u64, &mut buf)?;
+    Ok((buf, lead))
+}
+
+/// Fills `buf` from the block at `start` on. Bytes after the end of the file are zero.
+pub(super) fn read_blocks(file: &File, start: u64, buf: &mut AlignedBuf) -> io::Result<()> {
     let mut filled = 0;
     while filled < buf.as_ref().len() {
         match file.read_at(&mut buf.as_mut()[filled..], start + filled as u64) {
@@ -171,50 +174,8 @@ pub fn read_aligned(file: &File, at: u64, len: usize) -> io::Result<(AlignedBuf,
             break; // The end of a file whose size is not a multiple of the block size.
         }
     }
-    Ok((buf, lead))
-}
-
-/// The WAL directory, opened for recovery.
-pub struct DirMedia {
-    files: Vec<(u32, u64, File)>,
-    /// The last read error in each file, by slot, with its place.
-    pub errors: BTreeMap<u32, (u64, io::Error)>,
-}
-
-impl DirMedia {
-    pub fn open(dir: &Path) -> io::Result<DirMedia> {
-        let files = list(dir)?
-            .into_iter()
-            .map(|(slot, len)| Ok((slot, len, open_for_reading(dir, slot)?)))
-            .collect::<io::Result<_>>()?;
-        Ok(DirMedia { files, errors: BTreeMap::new() })
-    }
-
-    /// Flushes every file. The data may so far be in a cache only, and must not be lost in a power failure after it was
-    /// served.
-    pub fn sync(&self) -> io::Result<()> {
-        self.files.iter().try_for_each(|(_, _, file)| file.sync_data())
-    }
-}
-
-impl Media for DirMedia {
-    fn files(&mut self) -> Vec<(u32, u64)> {
-        self.files.iter().map(|(slot, len, _)| (*slot, *len)).collect()
-    }
-
-    fn read(&mut self, slot: u32, at: u64, buf: &mut [u8]) -> Result<(), Unreadable> {
-        let (_, _, file) = self.files.iter().find(|(s, _, _)| *s == slot).ok_or(Unreadable)?;
-        match read_aligned(file, at, buf.len()) {
-            Ok((bytes, lead)) => {
-                buf.copy_from_slice(&bytes.as_ref()[lead..lead + buf.len()]);
-                Ok(())
-            }
-            Err(e) => {
-                self.errors.insert(slot, (at, e));
-                Err(Unreadable)
-            }
-        }
-    }
+    buf.as_mut()[filled..].fill(0);
+    Ok(())
 }
 
 /// The path of a WAL file.

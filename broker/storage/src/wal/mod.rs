@@ -10,6 +10,7 @@ pub mod engine;
 pub mod files;
 pub mod filesystem;
 pub mod inbox;
+mod media;
 mod mode;
 pub mod pacer;
 pub mod probe;
@@ -38,6 +39,7 @@ use chronik_core::wal::recovery::{self, Event, PlantedBugs, Recovered, RecoveryE
 use chronik_protocol::ids::{DiskUuid, WalPosition};
 pub use engine::Engine;
 pub use inbox::Inbox;
+pub use media::DirMedia;
 pub use mode::{ChosenMode, FlushMode, WriteMode};
 pub use pacer::Pacer;
 pub use workers::Workers;
@@ -142,7 +144,7 @@ pub fn recover(
 /// After a kill, the page cache may have groups that the disk lacks.
 fn sync_files(dir: &Path) -> Result<(), WalError> {
     plant!(ServeUnflushed => return Ok(()));
-    at(dir, files::DirMedia::open(dir).and_then(|media| media.sync()))
+    at(dir, DirMedia::open(dir).and_then(|media| media.sync()))
 }
 
 /// Like [`recover`], but only reads.
@@ -162,7 +164,7 @@ fn read_files(
     checkpoint: WalPosition,
     sink: &mut dyn FnMut(Event<'_>),
 ) -> Result<(Recovered, Vec<u32>), WalError> {
-    let mut media = at(dir, files::DirMedia::open(dir))?;
+    let mut media = at(dir, DirMedia::open(dir))?;
     let mut bugs = PlantedBugs::default();
     plant!(ParseStaleGroups => bugs.parse_stale_groups = true);
     let recovered = recovery::recover(&mut media, id, Some(checkpoint), bugs, sink)
