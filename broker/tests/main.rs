@@ -36,3 +36,4 @@ mod transactions;
 mod tutorial;
 mod unoptimised;
 mod verify;
+mod wal_engine;

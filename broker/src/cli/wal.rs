@@ -79,7 +79,7 @@ pub fn run(args: WalArgs) -> Result<()> {
 fn measure(dir: &Path, out: &mut impl Write) -> Result<()> {
     let place = || format!("cannot measure in {}", dir.display());
     let mut engines = vec![choice::choose(EngineChoice::Auto, dir).map_err(anyhow::Error::msg)?];
-    if engines[0].0 == Engine::IoUring {
+    if engines[0].0 != Engine::Pwrite {
         engines.push((Engine::Pwrite, "for comparison".to_string()));
     }
     for (engine, why) in engines {

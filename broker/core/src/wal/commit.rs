@@ -68,6 +68,8 @@ pub struct Submission<B> {
     pub slot: u32,
     pub file_offset: u64,
     pub len: usize,
+    /// Whether the last groups have each had one small entry, for which no other one has waited.
+    pub has_lone_producer: bool,
     pub buf: B,
 }
 
@@ -152,12 +154,18 @@ pub struct GroupCommit<C, B> {
     delay: Option<Delay>,
     /// The first [`GroupCommit::delay`] of the next group.
     first_delay: Option<Delay>,
+    /// The groups since the last one that was large, or shared the log with other entries.
+    lone_groups: u32,
     idle_since_us: u64,
     failed: bool,
 }
 
 /// An idle log records its durable position after this time.
 pub const SEAL_AFTER_US: u64 = 10_000;
+
+/// A producer is alone after this many groups of up to [`LONE_BYTES_MAX`]. Among several producers, some groups have one entry, too.
+const LONE_GROUPS_MIN: u32 = 16;
+const LONE_BYTES_MAX: u64 = 32 << 10;
 
 impl<C: Clone, B> GroupCommit<C, B> {
     /// An empty log that continues at the base of `file`, whose header must be durable.
@@ -177,6 +185,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
             workers_are_busy: false,
             delay: None,
             first_delay: None,
+            lone_groups: LONE_GROUPS_MIN,
             idle_since_us: now_us,
             failed: false,
         };
@@ -370,6 +379,9 @@ impl<C: Clone, B> GroupCommit<C, B> {
         tallies.retain(|t| t.entries > 0);
         self.forget_waiting(&tallies);
 
+        let is_lone = entries.len() <= 1 && bytes <= LONE_BYTES_MAX && !self.is_contended();
+        self.lone_groups = if is_lone { self.lone_groups.saturating_add(1) } else { 0 };
+
         let layout = Layout::plan(&entries);
         let mut buf = alloc(layout.group_len);
         layout.encode(&entries, self.file.generation, self.next, self.durable, &mut buf);
@@ -413,6 +425,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
             slot: self.file.slot,
             file_offset: self.file.file_offset(position),
             len,
+            has_lone_producer: self.lone_groups >= LONE_GROUPS_MIN,
             buf,
         }
     }

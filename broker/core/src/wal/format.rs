@@ -450,7 +450,10 @@ impl Layout {
                 item.records += e.records;
                 continue;
             }
-            latest.insert(e.tp, items.len());
+            // So a group of one entry allocates no map.
+            if n + 1 < entries.len() {
+                latest.insert(e.tp, items.len());
+            }
             ends.push((n, n));
             items.push(Item {
                 kind: e.kind,

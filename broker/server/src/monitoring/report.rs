@@ -78,6 +78,7 @@ fn wal(broker: &Broker) -> WalReport {
         in_flight: chosen.mode.in_flight,
         mode_reason: chosen.reason.clone(),
         groups: metrics.groups.get(),
+        io_uring_groups: Some(metrics.io_uring_groups.get()),
         delayed_for_workers: metrics.delayed_for_workers.get(),
         delayed_for_producers: metrics.delayed_for_producers.get(),
     }

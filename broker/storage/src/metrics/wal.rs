@@ -14,6 +14,9 @@ type Histograms = Family<Labels, Histogram, fn() -> Histogram>;
 pub struct WalMetrics {
     /// The number of groups written and flushed.
     pub groups: Counter,
+    /// Those of the groups that went through io_uring, and their size.
+    pub io_uring_groups: Counter,
+    pub io_uring_bytes: Counter,
     pub group_records: Histogram,
     pub group_bytes: Histogram,
     /// Zeros written to fill the last block of each group.
@@ -64,6 +67,8 @@ pub struct ProduceStages {
 #[derive(Debug)]
 pub(super) struct Families {
     groups: Family<Labels, Counter>,
+    io_uring_groups: Family<Labels, Counter>,
+    io_uring_bytes: Family<Labels, Counter>,
     delayed_groups: Family<Labels, Counter>,
     group_records: Histograms,
     group_bytes: Histograms,
@@ -84,6 +89,8 @@ impl Families {
     pub(super) fn register(registry: &mut Registry) -> Families {
         let families = Families {
             groups: Family::default(),
+            io_uring_groups: Family::default(),
+            io_uring_bytes: Family::default(),
             delayed_groups: Family::default(),
             group_records: Family::new_with_constructor(Histogram::counts),
             group_bytes: Family::new_with_constructor(Histogram::bytes),
@@ -101,6 +108,8 @@ impl Families {
         };
         for (name, help, counter) in [
             ("wal_groups", "Groups of entries written and flushed", &families.groups),
+            ("wal_io_uring_groups", "Groups written through io_uring", &families.io_uring_groups),
+            ("wal_io_uring_bytes", "Bytes of the groups written through io_uring", &families.io_uring_bytes),
             (
                 "wal_delayed_groups",
                 "Groups that the adaptive policy has kept open, by reason",
@@ -155,6 +164,8 @@ impl Families {
             delayed_for_workers: delayed("workers"),
             delayed_for_producers: delayed("producers"),
             groups: self.groups.get_or_create_owned(&labels),
+            io_uring_groups: self.io_uring_groups.get_or_create_owned(&labels),
+            io_uring_bytes: self.io_uring_bytes.get_or_create_owned(&labels),
             group_records: self.group_records.get_or_create_owned(&labels),
             group_bytes: self.group_bytes.get_or_create_owned(&labels),
             padding_bytes: self.padding_bytes.get_or_create_owned(&labels),

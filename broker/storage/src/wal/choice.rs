@@ -1,8 +1,8 @@
 //! Chooses the engine at the start, by trying all that a log does with io_uring.
 //!
 //! That a ring can be created proves little: Linux before 5.6 lacks the operation for writing, a seccomp profile may forbid
-//! only the submission, and the kernel may be unable to start its workers. A log uses its ring only for several groups in
-//! flight, so it would fail much later, under load.
+//! only the submission, and the kernel may be unable to start its workers. A log may use its ring only under load, so it
+//! would fail much later.
 
 use std::fs::File;
 use std::io;
@@ -21,7 +21,7 @@ use super::{FlushMode, probe};
 pub enum EngineChoice {
     /// io_uring if it works here, else `pwrite`.
     Auto,
-    /// io_uring; without it, the broker does not start.
+    /// io_uring for every group; without it, the broker does not start.
     Required,
     /// `pwrite`.
     Disabled,
@@ -50,7 +50,11 @@ fn choose_with(choice: EngineChoice, open: &Open<'_>, limit: Duration) -> Result
         s.spawn(|| try_io_uring(open, limit)).join().unwrap_or_else(|_| Err("its probe panicked".to_string()))
     });
     match (tried, choice) {
-        (Ok(()), _) => Ok((Engine::IoUring, "the kernel offers io_uring".to_string())),
+        (Ok(()), EngineChoice::Required) => Ok((Engine::IoUring, "the kernel offers io_uring".to_string())),
+        (Ok(()), _) => {
+            let reason = "the kernel offers io_uring; the small groups of a lone producer use pwrite";
+            Ok((Engine::IoUringUnderLoad, reason.to_string()))
+        }
         (Err(why), EngineChoice::Required) => {
             Err(format!("chronik.wal.engine=required, but io_uring cannot be used here: {why}"))
         }
@@ -150,7 +154,7 @@ mod tests {
     #[test]
     fn the_choice_needs_no_space_and_leaves_no_file() {
         let dir = tempfile::tempdir().unwrap();
-        let expected = if has_io_uring() { Engine::IoUring } else { Engine::Pwrite };
+        let expected = if has_io_uring() { Engine::IoUringUnderLoad } else { Engine::Pwrite };
         for dir in [dir.path(), &dir.path().join("absent")] {
             let (engine, reason) = choose(EngineChoice::Auto, dir).unwrap();
             assert_eq!(engine, expected, "{reason}");

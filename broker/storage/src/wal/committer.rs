@@ -4,10 +4,12 @@
 //! one are notified while the device is busy. If this thread writes the group itself, it does so after notifying them.
 
 use std::cell::Cell;
-use std::collections::VecDeque;
+use std::future::{pending, poll_fn};
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -16,20 +18,22 @@ use chronik_core::wal::commit::{ActiveFile, Done, DoneRun, GroupCommit, Step};
 use chronik_core::wal::format::FileHeader;
 use chronik_core::wal::pacing::Pressure;
 use chronik_protocol::ids::WalPosition;
-use tokio::task::JoinSet;
 
 use super::buffer::AlignedBuf;
-use super::engine::{GroupFile, block_on};
+use super::engine::block_on;
 use super::inbox::{Control, Inbox, WakeFor};
 use super::mode::ModeChooser;
+use super::parker::Parker;
 use super::timer::Timer;
+use super::writer::{Finished, GroupWriter, OpenFile, Written};
 use super::{
     Entry, FlushMode, GroupStats, LoggedRun, Shared, WalClient, WalError, WalObserver, WalOptions, WriteMode,
     at, files,
 };
 use crate::threads::priority::request_short_slices;
 
-type Commit = GroupCommit<Arc<dyn WalClient>, Bytes>;
+type Commit = GroupCommit<Arc<dyn WalClient>, Written>;
+type DurableGroup = Done<Arc<dyn WalClient>, Written>;
 
 /// The time between attempts to create or extend a file on a disk that is full or fails.
 const PREPARE_AGAIN_AFTER_US: u64 = 500_000;
@@ -123,15 +127,11 @@ struct Committer {
     inbox: Arc<Inbox>,
     observer: Arc<dyn WalObserver>,
     commit: Commit,
-    /// The file that groups are written to, and the mode for which it is open.
-    file: (WriteMode, GroupFile),
+    writer: GroupWriter,
     modes: ModeChooser,
     started: Instant,
     timer: Timer,
-    /// Groups that are being written: sequence, result, buffer.
-    in_flight: JoinSet<(u64, io::Result<()>, Bytes)>,
-    /// The sequences of the groups in flight, and when they were sent; the oldest first.
-    sent_at: VecDeque<(u64, Instant)>,
+    parker: Parker,
     /// Whether a file is being created or extended.
     preparing: Cell<bool>,
     /// After a failure, no file is created or extended before this time, in microseconds.
@@ -157,12 +157,11 @@ impl Committer {
         let mode = options.mode.load().mode;
         let commit = GroupCommit::new(active, &options.profiles, mode.in_flight, 0);
         Ok(Committer {
-            file: (mode, GroupFile::new(options.engine, mode.in_flight, file)),
+            writer: GroupWriter::new(OpenFile::new(options.engine, mode, file)),
             modes: ModeChooser::new(options.mode.clone(), &options.other_modes),
             timer: Timer::new()?,
             started: Instant::now(),
-            in_flight: JoinSet::new(),
-            sent_at: VecDeque::new(),
+            parker: Parker::new(),
             preparing: Cell::new(false),
             prepare_after_us: 0,
             last_group: (0, 0),
@@ -183,30 +182,36 @@ impl Committer {
 
     async fn run(mut self) -> io::Result<()> {
         let mut entries: Vec<(Entry, Instant)> = Vec::new();
-        let mut durable: Vec<Done<Arc<dyn WalClient>, Bytes>> = Vec::new();
+        let mut finished: Vec<Finished> = Vec::new();
+        let mut durable: Vec<DurableGroup> = Vec::new();
         self.create_spare_file();
         loop {
             // This thread may hang itself, for example when it opens the next file.
-            self.shared.progress.busy_since(self.oldest_write().or_else(|| Some(Instant::now())));
+            self.shared.progress.busy_since(self.writer.busy_since().or_else(|| Some(Instant::now())));
             self.take_inbox(&mut entries);
-            let (sent, wait) = self.write_due_groups();
+            let until_us = self.write_due_groups();
+
             if !durable.is_empty() {
-                if sent {
-                    self.file.1.submitted().await;
-                }
+                self.writer.submit().await;
                 self.deliver(durable.drain(..));
                 continue; // New entries may have arrived meanwhile.
             }
-            self.shared.progress.busy_since(self.oldest_write());
+
+            self.shared.progress.busy_since(self.writer.busy_since());
             if self.stopping && (self.commit.is_quiet() || self.commit.has_failed()) {
                 return Ok(());
             }
-            self.sleep(wait, &mut durable).await?;
-        }
-    }
 
-    fn oldest_write(&self) -> Option<Instant> {
-        self.sent_at.front().map(|(_, at)| *at)
+            self.sleep(until_us, &mut finished).await?;
+            // Errors first: after one, the success of another flush proves nothing.
+            finished.sort_by_key(|(_, result)| result.is_ok());
+            for (sequence, result) in finished.drain(..) {
+                match result {
+                    Ok(written) => durable.extend(self.commit.written(sequence, written, self.now_us())),
+                    Err(e) => self.fail(&e),
+                }
+            }
+        }
     }
 
     fn take_inbox(&mut self, entries: &mut Vec<(Entry, Instant)>) {
@@ -242,45 +247,40 @@ impl Committer {
         }
     }
 
-    /// Sends groups to the device until the log has to wait. Returns whether any were sent, and until when to wait.
-    fn write_due_groups(&mut self) -> (bool, Option<u64>) {
-        let mut sent = false;
+    /// Sends groups to the device until the log has to wait. Returns until when to wait.
+    fn write_due_groups(&mut self) -> Option<u64> {
         self.use_mode(self.modes.mode());
         let are_busy = self.options.workers.as_ref().is_some_and(|workers| workers.are_busy());
         self.commit.set_workers_busy(are_busy && !self.workers_were_idle);
-        let flush = self.file.0.flush;
         loop {
             let now_us = self.now_us();
             match self.commit.poll(now_us, self.stopping) {
                 Step::Write if now_us < self.write_after_us() && !self.stopping => {
-                    return (sent, Some(self.write_after_us().min(now_us + CHECK_DELAY_AFTER_US)));
+                    return Some(self.write_after_us().min(now_us + CHECK_DELAY_AFTER_US));
                 }
-                Step::Write => {
-                    let cached = &self.shared.cached;
-                    let s =
-                        self.commit.take(now_us, |len| AlignedBuf::with_capacity(len, Some(cached.clone())));
-                    let (file, group) = (self.file.1.clone(), s.buf.into_bytes());
-                    self.last_group = (now_us, group.len());
-                    for run in self.commit.newest_runs() {
-                        run.client.sealed(logged(run, &group));
-                    }
-                    self.sent_at.push_back((s.sequence, self.started + Duration::from_micros(now_us)));
-                    self.in_flight.spawn_local(async move {
-                        let (result, group) = file.write(flush, group, s.file_offset).await;
-                        (s.sequence, result, group)
-                    });
-                    (sent, self.workers_were_idle) = (true, false);
-                }
+                Step::Write => self.send_group(now_us),
                 Step::Roll { base, min_file_bytes } => {
                     let has_rolled = self.roll(base, min_file_bytes);
                     self.shared.awaits_file.store(!has_rolled, Ordering::Relaxed);
                     if !has_rolled {
-                        return (sent, Some(self.prepare_after_us).filter(|at| *at > now_us));
+                        return Some(self.prepare_after_us).filter(|at| *at > now_us);
                     }
                 }
-                Step::Wait { until_us } => return (sent, until_us),
+                Step::Wait { until_us } => return until_us,
             }
         }
+    }
+
+    fn send_group(&mut self, now_us: u64) {
+        let cached = &self.shared.cached;
+        let group = self.commit.take(now_us, |len| AlignedBuf::with_capacity(len, Some(cached.clone())));
+        let bytes = self.writer.send(group, self.started + Duration::from_micros(now_us));
+
+        for run in self.commit.newest_runs() {
+            run.client.sealed(logged(run, &bytes));
+        }
+        self.last_group = (now_us, bytes.len());
+        self.workers_were_idle = false;
     }
 
     /// While the segment writer is behind, no group is written before this time.
@@ -292,10 +292,10 @@ impl Committer {
     /// Writes the next groups in this mode.
     fn use_mode(&mut self, mode: WriteMode) {
         self.commit.set_max_in_flight(mode.in_flight);
-        if self.file.0 != mode {
+        if self.writer.file.mode != mode {
             let path = files::path_of(&self.options.dir, self.commit.file().slot);
             match files::open_for_groups(&path, mode.flush) {
-                Ok(file) => self.file = (mode, GroupFile::new(self.options.engine, mode.in_flight, file)),
+                Ok(file) => self.writer.file = OpenFile::new(self.options.engine, mode, file),
                 // Each mode makes groups durable, so the open file serves as well.
                 Err(e) => tracing::debug!("cannot open {} for {mode}: {e}", path.display()),
             }
@@ -317,10 +317,10 @@ impl Committer {
         if file_bytes > self.options.file_bytes && !self.is_long_enough(slot, file_bytes) {
             return false;
         }
-        let (durable, mode) = (self.commit.durable(), self.file.0);
+        let (durable, mode) = (self.commit.durable(), self.writer.file.mode);
         match open_generation(&self.options, &self.shared, mode.flush, slot, file_bytes, base, durable) {
             Ok((file, active)) => {
-                self.file.1 = GroupFile::new(self.options.engine, mode.in_flight, file);
+                self.writer.file = OpenFile::new(self.options.engine, mode, file);
                 self.commit.rolled(active, durable);
                 self.create_spare_file();
                 true
@@ -395,59 +395,52 @@ impl Committer {
         }
     }
 
-    async fn sleep(
-        &mut self,
-        until_us: Option<u64>,
-        durable: &mut Vec<Done<Arc<dyn WalClient>, Bytes>>,
-    ) -> io::Result<()> {
+    /// Waits for a write to finish, for entries, for an idle worker, or for a time.
+    async fn sleep(&mut self, until_us: Option<u64>, finished: &mut Vec<Finished>) -> io::Result<()> {
         let delay = self.commit.delay();
         if self.commit.has_free_slot() && !self.inbox.prepare_sleep(self.wake_for(delay)) {
             return Ok(());
         }
-        let idle = async {
+        let limit = until_us.map(|until| Duration::from_micros(until.saturating_sub(self.now_us())));
+
+        let mut inbox = pin!(self.inbox.wait());
+        let mut idle_worker = pin!(async {
             match &self.options.workers {
                 Some(workers) if delay == Some(Delay::BusyWorkers) => workers.until_idle().await,
-                _ => std::future::pending().await,
+                _ => pending().await,
             }
+            self.workers_were_idle = true;
+        });
+        let mut poll_other_threads = |context: &mut Context<'_>| match inbox.as_mut().poll(context) {
+            Poll::Ready(()) => Poll::Ready(()),
+            Poll::Pending => idle_worker.as_mut().poll(context),
         };
-        let wait = until_us.map(|until| Duration::from_micros(until.saturating_sub(self.now_us())));
-        let timed = async {
-            match wait {
-                Some(wait) => self.timer.sleep(wait).await,
-                None => std::future::pending().await,
-            }
-        };
-        let done = tokio::select! {
-            biased;
-            Some(done) = self.in_flight.join_next() => Some(done),
-            () = self.inbox.wait() => None,
-            () = idle => {
-                self.workers_were_idle = true;
-                None
-            }
-            result = timed => {
-                result?;
-                None
-            }
-        };
-        let mut done = done;
-        while let Some(finished) = done {
-            let (sequence, result, buf) = finished.map_err(io::Error::other)?;
-            self.sent_at.retain(|(sent, _)| *sent != sequence);
-            match result {
-                Ok(()) => durable.extend(self.commit.written(sequence, buf, self.now_us())),
-                Err(e) => self.fail(&e),
-            }
-            done = self.in_flight.try_join_next();
+        if self.writer.is_idle() {
+            self.parker.sleep(limit, poll_other_threads);
+            return Ok(());
         }
-        Ok(())
+
+        let mut timeout = pin!(async {
+            match limit {
+                Some(limit) => self.timer.sleep(limit).await,
+                None => pending().await,
+            }
+        });
+        poll_fn(|context| {
+            self.writer.poll_finished(context, finished);
+            if !finished.is_empty() || poll_other_threads(context).is_ready() {
+                return Poll::Ready(Ok(()));
+            }
+            timeout.as_mut().poll(context)
+        })
+        .await
     }
 
-    fn deliver(&mut self, groups: impl Iterator<Item = Done<Arc<dyn WalClient>, Bytes>>) {
+    fn deliver(&mut self, groups: impl Iterator<Item = DurableGroup>) {
         for group in groups {
             let len = (group.end.0 - group.position.0) as usize;
             for run in group.runs {
-                let logged = logged(&run, &group.buf);
+                let logged = logged(&run, &group.buf.bytes);
                 run.client.durable(logged);
             }
             self.shared.delivered.store(group.end.0, Ordering::Release);
@@ -458,6 +451,7 @@ impl Committer {
                 padding: group.padding,
                 queued_us: group.queued_us,
                 flush_us: group.flush_us,
+                used_io_uring: group.buf.used_io_uring,
                 delay: group.delay,
                 tallies: &group.tallies,
             });

@@ -1,5 +1,5 @@
-//! The two I/O engines for several groups in flight: io_uring through tokio-uring, and `pwrite` on ordinary threads. A lone
-//! group is written by the calling thread. In each way, a group is reported as written only after it has been flushed.
+//! The two I/O engines: io_uring through tokio-uring, and `pwrite`. With each, a group is reported as written only after it has
+//! been flushed.
 //!
 //! Each operation of io_uring that is used here must also be tried in [`super::choice`].
 
@@ -21,13 +21,15 @@ use crate::threads::priority::request_short_slices;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Engine {
     IoUring,
+    /// io_uring, except for the small groups of a lone producer, which a blocking `pwrite` finishes sooner.
+    IoUringUnderLoad,
     Pwrite,
 }
 
 impl fmt::Display for Engine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Engine::IoUring => "io_uring",
+            Engine::IoUring | Engine::IoUringUnderLoad => "io_uring",
             Engine::Pwrite => "pwrite",
         })
     }
@@ -53,7 +55,7 @@ pub(super) fn on_ring<T>(ring: &tokio_uring::Runtime, future: impl Future<Output
 /// Runs a future on the engine's runtime, on the current thread.
 pub fn block_on<T>(engine: Engine, future: impl Future<Output = T>) -> io::Result<T> {
     match engine {
-        Engine::IoUring => Ok(on_ring(&ring()?, future)),
+        Engine::IoUring | Engine::IoUringUnderLoad => Ok(on_ring(&ring()?, future)),
         Engine::Pwrite => {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
@@ -126,11 +128,13 @@ pub enum GroupFile {
 }
 
 impl GroupFile {
-    /// A single group in flight needs no engine: any other thread would only add its wake-ups to the time of a flush.
+    /// With `pwrite`, a single group in flight needs no other thread, which would only add its wake-ups to the time of a flush.
     pub fn new(engine: Engine, in_flight: usize, file: File) -> GroupFile {
         match engine {
-            _ if in_flight == 1 => GroupFile::Blocking(Rc::new(file)),
-            Engine::IoUring => GroupFile::IoUring(Rc::new(tokio_uring::fs::File::from_std(file))),
+            Engine::IoUring | Engine::IoUringUnderLoad => {
+                GroupFile::IoUring(Rc::new(tokio_uring::fs::File::from_std(file)))
+            }
+            Engine::Pwrite if in_flight == 1 => GroupFile::Blocking(Rc::new(file)),
             Engine::Pwrite => GroupFile::Pwrite(Arc::new(file)),
         }
     }
@@ -155,14 +159,6 @@ impl GroupFile {
                     Err(e) => (Err(io::Error::other(e)), Bytes::new()),
                 }
             }
-        }
-    }
-
-    /// Returns after all writes have been submitted to the kernel. tokio-uring would submit them only when its thread goes
-    /// to sleep, but there is other work to do while the device is busy.
-    pub async fn submitted(&self) {
-        if let GroupFile::IoUring(_) = self {
-            let _ = submitted(tokio_uring::no_op()).await;
         }
     }
 }

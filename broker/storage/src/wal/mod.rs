@@ -13,11 +13,13 @@ pub mod inbox;
 mod media;
 mod mode;
 pub mod pacer;
+mod parker;
 pub mod probe;
 pub mod progress;
 pub mod reader;
 mod timer;
 mod workers;
+mod writer;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -74,6 +76,7 @@ pub struct GroupStats<'a> {
     pub padding: usize,
     pub queued_us: u64,
     pub flush_us: u64,
+    pub used_io_uring: bool,
     /// Why the adaptive policy has kept the group open.
     pub delay: Option<Delay>,
     pub tallies: &'a [Tally],

@@ -152,7 +152,7 @@ function showBrokers({ cluster, caughtUpVoters, reports }) {
 
 let lastWals = new Map();
 
-/** What each broker's write-ahead log has chosen, and why groups were kept open since the last call. */
+/** What each broker's write-ahead log has chosen, and how groups were written since the last call. */
 function showCommit({ reports }) {
   const [rows, before] = [reports.filter(({ wal }) => wal), lastWals];
   lastWals = new Map(rows.map(({ brokerId, wal }) => [brokerId, wal]));
@@ -165,7 +165,8 @@ function showCommit({ reports }) {
     ["Flush mode", ({ wal }) => wal.flushMode],
     ["Groups in flight", ({ wal }) => count(wal.inFlight)],
     ["Reason", ({ wal }) => wal.modeReason],
-    ["Groups kept open for busy workers", share("delayedForWorkers"), "number"],
+    ["Groups through io_uring", share("ioUringGroups"), "number"],
+    ["Kept open for busy workers", share("delayedForWorkers"), "number"],
     ["For returning producers", share("delayedForProducers"), "number"],
   ]);
 }

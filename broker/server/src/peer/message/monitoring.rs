@@ -75,6 +75,9 @@ pub struct WalReport {
     pub in_flight: usize,
     pub mode_reason: String,
     pub groups: u64,
+    /// Older versions do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub io_uring_groups: Option<u64>,
     pub delayed_for_workers: u64,
     pub delayed_for_producers: u64,
 }

@@ -83,6 +83,10 @@ pub fn observe_group(metrics: &WalMetrics, stats: &GroupStats<'_>, records: u64)
     metrics.group_bytes.observe(stats.bytes as u64);
     metrics.padding_bytes.inc_by(stats.padding as u64);
     metrics.flush.observe(stats.flush_us);
+    if stats.used_io_uring {
+        metrics.io_uring_groups.inc();
+        metrics.io_uring_bytes.inc_by(stats.bytes as u64);
+    }
     match stats.delay {
         Some(Delay::BusyWorkers) => _ = metrics.delayed_for_workers.inc(),
         Some(Delay::Producers { .. }) => _ = metrics.delayed_for_producers.inc(),
