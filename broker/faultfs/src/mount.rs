@@ -329,10 +329,14 @@ impl Filesystem for Fuse {
         offset: u64,
         data: &[u8],
         _write_flags: WriteFlags,
-        _flags: OpenFlags,
+        flags: OpenFlags,
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        let is_short = self.0.lock().faults_mut().short_writes && flags.0 & libc::O_DIRECT != 0;
+        let half = (data.len() / 2).next_multiple_of(BLOCK_BYTES);
+        let data = if is_short && data.len() > BLOCK_BYTES { &data[..half] } else { data };
+
         let written = self.0.lock().write(ino.0, Handle(fh.0), offset, data);
         match written {
             Ok(()) => reply.written(data.len() as u32),

@@ -47,10 +47,10 @@ pub const TESTS: [Test; 18] = [
     ("a disk without a free byte", |env| disk_fills_up(env, 0)),
     ("a full disk, and records are deleted", full_disk::deleting_frees_space),
     ("a full disk, and the broker is killed", full_disk::killed_while_full),
-    ("a failing flush, io_uring", |env| failing_disk(env, "required", Failure::Flush)),
-    ("a failing flush, pwrite", |env| failing_disk(env, "disabled", Failure::Flush)),
-    ("a failing write, io_uring", |env| failing_disk(env, "required", Failure::Write)),
-    ("a failing write, pwrite", |env| failing_disk(env, "disabled", Failure::Write)),
+    ("a failing flush, io_uring", |env| failing_disks(env, "required", Failure::Flush)),
+    ("a failing flush, pwrite", |env| failing_disks(env, "disabled", Failure::Flush)),
+    ("short writes and a failing one, io_uring", |env| failing_disks(env, "required", Failure::Write)),
+    ("short writes and a failing one, pwrite", |env| failing_disks(env, "disabled", Failure::Write)),
     ("a segment with an unreadable block", unreadable::a_block_of_a_segment),
     ("ack=quorum: power lost everywhere", early_acks::quorum),
     ("ack=replicated: power lost on all but one", early_acks::replicated),
@@ -181,14 +181,21 @@ enum Failure {
     Write,
 }
 
-fn failing_disk(env: &TestEnv, engine: &str, failure: Failure) -> Result<String> {
-    let (mounted, mut spec) = env.on_mount()?;
-    spec.engine = engine.into();
+fn failing_disks(env: &TestEnv, engine: &str, failure: Failure) -> Result<String> {
+    failing_disk(env, engine, failure, "1").context("with one group in flight")?;
+    failing_disk(env, engine, failure, "4").context("with four groups in flight")
+}
+
+fn failing_disk(env: &TestEnv, engine: &str, failure: Failure, in_flight: &str) -> Result<String> {
+    let (mounted, spec) = env.on_mount()?;
+    let spec = Spec { engine: engine.into(), ..spec.with("chronik.wal.in.flight", in_flight) };
+    mounted.state().lock().faults_mut().short_writes = matches!(failure, Failure::Write);
     // The pool is preallocated, so that only the log itself is written during the load.
     let mut running = spec.start()?;
     running.create_topics()?;
     let mut load = Load::new(env);
     let status = load.run(&spec, |_| {
+        running.check_engine()?;
         fail(mounted.state(), failure);
         running.wait_exit()
     })?;

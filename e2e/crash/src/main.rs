@@ -134,7 +134,7 @@ fn faults(common: &Common, only: Option<&str>) -> Result<()> {
 }
 
 fn ci(common: &Common) -> Result<()> {
-    let mut lines = vec![kill(common, 6, Engine::Auto)?];
+    let mut lines = vec![kill(common, 4, Engine::Auto)?, kill(common, 2, Engine::Required)?];
     for engine in [Engine::Required, Engine::Disabled] {
         for flush in [Flush::Dsync, Flush::Fdatasync] {
             lines.push(power(common, 4, Disk { engine, flush, no_flush: false, lenient: false })?);

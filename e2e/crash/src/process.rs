@@ -195,6 +195,27 @@ impl Broker {
         Ok(self.metrics()?.value(name, &[]).with_context(|| format!("no metric {name}"))? as u64)
     }
 
+    /// Checks that the commit groups so far were written by the engine that is to be tested.
+    ///
+    /// # Errors
+    /// When they were not, or the broker does not respond.
+    pub fn check_engine(&self) -> Result<()> {
+        if self.spec.command.is_some() || self.spec.engine == "auto" {
+            return Ok(());
+        }
+        let metrics = self.metrics()?;
+        let [all, in_ring] = ["chronik_wal_groups_total", "chronik_wal_io_uring_groups_total"]
+            .map(|name| metrics.sum(name, &[("wal", "data")]));
+        // The newest group may be in only one of the counters.
+        let is_right = if self.spec.engine == "required" { in_ring + 1.0 >= all } else { in_ring == 0.0 };
+        anyhow::ensure!(
+            is_right && all > 0.0,
+            "{in_ring} of {all} groups went through io_uring, with the engine {}",
+            self.spec.engine
+        );
+        Ok(())
+    }
+
     /// How it was started.
     pub fn spec(&self) -> &Spec {
         &self.spec

@@ -47,6 +47,9 @@ pub struct Totals {
 
 /// Rounds beyond the requested ones, for what has not happened in those.
 const EXTRA_ROUNDS_MAX: u64 = 6;
+/// Unless it is set, the rounds take turns with these numbers of commit groups in flight.
+const IN_FLIGHT: &str = "chronik.wal.in.flight";
+const IN_FLIGHT_BY_ROUND: [&str; 4] = ["1", "4", "1", "auto"];
 /// Settings with which retention and the log cleaner run all the time.
 pub const FREQUENT_CLEANUP: [(&str, &str); 2] =
     [("log.retention.check.interval.ms", "100"), ("log.cleaner.backoff.ms", "100")];
@@ -157,7 +160,12 @@ impl Run {
     fn spec_for_round(&self, round: u64) -> Spec {
         let cleans_frequently = round % 3 != 2 && !self.spec.no_flush && self.spec.command.is_none();
         let settings = if cleans_frequently { FREQUENT_CLEANUP.as_slice() } else { &[] };
-        settings.iter().fold(self.spec.clone(), |spec, (name, value)| spec.with(name, value))
+        let spec = settings.iter().fold(self.spec.clone(), |spec, (name, value)| spec.with(name, value));
+
+        if spec.settings.iter().any(|setting| setting.starts_with(IN_FLIGHT)) {
+            return spec;
+        }
+        spec.with(IN_FLIGHT, IN_FLIGHT_BY_ROUND[round as usize % IN_FLIGHT_BY_ROUND.len()])
     }
 
     /// Loads the broker, and kills it at a random moment after every producer has been answered.
@@ -186,7 +194,9 @@ impl Run {
             }
             let ended = signals.ended.load(Ordering::SeqCst);
             totals.coverage.observe(&running);
+            let engine_checked = if all_run { running.check_engine() } else { Ok(()) };
             let cut = crash_broker(crash, running, random)?;
+            engine_checked?;
             Ok::<_, anyhow::Error>((all_run, ended, cut))
         });
         let (all_run, ended, cut) = cut?;

@@ -9,6 +9,8 @@ pub struct Faults {
     pub fail_flush_after: Option<u64>,
     /// So many more writes succeed, and then each fails with `EIO`.
     pub fail_write_after: Option<u64>,
+    /// A mounted file system takes only half of the blocks of each write with `O_DIRECT`.
+    pub short_writes: bool,
     /// How long a mounted file system takes for each flush of a file.
     pub flush_delay: std::time::Duration,
     /// Everything that changes anything fails with `EROFS`.
