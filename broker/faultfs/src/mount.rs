@@ -333,6 +333,9 @@ impl Filesystem for Fuse {
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        if self.0.lock().faults_mut().cancel_write_of.take_if(|start| data.starts_with(start)).is_some() {
+            return reply.error(errno(libc::ECANCELED));
+        }
         let is_short = self.0.lock().faults_mut().short_writes && flags.0 & libc::O_DIRECT != 0;
         let half = (data.len() / 2).next_multiple_of(BLOCK_BYTES);
         let data = if is_short && data.len() > BLOCK_BYTES { &data[..half] } else { data };

@@ -42,7 +42,7 @@ pub struct TestEnv {
 pub type Test = (&'static str, fn(&TestEnv) -> Result<String>);
 
 /// All of them.
-pub const TESTS: [Test; 18] = [
+pub const TESTS: [Test; 19] = [
     ("a disk below its reserve", |env| disk_fills_up(env, 64 * MIB)),
     ("a disk without a free byte", |env| disk_fills_up(env, 0)),
     ("a full disk, and records are deleted", full_disk::deleting_frees_space),
@@ -51,6 +51,7 @@ pub const TESTS: [Test; 18] = [
     ("a failing flush, pwrite", |env| failing_disks(env, "disabled", Failure::Flush)),
     ("short writes and a failing one, io_uring", |env| failing_disks(env, "required", Failure::Write)),
     ("short writes and a failing one, pwrite", |env| failing_disks(env, "disabled", Failure::Write)),
+    ("a write that io_uring cancels", cancelled_write),
     ("a segment with an unreadable block", unreadable::a_block_of_a_segment),
     ("ack=quorum: power lost everywhere", early_acks::quorum),
     ("ack=replicated: power lost on all but one", early_acks::replicated),
@@ -208,6 +209,23 @@ fn failing_disk(env: &TestEnv, engine: &str, failure: Failure, in_flight: &str) 
     let restarted = spec.start()?;
     load.verify(&restarted)?;
     Ok(format!("ended with {status}, {acked} records kept"))
+}
+
+/// The kernel cancels an operation if it cannot start a worker for it, at the limit of threads.
+fn cancelled_write(env: &TestEnv) -> Result<String> {
+    let (mounted, spec) = env.on_mount()?;
+    let spec = Spec { engine: "required".into(), ..spec };
+    let running = spec.start()?;
+    running.create_topics()?;
+
+    let mut load = Load::new(env);
+    load.run(&spec, |_| {
+        // The magic number of a commit group.
+        mounted.state().lock().faults_mut().cancel_write_of = Some(b"CKGH");
+        wait_until("a write is cancelled", || mounted.state().lock().faults_mut().cancel_write_of.is_none())
+    })?;
+    load.verify(&running)?;
+    Ok(format!("{} records kept", load.journal.acked_records()))
 }
 
 fn fail(state: &Shared, failure: Failure) {

@@ -11,6 +11,8 @@ pub struct Faults {
     pub fail_write_after: Option<u64>,
     /// A mounted file system takes only half of the blocks of each write with `O_DIRECT`.
     pub short_writes: bool,
+    /// A mounted file system fails the next write that begins with these bytes, with `ECANCELED`.
+    pub cancel_write_of: Option<&'static [u8]>,
     /// How long a mounted file system takes for each flush of a file.
     pub flush_delay: std::time::Duration,
     /// Everything that changes anything fails with `EROFS`.

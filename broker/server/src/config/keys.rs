@@ -488,7 +488,7 @@ static OWN: &[Key] = &[
                 }
             },
         },
-        "Whether the WAL is written with io_uring: auto uses it if the kernel allows it, required refuses to start without it, disabled never uses it.",
+        "Whether the WAL is written with io_uring: auto uses it if the kernel allows it, required uses it for every write and refuses to start without it, disabled never uses it.",
     ),
     key(
         "chronik.wal.flush.mode",

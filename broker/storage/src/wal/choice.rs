@@ -52,7 +52,7 @@ fn choose_with(choice: EngineChoice, open: &Open<'_>, limit: Duration) -> Result
     match (tried, choice) {
         (Ok(()), EngineChoice::Required) => Ok((Engine::IoUring, "the kernel offers io_uring".to_string())),
         (Ok(()), _) => {
-            let reason = "the kernel offers io_uring; the small groups of a lone producer use pwrite";
+            let reason = "the kernel offers io_uring; the small groups of a lone producer may use pwrite";
             Ok((Engine::IoUringUnderLoad, reason.to_string()))
         }
         (Err(why), EngineChoice::Required) => {

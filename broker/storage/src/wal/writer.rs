@@ -18,19 +18,27 @@ use super::engine::{Engine, GroupFile, submitted};
 pub struct OpenFile {
     pub mode: WriteMode,
     usual: GroupFile,
-    for_lone_producer: GroupFile,
+    /// The same file for `pwrite`, if the usual way is the ring.
+    blocking: Option<GroupFile>,
+    blocks_for_lone_producer: bool,
 }
 
 impl OpenFile {
     /// `file` must be open for this mode.
     pub fn new(engine: Engine, mode: WriteMode, file: File) -> OpenFile {
-        let blocks_if_alone = engine == Engine::IoUringUnderLoad && mode.in_flight == 1;
         // Without a second descriptor, the ring takes all groups.
-        let second = if blocks_if_alone { file.try_clone().ok() } else { None };
-        let usual = GroupFile::new(engine, mode.in_flight, file);
-        let for_lone_producer =
-            second.map_or_else(|| usual.clone(), |file| GroupFile::new(Engine::Pwrite, 1, file));
-        OpenFile { mode, usual, for_lone_producer }
+        let second = if engine == Engine::Pwrite { None } else { file.try_clone().ok() };
+        OpenFile {
+            mode,
+            usual: GroupFile::new(engine, mode.in_flight, file),
+            blocking: second.map(|file| GroupFile::new(Engine::Pwrite, 1, file)),
+            blocks_for_lone_producer: engine == Engine::IoUringUnderLoad && mode.in_flight == 1,
+        }
+    }
+
+    fn for_group(&self, group: &Submission<AlignedBuf>) -> GroupFile {
+        let blocks = self.blocks_for_lone_producer && group.has_lone_producer;
+        self.blocking.as_ref().filter(|_| blocks).unwrap_or(&self.usual).clone()
     }
 }
 
@@ -73,8 +81,8 @@ impl GroupWriter {
 
     /// Begins to write a group, and returns its bytes. A blocking write waits for [`GroupWriter::poll_finished`].
     pub fn send(&mut self, group: Submission<AlignedBuf>, sent_at: Instant) -> Bytes {
-        let Submission { sequence, file_offset, has_lone_producer, buf, .. } = group;
-        let file = if has_lone_producer { &self.file.for_lone_producer } else { &self.file.usual }.clone();
+        let (file, blocking) = (self.file.for_group(&group), self.file.blocking.clone());
+        let Submission { sequence, file_offset, buf, .. } = group;
         let (blocks, used_io_uring) =
             (matches!(file, GroupFile::Blocking(_)), matches!(file, GroupFile::IoUring(_)));
         let (flush, bytes) = (self.file.mode.flush, buf.into_bytes());
@@ -82,7 +90,14 @@ impl GroupWriter {
         let to_write = bytes.clone();
         let result = Box::pin(async move {
             let (result, bytes) = file.write(flush, to_write, file_offset).await;
-            result.map(|()| Written { bytes, used_io_uring })
+            match (result, blocking) {
+                // At the limit of threads, the kernel cancels an operation that needs a worker. The disk has not failed.
+                (Err(e), Some(blocking)) if used_io_uring && e.raw_os_error() == Some(libc::ECANCELED) => {
+                    let (result, bytes) = blocking.write(flush, bytes, file_offset).await;
+                    result.map(|()| Written { bytes, used_io_uring: false })
+                }
+                (result, _) => result.map(|()| Written { bytes, used_io_uring }),
+            }
         });
         let mut write = Write { sequence, sent_at, result };
 
