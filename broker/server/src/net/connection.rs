@@ -25,6 +25,7 @@ use super::activity::{Activity, CloseReason};
 use super::authentication::{self, Session};
 use super::budget::{Budget, Charge};
 use super::responses::{self, Pending, Responses, WriteError, WriteHalf, WriterGone};
+use super::send_queue::SendQueue;
 use crate::api::quota::Account;
 use crate::api::{self, Close, Reply, Request, RequestHead, RequestPermit};
 use crate::broker::{Broker, ConnectionInfo};
@@ -107,8 +108,9 @@ async fn serve_requests(
     let has_sasl = reader.session.is_some();
     let mut reader = pin!(reader.run());
     let mut writer = pin!(async {
+        let mut send_queue = SendQueue::new(socket, &budget.long_send_queues);
         if let Err(WriteError::Closed(Close(why))) =
-            responses::write_all(write, socket, &responses, &broker, &budget).await
+            responses::write_all(write, &mut send_queue, &responses, &broker, &budget).await
         {
             log_closed(&broker, &conn, &why);
         }

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
-use std::os::fd::BorrowedFd;
 use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
@@ -28,8 +27,8 @@ const BATCH_BYTES: usize = 64 << 10;
 const DETACH_AFTER: Duration = Duration::from_millis(50);
 /// How often a client that does not read is checked.
 const STALL_CHECK: Duration = Duration::from_secs(1);
-/// A client that takes a large response within this time gets a long [`SendQueue`].
-const QUICK_WRITE: Duration = Duration::from_secs(2);
+/// A client has a long [`SendQueue`] as long as it reads each large response, and gets the next one, within this time.
+const QUICK_CLIENT: Duration = Duration::from_secs(2);
 
 pub type WriteHalf<'a> = &'a mut (dyn AsyncWrite + Send + Unpin);
 
@@ -153,22 +152,30 @@ impl Responses {
 /// Writes responses in the order of their requests, until the queue is closed. Responses that are ready are written together.
 pub async fn write_all(
     write: WriteHalf<'_>,
-    socket: BorrowedFd<'_>,
+    send_queue: &mut SendQueue<'_>,
     responses: &Responses,
     broker: &Broker,
     budget: &Budget,
 ) -> Result<(), WriteError> {
     let mut out: Vec<Bytes> = Vec::new();
-    let mut send_queue = SendQueue::new(socket, &budget.long_send_queues);
-    let mut is_slow = false;
     loop {
-        poll_fn(|context| responses.poll_take(context, &mut out)).await?;
+        let take = poll_fn(|context| responses.poll_take(context, &mut out));
+        if !send_queue.is_long() {
+            take.await?;
+        } else if let Ok(taken) = Box::pin(timeout(QUICK_CLIENT, take)).await {
+            taken?;
+        } else {
+            send_queue.shorten();
+            continue;
+        }
         if out.is_empty() {
             return Ok(());
         }
 
         let total = total_bytes(&out);
-        let _long_queue = if total < BATCH_BYTES || is_slow { send_queue.shorten() } else { None };
+        if total < BATCH_BYTES {
+            send_queue.shorten();
+        }
 
         // Most responses fit into the socket at once, and need no timer.
         match vectored::write_all(write, &mut out).now_or_never() {
@@ -177,9 +184,10 @@ pub async fn write_all(
                 let is_memory_needed = || budget.has_waiters() || broker.fetch_memory.is_exhausted();
                 let started = Instant::now();
                 Box::pin(write_rest(write, &mut out, &budget.slow_readers, is_memory_needed)).await?;
-                is_slow = started.elapsed() > QUICK_WRITE;
-                if !is_slow && total >= BATCH_BYTES {
+                if total >= BATCH_BYTES && started.elapsed() <= QUICK_CLIENT {
                     send_queue.lengthen();
+                } else {
+                    send_queue.shorten();
                 }
             }
         }
@@ -255,10 +263,9 @@ mod tests {
     use std::os::fd::AsFd;
     use std::sync::Arc;
 
-    use socket2::SockRef;
     use tokio::io::AsyncReadExt;
 
-    use super::super::send_queue::{LONG_BYTES, SHORT_BYTES};
+    use super::super::send_queue::LONG_BYTES;
     use super::*;
     use crate::api::testing::Fixture;
 
@@ -267,35 +274,35 @@ mod tests {
         let fixture = Fixture::new().await;
         let budget = Budget::new(1, 8 * LONG_BYTES as usize, &fixture.broker.metrics.network);
         tokio::time::pause();
-        // The limit of a socket whose client takes responses of these sizes after these delays.
-        let limit_after = async |steps: &[(usize, Duration)]| {
+        // The client takes responses of these sizes after these delays. A size of 0 only passes the time.
+        let is_long_after = async |steps: &[(usize, Duration)]| {
             let socket = tokio::net::TcpSocket::new_v4().unwrap();
-            SockRef::from(&socket).set_tcp_notsent_lowat(SHORT_BYTES).unwrap();
+            let mut queue = SendQueue::new(socket.as_fd(), &budget.long_send_queues);
             let ((mut write, mut client), responses) = (tokio::io::duplex(10_000), Responses::new(9));
-            for (bytes, _) in steps {
+            for (bytes, _) in steps.iter().filter(|(bytes, _)| *bytes > 0) {
                 let frame = Frame { pieces: vec![vec![0; *bytes].into()] };
                 responses.queue().pending.push_back(Pending::Ready(frame));
             }
-            responses.close();
             let read = async {
                 for (bytes, delay) in steps {
                     tokio::time::sleep(*delay).await;
                     client.read_exact(&mut vec![0; *bytes]).await.unwrap();
                 }
+                responses.close();
             };
-            let written = write_all(&mut write, socket.as_fd(), &responses, &fixture.broker, &budget);
-            tokio::join!(written, read).0.unwrap();
-            SockRef::from(&socket).tcp_notsent_lowat().unwrap()
+            let written = write_all(&mut write, &mut queue, &responses, &fixture.broker, &budget);
+            tokio::join!(biased; read, written).1.unwrap();
+            queue.is_long()
         };
 
         let (quick, slow, small) =
-            ((99_000, Duration::ZERO), (99_000, 2 * QUICK_WRITE), (99, Duration::ZERO));
-        assert_eq!(limit_after(&[quick]).await, LONG_BYTES);
-        assert_eq!(limit_after(&[slow]).await, SHORT_BYTES);
-        assert_eq!(limit_after(&[quick, small]).await, SHORT_BYTES);
-        assert_eq!(limit_after(&[quick, slow, slow]).await, SHORT_BYTES);
+            ((99_000, Duration::ZERO), (99_000, 2 * QUICK_CLIENT), (99, Duration::ZERO));
+        assert!(is_long_after(&[quick]).await);
+        for last in [slow, small, (0, 2 * QUICK_CLIENT)] {
+            assert!(!is_long_after(&[quick, last]).await, "{last:?}");
+        }
         let _taken = budget.long_send_queues.try_acquire().unwrap();
-        assert_eq!(limit_after(&[quick]).await, SHORT_BYTES);
+        assert!(!is_long_after(&[quick]).await);
     }
 
     #[tokio::test(start_paused = true)]
