@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use chronik_core::security::ANONYMOUS;
 use chronik_core::security::acl::Standing;
@@ -33,19 +33,22 @@ pub struct ConnectionInfo {
 }
 
 /// A pause before the connection's next request is read. Unlike a request that waits, it takes no memory.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct ReadPause {
-    ms: AtomicU64,
+    origin: Instant,
+    /// Its end in microseconds after `origin`; 0 without a pause.
+    until_us: AtomicU64,
 }
 
 impl ReadPause {
-    pub fn set(&self, pause: Duration) {
-        self.ms.store(pause.as_millis() as u64, Ordering::Relaxed);
+    pub fn begin(&self, pause: Duration) {
+        self.until_us.store((self.origin.elapsed() + pause).as_micros() as u64, Ordering::Relaxed);
     }
 
-    pub fn take(&self) -> Option<Duration> {
-        let is_set = self.ms.load(Ordering::Relaxed) > 0;
-        is_set.then(|| Duration::from_millis(self.ms.swap(0, Ordering::Relaxed)))
+    /// Returns the end of the pause, once.
+    pub fn take(&self) -> Option<Instant> {
+        let is_set = self.until_us.load(Ordering::Relaxed) > 0;
+        is_set.then(|| self.origin + Duration::from_micros(self.until_us.swap(0, Ordering::Relaxed)))
     }
 }
 
@@ -61,7 +64,7 @@ impl ConnectionInfo {
             standing_via: None,
             authenticated: OnceLock::new(),
             quotas: ConnectionQuotas::default(),
-            read_pause: ReadPause::default(),
+            read_pause: ReadPause { origin: Instant::now(), until_us: AtomicU64::new(0) },
         }
     }
 

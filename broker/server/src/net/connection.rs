@@ -205,8 +205,8 @@ impl Reader<'_> {
             self.unless_closed(Box::pin(tokio::time::sleep(left.min(MUTE_CHECK)))).await?;
             self.received = Instant::now();
         }
-        if let Some(pause) = self.conn.read_pause.take() {
-            self.unless_closed(Box::pin(tokio::time::sleep(pause))).await?;
+        if let Some(until) = self.conn.read_pause.take() {
+            self.unless_closed(Box::pin(tokio::time::sleep_until(until.into()))).await?;
             self.received = Instant::now();
         }
         if !self.budget.allows_pipelining() && !self.responses.is_empty() {

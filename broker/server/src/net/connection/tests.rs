@@ -190,7 +190,7 @@ async fn a_pause_delays_only_the_next_request() {
     let fixture = Fixture::new().await;
     let mut client = Client::connect(&fixture).await;
     let (started, pause) = (Instant::now(), Duration::from_millis(100));
-    fixture.conn.read_pause.set(pause);
+    fixture.conn.read_pause.begin(pause);
     client.send(3, &ApiVersionsRequest::default()).await;
     assert_eq!(client.answered().await, Some(0));
     assert!(started.elapsed() >= pause && fixture.conn.read_pause.take().is_none());

@@ -197,7 +197,7 @@ async fn read_enough(
         }
 
         for_waiting = for_waiting.or_else(|| broker.fetch_memory.admit_wait(wanted.len()));
-        // Without that memory, a request that waits for room for its batch stays charged as a request.
+        // Without that memory, a request that waits for its batch or for the tier stays charged as a request.
         if for_waiting.is_some() {
             drop(std::mem::take(&mut permit));
         }
@@ -207,8 +207,8 @@ async fn read_enough(
             reader.waits_for_memory = for_batch.is_some();
             continue;
         }
-        if for_waiting.is_none() {
-            conn.read_pause.set(time_left.min(PAUSE_MAX));
+        if for_waiting.is_none() && pass.results.iter().all(|result| result.download.is_none()) {
+            conn.read_pause.begin(time_left.min(PAUSE_MAX));
             let trailer = memory.into_trailer(pass.bytes);
             return (pass, image, trailer);
         }

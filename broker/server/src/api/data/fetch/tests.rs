@@ -410,7 +410,8 @@ async fn a_request_without_the_memory_to_wait_pauses_its_connection_instead() {
     assert!(waits(1000).await && waits(1000).await && waits(1000).await);
     assert_eq!(fixture.conn.read_pause.take(), None);
     assert!(!waits(1000).await);
-    assert_eq!(fixture.conn.read_pause.take(), Some(PAUSE_MAX));
+    let latest = Instant::now() + PAUSE_MAX;
+    assert!(fixture.conn.read_pause.take().is_some_and(|until| until <= latest));
     assert!(waits(64).await);
 
     logs[0].append(10, 0);
