@@ -16,6 +16,7 @@ use super::budget::{Budget, HOLD_LIMIT};
 use super::creation_rate::CreationRateLimiter;
 use super::{connection, socket};
 use crate::broker::{Broker, ConnectionInfo};
+use crate::logging::LineLimit;
 
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 /// The pause after a failed accept, for example when the process has no free file descriptors.
@@ -104,6 +105,11 @@ impl Connections {
         let from_address = open.by_address.get(&address).copied().unwrap_or(0);
         if open.stopping || open.activities.len() >= max || from_address >= max_per_address {
             network.connections_refused.inc();
+            if open.activities.len() >= max {
+                log_refusal("max.connections", max);
+            } else if from_address >= max_per_address {
+                log_refusal("max.connections.per.ip", max_per_address);
+            }
             return; // Dropping the stream closes it.
         }
         open.by_address.insert(address, from_address + 1);
@@ -171,6 +177,14 @@ impl Connections {
         if tokio::time::timeout(limit, all).await.is_err() {
             tracing::warn!("some connections were not closed within chronik.shutdown.timeout.ms");
         }
+    }
+}
+
+/// The client sees only a closed connection, and retries.
+fn log_refusal(setting: &str, max: usize) {
+    static LIMIT: LineLimit = LineLimit::new();
+    if let Some(line) = LIMIT.admit(|| format!("connection refused: {setting}={max} is reached")) {
+        tracing::warn!("{line}");
     }
 }
 
