@@ -25,7 +25,8 @@ impl Expiry {
     /// Advances `start`, until the first entry is an object that stays.
     ///
     /// # Errors
-    /// If the store cannot be read. `start` is valid then, too: whole pages expire when they hold back local segments.
+    /// If the store cannot be read. `start` is valid then, too: a page expires unopened if a later segment was written
+    /// before the retention period.
     pub async fn advance(&mut self, reader: &Arc<Reader>, dir: &Directory) -> Result<(), TierError> {
         loop {
             // Pages are opened if possible: those of earlier versions do not show all objects that may have later records.
