@@ -39,7 +39,7 @@ impl FetchMemory {
         FetchMemory {
             records: MemoryBudget::new(limit, waits.clone()),
             partitions: MemoryBudget::new(limit, waits.clone()),
-            waiting: MemoryBudget::new(limit / 4, waits),
+            waiting: MemoryBudget::new(limit / 2, waits),
         }
     }
 

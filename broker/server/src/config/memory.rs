@@ -179,8 +179,8 @@ mod tests {
         let shares_mib = SHARES.map(|(_, divisor, _)| 512 / divisor);
         let [requests, fetch, ..] = shares_mib;
         let [decompression, replication, links] = [requests / 2, requests / 2, requests / 8];
-        let [sessions, waiting_fetches, send_queues, idle] = [fetch / 2, fetch / 4, requests / 8, 33];
-        let derived = decompression + replication + links + sessions + waiting_fetches + send_queues;
+        let [sessions, waiting_fetches, idle] = [fetch / 2, fetch / 2, 33];
+        let derived = decompression + replication + links + sessions + waiting_fetches;
         assert!(shares_mib.iter().sum::<u64>() + derived + idle < 512);
     }
 

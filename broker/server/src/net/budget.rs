@@ -16,7 +16,6 @@ use chronik_storage::partition::disk::admission::Admission;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::send_queue;
 use super::slow_readers::SlowReaders;
 use crate::metrics::NetworkMetrics;
 
@@ -41,8 +40,6 @@ pub struct Budget {
     /// The memory of that request, and of the smallest ones beyond the limit.
     excess: Arc<Admission>,
     pub slow_readers: SlowReaders,
-    /// See [`send_queue`]. Together, they may have an eighth as many bytes as the requests.
-    pub long_send_queues: Semaphore,
     bytes_max: u64,
     read_pauses: Counter,
     memory_waits: Counter,
@@ -61,7 +58,6 @@ pub struct Charge {
 impl Budget {
     pub fn new(requests_max: usize, bytes_max: usize, metrics: &NetworkMetrics) -> Budget {
         let slow_readers = SlowReaders::new(bytes_max);
-        let long_send_queues = Semaphore::new(bytes_max / 8 / send_queue::LONG_BYTES as usize);
         let bytes_max = bytes_max as u64;
         let reserve_bytes = bytes_max / RESERVE_DIVISOR;
         Budget {
@@ -71,7 +67,6 @@ impl Budget {
             overcommit: Arc::new(Semaphore::new(1)),
             excess: Arc::new(Admission::new(UNLIMITED, UNLIMITED)),
             slow_readers,
-            long_send_queues,
             bytes_max,
             read_pauses: metrics.read_pauses.clone(),
             memory_waits: metrics.memory_waits("requests"),

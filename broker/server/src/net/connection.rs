@@ -7,7 +7,6 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,7 +24,6 @@ use super::activity::{Activity, CloseReason};
 use super::authentication::{self, Session};
 use super::budget::{Budget, Charge};
 use super::responses::{self, Pending, Responses, WriteError, WriteHalf, WriterGone};
-use super::send_queue::SendQueue;
 use crate::api::quota::Account;
 use crate::api::{self, Close, Reply, Request, RequestHead, RequestPermit};
 use crate::broker::{Broker, ConnectionInfo};
@@ -60,13 +58,9 @@ pub async fn serve(
     budget: Arc<Budget>,
     activity: Arc<Activity>,
 ) {
-    // SAFETY: it is used only in `serve_requests`, which borrows the stream that owns it. The halves of a TLS stream do not lend it.
-    #[allow(unsafe_code)]
-    let socket = unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) };
-
     let Some(tls) = broker.config.tls.clients.get(&*conn.listener) else {
         let (mut read, mut write) = stream.split();
-        return serve_requests(&mut read, &mut write, socket, conn, broker, budget, activity).await;
+        return serve_requests(&mut read, &mut write, conn, broker, budget, activity).await;
     };
     let accepted = tokio::select! {
         biased;
@@ -78,7 +72,7 @@ pub async fn serve(
         return authentication::log_failure(&broker, &conn, &why.to_string());
     }
     let (mut read, mut write) = tokio::io::split(stream);
-    serve_requests(&mut read, &mut write, socket, conn, broker, budget, activity).await;
+    serve_requests(&mut read, &mut write, conn, broker, budget, activity).await;
     // Clients log an error if TLS ends without close_notify. A client that does not read is not waited for.
     let _ = tokio::time::timeout(Duration::ZERO, write.shutdown()).await;
 }
@@ -86,7 +80,6 @@ pub async fn serve(
 async fn serve_requests(
     read: ReadHalf<'_>,
     write: WriteHalf<'_>,
-    socket: BorrowedFd<'_>,
     conn: Arc<ConnectionInfo>,
     broker: Arc<Broker>,
     budget: Arc<Budget>,
@@ -108,9 +101,8 @@ async fn serve_requests(
     let has_sasl = reader.session.is_some();
     let mut reader = pin!(reader.run());
     let mut writer = pin!(async {
-        let mut send_queue = SendQueue::new(socket, &budget.long_send_queues);
         if let Err(WriteError::Closed(Close(why))) =
-            responses::write_all(write, &mut send_queue, &responses, &broker, &budget).await
+            responses::write_all(write, &responses, &broker, &budget).await
         {
             log_closed(&broker, &conn, &why);
         }

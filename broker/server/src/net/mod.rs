@@ -8,7 +8,6 @@ mod creation_rate;
 pub mod descriptors;
 pub mod listener;
 mod responses;
-mod send_queue;
 mod slow_readers;
 pub mod socket;
 pub mod tls;

@@ -14,7 +14,6 @@ use tokio::io::AsyncWrite;
 use tokio::time::{Instant, timeout};
 
 use super::budget::{Budget, HOLD_LIMIT};
-use super::send_queue::SendQueue;
 use super::slow_readers::{SlowReader, SlowReaders};
 use crate::api::{Close, Frame};
 use crate::broker::Broker;
@@ -27,8 +26,6 @@ const BATCH_BYTES: usize = 64 << 10;
 const DETACH_AFTER: Duration = Duration::from_millis(50);
 /// How often a client that does not read is checked.
 const STALL_CHECK: Duration = Duration::from_secs(1);
-/// A client has a long [`SendQueue`] as long as it reads each large response, and gets the next one, within this time.
-const QUICK_CLIENT: Duration = Duration::from_secs(2);
 
 pub type WriteHalf<'a> = &'a mut (dyn AsyncWrite + Send + Unpin);
 
@@ -152,43 +149,24 @@ impl Responses {
 /// Writes responses in the order of their requests, until the queue is closed. Responses that are ready are written together.
 pub async fn write_all(
     write: WriteHalf<'_>,
-    send_queue: &mut SendQueue<'_>,
     responses: &Responses,
     broker: &Broker,
     budget: &Budget,
 ) -> Result<(), WriteError> {
     let mut out: Vec<Bytes> = Vec::new();
     loop {
-        let take = poll_fn(|context| responses.poll_take(context, &mut out));
-        if !send_queue.is_long() {
-            take.await?;
-        } else if let Ok(taken) = Box::pin(timeout(QUICK_CLIENT, take)).await {
-            taken?;
-        } else {
-            send_queue.shorten();
-            continue;
-        }
+        poll_fn(|context| responses.poll_take(context, &mut out)).await?;
         if out.is_empty() {
             return Ok(());
         }
 
         let total = total_bytes(&out);
-        if total < BATCH_BYTES {
-            send_queue.shorten();
-        }
-
         // Most responses fit into the socket at once, and need no timer.
         match vectored::write_all(write, &mut out).now_or_never() {
             Some(written) => written?,
             None => {
                 let is_memory_needed = || budget.has_waiters() || broker.fetch_memory.is_exhausted();
-                let started = Instant::now();
                 Box::pin(write_rest(write, &mut out, &budget.slow_readers, is_memory_needed)).await?;
-                if total >= BATCH_BYTES && started.elapsed() <= QUICK_CLIENT {
-                    send_queue.lengthen();
-                } else {
-                    send_queue.shorten();
-                }
             }
         }
         out.shrink_to(BUFFERS_MAX);
@@ -260,50 +238,11 @@ fn total_bytes(pieces: &[Bytes]) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use std::os::fd::AsFd;
     use std::sync::Arc;
 
     use tokio::io::AsyncReadExt;
 
-    use super::super::send_queue::LONG_BYTES;
     use super::*;
-    use crate::api::testing::Fixture;
-
-    #[tokio::test]
-    async fn a_long_send_queue_is_only_for_large_responses_that_are_read_quickly() {
-        let fixture = Fixture::new().await;
-        let budget = Budget::new(1, 8 * LONG_BYTES as usize, &fixture.broker.metrics.network);
-        tokio::time::pause();
-        // The client takes responses of these sizes after these delays. A size of 0 only passes the time.
-        let is_long_after = async |steps: &[(usize, Duration)]| {
-            let socket = tokio::net::TcpSocket::new_v4().unwrap();
-            let mut queue = SendQueue::new(socket.as_fd(), &budget.long_send_queues);
-            let ((mut write, mut client), responses) = (tokio::io::duplex(10_000), Responses::new(9));
-            for (bytes, _) in steps.iter().filter(|(bytes, _)| *bytes > 0) {
-                let frame = Frame { pieces: vec![vec![0; *bytes].into()] };
-                responses.queue().pending.push_back(Pending::Ready(frame));
-            }
-            let read = async {
-                for (bytes, delay) in steps {
-                    tokio::time::sleep(*delay).await;
-                    client.read_exact(&mut vec![0; *bytes]).await.unwrap();
-                }
-                responses.close();
-            };
-            let written = write_all(&mut write, &mut queue, &responses, &fixture.broker, &budget);
-            tokio::join!(biased; read, written).1.unwrap();
-            queue.is_long()
-        };
-
-        let (quick, slow, small) =
-            ((99_000, Duration::ZERO), (99_000, 2 * QUICK_CLIENT), (99, Duration::ZERO));
-        assert!(is_long_after(&[quick]).await);
-        for last in [slow, small, (0, 2 * QUICK_CLIENT)] {
-            assert!(!is_long_after(&[quick, last]).await, "{last:?}");
-        }
-        let _taken = budget.long_send_queues.try_acquire().unwrap();
-        assert!(!is_long_after(&[quick]).await);
-    }
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_client_keeps_no_buffer_of_a_cache() {

@@ -6,13 +6,16 @@ use std::net::{Ipv6Addr, SocketAddr};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 
-use super::send_queue;
 use crate::config::HostPort;
+
+/// The most bytes that wait in the kernel for a client to read. By default that is megabytes, which count for the memory limit but
+/// for no budget, and hide the progress of a slow client.
+const UNSENT_BYTES_MAX: u32 = 256 << 10;
 
 /// Sets the options of a client's connection.
 pub fn configure_client(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    SockRef::from(stream).set_tcp_notsent_lowat(send_queue::SHORT_BYTES)
+    SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)
 }
 
 /// Binds a listener. The error names the listener and its address.
@@ -105,6 +108,6 @@ mod tests {
 
         accepted.writable().await.unwrap();
         let written: usize = std::iter::from_fn(|| accepted.try_write(&[0; 16 << 10]).ok()).sum();
-        assert!(written < 3 * send_queue::SHORT_BYTES as usize, "{written}");
+        assert!(written < 3 * UNSENT_BYTES_MAX as usize, "{written}");
     }
 }

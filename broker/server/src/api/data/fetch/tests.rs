@@ -388,7 +388,7 @@ async fn a_waiting_request_holds_no_permit() {
 
 #[tokio::test]
 async fn a_request_without_the_memory_to_wait_pauses_its_connection_instead() {
-    let fixture = Fixture::with(&[("chronik.fetch.memory.bytes", "2097152")]).await;
+    let fixture = Fixture::with(&[("chronik.fetch.memory.bytes", "1048576")]).await;
     fixture.create_topic("a", 1000).await;
     let logs: Vec<_> = (0..1000).map(|partition| fixture.log("a", partition)).collect();
     let request =
