@@ -1,15 +1,29 @@
 //! The program's allocator, and how much freed memory it may keep.
 //!
-//! mimalloc returns freed memory to the kernel only after a delay, which saves page faults. But meanwhile it reuses large buffers as
-//! the pages of its threads, which stay resident however little of them is used. With many threads, that can double a broker's memory.
+//! mimalloc keeps freed memory in two ways, which save page faults. With many threads, each can double a broker's memory, so both end
+//! while memory is short:
+//!
+//! - It returns unused pages to the kernel only after a delay.
+//! - Each thread has its own pages for each size of block, which stay resident however few of their blocks are in use.
 #![allow(unsafe_code)]
 
+use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::{c_int, c_long};
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use mimalloc::MiMalloc;
+
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
+/// Whether the process uses much of its memory limit.
+static IS_SHORT: AtomicBool = AtomicBool::new(false);
+
+/// mimalloc puts blocks up to this size into pages of 64 KiB, and larger ones into pages of 512 KiB or 4 MiB.
+const SMALL_BLOCK_BYTES: usize = 10 << 10;
+/// A block of this size has a page of its own, which is released with it.
+const OWN_PAGE_BYTES: usize = (512 << 10) + 1;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Above this share of the memory limit, freed memory is returned at once.
@@ -29,6 +43,56 @@ unsafe extern "C" {
     safe fn mi_option_set(option: c_int, value: c_long);
     safe fn mi_option_set_default(option: c_int, value: c_long);
     safe fn mi_collect(force: bool);
+    safe fn mi_malloc_aligned(size: usize, alignment: usize) -> *mut u8;
+}
+
+/// mimalloc, except that a block of medium size gets its own page while memory is short. The rest of that page is never touched, so it
+/// takes no memory.
+struct Allocator;
+
+#[inline(always)]
+fn needs_own_page(size: usize) -> bool {
+    size > SMALL_BLOCK_BYTES && size < OWN_PAGE_BYTES && IS_SHORT.load(Ordering::Relaxed)
+}
+
+// SAFETY: every block comes from mimalloc, and is at least as large as requested. mimalloc finds a block's size by its address, so
+// the layouts that it gets later may be smaller.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline(always)]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        let size = layout.size();
+        mi_malloc_aligned(if needs_own_page(size) { OWN_PAGE_BYTES } else { size }, layout.align())
+    }
+
+    #[inline(always)]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        unsafe { MiMalloc.dealloc(block, layout) }
+    }
+
+    #[inline(always)]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        if !needs_own_page(layout.size()) {
+            return unsafe { MiMalloc.alloc_zeroed(layout) };
+        }
+        let block = mi_malloc_aligned(OWN_PAGE_BYTES, layout.align());
+        if !block.is_null() {
+            unsafe { block.write_bytes(0, layout.size()) };
+        }
+        block
+    }
+
+    #[inline(always)]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
+        if !needs_own_page(new_size) {
+            return unsafe { MiMalloc.realloc(block, layout, new_size) };
+        }
+        let moved = mi_malloc_aligned(OWN_PAGE_BYTES, layout.align());
+        if !moved.is_null() {
+            unsafe { moved.copy_from_nonoverlapping(block, layout.size().min(new_size)) };
+            unsafe { MiMalloc.dealloc(block, layout) };
+        }
+        moved
+    }
 }
 
 /// Lets the allocator keep freed memory for reuse, unless `MIMALLOC_PURGE_DELAY` sets another delay.
@@ -40,7 +104,6 @@ pub fn keep_freed_memory() {
 pub fn watch(limit_bytes: u64) -> io::Result<()> {
     let usual_delay_ms = mi_option_get(PURGE_DELAY);
     let watch = move || {
-        let mut is_short = false;
         loop {
             std::thread::sleep(CHECK_INTERVAL);
             let Some(percent) = anonymous_bytes().and_then(|used| (100 * used).checked_div(limit_bytes))
@@ -48,14 +111,15 @@ pub fn watch(limit_bytes: u64) -> io::Result<()> {
                 continue;
             };
 
+            let is_short = IS_SHORT.load(Ordering::Relaxed);
             if !is_short && percent >= SHORT_ABOVE_PERCENT {
                 // In this order: without a delay, mimalloc assumes that nothing is left to return.
                 mi_collect(true);
                 mi_option_set(PURGE_DELAY, 0);
-                is_short = true;
+                IS_SHORT.store(true, Ordering::Relaxed);
             } else if is_short && percent < AMPLE_BELOW_PERCENT {
                 mi_option_set(PURGE_DELAY, usual_delay_ms);
-                is_short = false;
+                IS_SHORT.store(false, Ordering::Relaxed);
             }
         }
     };
