@@ -8,6 +8,7 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod blob;
+pub mod capacity;
 pub mod clock;
 pub mod directory;
 pub mod handle;

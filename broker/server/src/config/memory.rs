@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use chronik_storage::directory::capacity::Capacity;
+use chronik_storage::capacity::Capacity;
 
 use super::values::Values;
 use super::{Config, Source, find};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use chronik_storage::directory::capacity::Capacity;
+use chronik_storage::capacity::Capacity;
 
 use crate::broker::Broker;
 use crate::metrics::{DiskSpace, Space};

@@ -1,6 +1,5 @@
-//! A broker's directories: their small files, and their space.
+//! The small files in a broker's directories.
 
-pub mod capacity;
 pub mod durable;
 pub mod identity;
 pub mod starts;

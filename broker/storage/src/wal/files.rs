@@ -12,7 +12,7 @@ use chronik_core::wal::pacing::{Pressure, Rate};
 use super::buffer::AlignedBuf;
 use super::filesystem::overwrite_in_place;
 use super::{FlushMode, Pacer};
-use crate::directory::capacity::Capacity;
+use crate::capacity::Capacity;
 
 /// The most zeros in one write.
 const ZEROS_BYTES: u64 = 1 << 20;

@@ -1,7 +1,7 @@
 //! DescribeLogDirs (35): returns the size of each partition and of the disk (KIP-113, KIP-827).
 
 use chronik_core::metadata::TopicImage;
-use chronik_storage::directory::capacity::Capacity;
+use chronik_storage::capacity::Capacity;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,

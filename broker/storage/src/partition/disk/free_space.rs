@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::directory::capacity::Capacity;
+use crate::capacity::Capacity;
 
 /// Between two checks, the space is estimated from what is appended.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
