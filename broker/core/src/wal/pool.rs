@@ -3,7 +3,7 @@
 //! A file is recycled only when everything in it is in synced segments and the checkpoint that says so is synced as
 //! well (invariant 11): [`Pool::recycle`] must only be called with a synced checkpoint.
 //!
-//! A file in which damage was found is replaced if possible, since a bad block may stay unreadable when it is overwritten.
+//! A file in which damage was found is never written again, since a bad block may stay unreadable when it is overwritten.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -87,11 +87,6 @@ impl Pool {
         }
     }
 
-    /// Lets a damaged file be reused after all, since it cannot be replaced.
-    pub fn keep_damaged(&mut self, slot: u32) {
-        self.damaged.remove(&slot);
-    }
-
     /// The damaged files whose contents are no longer needed. Each keeps its slot until [`Pool::remove`].
     pub fn unused_damaged(&self) -> Vec<u32> {
         self.unused_slots().filter(|slot| self.damaged.contains(slot)).collect()
@@ -107,10 +102,15 @@ impl Pool {
         self.damaged.remove(&slot);
     }
 
+    /// The files that count towards the limit. A damaged one that cannot be removed must not keep the log from continuing.
+    fn usable_files(&self) -> usize {
+        self.slots.len() - self.damaged.iter().filter(|slot| self.slots[slot] == Slot::Free).count()
+    }
+
     /// The slot for an additional file, unless the pool has reached its limit. `beyond_limit` is for a start with all
     /// files full: without another file to write, they could never be drained.
     pub fn slot_to_add(&self, beyond_limit: bool) -> Option<u32> {
-        if self.slots.len() >= self.max_files && !beyond_limit {
+        if self.usable_files() >= self.max_files && !beyond_limit {
             return None;
         }
         (0..).find(|n| !self.slots.contains_key(n))
@@ -119,7 +119,7 @@ impl Pool {
     /// Forgets the free files beyond the limit, and returns their slots. The one that [`Pool::free_slot`] returns stays.
     pub fn remove_surplus(&mut self) -> Vec<u32> {
         let mut surplus: Vec<u32> = self.free_slots().skip(1).collect();
-        surplus.drain(..surplus.len().saturating_sub(self.slots.len().saturating_sub(self.max_files)));
+        surplus.drain(..surplus.len().saturating_sub(self.usable_files().saturating_sub(self.max_files)));
         surplus.iter().for_each(|slot| _ = self.slots.remove(slot));
         surplus
     }
@@ -194,7 +194,7 @@ impl Pool {
 
     /// How full the pool is: the number of files in use, and the maximum.
     pub fn fill(&self) -> (usize, usize) {
-        (self.slots.len() - self.free(), self.max_files.max(self.slots.len()))
+        (self.usable_files() - self.free(), self.max_files.max(self.usable_files()))
     }
 }
 
@@ -228,7 +228,10 @@ mod tests {
         assert!(pool.unused_damaged().is_empty());
 
         pool.recycle(WalPosition(4096));
-        assert_eq!((pool.free_slot(), pool.slot_to_add(false), pool.unused_damaged()), (None, None, vec![0]));
+        assert_eq!(
+            (pool.free_slot(), pool.slot_to_add(false), pool.unused_damaged()),
+            (None, Some(2), vec![0])
+        );
         pool.remove(0);
         assert_eq!(pool.slot_to_add(false), Some(0));
         pool.add_free(0);

@@ -8,7 +8,6 @@ use chronik_protocol::ids::{TopicIdPartition, WalPosition};
 use chronik_protocol::record_batch::BatchBuilder;
 
 use crate::testing::{Obstacles, TestStorage};
-use crate::wal::files::remove_to_replace;
 
 const NEEDLE: &[u8] = b"needle";
 
@@ -88,7 +87,7 @@ fn a_file_in_which_recovery_finds_damage_is_replaced() {
 }
 
 #[test]
-fn a_damaged_file_that_cannot_be_removed_is_reused() {
+fn a_damaged_file_that_cannot_be_removed_is_not_reused() {
     let mut storage = TestStorage::new();
     let id = storage.create_topic("t");
     append(&mut storage, id, &[1; 100_000]);
@@ -106,13 +105,8 @@ fn a_damaged_file_that_cannot_be_removed_is_reused() {
 
     let before = std::fs::read(&path).unwrap();
     write_through_all_files(&mut storage, id);
-    assert_eq!(file.metadata().unwrap().nlink(), 1);
-    assert!(std::fs::read(&path).unwrap() != before);
-}
-
-#[test]
-fn a_damaged_file_stays_if_its_disk_has_no_room_for_another() {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    assert!(remove_to_replace(file.path(), u64::MAX).is_err() && file.path().exists());
-    assert!(remove_to_replace(file.path(), 1).is_ok() && !file.path().exists());
+    let mut after = vec![0; before.len()];
+    file.read_exact_at(&mut after, 0).unwrap();
+    assert!(after == before);
+    assert_eq!(file.metadata().unwrap().nlink(), 0, "the removal is tried again");
 }

@@ -12,7 +12,6 @@ use chronik_core::wal::pacing::{Pressure, Rate};
 use super::buffer::AlignedBuf;
 use super::filesystem::overwrite_in_place;
 use super::{FlushMode, Pacer};
-use crate::capacity::Capacity;
 
 /// The most zeros in one write.
 const ZEROS_BYTES: u64 = 1 << 20;
@@ -92,17 +91,6 @@ pub fn create_zeroed(
         let _ = std::fs::remove_file(&path);
     }
     result
-}
-
-/// Removes a file, unless its disk has no room for a new one of `file_bytes`: other files could take the space that it frees.
-pub fn remove_to_replace(path: &Path, file_bytes: u64) -> io::Result<()> {
-    if Capacity::known(path).is_some_and(|disk| disk.free_bytes < file_bytes) {
-        return Err(io::ErrorKind::StorageFull.into());
-    }
-    match std::fs::remove_file(path) {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
 }
 
 /// Makes a file longer, durably, with zeros. After an error, it has its former length.

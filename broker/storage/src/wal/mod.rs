@@ -299,9 +299,9 @@ impl Wal {
     pub fn recycle(&self, checkpoint: WalPosition) -> usize {
         let freed = self.shared.pool().recycle(checkpoint);
         if freed > 0 {
+            self.remove_damaged_files();
             self.inbox.control(inbox::Control::FileFree);
         }
-        self.remove_damaged_files();
         freed
     }
 
@@ -315,19 +315,17 @@ impl Wal {
         let slots = self.shared.pool().unused_damaged();
         for slot in slots {
             let path = files::path_of(&self.dir, slot);
-            match files::remove_to_replace(&path, self.file_bytes) {
-                Ok(()) => {
+            // An open file would keep the space that its replacement may need.
+            lock(&self.shared.open_for_reading).remove(&slot);
+            match std::fs::remove_file(&path) {
+                Err(e) if e.kind() != io::ErrorKind::NotFound => {
+                    tracing::warn!(file = %path.display(), "cannot remove a damaged WAL file, which is no longer used: {e}");
+                }
+                _ => {
                     tracing::info!(file = %path.display(), "removed a damaged WAL file, which is no longer needed");
-                    lock(&self.shared.open_for_reading).remove(&slot);
                     self.shared.pool().remove(slot);
                 }
-                // Without it, the log might have no file to continue in.
-                Err(e) => {
-                    tracing::warn!(file = %path.display(), "cannot replace a damaged WAL file, so it is reused: {e}");
-                    self.shared.pool().keep_damaged(slot);
-                }
             }
-            self.inbox.control(inbox::Control::FileFree);
         }
     }
 
