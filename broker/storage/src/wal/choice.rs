@@ -89,7 +89,10 @@ async fn try_operations(open: &Open<'_>, limit: Duration) -> Result<(), (&'stati
     {
         let file = open(flush).map_err(|e| ("the creation of a file to try it with", e))?;
         let file = GroupFile::new(Engine::IoUring, 2, file);
-        let write = async { file.write(flush, AlignedBuf::zeroed(BLOCK).into_bytes(), 0).await.0 };
+        let write = async {
+            let written = file.write(flush, AlignedBuf::zeroed(BLOCK).into_bytes(), 0).await?;
+            if written.used_io_uring { Ok(()) } else { Err(io::Error::from_raw_os_error(libc::ECANCELED)) }
+        };
         within(limit, write).await.map_err(|e| (what, e))?;
     }
     Ok(())

@@ -20,12 +20,12 @@ use chronik_core::wal::pacing::Pressure;
 use chronik_protocol::ids::WalPosition;
 
 use super::buffer::AlignedBuf;
-use super::engine::block_on;
+use super::engine::{Written, block_on};
 use super::inbox::{Control, Inbox, WakeFor};
 use super::mode::ModeChooser;
 use super::parker::Parker;
 use super::timer::Timer;
-use super::writer::{Finished, GroupWriter, OpenFile, Written};
+use super::writer::{Finished, GroupWriter, OpenFile};
 use super::{
     Entry, FlushMode, GroupStats, LoggedRun, Shared, WalClient, WalError, WalObserver, WalOptions, WriteMode,
     at, files,
@@ -155,9 +155,10 @@ impl Committer {
         observer: Arc<dyn WalObserver>,
     ) -> io::Result<Committer> {
         let mode = options.mode.load().mode;
-        let commit = GroupCommit::new(active, &options.profiles, mode.in_flight, 0);
+        let file = OpenFile::new(options.engine, mode, &files::path_of(&options.dir, active.slot), file);
+        let commit = GroupCommit::new(active, &options.profiles, file.max_in_flight(), 0);
         Ok(Committer {
-            writer: GroupWriter::new(OpenFile::new(options.engine, mode, file)),
+            writer: GroupWriter::new(file),
             modes: ModeChooser::new(options.mode.clone(), &options.other_modes),
             timer: Timer::new()?,
             started: Instant::now(),
@@ -291,15 +292,21 @@ impl Committer {
 
     /// Writes the next groups in this mode.
     fn use_mode(&mut self, mode: WriteMode) {
-        self.commit.set_max_in_flight(mode.in_flight);
         if self.writer.file.mode != mode {
             let path = files::path_of(&self.options.dir, self.commit.file().slot);
             match files::open_for_groups(&path, mode.flush) {
-                Ok(file) => self.writer.file = OpenFile::new(self.options.engine, mode, file),
+                Ok(file) => self.write_to(file, mode),
                 // Each mode makes groups durable, so the open file serves as well.
                 Err(e) => tracing::debug!("cannot open {} for {mode}: {e}", path.display()),
             }
         }
+    }
+
+    /// `file` is the log's current file, and is open for this mode.
+    fn write_to(&mut self, file: std::fs::File, mode: WriteMode) {
+        let path = files::path_of(&self.options.dir, self.commit.file().slot);
+        self.writer.file = OpenFile::new(self.options.engine, mode, &path, file);
+        self.commit.set_max_in_flight(self.writer.file.max_in_flight());
     }
 
     /// Continues in the next file. Returns false if there is none yet that is long enough.
@@ -320,8 +327,8 @@ impl Committer {
         let (durable, mode) = (self.commit.durable(), self.writer.file.mode);
         match open_generation(&self.options, &self.shared, mode.flush, slot, file_bytes, base, durable) {
             Ok((file, active)) => {
-                self.writer.file = OpenFile::new(self.options.engine, mode, file);
                 self.commit.rolled(active, durable);
+                self.write_to(file, mode);
                 self.create_spare_file();
                 true
             }

@@ -6,6 +6,8 @@
 use std::cell::Cell;
 use std::fs::File;
 use std::future::Future;
+use std::mem::ManuallyDrop;
+use std::os::fd::{AsRawFd, FromRawFd};
 use std::os::unix::fs::FileExt;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -118,12 +120,17 @@ impl Drop for Operation {
     }
 }
 
+/// A group that has been written and flushed.
+pub struct Written {
+    pub bytes: Bytes,
+    pub used_io_uring: bool,
+}
+
 /// An open WAL file, ready for groups.
-#[derive(Clone)]
 pub enum GroupFile {
     /// The calling thread writes each group itself, and does nothing else meanwhile.
-    Blocking(Rc<File>),
-    IoUring(Rc<tokio_uring::fs::File>),
+    Blocking(File),
+    IoUring(tokio_uring::fs::File),
     Pwrite(Arc<File>),
 }
 
@@ -132,40 +139,67 @@ impl GroupFile {
     pub fn new(engine: Engine, in_flight: usize, file: File) -> GroupFile {
         match engine {
             Engine::IoUring | Engine::IoUringUnderLoad => {
-                GroupFile::IoUring(Rc::new(tokio_uring::fs::File::from_std(file)))
+                GroupFile::IoUring(tokio_uring::fs::File::from_std(file))
             }
-            Engine::Pwrite if in_flight == 1 => GroupFile::Blocking(Rc::new(file)),
+            Engine::Pwrite if in_flight == 1 => GroupFile::Blocking(file),
             Engine::Pwrite => GroupFile::Pwrite(Arc::new(file)),
         }
     }
 
-    /// Writes a group and makes it durable. In `fdatasync` mode, the flush is sent only after the complete write: with
-    /// linked requests, the flush could happen before the rest of a short write.
-    pub async fn write(&self, flush: FlushMode, buf: Bytes, at: u64) -> (io::Result<()>, Bytes) {
+    /// Writes a group and makes it durable.
+    pub async fn write(&self, flush: FlushMode, bytes: Bytes, at: u64) -> io::Result<Written> {
         match self {
-            GroupFile::Blocking(file) => (write_and_flush(file, flush, &buf, at), buf),
-            GroupFile::IoUring(file) => {
-                let (mut result, buf) = submitted(file.write_all_at(buf, at)).await;
-                if result.is_ok() && flush == FlushMode::Fdatasync {
-                    result = submitted(file.sync_data()).await;
+            GroupFile::Blocking(_) => self.write_blocking(flush, bytes, at),
+            GroupFile::IoUring(file) => match write_on_ring(file, flush, bytes, at).await {
+                // At the limit of threads, the kernel cancels an operation that needs a worker. The disk has not failed.
+                (Err(e), bytes) if e.raw_os_error() == Some(libc::ECANCELED) => {
+                    self.write_blocking(flush, bytes, at)
                 }
-                (result, buf)
-            }
+                (result, bytes) => result.map(|()| Written { bytes, used_io_uring: true }),
+            },
             GroupFile::Pwrite(file) => {
                 let file = file.clone();
-                let write = move || (write_and_flush(&file, flush, &buf, at), buf);
-                match tokio::task::spawn_blocking(write).await {
-                    Ok(done) => done,
-                    Err(e) => (Err(io::Error::other(e)), Bytes::new()),
-                }
+                tokio::task::spawn_blocking(move || write_and_flush(&file, flush, bytes, at)).await?
+            }
+        }
+    }
+
+    /// Like [`GroupFile::write`], but with `pwrite` on this thread, whatever the engine is.
+    pub fn write_blocking(&self, flush: FlushMode, bytes: Bytes, at: u64) -> io::Result<Written> {
+        match self {
+            GroupFile::Blocking(file) => write_and_flush(file, flush, bytes, at),
+            GroupFile::Pwrite(file) => write_and_flush(file, flush, bytes, at),
+            GroupFile::IoUring(file) => {
+                // SAFETY: the descriptor stays open while `file` is borrowed, and is not closed here.
+                #[allow(unsafe_code)]
+                let file = ManuallyDrop::new(unsafe { File::from_raw_fd(file.as_raw_fd()) });
+                write_and_flush(&file, flush, bytes, at)
             }
         }
     }
 }
 
-fn write_and_flush(file: &File, flush: FlushMode, buf: &[u8], at: u64) -> io::Result<()> {
-    file.write_all_at(buf, at)?;
-    if flush == FlushMode::Fdatasync { file.sync_data() } else { Ok(()) }
+/// In `fdatasync` mode, the flush is sent only after the complete write: with linked requests, the flush could happen before the rest
+/// of a short write.
+async fn write_on_ring(
+    file: &tokio_uring::fs::File,
+    flush: FlushMode,
+    bytes: Bytes,
+    at: u64,
+) -> (io::Result<()>, Bytes) {
+    let (mut result, bytes) = submitted(file.write_all_at(bytes, at)).await;
+    if result.is_ok() && flush == FlushMode::Fdatasync {
+        result = submitted(file.sync_data()).await;
+    }
+    (result, bytes)
+}
+
+fn write_and_flush(file: &File, flush: FlushMode, bytes: Bytes, at: u64) -> io::Result<Written> {
+    file.write_all_at(&bytes, at)?;
+    if flush == FlushMode::Fdatasync {
+        file.sync_data()?;
+    }
+    Ok(Written { bytes, used_io_uring: false })
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::path::Path;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use chronik_core::wal::format::BLOCK;
@@ -63,7 +64,7 @@ async fn write_one(file: &GroupFile, flush: FlushMode, blocks: usize, n: usize) 
     let started = Instant::now();
     let at = (n * blocks * BLOCK) % (63 * GROUP_BLOCKS * BLOCK);
     let at = (at / BLOCK * BLOCK) as u64;
-    file.write(flush, AlignedBuf::zeroed(blocks * BLOCK).into_bytes(), at).await.0?;
+    file.write(flush, AlignedBuf::zeroed(blocks * BLOCK).into_bytes(), at).await?;
     Ok(started.elapsed().as_micros() as u64)
 }
 
@@ -91,7 +92,7 @@ pub fn depth_rates(dir: &Path, engine: Engine, flush: FlushMode) -> io::Result<V
     block_on(engine, async {
         let mut rates = Vec::new();
         for in_flight in DEPTHS {
-            let file = GroupFile::new(engine, in_flight, file.try_clone()?);
+            let file = Rc::new(GroupFile::new(engine, in_flight, file.try_clone()?));
             let started = Instant::now();
             let mut running = tokio::task::JoinSet::new();
             let mut written = 0;

@@ -3,58 +3,60 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
+use std::path::Path;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
 use chronik_core::wal::commit::Submission;
 
-use super::WriteMode;
 use super::buffer::AlignedBuf;
-use super::engine::{Engine, GroupFile, submitted};
+use super::engine::{Engine, GroupFile, Written, submitted};
+use super::{WriteMode, files};
 
 /// The file that groups are written to.
 pub struct OpenFile {
     pub mode: WriteMode,
-    usual: GroupFile,
-    /// The same file for `pwrite`, if the usual way is the ring.
-    blocking: Option<GroupFile>,
+    /// The file is opened once for each group in flight. Linux reports a failed write-back only once to each open file, so a flush
+    /// that shared one could miss the error of its own group.
+    handles: Vec<Rc<GroupFile>>,
     blocks_for_lone_producer: bool,
 }
 
 impl OpenFile {
-    /// `file` must be open for this mode.
-    pub fn new(engine: Engine, mode: WriteMode, file: File) -> OpenFile {
-        // Without a second descriptor, the ring takes all groups.
-        let second = if engine == Engine::Pwrite { None } else { file.try_clone().ok() };
+    /// `file` is the one at `path`, and must be open for this mode. If it cannot be opened again, fewer groups can be in flight.
+    pub fn new(engine: Engine, mode: WriteMode, path: &Path, file: File) -> OpenFile {
+        let others = (1..mode.in_flight).map_while(|_| files::open_for_groups(path, mode.flush).ok());
+        let handles =
+            [file].into_iter().chain(others).map(|file| GroupFile::new(engine, mode.in_flight, file));
         OpenFile {
             mode,
-            usual: GroupFile::new(engine, mode.in_flight, file),
-            blocking: second.map(|file| GroupFile::new(Engine::Pwrite, 1, file)),
+            handles: handles.map(Rc::new).collect(),
             blocks_for_lone_producer: engine == Engine::IoUringUnderLoad && mode.in_flight == 1,
         }
     }
 
-    fn for_group(&self, group: &Submission<AlignedBuf>) -> GroupFile {
-        let blocks = self.blocks_for_lone_producer && group.has_lone_producer;
-        self.blocking.as_ref().filter(|_| blocks).unwrap_or(&self.usual).clone()
+    pub fn max_in_flight(&self) -> usize {
+        self.handles.len()
     }
-}
 
-/// A group that has been written and flushed.
-pub struct Written {
-    pub bytes: Bytes,
-    pub used_io_uring: bool,
+    fn unused_handle(&self) -> Rc<GroupFile> {
+        let unused = self.handles.iter().find(|handle| Rc::strong_count(handle) == 1);
+        unused.expect("no more groups than `max_in_flight` are written at a time").clone()
+    }
 }
 
 /// The sequence of a group, and the result of its write.
 pub type Finished = (u64, io::Result<Written>);
 
+type PendingWrite = Pin<Box<dyn Future<Output = io::Result<Written>>>>;
+
 struct Write {
     sequence: u64,
     sent_at: Instant,
-    result: Pin<Box<dyn Future<Output = io::Result<Written>>>>,
+    result: PendingWrite,
 }
 
 pub struct GroupWriter {
@@ -81,34 +83,19 @@ impl GroupWriter {
 
     /// Begins to write a group, and returns its bytes. A blocking write waits for [`GroupWriter::poll_finished`].
     pub fn send(&mut self, group: Submission<AlignedBuf>, sent_at: Instant) -> Bytes {
-        let (file, blocking) = (self.file.for_group(&group), self.file.blocking.clone());
-        let Submission { sequence, file_offset, buf, .. } = group;
-        let (blocks, used_io_uring) =
-            (matches!(file, GroupFile::Blocking(_)), matches!(file, GroupFile::IoUring(_)));
-        let (flush, bytes) = (self.file.mode.flush, buf.into_bytes());
+        let Submission { sequence, file_offset, buf, has_lone_producer, .. } = group;
+        let (file, flush, bytes) = (self.file.unused_handle(), self.file.mode.flush, buf.into_bytes());
+        let blocks = matches!(*file, GroupFile::Blocking(_))
+            || self.file.blocks_for_lone_producer && has_lone_producer;
+        self.has_unsubmitted |= !blocks && matches!(*file, GroupFile::IoUring(_));
 
         let to_write = bytes.clone();
-        let result = Box::pin(async move {
-            let (result, bytes) = file.write(flush, to_write, file_offset).await;
-            match (result, blocking) {
-                // At the limit of threads, the kernel cancels an operation that needs a worker. The disk has not failed.
-                (Err(e), Some(blocking)) if used_io_uring && e.raw_os_error() == Some(libc::ECANCELED) => {
-                    let (result, bytes) = blocking.write(flush, bytes, file_offset).await;
-                    result.map(|()| Written { bytes, used_io_uring: false })
-                }
-                (result, _) => result.map(|()| Written { bytes, used_io_uring }),
-            }
-        });
-        let mut write = Write { sequence, sent_at, result };
-
-        // The first poll hands the group to the ring or to a thread. The next one registers the real waker.
-        if !blocks
-            && let Poll::Ready(result) = write.result.as_mut().poll(&mut Context::from_waker(Waker::noop()))
-        {
-            write.result = Box::pin(std::future::ready(result));
-        }
-        self.has_unsubmitted |= used_io_uring;
-        self.in_flight.push_back(write);
+        let result: PendingWrite = if blocks {
+            Box::pin(async move { file.write_blocking(flush, to_write, file_offset) })
+        } else {
+            begin(Box::pin(async move { file.write(flush, to_write, file_offset).await }))
+        };
+        self.in_flight.push_back(Write { sequence, sent_at, result });
         bytes
     }
 
@@ -128,5 +115,41 @@ impl GroupWriter {
             false
         });
         self.has_unsubmitted &= !finished.is_empty();
+    }
+}
+
+/// Hands a write to the ring or to a thread, by polling it once. The next poll registers the real waker.
+fn begin(mut write: PendingWrite) -> PendingWrite {
+    match write.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(result) => Box::pin(std::future::ready(result)),
+        Poll::Pending => write,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Seek, SeekFrom};
+
+    use super::*;
+    use crate::wal::FlushMode;
+
+    const MODE: WriteMode = WriteMode { flush: FlushMode::Fdatasync, in_flight: 4 };
+
+    /// Descriptors that share their errors also share their position.
+    #[test]
+    fn groups_in_flight_share_no_open_file() {
+        let (file, path) = tempfile::NamedTempFile::new().unwrap().into_parts();
+        let open = OpenFile::new(Engine::Pwrite, MODE, &path, file);
+        let in_flight = [(); 4].map(|()| open.unused_handle());
+        for handle in &in_flight {
+            let GroupFile::Pwrite(file) = &**handle else { panic!("another engine") };
+            assert_eq!(file.clone().seek(SeekFrom::Current(1)).unwrap(), 1);
+        }
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_opened_again_takes_one_group_at_a_time() {
+        let open = OpenFile::new(Engine::Pwrite, MODE, Path::new(""), tempfile::tempfile().unwrap());
+        assert_eq!(open.max_in_flight(), 1);
     }
 }
