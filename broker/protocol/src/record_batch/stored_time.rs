@@ -8,9 +8,12 @@ use super::outline::{Outlines, RecordStream};
 use crate::ids::Offset;
 
 impl BatchHeader {
-    /// Whether its records may have timestamps although the header has none.
+    /// Whether the records are compressed, and the header's latest timestamp is missing, or is earlier than its first one.
     pub fn may_hide_timestamps(&self) -> bool {
-        self.max_timestamp == NO_TIMESTAMP && self.attributes & COMPRESSION_MASK != 0
+        let contradicts_itself = self.max_timestamp < self.base_timestamp
+            && self.timestamp_type() == TimestampType::CreateTime
+            && self.delete_horizon_ms().is_none();
+        self.attributes & COMPRESSION_MASK != 0 && (self.max_timestamp == NO_TIMESTAMP || contradicts_itself)
     }
 
     /// No record of the batch is later than this. For callers that cannot wait for [`latest_timestamp`].

@@ -325,11 +325,14 @@ fn records_may_be_larger_than_the_buffer_of_their_stream_but_not_than_its_limits
 }
 
 #[test]
-fn the_time_of_a_stored_batch_comes_from_its_records_if_the_header_has_none() {
+fn the_time_of_a_stored_batch_comes_from_its_records_if_the_header_has_no_plausible_one() {
     for codec in CODECS {
-        let batch = golden_builder().build_without_max_timestamp(codec).unwrap();
-        let header = BatchHeader::parse(&batch).unwrap();
-        assert_eq!((header.timestamp_bound(), latest_timestamp(&header, &batch)), (i64::MAX, NOW + 5));
+        for claimed in [-1, 0, NOW / 1000] {
+            let mut batch = golden_builder().build_without_max_timestamp(codec).unwrap();
+            patch_max_timestamp(&mut batch, claimed).unwrap();
+            let header = BatchHeader::parse(&batch).unwrap();
+            assert_eq!((header.timestamp_bound(), latest_timestamp(&header, &batch)), (i64::MAX, NOW + 5));
+        }
     }
 }
 
