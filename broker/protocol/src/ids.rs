@@ -1,5 +1,6 @@
 //! Kafka's identifiers, one newtype each, so that a WAL position is never taken for an offset.
 
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -88,6 +89,11 @@ pub struct TopicIdPartition {
     pub topic_id: TopicId,
     pub partition: i32,
 }
+
+/// A fast hash for keys that clients do not choose, such as existing partitions. Its seed is fixed, so that simulations can be repeated.
+pub type IdHasher = foldhash::fast::FixedState;
+pub type ByPartition<T> = HashMap<TopicIdPartition, T, IdHasher>;
+pub type PartitionSet = HashSet<TopicIdPartition, IdHasher>;
 
 impl fmt::Display for TopicIdPartition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

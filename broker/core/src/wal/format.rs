@@ -12,7 +12,9 @@
 //! CRC32C. All numbers are little-endian. A block that has been submitted is never written again.
 
 use bytes::Bytes;
-use chronik_protocol::ids::{DiskUuid, LeaderEpoch, TopicId, TopicIdPartition, Uuid, WalPosition};
+use chronik_protocol::ids::{
+    ByPartition, DiskUuid, LeaderEpoch, TopicId, TopicIdPartition, Uuid, WalPosition,
+};
 use chronik_protocol::record_batch::patch_base;
 use thiserror::Error;
 
@@ -434,8 +436,7 @@ impl Layout {
         let mut items: Vec<Item> = Vec::with_capacity(entries.len().min(64));
         let mut ends: Vec<(usize, usize)> = Vec::with_capacity(entries.len().min(64));
         let mut next = vec![None; entries.len()];
-        let mut latest: std::collections::HashMap<TopicIdPartition, usize, RunHash> =
-            std::collections::HashMap::default();
+        let mut latest: ByPartition<usize> = ByPartition::default();
         for (n, e) in entries.iter().enumerate() {
             let joined = latest.get(&e.tp).copied().filter(|run| {
                 let run = &items[*run];
@@ -539,40 +540,5 @@ impl Layout {
             }
         }
         crc32c::crc32c_append(crc, &out.as_mut()[checked..])
-    }
-}
-
-/// Topic ids are random already, so folding them is a good enough hash.
-#[derive(Clone, Copy, Default)]
-struct RunHash;
-
-impl std::hash::BuildHasher for RunHash {
-    type Hasher = Fold;
-    fn build_hasher(&self) -> Fold {
-        Fold(0)
-    }
-}
-
-struct Fold(u64);
-
-impl std::hash::Hasher for Fold {
-    fn write(&mut self, bytes: &[u8]) {
-        for chunk in bytes.chunks(8) {
-            let mut word = [0; 8];
-            word[..chunk.len()].copy_from_slice(chunk);
-            self.write_u64(u64::from_le_bytes(word));
-        }
-    }
-    fn write_u64(&mut self, n: u64) {
-        self.0 = (self.0.rotate_left(23) ^ n).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    }
-    fn write_i32(&mut self, n: i32) {
-        self.write_u64(n as u64);
-    }
-    fn write_usize(&mut self, n: usize) {
-        self.write_u64(n as u64);
-    }
-    fn finish(&self) -> u64 {
-        self.0 ^ (self.0 >> 32)
     }
 }

@@ -4,14 +4,14 @@
 //! Mostly, two requests are under way. The leader answers one as soon as it has records, and the next one reports what was flushed
 //! of earlier ones. So records keep coming while others are being flushed.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chronik_core::feature_level::FETCHERS_LEVEL;
 use chronik_core::replication::Window;
-use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset, TopicIdPartition, Uuid};
+use chronik_protocol::ids::{BrokerId, ByPartition, LeaderEpoch, Offset, TopicIdPartition, Uuid};
 use chronik_storage::BoxFuture;
 use chronik_storage::partition::changed::ChangedPartitions;
 use chronik_storage::partition::replica::Appended;
@@ -41,7 +41,7 @@ struct Session {
     fetcher: Fetcher,
     /// The number of the next request.
     next: u64,
-    streams: HashMap<TopicIdPartition, Stream>,
+    streams: ByPartition<Stream>,
     answers: FuturesOrdered<BoxFuture<'static, Result<TimedResponse, ReplicationError>>>,
     window: Window,
     /// The records that are being flushed: size, partition, end.

@@ -1,11 +1,12 @@
 //! What a leader remembers of one of a follower's fetchers.
 
-use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use chronik_core::replication::Fetch;
-use chronik_protocol::ids::{BrokerEpoch, BrokerId, Offset, TopicIdPartition, Uuid};
+use chronik_protocol::ids::{
+    BrokerEpoch, BrokerId, ByPartition, Offset, PartitionSet, TopicIdPartition, Uuid,
+};
 use chronik_storage::lock;
 use chronik_storage::partition::changed::ChangedPartitions;
 use chronik_storage::partition::replica::fetchers::Fetcher;
@@ -47,9 +48,9 @@ impl Session {
 /// The partitions that the follower wants, and what it has been sent of them.
 #[derive(Default)]
 pub struct Subscription {
-    pub streams: HashMap<TopicIdPartition, Stream>,
+    pub streams: ByPartition<Stream>,
     /// The partitions of which it may not know the high watermark or the start of the log.
-    pub moved: HashSet<TopicIdPartition>,
+    pub moved: PartitionSet,
     /// When the follower's last request arrived.
     pub last_ms: i64,
     /// The most bytes of records in one answer, according to the last request. A larger batch comes alone.

@@ -2,7 +2,7 @@
 
 mod recovery;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,7 +16,9 @@ use chronik_core::log::{Closed, PartitionLog, ProducerBudget, ProducerStateMap};
 use chronik_core::metadata::{Changes, MetadataImage, TopicImage};
 use chronik_core::store::replay::Replayed;
 use chronik_core::wal::format::EntryKind;
-use chronik_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition};
+use chronik_protocol::ids::{
+    BrokerEpoch, BrokerId, ByPartition, LeaderEpoch, Offset, TopicId, TopicIdPartition,
+};
 
 pub use self::recovery::{OpenError, Opened, RecoveredPartitions, inspect, open};
 use crate::clock::{SystemClock, now_ms};
@@ -96,7 +98,7 @@ impl LogManager {
             upkeep: Mutex::default(),
         };
         manager.update_settings(image);
-        let mut partitions = HashMap::new();
+        let mut partitions = ByPartition::default();
         for topic in image.topics() {
             for id in partition_ids(topic) {
                 let found = replayed.remove(&id);
@@ -249,7 +251,7 @@ impl LogManager {
     pub fn apply(&self, image: &MetadataImage, changes: &Changes) {
         let epoch = image.broker(self.broker_id).map(|broker| broker.broker_epoch);
         let has_registered = epoch != self.last_epoch;
-        let mut map: Option<HashMap<TopicIdPartition, Arc<Partition>>> = None;
+        let mut map: Option<ByPartition<Arc<Partition>>> = None;
         let current = self.partitions.load_full();
         let mut created = Vec::new();
         let of_new_topics = changes.topics_created.iter().flat_map(|topic| partition_ids(topic));

@@ -1,10 +1,11 @@
 //! The partitions that have changed since a task last took them.
 
-use std::collections::HashSet;
+use std::hash::BuildHasher;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use chronik_protocol::ids::TopicIdPartition;
+use chronik_protocol::ids::{IdHasher, PartitionSet, TopicIdPartition};
 use tokio::sync::Notify;
 
 /// The pause after a partition has failed.
@@ -14,12 +15,13 @@ const RETRY: Duration = Duration::from_secs(1);
 /// nothing happens in it.
 #[derive(Debug, Default)]
 pub struct ChangedPartitions {
-    partitions: Mutex<HashSet<TopicIdPartition>>,
+    partitions: Mutex<PartitionSet>,
+    takes: AtomicU64,
     added: Notify,
 }
 
 impl ChangedPartitions {
-    fn partitions(&self) -> MutexGuard<'_, HashSet<TopicIdPartition>> {
+    fn partitions(&self) -> MutexGuard<'_, PartitionSet> {
         self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -42,8 +44,10 @@ impl ChangedPartitions {
         });
     }
 
-    pub fn take(&self) -> HashSet<TopicIdPartition> {
-        std::mem::take(&mut *self.partitions())
+    /// Their order differs each time, so a task that can serve only some of them starves none.
+    pub fn take(&self) -> PartitionSet {
+        let seed = IdHasher::default().hash_one(self.takes.fetch_add(1, Ordering::Relaxed));
+        std::mem::replace(&mut *self.partitions(), PartitionSet::with_hasher(IdHasher::with_seed(seed)))
     }
 
     pub fn is_empty(&self) -> bool {
@@ -56,7 +60,7 @@ impl ChangedPartitions {
     }
 
     /// Waits until `wanted` is true for the set of changed partitions.
-    pub async fn until(&self, wanted: impl Fn(&HashSet<TopicIdPartition>) -> bool) {
+    pub async fn until(&self, wanted: impl Fn(&PartitionSet) -> bool) {
         loop {
             // Created before the check, so that nothing is missed.
             let added = self.added.notified();
@@ -69,5 +73,22 @@ impl ChangedPartitions {
 
     pub async fn any(&self) {
         self.until(|partitions| !partitions.is_empty()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_partition_is_sometimes_the_first() {
+        let (changed, mut firsts) = (ChangedPartitions::default(), PartitionSet::default());
+        for _ in 0..500 {
+            for partition in 0..20 {
+                changed.add(TopicIdPartition { topic_id: Default::default(), partition });
+            }
+            firsts.extend(changed.take().into_iter().next());
+        }
+        assert_eq!(firsts.len(), 20);
     }
 }

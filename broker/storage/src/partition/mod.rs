@@ -19,7 +19,6 @@ mod shared_ids;
 pub mod tier;
 pub mod waiting;
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
@@ -27,7 +26,7 @@ use arc_swap::ArcSwap;
 use chronik_core::log::retention::{Stretch, stretches};
 use chronik_core::log::{Closed, LogError, PartitionLog, ProducerStateMap, Replica, Run};
 use chronik_core::metadata::TopicConfig;
-use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition, WalPosition};
+use chronik_protocol::ids::{ByPartition, LeaderEpoch, Offset, TopicIdPartition, WalPosition};
 
 pub(crate) use self::append::check_own;
 use self::disk::Disk;
@@ -286,4 +285,4 @@ fn check_open<E>(state: &State, deleted: E, storage: fn(String) -> E) -> Result<
     }
 }
 
-pub type PartitionMap = ArcSwap<HashMap<TopicIdPartition, Arc<Partition>>>;
+pub type PartitionMap = ArcSwap<ByPartition<Arc<Partition>>>;

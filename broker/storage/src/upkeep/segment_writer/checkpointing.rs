@@ -1,7 +1,6 @@
 //! Takes a checkpoint: applies truncations, collects the state of all partitions, and releases WAL files once it is durable.
 //! `upkeep/checkpoints` writes its files.
 
-use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,7 +8,7 @@ use std::time::{Duration, Instant};
 use chronik_core::log::Closed;
 use chronik_core::plant;
 use chronik_core::store::checkpoint::{Checkpoint, PartitionState};
-use chronik_protocol::ids::{TopicIdPartition, WalPosition};
+use chronik_protocol::ids::{ByPartition, TopicIdPartition, WalPosition};
 
 use super::{SegmentWriter, is_full};
 use crate::partition::Partition;
@@ -59,7 +58,7 @@ impl SegmentWriter {
 
     fn write_checkpoint(&mut self) -> io::Result<()> {
         let delivered = self.disk.wal.delivered();
-        let all: HashMap<TopicIdPartition, Arc<Partition>> = self.partitions.load().as_ref().clone();
+        let all: ByPartition<Arc<Partition>> = self.partitions.load().as_ref().clone();
         for partition in all.values() {
             let log_start = partition.state().log.log_start();
             partition.on_disk().segments.trim(log_start);
