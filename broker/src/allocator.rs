@@ -20,6 +20,8 @@ static ALLOCATOR: Allocator = Allocator;
 /// Whether the process uses much of its memory limit.
 static IS_SHORT: AtomicBool = AtomicBool::new(false);
 
+/// Every block has this alignment. Asking for it would take twice as long.
+const BLOCK_ALIGNMENT: usize = size_of::<usize>();
 /// mimalloc puts blocks up to this size into pages of 64 KiB, and larger ones into pages of 512 KiB or 4 MiB.
 const SMALL_BLOCK_BYTES: usize = 10 << 10;
 /// A block of this size has a page of its own, which is released with it.
@@ -43,6 +45,7 @@ unsafe extern "C" {
     safe fn mi_option_set(option: c_int, value: c_long);
     safe fn mi_option_set_default(option: c_int, value: c_long);
     safe fn mi_collect(force: bool);
+    safe fn mi_malloc(size: usize) -> *mut u8;
     safe fn mi_malloc_aligned(size: usize, alignment: usize) -> *mut u8;
 }
 
@@ -61,7 +64,12 @@ unsafe impl GlobalAlloc for Allocator {
     #[inline(always)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let size = layout.size();
-        mi_malloc_aligned(if needs_own_page(size) { OWN_PAGE_BYTES } else { size }, layout.align())
+        let size = if needs_own_page(size) { OWN_PAGE_BYTES } else { size };
+        if layout.align() <= BLOCK_ALIGNMENT {
+            mi_malloc(size)
+        } else {
+            mi_malloc_aligned(size, layout.align())
+        }
     }
 
     #[inline(always)]

@@ -35,7 +35,8 @@ fn seeds() -> Vec<Vec<u8>> {
     };
     let mut file = Vec::new();
     for entries in [vec![entry(0), entry(1)], vec![], vec![entry(2)]] {
-        let layout = Layout::plan(&entries);
+        let mut layout = Layout::default();
+        layout.plan(&entries);
         let mut out = Vec::new();
         let position = WalPosition(file.len() as u64);
         layout.encode(&entries, GENERATION, position, position, &mut out);

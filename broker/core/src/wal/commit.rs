@@ -139,6 +139,9 @@ struct Lane {
 pub struct GroupCommit<C, B> {
     queue: VecDeque<Waiting<C>>,
     lanes: Vec<Lane>,
+    /// The entries of the group that is being formed, and their layout. Both are kept for their memory.
+    forming: Vec<Entry<C>>,
+    layout: Layout,
     in_flight: VecDeque<InFlight<C, B>>,
     max_in_flight: usize,
     file: ActiveFile,
@@ -173,6 +176,8 @@ impl<C: Clone, B> GroupCommit<C, B> {
         let mut this = GroupCommit {
             queue: VecDeque::new(),
             lanes: Vec::new(),
+            forming: Vec::new(),
+            layout: Layout::default(),
             in_flight: VecDeque::new(),
             max_in_flight: max_in_flight.max(1),
             file,
@@ -348,8 +353,8 @@ impl<C: Clone, B> GroupCommit<C, B> {
     /// [`Step::Write`]. `alloc` returns an empty buffer of a capacity.
     pub fn take<A: GroupBuffer>(&mut self, now_us: u64, alloc: impl FnOnce(usize) -> A) -> Submission<A> {
         let space_left = self.file.end() - self.next.0;
-        let mut tallies: Vec<Tally> = Vec::new();
-        let mut entries: Vec<Entry<C>> = Vec::with_capacity(self.queue.len().min(4096));
+        let mut tallies: Vec<Tally> = Vec::with_capacity(1);
+        let mut entries = std::mem::take(&mut self.forming);
         let mut bytes = 0;
         let mut oldest_us = now_us;
         while let Some(waiting) = self.queue.front() {
@@ -382,7 +387,8 @@ impl<C: Clone, B> GroupCommit<C, B> {
         let is_lone = entries.len() <= 1 && bytes <= LONE_BYTES_MAX && !self.is_contended();
         self.lone_groups = if is_lone { self.lone_groups.saturating_add(1) } else { 0 };
 
-        let layout = Layout::plan(&entries);
+        let layout = &mut self.layout;
+        layout.plan(&entries);
         let mut buf = alloc(layout.group_len);
         layout.encode(&entries, self.file.generation, self.next, self.durable, &mut buf);
         let (position, len) = (self.next, layout.group_len);
@@ -400,6 +406,9 @@ impl<C: Clone, B> GroupCommit<C, B> {
                 client: entries[*first].client.clone(),
             })
             .collect();
+        entries.clear();
+        self.forming = entries;
+
         self.sequence += 1;
         self.in_flight.push_back(InFlight {
             sequence: self.sequence,

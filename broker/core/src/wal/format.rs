@@ -417,13 +417,16 @@ impl GroupBuffer for Vec<u8> {
 /// The payload's checksum is computed in steps of about this size, while the bytes are in the processor's cache.
 const CHECKSUM_STEP_BYTES: usize = 128 << 10;
 
-/// The layout of a group: its runs, and the entries of each.
+/// The layout of a group: its runs, and the entries of each. Its memory is reused for the next group.
+#[derive(Default)]
 pub struct Layout {
     pub items: Vec<Item>,
     /// For each run, the indexes of its first and its last entry.
     pub ends: Vec<(usize, usize)>,
     /// For each entry, the index of the next one of its run.
     next: Vec<Option<usize>>,
+    /// For each partition, the index of its latest run.
+    latest: ByPartition<usize>,
     payload_len: u32,
     /// The length of the group including padding.
     pub group_len: usize,
@@ -432,11 +435,14 @@ pub struct Layout {
 impl Layout {
     /// Combines the appends of each partition into one run, so that a reader gets them as one slice. The order of a
     /// partition's entries is preserved, the order between partitions is not.
-    pub fn plan<C>(entries: &[Entry<C>]) -> Layout {
-        let mut items: Vec<Item> = Vec::with_capacity(entries.len().min(64));
-        let mut ends: Vec<(usize, usize)> = Vec::with_capacity(entries.len().min(64));
-        let mut next = vec![None; entries.len()];
-        let mut latest: ByPartition<usize> = ByPartition::default();
+    pub fn plan<C>(&mut self, entries: &[Entry<C>]) {
+        let Layout { items, ends, next, latest, payload_len, group_len } = self;
+        items.clear();
+        ends.clear();
+        latest.clear();
+        next.clear();
+        next.resize(entries.len(), None);
+
         for (n, e) in entries.iter().enumerate() {
             let joined = latest.get(&e.tp).copied().filter(|run| {
                 let run = &items[*run];
@@ -451,7 +457,7 @@ impl Layout {
                 item.records += e.records;
                 continue;
             }
-            // So a group of one entry allocates no map.
+            // So a group of one entry does not use the map.
             if n + 1 < entries.len() {
                 latest.insert(e.tp, items.len());
             }
@@ -467,15 +473,15 @@ impl Layout {
                 records: e.records,
             });
         }
+
         let mut at = (GROUP_HEADER_LEN + items.len() * ITEM_LEN) as u32;
         let payload_at = at;
-        for item in &mut items {
+        for item in items.iter_mut() {
             item.body_at = at;
             at += item.body_len;
         }
-        let payload_len = at - payload_at;
-        let group_len = round_up(at as usize + items.len() * ITEM_LEN + GROUP_HEADER_LEN);
-        Layout { items, ends, next, payload_len, group_len }
+        *payload_len = at - payload_at;
+        *group_len = round_up(at as usize + items.len() * ITEM_LEN + GROUP_HEADER_LEN);
     }
 
     /// Bytes of padding in the group.

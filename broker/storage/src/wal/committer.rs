@@ -195,7 +195,6 @@ impl Committer {
             if !durable.is_empty() {
                 self.writer.submit().await;
                 self.deliver(durable.drain(..));
-                continue; // New entries may have arrived meanwhile.
             }
 
             self.shared.progress.busy_since(self.writer.busy_since());

@@ -81,7 +81,7 @@ impl Counts {
 fn is_allocator(name: &str) -> bool {
     ["__rustc::__rust_alloc", "__rustc::__rust_alloc_zeroed", "__rustc::__rust_realloc"].contains(&name)
         || name.starts_with("<mimalloc::MiMalloc") && !name.ends_with("dealloc")
-        || ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"].contains(&name)
+        || ["mi_malloc", "mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"].contains(&name)
 }
 
 /// Prints the counts of whole brokers: of one alone, and of each role among three.
