@@ -1,5 +1,5 @@
 //! An API key, a version and a body, for every request: what the guard accepts must decode and use the same number of
-//! bytes. libFuzzer's memory limit detects requests that take too much memory.
+//! bytes. libFuzzer's memory limit detects requests that take too much memory. The parser of Produce must agree with both.
 
 #![no_main]
 
@@ -30,6 +30,8 @@ fn run(data: &[u8]) {
     let &[key, version, ref body @ ..] = data else { return };
     let limits = Limits { decoded_bytes_max: 16 << 20 };
     let (api_key, version) = (i16::from(key), i16::from(version.cast_signed()));
+    // With any key, so that this parser gets every input.
+    every_request::produce::compare(version, body, &limits);
     let Ok(cost) = guard::check_body(api_key, version, body, &limits) else { return };
     let Some(row) = &ROWS[usize::from(key)] else { return };
     if version > row.versions.max {

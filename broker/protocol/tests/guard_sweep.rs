@@ -14,7 +14,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::{Bytes, BytesMut};
 use chronik_protocol::wire::guard::{self, Cost, Limits, REQUESTS};
 use every_request::wire::{self, Random};
-use every_request::{Row, rows};
+use every_request::{Row, produce, rows};
 use kafka_protocol::messages::RequestHeader;
 use kafka_protocol::protocol::{Encodable, StrBytes};
 
@@ -203,6 +203,23 @@ fn no_mutated_request_harms_the_decoder() {
     });
     // Both outcomes must be frequent, or the test has shown nothing.
     assert!(accepted > 5000 && refused > 5000, "{accepted} accepted, {refused} refused");
+}
+
+#[test]
+fn the_parser_of_produce_agrees_with_guard_and_decoder() {
+    let (mut random, request) = (Random(6), guard::request(0).unwrap());
+    for version in request.versions.0..=request.versions.1 {
+        let mut accepted = 0;
+        for _ in 0..1000 {
+            let mut body = wire::body(request, version, &mut random);
+            assert!(produce::compare(version, &body, &Limits::default()));
+            produce::compare(version, &body, &Limits { decoded_bytes_max: random.below(2000) });
+            mutate(&mut body, &mut random);
+            accepted += usize::from(produce::compare(version, &body, &Limits::default()));
+        }
+        assert!((100..900).contains(&accepted), "v{version}: {accepted} mutated requests were accepted");
+    }
+    assert!([2, 14].iter().all(|version| !produce::compare(*version, &[], &Limits::default())));
 }
 
 fn mutate(body: &mut Vec<u8>, random: &mut Random) {

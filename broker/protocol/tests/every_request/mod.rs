@@ -1,6 +1,7 @@
 //! Every request that brokers receive and the decoder supports, as a table: for tests and fuzz targets that cover all
 //! of them.
 
+pub mod produce;
 pub mod wire;
 
 use anyhow::Result;

@@ -14,6 +14,7 @@
 //! Clients check responses in the same way, with [`check_response`].
 
 mod header;
+mod produce;
 #[rustfmt::skip]
 mod response_shapes;
 mod shape;
@@ -23,6 +24,7 @@ mod shapes;
 mod walk;
 
 pub use header::{HeaderFacts, check_header};
+pub use produce::{Produce, ProducedBatch, TopicRef, parse_produce};
 pub use shape::{Field, Kind, Message, Struct, Tagged, Versions};
 pub use shapes::REQUESTS;
 

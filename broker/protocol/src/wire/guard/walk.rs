@@ -14,7 +14,7 @@ const VEC_MEMORY: usize = 24;
 const TAG_MAP_FIRST: usize = 416;
 const TAG_MAP_ENTRY: usize = 104;
 
-type Checked<T = ()> = Result<T, GuardError>;
+pub(super) type Checked<T = ()> = Result<T, GuardError>;
 
 /// Checks a body.
 pub(super) fn check(
@@ -24,21 +24,9 @@ pub(super) fn check(
     limits: &Limits,
     elements_max: usize,
 ) -> Checked<Cost> {
-    if !message.versions.contain(version) {
-        let Versions(first, last) = message.versions;
-        return Err(GuardError::UnsupportedVersion { name: message.name, version, first, last });
-    }
-    let mut walk = Walk {
-        input: Input::new(body),
-        version,
-        flexible: version >= message.flexible_from,
-        elements: 0,
-        elements_max,
-        decoded_bytes: DECODE_BASE,
-        decoded_bytes_max: limits.decoded_bytes_max,
-    };
+    let mut walk = Walk::new(message, version, body, limits, elements_max)?;
     walk.structure(message.body, message.name)?;
-    Ok(Cost { decoded_bytes: walk.decoded_bytes, body_bytes: walk.input.at })
+    Ok(walk.cost())
 }
 
 /// The bytes of a header or body, and the current position. `path` is the field that is being read, for error
@@ -67,7 +55,7 @@ impl<'a> Input<'a> {
         Ok(taken)
     }
 
-    fn array<const N: usize>(&mut self, path: &'static str) -> Checked<[u8; N]> {
+    pub(super) fn array<const N: usize>(&mut self, path: &'static str) -> Checked<[u8; N]> {
         let mut array = [0; N];
         array.copy_from_slice(self.take(N, path)?);
         Ok(array)
@@ -82,7 +70,18 @@ impl<'a> Input<'a> {
     }
 
     /// An unsigned varint of at most 5 bytes and 32 bits. As in Kafka, trailing zero groups are allowed.
+    #[inline(always)]
     pub(super) fn varint(&mut self, path: &'static str) -> Checked<u32> {
+        match self.bytes.get(self.at) {
+            Some(&byte @ ..0x80) => {
+                self.at += 1;
+                Ok(byte.into())
+            }
+            _ => self.long_varint(path),
+        }
+    }
+
+    fn long_varint(&mut self, path: &'static str) -> Checked<u32> {
         let start = self.at;
         let mut value = 0_u32;
         for shift in [0, 7, 14, 21, 28] {
@@ -134,6 +133,7 @@ impl<'a> Input<'a> {
     }
 
     /// The number of tagged fields that follow.
+    #[inline]
     pub(super) fn tagged_count(&mut self, path: &'static str) -> Checked<usize> {
         let at = self.at;
         let count = self.varint(path)? as usize;
@@ -143,8 +143,9 @@ impl<'a> Input<'a> {
     }
 }
 
-struct Walk<'a> {
-    input: Input<'a>,
+/// Reads the fields of a body, and counts the memory that they take when they are decoded.
+pub(super) struct Walk<'a> {
+    pub input: Input<'a>,
     version: i16,
     flexible: bool,
     elements: usize,
@@ -153,7 +154,34 @@ struct Walk<'a> {
     decoded_bytes_max: usize,
 }
 
-impl Walk<'_> {
+impl<'a> Walk<'a> {
+    #[inline]
+    pub(super) fn new(
+        message: &Message,
+        version: i16,
+        body: &'a [u8],
+        limits: &Limits,
+        elements_max: usize,
+    ) -> Checked<Walk<'a>> {
+        if !message.versions.contain(version) {
+            let Versions(first, last) = message.versions;
+            return Err(GuardError::UnsupportedVersion { name: message.name, version, first, last });
+        }
+        Ok(Walk {
+            input: Input::new(body),
+            version,
+            flexible: version >= message.flexible_from,
+            elements: 0,
+            elements_max,
+            decoded_bytes: DECODE_BASE,
+            decoded_bytes_max: limits.decoded_bytes_max,
+        })
+    }
+
+    pub(super) fn cost(&self) -> Cost {
+        Cost { decoded_bytes: self.decoded_bytes, body_bytes: self.input.at }
+    }
+
     /// The recursion is limited by the nesting of the schema, because no shape contains itself.
     fn structure(&mut self, of: &Struct, path: &'static str) -> Checked {
         for field in of.fields {
@@ -161,7 +189,14 @@ impl Walk<'_> {
                 self.field(field)?;
             }
         }
-        if self.flexible { self.tagged_fields(of.tagged, path) } else { Ok(()) }
+        self.end_of_structure(of.tagged, path)
+    }
+
+    /// Reads the tagged fields, in versions that have them.
+    #[inline(always)]
+    pub(super) fn end_of_structure(&mut self, known: &[Tagged], path: &'static str) -> Checked {
+        let count = if self.flexible { self.input.tagged_count(path)? } else { 0 };
+        if count > 0 { self.tagged_fields(count, known, path) } else { Ok(()) }
     }
 
     fn field(&mut self, field: &Field) -> Checked {
@@ -196,38 +231,56 @@ impl Walk<'_> {
                 self.input.take(*size, path)?;
             }
             Kind::Struct(of) => self.structure(of, path)?,
-            Kind::String => {
-                let at = self.input.at;
-                let Some(length) = self.string_length(path)? else { return Ok(false) };
-                let text = self.input.take(length, path)?;
-                if str::from_utf8(text).is_err() {
-                    return self.malformed(path, at, Flaw::NotUtf8);
-                }
-            }
-            Kind::Bytes => {
-                let Some(length) = self.long_length(path)? else { return Ok(false) };
-                self.input.take(length, path)?;
-            }
+            Kind::String => return Ok(self.string(path)?.is_some()),
+            Kind::Bytes => return Ok(self.bytes(path)?.is_some()),
             Kind::Array(element) => return self.array(element, path),
         }
         Ok(true)
     }
 
-    fn array(&mut self, element: &Kind, path: &'static str) -> Checked<bool> {
+    #[inline(always)]
+    pub(super) fn string(&mut self, path: &'static str) -> Checked<Option<&'a str>> {
         let at = self.input.at;
-        let Some(count) = self.long_length(path)? else { return Ok(false) };
-        let (wire_min, memory) = match element {
-            Kind::Fixed(size) => (*size, *size),
-            Kind::String | Kind::Bytes => (1, STRING_MEMORY),
-            Kind::Array(_) => (1, VEC_MEMORY),
-            Kind::Struct(of) => (1, of.memory),
-        };
+        let Some(length) = self.string_length(path)? else { return Ok(None) };
+        match str::from_utf8(self.input.take(length, path)?) {
+            Ok(text) => Ok(Some(text)),
+            Err(_) => self.malformed(path, at, Flaw::NotUtf8),
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn bytes(&mut self, path: &'static str) -> Checked<Option<&'a [u8]>> {
+        let Some(length) = self.long_length(path)? else { return Ok(None) };
+        self.input.take(length, path).map(Some)
+    }
+
+    /// The length of an array. Each element takes at least `wire_min` bytes of the body, and `memory` when it is decoded.
+    #[inline(always)]
+    pub(super) fn array_length(
+        &mut self,
+        wire_min: usize,
+        memory: usize,
+        path: &'static str,
+    ) -> Checked<Option<usize>> {
+        let at = self.input.at;
+        let Some(count) = self.long_length(path)? else { return Ok(None) };
         self.input.check_remaining(count, wire_min, at, path)?;
         self.charge(count.saturating_mul(memory), at, path)?;
         self.elements += count;
         if self.elements > self.elements_max {
             return Err(GuardError::TooManyElements { field: path, at });
         }
+        Ok(Some(count))
+    }
+
+    fn array(&mut self, element: &Kind, path: &'static str) -> Checked<bool> {
+        let (wire_min, memory) = match element {
+            Kind::Fixed(size) => (*size, *size),
+            Kind::String | Kind::Bytes => (1, STRING_MEMORY),
+            Kind::Array(_) => (1, VEC_MEMORY),
+            Kind::Struct(of) => (1, of.memory),
+        };
+        let Some(count) = self.array_length(wire_min, memory, path)? else { return Ok(false) };
         if let Kind::Fixed(size) = element {
             self.input.take(count * size, path)?;
             return Ok(true);
@@ -241,9 +294,9 @@ impl Walk<'_> {
         Ok(true)
     }
 
-    fn tagged_fields(&mut self, known: &[Tagged], path: &'static str) -> Checked {
+    fn tagged_fields(&mut self, count: usize, known: &[Tagged], path: &'static str) -> Checked {
         let mut entry_memory = TAG_MAP_FIRST;
-        for _ in 0..self.input.tagged_count(path)? {
+        for _ in 0..count {
             let at = self.input.at;
             let tag = self.input.varint(path)?;
             let claimed = self.input.varint(path)? as usize;
@@ -267,10 +320,12 @@ impl Walk<'_> {
         Ok(())
     }
 
+    #[inline]
     fn string_length(&mut self, path: &'static str) -> Checked<Option<usize>> {
         if self.flexible { self.input.compact_length(path) } else { self.input.length16(path) }
     }
 
+    #[inline]
     fn long_length(&mut self, path: &'static str) -> Checked<Option<usize>> {
         if self.flexible { self.input.compact_length(path) } else { self.input.length32(path) }
     }
