@@ -18,7 +18,13 @@ pub async fn write_all(write: &mut (dyn AsyncWrite + Send + Unpin), out: &mut Ve
     if let [one] = &mut out[..]
         && one.len() <= WRITE_BYTES
     {
-        (&mut &mut *write).write_all_buf(one).await?;
+        // Not `write_all_buf`, whose vectored write takes a longer way through the kernel.
+        while !one.is_empty() {
+            match write.write(one).await? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                written => one.advance(written),
+            }
+        }
         out.clear();
         return write.flush().await;
     }

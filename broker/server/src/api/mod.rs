@@ -27,7 +27,7 @@ mod transactions;
 pub use access::Access;
 use chronik_core::metadata::MetadataImage;
 use chronik_protocol::ids::{TopicId, Uuid};
-use chronik_storage::BoxFuture;
+use chronik_protocol::wire::guard::{self, GuardError};
 pub use data::fetch;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, TopicName};
@@ -47,8 +47,8 @@ pub struct Api {
 pub enum Serve {
     Call(fn(Request) -> Result<Reply, Close>),
     /// Awaited before the connection's next request is read. Requests are therefore processed in the order of their
-    /// arrival, and while a handler waits for space in a queue, so does the client.
-    InOrder(fn(Request) -> BoxFuture<'static, Result<Reply, Close>>),
+    /// arrival, and while the handler waits for space in a queue, so does the client.
+    Produce,
     /// Handled by the active controller, because it changes the metadata. Other brokers relay the request ([`relay`]).
     Controller(fn(Request) -> Result<Reply, Close>),
 }
@@ -212,19 +212,27 @@ pub fn is_served(api_key: i16, version: i16) -> bool {
     find(api_key).is_some_and(|api| (api.min..=api.max).contains(&version))
 }
 
+/// Checks a body with the guard, and returns the memory that its handler needs to decode it. Allocates nothing.
+pub fn check_body(head: &RequestHead, body: &[u8]) -> Result<usize, GuardError> {
+    let limits = guard::Limits::default();
+    let cost = if head.api_key == ApiKey::Produce as i16 {
+        guard::parse_produce(head.version, body, &limits, &mut |_| {})?.cost
+    } else {
+        guard::check_body(head.api_key, head.version, body, &limits)?
+    };
+    Ok(cost.decoded_bytes)
+}
+
 /// Passes a request to its handler.
 pub async fn dispatch(request: Request) -> Result<Reply, Close> {
     let RequestHead { api_key, version, .. } = request.head;
-    let broker = request.broker.clone();
-    if !is_served(api_key, version) {
+    let broker = &request.broker;
+    let Some(api) = find(api_key).filter(|api| (api.min..=api.max).contains(&version)) else {
         broker.metrics.unserved_requests.inc();
         if api_key == ApiKey::ApiVersions as i16 {
             return api_versions::unsupported(&request);
         }
         return Err(Close(format!("API key {api_key} is not served in version {version}")));
-    }
-    let Some(api) = find(api_key) else {
-        return Err(Close(format!("API key {api_key} is not served")));
     };
     if let Some(metrics) = broker.metrics.api(api_key) {
         metrics.requests.inc();
@@ -234,7 +242,7 @@ pub async fn dispatch(request: Request) -> Result<Reply, Close> {
         Serve::Controller(serve) if broker.metadata.leads() || relay::is_local(&request) => serve(request),
         Serve::Controller(serve) => relay::send(request, serve),
         Serve::Call(serve) => serve(request),
-        Serve::InOrder(serve) => serve(request).await,
+        Serve::Produce => data::produce::serve(request).await,
     };
     match audited {
         Some(pending) => reply.map(|reply| pending.watch(reply)),

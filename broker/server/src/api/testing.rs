@@ -19,8 +19,9 @@ use chronik_protocol::ids::{
     TopicIdPartition, Uuid,
 };
 use chronik_protocol::record_batch::{BatchHeader, BatchSummary, EndMarker, Verified, patch_base};
+use chronik_storage::BoxFuture;
 use chronik_storage::clock::SystemClock;
-use chronik_storage::handle::{Acks, Logs, Offsets, PartitionHandle, Produced};
+use chronik_storage::handle::{Acks, Logs, Offsets, PartitionHandle, Produced, Producing};
 use chronik_storage::metrics::StorageMetrics;
 use chronik_storage::partition::replica::ResyncRefused;
 use chronik_storage::partition::waiting::{Confirmation, Unconfirmed, Waiter};
@@ -34,7 +35,7 @@ use kafka_protocol::protocol::{Decodable, HeaderVersion, Message};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{BoxFuture, Close, Frame, Reply, Request, RequestHead, RequestPermit, dispatch, text};
+use super::{Close, Frame, Reply, Request, RequestHead, RequestPermit, dispatch, text};
 use crate::broker::{Broker, ConnectionInfo, Identity};
 use crate::config::Config;
 use crate::metrics::Metrics;
@@ -630,9 +631,9 @@ impl PartitionHandle for FakePartition {
         1 << 20
     }
 
-    fn produce<'a>(&'a self, _: &'a BatchSummary, _: Bytes, _: Acks, _: i64) -> BoxFuture<'a, Produced> {
+    fn produce<'a>(&'a self, _: &'a BatchSummary, _: Bytes, _: Acks, _: i64) -> Producing<'a> {
         let (result, metrics) = (Err(Refused::Deleted), StorageMetrics::default().profile("fake"));
-        Box::pin(async { Produced { result, waited: None, metrics } })
+        Producing::Done(Produced { result, waited: None, metrics })
     }
 
     fn delete_before(&self, _: Offset) -> Result<Option<Confirmation>, DeleteRefused> {

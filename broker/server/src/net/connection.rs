@@ -319,9 +319,8 @@ impl Reader<'_> {
         // A body must pass the guard before it is decoded. Requests that are not served are not decoded.
         let mut cost = REQUEST_OVERHEAD_BYTES;
         if api::is_served(head.api_key, head.version) {
-            let limits = guard::Limits::default();
-            let body = guard::check_body(head.api_key, head.version, &frame[header_bytes..], &limits);
-            cost += body.map_err(|e| self.protocol_error(&format!("{}: {e}", name_of(&head))))?.decoded_bytes;
+            let decoded_bytes = api::check_body(&head, &frame[header_bytes..]);
+            cost += decoded_bytes.map_err(|e| self.protocol_error(&format!("{}: {e}", name_of(&head))))?;
         }
 
         let bytes = frame.len();

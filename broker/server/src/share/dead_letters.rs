@@ -247,7 +247,7 @@ pub(super) async fn append(
     };
     let summary = check_produced(&batch, &limits)
         .map_err(|e| ControllerError::new(e.response_error(), e.to_string()))?;
-    let accepted = log.produce(&summary, batch, Acks::All, limits.now_ms).await.result;
+    let accepted = log.produce(&summary, batch, Acks::All, limits.now_ms).finish().await.result;
     let accepted = accepted.map_err(|e| ControllerError::new(e.response_error(), e.to_string()))?;
     let until = Instant::now() + WRITE_LIMIT;
     if let Acknowledge::When(mut stored) = accepted.acknowledge {

@@ -2,17 +2,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 use bytes::Bytes;
-use chronik_core::log::{ActiveProducer, Until};
+use chronik_core::log::ActiveProducer;
 use chronik_core::metadata::TopicConfig;
-use chronik_core::plant;
-use chronik_core::wal::profile::AckMode;
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use chronik_protocol::record_batch::{BatchSummary, Verified};
 
-use super::{Acks, Footprint, Offsets, PartitionHandle, Produced};
+use super::produce::produce;
+use super::{Acks, Footprint, Offsets, PartitionHandle, Producing};
 use crate::BoxFuture;
 use crate::metrics::ReplicaTraffic;
 use crate::partition::replica::{DivergentRecords, ResyncRefused};
@@ -21,68 +19,9 @@ use crate::partition::{
     DeleteRefused, FoundOffset, Listeners, Partition, ReadBytes, ReadError, Refused, check_own,
 };
 
-async fn produce(
-    partition: Arc<Partition>,
-    batch: &BatchSummary,
-    body: Bytes,
-    acks: Acks,
-    now_ms: i64,
-) -> Produced {
-    let (records, bytes) = (u64::from(batch.record_count.unsigned_abs()), body.len() as u64);
-    let settings = partition.settings().clone();
-    let profile = &settings.profile;
-    let (reservation, waited) = match partition.try_reserve(profile, records, bytes) {
-        Some(reservation) => (reservation, None),
-        None => {
-            let began = Instant::now();
-            (Box::pin(partition.reserve(profile, records, bytes)).await, Some(began.elapsed()))
-        }
-    };
-    // In `buffered` mode, acks=1 does not wait for the flush. Idempotent producers and acks=all always wait, and so does
-    // a topic that limits how much may be unflushed.
-    let buffered = settings.topic.wal_profile.ack == AckMode::Buffered && !settings.topic.limits_unflushed;
-    let early = buffered && acks == Acks::Leader && !batch.header.has_producer();
-    let mut until = match acks {
-        Acks::None => None,
-        Acks::Leader => (!early).then_some(Until::Durable),
-        // A marker may follow at once, and the coordinator must be able to rely on the records before it.
-        Acks::All if batch.header.is_transactional() || !settings.topic.wal_profile.ack.is_early() => {
-            Some(Until::Committed)
-        }
-        Acks::All => Some(Until::Acknowledged),
-    };
-    plant!(AckBeforeFlush if acks == Acks::All => until = None);
-    plant!(AcksAllAtLeadersFlush if acks == Acks::All => until = Some(Until::Durable));
-    plant!(AckBeforeReceipt if acks == Acks::All && settings.topic.wal_profile.ack == AckMode::Replicated => until = None);
-    let to_compare = partition.may_share_id(&batch.header).then(|| body.clone());
-    let result = match (partition.append(batch, body, profile.index, until, now_ms), to_compare) {
-        // Boxed, so that the future of every other batch stays small.
-        (Ok(duplicate), Some(body)) if !duplicate.queued => {
-            Box::pin(partition.check_retry(batch, body, duplicate)).await
-        }
-        (result, _) => result,
-    };
-    if result.as_ref().is_ok_and(|accepted| accepted.queued) {
-        reservation.submitted();
-        partition.traffic.add_produced(records, bytes);
-        if early {
-            profile.metrics.buffered_acks.inc();
-        } else if until == Some(Until::Acknowledged) && partition.acknowledges_early.load(Ordering::Relaxed) {
-            profile.metrics.early_acks.inc();
-        }
-    }
-    Produced { result, waited, metrics: profile.metrics.clone() }
-}
-
 impl PartitionHandle for Partition {
-    fn produce<'a>(
-        &'a self,
-        batch: &'a BatchSummary,
-        body: Bytes,
-        acks: Acks,
-        now_ms: i64,
-    ) -> BoxFuture<'a, Produced> {
-        Box::pin(produce(self.arc(), batch, body, acks, now_ms))
+    fn produce<'a>(&'a self, batch: &'a BatchSummary, body: Bytes, acks: Acks, now_ms: i64) -> Producing<'a> {
+        produce(self.arc(), batch, body, acks, now_ms)
     }
 
     fn append_own(&self, batch: Bytes, now_ms: i64) -> Result<Confirmation, Refused> {

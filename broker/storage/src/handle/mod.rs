@@ -2,6 +2,7 @@
 
 pub mod led;
 mod local;
+mod produce;
 mod repair;
 
 use std::sync::Arc;
@@ -48,6 +49,22 @@ pub enum Acks {
     All,
 }
 
+/// An append, which is usually finished at once.
+#[must_use]
+pub enum Producing<'a> {
+    Done(Produced),
+    Waiting(BoxFuture<'a, Produced>),
+}
+
+impl Producing<'_> {
+    pub async fn finish(self) -> Produced {
+        match self {
+            Producing::Done(produced) => produced,
+            Producing::Waiting(produced) => produced.await,
+        }
+    }
+}
+
 /// The result of [`PartitionHandle::produce`].
 pub struct Produced {
     pub result: Result<Accepted, Refused>,
@@ -88,13 +105,7 @@ pub struct Footprint {
 /// One partition on this broker.
 pub trait PartitionHandle: Send + Sync {
     /// Waits for room in the queues of the write-ahead log, and appends a validated batch of a client.
-    fn produce<'a>(
-        &'a self,
-        batch: &'a BatchSummary,
-        body: Bytes,
-        acks: Acks,
-        now_ms: i64,
-    ) -> BoxFuture<'a, Produced>;
+    fn produce<'a>(&'a self, batch: &'a BatchSummary, body: Bytes, acks: Acks, now_ms: i64) -> Producing<'a>;
 
     /// Appends one of the broker's own batches, such as a transaction's marker, in the order of the calls. It never waits for
     /// room, and may use the reserved disk space. The result resolves when the batch is committed, or to an error if this

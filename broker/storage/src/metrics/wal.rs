@@ -60,7 +60,7 @@ pub struct ProduceStages {
     pub queue: Histogram,
     /// Writing and flushing the group.
     pub flush: Histogram,
-    /// From the end of the flush until the response is passed to the connection.
+    /// Encoding the response.
     pub respond: Histogram,
 }
 

@@ -29,6 +29,7 @@ use chronik_core::metadata::TopicConfig;
 use chronik_protocol::ids::{ByPartition, LeaderEpoch, Offset, TopicIdPartition, WalPosition};
 
 pub(crate) use self::append::check_own;
+pub(crate) use self::backpressure::Reservation;
 use self::disk::Disk;
 use self::disk::profiles::ProfileEntry;
 pub use self::listeners::{ListenerId, Listeners};

@@ -10,6 +10,7 @@ mod tests;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use chronik_controller::ControllerError;
 use chronik_coordinators::group::Caller;
 use chronik_core::metadata::MetadataImage;
@@ -174,6 +175,11 @@ impl Request {
     /// Decodes the body, and returns it with the rights of the client.
     pub fn open<T: Decodable>(&mut self) -> Result<(T, Access), Close> {
         Ok((self.decode_body()?, Access::of(self)))
+    }
+
+    /// Like [`Request::open`], for a handler that parses the body itself.
+    pub fn open_in_place(&self) -> (&Bytes, Access) {
+        (&self.body, Access::of(self))
     }
 
     /// Decodes the body of an API in [`UNRESTRICTED_APIS`]. With an authorizer, it fails for all other APIs.

@@ -31,12 +31,19 @@ impl Usage {
 
     /// Returns what was held before.
     fn add(&self, records: u64, bytes: u64) -> (u64, u64) {
-        (self.records.fetch_add(records, SeqCst), self.bytes.fetch_add(bytes, SeqCst))
+        // Some queues count only one of the two, and reading costs much less than adding nothing.
+        let add = |held: &AtomicU64, more: u64| {
+            if more == 0 { held.load(SeqCst) } else { held.fetch_add(more, SeqCst) }
+        };
+        (add(&self.records, records), add(&self.bytes, bytes))
     }
 
     fn subtract(&self, records: u64, bytes: u64) {
-        self.records.update(SeqCst, SeqCst, |held| held.saturating_sub(records));
-        self.bytes.update(SeqCst, SeqCst, |held| held.saturating_sub(bytes));
+        for (held, less) in [(&self.records, records), (&self.bytes, bytes)] {
+            if less > 0 {
+                held.update(SeqCst, SeqCst, |held| held.saturating_sub(less));
+            }
+        }
     }
 
     /// An attempt that fails holds its room for a moment, which can make others fail, too.

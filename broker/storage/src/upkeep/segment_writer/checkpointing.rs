@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use chronik_core::log::Closed;
 use chronik_core::plant;
 use chronik_core::store::checkpoint::{Checkpoint, PartitionState};
-use chronik_protocol::ids::{ByPartition, TopicIdPartition, WalPosition};
+use chronik_protocol::ids::{ByPartition, WalPosition};
 
 use super::{SegmentWriter, is_full};
 use crate::partition::Partition;

@@ -1,16 +1,23 @@
 //! Encodes the response to a Produce request.
+//!
+//! The usual one, without errors, is written directly: building and encoding its structures would take a sixth of the instructions of
+//! a small request. Errors are added to this draft afterwards.
 
-use bytes::{BufMut, BytesMut};
+use bytes::{Buf, BufMut, Bytes};
 use chronik_core::metadata::MetadataImage;
 use chronik_protocol::ids::TopicId;
+use chronik_protocol::wire::frame::SIZE_LEN;
+use chronik_protocol::wire::guard::{ProducedBatch, TopicRef};
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::produce_request::TopicProduceData;
+use kafka_protocol::messages::ResponseHeader;
 use kafka_protocol::messages::produce_response::{
-    LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, ProduceResponse, TopicProduceResponse,
+    LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, ProduceResponse,
 };
+use kafka_protocol::protocol::{Decodable, HeaderVersion};
 
 use super::super::lengths::{put_array_length, put_string};
-use super::{BY_ID, Outcome};
+use super::Outcome;
+use super::request::by_topic;
 use crate::api::leader_hint::{current_leader, endpoints};
 use crate::api::{Frame, FrameError, RequestHead, Responder};
 
@@ -23,28 +30,8 @@ const FLEXIBLE_FROM: i16 = 9;
 /// From this version on, responses name the current leader (KIP-951).
 const HINTS_FROM: i16 = 10;
 
-/// Encodes the response. `outcomes` has one element for each partition of `topics`, in order.
-pub fn encode(
-    responder: &Responder,
-    listener: &str,
-    topics: Vec<TopicProduceData>,
-    outcomes: Vec<Outcome>,
-) -> Result<Frame, FrameError> {
-    let head = &responder.head;
-    if let Some(frame) = all_accepted(head, &topics, &outcomes) {
-        return Ok(frame);
-    }
-    let (mut response, image) = (build(head.version, topics, outcomes), responder.broker.metadata.image());
-    report_missing_replicas(&mut response, &image);
-    if head.version >= HINTS_FROM {
-        add_leader_hints(&mut response, &image, listener);
-    }
-    head.frame(&response)
-}
-
-/// The usual response, written directly: building and encoding its structures takes a sixth of the instructions of a small request.
-/// `None` if a batch was rejected.
-fn all_accepted(head: &RequestHead, topics: &[TopicProduceData], outcomes: &[Outcome]) -> Option<Frame> {
+/// Encodes the response as if no batch had an error. `outcomes` has one element for each batch. `None` if it is too large for a frame.
+pub fn draft(head: &RequestHead, batches: &[ProducedBatch<'_>], outcomes: &[Outcome]) -> Option<Bytes> {
     let (version, is_flexible) = (head.version, head.version >= FLEXIBLE_FROM);
     let no_tags: &[u8] = if is_flexible { &[0] } else { &[] };
     // An empty list of record errors, a null message, and no tags.
@@ -53,58 +40,77 @@ fn all_accepted(head: &RequestHead, topics: &[TopicProduceData], outcomes: &[Out
         MESSAGES_FROM => &[0, 0, 0, 0, 0xff, 0xff],
         _ => &[],
     };
-    let names: usize = topics.iter().map(|topic| topic.name.len()).sum();
-    let mut out = BytesMut::with_capacity(20 + names + 24 * topics.len() + 36 * outcomes.len());
-    out.put_i32(0);
+
+    let mut out: Vec<u8> = Vec::with_capacity(128 + 36 * batches.len());
+    out.put_i32(0); // The size.
     out.put_i32(head.correlation_id);
     out.put_slice(no_tags);
-    put_array_length(&mut out, topics.len(), is_flexible)?;
+
     let mut outcomes = outcomes.iter();
-    for topic in topics {
-        if version >= BY_ID {
-            out.put_slice(topic.topic_id.as_bytes());
-        } else {
-            put_string(&mut out, &topic.name, is_flexible)?;
+    put_array_length(&mut out, by_topic(batches).count(), is_flexible)?;
+    for batches in by_topic(batches) {
+        match batches[0].topic {
+            TopicRef::Id(id) => out.put_slice(id.0.as_bytes()),
+            TopicRef::Name(name) => put_string(&mut out, name, is_flexible)?,
         }
-        put_array_length(&mut out, topic.partition_data.len(), is_flexible)?;
-        for partition in &topic.partition_data {
-            let accepted = outcomes.next()?.as_ref().ok()?;
-            out.put_i32(partition.index);
-            out.put_i16(0);
-            out.put_i64(accepted.base_offset);
-            out.put_i64(accepted.append_time_ms);
+        put_array_length(&mut out, batches.len(), is_flexible)?;
+        for (batch, outcome) in batches.iter().zip(&mut outcomes) {
+            let (base_offset, append_time_ms, log_start) = match outcome {
+                Ok(accepted) => (accepted.base_offset, accepted.append_time_ms, accepted.log_start),
+                Err(_) => (-1, -1, -1),
+            };
+            out.put_i32(batch.partition);
+            out.put_i16(0); // The error code.
+            out.put_i64(base_offset);
+            out.put_i64(append_time_ms);
             if version >= LOG_START_FROM {
-                out.put_i64(accepted.log_start);
+                out.put_i64(log_start);
             }
             out.put_slice(no_errors);
         }
         out.put_slice(no_tags);
     }
-    // The throttle time.
-    out.put_i32(0);
+
+    out.put_i32(0); // The throttle time.
     out.put_slice(no_tags);
-    let size = i32::try_from(out.len() - 4).ok()?;
-    out[..4].copy_from_slice(&size.to_be_bytes());
-    Some(Frame { pieces: vec![out.freeze()] })
+    let size = i32::try_from(out.len() - SIZE_LEN).ok()?;
+    out[..SIZE_LEN].copy_from_slice(&size.to_be_bytes());
+    Some(out.into())
 }
 
-fn build(version: i16, topics: Vec<TopicProduceData>, outcomes: Vec<Outcome>) -> ProduceResponse {
-    let mut outcomes = outcomes.into_iter();
-    let responses = topics.into_iter().map(|data| {
-        let partitions = data.partition_data.iter().zip(&mut outcomes).map(|(partition, outcome)| {
-            let response = PartitionProduceResponse::default().with_index(partition.index);
-            match outcome {
-                Ok(accepted) => response
-                    .with_base_offset(accepted.base_offset)
-                    .with_log_append_time_ms(accepted.append_time_ms)
-                    .with_log_start_offset(accepted.log_start),
-                Err(rejected) => rejected.fill(response),
-            }
-        });
-        let topic = TopicProduceResponse::default().with_partition_responses(partitions.collect());
-        if version >= BY_ID { topic.with_topic_id(data.topic_id) } else { topic.with_name(data.name) }
-    });
-    ProduceResponse::default().with_responses(responses.collect())
+/// Returns the draft, with the errors of `outcomes` if there are any.
+pub fn finish(
+    draft: Bytes,
+    outcomes: &[Outcome],
+    responder: &Responder,
+    listener: &str,
+) -> Result<Frame, FrameError> {
+    if outcomes.iter().all(Result::is_ok) {
+        return Ok(Frame { pieces: vec![draft] });
+    }
+
+    let (head, image) = (&responder.head, responder.broker.metadata.image());
+    let mut response =
+        with_errors(draft, head.version, outcomes).map_err(|e| FrameError::Encode(e.to_string()))?;
+    report_missing_replicas(&mut response, &image);
+    if head.version >= HINTS_FROM {
+        add_leader_hints(&mut response, &image, listener);
+    }
+    head.frame(&response)
+}
+
+fn with_errors(mut draft: Bytes, version: i16, outcomes: &[Outcome]) -> anyhow::Result<ProduceResponse> {
+    draft.advance(SIZE_LEN);
+    ResponseHeader::decode(&mut draft, ProduceResponse::header_version(version))?;
+    let mut response = ProduceResponse::decode(&mut draft, version)?;
+
+    let partitions = response.responses.iter_mut().flat_map(|topic| &mut topic.partition_responses);
+    for (partition, outcome) in partitions.zip(outcomes) {
+        if let Err(rejected) = outcome {
+            *partition = rejected.clone().fill(std::mem::take(partition));
+        }
+    }
+    Ok(response)
 }
 
 /// Reports a timeout as NOT_ENOUGH_REPLICAS_AFTER_APPEND if the partition is below `min.insync.replicas`.
@@ -153,43 +159,76 @@ fn add_leader_hints(response: &mut ProduceResponse, image: &MetadataImage, liste
 mod tests {
     use chronik_storage::partition::{Accepted, Acknowledge};
     use kafka_protocol::messages::TopicName;
-    use kafka_protocol::messages::produce_request::PartitionProduceData;
+    use kafka_protocol::messages::produce_response::TopicProduceResponse;
 
+    use super::super::{API, Rejection};
     use super::*;
     use crate::api::text;
 
+    fn accepted(n: i64) -> Outcome {
+        let acknowledge = Acknowledge::Now;
+        Ok(Accepted {
+            base_offset: n << 33,
+            append_time_ms: n - 1,
+            log_start: n,
+            acknowledge,
+            queued: true,
+            original_crc: None,
+        })
+    }
+
+    fn of_library(batches: &[ProducedBatch<'_>], outcomes: &[Outcome]) -> ProduceResponse {
+        let mut outcomes = outcomes.iter();
+        let responses = by_topic(batches).map(|batches| {
+            let partitions = batches.iter().zip(&mut outcomes).map(|(batch, outcome)| {
+                let response = PartitionProduceResponse::default().with_index(batch.partition);
+                match outcome {
+                    Ok(accepted) => response
+                        .with_base_offset(accepted.base_offset)
+                        .with_log_append_time_ms(accepted.append_time_ms)
+                        .with_log_start_offset(accepted.log_start),
+                    Err(rejected) => rejected.clone().fill(response),
+                }
+            });
+            let response = TopicProduceResponse::default().with_partition_responses(partitions.collect());
+            match batches[0].topic {
+                TopicRef::Id(id) => response.with_topic_id(id.0),
+                TopicRef::Name(name) => response.with_name(TopicName(text(name))),
+            }
+        });
+        ProduceResponse::default().with_responses(responses.collect())
+    }
+
     #[test]
-    fn the_usual_response_has_the_bytes_that_the_library_writes() {
-        let topic = |(name, partitions): &(&str, i32)| {
-            let partitions =
-                (0..*partitions).map(|index| PartitionProduceData::default().with_index(index * 7));
-            let topic = TopicProduceData::default().with_partition_data(partitions.collect());
-            topic.with_name(TopicName(text(*name))).with_topic_id(uuid::Uuid::new_v4())
-        };
-        let outcome = |n| {
-            let acknowledge = Acknowledge::Now;
-            Ok(Accepted {
-                base_offset: n << 33,
-                append_time_ms: n - 1,
-                log_start: n,
-                acknowledge,
-                queued: true,
-                original_crc: None,
-            })
-        };
+    fn responses_have_the_bytes_that_the_library_writes() {
         let long = "n".repeat(249);
-        for shape in [&[][..], &[("t", 1)], &[(&long, 126), ("empty", 0), ("u", 127), ("v", 20_000)]] {
-            let topics: Vec<_> = shape.iter().map(topic).collect();
-            let outcomes =
-                || (0..shape.iter().map(|(_, n)| i64::from(*n)).sum()).map(outcome).collect::<Vec<_>>();
-            for version in 3..=super::super::API.max {
+        for shape in [&[][..], &[("t", 1)], &[(&long, 126), ("u", 127), ("v", 17_000)]] {
+            for version in 3..=API.max {
+                let mut batches = Vec::new();
+                for (name, partitions) in shape {
+                    let topic = if version >= 13 {
+                        TopicRef::Id(TopicId(uuid::Uuid::new_v4()))
+                    } else {
+                        TopicRef::Name(name)
+                    };
+                    batches.extend((0..*partitions).map(|index| ProducedBatch {
+                        topic,
+                        partition: index * 7,
+                        records: &[],
+                    }));
+                }
                 let head = RequestHead { api_key: 0, version, correlation_id: -5, client_id: None };
-                let expected = head.frame(&build(version, topics.clone(), outcomes())).unwrap();
-                assert_eq!(
-                    all_accepted(&head, &topics, &outcomes()).unwrap().pieces,
-                    expected.pieces,
-                    "{version}"
-                );
+                let encode = |response: ProduceResponse| head.frame(&response).unwrap().pieces.concat();
+
+                let mut outcomes: Vec<Outcome> = (0..batches.len() as i64).map(accepted).collect();
+                let draft = draft(&head, &batches, &outcomes).unwrap();
+                assert!(draft == encode(of_library(&batches, &outcomes)), "{version}");
+
+                for outcome in outcomes.iter_mut().step_by(100) {
+                    *outcome = Err(Rejection::of_request(ResponseError::RequestTimedOut, "late"));
+                }
+                let finished = with_errors(draft, version, &outcomes).unwrap();
+                assert!(encode(finished) == encode(of_library(&batches, &outcomes)), "{version}");
             }
         }
     }

@@ -5,9 +5,11 @@ use chronik_core::wal::profile::AckMode;
 use chronik_core::wal::profile::WalProfile;
 use chronik_protocol::compression::Codec;
 use chronik_protocol::ids::{BrokerId, ProducerEpoch, ProducerId};
-use chronik_protocol::record_batch::{BatchBuilder, Compression};
+use chronik_protocol::record_batch::{BatchBuilder, BatchHeader, Compression};
 use chronik_storage::testing::TestStorage;
+use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use kafka_protocol::messages::produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use kafka_protocol::messages::produce_response::{
     PartitionProduceResponse, ProduceResponse, TopicProduceResponse,
 };
@@ -23,18 +25,6 @@ fn produced(topic: &str, partitions: &[(i32, Vec<u8>)]) -> TopicProduceData {
         PartitionProduceData::default().with_index(*index).with_records(Some(records.clone().into()))
     });
     TopicProduceData::default().with_name(TopicName(text(topic))).with_partition_data(data.collect())
-}
-
-#[test]
-fn of_duplicate_partitions_the_last_is_appended() {
-    let [first, last, other] = [b"a", b"b", b"c"].map(|records| records.to_vec());
-    let all = deduplicate(vec![
-        produced("t", &[(0, first.clone()), (1, other.clone())]),
-        produced("none", &[]),
-        produced("t", &[(0, last.clone())]),
-    ]);
-    assert_eq!(all, [produced("t", &[(0, last), (1, other)])]);
-    assert_eq!(deduplicate(vec![produced("t", &[(0, first.clone())])]), [produced("t", &[(0, first)])]);
 }
 
 #[tokio::test]

@@ -2,19 +2,17 @@
 //! partition, the transaction coordinator must confirm that the partition is part of the transaction.
 //! Otherwise it would never be ended in that partition.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chronik_coordinators::txn::Producer;
 use chronik_protocol::record_batch::{BatchHeader, Verified};
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::produce_request::ProduceRequest;
 use kafka_protocol::messages::{TopicName, TransactionalId};
 
-use super::{Rejection, topic_of};
-use crate::api::access::{Access, Operation, Resource};
+use super::{ParsedRequest, Rejection};
+use crate::api::access::{Operation, Resource};
 use crate::api::text;
-use crate::broker::Broker;
 use crate::memory_budget::MemoryBudget;
 use crate::txn::backoff::{RETRY_TIMEOUT, until_complete};
 
@@ -26,13 +24,13 @@ const ABORTABLE_FROM: i16 = 11;
 /// After this time, a request continues to wait for the coordinator only if such requests hold little of the memory.
 const UNCOUNTED_WAIT: Duration = Duration::from_millis(500);
 
-/// The indexes of a batch's topic and partition in the request.
-type Position = (usize, usize);
+/// The index of a batch in the request.
+type Position = usize;
 type Verification = Result<Verified, Rejection>;
 
 /// The results for the transactional batches that the log alone cannot check.
 #[derive(Default)]
-pub struct Verifications(HashMap<Position, Verification>);
+pub struct Verifications(BTreeMap<Position, Verification>);
 
 impl Verifications {
     /// The result for one batch. A batch that needed no verification is checked by the log alone.
@@ -49,25 +47,19 @@ struct FirstBatch {
     verified: Verified,
 }
 
-pub async fn verify(
-    broker: &Broker,
-    access: &Access,
-    id: &TransactionalId,
-    produce: &ProduceRequest,
-    version: i16,
-    frame_bytes: usize,
-) -> Verifications {
+pub async fn verify(request: &ParsedRequest<'_>, id: &str) -> Verifications {
+    let ParsedRequest { broker, version, body, .. } = *request;
     let retry_timeout = if version >= ADDS_FROM { RETRY_TIMEOUT } else { Duration::ZERO };
     let verified = tokio::select! {
         biased;
-        verified = until_complete(retry_timeout, || try_verify(broker, access, id, produce, version)) => verified,
-        () = until_memory_is_needed(&broker.unverified_bytes, frame_bytes) => Err(ResponseError::CoordinatorNotAvailable),
+        verified = until_complete(retry_timeout, || try_verify(request, id)) => verified,
+        () = until_memory_is_needed(&broker.unverified_bytes, body.len()) => Err(ResponseError::CoordinatorNotAvailable),
     };
     match verified {
         Ok(verifications) => verifications,
         Err(error) => {
             let rejected = rejection(error, version);
-            let (batches, elsewhere) = first_batches(broker, access, produce, version);
+            let (batches, elsewhere) = first_batches(request);
             let rejected = batches.into_iter().map(|batch| (batch.position, rejected.clone()));
             Verifications(rejected.chain(elsewhere).map(|(at, rejected)| (at, Err(rejected))).collect())
         }
@@ -83,14 +75,9 @@ async fn until_memory_is_needed(unverified_bytes: &MemoryBudget, frame_bytes: us
     }
 }
 
-async fn try_verify(
-    broker: &Broker,
-    access: &Access,
-    id: &TransactionalId,
-    produce: &ProduceRequest,
-    version: i16,
-) -> Result<Verifications, ResponseError> {
-    let (batches, elsewhere) = first_batches(broker, access, produce, version);
+async fn try_verify(request: &ParsedRequest<'_>, id: &str) -> Result<Verifications, ResponseError> {
+    let ParsedRequest { broker, version, .. } = *request;
+    let (batches, elsewhere) = first_batches(request);
     let elsewhere = elsewhere.into_iter().map(|(position, rejected)| (position, Err(rejected)));
     let Some(producer) = batches.first().map(|first| first.producer) else {
         return Ok(Verifications(elsewhere.collect()));
@@ -99,10 +86,11 @@ async fn try_verify(
         return Err(ResponseError::InvalidProducerIdMapping);
     }
     let partitions = batches.iter().map(|batch| batch.partition.clone()).collect();
-    let included = broker.txn.include(id, producer, partitions, version >= ADDS_FROM).await?;
+    let included =
+        broker.txn.include(&TransactionalId(text(id)), producer, partitions, version >= ADDS_FROM).await?;
     // If a marker was written in the meantime, probably for the previous transaction, the verification may be older
     // than the marker, and the log would reject the batch.
-    let (now, _) = first_batches(broker, access, produce, version);
+    let (now, _) = first_batches(request);
     let differs = |a: &FirstBatch| now.iter().any(|b| b.position == a.position && b.verified != a.verified);
     if batches.iter().any(differs) {
         return Err(ResponseError::ConcurrentTransactions);
@@ -116,48 +104,30 @@ async fn try_verify(
 
 /// The batches that need verification, and rejections for partitions that this broker does not lead. The broker may
 /// become their leader before the append, and must not accept an unverified batch then.
-fn first_batches(
-    broker: &Broker,
-    access: &Access,
-    produce: &ProduceRequest,
-    version: i16,
-) -> (Vec<FirstBatch>, Vec<(Position, Rejection)>) {
+fn first_batches(request: &ParsedRequest<'_>) -> (Vec<FirstBatch>, Vec<(Position, Rejection)>) {
     let (mut batches, mut elsewhere) = (Vec::new(), Vec::new());
-    for (topic_index, data) in produce.topic_data.iter().enumerate() {
-        let Ok(topic) = topic_of(broker, data, version) else { continue };
-        if topic.is_internal || !access.allows(Operation::Write, Resource::Topic(&topic.name)) {
+    for (position, batch) in request.batches.iter().enumerate() {
+        let Ok(header) = BatchHeader::parse(batch.records) else { continue };
+        if !header.is_transactional() || !header.has_producer() {
             continue;
         }
-        for (partition_index, data) in data.partition_data.iter().enumerate() {
-            let Some(Ok(header)) = data.records.as_ref().map(|records| BatchHeader::parse(records)) else {
-                continue;
-            };
-            if !header.is_transactional() || !header.has_producer() {
+        let Some(topic) = request.topic(batch.topic) else { continue };
+        if topic.is_internal || !request.access.allows(Operation::Write, Resource::Topic(&topic.name)) {
+            continue;
+        }
+
+        let log = match request.broker.led_partition(&topic, batch.partition).and_then(|led| led.log()) {
+            Ok(log) => log,
+            Err(error) => {
+                let why = "this broker did not lead the partition when the transaction was verified";
+                elsewhere.push((position, Rejection::of_request(error, why)));
                 continue;
             }
-            let position = (topic_index, partition_index);
-            let log = match broker.led_partition(&topic, data.index).and_then(|led| led.log()) {
-                Ok(log) => log,
-                Err(error) => {
-                    elsewhere.push((
-                        position,
-                        Rejection::of_request(
-                            error,
-                            "this broker did not lead the partition when the transaction was verified",
-                        ),
-                    ));
-                    continue;
-                }
-            };
-            let (producer_id, epoch) = (header.producer_id, header.producer_epoch);
-            if let Some(verified) = log.verification(producer_id, epoch, version >= ADDS_FROM) {
-                batches.push(FirstBatch {
-                    position,
-                    producer: Producer { id: producer_id, epoch },
-                    partition: (TopicName(text(&*topic.name)), data.index),
-                    verified,
-                });
-            }
+        };
+        let producer = Producer { id: header.producer_id, epoch: header.producer_epoch };
+        if let Some(verified) = log.verification(producer.id, producer.epoch, request.version >= ADDS_FROM) {
+            let partition = (TopicName(text(&*topic.name)), batch.partition);
+            batches.push(FirstBatch { position, producer, partition, verified });
         }
     }
     (batches, elsewhere)
