@@ -101,9 +101,11 @@ impl Tail {
 
     /// The runs from the one that contains `offset` on; nothing if the tail does not contain it.
     pub fn from(&self, offset: Offset) -> impl Iterator<Item = &Run> {
-        let index = match offset < self.start() {
-            true => self.runs.len(),
-            false => self.runs.partition_point(|run| run.last_offset < offset),
+        // Most readers are at the end, and searching thousands of runs would miss the processor's cache at each step.
+        let index = match self.runs.back() {
+            Some(last) if offset < self.start() || offset > last.last_offset => self.runs.len(),
+            Some(last) if offset >= last.base_offset => self.runs.len() - 1,
+            _ => self.runs.partition_point(|run| run.last_offset < offset),
         };
         self.runs.range(index..)
     }

@@ -5,10 +5,16 @@ use std::sync::Arc;
 
 use chronik_core::log::{Closed, Effect};
 use chronik_core::wal::format::EntryKind;
+use chronik_protocol::ids::Offset;
 
-use super::Partition;
 use super::waiting::Waiter;
+use super::{Partition, State};
 use crate::wal::{LoggedRun, WalClient};
+
+/// The offsets whose changes a leader passes on to its followers.
+fn sent_to_followers(state: &State) -> [Offset; 3] {
+    [state.log.sealed_end(), state.log.high_watermark(), state.log.log_start()]
+}
 
 impl WalClient for Partition {
     fn sealed(&self, run: LoggedRun) {
@@ -26,12 +32,19 @@ impl WalClient for Partition {
         let len = bytes.len();
         // Sending fails if the request was cancelled.
         let answer = |waiter: Waiter| _ = waiter.send(Ok(()));
-        let (effect, has_other_replicas) = self
-            .change(|state| (state.durable(&item, position, bytes, answer), state.log.has_other_replicas()));
+        let (effect, concerns_other_replicas) = self.change(|state| {
+            let before = sent_to_followers(state);
+            let effect = state.durable(&item, position, bytes, answer);
+            // A follower reports each flush. A leader has usually sent the records already, and commits them later.
+            let has_news = state.log.leading().is_none()
+                || item.kind != EntryKind::Append
+                || sent_to_followers(state) != before;
+            (effect, has_news && state.log.has_other_replicas())
+        });
         match effect {
             Ok(Effect::Records) => {
                 self.listeners.wake();
-                if has_other_replicas {
+                if concerns_other_replicas {
                     self.notify_subscribers();
                 }
                 self.disk.cached(&self, item.last, len);
@@ -39,7 +52,7 @@ impl WalClient for Partition {
             }
             Ok(Effect::LogStart) => {
                 self.listeners.wake();
-                if has_other_replicas {
+                if concerns_other_replicas {
                     // Followers delete the same, and the leader must learn their log start offsets.
                     self.notify_subscribers();
                 }
