@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use chronik_protocol::ids::{BrokerId, Uuid};
+use chronik_protocol::ids::{BrokerId, IdHasher, Uuid};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::net::TcpStream;
@@ -15,7 +15,8 @@ use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
 use super::frame::{Frame, Messages, encode, send};
-use super::server::{Answer, Numbered};
+use super::message::Numbered;
+use super::server::Answer;
 use super::{
     Channel, Introduction, PeerError, PeerRequest, PeerResponse, Peers, Purpose, Route, handshake, lock,
 };
@@ -56,16 +57,17 @@ impl PeerClient {
     pub async fn call(
         &self,
         peers: &Arc<Peers>,
-        addresses: Vec<String>,
+        addresses: &[String],
         request: PeerRequest,
         limit: Duration,
     ) -> Result<PeerResponse, PeerError> {
-        let address = addresses.first().cloned().unwrap_or_default();
+        let timed_out =
+            |_| PeerError::TimedOut { address: addresses.first().cloned().unwrap_or_default(), limit };
         let call = async {
             let connection = self.connection(peers, addresses).await?;
-            connection.call(request, limit).await
+            connection.call(request).await
         };
-        timeout(limit, call).await.unwrap_or(Err(PeerError::TimedOut { address, limit }))
+        timeout(limit, call).await.map_err(timed_out)?
     }
 
     /// The open connection, or a new one. An attempt continues if its caller is cancelled: some have less time than it
@@ -73,7 +75,7 @@ impl PeerClient {
     async fn connection(
         &self,
         peers: &Arc<Peers>,
-        addresses: Vec<String>,
+        addresses: &[String],
     ) -> Result<Arc<Connection>, PeerError> {
         let mut state = self.state.clone().lock_owned().await;
         drop(state.open.take_if(|open| open.is_closed() || !addresses.contains(&open.address)));
@@ -154,7 +156,7 @@ pub async fn ask(
         let dialed = peers.dialer.connect(address, CONNECT_LIMIT).await;
         let (connection, other) =
             Connection::open(peers, address, dialed, None, Purpose::Single.into()).await?;
-        Ok((other, connection.call(request, limit).await?))
+        Ok((other, connection.call(request).await?))
     };
     let address = address.to_string();
     timeout(limit, call).await.unwrap_or(Err(PeerError::TimedOut { address, limit }))
@@ -172,7 +174,7 @@ struct Connection {
 /// The requests without an answer.
 #[derive(Default)]
 struct Waiting {
-    answers: HashMap<u64, oneshot::Sender<Result<PeerResponse, String>>>,
+    answers: HashMap<u64, oneshot::Sender<Result<PeerResponse, String>>, IdHasher>,
     /// Since when requests have been waiting without any answer arriving.
     silent_since: Option<Instant>,
     /// Why the connection has ended.
@@ -237,7 +239,8 @@ impl Connection {
         lock(&self.waiting).closed.is_some()
     }
 
-    async fn call(&self, request: PeerRequest, limit: Duration) -> Result<PeerResponse, PeerError> {
+    /// The caller has to limit the time.
+    async fn call(&self, request: PeerRequest) -> Result<PeerResponse, PeerError> {
         let address = || self.address.clone();
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let frame = encode(&Numbered { id, body: request });
@@ -252,18 +255,14 @@ impl Connection {
             waiting.silent_since.get_or_insert_with(Instant::now);
         }
         let _pending = PendingRequest { connection: self, id };
-        let sent = self.queue.send(frame).await;
-        let answer = match sent {
-            Ok(()) => timeout(limit, answered).await,
-            Err(_) => Ok(answered.await),
-        };
-        match answer {
-            Ok(Ok(answer)) => answer.map_err(|why| PeerError::Failed { address: address(), why }),
-            Ok(Err(_)) => {
+        // If this fails, the connection is closed, which ends the wait for the answer.
+        let _ = self.queue.send(frame).await;
+        match answered.await {
+            Ok(answer) => answer.map_err(|why| PeerError::Failed { address: address(), why }),
+            Err(_) => {
                 let why = lock(&self.waiting).closed.clone().unwrap_or_default();
                 Err(PeerError::Closed { address: address(), why })
             }
-            Err(_) => Err(PeerError::TimedOut { address: address(), limit }),
         }
     }
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use chronik_protocol::wire::frame::{FrameError, FrameSplitter};
+use chronik_protocol::wire::frame::{FrameError, FrameSplitter, READ_BUFFER_MIN, SIZE_LEN};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -20,6 +20,8 @@ const STALL_LIMIT: Duration = Duration::from_secs(30);
 
 /// After a larger message, the connection gives up its buffer, which an idle one would keep for ever.
 const KEPT_BUFFER_BYTES: usize = 256 << 10;
+/// Up to this size, a message gets its whole buffer at once, since growing it would copy the records.
+const FIRST_BUFFER_BYTES: usize = 2 << 20;
 /// Enough for the JSON of most messages.
 const HEAD_BYTES: usize = 1 << 10;
 /// If attachments are smaller on average, copying them costs less than writing each from its own memory.
@@ -44,6 +46,16 @@ pub enum DecodeError {
 
 /// What can be sent on a connection.
 pub trait Message: Serialize + DeserializeOwned {
+    /// Writes the JSON [without serde](super::direct_json), if this message is a frequent one.
+    fn write_direct(&self, _out: &mut Vec<u8>) -> Option<()> {
+        None
+    }
+
+    /// Reads the JSON of such a message, and leaves the rest in `input`.
+    fn read_direct(_input: &mut &[u8]) -> Option<Self> {
+        None
+    }
+
     /// Bulk bytes, which are sent after the JSON instead of in it.
     fn attached(&self) -> Vec<Bytes> {
         Vec::new()
@@ -69,14 +81,18 @@ pub struct Frame {
 pub fn encode(message: &impl Message) -> io::Result<Frame> {
     let mut head = Vec::with_capacity(HEAD_BYTES);
     head.put_i32(0);
-    serde_json::to_writer(&mut head, message)?;
+    if message.write_direct(&mut head).is_none() {
+        head.truncate(SIZE_LEN);
+        serde_json::to_writer(&mut head, message)?;
+    }
+
     let mut pieces = message.attached();
     let bytes = head.len() + pieces.iter().map(Bytes::len).sum::<usize>();
-    let size = bytes - 4;
+    let size = bytes - SIZE_LEN;
     if size > MESSAGE_BYTES_MAX {
         return Err(invalid(format!("a message of {size} bytes is over the limit of {MESSAGE_BYTES_MAX}")));
     }
-    head[..4].copy_from_slice(&i32::try_from(size).map_err(invalid)?.to_be_bytes());
+    head[..SIZE_LEN].copy_from_slice(&i32::try_from(size).map_err(invalid)?.to_be_bytes());
     if bytes < (1 + pieces.len()) * PIECE_BYTES_MIN {
         head.reserve(bytes - head.len());
         pieces.drain(..).for_each(|piece| head.extend_from_slice(&piece));
@@ -86,9 +102,15 @@ pub fn encode(message: &impl Message) -> io::Result<Frame> {
 }
 
 fn decode<T: Message>(frame: &Bytes) -> Result<T, DecodeError> {
-    let mut json = serde_json::Deserializer::from_slice(frame).into_iter::<T>();
-    let mut message = json.next().ok_or(DecodeError::Empty)??;
-    message.attach(frame.slice(json.byte_offset()..))?;
+    let mut rest = &frame[..];
+    let (mut message, json_bytes) = match T::read_direct(&mut rest) {
+        Some(message) => (message, frame.len() - rest.len()),
+        None => {
+            let mut json = serde_json::Deserializer::from_slice(frame).into_iter::<T>();
+            (json.next().ok_or(DecodeError::Empty)??, json.byte_offset())
+        }
+    };
+    message.attach(frame.slice(json_bytes..))?;
     Ok(message)
 }
 
@@ -99,7 +121,7 @@ pub async fn send(write: &mut Writer, mut frame: Frame) -> io::Result<()> {
         .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 
-/// Reads messages. The buffer grows as bytes arrive, not by the length that the other side announces.
+/// Reads messages. Beyond [`FIRST_BUFFER_BYTES`], the buffer grows as bytes arrive, not by the length that the other side announces.
 pub struct Messages {
     read: Reader,
     buffer: BytesMut,
@@ -122,7 +144,7 @@ impl Messages {
         self.splitter = FrameSplitter::new(MESSAGE_BYTES_MAX);
     }
 
-    /// The next message; `None` if the other side has closed the connection.
+    /// The next message; `None` if the other side has closed the connection. Nothing is lost if this is cancelled.
     ///
     /// # Errors
     /// Of the kind `InvalidData` if the other side has sent something that is not a valid message.
@@ -142,7 +164,13 @@ impl Messages {
                     .map(Some)
                     .map_err(|why| invalid(format!("a malformed message: {why}")));
             }
-            self.splitter.reserve(&mut self.buffer).map_err(wrong)?;
+
+            match self.splitter.size(&self.buffer).map_err(wrong)? {
+                Some(size @ READ_BUFFER_MIN..=FIRST_BUFFER_BYTES) => {
+                    self.buffer.reserve(SIZE_LEN + size - self.buffer.len())
+                }
+                _ => self.splitter.reserve(&mut self.buffer).map_err(wrong)?,
+            }
             let in_message = !self.buffer.is_empty();
             let reading = self.read.read_buf(&mut self.buffer);
             let arrived = if in_message {

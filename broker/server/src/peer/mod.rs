@@ -11,6 +11,7 @@
 
 mod client;
 mod dial;
+mod direct_json;
 mod frame;
 mod handshake;
 pub mod message;
@@ -27,7 +28,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use chronik_controller::DiskClaim;
-use chronik_protocol::ids::{BrokerId, Uuid};
+use chronik_protocol::ids::{BrokerId, IdHasher, Uuid};
 use chronik_storage::lock;
 use client::PeerClient;
 use dial::Dialer;
@@ -78,7 +79,7 @@ pub enum PeerError {
 }
 
 /// Where a broker may be reached. An address that is wrong does no harm, since the handshake tells who answers.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 struct Addresses {
     /// The address that the broker gave in its last handshake; tried first.
     met: Option<String>,
@@ -105,8 +106,8 @@ pub struct Peers {
     workers: Handle,
     control: Handle,
     dialer: Dialer,
-    addresses: Mutex<HashMap<BrokerId, Addresses>>,
-    clients: Mutex<HashMap<(BrokerId, Channel), Arc<PeerClient>>>,
+    addresses: Mutex<BTreeMap<BrokerId, Addresses>>,
+    clients: Mutex<HashMap<(BrokerId, Channel), Arc<PeerClient>, IdHasher>>,
     /// Brokers to which the last attempt to connect has failed, and why.
     lost: Mutex<BTreeMap<BrokerId, PeerError>>,
     /// When the last request of each broker has arrived on the control thread, by [`chronik_storage::clock::steady_ms`].
@@ -317,9 +318,10 @@ impl Peers {
 
     /// The addresses at which a broker may be, the likeliest first.
     fn addresses_of(&self, id: BrokerId) -> Vec<String> {
-        let Addresses { met, registered, .. } = lock(&self.addresses).get(&id).cloned().unwrap_or_default();
-        let registered = registered.filter(|address| met.as_ref() != Some(address));
-        met.into_iter().chain(registered).collect()
+        let addresses = lock(&self.addresses);
+        let Some(Addresses { met, registered, .. }) = addresses.get(&id) else { return Vec::new() };
+        let registered = registered.as_ref().filter(|address| met.as_ref() != Some(address));
+        met.iter().chain(registered).cloned().collect()
     }
 
     /// The broker's addresses, and then the IP address of its last connection, which may be a proxy or on another network than the intended one.
@@ -351,18 +353,18 @@ impl Peers {
         request: PeerRequest,
     ) -> Result<PeerResponse, PeerError> {
         let addresses = self.addresses_of(to);
-        let first = addresses.first().cloned().ok_or(PeerError::NoAddress(to))?;
+        let first = addresses.first().ok_or(PeerError::NoAddress(to))?;
         if to == self.me.load().broker_id {
             // For a moment, the quorum still has the disk that this broker's has replaced.
-            return Err(PeerError::Itself { address: first });
+            return Err(PeerError::Itself { address: first.clone() });
         }
         if self.is_isolated() {
-            return Err(PeerError::Unreachable { address: first, why: "isolated".to_string() });
+            return Err(PeerError::Unreachable { address: first.clone(), why: "isolated".to_string() });
         }
         let key = (to, request.channel());
         let client =
             lock(&self.clients).entry(key).or_insert_with(|| Arc::new(PeerClient::new(to, key.1))).clone();
-        client.call(self, addresses, request, limit).await
+        client.call(self, &addresses, request, limit).await
     }
 
     /// Sends a request to whoever is reached at an address, on a connection for this request only. Returns who it was, too.
@@ -383,6 +385,14 @@ impl Peers {
             let delay = self.entries_delay_ms.load(std::sync::atomic::Ordering::SeqCst);
             tokio::time::sleep(Duration::from_millis(delay)).await;
         }
+    }
+
+    fn loses_requests(&self) -> bool {
+        #[cfg(test)]
+        if self.unreachable.load(std::sync::atomic::Ordering::SeqCst) {
+            return true;
+        }
+        self.is_isolated()
     }
 
     #[cfg(test)]

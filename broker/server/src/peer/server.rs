@@ -9,12 +9,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chronik_protocol::ids::{BrokerId, DiskUuid};
 use chronik_service::listener::{self, Place};
-use serde::{Deserialize, Serialize};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 
+use super::direct_json::DirectJson;
 use super::frame::{DecodeError, Frame, Message, Messages, encode, send};
+use super::message::Numbered;
 use super::stream::{self, Writer};
 use super::{Channel, Introduction, PeerRequest, PeerResponse, Peers, Purpose, handshake};
 use crate::logging::LineLimit;
@@ -22,19 +24,28 @@ use crate::logging::LineLimit;
 /// A connection with this many requests in progress is not read until one is answered.
 const REQUESTS_MAX: usize = 64;
 
-/// A request with the number that its answer will have.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Numbered<T> {
-    pub id: u64,
-    pub body: T,
-}
-
 /// The answer to a request, or the reason why there is none.
 pub type Answer = Numbered<Result<PeerResponse, String>>;
 
-impl Message for Numbered<PeerRequest> {}
+impl Message for Numbered<PeerRequest> {
+    fn write_direct(&self, out: &mut Vec<u8>) -> Option<()> {
+        self.write(out)
+    }
+
+    fn read_direct(input: &mut &[u8]) -> Option<Self> {
+        Self::read(input)
+    }
+}
 
 impl Message for Answer {
+    fn write_direct(&self, out: &mut Vec<u8>) -> Option<()> {
+        self.write(out)
+    }
+
+    fn read_direct(input: &mut &[u8]) -> Option<Self> {
+        Self::read(input)
+    }
+
     fn attached(&self) -> Vec<Bytes> {
         match &self.body {
             Ok(PeerResponse::Replicated(answers)) => answers.attached().cloned().collect(),
@@ -129,6 +140,7 @@ async fn connection(
     }
 }
 
+/// Serves the requests of a connection. Most run within its task, since one for each would cost as much as the answer.
 async fn serve_requests(
     peers: Arc<Peers>,
     messages: Messages,
@@ -137,78 +149,79 @@ async fn serve_requests(
     caller: Introduction,
     purpose: Purpose,
 ) -> io::Result<()> {
-    let (mut messages, mut write) = messages.moved(write)?;
-    let (answers, mut ready) = mpsc::channel::<Frame>(REQUESTS_MAX);
-    let sent = peers.metrics.sent(purpose.name());
-    let mut tasks = JoinSet::new();
-    tasks.spawn(async move {
-        while let Some(frame) = ready.recv().await {
-            sent.count(frame.bytes);
-            // The reader notices the end of the connection, too.
-            if send(&mut write, frame).await.is_err() {
-                return;
-            }
-        }
-    });
-    let caller: Arc<Introduction> = Arc::new(caller);
-    let permits = Arc::new(Semaphore::new(REQUESTS_MAX));
-    let ended = |e: &io::Error| e.kind() != io::ErrorKind::InvalidData;
-    let departed = || {
-        if purpose == Purpose::Quorum {
-            peers.departures.send_replace(());
-        }
-    };
-    loop {
-        let request = match messages.next::<Numbered<PeerRequest>>().await {
-            Ok(Some(request)) => request,
-            Ok(None) => {
-                departed();
-                return Ok(());
-            }
-            Err(e) if ended(&e) => {
-                tracing::debug!(%from, "{caller}: {e}");
-                departed();
-                return Ok(());
-            }
-            Err(e) => return Err(e),
+    let (mut messages, write) = messages.moved(write)?;
+    let (write, sent) = (tokio::sync::Mutex::new(write), peers.metrics.sent(purpose.name()));
+    let (peers, write, sent) = (&peers, &write, &sent);
+    let respond = |request: Numbered<PeerRequest>| async move {
+        let frame = match purpose {
+            Purpose::Clients => answer_in_task(peers.clone(), caller.broker_id, request).await?,
+            _ => answer(peers, caller.broker_id, request).await?,
         };
         if peers.is_isolated() {
-            continue;
+            return Ok(());
         }
-        #[cfg(test)]
-        if peers.unreachable.load(std::sync::atomic::Ordering::SeqCst) {
-            continue;
+        sent.count(frame.bytes);
+        send(&mut *write.lock().await, frame).await
+    };
+
+    let mut running = FuturesUnordered::new();
+    let why: io::Error = loop {
+        tokio::select! {
+            biased;
+            Some(responded) = running.next() => if let Err(e) = responded {
+                break e;
+            },
+            request = messages.next(), if running.len() < REQUESTS_MAX => match request {
+                Ok(Some(_)) if peers.loses_requests() => {}
+                Ok(Some(request)) => {
+                    admit(peers, &caller, purpose)?;
+                    running.push(respond(request));
+                }
+                Ok(None) => break io::ErrorKind::UnexpectedEof.into(),
+                Err(e) if e.kind() == io::ErrorKind::InvalidData => return Err(e),
+                Err(e) => break e,
+            },
         }
-        if !purpose.is_bulk() {
-            super::lock(&peers.reached).insert(caller.broker_id, chronik_storage::clock::steady_ms());
-        }
-        if let Some((why, _)) = handshake::reason_to_refuse(&peers.me.load(), &caller) {
-            // This broker had no cluster at the handshake, and has another one now.
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
-        }
-        if !purpose.is_bulk()
-            && let Some((why, _)) = peers.services.reason_to_refuse(&caller)
-        {
-            // It was replaced while it was away, or this broker had no metadata at the handshake. The next handshake tells it.
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
-        }
-        let Ok(permit) = permits.clone().acquire_owned().await else { return Ok(()) };
-        while tasks.try_join_next().is_some() {}
-        let (peers, caller, answers) = (peers.clone(), caller.clone(), answers.clone());
-        tasks.spawn(async move {
-            let _permit = permit;
-            #[cfg(test)]
-            peers.delay_entries(&request.body).await;
-            let body = peers.services.answer(caller.broker_id, request.body).await.map_err(|e| e.to_string());
-            let frame = encode(&Answer { id: request.id, body }).or_else(|e| {
-                let body = Err(format!("the answer cannot be sent: {e}"));
-                encode(&Answer { id: request.id, body })
-            });
-            if let Ok(frame) = frame
-                && !peers.is_isolated()
-            {
-                let _ = answers.send(frame).await;
-            }
-        });
+    };
+
+    tracing::debug!(%from, "{caller} has disconnected: {why}");
+    if purpose == Purpose::Quorum {
+        peers.departures.send_replace(());
     }
+    Ok(())
+}
+
+/// Notes that a request has arrived, and checks whether its sender is still accepted.
+fn admit(peers: &Peers, caller: &Introduction, purpose: Purpose) -> io::Result<()> {
+    // This broker may have had no cluster at the handshake.
+    let mut refusal = handshake::reason_to_refuse(&peers.me.load(), caller);
+    if !purpose.is_bulk() {
+        super::lock(&peers.reached).insert(caller.broker_id, chronik_storage::clock::steady_ms());
+        // The sender was replaced while it was away, or this broker had no metadata at the handshake. The next handshake tells it.
+        refusal = refusal.or_else(|| peers.services.reason_to_refuse(caller));
+    }
+    refusal.map_or(Ok(()), |(why, _)| Err(io::Error::new(io::ErrorKind::PermissionDenied, why)))
+}
+
+/// For requests that may keep a worker busy for long, such as reports. The task ends if this is cancelled.
+async fn answer_in_task(
+    peers: Arc<Peers>,
+    caller: BrokerId,
+    request: Numbered<PeerRequest>,
+) -> io::Result<Frame> {
+    let mut task = JoinSet::new();
+    task.spawn(async move { answer(&peers, caller, request).await });
+    task.join_next().await.expect("the set has a task")?
+}
+
+async fn answer(
+    peers: &Peers,
+    caller: BrokerId,
+    Numbered { id, body }: Numbered<PeerRequest>,
+) -> io::Result<Frame> {
+    #[cfg(test)]
+    peers.delay_entries(&body).await;
+    let body = peers.services.answer(caller, body).await.map_err(|e| e.to_string());
+    encode(&Answer { id, body })
+        .or_else(|e| encode(&Answer { id, body: Err(format!("the answer cannot be sent: {e}")) }))
 }

@@ -21,12 +21,14 @@ impl Service for Replication {
                     .await
                     .map(PeerResponse::Replicated)
                     .map_err(ServiceError::refused),
+                // The others are boxed, so that the future of that frequent request stays small.
                 PeerRequest::CatchUp(request) => {
-                    Ok(PeerResponse::Replicated(self.answer_catch_up(caller, request).await))
+                    Ok(PeerResponse::Replicated(Box::pin(self.answer_catch_up(caller, request)).await))
                 }
-                PeerRequest::Repair(request) => {
-                    self.answer_repair(request).await.map(PeerResponse::Repair).map_err(ServiceError::refused)
-                }
+                PeerRequest::Repair(request) => Box::pin(self.answer_repair(request))
+                    .await
+                    .map(PeerResponse::Repair)
+                    .map_err(ServiceError::refused),
                 PeerRequest::LogReports(asked) => Ok(PeerResponse::LogReports(self.log_reports(&asked))),
                 _ => Err(ServiceError::Misrouted),
             }

@@ -32,6 +32,13 @@ use self::share::ShareRequest;
 use self::transactions::{TransactionAnswers, TransactionBatch};
 use super::{Channel, Part, Purpose};
 
+/// A request with the number that its answer will have.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Numbered<T> {
+    pub id: u64,
+    pub body: T,
+}
+
 /// A request to another broker.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum PeerRequest {

@@ -57,7 +57,7 @@ pub struct ReplicateResponse {
     /// By partition, with the number of the request that asked for its records.
     pub answers: Vec<(TopicIdPartition, u64, Answer)>,
     /// How many bytes of records each answer has. They are sent after the JSON.
-    sizes: Vec<usize>,
+    pub(in crate::peer) sizes: Vec<usize>,
 }
 
 impl ReplicateResponse {
