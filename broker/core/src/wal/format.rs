@@ -15,7 +15,7 @@ use bytes::Bytes;
 use chronik_protocol::ids::{
     ByPartition, DiskUuid, LeaderEpoch, TopicId, TopicIdPartition, Uuid, WalPosition,
 };
-use chronik_protocol::record_batch::patch_base;
+use chronik_protocol::record_batch::{append_verified_crc, patch_base};
 use thiserror::Error;
 
 /// The unit of writing: groups start and end on multiples of it, buffers are aligned to it.
@@ -390,7 +390,7 @@ pub struct Entry<C> {
     pub last: i64,
     pub leader_epoch: LeaderEpoch,
     pub records: u32,
-    /// The body is a single batch. Its base offset (`first`) and leader epoch are set in the group's copy.
+    /// The body is a single batch with a verified checksum. Its base offset (`first`) and leader epoch are set in the group's copy.
     pub patch: bool,
     pub body: Bytes,
     /// Index of the WAL profile that determines how long the entry may wait.
@@ -416,6 +416,8 @@ impl GroupBuffer for Vec<u8> {
 
 /// The payload's checksum is computed in steps of about this size, while the bytes are in the processor's cache.
 const CHECKSUM_STEP_BYTES: usize = 128 << 10;
+/// From this size on, using the checksum of a batch costs less than reading it again.
+const COMBINE_BYTES_MIN: usize = 8 << 10;
 
 /// The layout of a group: its runs, and the entries of each. Its memory is reused for the next group.
 #[derive(Default)]
@@ -534,13 +536,18 @@ impl Layout {
             for e in std::iter::successors(Some(*first), |n| self.next[*n]).map(|n| &entries[n]) {
                 out.append(&e.body);
                 let filled = out.as_mut();
-                let end = filled.len();
+                let (start, end) = (filled.len() - e.body.len(), filled.len());
                 if e.patch {
                     // Fails only for a body shorter than a batch header, and such a body is never accepted.
-                    let patched = patch_base(&mut filled[end - e.body.len()..], e.first, e.leader_epoch);
+                    let patched = patch_base(&mut filled[start..], e.first, e.leader_epoch);
                     assert!(patched.is_ok(), "a WAL entry has no batch header");
                 }
-                if end - checked >= CHECKSUM_STEP_BYTES {
+
+                if e.patch && e.body.len() >= COMBINE_BYTES_MIN {
+                    crc = crc32c::crc32c_append(crc, &filled[checked..start]);
+                    crc = append_verified_crc(crc, &filled[start..]).expect("a verified batch has a header");
+                    checked = end;
+                } else if end - checked >= CHECKSUM_STEP_BYTES {
                     (crc, checked) = (crc32c::crc32c_append(crc, &filled[checked..]), end);
                 }
             }

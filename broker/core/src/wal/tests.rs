@@ -418,3 +418,14 @@ fn a_group_with_several_steps_of_its_checksum_is_read_back() {
     let runs: Vec<_> = items.iter().map(|item| (item.tp.partition, item.records, last_byte(item))).collect();
     assert_eq!(runs, [(0, 5, 8), (1, 4, 7)]);
 }
+
+#[test]
+fn a_group_of_small_and_large_batches_has_the_checksum_of_its_bytes() {
+    let mut log = Log::new();
+    for (partition, value_bytes) in [(0, 10), (0, 9000), (1, 8200), (0, 20), (1, 8500), (1, 30)] {
+        log.push(partition, 0, &vec![partition as u8 + 1; value_bytes]);
+    }
+    let group = log.commit.take(0, Vec::with_capacity);
+    let (_, runs) = super::format::decode_group(&group.buf).unwrap();
+    assert_eq!(runs.iter().map(|run| run.records).collect::<Vec<_>>(), [3, 3]);
+}

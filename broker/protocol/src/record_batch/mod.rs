@@ -14,6 +14,7 @@
 mod batches;
 mod builder;
 mod check;
+mod checksum;
 mod error;
 mod header;
 mod marker;
@@ -30,6 +31,7 @@ pub use builder::{BatchBuilder, empty_batch};
 pub use check::{
     BatchLimits, BatchSummary, Origin, Stamp, Verified, check_produced, check_records, invalid_records,
 };
+pub use checksum::append_verified_crc;
 pub use error::{BatchError, RecordError};
 pub use header::{BatchHeader, Compression, HEADER_LEN, MAGIC, NO_TIMESTAMP, TimestampType};
 pub use marker::EndMarker;
