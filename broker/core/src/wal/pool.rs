@@ -11,6 +11,9 @@ use chronik_protocol::ids::WalPosition;
 
 use super::format::{FILE_HEADER_LEN, PreviousFile};
 
+/// For this many files that a pool may have, one is created in advance.
+const FILES_PER_SPARE: usize = 16;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Slot {
     Free,
@@ -78,6 +81,13 @@ impl Pool {
     /// The number of free files.
     pub fn free(&self) -> usize {
         self.free_slots().count()
+    }
+
+    /// Whether a file should be created in advance. A large pool grows for long, so it keeps several ready: zeroing one can take longer
+    /// than filling one.
+    pub fn needs_spare(&self) -> bool {
+        let (used, _) = self.fill();
+        self.free() < used.min(self.max_files / FILES_PER_SPARE).max(1)
     }
 
     /// Keeps the file in this slot from being reused.
@@ -236,6 +246,22 @@ mod tests {
         assert_eq!(pool.slot_to_add(false), Some(0));
         pool.add_free(0);
         assert_eq!(pool.free_slot(), Some(0));
+    }
+
+    #[test]
+    fn only_a_large_pool_in_use_has_several_spare_files() {
+        for (max_files, expected) in [(8, [1, 1, 1, 1, 1]), (64, [1, 2, 3, 4, 4])] {
+            let mut pool = Pool::new(max_files);
+            pool.add_free(0);
+            let spares = [0, 1, 2, 3, 4].map(|slot| {
+                pool.open(slot, WalPosition(4096 * u64::from(slot)));
+                while pool.needs_spare() {
+                    pool.add_free(pool.slot_to_add(false).unwrap());
+                }
+                pool.free()
+            });
+            assert_eq!(spares, expected);
+        }
     }
 
     #[test]

@@ -226,7 +226,13 @@ impl Committer {
                 Control::FilePrepared(result) => {
                     self.preparing.set(false);
                     match result {
-                        Ok(()) => self.reported_full = false,
+                        Ok(()) => {
+                            self.reported_full = false;
+                            // If the log waits, it may need a file to be extended first.
+                            if !self.shared.awaits_file.load(Ordering::Relaxed) {
+                                self.create_spare_file();
+                            }
+                        }
                         // The log itself has not failed: it continues with the existing files.
                         Err(e) => {
                             self.prepare_after_us = self.now_us() + PREPARE_AGAIN_AFTER_US;
@@ -343,11 +349,11 @@ impl Committer {
         self.create_file(!self.stopping);
     }
 
-    /// Creates a zeroed file if none is free, on a separate thread: zeroing takes longer than many flushes.
+    /// Creates a zeroed file if too few are free, on a separate thread: zeroing takes longer than many flushes.
     fn create_file(&self, needed: bool) {
         let add = {
             let pool = self.shared.pool();
-            if pool.free() > 0 { None } else { pool.slot_to_add(false) }
+            if pool.needs_spare() { pool.slot_to_add(false) } else { None }
         };
         let Some(slot) = add.filter(|_| needed) else { return };
         let (dir, file_bytes) = (self.options.dir.clone(), self.options.file_bytes);

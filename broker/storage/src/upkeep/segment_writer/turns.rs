@@ -17,8 +17,7 @@ use super::{SegmentWriter, is_full};
 use crate::partition::Partition;
 use crate::partition::replica::DivergentRecords;
 
-/// The bytes that all partitions of one turn write together, unless a large cache makes their pieces larger. Until the turn ends,
-/// these records count twice as used space.
+/// About the bytes that all partitions of one turn write together. Until the turn ends, these records count twice as used space.
 const TURN_BYTES: usize = 8 << 20;
 /// Under pressure, several partitions take their turns together, because the file system can make their files durable at once.
 const THREADS: usize = 16;
@@ -64,9 +63,11 @@ impl SegmentWriter {
                 self.write_window_bytes(),
             );
             let pressure = lag.max(self.urgency());
-            let count = if pressure.is_high() { THREADS } else { 1 };
-            let next: Vec<usize> =
-                (0..count).map_while(|_| queue.pop()).map(|Reverse((_, index))| index).collect();
+            let oldest_first = std::iter::from_fn(|| queue.pop()).map(|Reverse((_, index))| index);
+            let piece_bytes = pressure.piece_bytes_min(self.write_window_bytes());
+            let bytes_of = |index: usize| piece_bytes.min(partitions[index].wal_only_bytes() as usize);
+            let next = next_turn(oldest_first, pressure, bytes_of);
+
             let results = self.take_turns(next.iter().map(|index| &partitions[*index]).collect(), pressure);
             self.disk.wal.pacer().throttle_wal(lag.time_per_mib(&self.write_rate));
             written_bytes += results.iter().flatten().map(|written| written.bytes).sum::<usize>();
@@ -107,6 +108,24 @@ impl SegmentWriter {
         self.write_rate.add(written().map(|written| written.bytes as u64).sum(), worked);
         results
     }
+}
+
+/// Takes the partitions of the next turn. If each has much to write, they are few: more threads that copy would keep the write-ahead
+/// log from the processors.
+fn next_turn(
+    oldest_first: impl Iterator<Item = usize>,
+    pressure: Pressure,
+    bytes_of: impl Fn(usize) -> usize,
+) -> Vec<usize> {
+    let (mut next, mut bytes) = (Vec::new(), 0);
+    for index in oldest_first.take(if pressure.is_high() { THREADS } else { 1 }) {
+        next.push(index);
+        bytes += bytes_of(index);
+        if bytes >= TURN_BYTES / 2 {
+            break;
+        }
+    }
+    next
 }
 
 impl Turn {
@@ -185,5 +204,17 @@ fn resynchronize(partition: &Partition, cause: &io::Error) {
             partition = partition.name(),
             "resynchronizing this replica from another one, because it cannot write its segments: {cause}"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_turn_has_many_partitions_only_if_each_writes_little() {
+        let count = |pressure, bytes: usize| next_turn(0..1000, pressure, |_| bytes).len();
+        assert_eq!([1, 256 << 10, 1 << 20].map(|bytes| count(Pressure::FULL, bytes)), [16, 16, 4]);
+        assert_eq!(count(Pressure::NONE, 1), 1);
     }
 }
