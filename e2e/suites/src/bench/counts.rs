@@ -16,7 +16,7 @@ use self::dump::{Call, Dump};
 use super::verdict::{columns, grouped};
 
 /// The connection's task in the profile `ci`. Lower these when they have become too high.
-const EXPECTED: Counts = Counts { instructions: 17_100.0, system_calls: 3.0, allocations: 11.1 };
+const EXPECTED: Counts = Counts { instructions: 13_850.0, system_calls: 2.0, allocations: 6.2 };
 const TOLERANCE: f64 = 1.05;
 /// The function in which a connection's requests are read, handled and answered.
 const CONNECTION: &str = "chronik_server::net::connection::serve_requests::{{closure}}";
