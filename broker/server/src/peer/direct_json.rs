@@ -25,8 +25,9 @@ fn put(out: &mut Vec<u8>, text: &str) {
 /// Removes `text` from the start of `input`, if it is there.
 #[inline(always)]
 fn skip(input: &mut &[u8], text: &str) -> Option<()> {
-    *input = input.strip_prefix(text.as_bytes())?;
-    Some(())
+    // Unlike `strip_prefix`, this is compiled to a comparison with constants.
+    let (start, rest) = input.split_at_checked(text.len())?;
+    (start == text.as_bytes()).then(|| *input = rest)
 }
 
 /// Implements the trait for a struct or for one variant of an enum. A field with a default is left out if it has that value. The
