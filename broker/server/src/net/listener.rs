@@ -103,9 +103,11 @@ impl Connections {
         let mut open = self.open();
         while open.tasks.try_join_next().is_some() {}
         let from_address = open.by_address.get(&address).copied().unwrap_or(0);
-        if open.stopping || open.activities.len() >= max || from_address >= max_per_address {
+        let is_full = open.activities.len() >= max;
+        if open.stopping || is_full || from_address >= max_per_address {
+            drop(open);
             network.connections_refused.inc();
-            if open.activities.len() >= max {
+            if is_full {
                 log_refusal("max.connections", max);
             } else if from_address >= max_per_address {
                 log_refusal("max.connections.per.ip", max_per_address);
