@@ -3,7 +3,7 @@
 //! A file is recycled only when everything in it is in synced segments and the checkpoint that says so is synced as
 //! well (invariant 11): [`Pool::recycle`] must only be called with a synced checkpoint.
 //!
-//! A file in which damage was found is never written again, since a bad block may stay unreadable when it is overwritten.
+//! A file in which damage was found is not reused, since a bad block may stay unreadable when it is overwritten.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -11,7 +11,7 @@ use super::waiting::Waiter;
 use super::{Partition, State};
 use crate::wal::{LoggedRun, WalClient};
 
-/// The offsets whose changes a leader passes on to its followers.
+/// The offsets that a leader passes on to its followers, as far as a flush can change them.
 fn sent_to_followers(state: &State) -> [Offset; 3] {
     [state.log.sealed_end(), state.log.high_watermark(), state.log.log_start()]
 }

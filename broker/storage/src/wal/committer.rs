@@ -82,7 +82,10 @@ fn first_free_slot(options: &WalOptions, shared: &Shared) -> io::Result<u32> {
         (Some(slot), _) => Ok(slot),
         (None, Some(slot)) => {
             let name = files::file_name(slot);
-            files::create_zeroed(&options.dir, &name, options.file_bytes, &shared.pacer, &|| Pressure::FULL)?;
+            let mib = options.file_bytes.div_ceil(1 << 20);
+            let failed = |e| io::Error::other(format!("cannot create a file of {mib} MiB to start in: {e}"));
+            files::create_zeroed(&options.dir, &name, options.file_bytes, &shared.pacer, &|| Pressure::FULL)
+                .map_err(failed)?;
             shared.pool().add_free(slot);
             Ok(slot)
         }

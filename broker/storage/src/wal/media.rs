@@ -55,8 +55,8 @@ impl Media for DirMedia {
     fn read(&mut self, slot: u32, at: u64, buf: &mut [u8]) -> Result<(), Unreadable> {
         let wal_file = self.files.iter().find(|file| file.slot == slot).ok_or(Unreadable)?;
         // Single blocks are the headers of all files, most of which are not replayed.
-        let is_worth_it = buf.len() > BLOCK && wal_file.len > PART_BYTES;
-        if is_worth_it && self.ahead.read(wal_file, at, buf).is_ok() {
+        let reads_ahead = buf.len() > BLOCK && wal_file.len > PART_BYTES;
+        if reads_ahead && self.ahead.read(wal_file, at, buf).is_ok() {
             return Ok(());
         }
 

@@ -319,7 +319,7 @@ impl Wal {
             lock(&self.shared.open_for_reading).remove(&slot);
             match std::fs::remove_file(&path) {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => {
-                    tracing::warn!(file = %path.display(), "cannot remove a damaged WAL file, which is no longer used: {e}");
+                    tracing::warn!(file = %path.display(), "cannot remove a damaged WAL file, and will try again: {e}");
                 }
                 _ => {
                     tracing::info!(file = %path.display(), "removed a damaged WAL file, which is no longer needed");

@@ -28,7 +28,11 @@ pub struct OpenFile {
 impl OpenFile {
     /// `file` is the one at `path`, and must be open for this mode. If it cannot be opened again, fewer groups can be in flight.
     pub fn new(engine: Engine, mode: WriteMode, path: &Path, file: File) -> OpenFile {
-        let others = (1..mode.in_flight).map_while(|_| files::open_for_groups(path, mode.flush).ok());
+        let warn = |e: &io::Error| {
+            tracing::warn!(file = %path.display(), "cannot open a WAL file again, so fewer groups are in flight: {e}");
+        };
+        let others = (1..mode.in_flight)
+            .map_while(|_| files::open_for_groups(path, mode.flush).inspect_err(warn).ok());
         let handles =
             [file].into_iter().chain(others).map(|file| GroupFile::new(engine, mode.in_flight, file));
         OpenFile {

@@ -121,6 +121,7 @@ fn next_turn(
     for index in oldest_first.take(if pressure.is_high() { THREADS } else { 1 }) {
         next.push(index);
         bytes += bytes_of(index);
+        // Half, since a partition may write more than its smallest piece.
         if bytes >= TURN_BYTES / 2 {
             break;
         }
