@@ -17,6 +17,8 @@ pub enum TimeError {
         "expected a date such as 2026-11-23 or 2026-11-23T15:04:05Z (UTC unless it has an offset), a time such as '2h ago', or milliseconds since 1970"
     )]
     NotATime,
+    #[error("names of time zones are not supported: give the offset, as in 2026-11-23T15:04:05+09:00")]
+    ZoneWithoutOffset,
     #[error("this is before 1970")]
     Before1970,
     #[error("expected a duration such as PT2H30M or 2h30m")]
@@ -37,6 +39,7 @@ pub fn parse(text: &str) -> Result<i64, TimeError> {
             });
         }
         Ok(milliseconds) => Some(milliseconds),
+        Err(_) if names_only_a_zone(text) => return Err(TimeError::ZoneWithoutOffset),
         Err(_) => {
             date(text).or_else(|| before_now(text.parse().ok().filter(|span: &Span| span.is_negative())?))
         }
@@ -52,6 +55,11 @@ pub fn parse(text: &str) -> Result<i64, TimeError> {
 pub fn parse_duration(text: &str) -> Result<i64, TimeError> {
     let span = text.parse::<Span>().ok().map(|span| -span.abs());
     span.and_then(before_now).ok_or(TimeError::NotADuration)
+}
+
+/// Whether a date has a zone such as `[Asia/Tokyo]` instead of an offset. The program has no database of zones.
+fn names_only_a_zone(text: &str) -> bool {
+    text.contains('[') && !text.ends_with("[UTC]") && text.parse::<Timestamp>().is_err()
 }
 
 fn date(text: &str) -> Option<i64> {
@@ -109,6 +117,13 @@ mod tests {
         for text in ["yesterday", "", "2h", "2026-13-01", "-1", "1969-12-31"] {
             assert!(parse(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn the_name_of_a_zone_is_not_taken_for_utc() {
+        assert_eq!(parse("1970-01-01T09:00:01[Asia/Tokyo]"), Err(TimeError::ZoneWithoutOffset));
+        assert_eq!(parse("1970-01-01T09:00:01+09:00[Asia/Tokyo]"), Ok(1000));
+        assert_eq!(parse("1970-01-01T00:00:01[UTC]"), Ok(1000));
     }
 
     #[test]
