@@ -93,8 +93,8 @@ pub fn brokers_awaited(image: &MetadataImage) -> usize {
     usize::from(image.expected_brokers()).saturating_sub(running)
 }
 
-/// The steps that are left to restore a cluster from the `source`'s backup. What the new cluster has already, such as the password of
-/// its administrator, is kept.
+/// The steps that are left to restore a cluster from the `source`'s backup. The new cluster keeps the users and WAL profiles
+/// that it was started with.
 ///
 /// # Errors
 /// If no broker can take replicas.
@@ -142,10 +142,12 @@ pub fn restore_steps(image: &MetadataImage, source: &MetadataImage) -> Result<Ve
         let partitions = (0..).zip(&topic.partitions).map(|(number, p)| {
             (LeaderEpoch(p.leader_epoch.0.saturating_add(SKIPPED_EPOCHS)), state_of(number))
         });
+        // The source may itself have been restored onto too few brokers.
+        let wanted_replicas = source.wanted_replicas().get(&topic.id).copied().unwrap_or(0);
         let definition = Definition {
             name: &topic.name,
             id: topic.id,
-            replicas: topic.partitions.first().map_or(1, |p| p.target().len()),
+            replicas: topic.partitions.first().map_or(1, |p| p.target().len()).max(wanted_replicas.into()),
             settings: source.config(&ConfigResource::Topic(topic.name.to_string())),
             link: topic.link.as_deref().map(|it| LinkedTopic { state: paused(it.state), ..it.clone() }),
             partitions: partitions.collect(),
@@ -172,14 +174,15 @@ fn paused(state: State) -> State {
     if state.is_active() { State::Paused } else { state }
 }
 
-/// Whether this is a record that is taken over as it is, and the new cluster has none of its own for the same thing.
+/// Whether this is a record that is taken over as it is, and the new cluster still lacks it.
 fn is_missing(image: &MetadataImage, record: &MetadataRecord) -> bool {
     match record {
         MetadataRecord::Config { resource: ConfigResource::Topic(_), .. } => false,
-        // A drill must not delete what the source still uses.
+        // The new cluster may be a drill.
         MetadataRecord::Config { name, .. } if name == ADOPTED => false,
-        MetadataRecord::Config { resource, name, .. } => {
-            image.config(resource).is_none_or(|settings| !settings.contains_key(name))
+        // A value that is there already comes from a broker's file, which the source's live setting had overruled.
+        MetadataRecord::Config { resource, name, value } => {
+            image.config(resource).and_then(|settings| settings.get(name)) != value.as_ref()
         }
         MetadataRecord::WalProfile { name, .. } => {
             let built_in =
@@ -232,4 +235,32 @@ pub fn undelete_topic(
     Capacity::of(image).with(&records)?;
     records.push(MetadataRecord::DeletedTopic { topic_id: old_id, topic: None });
     Ok(records)
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_core::metadata::config::MIN_IN_SYNC;
+    use chronik_core::tier::Backup;
+
+    use super::*;
+    use crate::testing::{apply, brokers, partition, replicated, with_setting};
+
+    fn restored(new: &MetadataImage, source: &MetadataImage) -> MetadataImage {
+        let backup = Backup::of(source, 0, None).image().unwrap();
+        apply(new, &restore_steps(new, &backup).unwrap().concat())
+    }
+
+    #[test]
+    fn a_live_setting_replaces_the_one_that_the_second_broker_has_taken_from_a_file() {
+        let with = |value| with_setting(&brokers(2), ConfigResource::BrokerDefault, MIN_IN_SYNC, value);
+        let image = restored(&with("1"), &with("2"));
+        assert_eq!(image.config(&ConfigResource::BrokerDefault).unwrap()[MIN_IN_SYNC], "2");
+    }
+
+    #[test]
+    fn the_replication_factor_survives_a_restore_onto_too_few_brokers() {
+        let small = restored(&brokers(1), &replicated(&brokers(3), "t", &[1, 2, 3], 2));
+        assert_eq!(partition(&small).replicas.len(), 1);
+        assert_eq!(partition(&restored(&brokers(3), &small)).replicas.len(), 3);
+    }
 }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::RecoveryPoints;
 use super::sealed::{self, FormatError};
 use crate::metadata::config::table::{Fallback, TOPIC_SETTINGS};
+use crate::metadata::tier::Restore;
 use crate::metadata::{ConfigResource, LocalConfig, MetadataImage, MetadataRecord};
 
 /// The metadata without the brokers.
@@ -49,6 +50,7 @@ impl Backup {
             Topic { .. } | KafkaPlacement { .. } | Partition { .. } | Tier { .. } | DeletedTopic { .. } => {
                 true
             }
+            WantedReplicas { .. } => true,
             Link { .. } | LinkedTopic { .. } | Copied { .. } | Restore { .. } | RestoredEnd { .. } => true,
             // These describe brokers, or work in progress. Records of changes, such as `PartitionChange`, never occur
             // in a snapshot.
@@ -69,7 +71,6 @@ impl Backup {
             | DisruptionLease { .. }
             | Voters { .. }
             | RetireDisk { .. }
-            | WantedReplicas { .. }
             | RemoveTopic { .. }
             | PartitionChange { .. }
             | UncleanElection { .. }
@@ -95,13 +96,17 @@ impl Backup {
         self.details.as_ref()?.recovery_points.as_ref()
     }
 
-    /// The clusters that this one descends from by restores, the nearest first.
-    pub fn ancestors(&self) -> Vec<String> {
-        let origin = self.records.iter().find_map(|record| match record {
+    /// How its cluster was restored, if it was.
+    pub fn origin(&self) -> Option<&Restore> {
+        self.records.iter().find_map(|record| match record {
             MetadataRecord::Restore(restore) => Some(restore),
             _ => None,
-        });
-        origin.iter().flat_map(|it| it.ancestors()).cloned().collect()
+        })
+    }
+
+    /// The clusters that this one descends from by restores, the nearest first.
+    pub fn ancestors(&self) -> Vec<String> {
+        self.origin().into_iter().flat_map(Restore::ancestors).cloned().collect()
     }
 
     pub fn encode(&self) -> Vec<u8> {
