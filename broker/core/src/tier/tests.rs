@@ -129,3 +129,15 @@ fn a_state_is_removed_only_after_its_garbage() {
     let swept = after(&marked, TierOp::Mark { swept_ms: Some(100), now_ms: 200 }, 5);
     assert_eq!(swept.after(&remove, 6), Some(None));
 }
+
+#[test]
+fn a_downloaded_log_is_not_served_before_it_is_flushed() {
+    let mut state = TierState::empty(TopicId::default(), 0, 1).after(&append(1, 0..1), 2).unwrap().unwrap();
+    state.head.as_mut().unwrap().last_epoch = Some(LeaderEpoch(0));
+    let mut log = crate::log::PartitionLog::empty(10);
+    log.follow(LeaderEpoch(1)).unwrap();
+    log.set_tier(Some(state.into()));
+
+    log.replicate(&BatchBuilder::new().at(0, LeaderEpoch(0)).record(0, None, None).build(), 0).unwrap();
+    assert!(!log.awaits_tier() && log.lacks_tiered_records());
+}

@@ -50,7 +50,7 @@ impl PartitionHandle for Partition {
     }
 
     fn awaits_tier(&self) -> bool {
-        self.uses_tier.load(Ordering::Relaxed) && self.state().log.awaits_tier()
+        self.uses_tier.load(Ordering::Relaxed) && self.state().log.lacks_tiered_records()
     }
 
     fn until_committed(&self, end: Offset) -> Option<Confirmation> {
@@ -116,7 +116,7 @@ impl PartitionHandle for Partition {
         let log = &state.log;
         // Until its metadata has caught up, a follower does not know that the records it has deleted are in the tier.
         let knows_start = log.log_start() <= log.tier().map_or(0, |tier| tier.end());
-        let is_current = !log.awaits_tier() && (knows_start || !self.settings().topic.tier.uploads);
+        let is_current = !log.lacks_tiered_records() && (knows_start || !self.settings().topic.tier.uploads);
         state.closed().is_none() && !log.is_incomplete() && !log.is_truncating() && is_current
     }
 

@@ -75,6 +75,12 @@ impl PartitionLog {
         self.differs_from_tier() || lacks_markers
     }
 
+    /// Whether readers would miss records that the tier has: the log awaits the tier, or has not flushed all that it has got from there.
+    pub fn lacks_tiered_records(&self) -> bool {
+        plant!(TierEndIgnored => return false);
+        self.awaits_tier() || self.tier.as_ref().is_some_and(|tier| self.durable_end() < tier.end())
+    }
+
     /// Like [`PartitionLog::start_state`], but returns the producers separately, so that they can be encoded without a lock.
     pub fn state_at(&self, offset: Offset) -> (StartState, ProducerStateMap) {
         let before = self.leader_epochs.entries().iter().take_while(|entry| entry.start_offset < offset);
