@@ -30,8 +30,9 @@ pub(super) struct PartitionLeader {
     pub tier: Arc<Tier>,
     pub partition: Arc<Partition>,
     pub epoch: LeaderEpoch,
-    /// Whether the partition is uploaded. Turning uploads on starts a new task, since the age of the waiting records is unknown.
-    pub uploads: bool,
+    /// Whether the partition counts for the recovery point. A change starts a new task, since the age of records that were held back
+    /// is unknown.
+    pub is_counted: bool,
     pub lag: Mutex<Lag>,
     /// Records from this offset on are held back by `remote.copy.lag.ms` and `.bytes`.
     pub eligible_end: AtomicI64,
@@ -41,7 +42,7 @@ pub(super) struct PartitionLeader {
     inherited_end: OnceLock<Offset>,
 }
 
-/// The partitions that need a task, with their epochs, and whether they are uploaded.
+/// The partitions that need a task, with their epochs, and whether they count for the recovery point.
 fn wanted(tier: &Tier, image: &MetadataImage) -> BTreeMap<TopicIdPartition, (LeaderEpoch, bool)> {
     let tiered = image
         .topics()
@@ -49,7 +50,10 @@ fn wanted(tier: &Tier, image: &MetadataImage) -> BTreeMap<TopicIdPartition, (Lea
     let partitions = tiered.flat_map(|topic| {
         let led = (0..).zip(&topic.partitions).filter(|(_, p)| p.leader == tier.broker_id);
         led.map(|(partition, p)| {
-            (TopicIdPartition { topic_id: topic.id, partition }, (p.leader_epoch, topic.config.tier.uploads))
+            (
+                TopicIdPartition { topic_id: topic.id, partition },
+                (p.leader_epoch, topic.config.tier.has_recovery_point()),
+            )
         })
     });
     partitions.collect()
@@ -81,21 +85,21 @@ pub(super) async fn supervise(tier: Arc<Tier>) {
             task.abort();
             lock(&tier.led).remove(&id);
         }
-        for (id, (epoch, uploads)) in wanted {
+        for (id, (epoch, is_counted)) in wanted {
             let Some(partition) = tier.logs.get(id).filter(|_| !running.contains_key(&id)) else { continue };
             let (lag, eligible_end) = (Mutex::new(Lag::new(Instant::now())), AtomicI64::new(Offset::MAX));
             let led = Arc::new(PartitionLeader {
                 tier: tier.clone(),
                 partition,
                 epoch,
-                uploads,
+                is_counted,
                 lag,
                 eligible_end,
                 skipped_end: AtomicI64::new(0),
                 inherited_end: OnceLock::new(),
             });
             lock(&tier.led).insert(id, led.clone());
-            running.insert(id, ((epoch, uploads), tasks.spawn(led.run())));
+            running.insert(id, ((epoch, is_counted), tasks.spawn(led.run())));
         }
         while tasks.try_join_next().is_some() {}
         changed.notified().await;

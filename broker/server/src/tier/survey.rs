@@ -191,7 +191,7 @@ impl Tier {
         let led = (0..).zip(leaders(topic)).filter(|(_, (leader, _))| *leader == self.broker_id);
         longest(led.map(|(partition, (_, epoch))| {
             let led = lock(&self.led).get(&TopicIdPartition { topic_id: topic.id, partition }).cloned();
-            let led = led.filter(|led| led.epoch == epoch && led.uploads && led.knows_lag())?;
+            let led = led.filter(|led| led.epoch == epoch && led.is_counted && led.knows_lag())?;
             led.lag().0.as_micros().div_ceil(1000).try_into().ok()
         }))
     }
