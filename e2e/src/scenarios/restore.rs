@@ -154,7 +154,8 @@ async fn lose_and_restore(stage: &Stage, figures: &Figures) -> Result<()> {
     stage.apply(&manifest::topic(NAMESPACE, new.name, "of-new", &topic)).await?;
     stage.wait_topic_ready(NAMESPACE, "of-new", LIMIT).await?;
     kafka::produce(&bootstrap, "busy", 1).await?;
-    change_spec(&new).await
+    change_spec(&new).await?;
+    mistype_store(&new, &three_brokers(new.name)).await
 }
 
 /// Neither a restore that comes too late nor the removal of the tier restarts a broker, and both are reported.
@@ -171,5 +172,29 @@ async fn change_spec(cluster: &Cluster<'_>) -> Result<()> {
         .patch(json!({"tier": null, "restoreFrom": null, "restoreAt": null, "restoreChoice": null}))
         .await?;
     reports("Ready", "False", "TierInUse").await?;
+    reports("ConfigApplied", "False", "TierInUse").await?;
     cluster.still_runs(&brokers).await
+}
+
+/// The cluster is deleted, and is created again on its retained claims with a mistyped store.
+async fn mistype_store(cluster: &Cluster<'_>, manifest: &Value) -> Result<()> {
+    let (stage, tier) = (cluster.stage, &manifest["spec"]["tier"]);
+    cluster.patch(json!({"tier": tier, "deletionPolicy": "Retain"})).await?;
+    cluster.wait_settled().await?;
+    stage.delete(NAMESPACE, "chronikcluster", cluster.name, LIMIT).await?;
+    until("only the claims are left", LIMIT, || async {
+        ensure!(cluster.list("pod").await?.is_empty() && cluster.list("configmap").await?.is_empty());
+        Ok(())
+    })
+    .await?;
+
+    let mut mistyped = manifest.clone();
+    mistyped["spec"]["tier"]["url"] = json!(format!("{}/typo", text(tier, "/url")));
+    stage.apply(&mistyped).await?;
+    stage.wait_condition(NAMESPACE, cluster.name, "Degraded", "True", "TierInUse", LIMIT).await?;
+    ensure!(cluster.list("pod").await?.is_empty(), "a broker has started with another store");
+
+    stage.apply(manifest).await?;
+    stage.wait_condition(NAMESPACE, cluster.name, "TierHealthy", "True", "Working", LIMIT).await?;
+    Ok(())
 }

@@ -137,6 +137,7 @@ async fn reconcile_cluster(
     reconciler.update_placement().await?;
     reconciler.label_existing().await;
     reconciler.ask_brokers().await?;
+    reconciler.record_store().await?;
     reconciler.apply().retain_volumes().await?;
     reconciler.outcome.blocker = reconciler.check_preconditions().await?;
     if reconciler.outcome.blocker.is_none() {
@@ -225,6 +226,17 @@ impl Reconciler<'_> {
                 .claims
                 .entry(disk.claim)
                 .and_modify(|claim| claim.annotations_mut().extend(annotations));
+        }
+        Ok(())
+    }
+
+    /// Records on the claims which store has their uploaded records.
+    async fn record_store(&self) -> Result<(), ReconcileError> {
+        let claims: Api<PersistentVolumeClaim> = fetch::api(&self.ctx.client, &self.names);
+        for claim in guard::outdated_claims(&self.cluster, &self.names, &self.facts) {
+            let store = guard::current_store(&self.cluster, &self.names, &self.facts);
+            let uid = claim.uid().unwrap_or_default();
+            apply::annotate(&claims, &claim.name_any(), &uid, json!({guard::STORE_OF_CLAIM: store})).await?;
         }
         Ok(())
     }

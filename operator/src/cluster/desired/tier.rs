@@ -70,6 +70,12 @@ pub fn awaits_store(spec: &ChronikClusterSpec, facts: &Facts) -> bool {
         && identities.any(|identity| identity.tier.as_ref().is_none_or(|tier| tier.url.is_none()))
 }
 
+/// Whether the spec has a tier, or some broker still runs with one.
+pub fn is_configured(spec: &ChronikClusterSpec, facts: &Facts) -> bool {
+    let mut reports = facts.answers.values().filter_map(|answers| answers.identity.as_ref()?.tier.as_ref());
+    spec.tier.is_some() || reports.any(|tier| tier.url.is_some())
+}
+
 /// Whether the tier works, with a reason and a message. `None` if no broker reports on it.
 pub fn health(facts: &Facts) -> Option<(bool, (&'static str, String))> {
     let reports =

@@ -118,10 +118,10 @@ pub fn status(input: &Input<'_>) -> ChronikClusterStatus {
     if let Some((is, why)) = restore::outcome(&input.cluster.spec, input.facts) {
         set(restore::CONDITION, is, why);
     }
-    match tier::health(input.facts) {
-        Some((is, why)) => set(tier::CONDITION, is, why),
-        None if input.cluster.spec.tier.is_some() => {}
-        None => status.conditions.retain(|condition| condition.type_ != tier::CONDITION),
+    if !tier::is_configured(&input.cluster.spec, input.facts) {
+        status.conditions.retain(|condition| condition.type_ != tier::CONDITION);
+    } else if let Some((is, why)) = tier::health(input.facts) {
+        set(tier::CONDITION, is, why);
     }
     if !restore::is_requested(&input.cluster.spec) {
         status.conditions.retain(|condition| condition.type_ != restore::CONDITION);
@@ -285,7 +285,10 @@ fn config_applied(input: &Input<'_>) -> (bool, Why) {
         live::Outcome::NotAttempted if input.cluster.spec.paused => {
             (false, ("Paused", "not applied while the cluster is paused".to_string()))
         }
-        live::Outcome::NotAttempted => (false, ("NoBroker", "no broker is ready".to_string())),
+        live::Outcome::NotAttempted => match input.blocker {
+            Some(blocker) => (false, (blocker.reason, blocker.message.clone())),
+            None => (false, ("NoBroker", "no broker is ready".to_string())),
+        },
     }
 }
 

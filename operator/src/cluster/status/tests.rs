@@ -733,7 +733,9 @@ fn records_in_a_tier_that_the_spec_lacks_need_action() {
     let mut scenario = healthy();
     scenario.facts.topics_in_tier = Some(Ok(topics));
     scenario.blocker = tier::guard::blocker(&scenario.cluster, "s3://bucket", &scenario.facts);
+    scenario.live = live::Outcome::NotAttempted;
     assert_eq!(reason(&scenario.status(), "Degraded"), ("True", "TierInUse"));
+    assert_eq!(reason(&scenario.status(), "ConfigApplied"), ("False", "TierInUse"));
 
     scenario.blocker = None;
     let report = admin::TierReport { size_bytes: 18, ..admin::TierReport::default() };
@@ -741,4 +743,5 @@ fn records_in_a_tier_that_the_spec_lacks_need_action() {
     assert_eq!(reason(&scenario.status(), "Degraded"), ("True", "TierMissing"));
     scenario.facts.topics_in_tier = Some(Ok(vec![]));
     assert_eq!(reason(&scenario.status(), "Degraded"), ("False", "AsExpected"));
+    assert!(scenario.status().conditions.iter().all(|condition| condition.type_ != "TierHealthy"));
 }

@@ -3,23 +3,66 @@
 use std::collections::BTreeMap;
 
 use chronik_core::link::status::some_of;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
 use super::{AZURE_ACCOUNT, ENDPOINT, URL, is_founded};
 use crate::cluster::blocker::Blocker;
-use crate::cluster::names::Names;
+use crate::cluster::names::{self, DISK_UUID, Names};
 use crate::cluster::observed::facts::Facts;
 use crate::crd::{ChronikCluster, ChronikClusterSpec};
 
 pub const IN_USE: &str = "TierInUse";
 /// On the ChronikCluster: the store that the brokers may leave. Since it names one, it permits no later change.
 const LEAVE: &str = "chronik.io/leave-tier";
+/// On a data claim: the store that its broker uses. Unlike the ConfigMap, a retained claim outlives its cluster.
+pub const STORE_OF_CLAIM: &str = "chronik.io/tier";
 
 /// The settings that say where the objects are, separated by commas. `None` without a tier.
 fn store(settings: &BTreeMap<String, String>) -> Option<String> {
     settings.get(URL)?;
     let parts = [URL, ENDPOINT, AZURE_ACCOUNT].into_iter().filter_map(|name| settings.get(name));
     Some(Vec::from_iter(parts.map(|part| part.trim_end_matches('/'))).join(","))
+}
+
+/// The brokers' claims that have data, and are not about to be deleted.
+fn used_claims<'a>(
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &'a Facts,
+) -> Vec<&'a PersistentVolumeClaim> {
+    let is_used = |claim: &&PersistentVolumeClaim| {
+        claim.annotations().contains_key(DISK_UUID)
+            && claim.metadata.deletion_timestamp.is_none()
+            && !facts.is_left_over(&cluster.uid().unwrap_or_default(), *claim)
+    };
+    let brokers = names::brokers(cluster).into_iter();
+    brokers
+        .filter_map(|(id, pool)| facts.claims.get(&names.data_claim(&pool.name, id)))
+        .filter(is_used)
+        .collect()
+}
+
+/// The store of the applied configuration or, without one, that of the retained claims.
+pub fn current_store(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Option<String> {
+    if facts.applied_config().is_some() {
+        return store(&facts.applied_settings());
+    }
+    used_claims(cluster, names, facts)
+        .iter()
+        .find_map(|claim| claim.annotations().get(STORE_OF_CLAIM).cloned())
+}
+
+/// The claims whose annotation is not the [current store](current_store).
+pub fn outdated_claims<'a>(
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &'a Facts,
+) -> Vec<&'a PersistentVolumeClaim> {
+    let current = current_store(cluster, names, facts);
+    let mut claims = used_claims(cluster, names, facts);
+    claims.retain(|claim| claim.annotations().get(STORE_OF_CLAIM) != current.as_ref());
+    claims
 }
 
 /// The store that the brokers would lose with the `wanted` static settings, unless the user has permitted that.
@@ -29,7 +72,7 @@ pub fn store_at_stake(
     facts: &Facts,
     wanted: &BTreeMap<String, String>,
 ) -> Option<String> {
-    let current = store(&facts.applied_settings()).filter(|_| is_founded(cluster, names, facts))?;
+    let current = current_store(cluster, names, facts).filter(|_| is_founded(cluster, names, facts))?;
     let is_permitted = cluster.annotations().get(LEAVE) == Some(&current);
     (store(wanted).as_ref() != Some(&current) && !is_permitted).then_some(current)
 }
@@ -109,6 +152,27 @@ mod tests {
         assert_eq!(at_stake(&tiered(json!({})), &running(&without)), None, "a tier can be added");
         let unfounded = Facts { claims: BTreeMap::new(), ..facts };
         assert_eq!(at_stake(&without, &unfounded), None);
+    }
+
+    #[test]
+    fn retained_claims_keep_their_store() {
+        let cluster = tiered(json!({}));
+        let (names, mut facts) = (Names::of(&cluster, "cluster.local"), running(&cluster));
+        assert_eq!(outdated_claims(&cluster, &names, &facts).len(), 1);
+        facts
+            .claims
+            .values_mut()
+            .next()
+            .unwrap()
+            .annotations_mut()
+            .insert(STORE_OF_CLAIM.into(), STORE.into());
+        assert!(outdated_claims(&cluster, &names, &facts).is_empty());
+
+        facts.config_map = None;
+        let mistyped = with_tier(json!({"url": "s3://bucket/prefx", "secretName": "keys"}));
+        assert_eq!(at_stake(&mistyped, &facts).as_deref(), Some(STORE));
+        assert!(outdated_claims(&mistyped, &names, &facts).is_empty());
+        assert_eq!(at_stake(&cluster, &facts), None);
     }
 
     #[test]
