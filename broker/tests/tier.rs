@@ -2,6 +2,7 @@
 
 pub mod backups;
 mod disks;
+mod recipes;
 mod released;
 mod restores;
 

@@ -339,12 +339,8 @@ async fn until_restored(broker: &Broker, health: &Health) {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     health.met("restored");
-    let image = broker.metadata.image();
-    let mut ancestors = image.tier().restore.iter().flat_map(|restore| restore.ancestors());
-    if broker.config.restore.from.as_ref().is_some_and(|wanted| !ancestors.any(|id| id == wanted)) {
-        tracing::warn!(
-            "chronik.restore.from has no effect: only a new cluster can be restored, and this cluster already has data"
-        );
+    if let Some(why) = broker.config.restore.ignored(broker.metadata.image().tier().restore.as_ref()) {
+        tracing::warn!("{why}");
     }
 }
 

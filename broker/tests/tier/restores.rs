@@ -256,7 +256,7 @@ async fn a_compacted_topic_that_grows_slowly_has_few_objects() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_adopted_cluster_loses_nothing_while_it_runs_and_leaves_nothing_behind() -> Result<()> {
-    let (store, old, mut client) = start(1, ALL).await?;
+    let (store, mut old, mut client) = start(1, ALL).await?;
     write_to_tier(&mut client, 0..1, now_ms() - 1000).await?;
     let id = await_recovery_point(&store).await?;
     let (new, prefix) =
@@ -269,14 +269,107 @@ async fn an_adopted_cluster_loses_nothing_while_it_runs_and_leaves_nothing_behin
     new.expect(&format!("configs alter --cluster --config chronik.tier.adopted.clusters={id}"), "").await?;
     new.expect("tier status", "it is still running").await?;
     ensure!(of_store(&store, &format!("verify {id}"))?.contains("All objects are intact"));
-    drop(old);
+    old.kill(1);
     eventually(async || {
         ensure!(objects(&prefix) == shared, "{:?}", objects(&prefix));
         ensure!(of_store(&store, &format!("verify {id}"))?.contains("has no backup"));
         Ok(())
     })
     .await?;
+    ensure!(of_store(&store, "clusters")?.contains("was adopted. Keep its prefix"));
+    old.start(1)?;
+    old.expect("tier status", "has adopted this one").await?;
     expect_records(&mut new.client().await?, "t", 0..1).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_adopted_cluster_that_starts_again_deletes_no_objects() -> Result<()> {
+    let (store, mut old, mut client) = start(1, "chronik.tier.grace.period.ms: 0").await?;
+    write_to_tier(&mut client, 0..1, now_ms() - 1000).await?;
+    let id = await_recovery_point(&store).await?;
+    old.kill(1);
+    let new = restored_with(&store, &id, &format!("chronik.tier.adopted.clusters: \"{id}\""))?;
+    let record = store.path().join(format!("{id}/owner/adopter-{}", await_recovery_point(&store).await?));
+    eventually(async || record.exists().then_some(()).context("no adoption")).await?;
+
+    old.start(1)?;
+    eventually(async || Ok(old.client().await?.delete_records("t", 0, 1).await?)).await?;
+    old.expect("tier status", "has adopted this one, and may read them").await?;
+    expect_records(&mut new.client().await?, "t", 0..1).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drill_with_the_settings_of_an_adopter_says_that_it_adopts_nothing() -> Result<()> {
+    let (store, lost, mut client) = start(1, "").await?;
+    write_to_tier(&mut client, 0..1, now_ms() - 1000).await?;
+    let first = await_recovery_point(&store).await?;
+    drop(lost);
+    let file = format!("chronik.tier.adopted.clusters: \"{first}\"");
+    let production = restored_with(&store, &first, &file)?;
+    production.expect("tier status", "is adopted. It can be restored until").await?;
+
+    let second = await_recovery_point(&store).await?;
+    let drill = restored_with(&store, &second, &format!("{file}\nchronik.restore.name: drill"))?;
+    drill
+        .expect("tier status", &format!("has no effect for {first}: cluster {second} is responsible"))
+        .await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drill_that_becomes_production_gets_its_name() -> Result<()> {
+    let (store, lost, _) = start(1, "chronik.restore.name: main").await?;
+    let id = await_recovery_point(&store).await?;
+    drop(lost);
+    let mut drill = restored_with(&store, &id, "chronik.restore.name: drill")?;
+    write(&drill, "t", 0..1).await?;
+
+    let production = settings(store.path(), "chronik.restore.name: main\nchronik.restore.choice: newest");
+    drill.kill(1);
+    drill.settings = production.clone();
+    drill.start(1)?;
+    await_recovery_point(&store).await?;
+    drop(drill);
+    let new = Cluster::new(1, &production)?;
+    expect_records(&mut new.client().await?, "t", 0..1).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn objects_count_as_copied_when_the_newest_backup_needs_no_original() -> Result<()> {
+    let (store, old, mut client) = start(1, "").await?;
+    write_to_tier(&mut client, 0..1, now_ms() - 1000).await?;
+    let id = await_recovery_point(&store).await?;
+    drop(old);
+    // The copy is held up until backups have become rare.
+    let (original, away) = (objects(store.path()).remove(0), store.path().join("away"));
+    std::fs::rename(&original, &away)?;
+    let new = restored_with(&store, &id, &format!("chronik.restore.at: {}", now_text()))?;
+    let new_id = await_recovery_point(&store).await?;
+    new.expect("configs alter --cluster --config chronik.tier.upload.interval.ms=16000", "").await?;
+    std::fs::rename(away, original)?;
+
+    new.expect("tier status", "Its objects are copied").await?;
+    std::fs::remove_dir_all(store.path().join(id))?;
+    ensure!(of_store(&store, &format!("verify {new_id}"))?.contains("All objects are intact"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_that_delayed_its_uploads_has_no_recovery_point_until_they_have_caught_up() -> Result<()> {
+    let (store, cluster, mut client) = start(1, ALL).await?;
+    topic(&mut client, "late", &[("remote.copy.lag.ms", "3600000")]).await?;
+    let id = await_recovery_point(&store).await?;
+    let open = begin_transaction(&cluster, "open", "late").await?;
+    let written = now_text();
+    await_recovery_point(&store).await?;
+
+    cluster.expect("topics alter late --reset remote.copy.lag.ms", "").await?;
+    await_backups(&store, &id, 4).await?;
+    let clusters: Value = serde_json::from_str(&of_store(&store, "clusters --json")?)?;
+    ensure!(clusters[0]["recovery_point"].as_str() <= Some(&written), "{clusters}");
+
+    client.end_transaction("open", open, true).await?;
+    await_recovery_point(&store).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

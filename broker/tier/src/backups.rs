@@ -8,10 +8,10 @@ use crate::{Store, TierError};
 
 /// This many backups are always kept, so that an earlier one can replace a damaged one.
 const BACKUPS_KEPT: usize = 10;
-/// Within the grace period, this many of the newest backups are kept.
-const NEWEST_KEPT: usize = 200;
-/// The grace period is divided into this many parts, and one older backup is kept in each.
-const PARTS: u64 = 1500;
+/// Within the grace period, this many of the newest backups are kept: by default, those of a day.
+const NEWEST_KEPT: usize = 1500;
+/// At most this many older ones are kept, spread over their time.
+const OLDER_KEPT: usize = 1500;
 
 /// A backup in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,18 +25,25 @@ pub struct BackupKey {
 }
 
 /// The keys to delete, of the backups that were listed before one was added.
-pub fn expired_backups(
-    earlier: &[BackupKey],
-    grace_ms: u64,
-    is_grace_over: impl Fn(i64) -> bool,
-) -> Vec<String> {
-    let part = |backup: &BackupKey| backup.taken_ms.unsigned_abs() / (grace_ms / PARTS).max(1);
-    let old = earlier.iter().enumerate().take(earlier.len().saturating_sub(BACKUPS_KEPT - 1));
-    let expired = old.filter(|(at, backup)| {
-        let is_first_of_part = earlier[..*at].last().is_none_or(|before| part(before) != part(backup));
-        is_grace_over(backup.taken_ms) || at + NEWEST_KEPT <= earlier.len() && !is_first_of_part
-    });
-    expired.map(|(_, backup)| backup.key.clone()).collect()
+///
+/// Backups are thinned out by their number, not by the length of the grace period. So raising that deletes none.
+pub fn expired_backups(earlier: &[BackupKey], is_grace_over: impl Fn(i64) -> bool) -> Vec<String> {
+    let (mut expired, mut older) = (Vec::new(), Vec::new());
+    for (index, backup) in earlier.iter().enumerate() {
+        let newer = earlier.len() - index;
+        if newer >= BACKUPS_KEPT && is_grace_over(backup.taken_ms) {
+            expired.push(backup);
+        } else if newer >= NEWEST_KEPT {
+            older.push(backup);
+        }
+    }
+
+    // The first backup of each period stays. Their length is a power of two, so that longer periods keep some of the same backups.
+    let periods = |bits: u32| older.chunk_by(move |a, b| a.taken_ms >> bits == b.taken_ms >> bits);
+    if let Some(bits) = (0..i64::BITS).find(|bits| periods(*bits).count() <= OLDER_KEPT) {
+        expired.extend(periods(bits).flat_map(|period| &period[1..]));
+    }
+    expired.into_iter().map(|backup| backup.key.clone()).collect()
 }
 
 impl Store {
@@ -59,6 +66,11 @@ impl Store {
     /// The newest backup that is intact, and its key; `None` if there is none at all.
     pub async fn newest_backup(&self, cluster: &str) -> Result<Option<(Backup, String)>, TierError> {
         self.last_intact(self.backups(cluster).await?).await
+    }
+
+    /// Like [`Store::newest_backup`], for the oldest.
+    pub(crate) async fn oldest_backup(&self, cluster: &str) -> Result<Option<(Backup, String)>, TierError> {
+        self.last_intact(self.backups(cluster).await?.into_iter().rev().collect()).await
     }
 
     /// Like [`Store::newest_backup`], among the given backups.

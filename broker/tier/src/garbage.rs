@@ -9,13 +9,12 @@ use chronik_protocol::ids::Offset;
 use crate::store::Listing;
 use crate::{Directory, Reader, TierError};
 
-/// Which cluster has written the objects below a prefix.
+/// How the objects below a prefix have become this cluster's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ownership {
     Own,
     /// This cluster has copied them, or is still doing so.
     Copied,
-    Adopted,
 }
 
 /// The objects below one prefix that were garbage at the time of a mark.
@@ -77,9 +76,10 @@ impl<'a> Garbage<'a> {
         if self.ownership == Ownership::Own && !overlaps || self.dir.object_key(&id) == key {
             return Ok(None);
         }
-        let (dir, keeps_both) = (&self.dir, self.ownership == Ownership::Copied || mark.is_copying);
+        // A copy also stays before it is committed.
+        let (dir, is_copy) = (&self.dir, self.ownership == Ownership::Copied);
         let is_same =
-            |live: &ObjectId| if keeps_both { live.name() == id.name() } else { dir.object_key(live) == key };
+            |live: &ObjectId| if is_copy { live.name() == id.name() } else { dir.object_key(live) == key };
         match self.reader.find(dir, page, id.base.max(mark.start), |_| true).await {
             Ok(found) => Ok(found.first().is_none_or(|entry| !is_same(&entry.object)).then_some(key)),
             Err(e) if e.is_lost_object() => Ok(None),

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! CLUSTER/owner/UUID                                       tells clusters with the same id apart
+//! CLUSTER/owner/adopter-CLUSTER, CLUSTER/owner/retired     its adoption
 //! CLUSTER/metadata/OFFSET-TOKEN-TIME                       backups
 //! CLUSTER/topics/TOPIC_ID/PARTITION/BASE-END-GENERATION-…  records
 //! CLUSTER/copies/topics/…                                  objects of other clusters, after a restore to an earlier time

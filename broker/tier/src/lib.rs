@@ -1,13 +1,16 @@
 //! The inside of the program `chronik`, not a stable interface: the object store of the tier, the layout of its keys, and
 //! reading from it. Formats and decisions are in `chronik_core::tier`. It knows nothing of partitions on a broker.
 
+mod adoption;
 mod backups;
 mod cache;
+mod clusters;
 mod connect;
 mod error;
 mod garbage;
 mod keys;
 mod metrics;
+mod owners;
 mod progress;
 mod rate;
 mod reader;
@@ -19,11 +22,14 @@ mod tests;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+pub use adoption::{Adopter, Adoption, Adoptions};
 pub use backups::{BackupKey, expired_backups};
+pub use clusters::{StoredCluster, latest_clusters};
 pub use error::TierError;
 pub use garbage::{Garbage, Ownership};
 pub use keys::{Directory, backups_key, copies_key, owners_key, topic_key, topics_key};
 pub use metrics::StoreMetrics;
+pub use owners::{Owners, adopter_key};
 pub use progress::UPLOADS_MAX;
 pub use rate::RateLimit;
 pub use reader::{Located, Reader};

@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 
 use crate::connect::{Clients, Variables, connect, variables};
 use crate::progress::{Progress, UploadWindow, WatchedBody};
-use crate::{Directory, Location, Settings, StoreMetrics, TierError, lock, owners_key};
+use crate::{Directory, Location, Settings, StoreMetrics, TierError, lock};
 
 /// The keys in one response to a listing, and in one request to delete.
 const PAGE_KEYS: usize = 1000;
@@ -30,6 +30,7 @@ const RESERVED_BYTES_MAX: u64 = 4 << 20;
 pub struct Listed {
     pub key: String,
     pub size: u64,
+    pub modified_ms: i64,
 }
 
 impl Listed {
@@ -69,6 +70,14 @@ impl Store {
             metrics,
         };
         store.refresh();
+        store
+    }
+
+    #[cfg(test)]
+    pub(crate) fn in_memory() -> Store {
+        let store = Store::open(Settings::default(), StoreMetrics::default());
+        let usual = Arc::new(object_store::memory::InMemory::new());
+        store.client.store(Arc::new(Ok(Clients { usual, fallback: None })));
         store
     }
 
@@ -228,11 +237,6 @@ impl Store {
         Ok(())
     }
 
-    /// The random names with which clusters of this id have claimed the store.
-    pub async fn owners(&self, cluster: &str) -> Result<Vec<String>, TierError> {
-        Ok(self.list(&owners_key(cluster)).await?.iter().map(|object| object.name().to_string()).collect())
-    }
-
     /// The ids of all clusters that have used the store.
     pub async fn clusters(&self) -> Result<Vec<String>, TierError> {
         let listed = self
@@ -269,15 +273,11 @@ impl Store {
         self.request("delete", "", &progress, delete).await
     }
 
-    /// Deletes the objects below a prefix for whose keys `is_chosen` is true.
-    pub async fn delete_where(
-        &self,
-        prefix: &str,
-        is_chosen: impl Fn(&str) -> bool,
-    ) -> Result<(), TierError> {
+    /// Deletes all objects below a prefix.
+    pub async fn delete_below(&self, prefix: &str) -> Result<(), TierError> {
         let mut listing = self.listing(prefix)?;
         while let Some(page) = listing.next_page().await? {
-            let keys = Vec::from_iter(page.into_iter().map(|it| it.key).filter(|key| is_chosen(key)));
+            let keys: Vec<String> = page.into_iter().map(|object| object.key).collect();
             self.delete(&keys).await?;
         }
         Ok(())
@@ -296,12 +296,17 @@ pub(crate) struct Listing<'a> {
 }
 
 impl Listing<'_> {
-    async fn next_page(&mut self) -> Result<Option<Vec<Listed>>, TierError> {
+    pub async fn next_page(&mut self) -> Result<Option<Vec<Listed>>, TierError> {
         let Some(objects) = &mut self.objects else { return Ok(None) };
         let page = objects.take(PAGE_KEYS).try_collect::<Vec<_>>();
         let page = self.store.request("list", "", &Progress::new(PAGE_BYTES), page).await?;
         self.objects.take_if(|_| page.len() < PAGE_KEYS);
-        Ok(Some(page.into_iter().map(|it| Listed { key: it.location.to_string(), size: it.size }).collect()))
+        let listed = |object: ObjectMeta| Listed {
+            key: object.location.to_string(),
+            size: object.size,
+            modified_ms: object.last_modified.timestamp_millis(),
+        };
+        Ok(Some(page.into_iter().map(listed).collect()))
     }
 
     /// The next page in the order of the keys. A directory is read whole, since it lists in any order.

@@ -1,3 +1,4 @@
+mod model;
 mod servers;
 
 use std::sync::Arc;
@@ -15,7 +16,30 @@ use tokio::runtime::Handle;
 use super::cache::{Cache, Need};
 use super::*;
 
-/// A partition in a directory. Each object has two offsets, whose timestamps are ten times as large.
+/// Uploads an object with two offsets, whose timestamps are ten times as large.
+async fn upload(
+    store: &Store,
+    dir: &Directory,
+    cluster: &str,
+    earlier: Manifest,
+    base: Offset,
+    generation: u64,
+    random: u32,
+) -> (ObjectId, Manifest) {
+    let mut object = ObjectBuilder::new(base, 0);
+    for offset in base..base + 2 {
+        let mut batch = BatchBuilder::new().record(10 * offset, None, Some(b"v")).build();
+        patch_base(&mut batch, offset, Default::default()).unwrap();
+        object.push(&batch);
+    }
+    let (parts, footer) = object.finish(Vec::new(), StartState::default(), earlier, false, 0);
+    let size = parts.concat().len() as u64;
+    let id = ObjectId { cluster: cluster.into(), base, end: base + 2, generation, random, size };
+    store.put(&dir.object_key(&id), parts).await.unwrap();
+    (id.clone(), footer.manifest(&id))
+}
+
+/// A partition in a directory.
 struct Tiered {
     root: TempDir,
     store: Arc<Store>,
@@ -41,18 +65,7 @@ impl Tiered {
     }
 
     async fn upload(&self, base: Offset, generation: u64, random: u32) -> (ObjectId, Manifest) {
-        let mut object = ObjectBuilder::new(base, 0);
-        for offset in base..base + 2 {
-            let mut batch = BatchBuilder::new().record(10 * offset, None, Some(b"v")).build();
-            patch_base(&mut batch, offset, Default::default()).unwrap();
-            object.push(&batch);
-        }
-        let (parts, footer) =
-            object.finish(Vec::new(), StartState::default(), self.manifest.continued(0), false, 0);
-        let size = parts.concat().len() as u64;
-        let id = ObjectId { cluster: "c".into(), base, end: base + 2, generation, random, size };
-        self.store.put(&self.dir.object_key(&id), parts).await.unwrap();
-        (id.clone(), footer.manifest(&id))
+        upload(&self.store, &self.dir, "c", self.manifest.continued(0), base, generation, random).await
     }
 
     fn reader(&self) -> (Arc<Reader>, Entry) {
@@ -110,11 +123,10 @@ async fn garbage_is_what_was_deleted_or_can_never_be_committed() {
         garbage(&mark, "c", Ownership::Own).await,
         [&tiered.objects[0], &refused].map(|id| tiered.dir.object_key(id))
     );
-    // A restored cluster deletes nothing of its source before it has adopted it.
+    // The leaders of a restored cluster delete nothing of its source.
     assert_eq!(garbage(&mark, "restored", Ownership::Own).await.len(), 0);
-    assert_eq!(garbage(&mark, "c", Ownership::Adopted).await.len(), 3);
 
-    // Copies stay before their commit, and replace the originals after it.
+    // Copies stay before and after their commit.
     let copied = Some(CopiedObjects { cluster: "restored".into(), end: 8 });
     let copies = Directory { copied: copied.clone(), ..tiered.dir };
     for id in &tiered.objects {
@@ -127,8 +139,6 @@ async fn garbage_is_what_was_deleted_or_can_never_be_committed() {
             [copies.object_key(&tiered.objects[0])]
         );
     }
-    assert_eq!(garbage(&later, "c", Ownership::Adopted).await.len(), 6);
-    assert_eq!(garbage(&Mark { is_copying: true, ..later }, "c", Ownership::Adopted).await.len(), 3);
 }
 
 #[tokio::test]
@@ -153,21 +163,34 @@ async fn a_sweep_holds_one_page_of_an_endless_listing() {
     }
 }
 
+const MINUTE: i64 = 60_000;
+
+/// The minutes of the backups that stay when one is added at the minute `now`.
+fn kept_backups(minutes: impl IntoIterator<Item = i64>, now: i64, grace_minutes: i64) -> Vec<i64> {
+    let backup =
+        |n: i64| BackupKey { key: n.to_string(), offset: n as u64, token: None, taken_ms: n * MINUTE };
+    let backups: Vec<BackupKey> = minutes.into_iter().map(backup).collect();
+    let expired = expired_backups(&backups, |ms| now - ms / MINUTE >= grace_minutes);
+    let expired = std::collections::BTreeSet::from_iter(expired);
+    let kept = backups.iter().filter(|backup| !expired.contains(&backup.key));
+    kept.map(|backup| backup.taken_ms / MINUTE).chain([now]).collect()
+}
+
 #[test]
 fn backups_stay_for_the_grace_period_and_their_number_is_bounded() {
-    const MINUTE: i64 = 60_000;
-    for (grace_minutes, count, longest_gap_minutes) in [(0, 10, 1), (1440, 1440, 1), (15_000, 1680, 10)] {
-        let (now_ms, grace_ms) = (20_000 * MINUTE, grace_minutes * MINUTE);
-        let backup =
-            |n: i64| BackupKey { key: n.to_string(), offset: n as u64, token: None, taken_ms: n * MINUTE };
-        let mut backups = Vec::from_iter((0..20_000).map(backup));
-        let expired =
-            std::collections::BTreeSet::from_iter(expired_backups(&backups, grace_ms as u64, |ms| {
-                now_ms - ms >= grace_ms
-            }));
-        backups.retain(|it| !expired.contains(&it.key));
-        let gap = backups.windows(2).map(|pair| (pair[1].taken_ms - pair[0].taken_ms) / MINUTE).max();
-        assert_eq!((backups.len() + 1, gap), (count, Some(longest_gap_minutes)));
+    for (grace_minutes, count, longest_gap_minutes) in [(0, 10, 1), (1440, 1440, 1), (15_000, 2273, 18)] {
+        let kept = kept_backups(0..20_000, 20_000, grace_minutes);
+        let gap = kept.windows(2).map(|pair| pair[1] - pair[0]).max();
+        assert_eq!((kept.len(), gap), (count, Some(longest_gap_minutes)));
+    }
+}
+
+#[test]
+fn a_longer_grace_period_deletes_no_backup() {
+    for grace_minutes in [1440, 15_000] {
+        let before = kept_backups(0..20_000, 20_000, grace_minutes);
+        let after = kept_backups(before.iter().copied().chain(20_001..20_060), 20_060, 30 * grace_minutes);
+        assert!(after.starts_with(&before));
     }
 }
 

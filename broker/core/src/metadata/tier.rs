@@ -96,7 +96,7 @@ pub struct Restore {
     /// The clusters that `cluster_id` descends from, the nearest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub earlier: Vec<String>,
-    /// `chronik.restore.name`
+    /// `chronik.restore.name` at the time of the restore. Only earlier versions put this one into their backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
     /// `chronik.restore.at`. The source may soon delete the objects of that time, so they are copied.

@@ -34,7 +34,7 @@ pub struct TierStatus {
     pub deleted_topics: Vec<DeletedTopicView>,
     /// The id of the cluster from which this one was restored.
     pub restored_from: Option<String>,
-    /// After a restore to an earlier time: the partitions that still need objects of that cluster.
+    /// After a restore to an earlier time: the partitions for which the brokers or their newest backup still need objects of that cluster.
     pub uncopied_partitions: Option<usize>,
 }
 
@@ -107,13 +107,22 @@ pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<TierStatus>,
         deleted_ms: topic.deleted_ms,
         expires_ms: topic.deleted_ms.map(|ms| ms.saturating_add(grace_ms)),
     });
+    let brokers: BTreeMap<i32, Option<TierReport>> =
+        reports.into_iter().map(|(id, report)| (id.0, report.and_then(|report| report.tier))).collect();
+    // Until the controller has written a backup, the newest one may need the source for all partitions.
+    let in_backup = brokers.values().flatten().find_map(|report| report.uncopied_partitions);
+    let uncopied_partitions = match image.tier().uncopied_partitions(image.cluster_id()) {
+        Some(0) => in_backup.or(Some(image.tier().states.size())),
+        on_brokers => on_brokers,
+    };
+
     Ok(Json(TierStatus {
-        brokers: reports.into_iter().map(|(id, report)| (id.0, report.and_then(|it| it.tier))).collect(),
+        brokers,
         topics: topics.collect(),
         gaps: image.tier_gaps().take(100).collect(),
         deleted_topics: deleted.collect(),
         restored_from: image.tier().restore.as_ref().map(|restore| restore.cluster_id.clone()),
-        uncopied_partitions: image.tier().uncopied_partitions(image.cluster_id()),
+        uncopied_partitions,
     }))
 }
 

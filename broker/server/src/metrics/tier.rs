@@ -34,6 +34,11 @@ pub struct TierReport {
     pub recovery_point_age_ms: Option<u64>,
     /// The topics that hold the recovery point back, if it is too old.
     pub topics_behind: Option<String>,
+    /// From the active controller, after a restore to an earlier time: the partitions for which the newest backup needs the source's objects.
+    pub uncopied_partitions: Option<usize>,
+    /// From the active controller: sentences on the clusters in `chronik.tier.adopted.clusters`.
+    #[serde(default)]
+    pub adoptions: Vec<String>,
 }
 
 /// The metrics of the tier. The gauges are about the partitions that this broker leads.

@@ -12,7 +12,7 @@ use chronik_core::metadata::tier::TierOwner;
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use chronik_core::setting;
 use chronik_protocol::ids::Uuid;
-use chronik_tier::{Location, Store, TierError, owners_key};
+use chronik_tier::{Location, adopter_key, owners_key};
 use tokio::time::{Instant, sleep};
 
 use super::history::HistoryCheck;
@@ -41,15 +41,6 @@ pub(super) async fn watch(tier: Arc<Tier>) {
     }
 }
 
-/// Whether the store has this owner object of the cluster.
-pub(super) async fn has_owner_object(
-    store: &Store,
-    cluster_id: &str,
-    owner_id: Uuid,
-) -> Result<bool, TierError> {
-    Ok(store.owners(cluster_id).await?.contains(&owner_id.to_string()))
-}
-
 impl Tier {
     /// Whether the store is known to be this cluster's, and not ahead of it. Nothing is written or deleted otherwise.
     pub(super) fn may_write(&self) -> bool {
@@ -74,8 +65,16 @@ impl Tier {
         let Some(owner) = image.tier().owner.filter(|owner| owner.is_stored) else {
             return if self.metadata.leads() { self.claim(&image).await.map(|()| false) } else { Ok(false) };
         };
-        let is_owner = has_owner_object(&self.store, &self.cluster_id, owner.id).await?;
+        let owners = self.store.owners(&self.cluster_id).await?;
+        *lock(&self.adopted_by) = owners.adopters.first().cloned();
+        let is_owner = owners.contains(owner.id);
         self.is_owner.store(is_owner, Ordering::Relaxed);
+        if owners.is_retired {
+            return Err(Failure::Other(format!(
+                "cluster {} has adopted this one, so the disks are an old copy. Nothing is uploaded or deleted, and uploaded records may be gone",
+                owners.adopters.join(" or ")
+            )));
+        }
         is_owner.then_some(true).ok_or_else(|| {
             Failure::Other(format!(
                 "it lacks this cluster's objects. Correct chronik.tier.url, mount its volume, or copy them there. If they are lost, \
@@ -84,6 +83,15 @@ impl Tier {
                 owner.id
             ))
         })
+    }
+
+    /// Fails if another cluster relies on this one's objects. To be called after [`Tier::own_backups`], before objects are deleted.
+    pub(super) fn check_not_adopted(&self) -> Result<(), Failure> {
+        let Some(adopter) = lock(&self.adopted_by).clone() else { return Ok(()) };
+        Err(Failure::Other(format!(
+            "cluster {adopter} has adopted this one, and may read them. Stop this cluster or, if that one is gone, delete the object {}",
+            adopter_key(&self.cluster_id, &adopter)
+        )))
     }
 
     /// Checks the owner if the store is a directory. While its volume is not mounted, a directory lacks all objects, and accepts
@@ -103,7 +111,7 @@ impl Tier {
             None => TierOwner { id: Uuid::new_v4(), is_stored: false, recovered_from: None, history: None },
             Some(TierOwner { id, .. }) => {
                 self.check_no_other_owner(id).await?;
-                self.store.put(&format!("{}/{id}", owners_key(&self.cluster_id)), Vec::new()).await?;
+                self.store.add_owner(&self.cluster_id, id).await?;
                 // Two clusters may have begun at the same time.
                 self.check_no_other_owner(id).await?;
                 TierOwner { id, is_stored: true, recovered_from: None, history: None }
@@ -115,7 +123,7 @@ impl Tier {
     }
 
     async fn check_no_other_owner(&self, id: Uuid) -> Result<(), Failure> {
-        if self.store.owners(&self.cluster_id).await?.iter().all(|name| *name == id.to_string()) {
+        if self.store.owners(&self.cluster_id).await?.is_free_for(id) {
             return Ok(());
         }
         Err(Failure::Other(format!(

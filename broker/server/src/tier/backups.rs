@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use chronik_core::feature_level::BACKUP_DETAILS_LEVEL;
 use chronik_core::link::status::some_of;
-use chronik_core::metadata::config::tier::RESTORE_NAME;
-use chronik_core::setting;
 use chronik_core::tier::{Backup, BackupDetails, RecoveryPoints};
 use chronik_storage::clock::now_ms;
 use chronik_tier::{BackupKey, backups_key, expired_backups};
@@ -26,6 +24,8 @@ pub(super) struct NewestBackup {
     /// The recovery point in milliseconds since 1970, or since when none has been known.
     pub recovery_point: Result<i64, Instant>,
     pub topics_behind: Option<String>,
+    /// See [`chronik_core::metadata::tier::TierImage::uncopied_partitions`].
+    pub uncopied_partitions: Option<usize>,
 }
 
 impl NewestBackup {
@@ -60,8 +60,11 @@ impl Tier {
                 (*lock(&self.newest_backup), last) = (None, None);
                 continue;
             }
-            lock(&self.newest_backup)
-                .get_or_insert(NewestBackup { recovery_point: Err(Instant::now()), topics_behind: None });
+            lock(&self.newest_backup).get_or_insert(NewestBackup {
+                recovery_point: Err(Instant::now()),
+                topics_behind: None,
+                uncopied_partitions: None,
+            });
             let has_changed = self.metadata.applied_offset() > self.backed_up.load(Ordering::SeqCst);
             // Without a change, only the recovery point advances.
             let pause = match has_changed || chain.has_unknown_lags {
@@ -101,20 +104,14 @@ impl Tier {
     }
 
     async fn back_up(&self, chain: &mut BackupChain) -> Result<(), Failure> {
-        self.check_mounted().await?;
         let earlier = self.own_backups().await?;
         // Before the image is taken, which then has all commits that the brokers know.
         self.update_points(chain, earlier.last()).await?;
         self.renew_history().await?;
         let (image, points) = (self.metadata.image(), chain.points.as_ref());
-        let grace_ms = self.number(setting!("chronik.tier.grace.period.ms"));
         let mut backup = Backup::of(&image, now_ms(), points.and_then(|points| points.oldest_ms(&image)));
-        let restored_as = image.tier().restore.as_ref().and_then(|it| it.name.as_ref());
-        let name = restored_as.or(image.local().settings.get(RESTORE_NAME));
-        backup.details = (image.feature_level() >= BACKUP_DETAILS_LEVEL).then(|| BackupDetails {
-            recovery_points: points.cloned(),
-            name: name.filter(|name| !name.is_empty()).cloned(),
-        });
+        backup.details = (image.feature_level() >= BACKUP_DETAILS_LEVEL)
+            .then(|| BackupDetails { recovery_points: points.cloned(), name: self.name() });
         self.store.add_backup(&self.cluster_id, &backup, image.backup_history().map(|it| it.token)).await?;
         self.backed_up.store(backup.offset, Ordering::SeqCst);
         chain.offset = backup.offset;
@@ -123,9 +120,10 @@ impl Tier {
                 backup.recovery_point_ms.ok_or(newest.recovery_point.err().unwrap_or_else(Instant::now));
             newest.topics_behind =
                 points.map(|it| some_of(it.topics_behind(&image))).filter(|names| !names.is_empty());
+            newest.uncopied_partitions = image.tier().uncopied_partitions(&self.cluster_id);
         }
         // The backup counts even if this fails.
-        let mut expired = expired_backups(&earlier, grace_ms, |taken_ms| self.is_grace_over(taken_ms));
+        let mut expired = expired_backups(&earlier, |taken_ms| self.is_grace_over(taken_ms));
         // Otherwise a missing permission would show only after the grace period.
         expired.extend((!chain.can_delete).then(|| format!("{}/none", backups_key(&self.cluster_id))));
         match self.store.delete(&expired).await {

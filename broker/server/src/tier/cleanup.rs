@@ -20,7 +20,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 impl PartitionLeader {
     /// Applies retention and sweeps at intervals. Runs until it is dropped.
     pub(super) async fn clean_up(&self) {
-        let (mut oldest, mut checked, mut adopted) = (None, None::<Instant>, Vec::new());
+        let (mut oldest, mut checked) = (None, None::<Instant>);
         loop {
             let every = Duration::from_millis(self.tier.number(setting!("log.retention.check.interval.ms")));
             sleep(every.clamp(PAUSE_MIN, PAUSE_MAX)).await;
@@ -30,10 +30,6 @@ impl PartitionLeader {
             checked = Some(Instant::now());
             if let Err(e) = self.apply_retention(&mut oldest).await {
                 self.tier.failed(format_args!("apply retention to {}", self.partition.name()), &e);
-            }
-            let now_adopted = self.tier.adopted();
-            if now_adopted != adopted && self.request_sweep().await.is_ok() {
-                adopted = now_adopted;
             }
             if let Err(e) = self.sweep().await {
                 self.tier.failed(format_args!("delete old objects of {}", self.partition.name()), &e);
@@ -73,18 +69,6 @@ impl PartitionLeader {
         Ok(expanded?)
     }
 
-    /// Has an idle partition swept once more, by a change that has no other effect.
-    async fn request_sweep(&self) -> Result<(), Failure> {
-        let Some(state) = self.partition.tier().filter(|it| it.is_marked && it.mark.is_none()) else {
-            return Ok(());
-        };
-        let op = match state.head {
-            Some(_) => TierOp::Start { offset: state.start, position: None },
-            None => TierOp::Clear { generation: state.generation, start: state.start },
-        };
-        self.commit(op).await
-    }
-
     /// Deletes the garbage of the last mark if its grace period is over, and takes the next mark.
     async fn sweep(&self) -> Result<(), Failure> {
         let Some(state) = self.partition.tier() else { return Ok(()) };
@@ -103,7 +87,7 @@ impl PartitionLeader {
     async fn delete_garbage(&self, state: &TierState, mark: &Mark) -> Result<(), Failure> {
         let (tier, mut is_backed_up) = (&self.tier, false);
         let _permit = tier.sweeps.acquire().await;
-        for (prefix, ownership) in tier.owned_prefixes().await? {
+        for (prefix, ownership) in tier.own_prefixes() {
             let mut garbage = Garbage::new(&tier.reader, &self.directory(state), mark, &prefix, ownership)?;
             while let Some(keys) = garbage.next_page().await? {
                 if !keys.is_empty()

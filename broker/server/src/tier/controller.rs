@@ -73,11 +73,13 @@ impl Tier {
                 sleep(self.survey_pause()).await;
                 self.wait_until_active().await;
             }
+            self.check_not_adopted()?;
+
             let directories: BTreeSet<TopicId> =
                 image.tier().states_of(*topic_id).map(|(_, it)| it.directory).collect();
-            for (prefix, _) in self.owned_prefixes().await? {
+            for (prefix, _) in self.own_prefixes() {
                 for directory in &directories {
-                    self.store.delete_where(&topic_key(&prefix, *directory), |_| true).await?;
+                    self.store.delete_below(&topic_key(&prefix, *directory)).await?;
                 }
             }
             let record = MetadataRecord::DeletedTopic { topic_id: *topic_id, topic: None };

@@ -1,7 +1,7 @@
 //! Keeps an old copy of the disks from changing the store (invariant 33).
 //!
 //! Such a cluster has the right id and owner, but would delete all later objects as garbage. It is recognized by a backup that its
-//! metadata cannot have written. The fence needs no record, since nothing deletes that backup.
+//! metadata cannot have written. Only an adopter deletes that backup, and it takes the owner object away first.
 
 use std::sync::Arc;
 
@@ -39,9 +39,12 @@ impl Tier {
         Ok(self.metadata.image())
     }
 
-    /// Lists this cluster's backups, oldest first. If one is foreign, it fails, and this broker stops changing the store.
+    /// Lists this cluster's backups, oldest first. If the cluster is fenced, it fails, and this broker stops changing the store.
     pub(super) async fn own_backups(&self) -> Result<Vec<BackupKey>, Failure> {
         let (backups, mut image) = (self.store.backups(&self.cluster_id).await?, self.metadata.image());
+        // The listing proves nothing if an adopter has emptied it, or a directory is not mounted.
+        self.check_owner().await?;
+
         if !backups.iter().all(|it| image.is_own_backup(it.offset, it.token)) {
             image = self.current_image().await?;
         }
@@ -64,11 +67,13 @@ impl Tier {
     }
 
     /// Whether all backups have the metadata up to at least this offset. Sweeps that follow each other share a listing.
+    /// It fails if this cluster must delete nothing.
     pub(super) async fn are_all_backups_since(&self, offset: u64) -> Result<bool, Failure> {
         let mut oldest = self.oldest_backup.lock().await;
         if oldest.is_none_or(|(listed, _)| listed.elapsed() >= self.survey_pause()) {
             *oldest = self.own_backups().await?.first().map(|it| (Instant::now(), it.offset));
         }
+        self.check_not_adopted()?;
         Ok(self.may_write() && oldest.is_some_and(|(_, oldest)| oldest >= offset))
     }
 

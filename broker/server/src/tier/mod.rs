@@ -31,6 +31,7 @@ use std::time::Duration;
 
 use chronik_controller::ControllerError;
 use chronik_core::metadata::config::table::BrokerSetting;
+use chronik_core::metadata::config::tier::RESTORE_NAME;
 use chronik_core::setting;
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use chronik_storage::handle::Logs;
@@ -38,7 +39,7 @@ use chronik_storage::lock;
 use chronik_storage::logs::LogManager;
 use chronik_storage::partition::ReadError;
 use chronik_storage::threads::priority::lower_priority;
-use chronik_tier::{RateLimit, Reader, Store, TierError};
+use chronik_tier::{Ownership, RateLimit, Reader, Store, TierError, copies_key};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
@@ -121,11 +122,15 @@ pub struct Tier {
     /// Whether the store is known to be this cluster's.
     is_owner: AtomicBool,
     history_check: Mutex<HistoryCheck>,
+    /// A cluster that has adopted this one while it was stopped, as of the last check of the owner.
+    adopted_by: Mutex<Option<String>>,
     /// The offset of the metadata in the last backup that this broker has made.
     backed_up: AtomicU64,
     newest_backup: Mutex<Option<NewestBackup>>,
     /// When the backups were last listed, and the metadata offset of the oldest.
     oldest_backup: tokio::sync::Mutex<Option<(Instant, u64)>>,
+    /// See [`crate::metrics::TierReport::adoptions`].
+    adoptions: Mutex<Vec<String>>,
     flush_requested: Mutex<Option<Instant>>,
     object_bytes_max: usize,
     /// One permit for each byte.
@@ -185,9 +190,11 @@ impl Tier {
             metrics,
             is_owner: AtomicBool::new(false),
             history_check: Mutex::default(),
+            adopted_by: Mutex::default(),
             backed_up: AtomicU64::new(0),
             newest_backup: Mutex::default(),
             oldest_backup: Default::default(),
+            adoptions: Mutex::default(),
             flush_requested: Mutex::default(),
             object_bytes_max,
             upload_memory: Semaphore::new(half_of_memory),
@@ -223,6 +230,20 @@ impl Tier {
     fn number(&self, setting: &'static BrokerSetting) -> u64 {
         // The value was validated when it was set.
         setting.value(&self.metadata.image()).parse().unwrap_or(u64::MAX)
+    }
+
+    /// `chronik.restore.name`
+    fn name(&self) -> Option<String> {
+        self.metadata.image().local().settings.get(RESTORE_NAME).filter(|name| !name.is_empty()).cloned()
+    }
+
+    /// The prefixes of the objects that this cluster has uploaded or copied.
+    fn own_prefixes(&self) -> Vec<(String, Ownership)> {
+        let mut prefixes = vec![(self.cluster_id.to_string(), Ownership::Own)];
+        if self.metadata.image().tier().restore.is_some() {
+            prefixes.push((copies_key(&self.cluster_id), Ownership::Copied));
+        }
+        prefixes
     }
 
     fn upload_interval(&self) -> Duration {

@@ -9,7 +9,6 @@ use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use chronik_tier::Store;
 use tokio::time::sleep;
 
-use super::access::has_owner_object;
 use super::history::next_history;
 use crate::quorum::MetadataStore;
 
@@ -36,7 +35,7 @@ async fn catch_up(store: &Store, metadata: &MetadataStore, owner: TierOwner) -> 
     let has_store = store.settings().location.is_some();
     if has_store {
         ensure!(
-            has_owner_object(store, image.cluster_id(), owner.id).await?,
+            store.owners(image.cluster_id()).await?.contains(owner.id),
             "it lacks this cluster's objects"
         );
         let newest = store.newest_backup(image.cluster_id()).await?.map(|(backup, _)| backup);

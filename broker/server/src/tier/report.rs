@@ -37,6 +37,9 @@ impl Tier {
         }
         report.is_behind = Duration::from_millis(report.lag_ms) > self.lag_max();
         if let Some(backup) = self.newest_backup() {
+            report.adoptions = lock(&self.adoptions).clone();
+            report.uncopied_partitions = backup.uncopied_partitions;
+
             // Group offsets wait for an interval after the records, and an idle cluster takes one backup in each.
             let is_old = backup.age() > self.upload_interval().saturating_mul(3) + 2 * LAG_TOLERATED;
             (report.recovery_point_ms, report.recovery_point_age_ms) =

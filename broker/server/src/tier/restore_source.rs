@@ -5,7 +5,7 @@ use chronik_core::link::status::some_of;
 use chronik_core::metadata::tier::Restore;
 use chronik_core::tier::Backup;
 use chronik_storage::clock::now_ms;
-use chronik_tier::Store;
+use chronik_tier::{Store, StoredCluster, latest_clusters};
 
 use crate::time::show;
 
@@ -18,19 +18,39 @@ pub struct RestoreSettings {
     pub choice: Option<Choice>,
 }
 
+impl RestoreSettings {
+    /// Says which setting asks for something else than the cluster's `origin`.
+    pub fn ignored(&self, origin: Option<&Restore>) -> Option<String> {
+        let has_source = |from: &String| match self.choice {
+            Some(Choice::Exact) => origin.is_some_and(|origin| origin.cluster_id == *from),
+            _ => origin.is_some_and(|origin| origin.ancestors().any(|id| id == from)),
+        };
+        let setting = if !self.from.as_ref().is_none_or(has_source) {
+            "chronik.restore.from"
+        } else if self.at_ms.is_some() && self.at_ms != origin.and_then(|origin| origin.at_ms) {
+            "chronik.restore.at"
+        } else {
+            return None;
+        };
+
+        let content = match origin {
+            Some(Restore { cluster_id, at_ms: Some(at_ms), .. }) => {
+                format!(", from cluster {cluster_id} as of {}", show(*at_ms))
+            }
+            Some(Restore { cluster_id, .. }) => format!(", from cluster {cluster_id}"),
+            None => String::new(),
+        };
+        Some(format!(
+            "{setting} has no effect: only a new cluster can be restored, and this cluster already has data{content}"
+        ))
+    }
+}
+
 /// What to restore if the source has already been restored under the same name. `Newest` needs no source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Choice {
     Newest,
     Exact,
-}
-
-/// A cluster in the store, as its newest backup describes it.
-struct Stored {
-    taken_ms: i64,
-    id: String,
-    name: Option<String>,
-    ancestors: Vec<String>,
 }
 
 /// Chooses the cluster and the backup from which the cluster `own_id` is founded; `None` if nothing is to be restored.
@@ -78,52 +98,77 @@ pub async fn choose_source(
     choose.await.with_context(|| format!("cannot restore {wanted}"))
 }
 
-/// The clusters that have backups, the one with the newest last.
-async fn stored_clusters(store: &Store) -> Result<Vec<Stored>> {
+/// The clusters that have backups.
+async fn stored_clusters(store: &Store) -> Result<Vec<StoredCluster>> {
     let mut stored = Vec::new();
     for id in store.clusters().await? {
-        let read = store.newest_backup(&id).await;
-        let read = read.with_context(|| {
-            format!("cannot tell whether {id} has succeeded it; see chronik.restore.choice")
-        })?;
-        if let Some((backup, _)) = read {
-            let (taken_ms, ancestors) = (backup.taken_ms, backup.ancestors());
-            stored.push(Stored { taken_ms, id, name: backup.details.and_then(|it| it.name), ancestors });
-        }
+        let unknown = || format!("cannot tell whether {id} has succeeded it; see chronik.restore.choice");
+        stored.extend(store.cluster(&id).await.with_context(unknown)?);
     }
-    stored.sort_by_key(|it| it.taken_ms);
     Ok(stored)
 }
 
-/// The cluster to restore under a name; `None` if the store has never had one of that name.
-fn choose_cluster(stored: &[Stored], settings: &RestoreSettings) -> Result<Option<String>> {
-    let named = || stored.iter().rfind(|it| it.name == settings.name).map(|it| &it.id);
-    let Some(from) = settings.from.as_ref().or_else(named) else {
-        let unnamed = some_of(stored.iter().filter(|it| it.name.is_none()).map(|it| it.id.as_str()));
-        ensure!(
-            unnamed.is_empty(),
-            "the store has none with this name, but the backups of {unnamed} have no name. Set chronik.restore.from (on Kubernetes, \
-             restoreFrom) to the cluster that you want. To start empty, remove the choice until the cluster runs"
-        );
-        ensure!(settings.at_ms.is_none(), "the store has none with this name");
-        return Ok(None);
+/// The clusters that may be the installation with the name in the settings. Those without a name count if they descend from it.
+fn candidates<'a>(stored: &'a [StoredCluster], settings: &RestoreSettings) -> Vec<&'a StoredCluster> {
+    let is_wanted = |id: &String| match &settings.from {
+        Some(from) => id == from,
+        None => stored.iter().any(|cluster| cluster.id == *id && cluster.name == settings.name),
     };
-    let is_successor =
-        |it: &&Stored| it.ancestors.contains(from) && (it.name.is_none() || it.name == settings.name);
-    match (stored.iter().rfind(is_successor), settings.choice) {
-        (None, _) => Ok(Some(from.clone())),
-        (Some(Stored { taken_ms, id, name: None, .. }), _) => bail!(
-            "it was already restored, perhaps under this name, and continued as cluster {id} until {}. Name the cluster that you want, and set \
-             chronik.restore.choice (on Kubernetes, restoreChoice) to Exact",
-            show(*taken_ms)
+    let is_candidate = |cluster: &&StoredCluster| {
+        let may_have_name = cluster.name.is_none() || cluster.name == settings.name;
+        is_wanted(&cluster.id) || may_have_name && cluster.ancestors.iter().any(is_wanted)
+    };
+    stored.iter().filter(is_candidate).collect()
+}
+
+/// The cluster to restore under a name; `None` if the store has never had one of that name.
+fn choose_cluster(stored: &[StoredCluster], settings: &RestoreSettings) -> Result<Option<String>> {
+    let candidates = candidates(stored, settings);
+    match latest_clusters(&candidates)[..] {
+        [] if settings.from.is_some() => Ok(settings.from.clone()),
+        [] => check_empty_start(stored, settings).map(|()| None),
+        [only] if settings.from.as_ref() == Some(&only.id) => Ok(settings.from.clone()),
+        [StoredCluster { id, name: None, .. }] => bail!(
+            "it was already restored, perhaps under this name, and continued as cluster {id}. {}",
+            how_to_choose(&candidates)
         ),
-        (Some(newest), Some(_)) => Ok(Some(newest.id.clone())),
-        (Some(Stored { taken_ms, id, .. }), None) => bail!(
+        [newest] if settings.choice.is_some() => Ok(Some(newest.id.clone())),
+        [StoredCluster { id, last_backup_ms, .. }] => bail!(
             "it was already restored under this name, and continued as cluster {id} until {}. Set chronik.restore.choice (on Kubernetes, \
              restoreChoice) to Newest to restore that one, or to Exact to go without its later records",
-            show(*taken_ms)
+            show(*last_backup_ms)
+        ),
+        ref several => bail!(
+            "{} clusters have run side by side, and each may have records that the others lack. {}",
+            several.len(),
+            how_to_choose(several)
         ),
     }
+}
+
+/// Fails if a store without a backup of the name may still have the wanted one.
+fn check_empty_start(stored: &[StoredCluster], settings: &RestoreSettings) -> Result<()> {
+    let unnamed =
+        some_of(stored.iter().filter(|cluster| cluster.name.is_none()).map(|cluster| cluster.id.as_str()));
+    ensure!(
+        unnamed.is_empty(),
+        "the store has none with this name, but the backups of {unnamed} have no name. Set chronik.restore.from (on Kubernetes, \
+         restoreFrom) to the cluster that you want. To start empty, remove the choice until the cluster runs"
+    );
+    ensure!(settings.at_ms.is_none(), "the store has none with this name");
+    Ok(())
+}
+
+fn how_to_choose(clusters: &[&StoredCluster]) -> String {
+    let option = |cluster: &&StoredCluster| {
+        let source = cluster.ancestors.first().map(|id| format!(", restored from {id}")).unwrap_or_default();
+        format!("chronik.restore.from={} (last backup {}{source})", cluster.id, show(cluster.last_backup_ms))
+    };
+    let options: Vec<String> = clusters.iter().map(option).collect();
+    format!(
+        "Set chronik.restore.choice=exact, with {}. On Kubernetes, these are restoreChoice: Exact and restoreFrom",
+        options.join(" or ")
+    )
 }
 
 /// A cluster's newest intact backup, at or before a time if there is one, and its key.
@@ -132,6 +177,12 @@ fn choose_cluster(stored: &[Stored], settings: &RestoreSettings) -> Result<Optio
 /// If there is none, or the store cannot be read.
 pub async fn backup_at(store: &Store, cluster_id: &str, at_ms: Option<i64>) -> Result<(Backup, String)> {
     let Some(newest) = store.newest_backup(cluster_id).await? else {
+        let adopters = store.owners(cluster_id).await?.adopters.join(" or ");
+        ensure!(
+            adopters.is_empty(),
+            "the store has no backup of cluster {cluster_id}, because cluster {adopters} has adopted it"
+        );
+
         let others = store.clusters().await?.join(", ");
         let others = if others.is_empty() { "It is empty".to_string() } else { format!("It has: {others}") };
         bail!("the store has no backup of cluster {cluster_id}. {others}");
@@ -156,16 +207,18 @@ pub async fn backup_at(store: &Store, cluster_id: &str, at_ms: Option<i64>) -> R
 mod tests {
     use super::*;
 
-    /// `clusters` are the id, the name and the ancestors of each, the newest last.
+    /// `clusters` are the id, the name and the ancestors of each, in the order of their only backups.
     fn chosen(
         clusters: &[(&str, Option<&str>, &str)],
         settings: &RestoreSettings,
     ) -> Result<Option<String>, String> {
-        let stored = clusters.iter().map(|(id, name, ancestors)| Stored {
-            taken_ms: 0,
+        let stored = clusters.iter().zip(0..).map(|((id, name, ancestors), ms)| StoredCluster {
+            founded_ms: ms,
+            last_backup_ms: ms,
             id: id.to_string(),
             name: name.map(str::to_string),
             ancestors: ancestors.split_whitespace().map(str::to_string).collect(),
+            ..StoredCluster::default()
         });
         choose_cluster(&Vec::from_iter(stored), settings).map_err(|e| e.to_string())
     }
@@ -180,6 +233,36 @@ mod tests {
         assert!(chosen(&clusters, &settings(Some("a"), None)).unwrap_err().contains("as cluster b until"));
         assert_eq!(chosen(&clusters, &settings(Some("b"), None)), Ok(Some("b".into())));
         assert_eq!(chosen(&clusters, &settings(Some("a"), Some(Choice::Newest))), Ok(Some("b".into())));
+    }
+
+    #[test]
+    fn an_abandoned_restore_is_not_taken_for_the_newest() {
+        for (name, from) in [("main", None), ("main", Some("a")), ("earlier", Some("a"))] {
+            let clusters = [("b", Some("main"), "a"), ("a", Some(name), "")];
+            let refusal = chosen(&clusters, &settings(from, Some(Choice::Newest))).unwrap_err();
+            assert!(
+                refusal.contains("with chronik.restore.from=a (")
+                    && refusal.contains("or chronik.restore.from=b ("),
+                "{refusal}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_setting_that_was_changed_after_the_restore_is_named() {
+        let (cluster_id, earlier) = ("b".to_string(), vec!["a".to_string()]);
+        let origin =
+            Restore { cluster_id, backup: None, is_complete: true, earlier, name: None, at_ms: Some(5) };
+        for (from, choice, at_ms, named) in [
+            ("a", Choice::Newest, Some(5), None),
+            ("b", Choice::Exact, None, None),
+            ("b", Choice::Exact, Some(4), Some("chronik.restore.at")),
+            ("a", Choice::Exact, Some(5), Some("chronik.restore.from")),
+        ] {
+            let ignored =
+                RestoreSettings { at_ms, ..settings(Some(from), Some(choice)) }.ignored(Some(&origin));
+            assert_eq!(ignored.as_ref().and_then(|why| why.split(' ').next()), named);
+        }
     }
 
     #[test]

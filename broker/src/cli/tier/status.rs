@@ -70,6 +70,9 @@ pub async fn of_cluster(admin: &mut AdminServer, json: bool, out: &mut impl Writ
         });
         writeln!(out, "Restored from cluster {source}.{}", copies.unwrap_or_default())?;
     }
+    for sentence in status.brokers.values().flatten().flat_map(|tier| &tier.adoptions) {
+        writeln!(out, "{sentence}.")?;
+    }
     writeln!(out)?;
     let topics = status.topics.iter();
     let topics = topics

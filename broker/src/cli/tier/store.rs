@@ -115,7 +115,14 @@ pub async fn list_clusters(store: &Store, json: bool, out: &mut impl Write) -> R
         };
         let (backup, image) = match read.await {
             Ok(Some(found)) => found,
-            Ok(None) => continue,
+            Ok(None) => {
+                if !json && store.owners(&id).await?.is_retired {
+                    note(format_args!(
+                        "cluster {id} was adopted. Keep its prefix, which may have its successors' records"
+                    ));
+                }
+                continue;
+            }
             Err(e) => {
                 note(format_args!("cluster {id} cannot be restored: {e}"));
                 continue;

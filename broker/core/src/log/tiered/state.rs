@@ -68,7 +68,7 @@ pub struct Mark {
     pub page: Option<Entry>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied: Option<CopiedObjects>,
-    /// Not all objects were copied yet, so their originals stay.
+    /// Not all objects were copied yet. Leaders of earlier versions, which delete adopted objects, keep the originals then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_copying: bool,
 }

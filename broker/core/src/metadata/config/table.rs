@@ -642,7 +642,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "",
         update: Update::Dynamic,
         check: Check::ClusterIds,
-        doc: "The ids of clusters that this one was restored from, and that are gone. Their objects are deleted like its own when they are no longer needed.",
+        doc: "The ids of clusters that this one was restored from, and that are gone. Their backups are deleted after the grace period, and their objects when no cluster in the store needs them. An id that another cluster has adopted has no effect.",
     },
     BrokerSetting {
         name: "chronik.tier.all.topics",
