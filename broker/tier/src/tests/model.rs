@@ -244,6 +244,8 @@ impl World {
             }
         }
         self.clusters[last].adopted = ancestors.into_iter().collect();
+        // A cluster counts as stopped after three of its pauses, and its only pause may have been a long outage.
+        self.now_ms *= 4;
         self.run(&[(last, Start), (last, Wait(2 * LONG))]).await;
 
         // A drill whose source has deleted manifests keeps what they may have listed.
