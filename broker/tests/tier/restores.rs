@@ -290,7 +290,8 @@ async fn an_adopted_cluster_that_starts_again_deletes_no_objects() -> Result<()>
     old.kill(1);
     let new = restored_with(&store, &id, &format!("chronik.tier.adopted.clusters: \"{id}\""))?;
     let record = store.path().join(format!("{id}/owner/adopter-{}", await_recovery_point(&store).await?));
-    eventually(async || record.exists().then_some(()).context("no adoption")).await?;
+    new.expect("tier status", "is adopted").await?;
+    ensure!(record.exists(), "the status is ahead of the store");
 
     old.start(1)?;
     eventually(async || Ok(old.client().await?.delete_records("t", 0, 1).await?)).await?;

@@ -49,6 +49,10 @@ pub enum Adoption {
     LeftTo(String),
     /// It has written a backup since it was adopted, and may write more.
     Running,
+    /// It counts as stopped if it writes no backup until this time. The adoption is recorded only then.
+    Pending {
+        until_ms: i64,
+    },
     /// Its backups stay at least until this time.
     Waiting {
         until_ms: i64,
@@ -129,14 +133,16 @@ impl Adoptions {
 
         let has_written =
             self.first_seen.entry(cluster.to_string()).or_insert_with(|| newest.clone()) != newest;
-        let wait_ms = adopter.silence_ms(&backups).max(adopter.grace_ms);
-        let waiting = Adoption::Waiting { until_ms: newest.taken_ms.saturating_add(wait_ms) };
+        let silence_ms = adopter.silence_ms(&backups);
         if adopter.may_be_running(&backups) {
-            return Ok(if has_written { Adoption::Running } else { waiting });
+            let pending = Adoption::Pending { until_ms: newest.taken_ms.saturating_add(silence_ms) };
+            return Ok(if has_written { Adoption::Running } else { pending });
         }
+
         adopter.record(cluster, &owners).await?;
+        let wait_ms = silence_ms.max(adopter.grace_ms);
         if (adopter.age_ms)(newest.taken_ms) < wait_ms {
-            return Ok(waiting);
+            return Ok(Adoption::Waiting { until_ms: newest.taken_ms.saturating_add(wait_ms) });
         }
 
         // In this order, since its backups have fenced old copies of its disks so far.

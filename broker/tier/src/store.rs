@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use arc_swap::ArcSwap;
 use bytes::{Bytes, BytesMut};
@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 
 use crate::connect::{Clients, Variables, connect, variables};
 use crate::progress::{Progress, UploadWindow, WatchedBody};
-use crate::{Directory, Location, Settings, StoreMetrics, TierError, lock};
+use crate::{Directory, Location, Settings, StoreMetrics, TierError, lock, owners_key};
 
 /// The keys in one response to a listing, and in one request to delete.
 const PAGE_KEYS: usize = 1000;
@@ -52,6 +52,8 @@ pub struct Store {
     deletions: Semaphore,
     /// The credentials of the current client; `None` if no client could be built.
     variables: Mutex<Option<Variables>>,
+    /// See [`Store::expect_cluster`].
+    own_cluster: OnceLock<String>,
     metrics: StoreMetrics,
 }
 
@@ -67,6 +69,7 @@ impl Store {
             uploads: UploadWindow::new(),
             deletions: Semaphore::new(1),
             variables: Mutex::default(),
+            own_cluster: OnceLock::new(),
             metrics,
         };
         store.refresh();
@@ -95,6 +98,25 @@ impl Store {
 
     pub fn settings(&self) -> &Settings {
         &self.settings
+    }
+
+    /// Notes that the store has an owner object of this cluster. While a directory lacks it, requests for the backups and owners of other
+    /// clusters fail.
+    pub fn expect_cluster(&self, id: &str) {
+        self.own_cluster.get_or_init(|| id.to_string());
+    }
+
+    /// A directory whose volume is not mounted looks as if all other clusters were gone. To be called after `key` was read or listed.
+    async fn check_mounted(&self, key: &str) -> Result<(), TierError> {
+        if let (Some(Location::Directory(path)), Some(own)) =
+            (&self.settings.location, self.own_cluster.get())
+            && key.split('/').next() != Some(own)
+            && self.listing(&owners_key(own))?.rest().await?.is_empty()
+        {
+            let why = format!("{} lacks this cluster's objects. Mount its volume", path.display());
+            return Err(TierError::Unavailable(why));
+        }
+        Ok(())
     }
 
     fn client(&self) -> Result<Arc<dyn ObjectStore>, TierError> {
@@ -179,7 +201,9 @@ impl Store {
     }
 
     pub async fn get(&self, key: &str) -> Result<Bytes, TierError> {
-        self.download(key, GetOptions::default()).await
+        let downloaded = self.download(key, GetOptions::default()).await;
+        self.check_mounted(key).await?;
+        downloaded
     }
 
     pub async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Bytes, TierError> {
@@ -218,7 +242,9 @@ impl Store {
 
     /// All objects below a prefix, ordered by their keys.
     pub async fn list(&self, prefix: &str) -> Result<Vec<Listed>, TierError> {
-        self.listing(prefix)?.rest().await
+        let listed = self.listing(prefix)?.rest().await?;
+        self.check_mounted(prefix).await?;
+        Ok(listed)
     }
 
     /// Calls `visit` with each object of records that a partition has below a prefix.
@@ -242,6 +268,8 @@ impl Store {
         let listed = self
             .request("list", "", &Progress::new(PAGE_BYTES), self.client()?.list_with_delimiter(None))
             .await?;
+        self.check_mounted("").await?;
+
         let mut ids: Vec<String> = listed.common_prefixes.iter().map(ToString::to_string).collect();
         ids.sort_unstable();
         Ok(ids)

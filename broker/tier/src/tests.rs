@@ -282,3 +282,20 @@ async fn an_object_of_an_earlier_version_expires_with_its_latest_record() {
     std::fs::remove_file(tiered.root.path().join(tiered.dir.object_key(&tiered.objects[0]))).unwrap();
     assert_eq!(start_after(&tiered, entries, 35).await, 4, "a lost object holds nothing back");
 }
+
+#[tokio::test]
+async fn other_clusters_do_not_seem_gone_while_a_directory_is_not_mounted() {
+    let Tiered { root, store, .. } = Tiered::new(0).await;
+    store.add_owner("own", Default::default()).await.unwrap();
+    store.expect_cluster("own");
+    assert_eq!(store.backups("other").await, Ok(Vec::new()));
+
+    std::fs::remove_dir_all(root.path().join("own")).unwrap();
+    let errors = [
+        store.clusters().await.err(),
+        store.owners("other").await.err(),
+        store.backups("other").await.err(),
+        store.backup("other/metadata/1-1").await.err(),
+    ];
+    assert!(errors.iter().all(|error| matches!(error, Some(TierError::Unavailable(_)))), "{errors:?}");
+}

@@ -32,6 +32,7 @@ impl Tier {
         }
         // A deposed controller must not act on an old setting.
         self.current_image().await?;
+        self.store.expect_cluster(&self.cluster_id);
         adoptions.step(&self.adopter()).await?;
 
         match adoptions.states.iter().find(|(_, state)| **state == Adoption::Running) {
@@ -87,6 +88,10 @@ fn describe(cluster: &str, state: &Adoption) -> Option<String> {
             format!("{ADOPTED} has no effect for {cluster}: cluster {other} is responsible for it")
         }
         Adoption::Running => return None,
+        Adoption::Pending { until_ms } => format!(
+            "Cluster {cluster} will be adopted after {}, unless it writes another backup",
+            show(*until_ms)
+        ),
         Adoption::Waiting { until_ms } => {
             format!("Cluster {cluster} is adopted. It can be restored until {}", show(*until_ms))
         }
