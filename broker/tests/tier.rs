@@ -1,10 +1,12 @@
 //! The tier with real brokers, and a directory as the store. `cargo xtask tier` has an S3 server and real clients.
 
 pub mod backups;
+mod deletions;
 mod disks;
 mod recipes;
 mod released;
 mod restores;
+mod spared;
 
 use std::path::{Path, PathBuf};
 

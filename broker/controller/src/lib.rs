@@ -67,7 +67,7 @@ pub use quorum::voters::{Member, VoterChange, choose_voters, has_default_voters,
 pub use replicas::is_active;
 pub use requests::{BrokerAnswer, BrokerRequest, decide};
 pub use restore::newer_backup::catch_up_with_backup;
-pub use restore::{brokers_awaited, restore_steps, undelete_topic};
+pub use restore::{brokers_awaited, restore_steps, resume_cleanup, undelete_topic};
 pub use sessions::backoff::Backoff;
 pub use sessions::fitness::DiskDelay;
 pub use sessions::probes::Probes;

@@ -12,7 +12,7 @@ use super::{
     MaintenanceRequest, ProducerIdBlock, Registration, TierChange, Withdrawal, acquire_lease,
     allocate_producer_ids, auto_create_topics, change_isrs, change_link, change_registration, change_tiers,
     create_internal_topic, elect_longest, give_up, incremental_alter_configs, join, maintain,
-    register_broker, release_lease, undelete_topic, withdraw,
+    register_broker, release_lease, resume_cleanup, undelete_topic, withdraw,
 };
 use crate::topics::dead_letter_topic;
 
@@ -63,6 +63,8 @@ pub enum BrokerRequest {
         topic_id: TopicId,
         name: String,
     },
+    /// Lets retention and compaction delete restored records. From feature level 12 on.
+    ResumeCleanup,
     /// Changes the link of this name. From feature level 9 on.
     ChangeLink(String, LinkChange),
     /// Creates an internal topic unless it exists.
@@ -163,6 +165,7 @@ pub fn decide(
         BrokerRequest::UndeleteTopic { topic_id, name } => {
             Ok((undelete_topic(image, *topic_id, name, fresh_id())?, BrokerAnswer::Done))
         }
+        BrokerRequest::ResumeCleanup => Ok((resume_cleanup(image), BrokerAnswer::Done)),
         BrokerRequest::ChangeLink(name, change) => {
             Ok((change_link(image, name, change)?, BrokerAnswer::Done))
         }

@@ -1,7 +1,7 @@
 //! The feature levels, and the metadata records, formats and peer requests that each of them allows.
 
 /// The newest feature level that this version can run at, and the one a new cluster begins with.
-pub const FEATURE_LEVEL: u16 = 11;
+pub const FEATURE_LEVEL: u16 = 12;
 
 /// From this feature level on, `MetadataRecord::KafkaPlacement` may occur. Clusters that were founded at
 /// level 1 keep their level, so that the program that founded them can still open them.
@@ -72,3 +72,7 @@ pub const ADAPTIVE_HIGH_LEVEL: u16 = 11;
 /// From this feature level on, brokers report their load and their node, and `MetadataRecord::ManualAssignment` and
 /// `chronik.leader.racks` may occur.
 pub const BALANCE_LEVEL: u16 = 11;
+
+/// From this feature level on, deletions in the tier can be [pending](crate::tier::TierState::pending_start), and a restore can
+/// [pause cleanup](crate::metadata::tier::Restore::cleanup_paused_ms).
+pub const PENDING_DELETIONS_LEVEL: u16 = 12;

@@ -140,6 +140,8 @@ bugs! {
     OldDisksUnfenced,
     /// The positions of groups are backed up without waiting for the records before them.
     PositionsAheadOfRecords,
+    /// A deletion is backed up without waiting for the records before it.
+    DeletionAheadOfRecords,
     /// A broker without a store drops the backups of what it leads, and reports no lag.
     OneBrokerDropsBackups,
     /// A replica that begins at the tier's end does not know the aborted transactions that span it.

@@ -95,6 +95,7 @@ pub fn mix_for(bug: Bug) -> Mix {
         Bug::PositionsAheadOfRecords => {
             (&[SingleBroker, Tier, Restore, Offsets, Transactions], &[FailingStore])
         }
+        Bug::DeletionAheadOfRecords => (&[SingleBroker, Tier, Restore, DeleteRecords], &[FailingStore]),
         Bug::OneBrokerDropsBackups => (&[Tier, Restore, Offsets], &[MissingStoreUrl]),
         Bug::SpanningAbortsForgotten => (&[Tier, Transactions, Moves, TinyLogs], &[WipedDisk]),
         Bug::RecoveredProducerIdsKept => (&[Tier, Transactions, QuorumRecovery, OldDisks], &[Kill]),

@@ -87,6 +87,7 @@ pub async fn restore(run: &Run, copy: Option<Objects>, old_disks: Option<DiskCop
             sleep(Duration::from_secs(1)).await;
         }
         run.store.content().objects.retain(|key, _| !key.starts_with(&source));
+        clients::check_spared(run, &all.last().expect("a backup").image().expect("a valid backup")).await;
         count_feature(Feature::EarlierRestore);
     }
     if is_complete {

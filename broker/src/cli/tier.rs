@@ -1,5 +1,6 @@
 //! `chronik tier`: shows a running cluster's data in the tier, and the backups of any cluster in a store.
 
+mod preview;
 mod status;
 mod store;
 mod verify;
@@ -7,7 +8,7 @@ mod verify;
 use std::io::Write;
 
 use anyhow::{Result, bail};
-use chronik_server::admin::{DeletedTopicView, Failure, TierStatus, UndeleteRequest};
+use chronik_server::admin::{DeletedTopicView, Failure, ResumedCleanup, TierStatus, UndeleteRequest};
 use clap::{Args, Subcommand};
 use reqwest::Method;
 
@@ -44,6 +45,11 @@ enum Command {
         #[command(flatten)]
         cluster: ClusterOptions,
     },
+    /// After a restore to an earlier time, let retention and compaction delete the restored records
+    ResumeCleanup {
+        #[command(flatten)]
+        cluster: ClusterOptions,
+    },
     /// List the clusters that can be restored from a store, with their recovery points
     Clusters {
         /// Print JSON
@@ -52,7 +58,7 @@ enum Command {
         #[command(flatten)]
         store: StoreOptions,
     },
-    /// List the topics in a cluster's backup, with the recovery point of each
+    /// List the topics in a cluster's backup, with the recovery point of each, and what a restore would undo
     Topics {
         /// Print JSON
         #[arg(long)]
@@ -86,10 +92,21 @@ async fn execute(command: Command, out: &mut impl Write) -> Result<()> {
         Command::Undelete { topic, name, cluster } => {
             undelete(&mut cluster.connect().await?, &topic, name, out).await
         }
+        Command::ResumeCleanup { cluster } => resume_cleanup(&mut cluster.connect().await?, out).await,
         Command::Clusters { json, store } => store::list_clusters(&*store.open()?, json, out).await,
-        Command::Topics { json, backup } => store::list_topics(&backup.open().await?.1, json, out),
+        Command::Topics { json, backup } => {
+            let (store, backup) = backup.open().await?;
+            store::list_topics(&backup, json, out)?;
+            if json { Ok(()) } else { preview::print_undone(&store, &backup, out).await }
+        }
         Command::Verify(args) => verify::run(&args, out).await,
     }
+}
+
+async fn resume_cleanup(admin: &mut AdminServer, out: &mut impl Write) -> Result<()> {
+    let resumed: ResumedCleanup = admin.call(Method::POST, "/v1/tier/resume-cleanup", Vec::new()).await?;
+    let state = if resumed.was_paused { "now apply to the restored records" } else { "are not paused" };
+    Ok(writeln!(out, "Retention and compaction {state}.")?)
 }
 
 async fn undelete(

@@ -9,19 +9,24 @@ use crate::groups::SmallDisk;
 use crate::logs::{now_ms, produce, read, topic};
 use crate::scrub::repair::restart_with_damage;
 
+/// Starts a broker whose segments are on a small disk.
+pub fn start_on(cluster: &mut Cluster, id: u16, disk: &SmallDisk) -> Result<()> {
+    let dir = cluster.dir(id);
+    std::fs::create_dir(&dir)?;
+    std::os::unix::fs::symlink(disk.0.path(), dir.join("data"))?;
+    cluster.settings += &format!(
+        "\nchronik.disk.reserve.bytes: 8388608\nchronik.wal.dir: {0}/wal\nchronik.metadata.dir: {0}/metadata",
+        dir.display()
+    );
+    cluster.start(id)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_gives_up_uploaded_segments_as_a_follower_and_as_the_leader() -> Result<()> {
     let Some(disk) = SmallDisk::mount(32)? else { return Ok(()) };
     let store = tempfile::tempdir()?;
     let mut cluster = Cluster::new(1, &settings(store.path(), "chronik.tier.all.topics: true\n"))?;
-    let dir = cluster.dir(2);
-    std::fs::create_dir(&dir)?;
-    std::os::unix::fs::symlink(disk.0.path(), dir.join("data"))?;
-    cluster.settings += &format!(
-        "chronik.disk.reserve.bytes: 8388608\nchronik.wal.dir: {0}/wal\nchronik.metadata.dir: {0}/metadata",
-        dir.display()
-    );
-    cluster.start(2)?;
+    start_on(&mut cluster, 2, &disk)?;
     topic(&mut cluster.client().await?, "t", &[("min.insync.replicas", "2")]).await?;
     let value = vec![7; 500_000];
     for replicas in [&[1, 2][..], &[2]] {

@@ -105,6 +105,7 @@ async fn a_mistake_is_undone() -> Result<()> {
 
     let new = recipe.restore()?;
     recipe.on("new", &new, "Its objects are copied").await?;
+    recipe.on("new", &new, "now apply to the restored records").await?;
     recipe.finish(&new).await
 }
 

@@ -14,7 +14,7 @@ use crate::common::cluster::{Cluster, eventually};
 use crate::logs::{now_ms, produce, read, topic};
 use crate::transactions::begin_transaction;
 
-const ALL: &str = "chronik.tier.all.topics: true\ntransaction.state.log.num.partitions: 1";
+pub const ALL: &str = "chronik.tier.all.topics: true\ntransaction.state.log.num.partitions: 1";
 
 pub fn restored_with(store: &TempDir, id: &str, more: &str) -> Result<Cluster> {
     Cluster::new(1, &settings(store.path(), &format!("chronik.restore.from: \"{id}\"\n{more}")))
@@ -26,7 +26,7 @@ fn expect_refusal(store: &TempDir, id: &str, more: &str, words: &str) -> Result<
     Ok(())
 }
 
-async fn write(cluster: &Cluster, topic: &str, offsets: std::ops::Range<i64>) -> Result<()> {
+pub async fn write(cluster: &Cluster, topic: &str, offsets: std::ops::Range<i64>) -> Result<()> {
     let mut client = cluster.client().await?;
     for value in offsets.map(|offset| offset.to_string().into_bytes()) {
         eventually(async || produce(&mut client, topic, &[(now_ms(), &value, Some(&value))]).await).await?;
@@ -295,7 +295,7 @@ async fn an_adopted_cluster_that_starts_again_deletes_no_objects() -> Result<()>
 
     old.start(1)?;
     eventually(async || Ok(old.client().await?.delete_records("t", 0, 1).await?)).await?;
-    old.expect("tier status", "has adopted this one, and may read them").await?;
+    old.expect("tier status", "has adopted this one, and may read its objects").await?;
     expect_records(&mut new.client().await?, "t", 0..1).await
 }
 

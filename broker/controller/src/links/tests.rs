@@ -420,7 +420,7 @@ fn many_acls_are_copied_in_pages_with_the_denials_first() {
 #[test]
 fn a_restored_link_is_paused() {
     let image = changed(&linked(), LinkChange::Promote(some("a", true)));
-    let steps = restore_steps(&brokers(3), &Backup::of(&image, 0, None).image().unwrap()).unwrap();
+    let steps = restore_steps(&brokers(3), &Backup::of(&image, 0, None).image().unwrap(), 0).unwrap();
     let restored = apply(&brokers(3), &steps.concat());
     assert_eq!(states(&restored), "paused: a promoted, b paused");
     assert_eq!(restored.topic("a").unwrap().writers(0), image.topic("a").unwrap().writers(0));

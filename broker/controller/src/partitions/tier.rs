@@ -66,6 +66,9 @@ fn change_tier(
         (None, TierOp::Start { offset, .. }) if config.tier.is_enabled => {
             Some(Some(TierState::empty(topic.id, *offset, generation)))
         }
+        (None, TierOp::Hide { log_start, .. }) if config.tier.is_enabled => {
+            TierState::empty(topic.id, *log_start, generation).after(op, generation)
+        }
         (None, _) => None,
         // The topic has become compacted since the upload began.
         (Some(state), TierOp::Append { head, .. })

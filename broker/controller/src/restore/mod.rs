@@ -35,7 +35,7 @@ struct Definition<'a> {
     settings: Option<&'a ConfigMap>,
     link: Option<LinkedTopic>,
     /// The first leader epoch and the state of each partition.
-    partitions: Vec<(LeaderEpoch, Option<&'a TierState>)>,
+    partitions: Vec<(LeaderEpoch, Option<TierState>)>,
 }
 
 impl Definition<'_> {
@@ -64,7 +64,8 @@ impl Definition<'_> {
         let placed = placed.into_iter().filter_map(|replicas| NewPartition::new(image, replicas));
         let partitions =
             (0..).zip(placed).zip(&self.partitions).map(|((partition, placed), (epoch, state))| {
-                let state = state.map(|state| moved(image, TopicIdPartition { topic_id, partition }, state));
+                let state =
+                    state.as_ref().map(|state| moved(image, TopicIdPartition { topic_id, partition }, state));
                 state.into_iter().chain([placed.record_in(*epoch, topic_id, partition)]).collect()
             });
         Ok([topic].into_iter().chain(partitions).collect())
@@ -98,7 +99,11 @@ pub fn brokers_awaited(image: &MetadataImage) -> usize {
 ///
 /// # Errors
 /// If no broker can take replicas.
-pub fn restore_steps(image: &MetadataImage, source: &MetadataImage) -> Result<Vec<Step>, ControllerError> {
+pub fn restore_steps(
+    image: &MetadataImage,
+    source: &MetadataImage,
+    now_ms: i64,
+) -> Result<Vec<Step>, ControllerError> {
     let mut steps: Vec<Step> =
         source.to_records().into_iter().filter(|record| is_missing(image, record)).map(|r| vec![r]).collect();
     let links = source.links().links.iter().filter(|(name, _)| image.link(name).is_none());
@@ -140,7 +145,9 @@ pub fn restore_steps(image: &MetadataImage, source: &MetadataImage) -> Result<Ve
         let id_of = |partition| TopicIdPartition { topic_id: topic.id, partition };
         let state_of = |partition| source.tier().states.get(&id_of(partition)).map(|state| &**state);
         let partitions = (0..).zip(&topic.partitions).map(|(number, p)| {
-            (LeaderEpoch(p.leader_epoch.0.saturating_add(SKIPPED_EPOCHS)), state_of(number))
+            // Pending deletions are undone: the backup may lack the output that was made from their records.
+            let state = state_of(number).map(|state| TierState { pending_start: None, ..state.clone() });
+            (LeaderEpoch(p.leader_epoch.0.saturating_add(SKIPPED_EPOCHS)), state)
         });
         // The source may itself have been restored onto too few brokers.
         let wanted_replicas = source.wanted_replicas().get(&topic.id).copied().unwrap_or(0);
@@ -164,9 +171,21 @@ pub fn restore_steps(image: &MetadataImage, source: &MetadataImage) -> Result<Ve
         let written = image.topic_by_id(topic.id).map_or(0, |begun| 1 + begun.partitions.len());
         steps.extend(of_topic.into_iter().skip(written));
     }
-    let complete = image.tier().restore.clone().map(|restore| Restore { is_complete: true, ..restore });
+    let complete = image.tier().restore.clone().map(|restore| Restore {
+        is_complete: true,
+        cleanup_paused_ms: restore.cleanup_paused_ms.map(|_| now_ms),
+        ..restore
+    });
     steps.push(Vec::from_iter(complete.map(MetadataRecord::Restore)));
     Ok(steps)
+}
+
+/// The record that ends the [pause of retention and compaction](Restore::cleanup_paused_ms), if there is one.
+pub fn resume_cleanup(image: &MetadataImage) -> Vec<MetadataRecord> {
+    let paused = image.tier().restore.iter().filter(|restore| restore.cleanup_paused_ms.is_some());
+    paused
+        .map(|restore| MetadataRecord::Restore(Restore { cleanup_paused_ms: None, ..restore.clone() }))
+        .collect()
 }
 
 /// A restore may be a drill, which must not put load on the sources of links.
@@ -229,7 +248,9 @@ pub fn undelete_topic(
             .link
             .as_ref()
             .map(|it| it.promoted(numbers.clone().map(|_| LeaderEpoch(topic.leader_epoch)))),
-        partitions: numbers.map(|n| (LeaderEpoch(topic.leader_epoch), state_of(n).map(|it| &**it))).collect(),
+        partitions: numbers
+            .map(|n| (LeaderEpoch(topic.leader_epoch), state_of(n).map(|it| TierState::clone(it))))
+            .collect(),
     };
     let mut records = definition.steps(image)?.concat();
     Capacity::of(image).with(&records)?;
@@ -247,7 +268,7 @@ mod tests {
 
     fn restored(new: &MetadataImage, source: &MetadataImage) -> MetadataImage {
         let backup = Backup::of(source, 0, None).image().unwrap();
-        apply(new, &restore_steps(new, &backup).unwrap().concat())
+        apply(new, &restore_steps(new, &backup, 0).unwrap().concat())
     }
 
     #[test]

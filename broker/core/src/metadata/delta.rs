@@ -38,6 +38,8 @@ pub struct Changes {
     pub brokers_changed: BTreeSet<BrokerId>,
     /// Partitions, also of deleted topics, whose state in the tier has changed.
     pub tiers_changed: BTreeSet<TopicIdPartition>,
+    /// The progress of a restore, or its pause of retention and compaction.
+    pub restore_changed: bool,
     pub acls_changed: bool,
     pub feature_level_changed: bool,
     pub quotas_changed: bool,
@@ -76,6 +78,7 @@ impl Changes {
         let tiered = base.tier.states.keys().chain(next.tier.states.keys());
         changes.tiers_changed =
             tiered.filter(|id| base.tier.states.get(id) != next.tier.states.get(id)).copied().collect();
+        changes.restore_changed = base.tier.restore != next.tier.restore;
         changes.feature_level_changed = base.feature_level() != next.feature_level();
         changes.acls_changed = base.acls() != next.acls();
         changes.quotas_changed = base.quotas() != next.quotas();
@@ -212,7 +215,10 @@ impl<'a> MetadataDelta<'a> {
             R::Tier { partition, state } => self.set_tier_state(*partition, state.as_deref()),
             R::TierOwner(owner) => self.next.tier.owner = Some(*owner),
             R::DeletedTopic { topic_id, topic } => self.set_deleted_topic(*topic_id, topic.as_deref())?,
-            R::Restore(restore) => self.next.tier.restore = Some(restore.clone()),
+            R::Restore(restore) => {
+                self.next.tier.restore = Some(restore.clone());
+                self.changes.restore_changed = true;
+            }
             R::RestoredEnd { partition, end, earlier } => {
                 self.next.tier.restored_ends.insert_mut(*partition, [&[*end], &earlier[..]].concat());
             }

@@ -102,12 +102,27 @@ pub struct Restore {
     /// `chronik.restore.at`. The source may soon delete the objects of that time, so they are copied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at_ms: Option<i64>,
+    /// Since when retention and compaction spare the restored records, because the restore may be meant to undo them. The active
+    /// controller removes it after the grace period.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cleanup_paused_ms: Option<i64>,
 }
 
 impl Restore {
     /// The ids of the clusters that this one descends from, nearest first.
     pub fn ancestors(&self) -> impl Iterator<Item = &String> {
         std::iter::once(&self.cluster_id).chain(&self.earlier)
+    }
+}
+
+/// The restored records that retention and compaction have to spare.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SparedRecords(RedBlackTreeMapSync<TopicIdPartition, Vec<Offset>>);
+
+impl SparedRecords {
+    /// The offset after a partition's restored records.
+    pub fn end(&self, id: TopicIdPartition) -> Offset {
+        self.0.get(&id).and_then(|ends| ends.first().copied()).unwrap_or(0)
     }
 }
 
@@ -166,6 +181,16 @@ impl TierImage {
                 .filter(|(id, it)| is_uncopied(it) && !self.deleted_topics.contains_key(&id.topic_id))
                 .count(),
         )
+    }
+
+    /// See [`Restore::cleanup_paused_ms`].
+    pub fn cleanup_paused_ms(&self) -> Option<i64> {
+        self.restore.as_ref()?.cleanup_paused_ms
+    }
+
+    /// `None` unless cleanup is paused.
+    pub fn spared_records(&self) -> Option<SparedRecords> {
+        self.cleanup_paused_ms().map(|_| SparedRecords(self.restored_ends.clone()))
     }
 
     /// Where a partition ended in each restore, newest first.

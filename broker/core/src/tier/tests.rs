@@ -118,6 +118,25 @@ fn an_upload_is_committed_only_on_the_state_that_it_began_with() {
 }
 
 #[test]
+fn hidden_records_are_uploaded_and_stay_hidden_until_they_are_deleted() {
+    let after = |state: &TierState, op: TierOp| state.after(&op, 2).unwrap().unwrap();
+    let hide = |offset| TierOp::Hide { offset, log_start: 0 };
+    let hidden = after(&TierState::empty(TopicId::default(), 0, 1), hide(7));
+    assert_eq!((hidden.end(), hidden.used_end(), hidden.is_unused()), (0, 7, false));
+
+    for (op, expected) in [
+        (append(1, 0..9), (0, Some(7))),
+        (hide(3), (0, Some(7))),
+        (TierOp::Start { offset: 3, position: None }, (3, Some(7))),
+        (TierOp::Start { offset: 7, position: None }, (7, None)),
+        (TierOp::Clear { generation: 1, start: 0 }, (7, None)),
+    ] {
+        let next = after(&hidden, op);
+        assert_eq!((next.start, next.pending_start), expected);
+    }
+}
+
+#[test]
 fn a_state_is_removed_only_after_its_garbage() {
     let after = |state: &TierState, op: TierOp, generation| state.after(&op, generation).unwrap().unwrap();
     let used = after(&TierState::empty(TopicId::default(), 0, 1), append(1, 0..5), 2);

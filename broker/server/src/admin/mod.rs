@@ -42,7 +42,7 @@ use prometheus_client::registry::Registry;
 pub use recopy::RecopyResponse;
 pub use restart::{AffectedPartition, DiskLossResponse, PostRestartResponse, PreRestartResponse};
 use serde_json::json;
-pub use tier::{DeletedTopicView, TierStatus, TieredPartition, TieredTopic, UndeleteRequest};
+pub use tier::{DeletedTopicView, ResumedCleanup, TierStatus, TieredPartition, TieredTopic, UndeleteRequest};
 use tokio::net::TcpListener;
 pub use views::{Cluster, Identity, PartitionCounts};
 

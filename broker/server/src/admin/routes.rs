@@ -18,7 +18,7 @@ use super::give_up::{GiveUpRequest, GiveUpResponse, give_up};
 use super::maintenance::{self, LeaseHolder, LeaseResponse, Progress};
 use super::recopy::{RecopyResponse, recopy};
 use super::status::{Status, status};
-use super::tier::{self, TierStatus, TieredPartition, UndeleteRequest};
+use super::tier::{self, ResumedCleanup, TierStatus, TieredPartition, UndeleteRequest};
 use super::{
     Admin, CONFIG_BYTES_MAX, Cluster, ConfigCheck, DiskLossResponse, Failure, Identity, PostRestartResponse,
     PreRestartResponse, link,
@@ -113,6 +113,12 @@ pub fn v1() -> Router<Arc<Admin>> {
         tier::undelete,
         "Restore a deleted topic from the tier",
     )["requestBody"] = json!({ "required": true, "content": topic });
+    api.add::<ResumedCleanup, _>(
+        POST,
+        "/v1/tier/resume-cleanup",
+        tier::resume_cleanup,
+        "Let retention and compaction delete restored records",
+    );
 
     add_links(&mut api);
 

@@ -30,12 +30,24 @@ pub struct TierStatus {
     /// The first hundred partitions that lack records in the tier.
     #[serde(default)]
     pub gaps: Vec<String>,
+    /// The number of partitions that keep deleted records until the recovery point has passed their deletion.
+    #[serde(default)]
+    pub pending_deletions: usize,
     /// The deleted topics that can still be restored.
     pub deleted_topics: Vec<DeletedTopicView>,
     /// The id of the cluster from which this one was restored.
     pub restored_from: Option<String>,
     /// After a restore to an earlier time: the partitions for which the brokers or their newest backup still need objects of that cluster.
     pub uncopied_partitions: Option<usize>,
+    /// After a restore to an earlier time: until when retention and compaction spare the restored records, in milliseconds since 1970.
+    pub cleanup_paused_until_ms: Option<i64>,
+}
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ResumedCleanup {
+    /// False if the request has changed nothing.
+    pub was_paused: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -115,14 +127,18 @@ pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<TierStatus>,
         Some(0) => in_backup.or(Some(image.tier().states.size())),
         on_brokers => on_brokers,
     };
+    let states = image.tier().states.iter().filter(|(id, _)| image.topic_by_id(id.topic_id).is_some());
+    let pending_deletions = states.filter(|(_, state)| state.pending_start.is_some()).count();
 
     Ok(Json(TierStatus {
         brokers,
         topics: topics.collect(),
         gaps: image.tier_gaps().take(100).collect(),
+        pending_deletions,
         deleted_topics: deleted.collect(),
         restored_from: image.tier().restore.as_ref().map(|restore| restore.cluster_id.clone()),
         uncopied_partitions,
+        cleanup_paused_until_ms: image.tier().cleanup_paused_ms().map(|ms| ms.saturating_add(grace_ms)),
     }))
 }
 
@@ -141,6 +157,16 @@ pub async fn partitions(
         }
     });
     Ok(Json(partitions.collect()))
+}
+
+pub async fn resume_cleanup(State(admin): State<Arc<Admin>>) -> Result<Json<ResumedCleanup>, Failure> {
+    let broker = admin.started()?;
+    let was_paused = broker.metadata.image().tier().cleanup_paused_ms().is_some();
+    if was_paused {
+        ask(broker, BrokerRequest::ResumeCleanup).await?;
+        tracing::info!("retention and compaction apply to the restored records, as requested");
+    }
+    Ok(Json(ResumedCleanup { was_paused }))
 }
 
 pub async fn undelete(

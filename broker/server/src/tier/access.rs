@@ -89,7 +89,7 @@ impl Tier {
     pub(super) fn check_not_adopted(&self) -> Result<(), Failure> {
         let Some(adopter) = lock(&self.adopted_by).clone() else { return Ok(()) };
         Err(Failure::Other(format!(
-            "cluster {adopter} has adopted this one, and may read them. Stop this cluster or, if that one is gone, delete the object {}",
+            "cluster {adopter} has adopted this one, and may read its objects. Stop this cluster or, if that one is gone, delete the object {}",
             adopter_key(&self.cluster_id, &adopter)
         )))
     }

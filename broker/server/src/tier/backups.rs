@@ -10,6 +10,7 @@ use chronik_storage::clock::now_ms;
 use chronik_tier::{BackupKey, backups_key, expired_backups};
 use tokio::time::{Instant, sleep};
 
+use super::deletions::PendingDeletions;
 use super::survey::Survey;
 use super::{Failure, Retry, Tier, lock, millis};
 
@@ -41,8 +42,15 @@ struct BackupChain {
     points: Option<RecoveryPoints>,
     /// The offset of the backup that has these points.
     offset: u64,
-    has_unknown_lags: bool,
+    survey: Option<Survey>,
+    deletions: PendingDeletions,
     can_delete: bool,
+}
+
+impl BackupChain {
+    fn has_unknown_lags(&self) -> bool {
+        self.survey.as_ref().is_some_and(|survey| survey.lags_ms.values().any(Option::is_none))
+    }
 }
 
 impl Tier {
@@ -67,7 +75,7 @@ impl Tier {
             });
             let has_changed = self.metadata.applied_offset() > self.backed_up.load(Ordering::SeqCst);
             // Without a change, only the recovery point advances.
-            let pause = match has_changed || chain.has_unknown_lags {
+            let pause = match has_changed || chain.has_unknown_lags() {
                 true => (self.current_interval() / BACKUPS_PER_INTERVAL).min(BACKUP_EVERY_MAX),
                 false => self.current_interval(),
             };
@@ -78,7 +86,7 @@ impl Tier {
         }
     }
 
-    async fn update_points(
+    async fn advance_recovery_points(
         &self,
         chain: &mut BackupChain,
         newest: Option<&BackupKey>,
@@ -91,22 +99,28 @@ impl Tier {
             };
             chain.offset = newest.offset;
         }
-        let Survey { started_ms, image, lags_ms, .. } = self.survey(None, false).await?;
+
+        chain.deletions.observe(&self.metadata.image());
+        // A topic whose lag is unknown both before and after an outage of the store need not have been stuck in between.
+        let earlier = chain.survey.as_ref().filter(|earlier| earlier.started.elapsed() < self.lag_max());
+        let survey = self.survey(earlier, false).await?;
+        self.complete_deletions(&mut chain.deletions, &survey).await?;
+
+        let Survey { started_ms, image, lags_ms, .. } = chain.survey.insert(survey);
         chain.points = Some(RecoveryPoints::new(
-            &image,
-            started_ms,
-            &lags_ms,
+            image,
+            *started_ms,
+            lags_ms,
             millis(self.lag_max()),
             chain.points.as_ref(),
         ));
-        chain.has_unknown_lags = lags_ms.values().any(Option::is_none);
         Ok(())
     }
 
     async fn back_up(&self, chain: &mut BackupChain) -> Result<(), Failure> {
         let earlier = self.own_backups().await?;
         // Before the image is taken, which then has all commits that the brokers know.
-        self.update_points(chain, earlier.last()).await?;
+        self.advance_recovery_points(chain, earlier.last()).await?;
         self.renew_history().await?;
         let (image, points) = (self.metadata.image(), chain.points.as_ref());
         let mut backup = Backup::of(&image, now_ms(), points.and_then(|points| points.oldest_ms(&image)));

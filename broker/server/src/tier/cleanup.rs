@@ -24,7 +24,8 @@ impl PartitionLeader {
         loop {
             let every = Duration::from_millis(self.tier.number(setting!("log.retention.check.interval.ms")));
             sleep(every.clamp(PAUSE_MIN, PAUSE_MAX)).await;
-            if checked.is_some_and(|at| at.elapsed() < every) {
+            // A pause has to end before the disk is full.
+            if checked.is_some_and(|at| at.elapsed() < every) && !self.partition.has_spared_records() {
                 continue;
             }
             checked = Some(Instant::now());
@@ -43,8 +44,14 @@ impl PartitionLeader {
         let Some(state) = self.partition.tier().filter(|_| retention != Retention::default()) else {
             return Ok(());
         };
+        let is_spared = self.partition.has_spared_records();
+        if is_spared && !self.needs_retention_for_space() {
+            return Ok(());
+        }
+
         let page = state.readable();
-        let local = self.partition.stretches_from(page.map_or(state.start, |page| page.extent.end)).await?;
+        let readable_end = page.map_or(state.start, |page| page.extent.end);
+        let local = self.partition.stretches_from(readable_end).await?;
         let entries = match (page, oldest.take()) {
             (Some(page), Some(first)) if (state.start + 1..page.extent.end).contains(&first.extent.end) => {
                 vec![first.clone(), Entry { extent: page.extent.after(&first.extent), ..page.clone() }]
@@ -57,16 +64,31 @@ impl PartitionLeader {
         let expanded = expiry.advance(&self.tier.reader, &self.directory(&state)).await;
 
         let (start, first) = (expiry.start, expiry.entries.first());
+        if is_spared && start <= readable_end {
+            // This would free nothing that eviction does not.
+            return Ok(expanded?);
+        }
         *oldest = first.filter(|first| !first.is_page()).cloned();
         let position = first.map(|first| first.extent.base_position);
         if start > state.start || position > page.map(|page| page.extent.base_position) {
             self.commit(TierOp::Start { offset: start, position }).await?;
-            tracing::debug!(
-                partition = self.partition.name(),
-                "retention deletes the records before offset {start}"
-            );
+            let partition = self.partition.name();
+            if is_spared {
+                tracing::warn!(
+                    partition,
+                    "disk space is low: retention deletes restored records despite the pause, before offset {start}"
+                );
+            } else {
+                tracing::debug!(partition, "retention deletes the records before offset {start}");
+            }
         }
         Ok(expanded?)
+    }
+
+    /// Whether a disk is short of space, and the records are not about to be uploaded and evicted.
+    fn needs_retention_for_space(&self) -> bool {
+        let is_evictable = self.is_counted && !self.partition.settings().topic.cleanup.compact;
+        self.lacks_disk_space() && (!is_evictable || self.lag().0 > self.tier.lag_max())
     }
 
     /// Deletes the garbage of the last mark if its grace period is over, and takes the next mark.

@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::Tier;
 
 /// The maximum number of changes in one request, which become one entry of the metadata log.
-const CHANGES_MAX: usize = 100;
+pub(super) const CHANGES_MAX: usize = 100;
 /// The pause between requests that are not full, since each is a flush on all brokers.
 const PAUSE: Duration = Duration::from_millis(25);
 

@@ -21,7 +21,12 @@ const TOPICS_MAX: usize = 100;
 /// Runs until it is aborted.
 pub(super) async fn run(tier: Arc<Tier>) {
     tier.restore().await;
-    tokio::join!(tier.back_up_regularly(), tier.purge_deleted_topics(), tier.clean_up_adopted());
+    tokio::join!(
+        tier.back_up_regularly(),
+        tier.purge_deleted_topics(),
+        tier.clean_up_adopted(),
+        tier.resume_cleanup_when_due()
+    );
 }
 
 impl Tier {

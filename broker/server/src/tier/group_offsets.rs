@@ -5,27 +5,23 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use chronik_core::link::status::some_of;
-use chronik_core::setting;
 use chronik_protocol::ids::TopicId;
 use tokio::time::{Instant, sleep};
 
 use super::survey::Survey;
 use super::{Failure, Tier};
 
-/// A topic counts as stuck after the grace period, but not sooner than this.
-const STUCK_MIN: Duration = Duration::from_secs(3600);
-
-/// The topics that may have records from before `time` which are not uploaded: those to wait for, and those that are stuck.
+/// The users' topics that are [behind](Survey::topics_behind): those to wait for, and those that are stuck.
 fn topics_behind(
     survey: &Survey,
     time: Instant,
     stuck_after: Duration,
 ) -> (BTreeSet<TopicId>, BTreeSet<TopicId>) {
-    let is_uploaded = |lag_ms: u64| Duration::from_millis(lag_ms) <= survey.started - time;
     let is_internal = |id: TopicId| survey.image.topic_by_id(id).is_some_and(|topic| topic.is_internal);
-    let behind =
-        survey.lags_ms.iter().filter(|(id, lag_ms)| !lag_ms.is_some_and(is_uploaded) && !is_internal(**id));
-    behind.map(|(id, _)| *id).partition(|id| survey.waited.get(id) < Some(&stuck_after))
+    survey
+        .topics_behind(time)
+        .filter(|id| !is_internal(*id))
+        .partition(|id| !survey.is_stuck(*id, stuck_after))
 }
 
 impl Tier {
@@ -34,8 +30,7 @@ impl Tier {
         let (since, mut awaited) = (Instant::now(), None::<BTreeSet<TopicId>>);
         loop {
             if let Some(survey) = self.recent_survey().await.ok().filter(|survey| survey.started >= since) {
-                let grace = Duration::from_millis(self.number(setting!("chronik.tier.grace.period.ms")));
-                let (behind, stuck) = topics_behind(&survey, since, grace.max(STUCK_MIN).max(self.lag_max()));
+                let (behind, stuck) = topics_behind(&survey, since, self.stuck_after());
                 let awaited = awaited.get_or_insert_with(|| behind.clone());
                 awaited.retain(|id| behind.contains(id));
                 self.report_topics(&survey, &stuck, "the offsets no longer wait for");

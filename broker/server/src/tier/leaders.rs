@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use chronik_controller::TierChange;
 use chronik_core::internal_topics::INTERNAL_TOPICS;
-use chronik_core::metadata::{Changes, MetadataImage};
+use chronik_core::metadata::{Changes, Impairment, MetadataImage};
 use chronik_core::tier::{TierOp, TierState};
-use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
+use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
 use chronik_storage::partition::Partition;
 use chronik_storage::partition::tier::Uploadable;
 use chronik_tier::Directory;
@@ -122,12 +122,24 @@ impl PartitionLeader {
             sleep(wait).await;
             wait = (wait * 2).min(WAIT_MAX);
         }
-        tokio::join!(self.upload(), self.clean_up());
+        tokio::join!(self.upload(), self.clean_up(), self.complete_urgent_deletions());
     }
 
     /// Whether the partition is of an internal topic, such as those with the offsets of groups or share groups.
     pub fn has_group_offsets(&self) -> bool {
         INTERNAL_TOPICS.contains(&&*self.partition.topic)
+    }
+
+    /// Whether this broker is short of disk space, or another replica's disk is full.
+    pub fn lacks_disk_space(&self) -> bool {
+        let (image, id) = (self.tier.metadata.image(), self.partition.id);
+        let is_full = |id: &BrokerId| {
+            image
+                .broker(*id)
+                .is_some_and(|broker| !broker.fenced && broker.impairment == Some(Impairment::Full))
+        };
+        let partition = image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.partition));
+        self.partition.is_disk_short() || partition.is_some_and(|p| p.replicas.iter().any(is_full))
     }
 
     pub fn directory(&self, state: &TierState) -> Directory {

@@ -8,6 +8,7 @@ mod cleanup;
 mod commits;
 mod controller;
 mod copies;
+mod deletions;
 mod flush;
 mod gaps;
 mod group_offsets;
@@ -64,6 +65,7 @@ const THREADS_MAX: usize = 4;
 /// A failure is reported for this long. Whatever has failed is tried again sooner.
 const FAILURE_SHOWN: Duration = Duration::from_secs(60);
 const LAG_TOLERATED: Duration = Duration::from_secs(60);
+const STUCK_MIN: Duration = Duration::from_secs(3600);
 const FAILURES_LOGGED_EVERY: Duration = Duration::from_secs(30);
 
 /// Why a piece of work has to be tried again.
@@ -253,6 +255,12 @@ impl Tier {
     /// The upload lag beyond which the tier counts as behind.
     fn lag_max(&self) -> Duration {
         self.upload_interval().saturating_mul(2) + LAG_TOLERATED
+    }
+
+    /// How long group offsets and deletions wait for uploads: the grace period, but at least an hour.
+    fn stuck_after(&self) -> Duration {
+        let grace = Duration::from_millis(self.number(setting!("chronik.tier.grace.period.ms")));
+        grace.max(STUCK_MIN).max(self.lag_max())
     }
 
     /// Whether a grace period that has begun at this time is over.

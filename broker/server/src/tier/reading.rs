@@ -90,19 +90,19 @@ impl chronik_storage::partition::tier::Tier for Tier {
     fn latest_timestamp(&self, log: TieredLog) -> BoxFuture<'_, Result<LatestTimestamp, ReadError>> {
         Box::pin(async move {
             let (dir, page) = newest_page(&log)?;
-            let found = self.reader.latest_timestamp(&dir, page, log.state.start).await;
+            let found = self.reader.latest_timestamp(&dir, page, log.state.first_offset()).await;
             let (known_from, timestamp) = self.report_failure(&log, found).await?;
             Ok(LatestTimestamp { known_from, timestamp })
         })
     }
 
-    fn delete_before(
+    fn commit_deletion(
         &self,
         partition: TopicIdPartition,
         leader_epoch: LeaderEpoch,
-        offset: Offset,
+        op: TierOp,
     ) -> BoxFuture<'_, Result<(), DeleteRefused>> {
-        let change = TierChange { partition, leader_epoch, op: TierOp::Start { offset, position: None } };
+        let change = TierChange { partition, leader_epoch, op };
         Box::pin(async move { self.commit(change).await.map_err(|_| DeleteRefused::NotServed) })
     }
 }

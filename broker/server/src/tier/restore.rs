@@ -2,17 +2,19 @@
 
 use std::time::Duration;
 
-use chronik_controller::{brokers_awaited, restore_steps};
+use chronik_controller::{brokers_awaited, restore_steps, resume_cleanup};
 use chronik_core::link::status::some_of;
 use chronik_core::metadata::tier::Restore;
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use chronik_core::tier::Backup;
+use chronik_storage::clock::now_ms;
 use tokio::time::sleep;
 
 use super::{Failure, Retry, Tier};
 use crate::time::show;
 
 const TICK: Duration = Duration::from_millis(50);
+const PAUSE_CHECKED_EVERY: Duration = Duration::from_secs(1);
 /// The maximum number of steps in one entry of the metadata log.
 const STEPS_MAX: usize = 100;
 
@@ -46,6 +48,26 @@ impl Tier {
         }
     }
 
+    /// Ends the [pause of retention and compaction](Restore::cleanup_paused_ms) after the grace period. Returns when there is none.
+    pub(super) async fn resume_cleanup_when_due(&self) {
+        let mut retry = Retry::new();
+        while let Some(since_ms) = self.metadata.image().tier().cleanup_paused_ms() {
+            if self.metadata.leads() && self.is_grace_over(since_ms) {
+                let result = self.metadata.change(|image| Ok((resume_cleanup(image), ()))).await;
+                if retry
+                    .check(self, "resume retention and compaction", result.map_err(Failure::from))
+                    .await
+                    .is_some()
+                {
+                    tracing::info!(
+                        "the grace period is over: retention and compaction apply to the restored records"
+                    );
+                }
+            }
+            sleep(PAUSE_CHECKED_EVERY).await;
+        }
+    }
+
     /// The backup with which the restore has begun, or else the newest.
     async fn chosen_backup(&self, source: &str) -> Result<Backup, Failure> {
         let chosen = |image: &MetadataImage| image.tier().restore.as_ref()?.backup.clone();
@@ -76,7 +98,7 @@ impl Tier {
         let other = |why: &dyn std::fmt::Display| Failure::Other(why.to_string());
         let backup = self.chosen_backup(source).await?;
         let source = backup.image().map_err(|e| other(&e))?;
-        let steps = restore_steps(&self.metadata.image(), &source).map_err(|e| other(&e))?;
+        let steps = restore_steps(&self.metadata.image(), &source, now_ms()).map_err(|e| other(&e))?;
         for steps in steps.chunks(STEPS_MAX) {
             // Another controller may have completed it meanwhile.
             let records = |image: &MetadataImage| image.tier().restoring_from().map(|_| steps.concat());
@@ -89,6 +111,12 @@ impl Tier {
             show(backup.taken_ms),
             backup.recovery_point_ms.map_or("unknown".to_string(), show),
         );
+        if self.metadata.image().tier().cleanup_paused_ms().is_some() {
+            tracing::warn!(
+                "retention and compaction spare the restored records for the grace period. Check the topics' settings, and then run \
+                 `chronik tier resume-cleanup`"
+            );
+        }
         source.tier_gaps().for_each(|gap| tracing::warn!("{gap}"));
         let behind = backup.recovery_points().map(|it| it.topics_behind(&source)).unwrap_or_default();
         if !behind.is_empty() {

@@ -91,9 +91,19 @@ pub async fn choose_source(
         let (backup, key) = backup_at(store, &cluster_id, settings.at_ms).await?;
         backup.image()?;
         let (earlier, name, at_ms) = (backup.ancestors(), settings.name.clone(), settings.at_ms);
+        let was_paused = backup.origin().is_some_and(|origin| origin.cleanup_paused_ms.is_some());
+        let cleanup_paused_ms = (at_ms.is_some() || was_paused).then(now_ms);
         // Otherwise the newest is chosen when all brokers have joined.
         let backup = at_ms.map(|_| key);
-        anyhow::Ok(Some(Restore { cluster_id, backup, is_complete: false, earlier, name, at_ms }))
+        anyhow::Ok(Some(Restore {
+            cluster_id,
+            backup,
+            is_complete: false,
+            earlier,
+            name,
+            at_ms,
+            cleanup_paused_ms,
+        }))
     };
     choose.await.with_context(|| format!("cannot restore {wanted}"))
 }
@@ -251,8 +261,15 @@ mod tests {
     #[test]
     fn a_setting_that_was_changed_after_the_restore_is_named() {
         let (cluster_id, earlier) = ("b".to_string(), vec!["a".to_string()]);
-        let origin =
-            Restore { cluster_id, backup: None, is_complete: true, earlier, name: None, at_ms: Some(5) };
+        let origin = Restore {
+            cluster_id,
+            backup: None,
+            is_complete: true,
+            earlier,
+            name: None,
+            at_ms: Some(5),
+            cleanup_paused_ms: None,
+        };
         for (from, choice, at_ms, named) in [
             ("a", Choice::Newest, Some(5), None),
             ("b", Choice::Exact, None, None),

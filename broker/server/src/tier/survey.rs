@@ -48,6 +48,16 @@ fn longest(mut lags_ms: impl Iterator<Item = Option<u64>>) -> Option<u64> {
 }
 
 impl Survey {
+    /// The topics that may have records from before `time` which are not uploaded.
+    pub fn topics_behind(&self, time: Instant) -> impl Iterator<Item = TopicId> {
+        let is_uploaded = move |lag_ms: u64| Duration::from_millis(lag_ms) <= self.started - time;
+        self.lags_ms.iter().filter(move |(_, lag_ms)| !lag_ms.is_some_and(is_uploaded)).map(|(id, _)| *id)
+    }
+
+    pub fn is_stuck(&self, topic: TopicId, stuck_after: Duration) -> bool {
+        self.waited.get(&topic) >= Some(&stuck_after)
+    }
+
     /// Whether all brokers have answered, and none has the tier enabled for this topic.
     pub fn is_disabled_everywhere(&self, topic: TopicId) -> bool {
         plant!(OneBrokerDropsBackups => return true);

@@ -5,6 +5,7 @@ use chronik_core::log::{EpochStart, StartState};
 use chronik_core::tier::object::CHUNK_BYTES;
 use chronik_core::tier::{Footer, Head, TierState};
 use chronik_protocol::ids::ProducerId;
+use chronik_storage::handle::PartitionHandle;
 use chronik_tier::TierError;
 use futures::{StreamExt, TryStreamExt, stream};
 
@@ -18,6 +19,15 @@ impl PartitionLeader {
     /// Continues the log at the tier's end. After a failure or a crash, all steps are repeated.
     pub(super) async fn take_over(&self) -> Result<(), Failure> {
         let Some(state) = self.partition.tier() else { return Ok(()) };
+        if let Some(offset) = state.pending_start
+            && offset > state.end().max(self.partition.offsets().log_end)
+        {
+            // The next attempt continues after the deleted records.
+            return self
+                .complete_deletion_early(offset, "neither this broker nor the tier has them all")
+                .await;
+        }
+
         let Some(head) = &state.head else {
             return Ok(self
                 .partition

@@ -82,7 +82,7 @@ impl PartitionLeader {
         }
     }
 
-    fn pause(&self) -> Duration {
+    pub(super) fn pause(&self) -> Duration {
         (self.tier.current_interval() / CHECKS_PER_INTERVAL).clamp(PAUSE_MIN, PAUSE_MAX)
     }
 

@@ -18,21 +18,26 @@ mod share;
 mod tier;
 mod transactor;
 
+use std::ops::Range;
 use std::rc::Rc;
 
 pub use admin::keep_preferred_leaders;
 use chronik_core::metadata::MetadataImage;
 use chronik_protocol::ids::{TopicId, TopicIdPartition};
+use chronik_storage::clock::now_ms;
 use kafka_protocol::messages::{FindCoordinatorRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use member::Protocol;
 pub use operator::Operator;
+use reqwest::Method;
 pub use route::Route;
+use serde_json::json;
 pub use transactor::commit_again;
 
 use crate::mix::Feature;
-use crate::oracle::Topic;
+use crate::oracle::{Partition, Topic};
 use crate::random::one_in;
+use crate::report::ensure;
 use crate::run::Run;
 
 fn text(text: &str) -> StrBytes {
@@ -133,6 +138,31 @@ pub async fn check_all(run: &Run) {
     }
 }
 
+fn backed_up_offsets(run: &Run, backup: &MetadataImage, partition: Partition) -> Range<i64> {
+    let topic_id = TopicId(run.records.borrow().topic_ids[&partition.0]);
+    let state = backup.tier().states.get(&TopicIdPartition { topic_id, partition: partition.1 });
+    state.map_or(0..0, |state| state.start..state.end())
+}
+
+/// Checks that retention spares the restored records for as long as the status says so, and then asks it to resume.
+pub async fn check_spared(run: &Run, backup: &MetadataImage) {
+    const EARLIEST: i64 = -2;
+    let (operator, mut route) = (Operator::new(run), Route::new(run));
+    for partition in Topic::Mixed.partitions() {
+        let restored = backed_up_offsets(run, backup, partition);
+        let start = consumer::list_offset(&mut route, name_of(partition.0), partition.1, EARLIEST).await;
+        let until_ms = operator.tier_status().await.cleanup_paused_until_ms;
+        if until_ms > Some(now_ms()) {
+            ensure!(
+                start == restored.start,
+                "no loss",
+                "{partition} starts at {start}, and had {restored:?}"
+            );
+        }
+    }
+    operator.attempt(Method::POST, "tier/resume-cleanup", &json!({})).await;
+}
+
 /// Checks all partitions of a restored cluster, and writes to them.
 pub async fn check_restored(run: &Run, backup: &MetadataImage, recovery_point_ms: Option<i64>) {
     let has_groups = backup.topic(chronik_core::internal_topics::OFFSETS_TOPIC).is_some();
@@ -141,12 +171,14 @@ pub async fn check_restored(run: &Run, backup: &MetadataImage, recovery_point_ms
     } else {
         None
     });
+    // A backup with a deletion has all records from before it.
+    let deletion_ms = |partition| {
+        run.records.borrow().deletion_ms(partition, backed_up_offsets(run, backup, partition).start)
+    };
+    let recovery_point_ms = recovery_point_ms.max(Topic::Mixed.partitions().filter_map(deletion_ms).max());
+
     for partition in topics(run).flat_map(Topic::partitions) {
-        let id = TopicIdPartition {
-            topic_id: TopicId(run.records.borrow().topic_ids[&partition.0]),
-            partition: partition.1,
-        };
-        let end = backup.tier().states.get(&id).map_or(0, |state| state.end());
+        let end = backed_up_offsets(run, backup, partition).end;
         let point_ms = recovery_point_ms.filter(|_| !partition.0.may_lose_records());
         run.records.borrow_mut().restored(partition, end, point_ms);
         consumer::check_restored(run, partition, end).await;

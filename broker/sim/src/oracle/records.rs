@@ -85,7 +85,9 @@ struct Log {
     epochs: BTreeMap<i64, i32>,
     /// The highest offset that DeleteRecords has asked for.
     deletion_requested: i64,
-    /// The highest one that was acknowledged.
+    /// The system time at which each such offset was first asked for, in milliseconds.
+    deletion_requested_ms: BTreeMap<i64, i64>,
+    /// The highest offset whose deletion was acknowledged.
     deleted: i64,
     /// When the newest acknowledged record was sent.
     written: Duration,
@@ -255,7 +257,22 @@ impl Records {
     }
 
     pub fn request_deletion(&mut self, partition: Partition, offset: i64) {
-        self.log(partition).deletion_requested = self.logs[&partition].deletion_requested.max(offset);
+        let log = self.log(partition);
+        log.deletion_requested = log.deletion_requested.max(offset);
+        log.deletion_requested_ms.entry(offset).or_insert_with(now_ms);
+    }
+
+    /// When the deletion was requested that has made a partition start here. `None` if the start may have another cause, or the
+    /// deletion need not have waited for the recovery point.
+    pub fn deletion_ms(&self, partition: Partition, start: i64) -> Option<i64> {
+        let mix = &self.mix;
+        let has_other_cause = start == 0 || mix.has(Feature::Retention) || mix.has(Feature::Compaction);
+        let may_be_urgent =
+            mix.faults.contains(&Fault::FullDisk) || mix.has(Feature::Balancing) || mix.destroys_data();
+        if has_other_cause || may_be_urgent || mix.faults.contains(&Fault::ClockStep) {
+            return None;
+        }
+        self.logs[&partition].deletion_requested_ms.get(&start).copied()
     }
 
     pub fn deletion_acknowledged(&mut self, partition: Partition, offset: i64) {

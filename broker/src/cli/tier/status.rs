@@ -62,6 +62,13 @@ pub async fn of_cluster(admin: &mut AdminServer, json: bool, out: &mut impl Writ
             writeln!(out, "Recovery point: {point}.{}", behind.unwrap_or_default())?;
         }
     }
+    if status.pending_deletions > 0 {
+        let partitions = count(status.pending_deletions, "partition");
+        writeln!(
+            out,
+            "Deleted records of {partitions} are kept until the recovery point has passed their deletion."
+        )?;
+    }
     status.gaps.iter().try_for_each(|gap| writeln!(out, "{gap}."))?;
     if let Some(source) = &status.restored_from {
         let copies = status.uncopied_partitions.map(|left| match left {
@@ -69,6 +76,13 @@ pub async fn of_cluster(admin: &mut AdminServer, json: bool, out: &mut impl Writ
             left => format!(" Its objects are still needed for {}.", count(left, "partition")),
         });
         writeln!(out, "Restored from cluster {source}.{}", copies.unwrap_or_default())?;
+    }
+    if let Some(until_ms) = status.cleanup_paused_until_ms {
+        writeln!(
+            out,
+            "Retention and compaction spare the restored records until {}, unless a disk runs short. `chronik tier resume-cleanup` ends this.",
+            time::show(until_ms)
+        )?;
     }
     for sentence in status.brokers.values().flatten().flat_map(|tier| &tier.adoptions) {
         writeln!(out, "{sentence}.")?;

@@ -68,7 +68,7 @@ impl PartitionHandle for Partition {
     fn committed_start(&self) -> Offset {
         let state = self.state();
         // The tier's start is committed metadata, and may be ahead of the local one.
-        let tier_start = state.log.tier().map_or(0, |tier| tier.start);
+        let tier_start = state.log.tier().map_or(0, |tier| tier.first_offset());
         state.committed_start().min(state.log.first_offset()).max(tier_start)
     }
 

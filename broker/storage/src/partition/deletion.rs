@@ -18,6 +18,10 @@ impl Partition {
     /// As [`Partition::begin_deletion`].
     pub fn delete_before(self: &Arc<Self>, offset: Offset) -> Result<Option<Confirmation>, DeleteRefused> {
         let mut state = self.state();
+        if state.log.tier().is_some_and(|tier| tier.start < offset && offset <= tier.first_offset()) {
+            // The metadata hides the records, and the tier still needs them.
+            return Ok(None);
+        }
         if (state.log.deletable_end(self.settings().topic.tier.is_enabled)..state.log.high_watermark())
             .contains(&offset.saturating_sub(1))
         {

@@ -149,6 +149,7 @@ impl Cleaner {
         let compacted = partitions
             .values()
             .filter(|p| (self.handles_topic)(&p.topic) && p.settings().topic.cleanup.compact && p.is_open())
+            .filter(|p| !p.has_spared_records() || self.must_free_space(p))
             // After a change of the default policy: old values in the tier would outlive their tombstones.
             .filter(|p| p.tier().is_none_or(|tier| tier.readable().is_none()));
         let due = compacted.filter(|p| !self.failed.contains_key(&p.id)).filter_map(|partition| {
@@ -171,10 +172,23 @@ impl Cleaner {
         due.max_by(|a, b| compare(a, b).unwrap_or(std::cmp::Ordering::Equal))
     }
 
+    /// Whether the disk may soon lack the space for a pass, which writes each new segment before it deletes the old ones.
+    fn must_free_space(&self, partition: &Partition) -> bool {
+        let segment_bytes = policy_of(partition).segment_bytes.min(partition.size_bytes());
+        self.disk.space.is_short() || !self.disk.space.has_room_for(segment_bytes.saturating_mul(2))
+    }
+
     /// One pass: collects the keys of the dirty part, then rewrites all segments up to its end.
     pub(crate) fn clean(&mut self, work: &PlannedPass) -> Result<(), PassError> {
         let began = Instant::now();
         let partition = &work.partition;
+        if partition.has_spared_records() {
+            tracing::warn!(
+                partition = partition.name(),
+                "disk space is low: compacting restored records despite the pause"
+            );
+        }
+
         let from = work.closed.first().map_or(0, |s| s.base_offset);
         let transactions = Transactions::new(partition.state().log.aborted_between(from, work.plan.end));
         let (keys, keys_end) = self.keys(work, &transactions)?;

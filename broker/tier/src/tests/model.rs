@@ -145,7 +145,15 @@ impl World {
         log.state = TierState { generation: 0, mark: None, is_marked: false, copy_until, ..previewed };
 
         let (cluster_id, earlier) = (source.id.clone(), backup.ancestors());
-        let origin = Restore { cluster_id, backup: Some(key), is_complete: true, earlier, name: None, at_ms };
+        let origin = Restore {
+            cluster_id,
+            backup: Some(key),
+            is_complete: true,
+            earlier,
+            name: None,
+            at_ms,
+            cleanup_paused_ms: None,
+        };
         if self.clusters.len() < CLUSTERS_MAX {
             self.found(name, source.adopted.clone(), Some(origin), log).await;
         }

@@ -35,8 +35,8 @@ impl PartitionLog {
     /// The first offset for clients.
     pub fn first_offset(&self) -> Offset {
         match &self.tier {
-            Some(tier) if tier.readable().is_some() => tier.start,
-            Some(tier) => tier.start.max(self.log_start),
+            Some(tier) if tier.readable().is_some() => tier.first_offset(),
+            Some(tier) => tier.first_offset().max(self.log_start),
             None => self.log_start,
         }
     }
@@ -63,7 +63,7 @@ impl PartitionLog {
         let has_other_epoch = tier.head.as_ref().is_some_and(|head| {
             tier.end() > self.log_start && self.leader_epochs.epoch_for(tier.end() - 1) != head.last_epoch
         });
-        self.log_end < tier.end() || has_other_epoch
+        self.log_end < tier.used_end() || has_other_epoch
     }
 
     /// Whether this log cannot lead as it is: it differs from the tier, or lacks markers of transactions that are decided there.
@@ -78,7 +78,7 @@ impl PartitionLog {
     /// Whether readers would miss records that the tier has: the log awaits the tier, or has not flushed all that it has got from there.
     pub fn lacks_tiered_records(&self) -> bool {
         plant!(TierEndIgnored => return false);
-        self.awaits_tier() || self.tier.as_ref().is_some_and(|tier| self.durable_end() < tier.end())
+        self.awaits_tier() || self.tier.as_ref().is_some_and(|tier| self.durable_end() < tier.used_end())
     }
 
     /// Like [`PartitionLog::start_state`], but returns the producers separately, so that they can be encoded without a lock.

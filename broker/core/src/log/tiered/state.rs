@@ -17,6 +17,10 @@ pub struct TierState {
     pub directory: TopicId,
     /// The log start offset in the tier. It never decreases.
     pub start: Offset,
+    /// DeleteRecords has hidden the records from `start` to here. They are kept and uploaded until the tier has all that was written
+    /// before their deletion, and a restore brings them back. It is greater than `start`, and may be beyond the end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_start: Option<Offset>,
     /// The offset of the metadata at which `head` has last changed.
     pub generation: u64,
     /// `None` while there are no records.
@@ -78,6 +82,8 @@ pub struct Mark {
 pub enum TierOp {
     /// Deletes the records below `offset`, which have `position` bytes if that is known. Creates the state if there is none.
     Start { offset: Offset, position: Option<u64> },
+    /// Sets [`TierState::pending_start`]. Creates a state that begins at `log_start` if there is none. From feature level 12 on.
+    Hide { offset: Offset, log_start: Offset },
     /// Commits uploaded objects.
     Append { generation: u64, head: Box<Head> },
     /// Discards all objects. The brokers have the records from `start` on.
@@ -97,6 +103,7 @@ impl TierState {
         TierState {
             directory,
             start,
+            pending_start: None,
             generation,
             head: None,
             mark: None,
@@ -105,6 +112,16 @@ impl TierState {
             copied: None,
             gap: None,
         }
+    }
+
+    /// The first offset for clients.
+    pub fn first_offset(&self) -> Offset {
+        self.pending_start.unwrap_or(self.start)
+    }
+
+    /// No leader may use an offset below this one again: it is uploaded, or deleted.
+    pub fn used_end(&self) -> Offset {
+        self.end().max(self.first_offset())
     }
 
     /// Where the next upload begins.
@@ -140,6 +157,9 @@ impl TierState {
                 }
                 next
             }
+            TierOp::Hide { offset, .. } => {
+                TierState { pending_start: self.pending_start.max(Some(*offset)), ..self.clone() }
+            }
             TierOp::Append { generation: base, head } => {
                 let end = head.page.extent.end;
                 (*base == self.generation && end > self.start && end >= self.end()).then_some(())?;
@@ -147,7 +167,7 @@ impl TierState {
             }
             TierOp::Clear { generation: base, start } => {
                 (*base == self.generation).then_some(())?;
-                TierState { start: self.start.max(*start), generation, head: None, ..changed }
+                TierState { start: self.first_offset().max(*start), generation, head: None, ..changed }
             }
             TierOp::Mark { swept_ms, now_ms } => {
                 (*swept_ms == self.mark.as_ref().map(|mark| mark.at_ms)).then_some(())?;
@@ -182,12 +202,13 @@ impl TierState {
             // New objects may get the same offsets.
             (next.copy_until, next.copied) = (None, None);
         }
+        next.pending_start.take_if(|offset| *offset <= next.start);
         next.gap.take_if(|gap| gap.end <= next.start);
         Some(Some(next))
     }
 
-    /// Whether it has neither records nor garbage.
+    /// Whether it has no records, no garbage and no pending deletion.
     pub fn is_unused(&self) -> bool {
-        self.head.is_none() && self.mark.is_none() && self.is_marked
+        self.head.is_none() && self.mark.is_none() && self.is_marked && self.pending_start.is_none()
     }
 }

@@ -230,7 +230,9 @@ async fn find(
             .tier_end
             .filter(|end| *end > offsets.log_start)
             .map_or(NOT_FOUND, |end| with_epoch(end - 1))),
-        EARLIEST_PENDING_UPLOAD => Ok(offsets.tier_end.map_or(NOT_FOUND, with_epoch)),
+        EARLIEST_PENDING_UPLOAD => {
+            Ok(offsets.tier_end.map_or(NOT_FOUND, |end| with_epoch(end.max(offsets.log_start))))
+        }
         MAX_TIMESTAMP => Ok(partition.max_timestamp(end).await?.unwrap_or(NOT_FOUND)),
         _ => Ok(partition.offset_for_timestamp(timestamp, end).await?.unwrap_or(NOT_FOUND)),
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::table::BrokerSetting;
+use chronik_core::metadata::tier::SparedRecords;
 use chronik_core::{scrub, setting};
 
 /// Broker settings that can change while the broker runs.
@@ -17,6 +18,7 @@ pub struct LiveSettings {
     pub scrub: scrub::Policy,
     pub feature_level: u16,
     pub has_had_link: bool,
+    pub spared_records: Option<SparedRecords>,
 }
 
 impl Default for LiveSettings {
@@ -33,6 +35,7 @@ impl LiveSettings {
         LiveSettings {
             feature_level: image.feature_level(),
             has_had_link: image.next_producer_id() >= chronik_core::log::LINKED_PRODUCER_IDS,
+            spared_records: image.tier().spared_records(),
             retention_check_ms: number(setting!("log.retention.check.interval.ms")),
             cleaner_backoff_ms: number(setting!("log.cleaner.backoff.ms")),
             cleaner_key_bytes: usize::try_from(number(setting!("log.cleaner.dedupe.buffer.size")))

@@ -6,8 +6,11 @@ mod upload;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use chronik_core::feature_level::PENDING_DELETIONS_LEVEL;
+use chronik_core::internal_topics::INTERNAL_TOPICS;
 use chronik_core::log::retention::{Stretch, deletable};
-use chronik_core::tier::TierState;
+use chronik_core::plant;
+use chronik_core::tier::{TierOp, TierState};
 use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
 
 pub use self::upload::{CompactionHold, Uploadable};
@@ -55,12 +58,12 @@ pub trait Tier: Send + Sync {
 
     fn latest_timestamp(&self, log: TieredLog) -> BoxFuture<'_, Result<LatestTimestamp, ReadError>>;
 
-    /// Commits a new start of the partition, which this broker leads in `epoch`.
-    fn delete_before(
+    /// Commits a deletion in a partition that this broker leads in `epoch`.
+    fn commit_deletion(
         &self,
         partition: TopicIdPartition,
         epoch: LeaderEpoch,
-        offset: Offset,
+        op: TierOp,
     ) -> BoxFuture<'_, Result<(), DeleteRefused>>;
 }
 
@@ -80,12 +83,13 @@ impl Partition {
         self.state().log.set_tier(tier);
     }
 
-    /// The first step of DeleteRecords. Afterwards, the brokers may delete their own records.
+    /// The first step of DeleteRecords. Afterwards, the brokers may delete their own records, unless the deletion is
+    /// [pending](TierState::pending_start).
     pub(crate) async fn delete_in_tier(&self, offset: Offset) -> Result<(), DeleteRefused> {
-        let (epoch, offset) = {
+        let (epoch, log_start) = {
             let state = self.state();
             let known_start = match state.log.tier() {
-                Some(tier) if offset <= tier.start => return Ok(()),
+                Some(tier) if offset <= tier.first_offset() => return Ok(()),
                 Some(_) => 0,
                 None if self.settings().topic.tier.is_enabled && offset >= 0 => state.next_start(),
                 None => return Ok(()),
@@ -93,9 +97,29 @@ impl Partition {
             if offset > state.log.high_watermark() {
                 return Err(DeleteRefused::OutOfRange);
             }
-            (state.log.leading().ok_or(DeleteRefused::NotServed)?, offset.max(known_start))
+            (state.log.leading().ok_or(DeleteRefused::NotServed)?, known_start)
         };
-        self.disk.tier().ok_or(DeleteRefused::NotServed)?.delete_before(self.id, epoch, offset).await
+
+        let mut is_pending = self.disk.live.load().feature_level >= PENDING_DELETIONS_LEVEL;
+        plant!(DeletionAheadOfRecords => is_pending = false);
+        let op = if is_pending {
+            TierOp::Hide { offset, log_start }
+        } else {
+            TierOp::Start { offset: offset.max(log_start), position: None }
+        };
+        self.disk.tier().ok_or(DeleteRefused::NotServed)?.commit_deletion(self.id, epoch, op).await
+    }
+
+    /// Whether its disk refuses producers, or is about to.
+    pub fn is_disk_short(&self) -> bool {
+        self.disk.space.is_short()
+    }
+
+    /// Whether it has restored records that retention and compaction have to [spare](chronik_core::metadata::tier::SparedRecords).
+    pub fn has_spared_records(&self) -> bool {
+        let live = self.disk.live.load();
+        let Some(spared) = &live.spared_records else { return false };
+        !INTERNAL_TOPICS.contains(&&*self.topic) && self.state().log.first_offset() < spared.end(self.id)
     }
 
     /// As the leader, deletes the records that the tier has deleted.
@@ -116,9 +140,11 @@ impl Partition {
         let stretches = self.stretches();
         let expired = deletable(&retention, &stretches, now_ms)?;
         let is_verified = self.disk.tier().is_some_and(|tier| tier.is_verified());
+        let is_spared = self.has_spared_records() && !self.is_disk_short();
         // Under the lock of the deletion, so that the tier is not turned on in between.
         let mut state = self.state();
         let limit = match state.log.tier() {
+            None if is_spared => return None,
             Some(tier) if !is_verified => tier.start.min(expired),
             _ => state.log.deletable_end(self.settings().topic.tier.is_enabled).min(expired),
         };

@@ -76,7 +76,8 @@ impl Partition {
                 }
                 _ => None,
             };
-            let Some(remote) = remote.filter(|remote| (remote.log.state.start..remote.end).contains(&from))
+            let Some(remote) =
+                remote.filter(|remote| (remote.log.state.first_offset()..remote.end).contains(&from))
             else {
                 return local;
             };
@@ -115,7 +116,7 @@ impl Partition {
         // The tier comes second, so that it covers what is deleted here during the search.
         let local = self.clone().search_time(timestamp, first_offset, to).await?;
         let Some(remote) = self.remote()? else { return Ok(local) };
-        let (mut from, end) = (remote.log.state.start, remote.end.min(to));
+        let (mut from, end) = (remote.log.state.first_offset(), remote.end.min(to));
         while let Some(offset) = remote.tier.find_time(remote.log.clone(), timestamp, from).await?
             && offset < end
         {
@@ -139,7 +140,7 @@ impl Partition {
         if log.state.readable().is_some_and(|page| page.extent.max_timestamp < latest) {
             return Ok(local);
         }
-        let (start, indexed) = (log.state.start, tier.latest_timestamp(log.clone()).await?);
+        let (start, indexed) = (log.state.first_offset(), tier.latest_timestamp(log.clone()).await?);
         latest = latest.max(indexed.timestamp);
         if start < indexed.known_from {
             let read = tier.read(log, start, false).await?;
