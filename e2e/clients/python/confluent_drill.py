@@ -1,6 +1,7 @@
 """An application that copies `input` to `output` in transactions.
 
 `work BOOTSTRAP` runs until it is killed, `check BOOTSTRAP` to the end of the input. `delete BOOTSTRAP` is an administrator's mistake.
+`compare BOOTSTRAP` checks the topic `streamed`, which Kafka Streams writes.
 """
 
 import sys
@@ -60,8 +61,8 @@ def values(bootstrap: str, topic: str) -> list[bytes | None]:
     return found
 
 
-def check(bootstrap: str) -> None:
-    inputs, outputs = set(values(bootstrap, "input")), values(bootstrap, "output")
+def check(bootstrap: str, output: str) -> None:
+    inputs, outputs = set(values(bootstrap, "input")), values(bootstrap, output)
     missing = inputs - set(outputs)
     print(f"{len(inputs)} inputs, {len(missing)} missing from the output, {len(outputs) - len(set(outputs))} processed again")
     sys.exit(1 if missing or not inputs else 0)
@@ -77,6 +78,8 @@ if __name__ == "__main__":
     command, servers = sys.argv[1:]
     if command == "delete":
         delete(servers)
+    elif command == "compare":
+        check(servers, "streamed")
     else:
         transform(servers, command == "work")
-        check(servers)
+        check(servers, "output")

@@ -54,6 +54,7 @@ public final class Main {
                 case "verify" -> Transactions.verify(args);
                 case "lines" -> WordCount.lines(args);
                 case "streams" -> WordCount.run(args);
+                case "repartition" -> Repartition.run(args);
                 case "counts" -> WordCount.counts(args);
                 default -> throw new IllegalArgumentException("unknown command " + args.command());
             }

@@ -71,11 +71,16 @@ final class WordCount {
             .peek((word, count) -> System.out.println("counted " + word + " " + count))
             .to(output(input), Produced.with(Serdes.String(), Serdes.Long()));
         Properties settings = new Properties();
-        settings.put(StreamsConfig.APPLICATION_ID_CONFIG, input + ".app");
-        settings.put(StreamsConfig.BOOTSTRAP_SERVERS_CONFIG, args.bootstrap());
-        settings.put(StreamsConfig.STATE_DIR_CONFIG, args.topics().get(1));
         settings.put(StreamsConfig.PROCESSING_GUARANTEE_CONFIG, StreamsConfig.EXACTLY_ONCE_V2);
         settings.put(StreamsConfig.NUM_STREAM_THREADS_CONFIG, 2);
+        runUntilTerminated(builder, settings, args);
+    }
+
+    /** Runs an application that commits often, and recovers soon from a kill. */
+    static void runUntilTerminated(StreamsBuilder builder, Properties settings, Arguments args) throws Exception {
+        settings.put(StreamsConfig.APPLICATION_ID_CONFIG, args.topics().get(0) + ".app");
+        settings.put(StreamsConfig.BOOTSTRAP_SERVERS_CONFIG, args.bootstrap());
+        settings.put(StreamsConfig.STATE_DIR_CONFIG, args.topics().get(1));
         settings.put(StreamsConfig.COMMIT_INTERVAL_MS_CONFIG, 100);
         settings.put(StreamsConfig.consumerPrefix(ConsumerConfig.SESSION_TIMEOUT_MS_CONFIG), 6000);
         settings.put(StreamsConfig.consumerPrefix(ConsumerConfig.HEARTBEAT_INTERVAL_MS_CONFIG), 500);
