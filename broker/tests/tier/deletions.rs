@@ -49,8 +49,8 @@ async fn deleted_input_is_restored_until_the_backup_has_its_output() -> Result<(
     ensure!(client.delete_records("input", 0, 2).await? == 2);
     ensure!(client.fetch("input", 0, 1, 1, 100).await.is_err(), "a deleted record is served");
     await_backups(&store, &id, 6).await?;
-    old.expect("tier status", "Deleted records of 1 partition are kept").await?;
     expect_records(&mut restored(&store, &id)?.client().await?, "input", 0..3).await?;
+    old.expect("tier status", "Deleted records of 1 partition are kept").await?;
     ensure!(of_store(&store, &format!("topics {id}"))?.contains("the deletion of records in topic input"));
 
     eventually(async || Ok(client.init_transactions("other").await?)).await?;

@@ -24,7 +24,7 @@ impl PartitionLeader {
         loop {
             let every = Duration::from_millis(self.tier.number(setting!("log.retention.check.interval.ms")));
             sleep(every.clamp(PAUSE_MIN, PAUSE_MAX)).await;
-            // A pause has to end before the disk is full.
+            // While retention is paused, a short disk has to be noticed sooner.
             if checked.is_some_and(|at| at.elapsed() < every) && !self.partition.has_spared_records() {
                 continue;
             }

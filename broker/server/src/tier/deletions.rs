@@ -121,7 +121,7 @@ impl PartitionLeader {
         if self.lacks_disk_space() && !is_evictable {
             self.complete_deletion_early(newest, "disk space is low").await
         } else if waited > self.tier.stuck_after() {
-            self.complete_deletion_early(oldest, "it is stuck").await
+            self.complete_deletion_early(oldest, "the backup is stuck").await
         } else if waited > self.tier.lag_max() && self.has_damage_between(state.end(), newest).await? {
             self.complete_deletion_early(newest, "they are damaged").await
         } else {
