@@ -176,7 +176,7 @@ mod tests {
                 ("group.version", 0, 1),
                 ("transaction.version", 0, 2),
                 ("eligible.leader.replicas.version", 0, 1),
-                ("chronik.version", 1, 11),
+                ("chronik.version", 1, 12),
                 ("share.version", 0, 2),
             ];
             assert_eq!(supported, if version >= LEVEL_0_FROM { all.to_vec() } else { vec![all[0], all[4]] });
@@ -188,11 +188,11 @@ mod tests {
                 ("group.version", 1, 1),
                 ("transaction.version", 2, 2),
                 ("eligible.leader.replicas.version", 1, 1),
-                ("chronik.version", 11, 11),
+                ("chronik.version", 12, 12),
                 ("share.version", 2, 2),
             ];
             assert_eq!(finalized, levels);
-            assert_eq!(response.finalized_features_epoch, 11);
+            assert_eq!(response.finalized_features_epoch, 12);
         }
     }
 
