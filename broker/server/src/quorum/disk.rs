@@ -239,10 +239,49 @@ impl WalObserver for Observer {
     }
 
     fn pool_is_full(&self) {
-        tracing::warn!("all files of the metadata log are full; writes wait for a snapshot");
+        tracing::warn!("all files of the metadata log are full; writes wait for disk space");
+    }
+
+    /// A purge is an entry, and openraft starts none while it waits for an append.
+    fn writes_to_release(&self) -> bool {
+        true
     }
 
     fn failed(&self, why: &str) {
         tracing::error!("the metadata log failed: {why}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+    use std::time::Duration;
+
+    use chronik_storage::metrics::StorageMetrics;
+
+    use super::*;
+
+    /// As after a full disk has delayed the snapshot.
+    #[test]
+    fn a_log_whose_files_are_all_full_takes_more_entries() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || {
+            let (id, metrics) = (DiskUuid(Default::default()), StorageMetrics::default().wal("metadata"));
+            DiskWal::open(dir.path(), id, 1 << 20, Engine::Pwrite, FlushMode::Fdatasync, metrics).unwrap()
+        };
+        let ((wal, _), count) = (open(), 6 * MAX_FILES);
+
+        for index in 0..count as u64 {
+            let entry = MetaEntry { kind: MetaEntryKind::Append, index, body: vec![7; 200 << 10].into() };
+            let (done, written) = channel();
+            wal.submit(entry, Box::new(move |result| _ = done.send(result)));
+            written.recv_timeout(Duration::from_secs(60)).unwrap().unwrap();
+        }
+        assert!(wal.wal.fill().0 > MAX_FILES);
+        wal.stop();
+
+        let (wal, replayed) = open();
+        assert_eq!(replayed.len(), count);
+        wal.stop();
     }
 }

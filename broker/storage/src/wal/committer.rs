@@ -321,7 +321,7 @@ impl Committer {
     fn roll(&mut self, base: WalPosition, min_file_bytes: u64) -> bool {
         let free = self.shared.pool().free_slot();
         let Some(slot) = free else {
-            self.create_file(true);
+            self.create_file(self.observer.writes_to_release());
             if !self.preparing.get() && !self.reported_full {
                 self.reported_full = true;
                 self.observer.pool_is_full();
@@ -349,16 +349,18 @@ impl Committer {
 
     /// Creates the next file in advance, unless the log is stopping.
     fn create_spare_file(&self) {
-        self.create_file(!self.stopping);
+        if !self.stopping {
+            self.create_file(false);
+        }
     }
 
     /// Creates a zeroed file if too few are free, on a separate thread: zeroing takes longer than many flushes.
-    fn create_file(&self, needed: bool) {
+    fn create_file(&self, beyond_limit: bool) {
         let add = {
             let pool = self.shared.pool();
-            if pool.needs_spare() { pool.slot_to_add(false) } else { None }
+            if pool.needs_spare() { pool.slot_to_add(beyond_limit) } else { None }
         };
-        let Some(slot) = add.filter(|_| needed) else { return };
+        let Some(slot) = add else { return };
         let (dir, file_bytes) = (self.options.dir.clone(), self.options.file_bytes);
         let (shared, base) = (self.shared.clone(), self.commit.file().base);
         self.prepare_file(move || {

@@ -87,6 +87,12 @@ pub trait WalObserver: Send + Sync {
     fn group(&self, stats: &GroupStats<'_>);
     /// All files are full. Nothing can be written until a checkpoint releases one.
     fn pool_is_full(&self);
+
+    /// Whether the owner has to write to the log before it can release a file. A full log then gets more than `max_files`, or both
+    /// would wait for ever.
+    fn writes_to_release(&self) -> bool {
+        false
+    }
     fn failed(&self, why: &str);
 }
 
