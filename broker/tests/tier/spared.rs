@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 use tempfile::TempDir;
 
+use super::backups::await_backups;
 use super::disks::start_on;
 use super::restores::{ALL, restored_with, write};
 use super::{await_recovery_point, expect_records, now_text, of_store, start};
@@ -12,7 +13,7 @@ use crate::groups::SmallDisk;
 use crate::logs::{now_ms, produce, read, topic};
 
 /// The restored cluster's defaults, with which all records expire and are compacted at once.
-const HASTY: &str = "log.retention.ms: 1\nlog.cleaner.max.compaction.lag.ms: 100";
+const IMMEDIATE_CLEANUP: &str = "log.retention.ms: 1\nlog.cleaner.max.compaction.lag.ms: 100";
 
 /// Creates a plain topic, and a compacted one whose two records have the same key.
 async fn add_topics(cluster: &Cluster, plain: &str, compacted: &str) -> Result<()> {
@@ -47,8 +48,11 @@ async fn restored_to_a_time(settings: &str) -> Result<(TempDir, Cluster)> {
     add_topics(&old, "plain", "keys").await?;
     let id = await_recovery_point(&store).await?;
     drop(old);
-    let new =
-        restored_with(&store, &id, &format!("{HASTY}\n{settings}\nchronik.restore.at: {}", now_text()))?;
+    let new = restored_with(
+        &store,
+        &id,
+        &format!("{IMMEDIATE_CLEANUP}\n{settings}\nchronik.restore.at: {}", now_text()),
+    )?;
     Ok((store, new))
 }
 
@@ -75,6 +79,45 @@ async fn restored_records_are_spared_over_another_restore_until_the_grace_period
 
     third.expect("configs alter --cluster --config chronik.tier.grace.period.ms=0", "").await?;
     expect_cleaned(&third, "plain", "keys").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn topics_that_are_undeleted_during_the_pause_are_spared() -> Result<()> {
+    let (store, old, mut client) = start(1, ALL).await?;
+    add_topics(&old, "plain", "keys").await?;
+    let id = await_recovery_point(&store).await?;
+    client.delete_topic("plain").await?;
+    await_backups(&store, &id, 2).await?;
+    drop(old);
+
+    // One topic was deleted before the restore, and one is deleted after it.
+    let settings = format!("{IMMEDIATE_CLEANUP}\n{ALL}\nchronik.restore.at: {}", now_text());
+    let new = restored_with(&store, &id, &settings)?;
+    new.client().await?.delete_topic("keys").await?;
+    for name in ["plain", "keys"] {
+        new.expect(&format!("tier undelete {name}"), "is back").await?;
+    }
+    expect_spared(&new, ["a", "b"]).await?;
+
+    new.expect("tier resume-cleanup", "now apply to the restored records").await?;
+    expect_cleaned(&new, "plain", "keys").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compaction_runs_during_the_pause_rather_than_let_a_disk_fill() -> Result<()> {
+    let Some(disk) = SmallDisk::mount(32)? else { return Ok(()) };
+    let (_store, mut new) = restored_to_a_time(&format!("{ALL}\nlog.segment.bytes: 1048576")).await?;
+    start_on(&mut new, 2, &disk)?;
+    new.move_to("keys", 0, &[2]).await?;
+    let (mut client, value) = (new.client().await?, vec![7; 500_000]);
+    expect_records(&mut client, "keys", 0..2).await?;
+
+    // More than the disk takes.
+    for _ in 0..70 {
+        eventually(async || produce(&mut client, "keys", &[(now_ms(), b"k", Some(&value))]).await).await?;
+    }
+    ensure!(new.log(2).contains("compacting restored records despite the pause"));
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -253,6 +253,13 @@ pub fn undelete_topic(
             .collect(),
     };
     let mut records = definition.steps(image)?.concat();
+    if image.tier().cleanup_paused_ms().is_some() {
+        // The pause spares restored records, which these are.
+        for (old, state) in image.tier().states_of(old_id).filter(|(_, state)| state.end() > 0) {
+            let partition = TopicIdPartition { topic_id: new_id, partition: old.partition };
+            records.push(MetadataRecord::RestoredEnd { partition, end: state.end(), earlier: Vec::new() });
+        }
+    }
     Capacity::of(image).with(&records)?;
     records.push(MetadataRecord::DeletedTopic { topic_id: old_id, topic: None });
     Ok(records)

@@ -382,7 +382,7 @@ pub enum MetadataRecord {
     },
     /// Written when a cluster is founded by a restore from another, and again when it has all topics.
     Restore(Restore),
-    /// A partition was restored with the records below `end`.
+    /// A partition was restored with the records below `end`, or undeleted with them while cleanup was paused.
     RestoredEnd {
         partition: TopicIdPartition,
         end: Offset,

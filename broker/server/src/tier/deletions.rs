@@ -149,3 +149,56 @@ impl PartitionLeader {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use chronik_protocol::ids::{TopicId, Uuid};
+
+    use super::*;
+
+    const OUTPUT: TopicId = TopicId(Uuid::from_u128(1));
+    const INPUT: TopicIdPartition = TopicIdPartition { topic_id: TopicId(Uuid::from_u128(2)), partition: 0 };
+    const STUCK_AFTER: Duration = Duration::from_secs(3600);
+
+    /// Deletions up to the offsets 10 and 20, which were seen at `start` and a minute later.
+    fn two_deletions(start: Instant) -> PendingDeletions {
+        let later = start + Duration::from_secs(60);
+        PendingDeletions(VecDeque::from([(start, vec![(INPUT, 10)]), (later, vec![(INPUT, 20)])]))
+    }
+
+    /// A survey in which the output has waited for its upload for this long.
+    fn survey(started: Instant, waited_s: u64, is_lag_known: bool) -> Survey {
+        Survey {
+            started,
+            started_ms: 0,
+            image: Arc::new(MetadataImage::empty(Arc::default())),
+            lags_ms: BTreeMap::from([(OUTPUT, is_lag_known.then_some(waited_s * 1000))]),
+            waited: BTreeMap::from([(OUTPUT, Duration::from_secs(waited_s))]),
+            settings: BTreeMap::new(),
+            has_older_brokers: false,
+        }
+    }
+
+    #[test]
+    fn each_deletion_waits_for_the_records_from_before_it() {
+        let start = Instant::now();
+        let (mut pending, now) = (two_deletions(start), start + Duration::from_secs(100));
+        assert_eq!(pending.take_covered(&survey(now, 101, true), STUCK_AFTER), []);
+        assert_eq!(pending.take_covered(&survey(now, 0, false), STUCK_AFTER), []);
+        assert_eq!(pending.take_covered(&survey(now, 41, true), STUCK_AFTER), [(INPUT, 10)]);
+        assert_eq!(pending.take_covered(&survey(now, 40, true), STUCK_AFTER), [(INPUT, 20)]);
+    }
+
+    #[test]
+    fn deletions_do_not_wait_for_a_stuck_topic() {
+        let start = Instant::now();
+        let now = start + Duration::from_secs(100);
+        for is_lag_known in [true, false] {
+            let mut pending = two_deletions(start);
+            assert_eq!(pending.take_covered(&survey(now, 3599, is_lag_known), STUCK_AFTER), []);
+            assert_eq!(pending.take_covered(&survey(now, 3600, is_lag_known), STUCK_AFTER), [(INPUT, 20)]);
+        }
+    }
+}
