@@ -104,6 +104,8 @@ bugs! {
     CutAtDamage,
     /// Truncating all five batches in flight forgets their producer.
     TruncationForgetsProducer,
+    /// A voter does not stand for election once its own log has its removal.
+    DepartingVoterNeverStands,
     /// A disk that was restored from a backup counts as current.
     RestoredDiskLeads,
     /// Committed offsets belong to the name of their topic, not to its id.

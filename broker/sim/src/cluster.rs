@@ -315,16 +315,24 @@ impl Cluster {
         }
     }
 
-    /// Until three brokers vote, the loss of the founder's disk needs `chronik quorum recover`.
-    pub async fn wait_for_voters(&self) {
+    /// Until three brokers vote, the loss of the founder's disk needs `chronik quorum recover`. Returns the controller and the voters.
+    pub async fn wait_for_voters(&self) -> (HostId, Vec<HostId>) {
         let log = TopicData::default().with_topic_name(TopicName("__cluster_metadata".into()));
         let request = DescribeQuorumRequest::default()
             .with_topics(vec![log.with_partitions(vec![PartitionData::default()])]);
-        let voters = |quorum: DescribeQuorumResponse| {
-            Some(quorum.topics.first()?.partitions.first()?.current_voters.len())
+        let members = |quorum: DescribeQuorumResponse| {
+            let log = quorum.topics.first()?.partitions.first()?;
+            let voters = log.current_voters.iter().map(|voter| voter.replica_id.0 as HostId);
+            Some((log.leader_id.0 as HostId, voters.collect::<Vec<HostId>>()))
         };
+
         let deadline = now() + PATIENCE;
-        while Route::to(1).call(1, &request).await.and_then(voters) < Some(self.brokers.len().min(3)) {
+        loop {
+            if let Some((controller, voters)) = Route::to(1).call(1, &request).await.and_then(members)
+                && voters.len() >= self.brokers.len().min(3)
+            {
+                return (controller, voters);
+            }
             ensure!(now() < deadline, "recovery", "the cluster does not get three voters");
             sleep(Duration::from_millis(500)).await;
         }

@@ -35,7 +35,7 @@ listed! {
         RecreatedTopics,
         /// Replicas move between four brokers.
         Moves,
-        /// Brokers are decommissioned, which also moves their votes, and are taken back into service.
+        /// Brokers are decommissioned, which also moves their votes, and are taken back into service. First, controllers are lost while votes move.
         Decommissions,
         /// Two operators drain and restart brokers under the disruption lease.
         Drains,

@@ -70,6 +70,7 @@ pub fn mix_for(bug: Bug) -> Mix {
         Bug::UnflushedEndsCounted | Bug::TruncatedByHighWatermark => (&[], &[Blackout, PowerLoss, HungDisk]),
         Bug::StaleIncarnationInSync => (&[], &[WipedDisk, CutLinks, Kill]),
         Bug::DecidedOnOldMetadata => (&[Moves, RecreatedTopics], &[Kill, CutLinks]),
+        Bug::DepartingVoterNeverStands => (&[Moves, Decommissions], &[Kill]),
         Bug::OldSnapshotKept => (&[TinyLogs, RecreatedTopics], &[FullDisk, Kill]),
         Bug::StaleLeaseAccepted => (&[Drains], &[Pause]),
         Bug::RemovalsForgotten => (&[Compaction, Transactions], &[LongAbsence]),

@@ -127,6 +127,10 @@ async fn simulate(mix: Mix) {
     }
     run.cluster.wait_until_well().await;
     run.cluster.wait_for_voters().await;
+    if run.mix.has(Feature::Decommissions) {
+        let changed = timeout(10 * PATIENCE, clients::voters::interrupt_changes(&run)).await;
+        ensure!(changed.is_ok(), "progress", "the changes of the voters do not finish");
+    }
     ensure!(timeout(PATIENCE, clients::start(&run)).await.is_ok(), "progress", "the topics are not created");
     let old_disks = if run.mix.has(Feature::OldDisks) { Some(DiskCopies::take(&run).await) } else { None };
     let load = if run.mix.has(Feature::Balancing) {

@@ -175,7 +175,7 @@ fn remaining_of_drain(image: &MetadataImage, id: BrokerId) -> Remaining {
     let mut remaining = Remaining::default();
     for (topic, number, p) in all_partitions(image).filter(|(_, _, p)| p.isr.contains(&id)) {
         let others = p.isr.iter().filter(|other| **other != id && is_in_service(image, **other)).count();
-        let (replicas, min) = (p.replicas.len(), topic.min_in_sync(p));
+        let (replicas, min) = (p.established().count(), topic.min_in_sync(p));
         let (list, reason) = if replicas == 1 {
             (&mut remaining.unavoidable, "it has only one replica".to_string())
         } else if p.leader == id && others > 0 {
@@ -200,6 +200,8 @@ fn remaining_of_decommission(image: &MetadataImage, quorum: &Quorum, id: BrokerI
         Remaining { reasons: Vec::from_iter(why_replicas_cannot_move(image, id)), ..Remaining::default() };
     if quorum.voters.contains(&id) {
         remaining.reasons.push("it is still a voter of the metadata quorum".to_string());
+    } else {
+        remaining.reasons.extend(quorum.why_uncertain());
     }
     let planned = layout(image).without(id);
     for (topic, number, p) in all_partitions(image).filter(|(_, _, p)| p.replicas.contains(&id)) {

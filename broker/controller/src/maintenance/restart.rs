@@ -51,6 +51,16 @@ impl AffectedList {
 pub struct Quorum {
     pub voters: Vec<BrokerId>,
     pub caught_up: Vec<BrokerId>,
+    /// The voters are changing, or no active controller says that they are not. Any broker may then be needed for a majority.
+    #[serde(default)]
+    pub is_uncertain: bool,
+}
+
+impl Quorum {
+    pub(super) fn why_uncertain(&self) -> Option<String> {
+        let why = "the metadata quorum may need this broker: its voters are changing, or no active controller answers";
+        self.is_uncertain.then(|| why.to_string())
+    }
 }
 
 /// Whether a broker may stop now.
@@ -81,8 +91,8 @@ fn impact_of(image: &MetadataImage, p: &PartitionImage, min_isr: usize, ids: &[B
     }
     let serves = |other: &&BrokerId| !ids.contains(other) && image.broker(**other).is_some_and(|b| !b.fenced);
     let left = p.isr.iter().filter(serves).count();
-    let replicas = p.replicas.len();
-    let stopping = p.replicas.iter().filter(|id| ids.contains(id)).count();
+    let replicas = p.established().count();
+    let stopping = p.established().filter(|id| ids.contains(id)).count();
     match left {
         _ if stopping > 1 && left < min_isr => Impact::Blocking(format!(
             "{stopping} of its {replicas} replicas are on these brokers: {left} would be in sync, and min.insync.replicas={min_isr}"
@@ -122,7 +132,7 @@ pub fn pre_restart(image: &MetadataImage, quorum: &Quorum, ids: &[BrokerId]) -> 
             }
         }
     }
-    result.reasons.extend(quorum_risk(quorum, ids));
+    result.reasons.extend(quorum_risk(quorum, ids).or_else(|| quorum.why_uncertain()));
     Ok(result)
 }
 
@@ -144,7 +154,7 @@ pub fn disk_loss(
     }
     let only_voter =
         (quorum.voters == [id]).then(|| format!("broker {id} is the only voter of the metadata quorum"));
-    Some((at_risk, only_voter.or_else(|| quorum_risk(quorum, &[id]))))
+    Some((at_risk, only_voter.or_else(|| quorum_risk(quorum, &[id])).or_else(|| quorum.why_uncertain())))
 }
 
 /// Why the quorum would lose its majority without these brokers. A single voter may stop: the quorum cannot work without
@@ -168,7 +178,7 @@ fn quorum_risk(quorum: &Quorum, ids: &[BrokerId]) -> Option<String> {
 /// The progress of a broker after its restart.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PostRestart {
-    /// The number of replicas on the broker.
+    /// The number of replicas on the broker, without those that it is still copying for a reassignment.
     pub replicas: usize,
     /// The number of its replicas that are in sync.
     pub in_sync: usize,
@@ -194,7 +204,7 @@ pub fn post_restart(image: &MetadataImage, id: BrokerId) -> Option<PostRestart> 
     let mut behind = Vec::new();
     for topic in image.topics() {
         for (number, p) in (0..).zip(&topic.partitions) {
-            if !p.replicas.contains(&id) {
+            if !p.established().any(|replica| replica == id) {
                 continue;
             }
             result.replicas += 1;
@@ -253,7 +263,7 @@ mod tests {
     }
 
     fn alone() -> Quorum {
-        Quorum { voters: vec![BrokerId(1)], caught_up: vec![BrokerId(1)] }
+        Quorum { voters: vec![BrokerId(1)], caught_up: vec![BrokerId(1)], is_uncertain: false }
     }
 
     fn ask(image: &MetadataImage, id: i32) -> PreRestart {
@@ -265,7 +275,11 @@ mod tests {
         use crate::testing::{broker_ids, brokers, in_sync, replicated};
         let image = replicated(&brokers(3), "t", &[1, 2], 1);
         let risks = |isr: &[i32], caught_up: &[i32]| {
-            let quorum = Quorum { voters: broker_ids(&[1, 2, 3]), caught_up: broker_ids(caught_up) };
+            let quorum = Quorum {
+                voters: broker_ids(&[1, 2, 3]),
+                caught_up: broker_ids(caught_up),
+                is_uncertain: false,
+            };
             let (partitions, quorum) = disk_loss(&in_sync(&image, isr), &quorum, BrokerId(1)).unwrap();
             (partitions.count, quorum.is_some())
         };
@@ -346,7 +360,8 @@ mod tests {
         let image = with(&[2, 3], 1);
         let all = [BrokerId(1), BrokerId(2), BrokerId(3)];
         let ask = |voters: &[BrokerId], caught_up: &[BrokerId]| {
-            let quorum = Quorum { voters: voters.to_vec(), caught_up: caught_up.to_vec() };
+            let quorum =
+                Quorum { voters: voters.to_vec(), caught_up: caught_up.to_vec(), is_uncertain: false };
             pre_restart(&image, &quorum, &[BrokerId(1)]).unwrap()
         };
         assert!(ask(&all, &all).is_safe());
@@ -362,10 +377,34 @@ mod tests {
     }
 
     #[test]
+    fn nothing_is_safe_for_whoever_cannot_know_that_a_change_of_the_voters_is_committed() {
+        let (image, departing) = (with(&[1], 1), BrokerId(3));
+        for is_uncertain in [false, true] {
+            let quorum = Quorum { is_uncertain, ..alone() };
+            assert_eq!(pre_restart(&image, &quorum, &[departing]).unwrap().is_safe(), !is_uncertain);
+            assert_eq!(disk_loss(&image, &quorum, departing).unwrap().1.is_some(), is_uncertain);
+            let left = crate::remaining(&image, &quorum, departing, crate::Operation::Decommission);
+            assert_eq!(left.reasons.is_empty(), !is_uncertain);
+        }
+    }
+
+    #[test]
+    fn no_restart_waits_for_a_replica_that_is_being_added() {
+        use crate::testing::reassigned;
+        let moving = reassigned(&with(&[1], 1), &[2]);
+        assert_eq!(post_restart(&moving, BrokerId(2)).unwrap(), PostRestart::default());
+        let source = ask(&moving, 1);
+        assert_eq!((source.is_safe(), source.unavoidable.count), (true, 1));
+        let drain = crate::remaining(&moving, &alone(), BrokerId(1), crate::Operation::Drain);
+        assert_eq!((drain.pending.count, drain.unavoidable.count), (0, 1));
+    }
+
+    #[test]
     fn brokers_may_stop_together_unless_something_depends_on_several_of_them() {
         use crate::testing::{broker_ids, brokers, replicated, stopped};
         let ask = |image: &MetadataImage, voters: &[i32]| {
-            let quorum = Quorum { voters: broker_ids(voters), caught_up: broker_ids(voters) };
+            let quorum =
+                Quorum { voters: broker_ids(voters), caught_up: broker_ids(voters), is_uncertain: false };
             pre_restart(image, &quorum, &broker_ids(&[1, 2])).unwrap()
         };
         for (replicas, min_isr, blocking, unavoidable) in [

@@ -137,6 +137,16 @@ impl PartitionImage {
         self.target().iter().copied().filter(|id| !self.original().contains(id))
     }
 
+    /// The replicas without those that a reassignment is still copying. Nothing should wait for those, since that may take hours.
+    pub fn established(&self) -> impl Iterator<Item = BrokerId> {
+        self.replicas.iter().copied().filter(|id| self.original().contains(id) || self.isr.contains(id))
+    }
+
+    /// The replicas that a reassignment is still copying.
+    pub fn copying(&self) -> impl Iterator<Item = BrokerId> {
+        self.adding().filter(|id| !self.isr.contains(id))
+    }
+
     /// The replicas that a reassignment will remove.
     pub fn removing(&self) -> impl Iterator<Item = BrokerId> {
         self.replicas.iter().copied().filter(|id| !self.target().contains(id))

@@ -174,9 +174,14 @@ pub async fn operate(
 }
 
 async fn progress(broker: &Broker, id: BrokerId, operation: Operation) -> Option<Progress> {
+    // Only the active controller knows whether the broker's vote is still needed.
+    let quorum = match operation {
+        Operation::Decommission => broker.metadata.quorum().await,
+        Operation::Drain | Operation::Cordon => broker.metadata.known_quorum(),
+    };
     let image = broker.metadata.image();
     image.broker(id)?;
-    let remaining = remaining(&image, &broker.metadata.known_quorum(), id, operation);
+    let remaining = remaining(&image, &quorum, id, operation);
     let requested = operation.is_requested(&image, id);
     let mut progress = Progress {
         broker_id: id.0,

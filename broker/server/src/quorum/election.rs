@@ -4,19 +4,18 @@
 //! others hear. Therefore its own elections are off, and this module asks for one when the leader has been silent for a time
 //! that is drawn again each time, or as soon as its process has ended, and a majority of the voters agrees.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_protocol::ids::Uuid;
 use openraft::ServerState;
 use openraft::error::Fatal;
-use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
+use super::departing::{Campaign, may_still_vote};
 use super::log::LogStore;
+use super::majority::majority_agrees;
 use super::members::committed_voters;
-use super::network::send;
 use super::resignation::Resignation;
 use crate::peer::Peers;
 use crate::peer::message::quorum::{QuorumRequest, QuorumResponse};
@@ -32,8 +31,8 @@ const LEASE: Duration = Duration::from_millis(LEASE_MS);
 const SPREAD: Duration = Duration::from_millis(400);
 /// The first timeout of an election, after which the next one begins. It doubles, since votes have to be written to disks.
 const ROUND: Duration = Duration::from_millis(200);
-/// How long other voters have to answer whether they hear the leader.
-const ANSWER_LIMIT: Duration = Duration::from_millis(HEARTBEAT_MS);
+/// Long enough for other voters to elect a leader.
+const HEAD_START: Duration = Duration::from_millis(3 * LEASE_MS);
 /// The pauses before each check whether a leader that has closed its connections has exited. Its port may be closed a little later.
 const EXIT_CHECK_DELAYS: [Duration; 3] =
     [Duration::ZERO, Duration::from_millis(30), Duration::from_millis(100)];
@@ -83,6 +82,8 @@ pub async fn run(
     let mut ended = None;
     let mut election_timeout = LEASE + up_to(SPREAD);
     let mut round = ROUND;
+    let (started, mut campaign) = (Instant::now(), Campaign::default());
+    let mut has_non_voter_led_since: Option<Instant> = None;
     loop {
         let Ok(LeaderView { leader, silence }) = LeaderView::of(&raft).await else { return };
         let (leads, voters) = {
@@ -91,11 +92,15 @@ pub async fn run(
             let voters = metrics.membership_config.membership().get_joint_config().clone();
             (metrics.state == ServerState::Leader, voters)
         };
-        if leads || !voters.iter().any(|voters| voters.contains(&me)) {
+        let is_voter = voters.iter().any(|voters| voters.contains(&me));
+        if leads || !is_voter && !may_still_vote(&raft, me).await {
             sleep(LEASE).await;
             continue;
         }
-        if is_successor(&raft, me, leader) {
+
+        let turn = turn_to_depose(&raft, me, leader);
+        has_non_voter_led_since = turn.map(|_| has_non_voter_led_since.unwrap_or_else(Instant::now));
+        if turn.zip(has_non_voter_led_since).is_some_and(|(turn, since)| since.elapsed() >= turn) {
             tracing::info!("the active controller is no longer a voter: starting an election");
             if raft.trigger().elect().await.is_err() {
                 return;
@@ -103,12 +108,15 @@ pub async fn run(
             sleep(ROUND).await;
             continue;
         }
-        let has_exited_before = ended.is_some() && ended == leader;
-        let head_start = if resignation.is_recent() { 3 * LEASE } else { Duration::ZERO };
-        if let Some(rest) = silence.and_then(|silence| head_start.checked_sub(silence)) {
-            sleep(rest).await;
+
+        // Others go first: a departing voter would have to be deposed again, and one that has resigned has had its reason.
+        let waited = silence.unwrap_or_else(|| started.elapsed());
+        if (!is_voter || resignation.is_recent()) && waited < HEAD_START {
+            sleep(HEAD_START - waited).await;
             continue;
         }
+
+        let has_exited_before = ended.is_some() && ended == leader;
         if !has_exited_before || !has_exited(peers.as_ref(), leader, &EXIT_CHECK_DELAYS[..1]).await {
             ended = None;
             let limit = if leader.is_some() { election_timeout } else { round };
@@ -132,9 +140,16 @@ pub async fn run(
                 ended = leader;
             }
         }
-        if majority_wants_election(peers.as_ref(), me, &voters, log.last()).await {
+
+        let request = QuorumRequest::MayElect { from: me, last_log_id: log.last() };
+        let wants_election = |response: QuorumResponse| response == QuorumResponse::MayElect(true);
+        if majority_agrees(peers.as_ref(), me, &voters, request, wants_election).await {
             tracing::info!("no heartbeat from an active controller: starting an election");
-            if raft.trigger().elect().await.is_err() {
+            let has_stopped = match is_voter {
+                true => raft.trigger().elect().await.is_err(),
+                false => campaign.run(&raft, me, peers.as_ref(), log.last()).await.is_err(),
+            };
+            if has_stopped {
                 return;
             }
             round = if leader.is_some() { ROUND } else { (round * 2).min(LEASE) } + up_to(ROUND);
@@ -145,15 +160,18 @@ pub async fn run(
     }
 }
 
-/// Whether this voter has to depose a leader that is no longer a voter. openraft would let it keep leading.
-fn is_successor(raft: &Raft, me: NodeId, leader: Option<NodeId>) -> bool {
+/// If the leader is no longer a voter, how long this voter waits before it deposes it. openraft would let it keep leading. The voters
+/// take turns, since the first one may be down.
+fn turn_to_depose(raft: &Raft, me: NodeId, leader: Option<NodeId>) -> Option<Duration> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow();
-    let known = committed_voters(&metrics).zip(leader);
+    let (voters, leader) = (committed_voters(&metrics)?, leader?);
     // After a start, the known voters may be outdated until an entry of the current term is applied.
     let is_current = metrics.last_applied.is_some_and(|last| last.leader_id.term == metrics.current_term);
-    is_current
-        && known.is_some_and(|(voters, leader)| !voters.contains(&leader) && voters.first() == Some(&me))
+    if !is_current || voters.contains(&leader) {
+        return None;
+    }
+    (0..).zip(voters).find(|(_, voter)| **voter == me).map(|(position, _)| HEAD_START * position)
 }
 
 /// Logs each new active controller, if there are several voters.
@@ -188,38 +206,6 @@ async fn has_exited(peers: Option<&Arc<Peers>>, leader: Option<NodeId>, pauses: 
     false
 }
 
-/// Whether enough voters, including this one, want an election. During a change of the voters, the old and the new ones have
-/// to agree.
-async fn majority_wants_election(
-    peers: Option<&Arc<Peers>>,
-    me: NodeId,
-    voters: &[BTreeSet<NodeId>],
-    last_log_id: Option<LogId>,
-) -> bool {
-    let mut agreeing = BTreeSet::from([me]);
-    let mut responses = JoinSet::new();
-    let others: BTreeSet<NodeId> = voters.iter().flatten().copied().filter(|voter| *voter != me).collect();
-    for voter in others {
-        let Some(peers) = peers.cloned() else { continue };
-        responses.spawn(async move {
-            let answer =
-                send(&peers, voter, ANSWER_LIMIT, QuorumRequest::MayElect { from: me, last_log_id }).await;
-            (voter, matches!(answer, Ok(QuorumResponse::MayElect(true))))
-        });
-    }
-    while !is_majority(voters, &agreeing)
-        && let Some(answer) = responses.join_next().await
-    {
-        agreeing.extend(answer.ok().filter(|(_, wants)| *wants).map(|(voter, _)| voter));
-    }
-    is_majority(voters, &agreeing)
-}
-
-/// Whether these members can elect a leader.
-fn is_majority(voters: &[BTreeSet<NodeId>], members: &BTreeSet<NodeId>) -> bool {
-    voters.iter().all(|voters| voters.intersection(members).count() > voters.len() / 2)
-}
-
 /// Whether this member wants an election, too, and `from`, which asks, has no fewer entries.
 pub async fn may_elect(
     raft: &Raft,
@@ -241,20 +227,4 @@ pub async fn may_elect(
         || (goes_ahead()
             && has_exited(peers, view.leader, &EXIT_CHECK_DELAYS[..1]).await
             && raft.trigger().elect().await.is_ok())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn old_and_new_voters_have_to_agree() {
-        let voters = |ids: &[NodeId]| ids.iter().copied().collect::<BTreeSet<_>>();
-        let replacing = [voters(&[1, 2, 3]), voters(&[1, 2, 4])];
-        assert!(is_majority(&replacing, &voters(&[1, 2])), "neither the old disk nor the new one is needed");
-        assert!(!is_majority(&replacing, &voters(&[1, 3])));
-        let growing = [voters(&[1]), voters(&[1, 2, 3])];
-        assert!(!is_majority(&growing, &voters(&[2, 3])));
-        assert!(is_majority(&growing, &voters(&[1, 3])));
-    }
 }

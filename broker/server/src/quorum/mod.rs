@@ -2,12 +2,13 @@
 //!
 //! Consensus is implemented by openraft. This module provides its log ([`log`], over a [`wal::MetaWal`]), its state machine
 //! ([`machine`], which holds the metadata image), its snapshots ([`snapshot`]), its network ([`network`]), and the decisions
-//! when to vote ([`election`]) and who votes ([`members`]). The rest of the broker uses [`MetadataStore`] only. A single
+//! when to vote ([`election`], [`departing`]) and who votes ([`members`]). The rest of the broker uses [`MetadataStore`] only. A single
 //! broker runs the same code with a quorum of one.
 
 // openraft's error is large and its traits ask for it by value.
 #![allow(clippy::result_large_err)]
 
+mod departing;
 mod disk;
 mod election;
 mod founding;
@@ -15,6 +16,7 @@ mod inspection;
 mod joining;
 mod log;
 mod machine;
+mod majority;
 mod members;
 mod missing_snapshot;
 mod network;

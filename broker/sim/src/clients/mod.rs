@@ -17,6 +17,7 @@ mod set_aside;
 mod share;
 mod tier;
 mod transactor;
+pub mod voters;
 
 use std::ops::Range;
 use std::rc::Rc;

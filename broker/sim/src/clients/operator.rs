@@ -37,22 +37,17 @@ pub async fn decommission_brokers(run: &Run) {
     let (operator, until) = (Operator::new(run), now() + STORM / 2);
     while let Some(broker) = pick(run.cluster.brokers()).filter(|_| now() < until) {
         let operation = Uuid::new_v4();
-        let mut lease = operator.lease(operation).await;
-        let path = |what: &str, lease: u64| format!("brokers/{broker}/{what}?lease={lease}");
+        let lease = operator.lease(operation).await;
+        let path = format!("brokers/{broker}/decommission?lease={lease}");
         if operator
-            .attempt(Method::PUT, &path("decommission", lease), &Value::Null)
+            .attempt(Method::PUT, &path, &Value::Null)
             .await
             .is_some_and(|(status, _)| status.is_success())
         {
             count_feature(Feature::Decommissions);
         }
         pause(500..=8000).await;
-        for what in ["decommission", "cordon"] {
-            while operator.call(Method::DELETE, &path(what, lease), &Value::Null).await.is_none() {
-                lease = operator.lease(operation).await;
-            }
-        }
-        operator.call(Method::DELETE, &format!("{LEASE}?lease={lease}"), &Value::Null).await;
+        operator.undo_decommission(broker, operation, lease).await;
     }
 }
 
@@ -111,7 +106,7 @@ impl Operator<'_> {
     }
 
     /// Takes or renews the lease, and returns its number.
-    async fn lease(&self, operation: Uuid) -> u64 {
+    pub async fn lease(&self, operation: Uuid) -> u64 {
         loop {
             let lease = self.call(Method::POST, LEASE, &json!({ "operationId": operation, "ttl": 10 })).await;
             if let Some(number) = lease.and_then(|lease| lease["number"].as_u64()) {
@@ -119,6 +114,17 @@ impl Operator<'_> {
             }
             pause(100..=500).await;
         }
+    }
+
+    /// Takes a broker back into service, and releases the operation's lease, which may have expired.
+    pub async fn undo_decommission(&self, broker: HostId, operation: Uuid, mut lease: u64) {
+        for what in ["decommission", "cordon"] {
+            let path = |lease: u64| format!("brokers/{broker}/{what}?lease={lease}");
+            while self.call(Method::DELETE, &path(lease), &Value::Null).await.is_none() {
+                lease = self.lease(operation).await;
+            }
+        }
+        self.call(Method::DELETE, &format!("{LEASE}?lease={lease}"), &Value::Null).await;
     }
 
     async fn drain(&self, method: Method, broker: HostId, lease: u64) -> Option<Value> {

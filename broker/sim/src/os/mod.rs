@@ -23,7 +23,7 @@ use std::time::Duration;
 use chronik_faultfs::seed::Seed;
 use chronik_faultfs::state::CutMode;
 pub use files::Disk;
-pub use net::{Cut, address_of};
+pub use net::{Cut, Trap, address_of};
 pub use threads::{enter, exit_process, spawn_process};
 
 /// Virtual time, in nanoseconds since the start of the run.

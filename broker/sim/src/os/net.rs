@@ -20,6 +20,13 @@ pub enum Cut {
     Connections(HostId, HostId),
 }
 
+/// Cuts links at the moment when a machine sends a certain message, before that arrives anywhere.
+pub struct Trap {
+    pub sender: HostId,
+    pub is_sprung_by: fn(&[u8]) -> bool,
+    pub cuts: Vec<Cut>,
+}
+
 pub fn address_of(host: HostId) -> Ipv4Addr {
     Ipv4Addr::new(10, 0, 0, host as u8)
 }
@@ -56,6 +63,7 @@ pub(super) struct Network {
     sockets: Vec<Socket>,
     listeners: BTreeMap<SocketAddrV4, usize>,
     cuts: Vec<Cut>,
+    trap: Option<Trap>,
     /// Sockets whose segments wait for a link or a machine.
     stalled: BTreeSet<usize>,
 }
@@ -70,6 +78,15 @@ impl World {
             self.net.cuts.remove(index);
         }
         self.retransmit();
+    }
+
+    /// Returns the previous trap, unless it was sprung.
+    pub fn set_trap(&mut self, trap: Option<Trap>) -> Option<Trap> {
+        std::mem::replace(&mut self.net.trap, trap)
+    }
+
+    pub fn has_trap(&self) -> bool {
+        self.net.trap.is_some()
     }
 
     /// Tries the stalled segments again. Each connection notices at its own time that it can continue.
@@ -154,6 +171,11 @@ impl World {
             return Err(libc::EPIPE);
         }
         self.trace(&bytes);
+        let sender = self.net.sockets[id].host;
+        if let Some(trap) = self.net.trap.take_if(|trap| trap.sender == sender && (trap.is_sprung_by)(&bytes))
+        {
+            self.net.cuts.extend(trap.cuts);
+        }
         let len = bytes.len();
         self.send_segment(id, Segment::Data(bytes));
         Ok(len)

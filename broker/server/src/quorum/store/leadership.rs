@@ -139,20 +139,21 @@ fn quorum_at(
         *voter == metrics.id || matched.is_some_and(|log| Some(log) >= committed)
     };
     let mut voters: BTreeSet<NodeId> = metrics.membership_config.membership().voter_ids().collect();
-    // A departing voter is needed until the entry that removes it is committed. Only a leader knows when that is: a follower that
-    // has restarted may have applied nothing but an old snapshot.
+    // A departing voter is needed until the entry that removes it is committed. Only a leader knows when that is: a follower may
+    // lack the change, or have applied nothing but an old snapshot.
     if metrics.state == ServerState::Leader {
         voters.extend(applied_voters);
     }
     let settled = committed_voters(metrics).into_iter().flatten();
     let caught_up = settled.copied().filter(matched).map(broker_id_of).collect();
-    Quorum { voters: voters.into_iter().map(broker_id_of).collect(), caught_up }
+    let is_uncertain = !leads(metrics) || committed_voters(metrics).is_none();
+    Quorum { voters: voters.into_iter().map(broker_id_of).collect(), caught_up, is_uncertain }
 }
 
 /// Whether these are the metrics of a leader that still reaches a majority. openraft's own answer does not change until the
 /// leader hears of another.
 fn leads(metrics: &RaftMetrics<NodeId, Voter>) -> bool {
-    let is_alone = metrics.membership_config.membership().voter_ids().count() <= 1;
+    let is_alone = metrics.membership_config.membership().voter_ids().all(|voter| voter == metrics.id);
     let is_cut_off = metrics.millis_since_quorum_ack.is_some_and(|ms| ms > 2 * election::LEASE_MS);
     metrics.state == ServerState::Leader && (is_alone || !is_cut_off)
 }
@@ -178,12 +179,13 @@ mod tests {
         metrics.last_applied = at(4);
         assert_eq!(
             quorum_at(&metrics, at(4), &old),
-            Quorum { voters: broker_ids(&[1, 2]), caught_up: vec![] }
+            Quorum { voters: broker_ids(&[1, 2]), caught_up: vec![], is_uncertain: true }
         );
         metrics.last_applied = at(5);
         assert_eq!(quorum_at(&metrics, at(5), &new).voters, broker_ids(&[2]));
+        assert!(!quorum_at(&metrics, at(5), &new).is_uncertain);
 
-        (metrics.state, metrics.last_applied) = (ServerState::Follower, None);
-        assert_eq!(quorum_at(&metrics, None, &old).voters, broker_ids(&[2]));
+        metrics.state = ServerState::Follower;
+        assert!(quorum_at(&metrics, at(5), &new).is_uncertain, "another change may have begun");
     }
 }
