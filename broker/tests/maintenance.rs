@@ -36,7 +36,7 @@ async fn one_broker_grows_into_a_cluster_and_is_given_up() -> Result<()> {
     cluster.expect("cluster cordon 4", "Broker 4 is cordoned").await?;
     cluster.expect("cluster rebalance", "Nothing to move").await?;
     cluster.expect("configs alter --broker 4 --reset cordoned.log.dirs", "").await?;
-    let plan = cluster.expect("cluster rebalance", "rebalance --execute").await?;
+    let plan = cluster.expect("cluster rebalance", "To execute this plan").await?;
     ensure!(plan.contains("replica-count") && plan.contains("  0 -> "), "{plan}");
     cluster.expect("cluster rebalance --execute --throttle 20MiB", "Nothing to move").await?;
     numbers.more_are_written().await?;

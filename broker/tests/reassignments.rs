@@ -173,10 +173,60 @@ async fn balancing_respects_leader_racks_and_people() -> Result<()> {
     cluster.expect("cluster rebalance --include-manual --execute", "").await?;
     leaders(&cluster, "t", |ids| ids == [1, 2, 3]).await?;
 
-    // Without an admin server, the plan goes by counts, and still leaves the leaders in their rack.
-    let mut command = cluster.shell.command("cluster rebalance --token-file");
-    let output = command.arg(cluster.dir(1).join("missing")).output()?;
-    ensure!(output.stdout == b"Replicas and leaders are evenly spread.\n", "{output:?}");
-    ensure!(output.stderr.starts_with(b"Planning by counts alone"), "{output:?}");
+    // A plan by counts needs no admin server, and still leaves the leaders in their rack.
+    let missing = format!("--token-file {}", cluster.dir(1).join("missing").display());
+    cluster.expect(&format!("cluster rebalance --by-counts {missing}"), "evenly spread").await.map(drop)
+}
+
+/// The topic `t` is assigned to the first of two brokers.
+async fn assigned_by_hand(settings: &str) -> Result<Cluster> {
+    let cluster = Cluster::new(2, settings)?;
+    assign_by_hand(&cluster).await?;
+    Ok(cluster)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_hint_executes_the_plan_that_was_shown_and_no_other_is_run() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let token = dir.path().join("token").display().to_string();
+    std::fs::write(&token, "secret")?;
+    let cluster = assigned_by_hand(&format!("chronik.admin.token.file: {token}")).await?;
+
+    for wrong in [String::new(), format!(" --token-file {token}x")] {
+        let refusal = cluster.shell.refusal(&format!("cluster rebalance --execute{wrong}"), b"")?;
+        ensure!(refusal.contains("cannot get the controller's plan"), "{refusal}");
+    }
+    leaders(&cluster, "t", |ids| ids == [1, 1, 1]).await?;
+
+    let options = format!("--include-manual --token-file {token}");
+    let plan = cluster.expect(&format!("cluster rebalance {options}"), "To execute this plan").await?;
+    ensure!(plan.contains(&options) && plan.ends_with(" --execute\n"), "{plan}");
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn assignments_by_hand_survive_a_cancelled_move_and_can_be_released() -> Result<()> {
+    let cluster = assigned_by_hand("chronik.reassignment.bytes.per.second: 1000").await?;
+    let mut client = cluster.client().await?;
+    for _ in 0..RECORDS {
+        eventually(async || logs::produce(&mut client, "t", &[(logs::now_ms(), b"k", Some(VALUE))]).await)
+            .await?;
+    }
+    let marked = async || {
+        let listed: Vec<Value> =
+            serde_json::from_str(&cluster.expect("cluster assignments --json", "[").await?)?;
+        anyhow::Ok(listed.len())
+    };
+
+    client.reassign_planned(&[Move { topic: "t".into(), partition: 0, replicas: Some(vec![2]) }]).await?;
+    // The replica that is being copied is neither missing, nor does a restart wait for it.
+    cluster.expect("cluster status", "all in sync\n            1 moving").await?;
+    ensure!(!cluster.expect("topics list", "t ").await?.contains("under-replicated"));
+    cluster.expect("cluster rebalance --stop", "Cancelled 1 reassignment").await?;
+    ensure!(marked().await? == 3);
+    cluster.expect("cluster rebalance", "was assigned by hand").await?;
+
+    cluster.expect("cluster assignments --topic t --release", "may move 3 partitions of t again").await?;
+    ensure!(marked().await? == 0);
+    cluster.expect("cluster rebalance", "1 partition to change").await.map(drop)
 }

@@ -10,7 +10,7 @@ use kafka_protocol::messages::ResponseHeader;
 use kafka_protocol::messages::{AddPartitionsToTxnRequest, DeleteRecordsRequest, EndTxnRequest};
 use kafka_protocol::messages::{
     AddRaftVoterRequest, AlterPartitionReassignmentsRequest, AlterUserScramCredentialsRequest, ApiKey,
-    ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest, CreatePartitionsRequest,
+    ApiVersionsRequest, ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest, CreatePartitionsRequest,
     CreateTopicsRequest, DeleteGroupsRequest, DeleteTopicsRequest, DescribeClusterRequest,
     DescribeConfigsRequest, DescribeGroupsRequest, DescribeLogDirsRequest, DescribeQuorumRequest,
     DescribeTransactionsRequest, DescribeUserScramCredentialsRequest, ElectLeadersRequest, FetchRequest,
@@ -61,6 +61,7 @@ macro_rules! supported {
 // Versions that identify topics by name. Every broker since Kafka 2.8 supports them, and since 2.0 those with which a
 // cluster link reads its source.
 supported! {
+    ApiVersionsRequest => 3..=3,
     SaslHandshakeRequest => 1..=1,
     SaslAuthenticateRequest => 0..=2,
     AlterUserScramCredentialsRequest => 0..=0,

@@ -6,8 +6,8 @@ use kafka_protocol::messages::describe_quorum_request::{PartitionData as Request
 use kafka_protocol::messages::describe_quorum_response::{Node, ReplicaState};
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use kafka_protocol::messages::{
-    AddRaftVoterRequest, ApiKey, DescribeClusterRequest, DescribeQuorumRequest, DescribeQuorumResponse,
-    RemoveRaftVoterRequest, UnregisterBrokerRequest, UpdateFeaturesRequest,
+    AddRaftVoterRequest, ApiKey, ApiVersionsRequest, DescribeClusterRequest, DescribeQuorumRequest,
+    DescribeQuorumResponse, RemoveRaftVoterRequest, UnregisterBrokerRequest, UpdateFeaturesRequest,
 };
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
@@ -112,6 +112,20 @@ impl Client {
         let observers = partition.observers.iter().map(|observer| replica(observer, false));
         let replicas = voters.chain(observers).collect();
         Ok(Quorum { leader: leader.0, committed: partition.high_watermark, replicas })
+    }
+
+    /// The level that the cluster has for a feature; 0 if it does not have the feature.
+    ///
+    /// # Errors
+    /// [`ClientError`], with Kafka's error name if the server rejects the request.
+    pub async fn feature_level(&mut self, feature: &str) -> Result<i16, ClientError> {
+        let request = ApiVersionsRequest::default()
+            .with_client_software_name(StrBytes::from_static_str("chronik"))
+            .with_client_software_version(StrBytes::from_static_str(env!("CARGO_PKG_VERSION")));
+        let response = self.call(Target::Any, &request, |r| r.error_code).await?;
+        check(response.error_code, None, || "list the features".to_owned())?;
+        let found = response.finalized_features.iter().find(|known| &*known.name == feature);
+        Ok(found.map_or(0, |known| known.max_version_level))
     }
 
     /// Makes a member of the quorum a voter, or an observer.

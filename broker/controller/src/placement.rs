@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use chronik_core::balance::{DISK_LIMIT_PERCENT, DISK_TARGET_PERCENT, Disk};
+use chronik_core::balance::{DISK_LIMIT_PERCENT, Disk};
 use chronik_core::metadata::{BrokerRegistration, MetadataImage};
 use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
@@ -114,7 +114,10 @@ pub fn place(
         let mut free = Vec::from_iter(followers.chain(absent.map(|broker| (*broker, true))));
         let (mut replicas, mut stopped_left) = (vec![brokers[lead]], stopped_max);
         while replicas.len() < wanted {
-            let in_rack = |rack| replicas.iter().filter(|(_, other)| *other == rack).count();
+            // Brokers without a rack are not known to be in the same one.
+            let in_rack = |rack: Option<&str>| {
+                replicas.iter().filter(|(_, other)| rack.is_some() && *other == rack).count()
+            };
             let on_node = |id| {
                 node(id)
                     .map_or(0, |own| replicas.iter().filter(|(other, _)| node(*other) == Some(own)).count())
@@ -136,7 +139,7 @@ pub fn place(
     Ok(placed)
 }
 
-/// Takes new replicas off the disks above their limit, where one below its target keeps the replicas as far apart.
+/// Takes new replicas off the disks above their limit, where one below it keeps the replicas as far apart.
 fn avoid_full_disks(image: &MetadataImage, leader_racks: &[String], placed: &mut [Vec<BrokerId>]) {
     if image.usage().disks().all(|(_, disk)| disk.fits(0, DISK_LIMIT_PERCENT)) {
         return;
@@ -151,7 +154,7 @@ fn avoid_full_disks(image: &MetadataImage, leader_racks: &[String], placed: &mut
                 continue;
             }
             let others = layout.alternatives("", replicas, from);
-            let has_room = |to| others.contains(&to) && layout.fits(to, 0, DISK_TARGET_PERCENT);
+            let has_room = |to| others.contains(&to) && layout.fits(to, 0, DISK_LIMIT_PERCENT);
             if let Some(to) = layout.best_host(("", replicas), Some(from), 0, has_room) {
                 *replicas = layout.shift(("", replicas), from, to, 0);
             }
@@ -176,19 +179,34 @@ fn layout_of<'a>(
 /// The current placement of all replicas, and which brokers may get new ones. A reassignment counts in full on the disks of both its
 /// old and its new replicas.
 pub(super) fn layout(image: &MetadataImage) -> Layout<'_> {
-    let mut disks =
-        BTreeMap::from_iter(image.usage().disks().map(|(id, disk)| (id, Disk { used_bytes: 0, ..disk })));
-    for (topic, number, p) in all_partitions(image).take(if disks.is_empty() { 0 } else { usize::MAX }) {
-        let bytes = image.usage().load(topic.id, number).bytes;
-        for id in &p.replicas {
-            disks.entry(*id).and_modify(|disk| disk.used_bytes = disk.used_bytes.saturating_add(bytes));
-        }
-    }
+    let usage = image.usage();
+    let used_bytes = if usage.disks().next().is_some() { bytes_by_broker(image) } else { BTreeMap::new() };
+    let used_by = |id: &BrokerId| used_bytes.get(id).copied().unwrap_or(0);
+    let disks = usage.disks().map(|(id, disk)| match usage.sharing_with(id) {
+        [] => (id, Disk { used_bytes: used_by(&id), ..disk }),
+        all => (id, Disk { used_bytes: all.iter().map(used_by).fold(0, u64::saturating_add), ..disk }),
+    });
+
     let absent = image.uncordoned().map(|b| b.broker_id).filter(|id| !is_in_service(image, *id));
     layout_of(image, all_partitions(image).map(|(topic, _, p)| (&*topic.name, p.target())))
         .expecting(absent)
         .with_disks(disks)
+        .sharing_disks(usage.shared_file_systems())
         .with_leader_racks(image.topics().map(|topic| (&*topic.name, &topic.config.leader_racks[..])))
+}
+
+/// The size of each broker's replicas.
+fn bytes_by_broker(image: &MetadataImage) -> BTreeMap<BrokerId, u64> {
+    let mut sums = BTreeMap::<BrokerId, u64>::new();
+    for topic in image.topics() {
+        for (number, load) in image.usage().loads(topic.id) {
+            for id in topic.partition(number).into_iter().flat_map(|p| &p.replicas) {
+                let sum = sums.entry(*id).or_default();
+                *sum = sum.saturating_add(load.bytes);
+            }
+        }
+    }
+    sums
 }
 
 #[cfg(test)]

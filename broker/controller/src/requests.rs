@@ -15,6 +15,7 @@ use super::{
     register_broker, release_lease, resume_cleanup, undelete_topic, withdraw,
 };
 use crate::topics::dead_letter_topic;
+use crate::topics::reassignments::release_manual_assignments;
 
 /// A request of a broker. Each may be repeated if its answer was lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +66,8 @@ pub enum BrokerRequest {
     },
     /// Lets retention and compaction delete restored records. From feature level 12 on.
     ResumeCleanup,
+    /// Leaves the partitions of this topic to balancing, although they were assigned by hand. From feature level 12 on.
+    ReleaseManualAssignments(String),
     /// Changes the link of this name. From feature level 9 on.
     ChangeLink(String, LinkChange),
     /// Creates an internal topic unless it exists.
@@ -166,6 +169,9 @@ pub fn decide(
             Ok((undelete_topic(image, *topic_id, name, fresh_id())?, BrokerAnswer::Done))
         }
         BrokerRequest::ResumeCleanup => Ok((resume_cleanup(image), BrokerAnswer::Done)),
+        BrokerRequest::ReleaseManualAssignments(topic) => {
+            Ok((release_manual_assignments(image, topic)?, BrokerAnswer::Done))
+        }
         BrokerRequest::ChangeLink(name, change) => {
             Ok((change_link(image, name, change)?, BrokerAnswer::Done))
         }

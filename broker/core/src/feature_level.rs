@@ -76,3 +76,6 @@ pub const BALANCE_LEVEL: u16 = 11;
 /// From this feature level on, deletions in the tier can be [pending](crate::tier::TierState::pending_start), and a restore can
 /// [pause cleanup](crate::metadata::tier::Restore::cleanup_paused_ms).
 pub const PENDING_DELETIONS_LEVEL: u16 = 12;
+
+/// From this feature level on, a reassignment remembers whether its partition was assigned by hand, and that mark can be removed.
+pub const MANUAL_MARKS_LEVEL: u16 = 12;

@@ -103,7 +103,15 @@ fn reports_of(image: &MetadataImage) -> BTreeMap<BrokerId, LoadReport> {
     let report = |(id, topics): (BrokerId, BTreeMap<_, Vec<(i32, PartitionLoad)>>)| {
         let used: u64 = topics.values().flatten().map(|(_, load)| load.bytes).sum();
         let capacity_bytes = Some(used * 100 / if id.0 % 10 == 0 { 90 } else { 50 });
-        (id, LoadReport { capacity_bytes, has_rates: true, topics: topics.into_iter().collect() })
+        (
+            id,
+            LoadReport {
+                capacity_bytes,
+                has_rates: true,
+                topics: topics.into_iter().collect(),
+                ..LoadReport::default()
+            },
+        )
     };
     replicas.into_iter().map(report).collect()
 }
@@ -111,7 +119,7 @@ fn reports_of(image: &MetadataImage) -> BTreeMap<BrokerId, LoadReport> {
 fn with_new_broker(image: &MetadataImage, mut reports: BTreeMap<BrokerId, LoadReport>) -> MetadataImage {
     let id = image.brokers().len() as i32 + 1;
     let capacity_bytes = reports.values().filter_map(|report| report.capacity_bytes).max();
-    reports.insert(BrokerId(id), LoadReport { capacity_bytes, has_rates: true, topics: Vec::new() });
+    reports.insert(BrokerId(id), LoadReport { capacity_bytes, has_rates: true, ..LoadReport::default() });
     let request = Registration { rack: Some(RACKS[1].to_string()), ..registration(id) };
     registered(image, &request).with_usage(Arc::new(Usage::of(reports)))
 }

@@ -1,12 +1,13 @@
 //! `chronik cluster`: shows the state of a cluster, and maintains its brokers and replicas.
 
 pub(super) mod admin;
+mod assignments;
 mod give_up;
 mod maintenance;
 mod members;
 pub(super) mod plan;
 pub(super) mod progress;
-mod reassignments;
+pub(super) mod reassignments;
 mod rebalance;
 mod recopy;
 mod status;
@@ -61,6 +62,8 @@ enum Command {
     },
     /// Propose a plan that balances disks, traffic, replicas and leaders; execute it, or stop all moves
     Rebalance(rebalance::RebalanceArgs),
+    /// Show the partitions that were assigned by hand, or let balancing move them again
+    Assignments(assignments::AssignmentsArgs),
     /// Show, wait for or cancel the partition reassignments that are in progress
     Reassignments(reassignments::ReassignmentsArgs),
     /// Transfer the leadership of a broker's partitions to other brokers, so that it can stop without disrupting clients
@@ -106,6 +109,7 @@ async fn execute(mut client: Client, server: &Server, command: Command, out: &mu
             plan::replicate(&mut client, replication_factor.into(), &options, out).await
         }
         Command::Rebalance(args) => rebalance::run(&mut client, server, &args, out).await,
+        Command::Assignments(args) => assignments::run(client, &args, out).await,
         Command::Reassignments(args) => reassignments::run(&mut client, &args, out).await,
         Command::Drain(args) => maintenance::run(client, Operation::Drain, &args, out).await,
         Command::Cordon(args) => maintenance::run(client, Operation::Cordon, &args, out).await,

@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::cluster::plan::{MoveOptions, resize_topic};
+use super::cluster::reassignments::topics_without_copies;
 use super::{DeferredErrorWriter, Server, Table, count, find_topic, is_refused, key_value, runtime};
 
 /// List, create, describe, alter and delete topics
@@ -185,7 +186,7 @@ async fn execute(client: &mut Client, command: Command, out: &mut impl Write) ->
 }
 
 async fn list(client: &mut Client, internal: bool, json: bool, out: &mut impl Write) -> Result<()> {
-    let mut topics = client.cluster(None).await?.topics;
+    let mut topics = topics_without_copies(client).await?;
     topics.retain(|topic| internal || !topic.internal);
     topics.sort_by(|one, other| one.name.cmp(&other.name));
     let rows = topics.iter().map(|topic| {

@@ -1,6 +1,7 @@
-//! The size of the file system that a directory is in.
+//! The size and the identity of the file system that a directory is in.
 
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 #[derive(Clone, Copy, Debug)]
@@ -23,4 +24,11 @@ impl Capacity {
     pub fn known(dir: &Path) -> Option<Capacity> {
         Capacity::read(dir).ok().filter(|capacity| capacity.size_bytes > 0)
     }
+}
+
+/// A name that is the same for all processes and containers which use this directory's file system. `None` if it is unknown.
+pub fn file_system_id(dir: &Path) -> Option<String> {
+    // The numbers of devices are unique only within a running kernel.
+    let kernel = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    Some(format!("{}/{}", kernel.trim(), std::fs::metadata(dir).ok()?.dev()))
 }

@@ -169,6 +169,22 @@ spec:
           annotations:
             summary: "Moves that would balance {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} have been waiting for {{ "{{ $value | humanizeDuration }}" }}."
             description: Disks, traffic or replicas are unevenly spread. The status page shows the moves, and what holds them up. Run `chronik cluster rebalance --execute`, or set chronik.balance to auto.
+        - alert: ChronikMovesStalled
+          expr: max by (namespace, broker_cluster) (chronik_balance_stalled_moves) > 0
+          for: 15m
+          labels:
+            severity: warning
+          annotations:
+            summary: "Reassignments in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} make no progress."
+            description: A broker that has to copy replicas is down, full or too slow. The status page and `chronik cluster rebalance` name the partitions and the cause.
+        - alert: ChronikBalanceGoalUnmet
+          expr: max by (namespace, broker_cluster, goal) (chronik_balance_unmet_goals{goal=~"disk|placement"}) > 0
+          for: 1h
+          labels:
+            severity: warning
+          annotations:
+            summary: "Balancing cannot meet the goal {{ "{{ $labels.goal }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }}."
+            description: A disk stays too full, or replicas are missing or share a node or rack, and no move is allowed. The status page and `chronik cluster rebalance` give the reason and the remedy.
         - alert: ChronikCertificateExpiring
           expr: (min by (namespace, broker_cluster, listener) (chronik_tls_certificate_expiry_timestamp_seconds > 0) - time()) / 86400 < {{ $certificateDays }}
           for: 15m

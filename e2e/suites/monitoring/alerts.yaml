@@ -82,6 +82,33 @@ tests:
               description: Disks, traffic or replicas are unevenly spread. The status page shows the moves, and what holds them up. Run `chronik cluster rebalance --execute`, or set chronik.balance to auto.
       - { eval_time: 81m, alertname: ChronikBalanceAdviceWaiting }
 
+  - name: moves that stall for a restart and for long, a disk that cannot be relieved, and a hot partition
+    interval: 1m
+    input_series:
+      - series: chronik_balance_stalled_moves{namespace="shop",broker_cluster="main",pod="main-1"}
+        values: 2x9 0x9 2x60
+      - series: chronik_balance_unmet_goals{namespace="shop",broker_cluster="main",pod="main-1",goal="disk"}
+        values: 1x80
+      - series: chronik_balance_unmet_goals{namespace="shop",broker_cluster="main",pod="main-1",goal="leader-traffic"}
+        values: 1x80
+    alert_rule_test:
+      - { eval_time: 30m, alertname: ChronikMovesStalled }
+      - eval_time: 40m
+        alertname: ChronikMovesStalled
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, broker_cluster: main }
+            exp_annotations:
+              summary: Reassignments in shop/main make no progress.
+              description: A broker that has to copy replicas is down, full or too slow. The status page and `chronik cluster rebalance` name the partitions and the cause.
+      - { eval_time: 55m, alertname: ChronikBalanceGoalUnmet }
+      - eval_time: 65m
+        alertname: ChronikBalanceGoalUnmet
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, goal: disk }
+            exp_annotations:
+              summary: Balancing cannot meet the goal disk in shop/main.
+              description: A disk stays too full, or replicas are missing or share a node or rack, and no move is allowed. The status page and `chronik cluster rebalance` give the reason and the remedy.
+
   - name: a certificate that expires after 14 days and an hour, a renewed one, and one without a known end
     interval: 1m
     input_series:

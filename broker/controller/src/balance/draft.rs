@@ -1,17 +1,17 @@
-//! A plan while it is made: where each partition would be, what each broker would have, and which moves are allowed.
+//! A plan while it is made: where each partition would be, and what each broker would have.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_core::balance::{BrokerLoad, DISK_TARGET_PERCENT, Goal, PartitionLoad};
+use chronik_core::balance::{BrokerLoad, Goal, PartitionLoad};
 use chronik_core::controller::{Assignment, Layout};
 use chronik_core::metadata::config::{ConfigSource, broker_values};
-use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::metadata::{ConfigResource, MetadataImage, PartitionImage};
 use chronik_core::setting;
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 
+use super::stalls::{Stall, Stalls};
 use crate::placement::layout;
-use crate::replicas::all_partitions;
+use crate::replicas::{Located, all_partitions};
 
 /// The most partitions that one plan changes.
 const MOVES_MAX: usize = 10_000;
@@ -20,13 +20,18 @@ const MOVES_MAX: usize = 10_000;
 /// may take this percentage of it.
 const THROTTLE_PERCENT: u64 = 80;
 
+pub const WRITES: fn(&BrokerLoad) -> u64 = |load| load.write_bytes_per_second;
+pub const LEADER_TRAFFIC: fn(&BrokerLoad) -> u64 = |load| load.leader_bytes_per_second;
+
 /// What a plan may change.
 #[derive(Default)]
 pub struct Scope {
     /// Whether partitions that a person has assigned may change.
     pub includes_manual: bool,
-    /// Partitions that move only to relieve a disk.
-    pub resting: BTreeSet<TopicIdPartition>,
+    /// Partitions whose replicas move only for their placement, or to relieve a disk.
+    pub resting_replicas: BTreeSet<TopicIdPartition>,
+    /// Partitions whose replicas keep their order.
+    pub resting_leaders: BTreeSet<TopicIdPartition>,
     pub moves_per_broker: Option<u64>,
 }
 
@@ -35,9 +40,44 @@ pub struct Part<'a> {
     pub number: i32,
     pub state: &'a PartitionImage,
     pub load: PartitionLoad,
-    /// Its replicas and their order must stay.
-    pub is_fixed: bool,
-    is_resting: bool,
+    pub stall: Option<Stall>,
+    /// A person has assigned it, and the plan has to respect that.
+    pub is_left_to_person: bool,
+    pub are_replicas_resting: bool,
+    pub is_leader_resting: bool,
+    /// It has records in the tier, and a broker cannot use the store.
+    pub is_tier_in_doubt: bool,
+}
+
+impl<'a> Part<'a> {
+    fn new(
+        image: &MetadataImage,
+        (topic, number, state): Located<'a>,
+        scope: &Scope,
+        stalls: &Stalls<'_>,
+    ) -> Part<'a> {
+        let id = TopicIdPartition { topic_id: topic.id, partition: number };
+        // A lost replica is replaced in any case.
+        let is_whole = || state.original().iter().all(|id| image.broker(*id).is_some());
+        let is_tiered = || image.tier().states.get(&id).is_some_and(|tier| tier.readable().is_some());
+        Part {
+            number,
+            state,
+            load: image.usage().load(topic.id, number),
+            stall: stalls.of_partition(state),
+            is_left_to_person: state.is_manual
+                && !scope.includes_manual
+                && (state.reassignment.is_some() || is_whole()),
+            are_replicas_resting: scope.resting_replicas.contains(&id),
+            is_leader_resting: scope.resting_leaders.contains(&id),
+            is_tier_in_doubt: !image.usage().without_store().is_empty() && is_tiered() && is_whole(),
+        }
+    }
+
+    /// Its replicas unless the plan changes them. A move counts as complete only while it makes progress.
+    fn expected_replicas(&self) -> &'a [BrokerId] {
+        if self.stall.is_some() { self.state.original() } else { self.state.target() }
+    }
 }
 
 /// A broker's load, with the planned moves and those in progress.
@@ -46,8 +86,11 @@ pub struct Member {
     pub load: BrokerLoad,
     moves: u64,
     /// The writes to the partitions that it has to copy.
-    incoming_rate: u64,
-    incoming_rate_max: u64,
+    pub incoming_rate: u64,
+    /// The most writes that it can catch up with.
+    pub incoming_rate_max: u64,
+    /// Its moves in progress are [too fast](Stall::TooFast).
+    pub cannot_catch_up: bool,
 }
 
 /// Adds a replica to a broker's load.
@@ -92,57 +135,41 @@ pub struct Draft<'a> {
     sharing: u64,
     /// `chronik.balance.traffic.min.bytes.per.second`
     least_rate: u64,
-    /// The brokers whose new replicas are written faster than their throttle, with that rate. These moves free no space.
-    pub overloaded: BTreeMap<BrokerId, u64>,
+    /// No change for the counts of leaders gives a broker more traffic as a leader than this.
+    pub leader_traffic_max_for_counts: u64,
     moves_per_broker: Option<u64>,
 }
 
 impl<'a> Draft<'a> {
     pub fn new(image: &'a MetadataImage, scope: Scope) -> Draft<'a> {
-        let member = |id| Member {
+        let stalls = Stalls::of(image);
+        let member = |id: BrokerId| Member {
+            incoming_rate: stalls.incoming_rates.get(&id).copied().unwrap_or(0),
             incoming_rate_max: throttle(image, id).saturating_mul(THROTTLE_PERCENT) / 100,
             ..Member::default()
         };
-        let mut members = BTreeMap::from_iter(image.brokers().keys().map(|id| (*id, member(*id))));
+        let mut members: BTreeMap<BrokerId, Member> =
+            image.brokers().keys().map(|id| (*id, member(*id))).collect();
+
         let (mut parts, mut targets, mut total) = (Vec::new(), Vec::new(), BrokerLoad::default());
-        for (topic, number, p) in all_partitions(image) {
-            let load = image.usage().load(topic.id, number);
-            for (at, id) in p.target().iter().enumerate() {
-                add(&mut members.entry(*id).or_default().load, load, at == 0);
-                add(&mut total, load, at == 0);
+        for located @ (topic, _, p) in all_partitions(image) {
+            let part = Part::new(image, located, &scope, &stalls);
+            for (position, id) in part.expected_replicas().iter().enumerate() {
+                add(&mut members.entry(*id).or_default().load, part.load, position == 0);
+                add(&mut total, part.load, position == 0);
             }
-            for id in p.adding() {
-                let member = members.entry(id).or_default();
-                member.moves += 1;
-                member.incoming_rate += if p.isr.contains(&id) { 0 } else { load.write_rate };
-            }
-            parts.push(Part {
-                number,
-                state: p,
-                load,
-                is_fixed: p.reassignment.is_some()
-                    || p.leader == NO_LEADER
-                    || p.is_manual
-                        && !scope.includes_manual
-                        && p.replicas.iter().all(|id| image.broker(*id).is_some()),
-                is_resting: scope
-                    .resting
-                    .contains(&TopicIdPartition { topic_id: topic.id, partition: number }),
-            });
-            targets.push((&*topic.name, p.target().to_vec()));
-        }
-        let incoming = members.iter().map(|(id, member)| (*id, member.incoming_rate));
-        let overloaded = BTreeMap::from_iter(incoming.filter(|(id, rate)| *rate > throttle(image, *id)));
-        for Part { state, load, .. } in parts.iter().filter(|part| part.state.reassignment.is_some()) {
-            let is_stuck = state.adding().any(|id| overloaded.contains_key(&id) && !state.isr.contains(&id));
-            for id in state.removing() {
-                let source = members.entry(id).or_default();
-                match is_stuck {
-                    true => source.load.disk_bytes += load.bytes,
-                    false => source.moves += 1,
+            if p.reassignment.is_some() && part.stall.is_none() {
+                for id in p.adding().chain(p.removing()) {
+                    members.entry(id).or_default().moves += 1;
                 }
             }
+            if let Some(Stall::TooFast(id, _)) = part.stall {
+                members.entry(id).or_default().cannot_catch_up = true;
+            }
+            targets.push((&*topic.name, part.expected_replicas().to_vec()));
+            parts.push(part);
         }
+
         Draft {
             image,
             layout: layout(image),
@@ -156,13 +183,17 @@ impl<'a> Draft<'a> {
                 .value(image)
                 .parse()
                 .unwrap_or(0),
-            overloaded,
+            leader_traffic_max_for_counts: 0,
             moves_per_broker: scope.moves_per_broker,
         }
     }
 
+    pub fn member(&self, id: BrokerId) -> Member {
+        self.members.get(&id).copied().unwrap_or_default()
+    }
+
     pub fn load(&self, id: BrokerId) -> BrokerLoad {
-        self.members.get(&id).map(|member| member.load).unwrap_or_default()
+        self.member(id).load
     }
 
     /// The registered brokers, with their loads.
@@ -180,9 +211,10 @@ impl<'a> Draft<'a> {
         self.of_mean(measure, percent).max(self.least_rate)
     }
 
-    /// By how many bytes a broker's replicas will exceed this percentage of its disk.
+    /// By how many bytes a broker's replicas will exceed this percentage of its disk. 0 if it shares that with other brokers.
     pub fn bytes_above(&self, id: BrokerId, percent: u64) -> u64 {
-        self.layout.disk(id).map_or(0, |disk| self.load(id).disk_bytes.saturating_sub(disk.share(percent)))
+        let own_disk = self.layout.disk(id).filter(|_| self.image.usage().sharing_with(id).is_empty());
+        own_disk.map_or(0, |disk| self.load(id).disk_bytes.saturating_sub(disk.share(percent)))
     }
 
     pub fn fuller_than(&self, percent: u64) -> BTreeSet<BrokerId> {
@@ -207,41 +239,6 @@ impl<'a> Draft<'a> {
 
     pub fn is_at_move_limit(&self) -> bool {
         self.changed.len() >= MOVES_MAX
-    }
-
-    /// Whether a partition's replicas may be reordered.
-    pub fn may_change(&self, at: usize) -> bool {
-        !self.parts[at].is_fixed && (!self.is_at_move_limit() || self.changed.contains_key(&at))
-    }
-
-    /// Whether one of a partition's replicas may move for this goal.
-    pub fn may_move(&self, at: usize, goal: Goal) -> bool {
-        let Part { state, is_resting, .. } = self.parts[at];
-        let is_healthy = state.isr.len() == state.replicas.len();
-        self.may_change(at)
-            && match goal {
-                // A replica on a full disk leaves the ISR.
-                Goal::Disk | Goal::Placement => true,
-                _ => is_healthy && !is_resting,
-            }
-    }
-
-    /// The most writes that the new replicas of a broker can catch up with.
-    pub fn incoming_rate_max(&self, id: BrokerId) -> u64 {
-        self.members.get(&id).map_or(0, |member| member.incoming_rate_max)
-    }
-
-    /// Whether a partition's replica can move between these brokers within the limits of the target.
-    pub fn allows(&self, at: usize, from: BrokerId, to: BrokerId) -> bool {
-        let load = self.parts[at].load;
-        let member = |id| self.members.get(&id).copied().unwrap_or_default();
-        // A replica on a broker that is gone has to be replaced, whatever it costs.
-        let is_lost = self.image.broker(from).is_none();
-        self.moves_per_broker.is_none_or(|max| member(from).moves.max(member(to).moves) < max)
-            && (is_lost
-                || self.layout.fits(to, load.bytes, DISK_TARGET_PERCENT)
-                    && member(to).incoming_rate.saturating_add(load.write_rate)
-                        <= member(to).incoming_rate_max)
     }
 
     /// Whether a broker can start no further move.

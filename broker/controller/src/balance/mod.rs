@@ -1,14 +1,25 @@
 //! Balances disks and traffic by moving replicas and reordering them.
 //!
-//! One planner serves the controller's advice, its own moves, and the plans that people and the operator request. `draft` has a
-//! plan's state and the limits of each move, `goals` chooses the moves, and `summary` explains the result. [`Balancer`] adds what
-//! depends on time, and is forgotten with the term of a controller.
+//! One planner serves the controller's advice, its own moves, and the plans that people and the operator request. [`Balancer`] adds
+//! what depends on time, and is forgotten with the term of a controller.
+//!
+//! | module | job |
+//! |---|---|
+//! | `draft`, `stalls` | the state of a plan, and the moves in progress that it cannot count on |
+//! | `limits` | the reasons against a change |
+//! | `goals` | chooses the changes |
+//! | `unmet`, `sentences` | what stays unbalanced, and why |
+//! | `summary` | the plan that people see |
 
 mod draft;
 mod goals;
+mod limits;
+mod sentences;
+mod stalls;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod unmet;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,11 +28,12 @@ use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use chronik_core::setting;
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use draft::{Draft, Scope};
-use goals::{BUSY_PERCENT, EVEN_PERCENT, Goals};
+use goals::{BUSY_PERCENT, Goals};
+use limits::EVEN_PERCENT;
 
 use crate::ControllerError;
 use crate::replicas::{ENTRY_PARTITIONS_MAX, all_partitions, is_in_service, partition_change};
-use crate::topics::reassignments::moving_to;
+use crate::topics::reassignments::{moving_to, restored_mark};
 
 /// The most moves that the controller runs on one broker at once, as their source or their target.
 const MOVES_PER_BROKER: u64 = 2;
@@ -29,6 +41,8 @@ const MOVES_PER_BROKER: u64 = 2;
 const BUSY_INTERVALS: i64 = 60;
 /// How many intervals a moved partition rests, unless its disk needs relief: six hours by default.
 const REST_INTERVALS: i64 = 720;
+/// How many intervals a partition keeps a new preferred leader: half an hour by default.
+const LEADER_REST_INTERVALS: i64 = 60;
 
 /// `chronik.balance.interval.ms`, of which all other times of balancing are multiples.
 pub fn balance_interval_ms(image: &MetadataImage) -> i64 {
@@ -48,11 +62,11 @@ pub fn requested_plan(image: &MetadataImage, includes_manual: bool) -> BalancePl
 }
 
 fn plan(mut draft: Draft<'_>, goals: &Goals) -> BalancePlan {
-    let blocker = why_no_plan(draft.image);
-    if blocker.is_none() {
-        goals.pursue(&mut draft);
+    if let Some(why) = why_no_plan(draft.image) {
+        return summary::blocked(&draft, why);
     }
-    summary::of(&draft, goals, blocker)
+    let leftovers = goals.pursue(&mut draft);
+    summary::explained(&draft, goals, &leftovers)
 }
 
 /// A plan without one of the brokers would have to be undone when it returns.
@@ -76,14 +90,17 @@ pub struct Balancer {
     busy_since_ms: BTreeMap<BrokerId, i64>,
     /// When partitions were last seen moving.
     moved_ms: BTreeMap<TopicIdPartition, i64>,
+    /// When partitions got another preferred leader.
+    reordered_ms: BTreeMap<TopicIdPartition, i64>,
     waiting_since_ms: Option<i64>,
 }
 
 impl Balancer {
     /// Takes in new reports, and returns all moves that are advisable now.
     pub fn advise(&mut self, image: &MetadataImage, now_ms: i64) -> BalancePlan {
-        let rest_ms = REST_INTERVALS * balance_interval_ms(image);
-        self.moved_ms.retain(|_, moved_ms| now_ms - *moved_ms < rest_ms);
+        let interval_ms = balance_interval_ms(image);
+        self.moved_ms.retain(|_, moved_ms| now_ms - *moved_ms < REST_INTERVALS * interval_ms);
+        self.reordered_ms.retain(|_, changed_ms| now_ms - *changed_ms < LEADER_REST_INTERVALS * interval_ms);
         let moving = all_partitions(image).filter(|(_, _, p)| p.adding().next().is_some());
         let moving = moving.map(|(topic, partition, _)| TopicIdPartition { topic_id: topic.id, partition });
         self.moved_ms.extend(moving.map(|id| (id, now_ms)));
@@ -92,10 +109,10 @@ impl Balancer {
         if why_no_plan(image).is_none() {
             self.observe(&draft, now_ms);
         }
-        let has_stuck_moves = !draft.overloaded.is_empty();
         let mut advice = plan(draft, &self.goals(image, now_ms));
-        let is_waiting =
-            has_stuck_moves || advice.move_count > 0 && (advice.mode != "auto" || advice.moving == 0);
+
+        let is_progressing = advice.mode == "auto" && advice.moving > advice.stalled;
+        let is_waiting = advice.stalled > 0 || advice.move_count > 0 && !is_progressing;
         // A restart of a broker does not end the wait.
         if !advice.is_blocked {
             self.waiting_since_ms = is_waiting.then(|| self.waiting_since_ms.unwrap_or(now_ms));
@@ -103,22 +120,35 @@ impl Balancer {
         advice.waiting_seconds = self.waiting_since_ms.map_or(0, |since_ms| now_ms.abs_diff(since_ms) / 1000);
         if advice.mode == "auto" && advice.move_count > 0 {
             advice.obstacles.extend(why_no_start(image));
+            if !image.usage().has_rates() {
+                advice
+                    .notes
+                    .push("Until all brokers have measured their load, only lost replicas move.".to_string());
+            }
         }
         advice
     }
 
     /// The advised moves that may start now, beside those in progress.
     pub fn next_moves(&self, image: &MetadataImage, now_ms: i64) -> Vec<PlannedMove> {
-        plan(Draft::new(image, self.scope(Some(MOVES_PER_BROKER))), &self.goals(image, now_ms)).moves
+        if why_no_plan(image).is_some() {
+            return Vec::new();
+        }
+        let mut draft = Draft::new(image, self.scope(Some(MOVES_PER_BROKER)));
+        // Without the rates, nothing shows that a new replica would catch up.
+        match image.usage().has_rates() {
+            true => self.goals(image, now_ms).pursue(&mut draft),
+            false => goals::repair(&mut draft),
+        };
+        summary::moves(&draft)
     }
 
     /// Notes that these moves have begun. A small one may end before the next plan sees it.
     pub fn started(&mut self, image: &MetadataImage, moves: &[PlannedMove], now_ms: i64) {
-        for one in moves.iter().filter(|one| one.adds_replicas()) {
-            let id = image
-                .topic(&one.topic)
-                .map(|topic| TopicIdPartition { topic_id: topic.id, partition: one.partition });
-            self.moved_ms.extend(id.map(|id| (id, now_ms)));
+        for one in moves.iter().filter(|one| !one.is_withdrawal()) {
+            let Some(topic) = image.topic(&one.topic) else { continue };
+            let times = if one.adds_replicas() { &mut self.moved_ms } else { &mut self.reordered_ms };
+            times.insert(TopicIdPartition { topic_id: topic.id, partition: one.partition }, now_ms);
         }
         self.waiting_since_ms.take_if(|_| !moves.is_empty());
     }
@@ -137,7 +167,12 @@ impl Balancer {
     }
 
     fn scope(&self, moves_per_broker: Option<u64>) -> Scope {
-        Scope { includes_manual: false, resting: self.moved_ms.keys().copied().collect(), moves_per_broker }
+        Scope {
+            includes_manual: false,
+            resting_replicas: self.moved_ms.keys().copied().collect(),
+            resting_leaders: self.reordered_ms.keys().copied().collect(),
+            moves_per_broker,
+        }
     }
 
     fn goals(&self, image: &MetadataImage, now_ms: i64) -> Goals {
@@ -148,10 +183,6 @@ impl Balancer {
 }
 
 fn why_no_start(image: &MetadataImage) -> Option<String> {
-    // The first reports after a start lack the rates, and count the segments that are in the tier.
-    if !image.usage().has_rates() {
-        return Some("No move starts until all brokers have measured their load for a while.".to_string());
-    }
     // Balancing never holds the lease itself, or a rolling restart would wait for hours.
     let lease = image.lease()?;
     Some(format!("No move starts while the operation {:?} holds the disruption lease.", lease.operation_id))
@@ -184,6 +215,7 @@ pub fn start_moves(
         let next = moving_to(topic, p, one.to.clone());
         if let Some(record) = partition_change(topic, one.partition, p, next, false)? {
             records.push(record);
+            records.extend(restored_mark(image, (topic, one.partition, p)));
             started.push(one.clone());
         }
     }

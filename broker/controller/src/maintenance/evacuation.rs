@@ -16,6 +16,10 @@ use crate::replicas::{
 };
 use crate::topics::reassignments::moving_to;
 
+fn decommissioning(image: &MetadataImage) -> Vec<BrokerId> {
+    image.brokers().keys().copied().filter(|id| image.maintenance(*id).decommissioning).collect()
+}
+
 /// The partitions that still have to move off the `leaving` brokers. The largest are first, since they are the hardest to fit.
 fn staying_on(image: &MetadataImage, is_leaving: impl Fn(BrokerId) -> bool) -> Vec<Located<'_>> {
     let mut found =
@@ -54,11 +58,13 @@ pub fn evacuate(image: &MetadataImage) -> Result<Vec<MetadataRecord>, Controller
     // Without the sizes, nothing shows that the replicas fit. Those of a broker that is down move in any case.
     let lacks_sizes = image.feature_level() >= BALANCE_LEVEL
         && image.brokers().keys().any(|id| is_in_service(image, *id) && image.usage().awaits(*id));
-    let is_leaving =
-        |id: BrokerId| image.maintenance(id).decommissioning && !(lacks_sizes && is_active(image, id));
-    if !image.brokers().keys().any(|id| is_leaving(*id)) {
+    let mut leaving = decommissioning(image);
+    leaving.retain(|id| !(lacks_sizes && is_active(image, *id)));
+    if leaving.is_empty() {
         return Ok(Vec::new());
     }
+
+    let is_leaving = |id: BrokerId| leaving.contains(&id);
     let mut planned = None;
     partition_changes(
         staying_on(image, is_leaving).into_iter(),
@@ -74,7 +80,8 @@ pub fn evacuate(image: &MetadataImage) -> Result<Vec<MetadataRecord>, Controller
 
 /// Why the disks of the other brokers cannot take the replicas of broker `id`, by the sizes that the active controller knows.
 pub fn why_replicas_do_not_fit(image: &MetadataImage, id: BrokerId) -> Option<String> {
-    let is_leaving = |other: BrokerId| other == id || image.maintenance(other).decommissioning;
+    let others = decommissioning(image);
+    let is_leaving = |other: BrokerId| other == id || others.contains(&other);
     let mut layout = layout(image).without(id);
     let (mut total, mut stuck, mut first) = (0, 0, None);
     for (topic, number, p) in staying_on(image, is_leaving) {

@@ -4,6 +4,8 @@
 
 pub(crate) mod newer_backup;
 
+use std::collections::BTreeMap;
+
 use chronik_core::internal_topics::{INTERNAL_TOPICS, TRANSACTIONS_TOPIC};
 use chronik_core::link::status::State;
 use chronik_core::metadata::config::leader_racks;
@@ -22,6 +24,7 @@ use super::{ControllerError, is_active};
 use crate::partitions::isr::reject;
 use crate::partitions::tier::next_generation;
 use crate::quorum::recovery::{SKIPPED_EPOCHS, SKIPPED_PRODUCER_IDS};
+use crate::replicas::manual_assignment;
 use crate::topics::capacity::Capacity;
 
 /// Records that have to be written together.
@@ -36,6 +39,8 @@ struct Definition<'a> {
     link: Option<LinkedTopic>,
     /// The first leader epoch and the state of each partition.
     partitions: Vec<(LeaderEpoch, Option<TierState>)>,
+    /// The replicas that a person has chosen, by partition. They apply if all of these brokers can take replicas.
+    manual: BTreeMap<i32, &'a [BrokerId]>,
 }
 
 impl Definition<'_> {
@@ -61,14 +66,21 @@ impl Definition<'_> {
             &leader_racks(self.settings),
             topic_id.0.as_u128(),
         )?;
-        let placed = placed.into_iter().filter_map(|replicas| NewPartition::new(image, replicas));
-        let partitions =
-            (0..).zip(placed).zip(&self.partitions).map(|((partition, placed), (epoch, state))| {
-                let state =
-                    state.as_ref().map(|state| moved(image, TopicIdPartition { topic_id, partition }, state));
-                state.into_iter().chain([placed.record_in(*epoch, topic_id, partition)]).collect()
-            });
-        Ok([topic].into_iter().chain(partitions).collect())
+
+        let mut steps = vec![topic];
+        let takes_replicas = |id: &BrokerId| is_active(image, *id) && !image.is_cordoned(*id);
+        for ((partition, placed), (epoch, state)) in (0..).zip(placed).zip(&self.partitions) {
+            let id = TopicIdPartition { topic_id, partition };
+            let manual = self.manual.get(&partition).filter(|replicas| replicas.iter().all(takes_replicas));
+            let replicas = manual.map_or(placed, |replicas| replicas.to_vec());
+            let Some(new) = NewPartition::new(image, replicas) else { break };
+
+            let mut step = Step::from_iter(state.as_ref().map(|state| moved(image, id, state)));
+            step.push(new.record_in(*epoch, topic_id, partition));
+            step.extend(manual.and_then(|_| manual_assignment(image, id, true)));
+            steps.push(step);
+        }
+        Ok(steps)
     }
 }
 
@@ -158,6 +170,11 @@ pub fn restore_steps(
             settings: source.config(&ConfigResource::Topic(topic.name.to_string())),
             link: topic.link.as_deref().map(|it| LinkedTopic { state: paused(it.state), ..it.clone() }),
             partitions: partitions.collect(),
+            manual: (0..)
+                .zip(&topic.partitions)
+                .filter(|(_, p)| p.is_manual)
+                .map(|(n, p)| (n, p.target()))
+                .collect(),
         };
         let mut of_topic = definition.steps(image)?;
         if topic.kafka_placement {
@@ -251,6 +268,7 @@ pub fn undelete_topic(
         partitions: numbers
             .map(|n| (LeaderEpoch(topic.leader_epoch), state_of(n).map(|it| TierState::clone(it))))
             .collect(),
+        manual: BTreeMap::new(),
     };
     let mut records = definition.steps(image)?.concat();
     if image.tier().cleanup_paused_ms().is_some() {
@@ -283,6 +301,18 @@ mod tests {
         let with = |value| with_setting(&brokers(2), ConfigResource::BrokerDefault, MIN_IN_SYNC, value);
         let image = restored(&with("1"), &with("2"));
         assert_eq!(image.config(&ConfigResource::BrokerDefault).unwrap()[MIN_IN_SYNC], "2");
+    }
+
+    #[test]
+    fn an_assignment_by_hand_is_restored_if_its_brokers_are_there() {
+        let source = replicated(&brokers(3), "t", &[3, 1], 1);
+        let same = restored(&brokers(3), &source);
+        assert_eq!(
+            (&partition(&same).replicas, partition(&same).is_manual),
+            (&partition(&source).replicas, true)
+        );
+        let smaller = restored(&brokers(2), &source);
+        assert_eq!((partition(&smaller).replicas.len(), partition(&smaller).is_manual), (2, false));
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::feature_level::MAINTENANCE_LEVEL;
+use chronik_core::feature_level::{MAINTENANCE_LEVEL, MANUAL_MARKS_LEVEL};
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::metadata::{MetadataImage, MetadataRecord, PartitionImage, Reassignment, TopicImage};
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
@@ -56,7 +56,10 @@ fn reassign_one(
     let (topic, number, p) = find(image, request)?;
     let target = match &request.target {
         Some(target) => {
-            check_assignment(image, target, &p.replicas)?;
+            // A plan may withdraw a move although one of the original brokers is gone.
+            if !request.is_planned || target != p.original() {
+                check_assignment(image, target, &p.replicas)?;
+            }
             let (now, then) = (p.original().len(), target.len());
             if !factor_may_change && now != then {
                 let message = format!("The replication factor is changed from {now} to {then}");
@@ -72,15 +75,57 @@ fn reassign_one(
             );
         }
     };
+
     let id = TopicIdPartition { topic_id: topic.id, partition: number };
-    let is_manual = request.target.as_ref().map(|_| !request.is_planned).filter(|it| *it != p.is_manual);
-    let mark = is_manual.and_then(|is_manual| manual_assignment(image, id, is_manual));
+    let is_cancelled = request.target.is_none() || request.is_planned && target == p.original();
+    let mark = match is_cancelled {
+        true => restored_mark(image, (topic, number, p)),
+        false => {
+            manual_assignment(image, id, !request.is_planned).filter(|_| p.is_manual == request.is_planned)
+        }
+    };
     if target == p.target() {
         return Ok(Vec::from_iter(mark.filter(|_| !request.is_planned)));
     }
+
     require_level(image, MAINTENANCE_LEVEL, "Moving replicas")?;
-    let change = partition_change(topic, number, p, moving_to(topic, p, target.to_vec()), false)?;
+    let mut next = moving_to(topic, p, target.to_vec());
+    if let Some(moving) = &mut next.reassignment
+        && mark.is_some()
+        && image.feature_level() >= MANUAL_MARKS_LEVEL
+    {
+        moving.was_manual.get_or_insert(p.is_manual);
+    }
+    let change = partition_change(topic, number, p, next, false)?;
     Ok(change.into_iter().chain(mark).collect())
+}
+
+/// The record that gives a partition its earlier mark when its reassignment is cancelled.
+pub(crate) fn restored_mark(
+    image: &MetadataImage,
+    (topic, partition, p): Located<'_>,
+) -> Option<MetadataRecord> {
+    let was_manual = p.reassignment.as_ref()?.was_manual.filter(|was_manual| *was_manual != p.is_manual)?;
+    manual_assignment(image, TopicIdPartition { topic_id: topic.id, partition }, was_manual)
+}
+
+/// The records that leave a topic's partitions to balancing again.
+///
+/// # Errors
+/// If there is no such topic.
+pub fn release_manual_assignments(
+    image: &MetadataImage,
+    name: &str,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let Some(topic) = image.topic(name) else {
+        return reject(
+            ResponseError::UnknownTopicOrPartition,
+            format!("Unable to find a topic named {name}."),
+        );
+    };
+    let marked = (0..).zip(&topic.partitions).filter(|(_, p)| p.is_manual);
+    let ids = marked.map(|(partition, _)| TopicIdPartition { topic_id: topic.id, partition });
+    Ok(ids.filter_map(|id| manual_assignment(image, id, false)).collect())
 }
 
 fn find<'a>(image: &'a MetadataImage, request: &Reassign) -> Result<Located<'a>, ControllerError> {
@@ -100,7 +145,8 @@ pub(crate) fn moving_to(topic: &TopicImage, p: &PartitionImage, target: Vec<Brok
     let is_needed = |id: &&BrokerId| original.contains(id) || p.isr.contains(id) || p.elr.contains(id);
     let others = p.replicas.iter().filter(is_needed).filter(|id| !target.contains(id));
     let replicas = target.iter().chain(others).copied().collect();
-    let reassignment = Some(Box::new(Reassignment { original, target }));
+    let was_manual = p.reassignment.as_ref().and_then(|moving| moving.was_manual);
+    let reassignment = Some(Box::new(Reassignment { original, target, was_manual }));
     let moving = PartitionImage { replicas, reassignment, ..p.clone() };
     completed(topic, &moving, |_| false).unwrap_or(moving)
 }
@@ -112,7 +158,7 @@ pub(crate) fn completed(
     p: &PartitionImage,
     may_lead: impl Fn(BrokerId) -> bool,
 ) -> Option<PartitionImage> {
-    let Reassignment { original, target } = p.reassignment.as_deref()?;
+    let Reassignment { original, target, .. } = p.reassignment.as_deref()?;
     let is_same_set = original.len() == target.len() && target.iter().all(|id| original.contains(id));
     if !is_same_set && !p.early_acks.is_none() {
         // The replicas that stay may not have flushed what was acknowledged. The leader reports when they have.

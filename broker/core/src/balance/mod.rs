@@ -4,7 +4,7 @@ mod plan;
 mod usage;
 
 pub use plan::{BalancePlan, BrokerBalance, BrokerLoad, Goal, PlannedMove};
-pub use usage::{Disk, LoadReport, PartitionLoad, Usage};
+pub use usage::{Disk, FileSystem, LoadReport, PartitionLoad, PerPartition, Usage};
 
 /// The live setting that says whether the active controller advises moves, or also starts them.
 pub const MODE: &str = "chronik.balance";

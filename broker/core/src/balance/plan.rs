@@ -15,15 +15,24 @@ pub struct BalancePlan {
     pub moves: Vec<PlannedMove>,
     /// The number of moves, also if `moves` has only the first ones.
     pub move_count: usize,
-    /// The plan has reached its maximum size. Another one continues it.
+    /// Further moves have to wait for these, or for those in progress. Another plan continues this one.
     pub is_partial: bool,
     pub bytes_to_copy: u64,
     /// How long the copying takes at least, at `chronik.reassignment.bytes.per.second`.
     pub seconds: u64,
     /// The number of reassignments in progress.
     pub moving: usize,
+    /// How many of those make no progress. `obstacles` has the causes.
+    #[serde(default)]
+    pub stalled: usize,
     /// Why nothing can move, or why an imbalance remains. Each is a sentence.
     pub obstacles: Vec<String>,
+    /// The goals that `obstacles` gives reasons for.
+    #[serde(default)]
+    pub unmet_goals: Vec<Goal>,
+    /// Sentences that need no action: which goals are suspended, and why small differences remain.
+    #[serde(default)]
+    pub notes: Vec<String>,
     /// Whether no plan can be made now, as when a broker is down. The first obstacle says why.
     pub is_blocked: bool,
     /// How long moves have been advised. With `auto`, only the time without a move in progress counts.
@@ -38,7 +47,7 @@ pub struct BrokerBalance {
     /// The space for replicas: what they take, and the free space above the reserve. Null if it is unknown.
     pub capacity_bytes: Option<u64>,
     pub now: BrokerLoad,
-    /// After the plan, and after the reassignments that are in progress.
+    /// After the plan, and after the reassignments that are making progress.
     pub after: BrokerLoad,
 }
 
@@ -80,6 +89,11 @@ impl PlannedMove {
     pub fn adds_replicas(&self) -> bool {
         self.added().next().is_some()
     }
+
+    /// Whether it takes a partition back to its original replicas, because its reassignment cannot end.
+    pub fn is_withdrawal(&self) -> bool {
+        self.to.len() < self.from.len()
+    }
 }
 
 /// What a move is for, from the most to the least urgent.
@@ -97,6 +111,15 @@ pub enum Goal {
 }
 
 impl Goal {
+    pub const ALL: [Goal; 6] = [
+        Goal::Placement,
+        Goal::Disk,
+        Goal::LeaderTraffic,
+        Goal::WriteTraffic,
+        Goal::ReplicaCount,
+        Goal::LeaderCount,
+    ];
+
     /// For tables and log lines.
     pub fn name(self) -> &'static str {
         match self {

@@ -1,6 +1,6 @@
 //! The sizes and rates that brokers report. They are not in the metadata log: the active controller keeps them in memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_protocol::ids::{BrokerId, TopicId};
 use serde::{Deserialize, Serialize};
@@ -36,6 +36,9 @@ impl From<PartitionLoad> for [u64; 3] {
     }
 }
 
+/// A figure for partitions, by their topics and numbers.
+pub type PerPartition<T> = Vec<(TopicId, Vec<(i32, T)>)>;
+
 /// What one broker has measured.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoadReport {
@@ -44,7 +47,27 @@ pub struct LoadReport {
     /// Whether the broker has measured long enough for its rates to be acted on.
     pub has_rates: bool,
     /// Its replicas, and the partitions that it has recently led, by their numbers. Empty and idle ones are left out.
-    pub topics: Vec<(TopicId, Vec<(i32, PartitionLoad)>)>,
+    pub topics: PerPartition<PartitionLoad>,
+    /// In how many thousandths of the time that its rates cover it has led partitions. Older versions do not say.
+    #[serde(default)]
+    pub led_permille: Option<PerPartition<u16>>,
+    #[serde(default)]
+    pub file_system: Option<FileSystem>,
+    /// It has tiered replicas, but has not been able to verify the store.
+    #[serde(default)]
+    pub lacks_store: bool,
+    /// It has to copy replicas for reassignments, and none of them has advanced for a long time.
+    #[serde(default)]
+    pub has_idle_copies: bool,
+}
+
+/// The file system of a broker's data directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileSystem {
+    /// The same for all brokers that share it.
+    pub id: String,
+    /// The part of the broker's capacity that its own segments take.
+    pub segment_bytes: u64,
 }
 
 /// A broker's space for replicas.
@@ -78,6 +101,10 @@ impl Disk {
 pub struct Usage {
     /// The brokers that have reported, with their disks at that time.
     disks: BTreeMap<BrokerId, Option<Disk>>,
+    /// The groups of several brokers with one file system. Each of them has the figures of the whole in `disks`.
+    shared_file_systems: Vec<Vec<BrokerId>>,
+    without_store: BTreeSet<BrokerId>,
+    with_idle_copies: BTreeSet<BrokerId>,
     lacks_rates: bool,
     /// Whether reports are collected at all. If not, decisions go by counts.
     is_collected: bool,
@@ -85,28 +112,106 @@ pub struct Usage {
 }
 
 impl Usage {
+    pub fn of(reports: impl IntoIterator<Item = (BrokerId, LoadReport)>) -> Usage {
+        let reports: Vec<(BrokerId, LoadReport)> = reports.into_iter().collect();
+        let mut usage = Usage { is_collected: true, ..Usage::default() };
+        for (id, report) in &reports {
+            usage.add(*id, report);
+        }
+        usage.scale_to_whole_time(&reports);
+        usage.join_shared_disks(&reports);
+        usage
+    }
+
     /// A partition has the size of its largest replica, so that one that is catching up counts in full. Its rates are the sums
     /// over all brokers, so that a change of the leader does not affect them.
-    pub fn of(reports: impl IntoIterator<Item = (BrokerId, LoadReport)>) -> Usage {
-        let mut usage = Usage { is_collected: true, ..Usage::default() };
-        for (id, report) in reports {
-            let mut used_bytes = 0_u64;
-            for (topic, partitions) in report.topics {
-                let known = usage.topics.entry(topic).or_default();
-                for (number, load) in partitions {
-                    used_bytes = used_bytes.saturating_add(load.bytes);
-                    let sum = known.entry(number).or_default();
-                    sum.bytes = sum.bytes.max(load.bytes);
-                    sum.write_rate = sum.write_rate.saturating_add(load.write_rate);
-                    sum.read_rate = sum.read_rate.saturating_add(load.read_rate);
+    fn add(&mut self, id: BrokerId, report: &LoadReport) {
+        let mut used_bytes = 0_u64;
+        for (topic, partitions) in &report.topics {
+            let known = self.topics.entry(*topic).or_default();
+            for (number, load) in partitions {
+                used_bytes = used_bytes.saturating_add(load.bytes);
+                let sum = known.entry(*number).or_default();
+                sum.bytes = sum.bytes.max(load.bytes);
+                sum.write_rate = sum.write_rate.saturating_add(load.write_rate);
+                sum.read_rate = sum.read_rate.saturating_add(load.read_rate);
+            }
+        }
+
+        self.disks
+            .insert(id, report.capacity_bytes.map(|capacity_bytes| Disk { capacity_bytes, used_bytes }));
+        self.lacks_rates |= !report.has_rates;
+        self.without_store.extend(report.lacks_store.then_some(id));
+        self.with_idle_copies.extend(report.has_idle_copies.then_some(id));
+    }
+
+    /// The times for which brokers have led a partition add up to the whole, except after an outage: a broker that is down reports
+    /// nothing, and one that has restarted reports its short time as the whole. The sums of the rates are wrong by the same factor.
+    fn scale_to_whole_time(&mut self, reports: &[(BrokerId, LoadReport)]) {
+        let mut led_permille = BTreeMap::<TopicId, BTreeMap<i32, u64>>::new();
+        for (_, report) in reports {
+            let Some(topics) = &report.led_permille else { return };
+            for (topic, partitions) in topics {
+                let sums = led_permille.entry(*topic).or_default();
+                for (number, permille) in partitions {
+                    *sums.entry(*number).or_default() += u64::from(*permille);
                 }
             }
-            usage
-                .disks
-                .insert(id, report.capacity_bytes.map(|capacity_bytes| Disk { capacity_bytes, used_bytes }));
-            usage.lacks_rates |= !report.has_rates;
         }
-        usage
+
+        for (topic, sums) in led_permille {
+            let Some(loads) = self.topics.get_mut(&topic) else { continue };
+            for (number, permille) in sums.into_iter().filter(|(_, permille)| *permille > 0) {
+                loads.entry(number).and_modify(|load| {
+                    load.write_rate = load.write_rate.saturating_mul(1000) / permille;
+                    load.read_rate = load.read_rate.saturating_mul(1000) / permille;
+                });
+            }
+        }
+    }
+
+    /// Each of the brokers on one file system reports all its free space as its own.
+    fn join_shared_disks(&mut self, reports: &[(BrokerId, LoadReport)]) {
+        let mut by_file_system = BTreeMap::<&str, Vec<(BrokerId, u64, Disk)>>::new();
+        for (id, report) in reports {
+            if let Some((file_system, disk)) = report.file_system.as_ref().zip(self.disks[id]) {
+                by_file_system.entry(&file_system.id).or_default().push((
+                    *id,
+                    file_system.segment_bytes,
+                    disk,
+                ));
+            }
+        }
+
+        for sharing in by_file_system.into_values().filter(|brokers| brokers.len() > 1) {
+            let all_segment_bytes = sharing.iter().map(|(_, bytes, _)| *bytes).fold(0, u64::saturating_add);
+            let used_bytes = sharing.iter().map(|(.., disk)| disk.used_bytes).fold(0, u64::saturating_add);
+            for (id, segment_bytes, disk) in &sharing {
+                let capacity_bytes = disk.capacity_bytes.saturating_add(all_segment_bytes - segment_bytes);
+                self.disks.insert(*id, Some(Disk { capacity_bytes, used_bytes }));
+            }
+            self.shared_file_systems.push(sharing.into_iter().map(|(id, ..)| id).collect());
+        }
+    }
+
+    /// The groups of several brokers that have one file system.
+    pub fn shared_file_systems(&self) -> &[Vec<BrokerId>] {
+        &self.shared_file_systems
+    }
+
+    /// All brokers on the file system of this one; none if it is alone there.
+    pub fn sharing_with(&self, id: BrokerId) -> &[BrokerId] {
+        self.shared_file_systems.iter().find(|brokers| brokers.contains(&id)).map_or(&[], Vec::as_slice)
+    }
+
+    /// See [`LoadReport::lacks_store`].
+    pub fn without_store(&self) -> &BTreeSet<BrokerId> {
+        &self.without_store
+    }
+
+    /// See [`LoadReport::has_idle_copies`].
+    pub fn has_idle_copies(&self, id: BrokerId) -> bool {
+        self.with_idle_copies.contains(&id)
     }
 
     pub fn has_report(&self, id: BrokerId) -> bool {
@@ -126,6 +231,11 @@ impl Usage {
     /// The disks of known size, as they were reported.
     pub fn disks(&self) -> impl Iterator<Item = (BrokerId, Disk)> {
         self.disks.iter().filter_map(|(id, disk)| Some((*id, (*disk)?)))
+    }
+
+    /// The partitions of a topic that a broker has reported, by their numbers.
+    pub fn loads(&self, topic: TopicId) -> impl Iterator<Item = (i32, PartitionLoad)> {
+        self.topics.get(&topic).into_iter().flatten().map(|(number, load)| (*number, *load))
     }
 
     /// All zero if no broker has reported the partition.

@@ -22,17 +22,54 @@ pub struct Host {
 /// A partition's topic and replicas.
 pub type Assignment<'a> = (&'a str, Vec<BrokerId>);
 
+/// A number for each broker. Most are 0 for a topic, so this is a sorted list.
+#[derive(Clone, Debug, Default)]
+struct ByBroker(Vec<(BrokerId, i64)>);
+
+impl ByBroker {
+    fn add(&mut self, id: BrokerId, count: i64) {
+        match self.0.binary_search_by_key(&id, |(id, _)| *id) {
+            Ok(at) => self.0[at].1 += count,
+            Err(at) => self.0.insert(at, (id, count)),
+        }
+    }
+
+    fn get(&self, id: BrokerId) -> i64 {
+        self.0.binary_search_by_key(&id, |(id, _)| *id).map_or(0, |at| self.0[at].1)
+    }
+}
+
 /// How many replicas, or preferred leaders, each broker has.
 #[derive(Debug, Default)]
 struct Counts<'a> {
-    by_topic: BTreeMap<&'a str, BTreeMap<BrokerId, i64>>,
-    total: BTreeMap<BrokerId, i64>,
+    by_topic: BTreeMap<&'a str, ByBroker>,
+    total: ByBroker,
 }
 
 impl<'a> Counts<'a> {
+    /// Fast if the partitions of a topic follow each other.
+    fn of_all<'b>(partitions: impl IntoIterator<Item = (&'a str, &'b [BrokerId])>) -> Counts<'a> {
+        let (mut counts, mut partitions) = (Counts::default(), partitions.into_iter().peekable());
+        let mut ids: Vec<BrokerId> = Vec::new();
+        while let Some(&(topic, _)) = partitions.peek() {
+            ids.clear();
+            while let Some((_, replicas)) = partitions.next_if(|(next, _)| *next == topic) {
+                ids.extend(replicas);
+            }
+            ids.sort_unstable();
+
+            let of_topic = counts.by_topic.entry(topic).or_default();
+            for same in ids.chunk_by(BrokerId::eq) {
+                of_topic.add(same[0], same.len() as i64);
+                counts.total.add(same[0], same.len() as i64);
+            }
+        }
+        counts
+    }
+
     fn add(&mut self, topic: &'a str, id: BrokerId, count: i64) {
-        *self.by_topic.entry(topic).or_default().entry(id).or_default() += count;
-        *self.total.entry(id).or_default() += count;
+        self.by_topic.entry(topic).or_default().add(id, count);
+        self.total.add(id, count);
     }
 
     fn shift(&mut self, topic: &'a str, from: BrokerId, to: BrokerId) {
@@ -43,18 +80,18 @@ impl<'a> Counts<'a> {
     /// Returns a broker's count for this topic, and for all topics.
     fn of(&self, topic: &str) -> impl Fn(BrokerId) -> (i64, i64) + use<'_, 'a> {
         let of_topic = self.by_topic.get(topic);
-        let count = |counts: &BTreeMap<BrokerId, i64>, id| counts.get(&id).copied().unwrap_or(0);
-        move |id| (of_topic.map_or(0, |counts| count(counts, id)), count(&self.total, id))
-    }
-
-    /// How much a shift improves the balance of the topic, and of all topics together. Zero if two brokers only swap
-    /// their counts.
-    fn gain(&self, topic: &str, from: BrokerId, to: BrokerId) -> (i64, i64) {
-        let of = self.of(topic);
-        let (from, to) = (of(from), of(to));
-        (from.0 - to.0 - 1, from.1 - to.1 - 1)
+        move |id| (of_topic.map_or(0, |counts| counts.get(id)), self.total.get(id))
     }
 }
+
+/// How much a shift between brokers with these [counts](Counts::of) improves the balance of the topic, and of all topics together. Zero if
+/// they only swap their counts.
+fn gain(from: (i64, i64), to: (i64, i64)) -> (i64, i64) {
+    (from.0 - to.0 - 1, from.1 - to.1 - 1)
+}
+
+/// The rack of brokers that have none. It is not known to be the same one.
+const NO_RACK: usize = 0;
 
 /// Where a broker is, as numbers. The default is that of a broker without a rack and a known node.
 #[derive(Clone, Copy, Debug, Default)]
@@ -63,11 +100,13 @@ struct Location {
     node: Option<usize>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Slot {
     location: Location,
     takes_replicas: bool,
     disk: Option<Disk>,
+    /// The other brokers whose replicas are on this disk.
+    shares_disk_with: Vec<BrokerId>,
 }
 
 /// What speaks against a broker for a replica, given the partition's other replicas. Less is better.
@@ -78,11 +117,38 @@ struct Overlap {
     lacks_leader_rack: bool,
 }
 
+/// What makes one place for a replica worse than another, from the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Conflict {
+    /// Other replicas are on the same node.
+    Node,
+    /// Other replicas are in the same rack.
+    Rack,
+    /// Neither this replica nor another is in the topic's leader racks.
+    LeaderRacks,
+}
+
+impl Overlap {
+    /// `None` unless it is worse than `other`.
+    fn conflict_beyond(self, other: Overlap) -> Option<Conflict> {
+        if self <= other {
+            None
+        } else if self.on_node > other.on_node {
+            Some(Conflict::Node)
+        } else if self.in_rack > other.in_rack {
+            Some(Conflict::Rack)
+        } else {
+            Some(Conflict::LeaderRacks)
+        }
+    }
+}
+
 /// The brokers, and what they hold, including the changes that were planned so far.
 #[derive(Debug, Default)]
 pub struct Layout<'a> {
     hosts: BTreeMap<BrokerId, Slot>,
     racks: BTreeMap<Option<String>, usize>,
+    has_partial_racks: bool,
     /// For the topics that have leader racks with brokers in them.
     leader_racks: BTreeMap<&'a str, Vec<usize>>,
     /// Brokers that take no replicas now, but are expected to return.
@@ -102,17 +168,16 @@ impl<'a> Layout<'a> {
         hosts: BTreeMap<BrokerId, Host>,
         partitions: impl IntoIterator<Item = (&'a str, &'a [BrokerId])>,
     ) -> Layout<'a> {
-        let mut replicas = Counts::default();
-        for (topic, ids) in partitions {
-            ids.iter().for_each(|id| replicas.add(topic, *id, 1));
-        }
-        let mut racks = BTreeMap::from([(None, 0)]);
+        let replicas = Counts::of_all(partitions);
+        let with_rack = hosts.values().filter(|host| host.rack.is_some()).count();
+        let has_partial_racks = 0 < with_rack && with_rack < hosts.len();
+        let mut racks = BTreeMap::from([(None, NO_RACK)]);
         let slot = |(id, Host { rack, takes_replicas })| {
             let location = Location { rack: number_of(&mut racks, rack), node: None };
-            (id, Slot { location, takes_replicas, disk: None })
+            (id, Slot { location, takes_replicas, disk: None, shares_disk_with: Vec::new() })
         };
         let hosts = hosts.into_iter().map(slot).collect();
-        Layout { hosts, racks, leader_racks: BTreeMap::new(), absent: BTreeSet::new(), replicas }
+        Layout { hosts, racks, has_partial_racks, replicas, ..Layout::default() }
     }
 
     /// Names the brokers that are temporarily down, as for a restart. No placement is planned that would span more
@@ -142,6 +207,26 @@ impl<'a> Layout<'a> {
             self.hosts.entry(id).and_modify(|slot| slot.disk = Some(disk));
         }
         self
+    }
+
+    /// Names the groups of brokers that have one disk together. [`Layout::with_disks`] has the whole disk for each of them.
+    pub fn sharing_disks(mut self, groups: &[Vec<BrokerId>]) -> Layout<'a> {
+        for (id, group) in groups.iter().flat_map(|group| group.iter().map(move |id| (id, group))) {
+            if let Some(slot) = self.hosts.get_mut(id) {
+                slot.shares_disk_with = group.iter().copied().filter(|other| other != id).collect();
+            }
+        }
+        self
+    }
+
+    /// The brokers and the leader racks alone, which is enough to choose leaders.
+    pub fn without_replicas(&self) -> Layout<'a> {
+        Layout { hosts: self.hosts.clone(), leader_racks: self.leader_racks.clone(), ..Layout::default() }
+    }
+
+    /// Whether only some brokers have a rack, as during a rolling change. Racks are then no reason for a move.
+    pub fn has_partial_racks(&self) -> bool {
+        self.has_partial_racks
     }
 
     /// Sets `chronik.leader.racks` of topics.
@@ -192,7 +277,7 @@ impl<'a> Layout<'a> {
             self.leader_racks.get(topic).filter(|racks| !others.iter().any(|it| racks.contains(&it.rack)));
         move |Location { rack, node }| Overlap {
             on_node: others.iter().filter(|it| node.is_some() && it.node == node).count(),
-            in_rack: others.iter().filter(|it| it.rack == rack).count(),
+            in_rack: others.iter().filter(|it| rack != NO_RACK && it.rack == rack).count(),
             lacks_leader_rack: wanted.is_some_and(|racks| !racks.contains(&rack)),
         }
     }
@@ -214,11 +299,34 @@ impl<'a> Layout<'a> {
         hosts.map(|(id, slot)| (*id, slot))
     }
 
-    /// The brokers that can take the replica on `from`, and leave the partition on at least as many nodes and racks.
-    pub fn alternatives(&self, topic: &str, replicas: &[BrokerId], from: BrokerId) -> Vec<BrokerId> {
+    /// Returns what would become worse if the replica on `from` were on another broker.
+    pub fn conflicts(
+        &self,
+        topic: &str,
+        replicas: &[BrokerId],
+        from: BrokerId,
+    ) -> impl Fn(BrokerId) -> Option<Conflict> + use<'_, 'a> {
         let overlap = self.overlap(topic, replicas, Some(from));
         let now = overlap(self.location(from));
-        self.free(replicas).filter(|(_, slot)| overlap(slot.location) <= now).map(|(id, _)| id).collect()
+        move |to| overlap(self.location(to)).conflict_beyond(now)
+    }
+
+    /// What a move would improve, if that is a reason for it.
+    pub fn resolved_conflict(
+        &self,
+        topic: &str,
+        replicas: &[BrokerId],
+        (from, to): (BrokerId, BrokerId),
+    ) -> Option<Conflict> {
+        let overlap = self.overlap(topic, replicas, Some(from));
+        let resolved = overlap(self.location(from)).conflict_beyond(overlap(self.location(to)));
+        resolved.filter(|conflict| *conflict == Conflict::Node || !self.has_partial_racks)
+    }
+
+    /// The brokers that can take the replica on `from`, and leave the partition on at least as many nodes and racks.
+    pub fn alternatives(&self, topic: &str, replicas: &[BrokerId], from: BrokerId) -> Vec<BrokerId> {
+        let conflict_on = self.conflicts(topic, replicas, from);
+        self.free(replicas).map(|(id, _)| id).filter(|id| conflict_on(*id).is_none()).collect()
     }
 
     /// The best of the `allowed` brokers for one more replica of `bytes`, or for one instead of `leaving`. It may lack the room, if
@@ -268,8 +376,11 @@ impl<'a> Layout<'a> {
 
     fn add(&mut self, topic: &'a str, id: BrokerId, bytes: u64) {
         self.replicas.add(topic, id, 1);
-        if let Some(disk) = self.hosts.get_mut(&id).and_then(|slot| slot.disk.as_mut()) {
-            disk.used_bytes = disk.used_bytes.saturating_add(bytes);
+        let others = self.hosts.get(&id).map(|slot| slot.shares_disk_with.clone()).unwrap_or_default();
+        for id in others.into_iter().chain([id]) {
+            if let Some(disk) = self.hosts.get_mut(&id).and_then(|slot| slot.disk.as_mut()) {
+                disk.used_bytes = disk.used_bytes.saturating_add(bytes);
+            }
         }
     }
 
@@ -325,16 +436,60 @@ impl<'a> Layout<'a> {
         Some(replicas)
     }
 
-    /// Whether another placement could keep the replicas further apart, or one is on a broker that is not registered.
-    pub fn may_be_misplaced(&self, topic: &str, replicas: &[BrokerId]) -> bool {
-        let has_one_rack = self.racks.len() == 1;
-        replicas.iter().any(|id| {
-            let overlap = self.overlap(topic, replicas, Some(*id))(self.location(*id));
-            !self.hosts.contains_key(id)
-                || overlap.on_node > 0
-                || overlap.in_rack > 0 && !has_one_rack
-                || overlap.lacks_leader_rack
-        })
+    /// Whether replicas share a node or a rack, or none is in the leader racks. There may be no better place.
+    fn has_conflict(&self, topic: &str, replicas: &[BrokerId]) -> bool {
+        let counts_racks = !self.has_partial_racks;
+        // One entry is for the brokers without a rack.
+        let has_other_rack = counts_racks && self.racks.len() > 2;
+        let shares_place = |(at, id): (usize, &BrokerId)| {
+            let own = self.location(*id);
+            replicas[..at].iter().map(|other| self.location(*other)).any(|other| {
+                own.node.is_some() && own.node == other.node || has_other_rack && own.rack == other.rack
+            })
+        };
+        let lacks_leader_rack = || {
+            self.leader_racks.contains_key(topic)
+                && !replicas.iter().any(|id| self.is_near_clients(topic, *id))
+        };
+        replicas.iter().enumerate().any(shares_place) || counts_racks && lacks_leader_rack()
+    }
+
+    /// The best move to an allowed broker that resolves a [`Conflict`].
+    pub fn best_separation(
+        &self,
+        (topic, replicas): (&str, &[BrokerId]),
+        bytes: u64,
+        is_allowed: impl Fn(BrokerId, BrokerId) -> bool,
+    ) -> Option<(BrokerId, BrokerId)> {
+        if !self.has_conflict(topic, replicas) {
+            return None;
+        }
+        self.best_move((topic, replicas), bytes, (i64::MAX, 0), is_allowed)
+    }
+
+    /// Like [`Layout::best_move`] for a partition that is placed as well as possible, and faster: most have no replica that would
+    /// gain enough on any broker.
+    pub fn best_count_move(
+        &self,
+        (topic, replicas): (&str, &[BrokerId]),
+        bytes: u64,
+        least: (i64, i64),
+        is_allowed: impl Fn(BrokerId, BrokerId) -> bool,
+    ) -> Option<(BrokerId, BrokerId)> {
+        let counts = self.replicas.of(topic);
+        let most = replicas.iter().map(|id| counts(*id)).max()?;
+        let emptier: Vec<BrokerId> =
+            self.free(replicas).map(|(id, _)| id).filter(|id| gain(most, counts(*id)) > least).collect();
+
+        // Those that gain enough are few, and often have a replica in their rack already.
+        let can_move = |source: &BrokerId| {
+            let (own, conflict_on) = (counts(*source), self.conflicts(topic, replicas, *source));
+            emptier.iter().any(|to| gain(own, counts(*to)) > least && conflict_on(*to).is_none())
+        };
+        if emptier.is_empty() || !replicas.iter().any(can_move) {
+            return None;
+        }
+        self.best_move((topic, replicas), bytes, least, is_allowed)
     }
 
     /// The move from one broker to an allowed one that improves a partition's placement most. One that only evens out the counts
@@ -346,13 +501,16 @@ impl<'a> Layout<'a> {
         least: (i64, i64),
         is_allowed: impl Fn(BrokerId, BrokerId) -> bool,
     ) -> Option<(BrokerId, BrokerId)> {
+        let counts = self.replicas.of(topic);
         let moves = replicas.iter().filter_map(|&from| {
             let to = self.best_host((topic, replicas), Some(from), bytes, |to| is_allowed(from, to))?;
-            let overlap = self.overlap(topic, replicas, Some(from));
-            let is_further_apart = overlap(self.location(from)).cmp(&overlap(self.location(to)));
-            let gain =
-                (!self.hosts.contains_key(&from), is_further_apart, self.replicas.gain(topic, from, to));
-            Some((gain, from, to))
+            let is_further_apart = match self.conflicts(topic, replicas, from)(to) {
+                Some(_) => Ordering::Less,
+                None if self.resolved_conflict(topic, replicas, (from, to)).is_some() => Ordering::Greater,
+                None => Ordering::Equal,
+            };
+            let is_lost = !self.hosts.contains_key(&from);
+            Some(((is_lost, is_further_apart, gain(counts(from), counts(to))), from, to))
         });
         moves
             .max()
@@ -371,12 +529,9 @@ impl<'a> Layout<'a> {
         }
     }
 
-    /// The brokers that could become the preferred leader of a partition instead of its first replica.
-    pub fn other_leaders(&self, topic: &str, replicas: &[BrokerId]) -> Vec<BrokerId> {
-        let has_near = replicas.iter().any(|id| self.is_near_clients(topic, *id));
-        let may_lead =
-            |id: &BrokerId| self.takes_replicas(*id) && self.is_near_clients(topic, *id) == has_near;
-        replicas.iter().skip(1).copied().filter(may_lead).collect()
+    /// Whether this replica is in the topic's leader racks, or none of the partition's is.
+    pub fn is_in_best_rack(&self, topic: &str, replicas: &[BrokerId], id: BrokerId) -> bool {
+        self.is_near_clients(topic, id) || !replicas.iter().any(|other| self.is_near_clients(topic, *other))
     }
 
     /// Reorders the replicas of these partitions so that the brokers are preferred leaders equally often.
@@ -391,15 +546,22 @@ impl<'a> Layout<'a> {
         partitions: &mut [Assignment<'a>],
         mut accept: impl FnMut(usize, BrokerId, BrokerId) -> bool,
     ) {
-        let mut leaders = Counts::default();
-        for (topic, replicas) in partitions.iter() {
-            replicas.iter().take(1).for_each(|id| leaders.add(topic, *id, 1));
-        }
+        let preferred =
+            partitions.iter().map(|(topic, replicas)| (*topic, &replicas[..replicas.len().min(1)]));
+        let mut leaders = Counts::of_all(preferred);
         repeat(partitions, |index, topic, replicas| {
-            let from = *replicas.first()?;
-            let gains =
-                self.other_leaders(topic, replicas).into_iter().map(|to| (leaders.gain(topic, from, to), to));
-            let gains = BTreeSet::from_iter(gains.filter(|(gain, _)| *gain > (0, 0)));
+            let (&from, followers) = replicas.split_first()?;
+            let mut gains: Vec<((i64, i64), BrokerId)> = {
+                let counts = leaders.of(topic);
+                let own = counts(from);
+                followers
+                    .iter()
+                    .map(|to| (gain(own, counts(*to)), *to))
+                    .filter(|(gain, _)| *gain > (0, 0))
+                    .collect()
+            };
+            gains.retain(|(_, to)| self.takes_replicas(*to) && self.is_in_best_rack(topic, replicas, *to));
+            gains.sort_unstable();
             let (_, to) = gains.into_iter().rev().find(|(_, to)| accept(index, from, *to))?;
             leaders.shift(topic, from, to);
             Some(led_by(to, replicas))
@@ -480,6 +642,18 @@ mod tests {
     fn racks_count_more_than_equal_shares_and_unregistered_brokers_are_replaced() {
         assert_eq!(rebalanced("aaab", &vec![("t", broker_ids(&[1, 2])); 6]).0, [2, 2, 2, 6]);
         assert_eq!(rebalanced("aa", &vec![("t", broker_ids(&[1, 9]))]).0, [1, 1]);
+    }
+
+    #[test]
+    fn a_rack_on_only_some_brokers_is_no_reason_for_a_move() {
+        let host =
+            |id: i32| (BrokerId(id), Host { rack: (id == 4).then(|| "a".to_string()), takes_replicas: true });
+        let before: Partitions = [[1, 2], [2, 3], [3, 4], [4, 1]].map(|ids| ("t", broker_ids(&ids))).into();
+        let mut layout =
+            Layout::new((1..=4).map(host).collect(), before.iter().map(|(topic, ids)| (*topic, &ids[..])));
+        let mut after = before.clone();
+        layout.spread_replicas(&mut after);
+        assert_eq!(after, before);
     }
 
     #[test]

@@ -8,7 +8,7 @@ pub mod quotas;
 mod reports;
 pub mod users;
 
-pub use layout::{Assignment, COUNT_GAINS, Host, Layout, led_by};
+pub use layout::{Assignment, COUNT_GAINS, Conflict, Host, Layout, led_by};
 pub use level::{FEATURE_NAME, require_level};
 pub use reports::{AckChange, IsrChange, LogEnd, LogReport, Withdrawal};
 

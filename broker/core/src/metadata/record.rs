@@ -68,6 +68,10 @@ pub enum ConfigResource {
 pub struct Reassignment {
     pub original: Vec<BrokerId>,
     pub target: Vec<BrokerId>,
+    /// If the move has changed the partition's [`MetadataRecord::ManualAssignment`], the earlier value, which cancelling restores. From
+    /// [`crate::feature_level::MANUAL_MARKS_LEVEL`] on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub was_manual: Option<bool>,
 }
 
 /// A broker's data directory, according to its static configuration.

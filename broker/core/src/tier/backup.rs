@@ -50,7 +50,7 @@ impl Backup {
             Topic { .. } | KafkaPlacement { .. } | Partition { .. } | Tier { .. } | DeletedTopic { .. } => {
                 true
             }
-            WantedReplicas { .. } => true,
+            WantedReplicas { .. } | ManualAssignment { .. } => true,
             Link { .. } | LinkedTopic { .. } | Copied { .. } | Restore { .. } | RestoredEnd { .. } => true,
             // These describe brokers, or work in progress. Records of changes, such as `PartitionChange`, never occur
             // in a snapshot.
@@ -75,7 +75,6 @@ impl Backup {
             | PartitionChange { .. }
             | UncleanElection { .. }
             | LastLeader { .. }
-            | ManualAssignment { .. }
             | TierOwner { .. } => false,
         };
         let defaults = TOPIC_SETTINGS.iter().filter_map(|setting| match setting.fallback {

@@ -1,16 +1,23 @@
 //! `GET /v1/balance`: the plan that balances the cluster. Any broker takes this request, and asks the active controller.
+//!
+//! `/v1/assignments`: the partitions that balancing leaves alone.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::{Query, State};
+use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, Uri};
+use chronik_controller::{BrokerRequest, require_level};
 use chronik_core::balance::BalancePlan;
+use chronik_core::feature_level::MANUAL_MARKS_LEVEL;
+use chronik_core::metadata::TopicImage;
 use chronik_protocol::ids::BrokerId;
-use serde::Deserialize;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
+use super::maintenance::ask;
 use super::{Admin, Failure};
 use crate::broker::Broker;
 use crate::peer::message::balance::{BalanceRequest, BalanceResponse};
@@ -34,6 +41,44 @@ pub async fn plan(State(admin): State<Arc<Admin>>, uri: Uri) -> Result<Json<Bala
         BalanceResponse::Plan(plan) => Ok(Json(plan)),
         _ => Err(Failure::new(StatusCode::BAD_GATEWAY, "the controller gave an unexpected answer")),
     }
+}
+
+/// A partition whose replicas a person has chosen.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ManualAssignment {
+    pub topic: String,
+    pub partition: i32,
+    pub replicas: Vec<i32>,
+}
+
+fn manual_assignments_of(topic: &TopicImage) -> impl Iterator<Item = ManualAssignment> {
+    (0..).zip(&topic.partitions).filter(|(_, p)| p.is_manual).map(|(partition, p)| ManualAssignment {
+        topic: topic.name.to_string(),
+        partition,
+        replicas: p.target().iter().map(|id| id.0).collect(),
+    })
+}
+
+pub async fn manual_assignments(
+    State(admin): State<Arc<Admin>>,
+) -> Result<Json<Vec<ManualAssignment>>, Failure> {
+    let broker = admin.started()?;
+    ask(broker, BrokerRequest::CatchUp).await?;
+    Ok(Json(broker.metadata.image().topics().flat_map(|topic| manual_assignments_of(topic)).collect()))
+}
+
+/// Returns the partitions that were assigned by hand until now.
+pub async fn release_manual_assignments(
+    State(admin): State<Arc<Admin>>,
+    Path(name): Path<String>,
+) -> Result<Json<Vec<ManualAssignment>>, Failure> {
+    let broker = admin.started()?;
+    let image = broker.metadata.image();
+    require_level(&image, MANUAL_MARKS_LEVEL, "Releasing assignments by hand")?;
+    let released =
+        manual_assignments_of(image.topic(&name).ok_or_else(|| Failure::no_topic(&name))?).collect();
+    ask(broker, BrokerRequest::ReleaseManualAssignments(name)).await?;
+    Ok(Json(released))
 }
 
 /// The active controller's advice, if it has any.

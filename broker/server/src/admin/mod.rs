@@ -32,6 +32,7 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+pub use balance::ManualAssignment;
 use chronik_controller::BrokerRequest;
 use chronik_coordinators::{group, txn};
 use chronik_protocol::ids::BrokerId;

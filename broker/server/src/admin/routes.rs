@@ -14,6 +14,7 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Value, json};
 
+use super::balance::{ManualAssignment, manual_assignments, release_manual_assignments};
 use super::give_up::{GiveUpRequest, GiveUpResponse, give_up};
 use super::maintenance::{self, LeaseHolder, LeaseResponse, Progress};
 use super::recopy::{RecopyResponse, recopy};
@@ -82,6 +83,16 @@ pub fn v1() -> Router<Arc<Admin>> {
     let summary = "Plan the moves that balance disks, traffic and counts";
     api.add::<BalancePlan, _>(GET, "/v1/balance", super::balance::plan, summary)["parameters"] =
         json!([include_manual]);
+    let summary = "The partitions that were assigned by hand";
+    api.add::<Vec<ManualAssignment>, _>(GET, "/v1/assignments", manual_assignments, summary);
+    let summary = "Let balancing move the partitions of a topic that were assigned by hand";
+    api.add::<Vec<ManualAssignment>, _>(
+        DELETE,
+        "/v1/assignments/{topic}",
+        release_manual_assignments,
+        summary,
+    )["parameters"] =
+        json!([{ "name": "topic", "in": "path", "required": true, "schema": { "type": "string" } }]);
 
     const RECOPY: &str = "/v1/replicas/{topic}/{partition}/recopy";
     for (method, summary) in [

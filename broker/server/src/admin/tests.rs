@@ -310,7 +310,7 @@ async fn every_call_responds_as_the_openapi_description_says() {
     let (address, _fixture) = with_broker().await;
     let (_, api) = call(address, "get", "/v1/openapi.json", "").await;
     let paths = api["paths"].as_object().unwrap();
-    assert_eq!(paths.len(), 27);
+    assert_eq!(paths.len(), 29);
     for (path, described) in paths {
         for method in ["get", "put", "post", "delete"] {
             let lease = call(address, "post", LEASE, HOLDER).await.1["number"].clone();
@@ -340,10 +340,7 @@ async fn every_call_responds_as_the_openapi_description_says() {
             } else if path.starts_with("/v1/links") {
                 // Links need real logs, which this broker does not have.
                 (503, "default")
-            } else if path.ends_with("recopy")
-                || path.ends_with("undelete")
-                || path.starts_with("/v1/tier/topics")
-            {
+            } else if path.ends_with("recopy") || path.ends_with("undelete") || path.ends_with("{topic}") {
                 (404, "default")
             } else {
                 (200, "200")

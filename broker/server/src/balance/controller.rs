@@ -134,19 +134,30 @@ impl Balance {
 
     fn log_started(&self, started: &[PlannedMove]) {
         let ids = |ids: &[BrokerId]| Vec::from_iter(ids.iter().map(BrokerId::to_string)).join(",");
-        let (copies, reorders): (Vec<_>, Vec<_>) = started.iter().partition(|one| one.adds_replicas());
-        for PlannedMove { topic, partition, from, to, bytes_to_copy, goal } in copies {
-            let (from, to, size) = (ids(from), ids(to), readable(*bytes_to_copy));
-            tracing::info!(
-                goal = goal.name(),
-                "balancing moves {topic}-{partition} ({size}) from the brokers {from} to {to}"
-            );
-            self.metrics.moves.inc();
-            self.metrics.moved_bytes.inc_by(*bytes_to_copy);
+        let mut reorders = 0;
+        for one @ PlannedMove { topic, partition, from, to, bytes_to_copy, goal } in started {
+            let (from, to, goal) = (ids(from), ids(to), goal.name());
+            if one.is_withdrawal() {
+                tracing::warn!(
+                    goal,
+                    "balancing withdraws the move of {topic}-{partition}, whose target is gone or full. It stays on the brokers {to}"
+                );
+            } else if one.adds_replicas() {
+                let size = readable(*bytes_to_copy);
+                tracing::info!(
+                    goal,
+                    "balancing moves {topic}-{partition} ({size}) from the brokers {from} to {to}"
+                );
+                self.metrics.moves.inc();
+                self.metrics.moved_bytes.inc_by(*bytes_to_copy);
+            } else {
+                reorders += 1;
+            }
         }
-        if !reorders.is_empty() {
-            tracing::info!(partitions = reorders.len(), "balancing changes preferred leaders");
-            self.metrics.leader_changes.inc_by(reorders.len() as u64);
+
+        if reorders > 0 {
+            tracing::info!(partitions = reorders, "balancing changes preferred leaders");
+            self.metrics.leader_changes.inc_by(reorders);
         }
     }
 

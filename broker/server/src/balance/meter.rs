@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::balance::{LoadReport, PartitionLoad};
+use chronik_core::balance::{LoadReport, PartitionLoad, PerPartition};
 use chronik_protocol::ids::{TopicId, TopicIdPartition};
 
 /// The time constant of the averages, in intervals: ten minutes by default.
@@ -12,21 +12,53 @@ const WARM_UP_INTERVALS: i64 = 5;
 /// The space of deleted files is freed with a delay. So the capacity is the largest within this many intervals.
 const CAPACITY_INTERVALS: i64 = 3;
 
+/// What clients have written and read.
+#[derive(Clone, Copy, Default)]
+pub struct Traffic<T> {
+    pub written: T,
+    pub read: T,
+}
+
 /// A replica at one moment.
 pub struct Sample {
     pub id: TopicIdPartition,
     pub is_led: bool,
     pub bytes: u64,
-    /// The bytes that clients have written and read since the replica was opened.
-    pub counters: [u64; 2],
+    /// In bytes, since the replica was opened.
+    pub counters: Traffic<u64>,
 }
 
-#[derive(Default)]
+/// The averages are times [`Meter::weight`].
+#[derive(Clone, Copy, Default)]
 struct Average {
-    counters: [u64; 2],
-    /// In bytes per second, times [`Meter::weight`].
-    rates: [f64; 2],
+    counters: Traffic<u64>,
+    /// In bytes per second.
+    rates: Traffic<f64>,
+    /// The part of the time in which this broker was the leader.
+    led: f64,
     bytes: u64,
+}
+
+impl Average {
+    /// The average after a time in which the replica was not here. `kept` is the weight of the earlier times.
+    fn faded(self, kept: f64) -> Average {
+        let rates = Traffic { written: self.rates.written * kept, read: self.rates.read * kept };
+        Average { rates, led: self.led * kept, ..Average::default() }
+    }
+
+    /// The average with a sample that was taken `seconds` after the last one.
+    fn with(self, sample: &Sample, seconds: f64, kept: f64) -> Average {
+        // Counters begin at zero when a replica is opened.
+        let rate = |now: u64, before: u64| now.checked_sub(before).unwrap_or(now) as f64 / seconds;
+        let mut next = Average { counters: sample.counters, bytes: sample.bytes, ..self.faded(kept) };
+        next.rates.written += rate(sample.counters.written, self.counters.written) * (1.0 - kept);
+        // Reads from a follower stay there when the leader changes.
+        if sample.is_led {
+            next.rates.read += rate(sample.counters.read, self.counters.read) * (1.0 - kept);
+            next.led += 1.0 - kept;
+        }
+        next
+    }
 }
 
 #[derive(Default)]
@@ -56,37 +88,45 @@ impl Meter {
         let kept = (-1000.0 * seconds / (AVERAGE_INTERVALS * interval_ms) as f64).exp();
         // A new broker has had no traffic. Its averages must rise only as fast as those of the old leaders fade.
         self.weight = if is_first && samples.is_empty() { 1.0 } else { self.weight * kept + (1.0 - kept) };
+
         let mut before = std::mem::take(&mut self.partitions);
-        for Sample { id, is_led, bytes, counters } in samples {
-            let last = before.remove(&id).unwrap_or_default();
-            // Counters begin at zero when a replica is opened.
-            let added = |at: usize| counters[at].checked_sub(last.counters[at]).unwrap_or(counters[at]);
-            // Reads from a follower stay there when the leader changes.
-            let added = if is_first { [0, 0] } else { [added(0), if is_led { added(1) } else { 0 }] };
-            let rates = [0, 1].map(|at| last.rates[at] * kept + added[at] as f64 / seconds * (1.0 - kept));
-            self.partitions.insert(id, Average { counters, rates, bytes });
+        for sample in samples {
+            // The first sample only shows where the counters stand.
+            let counters = if is_first { sample.counters } else { Traffic::default() };
+            let last = before.remove(&sample.id).unwrap_or(Average { counters, ..Average::default() });
+            self.partitions.insert(sample.id, last.with(&sample, seconds, kept));
         }
-        let left = before.into_iter().map(|(id, last)| {
-            (id, Average { rates: last.rates.map(|rate| rate * kept), ..Average::default() })
-        });
-        self.partitions.extend(left.filter(|(_, average)| average.rates.iter().any(|rate| *rate >= 1.0)));
+        let left = before.into_iter().map(|(id, last)| (id, last.faded(kept)));
+        self.partitions
+            .extend(left.filter(|(_, average)| average.rates.written.max(average.rates.read) >= 1.0));
 
         self.capacities.retain(|(at_ms, _)| now_ms - at_ms <= CAPACITY_INTERVALS * interval_ms);
         self.capacities.push((now_ms, capacity_bytes));
         LoadReport {
             capacity_bytes: self.capacities.iter().filter_map(|(_, bytes)| *bytes).max(),
             has_rates: self.partitions.is_empty() || now_ms - first_ms >= WARM_UP_INTERVALS * interval_ms,
-            topics: self.loads(),
+            topics: self.by_topic(|average| self.load(average)),
+            led_permille: Some(self.by_topic(|average| (1000.0 * average.led / self.weight).round() as u16)),
+            ..LoadReport::default()
         }
     }
 
-    fn loads(&self) -> Vec<(TopicId, Vec<(i32, PartitionLoad)>)> {
-        let mut topics = BTreeMap::<TopicId, Vec<_>>::new();
+    fn load(&self, average: &Average) -> PartitionLoad {
+        let rate = |weighted: f64| (weighted / self.weight).round() as u64;
+        PartitionLoad {
+            bytes: average.bytes,
+            write_rate: rate(average.rates.written),
+            read_rate: rate(average.rates.read),
+        }
+    }
+
+    /// A figure for each partition, unless it is zero.
+    fn by_topic<T: Default + PartialEq>(&self, figure: impl Fn(&Average) -> T) -> PerPartition<T> {
+        let mut topics = BTreeMap::<TopicId, Vec<(i32, T)>>::new();
         for (id, average) in &self.partitions {
-            let [write_rate, read_rate] = average.rates.map(|rate| (rate / self.weight).round() as u64);
-            let load = PartitionLoad { bytes: average.bytes, write_rate, read_rate };
-            if load != PartitionLoad::default() {
-                topics.entry(id.topic_id).or_default().push((id.partition, load));
+            let figure = figure(average);
+            if figure != T::default() {
+                topics.entry(id.topic_id).or_default().push((id.partition, figure));
             }
         }
         topics.into_iter().collect()
@@ -112,7 +152,7 @@ mod tests {
                 id: ID,
                 is_led: true,
                 bytes: 7,
-                counters: [1000 * seconds, 3000 * seconds],
+                counters: Traffic { written: 1000 * seconds, read: 3000 * seconds },
             };
             let on_old = Vec::from_iter((second <= 50).then(|| sample(second)));
             let on_new = Vec::from_iter((second > 50).then(|| sample(second - 50)));
@@ -123,6 +163,31 @@ mod tests {
             let load = usage.load(ID.topic_id, 0);
             let is_steady = load.write_rate.abs_diff(1000) <= 30 && load.read_rate.abs_diff(3000) <= 90;
             assert!(load.bytes == 7 && (second == 0 || is_steady), "{second}: {load:?}");
+        }
+    }
+
+    #[test]
+    fn rates_stay_right_while_a_leader_is_down_and_after_its_restart() {
+        let (mut first, mut second) = (Meter::default(), Meter::default());
+        let sample = |is_led, seconds: u64| {
+            vec![Sample { id: ID, is_led, bytes: 7, counters: Traffic { written: 1000 * seconds, read: 0 } }]
+        };
+        for time in 0..120_u64 {
+            // The first broker leads, except from the 41st to the 60th second, in which it is down.
+            let (is_down, now_ms) = ((41..=60).contains(&time), 1000 * time as i64);
+            let mut reports = vec![(
+                BrokerId(2),
+                second.report(sample(is_down, time.clamp(40, 60) - 40), None, 1000, now_ms),
+            )];
+            if is_down {
+                first = Meter::default();
+            } else {
+                let seconds = if time > 60 { time - 60 } else { time };
+                reports.push((BrokerId(1), first.report(sample(true, seconds), None, 1000, now_ms)));
+            }
+            let rate = Usage::of(reports).load(ID.topic_id, 0).write_rate;
+            // The first report after a start has no rates.
+            assert!(rate.abs_diff(1000) <= 30 || [0, 61].contains(&time), "{time}: {rate}");
         }
     }
 

@@ -3,6 +3,7 @@
 //! Reports travel apart from the heartbeats, and plans are made on a thread that may block, so neither delays a heartbeat.
 
 mod controller;
+mod copies;
 mod meter;
 
 use std::path::PathBuf;
@@ -10,16 +11,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_controller::{ControllerError, balance_interval_ms, require_level};
-use chronik_core::balance::LoadReport;
+use chronik_core::balance::{FileSystem, LoadReport};
 use chronik_core::feature_level::BALANCE_LEVEL;
 use chronik_core::metadata::MetadataImage;
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use chronik_storage::BoxFuture;
-use chronik_storage::capacity::Capacity;
+use chronik_storage::capacity::{Capacity, file_system_id};
 use chronik_storage::clock::steady_ms;
 use chronik_storage::handle::Logs;
+use copies::{Copies, CopyWatch};
 use kafka_protocol::error::ResponseError;
-use meter::{Meter, Sample};
+use meter::{Meter, Sample, Traffic};
 use tokio::sync::Mutex;
 
 use crate::config::Config;
@@ -42,8 +44,17 @@ pub struct Balance {
     logs: Arc<dyn Logs>,
     metrics: BalanceMetrics,
     /// Held while the replicas are measured, so that a disk that hangs blocks one thread only.
-    meter: Arc<Mutex<Meter>>,
+    meters: Arc<Mutex<(Meter, CopyWatch)>>,
     controller: controller::State,
+}
+
+/// This broker's replicas at one moment.
+#[derive(Default)]
+struct Replicas {
+    samples: Vec<Sample>,
+    copies: Copies,
+    segment_bytes: u64,
+    lacks_store: bool,
 }
 
 fn unavailable(why: impl ToString) -> ControllerError {
@@ -64,7 +75,7 @@ impl Balance {
             metadata,
             logs,
             metrics,
-            meter: Arc::default(),
+            meters: Arc::default(),
             controller: controller::State::default(),
         })
     }
@@ -114,37 +125,51 @@ impl Balance {
     }
 
     async fn measure(self: Arc<Self>) -> Result<LoadReport, ControllerError> {
-        let mut meter = self.meter.clone().lock_owned().await;
+        let mut meters = self.meters.clone().lock_owned().await;
         // A partition's segments are locked while they are written.
         let measuring = tokio::task::spawn_blocking(move || {
-            let image = self.metadata.image();
-            let (samples, segment_bytes) = self.samples(&image);
+            let ((meter, copy_watch), image) = (&mut *meters, self.metadata.image());
+            let Replicas { samples, copies, segment_bytes, lacks_store } = self.replicas(&image);
             let capacity = Capacity::known(&self.data_dir)
                 .map(|disk| disk.free_bytes.saturating_add(segment_bytes).saturating_sub(self.reserve_bytes));
-            meter.report(samples, capacity, balance_interval_ms(&image), steady_ms())
+
+            let (interval_ms, now_ms) = (balance_interval_ms(&image), steady_ms());
+            LoadReport {
+                file_system: file_system_id(&self.data_dir).map(|id| FileSystem { id, segment_bytes }),
+                lacks_store,
+                has_idle_copies: copy_watch.are_idle(copies, interval_ms, now_ms),
+                ..meter.report(samples, capacity, interval_ms, now_ms)
+            }
         });
         measuring.await.map_err(unavailable)
     }
 
-    /// This broker's replicas, and the size of all their segments.
-    fn samples(&self, image: &MetadataImage) -> (Vec<Sample>, u64) {
-        let (mut samples, mut segment_bytes) = (Vec::new(), 0);
+    fn replicas(&self, image: &MetadataImage) -> Replicas {
+        let (mut replicas, me) = (Replicas::default(), self.broker_id);
         for topic in image.topics() {
-            let here = (0..).zip(&topic.partitions).filter(|(_, p)| p.replicas.contains(&self.broker_id));
-            for (partition, p) in here {
+            for (partition, p) in (0..).zip(&topic.partitions).filter(|(_, p)| p.replicas.contains(&me)) {
                 let id = TopicIdPartition { topic_id: topic.id, partition };
-                let Some(log) = self.logs.partition(id) else { continue };
-                let (footprint, counters) =
-                    (log.footprint(), log.traffic().map_or([0; 2], |traffic| traffic.bytes()));
-                segment_bytes += footprint.segment_bytes;
-                samples.push(Sample {
+                let log = self.logs.partition(id);
+                if p.copying().any(|copying| copying == me) {
+                    replicas.copies.push((id, log.as_ref().map(|log| log.offsets().log_end)));
+                } else if p.adding().any(|adding| adding == me) && p.copying().next().is_none() {
+                    replicas.copies.push((id, None));
+                }
+
+                let Some(log) = log else { continue };
+                let (footprint, [written, read]) =
+                    (log.footprint(), log.traffic().map_or([0; 2], |it| it.bytes()));
+                replicas.segment_bytes += footprint.segment_bytes;
+                replicas.lacks_store |= footprint.lacks_store;
+                let counters = Traffic { written, read };
+                replicas.samples.push(Sample {
                     id,
-                    is_led: p.leader == self.broker_id,
+                    is_led: p.leader == me,
                     bytes: footprint.needed_bytes,
                     counters,
                 });
             }
         }
-        (samples, segment_bytes)
+        replicas
     }
 }

@@ -1,7 +1,9 @@
 //! What balancing advises, and what it has moved. Only the active controller has values.
 
-use chronik_core::balance::BalancePlan;
+use chronik_core::balance::{BalancePlan, Goal};
+use chronik_storage::metrics::Labels;
 use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
@@ -10,6 +12,8 @@ use prometheus_client::registry::Registry;
 pub struct BalanceMetrics {
     advised_moves: Gauge,
     advice_waiting_seconds: Gauge,
+    stalled_moves: Gauge,
+    unmet_goals: Family<Labels, Gauge>,
     pub moves: Counter,
     pub moved_bytes: Counter,
     pub leader_changes: Counter,
@@ -28,6 +32,16 @@ impl BalanceMetrics {
             "How long advised moves have been waiting",
             all.advice_waiting_seconds.clone(),
         );
+        registry.register(
+            "balance_stalled_moves",
+            "Reassignments that make no progress",
+            all.stalled_moves.clone(),
+        );
+        registry.register(
+            "balance_unmet_goals",
+            "1 for a goal that balancing cannot meet",
+            all.unmet_goals.clone(),
+        );
         registry.register("balance_moves", "Moves of replicas that balancing has started", all.moves.clone());
         registry.register(
             "balance_moved_bytes",
@@ -39,11 +53,17 @@ impl BalanceMetrics {
             "Preferred leaders that balancing has changed",
             all.leader_changes.clone(),
         );
+        all.show(None);
         all
     }
 
     pub fn show(&self, advice: Option<&BalancePlan>) {
         self.advised_moves.set(advice.map_or(0, |advice| advice.move_count as i64));
         self.advice_waiting_seconds.set(advice.map_or(0, |advice| advice.waiting_seconds as i64));
+        self.stalled_moves.set(advice.map_or(0, |advice| advice.stalled as i64));
+        for goal in Goal::ALL {
+            let is_unmet = advice.is_some_and(|advice| advice.unmet_goals.contains(&goal));
+            self.unmet_goals.get_or_create(&vec![("goal", goal.name().to_string())]).set(i64::from(is_unmet));
+        }
     }
 }

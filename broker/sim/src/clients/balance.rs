@@ -1,5 +1,5 @@
 //! Gives `chronik.balance=auto` something to do, and checks it: the moves end, keep replicas in their racks and in sync, relieve a
-//! full disk, and fill no other.
+//! full disk or say why not, and fill no other.
 
 mod disks;
 mod load;
@@ -166,6 +166,7 @@ async fn relieve_a_disk(run: &Run, settled: &View, sizes: &Sizes) {
         None
     };
     settle(run, QUIET_WHEN_IDLE, within_limits).await;
+    disks::expect_alert_while_full(run, full).await;
 
     crowded.into_keys().for_each(disks::enlarge);
     let (mut route, deadline) = (Route::new(run), now() + PATIENCE);

@@ -72,11 +72,6 @@ struct Endpoint {
 }
 
 impl AdminOptions {
-    /// Whether the user has chosen the admin server.
-    pub fn names_server(&self) -> bool {
-        self.admin.is_some()
-    }
-
     /// Finds an admin server of the client's cluster.
     pub async fn connect(&self, client: Client) -> Result<AdminServer> {
         self.open(client, None).await

@@ -18,7 +18,6 @@ use crate::cli::{Table, count, find_topic};
 
 /// The maximum number of partitions in a table. Further ones are only counted.
 pub const ROWS_MAX: usize = 20;
-pub const EXECUTE_HINT: &str = "To execute this plan: chronik cluster rebalance --execute";
 
 #[derive(Debug, Args)]
 pub struct MoveOptions {
@@ -275,7 +274,22 @@ async fn advise(client: &mut Client, current: &Placement, factor: usize, out: &m
     Ok(())
 }
 
-/// `chronik cluster rebalance`, if the controller's plan is not available.
+/// Prints the command that executes the plan which this one has shown. It has all its arguments, since any of them may decide on the plan.
+pub fn print_execute_hint(out: &mut impl Write) -> Result<()> {
+    let arguments = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
+    let words: Vec<String> = arguments.filter(|argument| argument != "--dry-run").map(shell_word).collect();
+    Ok(writeln!(out, "To execute this plan: chronik {} --execute", words.join(" "))?)
+}
+
+fn shell_word(argument: String) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_=:,./@+".contains(c);
+    match !argument.is_empty() && argument.chars().all(is_plain) {
+        true => argument,
+        false => format!("'{}'", argument.replace('\'', r"'\''")),
+    }
+}
+
+/// `chronik cluster rebalance` without the controller's plan.
 pub async fn spread_by_counts(
     client: &mut Client,
     execute: bool,
@@ -300,7 +314,7 @@ pub async fn spread_by_counts(
         return apply(&survey, client, &plan, options, out).await;
     }
     show(&survey, &plan, out)?;
-    Ok(writeln!(out, "{EXECUTE_HINT}")?)
+    print_execute_hint(out)
 }
 
 #[cfg(test)]
@@ -316,6 +330,15 @@ mod tests {
         let mut moves = Vec::from([0, 1, 2].map(to_third));
         drop_outdated(&mut moves, &of(&[&[1], &[1], &[1]]), &of(&[&[1], &[1, 2]]));
         assert_eq!(moves, [to_third(0)]);
+    }
+
+    #[test]
+    fn the_arguments_of_the_hint_survive_a_shell() {
+        for (argument, word) in
+            [("--admin=a:1", "--admin=a:1"), ("my token", "'my token'"), ("it's", r"'it'\''s'")]
+        {
+            assert_eq!(shell_word(argument.to_owned()), word);
+        }
     }
 
     #[test]

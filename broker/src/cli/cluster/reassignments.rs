@@ -1,10 +1,11 @@
 //! `chronik cluster reassignments`: the reassignments that are in progress, whichever tool started them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::io::Write;
+use std::time::Duration;
 
 use anyhow::Result;
-use chronik_client::{Client, Move, Reassignment, ResponseError, readable};
+use chronik_client::{Client, ClientError, Move, Reassignment, ResponseError, Topic, readable};
 use clap::Args;
 use serde_json::Value;
 
@@ -92,6 +93,30 @@ pub async fn cancel(
         )?;
     }
     Ok(())
+}
+
+/// All topics, without the replicas that reassignments are still copying: those do not make a partition under-replicated. They stay if the
+/// reassignments cannot be listed at once, as without a controller.
+pub async fn topics_without_copies(client: &mut Client) -> Result<Vec<Topic>, ClientError> {
+    let mut topics = client.cluster(None).await?.topics;
+    if topics.iter().flat_map(|topic| &topic.partitions).all(|p| p.isr.len() >= p.replicas.len()) {
+        return Ok(topics);
+    }
+
+    let usual = client.set_retry_limit(Duration::ZERO);
+    let moving = client.reassignments().await.unwrap_or_default();
+    client.set_retry_limit(usual);
+    let adding: HashMap<(&str, i32), &[i32]> =
+        moving.iter().map(|one| ((one.topic.as_str(), one.partition), &one.adding[..])).collect();
+
+    for topic in &mut topics {
+        for p in &mut topic.partitions {
+            if let Some(adding) = adding.get(&(topic.name.as_str(), p.index)) {
+                p.replicas.retain(|id| !adding.contains(id) || p.isr.contains(id));
+            }
+        }
+    }
+    Ok(topics)
 }
 
 /// Shows the progress until none of the selected reassignments is left.

@@ -3,26 +3,31 @@
 use std::io::Write;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use chronik_client::{Client, Move, Resource, readable};
-use chronik_core::balance::{BalancePlan, BrokerBalance, BrokerLoad, MODE};
-use chronik_server::admin::Failure;
+use chronik_controller::FEATURE_NAME;
+use chronik_core::balance::{BalancePlan, BrokerBalance, BrokerLoad, MODE, PlannedMove};
+use chronik_core::feature_level::BALANCE_LEVEL;
 use clap::Args;
-use reqwest::StatusCode;
 use serde_json::Value;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::admin::{AdminOptions, AdminServer};
 use super::plan::{
-    EXECUTE_HINT, MoveOptions, ROWS_MAX, await_moves, finish, numbers, print_rest, set_throttle,
+    MoveOptions, ROWS_MAX, await_moves, finish, numbers, print_execute_hint, print_rest, set_throttle,
     spread_by_counts, start,
 };
 use super::progress::duration;
 use super::reassignments::cancel;
 use crate::cli::{Server, Table, count, note};
 
-/// The command also works without an admin server, so it does not wait long for those behind a firewall.
+/// The command does not wait long for admin servers behind a firewall.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Plans follow the load, so there may never be an empty one. Those that announce a further one do not count.
+const PLANS_MAX: usize = 10;
+/// How often the command asks whether its moves are stalled, and for how long they may be, as for the restart of a broker.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const STALL_LIMIT: Duration = Duration::from_secs(120);
 
 const WHAT_STARTS_AGAIN: &str = "\
 These moves start again by themselves:
@@ -38,11 +43,14 @@ pub struct RebalanceArgs {
     /// Also move partitions whose replicas were assigned by hand
     #[arg(long)]
     include_manual: bool,
+    /// Even out only the numbers of replicas and leaders, also of partitions that were assigned by hand; needs no admin server
+    #[arg(long, conflicts_with = "json")]
+    by_counts: bool,
     /// Print the whole plan as JSON, as the admin server returns it
     #[arg(long, conflicts_with = "execute")]
     json: bool,
     /// Stop all moves: change chronik.balance from auto to advise, and cancel all reassignments
-    #[arg(long, conflicts_with_all = ["execute", "include_manual", "json", "throttle", "no_wait"])]
+    #[arg(long, conflicts_with_all = ["execute", "include_manual", "by_counts", "json", "throttle", "no_wait"])]
     stop: bool,
     #[command(flatten)]
     options: MoveOptions,
@@ -56,14 +64,6 @@ impl RebalanceArgs {
     }
 }
 
-/// Who makes the plan.
-enum Planner {
-    /// The active controller. This is its first plan.
-    Controller(Box<(AdminServer, BalancePlan)>),
-    /// This program, by counts, for this reason.
-    Counts(anyhow::Error),
-}
-
 pub async fn run(
     client: &mut Client,
     server: &Server,
@@ -73,16 +73,19 @@ pub async fn run(
     if args.stop {
         return stop(client, args.options.dry_run, out).await;
     }
-    let (admin, plan) = match find_planner(server, args).await? {
-        Planner::Controller(found) => *found,
-        Planner::Counts(why) if args.json => return Err(why.context("--json needs the controller's plan")),
-        Planner::Counts(why) => {
-            note(format_args!(
-                "Planning by counts alone, also for partitions that were assigned by hand: {why:#}"
-            ));
-            return spread_by_counts(client, args.execute, &args.options, out).await;
-        }
-    };
+    if args.by_counts {
+        return spread_by_counts(client, args.execute, &args.options, out).await;
+    }
+    if client.feature_level(FEATURE_NAME).await? < BALANCE_LEVEL.cast_signed() {
+        ensure!(!args.json, "--json needs the controller's plan, and so feature level {BALANCE_LEVEL}");
+        note(format_args!(
+            "Planning by counts alone, since the cluster is below feature level {BALANCE_LEVEL}."
+        ));
+        return spread_by_counts(client, args.execute, &args.options, out).await;
+    }
+
+    let mut admin = find_admin_server(server, args).await?;
+    let plan: BalancePlan = admin.get(args.path()).await?;
     if args.json {
         return Ok(writeln!(out, "{:#}", serde_json::to_value(&plan)?)?);
     }
@@ -90,32 +93,17 @@ pub async fn run(
         return execute(client, admin, plan, args, out).await;
     }
     show(&plan, out)?;
-    if !plan.moves.is_empty() {
-        writeln!(out, "{EXECUTE_HINT}{}", if args.include_manual { " --include-manual" } else { "" })?;
-    }
-    Ok(())
+    if plan.moves.is_empty() { Ok(()) } else { print_execute_hint(out) }
 }
 
-async fn find_planner(server: &Server, args: &RebalanceArgs) -> Result<Planner> {
+async fn find_admin_server(server: &Server, args: &RebalanceArgs) -> Result<AdminServer> {
     // The search has its own client, which may be dropped in the middle of a request.
     let search = timeout(SEARCH_TIMEOUT, args.admin.connect(server.connect_with_retries().await?));
-    let mut admin = match search.await.unwrap_or_else(|_| Err(anyhow!("no admin server answers"))) {
-        Ok(admin) => admin,
-        Err(error) if args.admin.names_server() => return Err(error),
-        Err(error) => return Ok(Planner::Counts(error)),
-    };
-    let error = match admin.get::<BalancePlan>(args.path()).await {
-        Ok(plan) => return Ok(Planner::Controller(Box::new((admin, plan)))),
-        Err(error) => error,
-    };
-    match error.downcast_ref::<Failure>().map(|failure| failure.status) {
-        Some(StatusCode::NOT_FOUND) => Ok(Planner::Counts(anyhow!("the brokers are of an older version"))),
-        // The feature level is too low.
-        Some(StatusCode::CONFLICT) => Ok(Planner::Counts(error)),
-        _ => Err(error),
-    }
+    let found = search.await.unwrap_or_else(|_| Err(anyhow!("no admin server answers")));
+    found.context("cannot get the controller's plan (--by-counts makes a simpler one without it)")
 }
 
+/// Executes plans until there is nothing left to move.
 async fn execute(
     client: &mut Client,
     mut admin: AdminServer,
@@ -129,31 +117,84 @@ async fn execute(
         set_throttle(client, options, out).await?;
         plan = admin.get(args.path()).await?;
     }
-    let mut is_idle = true;
+    show(&plan, out)?;
+    if is_finished(&plan) {
+        return Ok(());
+    }
+
+    let mut plans_left = PLANS_MAX;
     loop {
-        show(&plan, out)?;
-        is_idle &= plan.moves.is_empty() && plan.moving == 0;
-        let moves = plan.moves.iter().map(|one| Move {
-            topic: one.topic.clone(),
-            partition: one.partition,
-            replicas: Some(numbers(&one.to)),
-        });
-        start(client, moves.collect(), options, out).await?;
-        if !plan.is_partial || options.no_wait {
-            break;
+        tokio::select! {
+            executed = execute_one(client, &plan, options, out) => executed?,
+            causes = new_stalls(&mut admin, plan.stalled) => bail!("stopped waiting; run the command again to continue. {causes}"),
         }
+        if options.no_wait {
+            return finish(client, options, out).await;
+        }
+
+        let announces_more = plan.is_partial && plan.moves.iter().any(PlannedMove::adds_replicas);
+        plans_left -= usize::from(!announces_more);
         plan = admin.get(args.path()).await?;
+        if is_finished(&plan) {
+            print_sentences(&plan.obstacles, out)?;
+            return finish(client, options, out).await;
+        }
+        ensure!(plans_left > 0, "more is left to move after {PLANS_MAX} plans. Run the command again");
+        writeln!(out)?;
+        show(&plan, out)?;
     }
-    if plan.moving > 0 && !options.no_wait {
-        // They may be those of an interrupted run of this command.
-        let earlier = client.reassignments().await?.into_iter().map(|one| Move {
-            replicas: Some(one.target()),
-            topic: one.topic,
-            partition: one.partition,
-        });
-        await_moves(client, &Vec::from_iter(earlier), out).await?;
+}
+
+/// Resolves to the causes when more reassignments are stalled than the `known` ones, and waiting will not help.
+async fn new_stalls(admin: &mut AdminServer, known: usize) -> String {
+    let mut progressed = Instant::now();
+    loop {
+        sleep(STALL_CHECK_INTERVAL).await;
+        let Ok(plan) = admin.get::<BalancePlan>("/v1/balance").await else { continue };
+        if plan.stalled <= known {
+            progressed = Instant::now();
+        } else if progressed.elapsed() > STALL_LIMIT || plan.moves.iter().any(PlannedMove::is_withdrawal) {
+            return plan.obstacles.join(" ");
+        }
     }
-    if is_idle { Ok(()) } else { finish(client, options, out).await }
+}
+
+fn is_finished(plan: &BalancePlan) -> bool {
+    !plan.is_blocked && plan.moves.is_empty() && plan.moving == 0
+}
+
+/// Starts the moves of a plan, and waits for them. Without moves, it waits for those in progress, which may be of an interrupted run.
+async fn execute_one(
+    client: &mut Client,
+    plan: &BalancePlan,
+    options: &MoveOptions,
+    out: &mut impl Write,
+) -> Result<()> {
+    let planned = plan.moves.iter().map(|one| Move {
+        topic: one.topic.clone(),
+        partition: one.partition,
+        replicas: Some(numbers(&one.to)),
+    });
+    if !plan.moves.is_empty() || options.no_wait {
+        return start(client, planned.collect(), options, out).await;
+    }
+
+    if plan.stalled > 0 {
+        bail!("cannot wait for {} without progress", count(plan.stalled, "reassignment"));
+    }
+    let earlier = client.reassignments().await?.into_iter().map(|one| Move {
+        replicas: Some(one.target()),
+        topic: one.topic,
+        partition: one.partition,
+    });
+    await_moves(client, &earlier.collect::<Vec<Move>>(), out).await
+}
+
+fn print_sentences(sentences: &[String], out: &mut impl Write) -> Result<()> {
+    for sentence in sentences {
+        writeln!(out, "{sentence}")?;
+    }
+    Ok(())
 }
 
 /// Prints the most urgent moves, each broker's load now and afterwards, and what stays unbalanced.
@@ -175,11 +216,12 @@ fn show(plan: &BalancePlan, out: &mut impl Write) -> Result<()> {
     let names = ["BROKER", "RACK", "CAPACITY", "DISK", "LEADER TRAFFIC", "WRITES", "REPLICAS", "LEADS"];
     Table::new(names, plan.brokers.iter().map(broker_row)).print(out)?;
     writeln!(out)?;
-    if plan.moving > 0 {
-        writeln!(out, "The plan counts {} in progress as complete.", count(plan.moving, "reassignment"))?;
+    if let progressing @ 1.. = plan.moving.saturating_sub(plan.stalled) {
+        writeln!(out, "The plan counts {} in progress as complete.", count(progressing, "reassignment"))?;
     }
     let (partitions, bytes) = (count(plan.move_count, "partition"), readable(plan.bytes_to_copy));
     match (plan.move_count, plan.seconds) {
+        (0, _) if plan.is_partial => writeln!(out, "Nothing can move before those have ended.")?,
         (0, _) => writeln!(out, "Nothing to move.")?,
         (_, 0) => writeln!(out, "{partitions} to change, {bytes} to copy.")?,
         (_, seconds) => {
@@ -192,10 +234,8 @@ fn show(plan: &BalancePlan, out: &mut impl Write) -> Result<()> {
             "More have to move. `--execute` continues with a further plan, unless it does not wait."
         )?;
     }
-    for obstacle in &plan.obstacles {
-        writeln!(out, "{obstacle}")?;
-    }
-    Ok(())
+    print_sentences(&plan.obstacles, out)?;
+    print_sentences(&plan.notes, out)
 }
 
 fn broker_row(broker: &BrokerBalance) -> [Value; 8] {
@@ -243,7 +283,7 @@ async fn stop(client: &mut Client, is_dry_run: bool, out: &mut impl Write) -> Re
 
 #[cfg(test)]
 mod tests {
-    use chronik_core::balance::{Goal, PlannedMove};
+    use chronik_core::balance::Goal;
     use chronik_protocol::ids::BrokerId;
 
     use super::*;

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::admin::AdminOptions;
+use super::reassignments::topics_without_copies;
 use crate::cli::Table;
 
 /// The status must not wait for an admin server behind a firewall.
@@ -62,7 +63,7 @@ struct Status {
 impl Status {
     async fn of(client: &mut Client) -> Result<Status, ClientError> {
         let members = client.members().await?;
-        let topics = client.cluster(None).await?.topics;
+        let topics = topics_without_copies(client).await?;
         // A missing controller is to be shown, not waited for. Only a broker that has just stopped is replaced by another.
         let usual = client.set_retry_limit(Duration::ZERO);
         let quorum = match client.quorum().await {

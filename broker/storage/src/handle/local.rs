@@ -77,9 +77,8 @@ impl PartitionHandle for Partition {
     }
 
     fn footprint(&self) -> Footprint {
-        let is_verified = self.has_verified_store();
-        let limit =
-            self.state_if_matched().filter(|_| is_verified).and_then(|state| self.evictable_end(&state));
+        // Also while the store fails, or the replica has no leader yet: the size must not jump with such states.
+        let limit = self.evictable_end(&self.state());
         let (segment_bytes, evictable_bytes) = {
             let segments = &self.on_disk().segments;
             let uploaded = |limit| segments.states().into_iter().take_while(move |it| it.end_offset <= limit);
@@ -88,6 +87,7 @@ impl PartitionHandle for Partition {
         Footprint {
             segment_bytes,
             needed_bytes: segment_bytes.saturating_sub(evictable_bytes) + self.wal_only_bytes(),
+            lacks_store: limit.is_some() && !self.has_verified_store(),
         }
     }
 

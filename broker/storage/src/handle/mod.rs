@@ -98,8 +98,10 @@ pub struct Offsets {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Footprint {
     pub segment_bytes: u64,
-    /// With the records that are only in the write-ahead log, and without the segments that can be read from the tier.
+    /// With the records that are only in the write-ahead log, and without the segments that are uploaded to the tier.
     pub needed_bytes: u64,
+    /// It has records in the tier, but the store is not verified. Until it is, no segment gives way, and new replicas copy them all.
+    pub lacks_store: bool,
 }
 
 /// One partition on this broker.
@@ -170,7 +172,7 @@ pub trait PartitionHandle: Send + Sync {
 
     /// Blocks while the segments are written.
     fn footprint(&self) -> Footprint {
-        Footprint { segment_bytes: self.size_bytes(), needed_bytes: self.size_bytes() }
+        Footprint { segment_bytes: self.size_bytes(), needed_bytes: self.size_bytes(), lacks_store: false }
     }
 
     /// Whether the log has all that was committed up to its high watermark, and nothing is being removed from it. Otherwise,

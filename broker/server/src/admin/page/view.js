@@ -206,9 +206,9 @@ function showLinks({ links }) {
 }
 
 /** What the advice amounts to, and who acts on it. */
-function adviceSummary({ mode, moveCount, isPartial, isBlocked, bytesToCopy, seconds, moving, waitingSeconds }) {
+function adviceSummary({ mode, moveCount, isPartial, isBlocked, bytesToCopy, seconds, moving, stalled, waitingSeconds }) {
   if (isBlocked) return "No plan can be made now.";
-  const running = moving ? " The figures afterwards include the running reassignments." : "";
+  const running = moving > stalled ? " The figures afterwards include the running reassignments." : "";
   if (!moveCount) return `Nothing to move.${running}`;
   const partitions = `${isPartial ? "At least " : ""}${count(moveCount)} ${moveCount === 1 ? "partition" : "partitions"}`;
   const time = seconds ? `, in at least ${age(1000 * seconds)}` : "";
@@ -248,7 +248,8 @@ function showBalance({ balance }) {
   if (!balance) return;
   const summary = element("p", "", badge("info", balance.mode), " ", adviceSummary(balance));
   const obstacles = balance.obstacles.map((sentence) => element("p", "warn cause", sentence));
-  document.getElementById("balance").lastChild.prepend(summary, ...obstacles);
+  const notes = balance.notes.map((sentence) => element("p", "muted", sentence));
+  document.getElementById("balance").lastChild.prepend(summary, ...obstacles, ...notes);
 }
 
 function showPartitions({ attention, attentionCount, moves, cluster }) {

@@ -1,18 +1,18 @@
 //! Makes disks small for a while. Their real size is far beyond what a run writes.
 
-use chronik_core::balance::BalancePlan;
+use chronik_core::balance::{BalancePlan, DISK_LIMIT_PERCENT};
 use reqwest::Method;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::LOOK_EVERY;
+use super::{LOOK_EVERY, PATIENCE};
 use crate::clients::Operator;
 use crate::cluster::RESERVE_BYTES;
 use crate::faults::STORM;
 use crate::mix::Feature;
-use crate::os::{HostId, world};
+use crate::os::{HostId, now, world};
 use crate::random::{number, pause, pick};
-use crate::report::count_feature;
+use crate::report::{count_feature, ensure};
 use crate::run::Run;
 
 /// Even a disk with hardly any replicas has this much room left when it is made small.
@@ -45,6 +45,31 @@ pub async fn shrink(run: &Run, id: HostId, percent: u64) -> u64 {
         sleep(LOOK_EVERY).await;
     }
     capacity
+}
+
+/// Waits until the status names this disk and the metric of the alert is raised, unless the disk is relieved.
+pub async fn expect_alert_while_full(run: &Run, id: HostId) {
+    let (operator, deadline) = (Operator::new(run), now() + PATIENCE);
+    loop {
+        let (capacity, used) = report(run, id).await;
+        if used * 100 <= capacity * DISK_LIMIT_PERCENT {
+            return;
+        }
+
+        let status = operator.attempt(Method::GET, "status", &Value::Null).await;
+        let advice = status.and_then(|(_, body)| body).unwrap_or_default()["balance"].take();
+        let is_named = advice["obstacles"].to_string().contains(&format!("The disk of broker {id} stays"));
+        let is_raised = |page: &String| page.contains("chronik_balance_unmet_goals{goal=\"disk\"} 1");
+        if is_named && operator.metrics().await.iter().any(is_raised) {
+            return;
+        }
+        ensure!(
+            now() < deadline,
+            "no silent failure",
+            "broker {id} keeps {used} of {capacity} bytes: {advice}"
+        );
+        sleep(LOOK_EVERY).await;
+    }
 }
 
 pub fn enlarge(id: HostId) {

@@ -1,167 +1,22 @@
-//! The planner against a model of a cluster, in which the partitions have fixed sizes and rates.
+//! The planner against a model of a cluster.
+
+mod faults;
+mod model;
+mod properties;
 
 use std::sync::Arc;
 
-use chronik_core::balance::{Goal, LEADER_RACKS, LoadReport, MODE, PartitionLoad, Usage};
+use chronik_core::balance::{Goal, LEADER_RACKS, MODE, Usage};
 use chronik_core::feature_level::BALANCE_LEVEL;
+use chronik_core::metadata::ConfigResource;
 use chronik_core::metadata::testing::broker_ids;
-use chronik_core::metadata::{ConfigResource, LogDir, PartitionImage};
-use chronik_protocol::ids::LeaderEpoch;
-use proptest::prelude::*;
+use model::{GIB, MIB, Model};
 
 use super::*;
-use crate::replicas::partition_changes;
 use crate::testing::{
-    apply, cluster, founded_at, ids, leased, reassigned, registered, registration, replicated, settled,
-    stopped, topic, with_setting, with_topics,
+    apply, founded_at, leased, reassigned, replicated, stopped, topic, with_setting, with_topics,
 };
-use crate::topics::NewPartition;
-use crate::{
-    MaintenanceRequest, NewTopic, Operation, Reassign, Registration, maintain, reassign,
-    why_replicas_do_not_fit,
-};
-
-const GIB: u64 = 1 << 30;
-const MIB: u64 = 1 << 20;
-const INTERVAL_MS: i64 = 30_000;
-
-/// Brokers with disks of 100 GiB, and the topic `t`.
-struct Model {
-    image: MetadataImage,
-    loads: Vec<PartitionLoad>,
-    balancer: Balancer,
-    now_ms: i64,
-    moved: Vec<PlannedMove>,
-}
-
-/// Brokers from 1 on, each as its rack and its node, like `a1`. A dash is none.
-fn brokers(places: &str) -> MetadataImage {
-    let named = |name: &str| (name != "-").then(|| name.to_string());
-    (1..).zip(places.split(' ')).fold(cluster(&[(1, None)]), |image, (id, place)| {
-        let (rack, node) = place.split_at(1);
-        let log_dir = Some(LogDir { path: "/data".into(), cordoned: false, node: named(node) });
-        let image = if id == 1 { stopped(&image, 1) } else { image };
-        registered(&image, &Registration { rack: named(rack), log_dir, ..registration(id) })
-    })
-}
-
-impl Model {
-    /// Each partition has its replicas, its size in GiB, and its writes in MiB/s.
-    fn new(places: &str, partitions: &[(&[i32], u64, u64)]) -> Model {
-        let (image, topic_id) = (brokers(places), ids(1)());
-        let created = (0..).zip(partitions).map(|(number, p)| {
-            NewPartition::new(&image, broker_ids(p.0)).unwrap().record_in(LeaderEpoch(0), topic_id, number)
-        });
-        let records = [MetadataRecord::Topic { name: "t".into(), topic_id }].into_iter().chain(created);
-        let image = apply(&image, &Vec::from_iter(records));
-        let load =
-            |p: &(_, u64, u64)| PartitionLoad { bytes: p.1 * GIB, write_rate: p.2 * MIB, read_rate: 0 };
-        let loads = partitions.iter().map(load).collect();
-        let image = with_setting(&image, ConfigResource::BrokerDefault, MODE, "auto");
-        let mut model = Model { image, loads, balancer: Balancer::default(), now_ms: 0, moved: Vec::new() };
-        model.report();
-        model
-    }
-
-    fn partitions(&self) -> &[PartitionImage] {
-        &self.image.topic("t").unwrap().partitions
-    }
-
-    fn report(&mut self) {
-        let report = |id: &BrokerId| {
-            let here = (0..).zip(self.partitions()).zip(&self.loads).filter(|((_, p), _)| p.isr.contains(id));
-            let seen = here.map(|((number, p), load)| {
-                (
-                    number,
-                    PartitionLoad { write_rate: if p.leader == *id { load.write_rate } else { 0 }, ..*load },
-                )
-            });
-            let topics = vec![(self.image.topic("t").unwrap().id, seen.collect())];
-            (*id, LoadReport { capacity_bytes: Some(100 * GIB), has_rates: true, topics })
-        };
-        self.image = self.image.with_usage(Arc::new(Usage::of(self.image.brokers().keys().map(report))));
-    }
-
-    /// GiB on a broker, with the replicas that are being added or removed.
-    fn used(&self, id: BrokerId) -> u64 {
-        let here = self.partitions().iter().zip(&self.loads).filter(|(p, _)| p.replicas.contains(&id));
-        here.map(|(_, load)| load.bytes / GIB).sum()
-    }
-
-    fn disks(&self) -> Vec<u64> {
-        self.image.brokers().keys().map(|id| self.used(*id)).collect()
-    }
-
-    /// How many nodes and racks each partition is on.
-    fn spans(&self) -> Vec<(usize, usize)> {
-        let span = |p: &PartitionImage| {
-            let brokers = || p.target().iter().map(|id| self.image.broker(*id).unwrap());
-            let nodes = brokers().map(|it| it.node().ok_or(it.broker_id));
-            (BTreeSet::from_iter(nodes).len(), BTreeSet::from_iter(brokers().map(|it| &it.rack)).len())
-        };
-        self.partitions().iter().map(span).collect()
-    }
-
-    /// One round of the controller, with the checks that hold for all moves.
-    fn round(&mut self) -> BalancePlan {
-        self.now_ms += INTERVAL_MS;
-        let (advice, spans) = (self.balancer.advise(&self.image, self.now_ms), self.spans());
-        let moves = self.balancer.next_moves(&self.image, self.now_ms);
-        let (records, started) = start_moves(&self.image, &self.image, &moves).unwrap();
-        self.balancer.started(&self.image, &started, self.now_ms);
-        self.image = apply(&self.image, &records);
-        for one in &started {
-            assert!(one.to.iter().all(|id| one.from.contains(id) || self.used(*id) <= 70), "{one:?}");
-        }
-        for id in self.image.brokers().keys() {
-            let moving =
-                self.partitions().iter().filter(|p| p.adding().chain(p.removing()).any(|it| it == *id));
-            assert!(moving.count() <= 2);
-        }
-        assert!(self.spans().iter().zip(spans).all(|(after, before)| *after >= before));
-        self.moved.extend(started);
-        advice
-    }
-
-    /// Lets the new replicas of the partitions for which `is_done` holds catch up.
-    fn catch_up(&mut self, is_done: impl Fn(i32) -> bool) {
-        let topic = self.image.topic("t").unwrap().clone();
-        let moving = all_partitions(&self.image).filter(|(_, n, p)| p.reassignment.is_some() && is_done(*n));
-        let in_sync = |p: &PartitionImage| PartitionImage { isr: p.replicas.clone(), ..p.clone() };
-        let moving = moving.filter(|(of, ..)| of.id == topic.id);
-        let records = partition_changes(moving, usize::MAX, |(_, _, p)| Some((in_sync(p), false))).unwrap();
-        self.settle(&records);
-    }
-
-    fn settle(&mut self, records: &[MetadataRecord]) {
-        self.image = settled(&apply(&self.image, records).with_usage(Arc::default()));
-        self.report();
-    }
-
-    /// Runs rounds until nothing has been advised for longer than any wait. Returns the last advice.
-    fn balance(&mut self) -> BalancePlan {
-        for _ in 0..200 {
-            if self.round().move_count == 0 {
-                self.now_ms += REST_INTERVALS * INTERVAL_MS;
-                let advice = self.round();
-                if advice.move_count == 0 && advice.moving == 0 {
-                    return advice;
-                }
-            }
-            self.catch_up(|_| true);
-        }
-        panic!("the moves do not end: {:#?}", &self.moved[self.moved.len().saturating_sub(6)..]);
-    }
-
-    fn copied(&self) -> u64 {
-        self.moved.iter().map(|one| one.bytes_to_copy / GIB).sum()
-    }
-
-    fn set_leader_racks(&mut self, racks: &str) {
-        self.image = with_setting(&self.image, ConfigResource::Topic("t".into()), LEADER_RACKS, racks);
-        self.settle(&[]);
-    }
-}
+use crate::{MaintenanceRequest, NewTopic, Operation, Reassign, maintain, reassign, why_replicas_do_not_fit};
 
 const THREE: &str = "-- -- --";
 
@@ -195,7 +50,7 @@ fn moves_in_progress_count_in_full_for_a_new_controller_too() {
         "{:?}",
         plan.obstacles
     );
-    assert!(plan.obstacles[0].contains("would fill any other broker above 70%"));
+    assert!(plan.obstacles[0].contains("above 70%. No other broker suits it better."));
 }
 
 #[test]
@@ -287,7 +142,7 @@ fn what_cannot_be_balanced_is_named() {
     let mut fast = Model::new(THREE, &[(&[1], 44, 90), (&[1], 45, 90), (&[2], 1, 90), (&[3], 1, 90)]);
     assert!(obstacles(&mut fast).contains("t-1 is written at 90.0 MiB/s, too fast to be copied"));
     let mut alone = Model::new("a- b- b-", &[(&[1, 2], 45, 0), (&[1, 3], 45, 0)]);
-    assert!(obstacles(&mut alone).contains("on different nodes and racks"));
+    assert!(obstacles(&mut alone).contains("would be in fewer racks"));
     assert_eq!([hot.copied(), fast.copied(), alone.copied()], [0; 3]);
 }
 
@@ -403,39 +258,4 @@ fn leaders_go_to_their_racks_and_leave_them_only_while_those_are_down() {
     assert_eq!(leaders(&image), [2, 3].into());
     let without_racks = stopped(&stopped(&image, 2), 3);
     assert!(leaders(&without_racks).is_subset(&[1, 4].into()));
-}
-
-/// Up to three different brokers of six, a size and a rate. A few partitions are much larger or hotter than the others.
-fn partition() -> impl Strategy<Value = (Vec<i32>, u64, u64)> {
-    let replicas = prop::sample::subsequence(vec![1, 2, 3, 4, 5, 6], 1..=3).prop_shuffle();
-    (replicas, prop_oneof![3 => 0..6_u64, 1 => 10..45_u64], prop_oneof![3 => 0..3_u64, 1 => 5..30_u64])
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, ..ProptestConfig::default() })]
-
-    /// [`Model::round`] checks the limits.
-    #[test]
-    fn under_a_steady_load_the_moves_end_within_their_limits(
-        places in prop::sample::select(&["-- -- -- -- -- --", "a- a- b- b- c- c-", "a1 a1 a2 b3 b3 b4", "a- a- a- a- b- c-"][..]),
-        partitions in prop::collection::vec(partition(), 1..24),
-        leader_racks in prop::sample::select(&["", "", "a", "b,c"][..]),
-        events in prop::collection::vec((any::<u8>(), any::<bool>()), 0..8),
-    ) {
-        let partitions = Vec::from_iter(partitions.iter().map(|(replicas, size, rate)| (&replicas[..], *size, *rate)));
-        let mut model = Model::new(places, &partitions);
-        model.set_leader_racks(leader_racks);
-        for (done, is_new_controller) in events {
-            model.round();
-            model.catch_up(|number| done >> (number % 8) & 1 == 1);
-            if is_new_controller {
-                model.balancer = Balancer::default();
-            }
-        }
-        let plan = model.balance();
-        for (id, used) in (1..).zip(model.disks()) {
-            let is_named = plan.obstacles.iter().any(|why| why.starts_with(&format!("The disk of broker {id} ")));
-            prop_assert_eq!(used > 80, is_named, "{:?}", plan);
-        }
-    }
 }
