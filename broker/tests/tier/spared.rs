@@ -6,7 +6,7 @@ use tempfile::TempDir;
 use super::backups::await_backups;
 use super::disks::start_on;
 use super::restores::{ALL, restored_with, write};
-use super::{await_recovery_point, expect_records, now_text, of_store, start};
+use super::{await_recovery_point, expect_records, now_text, objects, of_store, start};
 use crate::acls::AUTHORIZER;
 use crate::common::cluster::{Cluster, eventually};
 use crate::groups::SmallDisk;
@@ -101,6 +101,25 @@ async fn topics_that_are_undeleted_during_the_pause_are_spared() -> Result<()> {
 
     new.expect("tier resume-cleanup", "now apply to the restored records").await?;
     expect_cleaned(&new, "plain", "keys").await
+}
+
+/// Without the state of the producers in that object, a retry would be written twice.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_undeleted_topic_waits_for_an_object_that_the_restored_cluster_has_uploaded() -> Result<()> {
+    let (store, new) = restored_to_a_time(ALL).await?;
+    write(&new, "plain", 2..3).await?;
+    await_recovery_point(&store).await?;
+    new.client().await?.delete_topic("plain").await?;
+
+    let mut newest = objects(store.path());
+    newest.retain(|path| path.to_string_lossy().contains(&format!("/{:020}-3-", 2)));
+    ensure!(!newest.is_empty());
+    newest.iter().try_for_each(std::fs::remove_file)?;
+
+    new.expect("tier undelete plain", "is back").await?;
+    new.expect("tier status", "cannot continue plain-0 at the tier's end").await?;
+    ensure!(!new.log(1).contains("continuing without the state of its producers"));
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
