@@ -109,7 +109,7 @@ pub async fn run(
             continue;
         }
 
-        // Others go first: a departing voter would have to be deposed again, and one that has resigned has had its reason.
+        // Other voters go first: a departing voter would have to be deposed again, and one that has resigned may still be unfit.
         let waited = silence.unwrap_or_else(|| started.elapsed());
         if (!is_voter || resignation.is_recent()) && waited < HEAD_START {
             sleep(HEAD_START - waited).await;
