@@ -274,8 +274,11 @@ impl Filesystem for Fuse {
         flags: RenameFlags,
         reply: ReplyEmpty,
     ) {
-        if flags.contains(RenameFlags::RENAME_EXCHANGE) || flags.contains(RenameFlags::RENAME_WHITEOUT) {
+        if flags.contains(RenameFlags::RENAME_WHITEOUT) {
             return reply.error(Errno::EINVAL);
+        }
+        if flags.contains(RenameFlags::RENAME_EXCHANGE) {
+            return reply_empty(self.0.lock().exchange((parent.0, name), (newparent.0, newname)), reply);
         }
         let replace = !flags.contains(RenameFlags::RENAME_NOREPLACE);
         reply_empty(self.0.lock().rename((parent.0, name), (newparent.0, newname), replace), reply);

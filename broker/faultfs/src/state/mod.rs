@@ -278,6 +278,20 @@ impl FileSystem {
         Ok(())
     }
 
+    /// Swaps what two names refer to, at once.
+    pub fn exchange(
+        &mut self,
+        (dir, name): (Ino, &OsStr),
+        (other_dir, other_name): (Ino, &OsStr),
+    ) -> Result<(), Refused> {
+        self.check_writable()?;
+        let ino = self.names.get(dir, name).ok_or(libc::ENOENT)?;
+        let other = self.names.get(other_dir, other_name).ok_or(libc::ENOENT)?;
+        let names = vec![(dir, name.to_owned(), Some(other)), (other_dir, other_name.to_owned(), Some(ino))];
+        self.names.apply(Change(names));
+        Ok(())
+    }
+
     /// Opens a file; the handle becomes invalid with a power cut.
     pub fn open(&mut self, ino: Ino) -> Result<Handle, Refused> {
         self.check_power()?;

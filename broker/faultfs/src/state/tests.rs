@@ -88,6 +88,26 @@ fn a_rename_is_kept_or_lost_as_a_whole() {
 }
 
 #[test]
+fn an_exchange_is_kept_or_lost_as_a_whole() {
+    let mut outcomes = BTreeSet::new();
+    for seed in 0..64 {
+        let mut fs = FileSystem::new(false);
+        file(&mut fs, ROOT, "a");
+        file(&mut fs, ROOT, "b");
+        fs.flush_dir(ROOT).unwrap();
+        let files = |fs: &FileSystem| ["a", "b"].map(|name| fs.lookup(ROOT, OsStr::new(name)).unwrap().ino);
+        let [a, b] = files(&fs);
+
+        fs.exchange((ROOT, OsStr::new("a")), (ROOT, OsStr::new("b"))).unwrap();
+        assert_eq!(files(&fs), [b, a]);
+        cut(&mut fs, CutMode::Mixed, seed);
+        assert!([[a, b], [b, a]].contains(&files(&fs)), "seed {seed}");
+        outcomes.insert(files(&fs));
+    }
+    assert_eq!(outcomes.len(), 2);
+}
+
+#[test]
 fn flushing_the_new_directory_of_a_moved_file_leaves_no_second_name_behind() {
     let mut fs = FileSystem::new(false);
     let dir = fs.create(ROOT, OsStr::new("d"), true, PLAIN).unwrap().ino;

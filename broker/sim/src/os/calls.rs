@@ -238,6 +238,10 @@ replace! {
     fn rename(from: *const c_char, to: *const c_char) -> c_int => {
         files::rename(&find(AT_FDCWD, from)?, &find(AT_FDCWD, to)?).map(zero)
     };
+    fn renameat2(from_at: c_int, from: *const c_char, to_at: c_int, to: *const c_char, flags: c_uint) -> c_int => match flags {
+        libc::RENAME_EXCHANGE => files::exchange(&find(from_at, from)?, &find(to_at, to)?).map(zero),
+        _ => Err(libc::EINVAL),
+    };
     fn statx(at: c_int, path: *const c_char, flags: c_int, mask: c_uint, out: *mut libc::statx) -> c_int => {
         // The standard library checks whether the call exists with a null pointer.
         let (disk, attr) = files::attr(&find(at, path.as_ref().ok_or(libc::EFAULT)?)?)?;

@@ -193,6 +193,13 @@ pub(super) fn rename(from: &Place, to: &Place) -> Result<(), Errno> {
     change(from, |files| files.rename((from.dir, &from.name), (to.dir, &to.name), true))
 }
 
+pub(super) fn exchange(one: &Place, other: &Place) -> Result<(), Errno> {
+    if one.disk != other.disk {
+        return Err(libc::EXDEV);
+    }
+    change(one, |files| files.exchange((one.dir, &one.name), (other.dir, &other.name)))
+}
+
 pub(super) fn open(place: &Place, flags: i32) -> Result<i32, Errno> {
     let has = |flag: i32| flags & flag == flag;
     let attr = match world(|world| world.attr_at(place)) {

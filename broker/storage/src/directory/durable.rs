@@ -6,6 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use chronik_core::wal::pacing::Pressure;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::io::Errno;
 
 use crate::wal::Pacer;
 use crate::wal::files::sync_dir;
@@ -31,20 +33,20 @@ pub fn create_dir(dir: &Path) -> io::Result<()> {
 /// Replaces the contents of `dir/name` with `bytes`. After a crash at any moment, the file has either the old or the new
 /// contents.
 pub fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    replace_by(dir, name, &|mut file| file.write_all(bytes).and_then(|()| file.sync_all()))
-}
-
-/// `write` fills the new file, and flushes it.
-fn replace_by(dir: &Path, name: &str, write: &dyn Fn(&File) -> io::Result<()>) -> io::Result<()> {
     let tmp = temporary(dir, name);
-    write(&File::create(&tmp)?)?;
+    let mut file = File::create(&tmp)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+
     std::fs::rename(&tmp, dir.join(name))?;
     sync_dir(dir)
 }
 
 /// Like [`replace`], but through the pacer, and if the disk is full, uses the space that was [reserved](reserve_space). Deletions must be recorded
-/// before files are removed, so without it a full disk could never be freed. Only as much as needed is released, since
-/// other writers would use up the rest, and none would be left for the next replacement.
+/// before files are removed, so without it a full disk could never be freed.
+///
+/// Other writers take whatever becomes free on a full disk. So only as much of the reserve is released as is needed, and until it is
+/// complete again, the replaced file is kept for the next replacement to overwrite. That one then needs space only to grow.
 pub fn replace_on_full_disk(
     dir: &Path,
     name: &str,
@@ -52,24 +54,50 @@ pub fn replace_on_full_disk(
     pacer: &Pacer,
     pressure: Pressure,
 ) -> io::Result<()> {
-    let pressure = || pressure;
-    let write = |file: &File| {
-        let mut writer = pacer.writer(file, &pressure);
-        writer.write_all(bytes).and_then(|()| writer.flush())
-    };
-    let mut is_logged = false;
-    loop {
-        match replace_by(dir, name, &write) {
-            Err(e) if e.kind() == io::ErrorKind::StorageFull => {
-                if !release_space(&spare(dir, name), bytes.len())? {
-                    return Err(e);
-                }
-                if !std::mem::replace(&mut is_logged, true) {
-                    tracing::debug!("the disk is full: writing {name} into reserved space");
-                }
-            }
-            done => return done,
+    let (target, tmp) = (dir.join(name), temporary(dir, name));
+    let has_kept_file = tmp.exists();
+    if has_kept_file {
+        // If the last exchange was not synced, a power failure would make this file the current one again.
+        sync_dir(dir)?;
+    }
+
+    let mut releases = 0;
+    while let Err(e) = overwrite(&tmp, bytes, pacer, pressure) {
+        let may_release = e.kind() == io::ErrorKind::StorageFull && releases < RELEASES_MAX;
+        if !may_release || !release_space(&spare(dir, name), bytes.len())? {
+            return Err(e);
         }
+        tracing::debug!("the disk is full: writing {name} into reserved space");
+        releases += 1;
+    }
+
+    if has_kept_file || releases > 0 {
+        exchange(&tmp, &target)?;
+    } else {
+        std::fs::rename(&tmp, &target)?;
+    }
+    sync_dir(dir)
+}
+
+/// Makes `bytes` the durable contents of a file, in the blocks that it already has.
+fn overwrite(path: &Path, bytes: &[u8], pacer: &Pacer, pressure: Pressure) -> io::Result<()> {
+    let file = File::options().write(true).create(true).truncate(false).open(path)?;
+    let len = bytes.len() as u64;
+    if file.metadata()?.len() > len {
+        file.set_len(len)?;
+    }
+
+    let pressure = || pressure;
+    let mut writer = pacer.writer(&file, &pressure);
+    writer.write_all(bytes)?;
+    writer.flush()
+}
+
+/// Swaps two files atomically. Falls back to a rename if `target` is missing, or if the file system cannot swap.
+fn exchange(tmp: &Path, target: &Path) -> io::Result<()> {
+    match renameat_with(CWD, tmp, CWD, target, RenameFlags::EXCHANGE) {
+        Err(Errno::NOENT | Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => std::fs::rename(tmp, target),
+        result => Ok(result?),
     }
 }
 
@@ -87,8 +115,11 @@ fn release_space(path: &Path, bytes: usize) -> io::Result<bool> {
 
 /// Space is reserved and released in multiples of this, which are whole blocks on any file system.
 const RESERVE_STEP: usize = 64 << 10;
+/// How often one replacement releases space. A writer that is faster each time must not get the whole reserve at once.
+const RELEASES_MAX: u32 = 2;
 
-/// Reserves disk space for a later replacement of `dir/name` by up to twice as many bytes.
+/// Reserves disk space for a later replacement of `dir/name` by up to twice as many bytes. Call it only after a replacement
+/// has succeeded: once the reserve is complete, it removes the file that this one may have kept.
 ///
 /// # Errors
 /// When the disk is full, among others. Space reserved until then is kept.
@@ -104,7 +135,11 @@ pub fn reserve_space(dir: &Path, name: &str, bytes: usize) -> io::Result<()> {
     for _ in (file.metadata()?.len()..wanted).step_by(RESERVE_STEP) {
         file.write_all(&zeros)?;
     }
-    Ok(())
+
+    match std::fs::remove_file(temporary(dir, name)) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
 }
 
 /// Where the new contents of `dir/name` are written first.
@@ -143,6 +178,27 @@ mod tests {
         assert_eq!(len(), 2 << 20);
         reserve_space(dir, "f", 10).unwrap();
         assert_eq!(len(), 2 << 20, "it does not shrink");
+    }
+
+    #[test]
+    fn the_replaced_file_is_reused_until_the_reserve_is_complete_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        let replace_with = |bytes: &[u8]| {
+            replace_on_full_disk(dir, "f", bytes, &Pacer::default(), Pressure::NONE).unwrap();
+            assert_eq!(read(dir, "f").unwrap().as_deref(), Some(bytes));
+            std::fs::metadata(dir.join("f")).unwrap().ino()
+        };
+        let first = replace_with(b"the longest contents");
+        // What a failed attempt on a full disk leaves.
+        File::create(temporary(dir, "f")).unwrap();
+
+        let second = replace_with(b"short");
+        assert_eq!([replace_with(b"shorter"), replace_with(b"longer again")], [first, second]);
+
+        reserve_space(dir, "f", 10).unwrap();
+        replace_with(b"with free space");
+        assert!(!temporary(dir, "f").exists());
     }
 
     #[test]

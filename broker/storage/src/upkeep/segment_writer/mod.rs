@@ -194,6 +194,10 @@ impl SegmentWriter {
                 }
             }
             Err(e) => {
+                if is_full(&e) {
+                    // Producers must not be admitted for the whole pause below.
+                    self.disk.space.check_now();
+                }
                 let text = e.to_string();
                 if self.last_error.as_ref() != Some(&text) {
                     tracing::error!("the segment writer failed and will retry: {text}");
