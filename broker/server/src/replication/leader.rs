@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use chronik_core::replication::{Answer, Fetch, FetchResult, Throttle, Window};
 use chronik_protocol::ids::{BrokerEpoch, BrokerId, TopicIdPartition};
 use chronik_storage::clock::steady_ms;
@@ -32,18 +33,18 @@ impl Replication {
     ) -> Result<ReplicateResponse, ReplicationError> {
         let (number, session) = (request.number, self.session(follower, &request)?);
         let Session { changed, order, .. } = &*session;
-        changed.until(|_| order.may_arrive(number)).await;
+        order.earlier_arrived(number).await;
         self.record_request(&session, request)?;
         let mut until = Instant::now() + self.poll;
+        order.earlier_answered(number).await;
+
         loop {
-            changed.until(|_| order.is_next(number)).await;
             let mut answers = match order.has_room() {
                 true => self.find_records(&session).await?,
                 false => Vec::new(),
             };
             if !answers.is_empty() || order.is_due(number) || Instant::now() >= until {
                 self.add_bounds(&session, &mut answers)?;
-                changed.wake();
                 return Ok(ReplicateResponse::new(answers));
             }
             if session.with(|wanted| !wanted.moved.is_empty())? {
@@ -208,6 +209,10 @@ impl Replication {
             },
             false => to.from.max(log.log_start()),
         };
+        if !is_new && !log.has_records_from(from) {
+            // Only the high watermark or the start of the log has changed.
+            return Ok(log.found(to, Bytes::new()));
+        }
         let read = log.read_for_follower(from, bytes_max).await;
         if read.is_err() && log.bounds(to.leader_epoch).is_none() {
             // Another broker leads by now, and this log may have been truncated.

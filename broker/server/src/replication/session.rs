@@ -10,6 +10,7 @@ use chronik_protocol::ids::{
 use chronik_storage::lock;
 use chronik_storage::partition::changed::ChangedPartitions;
 use chronik_storage::partition::replica::fetchers::Fetcher;
+use tokio::sync::Notify;
 
 use super::error::ReplicationError;
 
@@ -41,6 +42,8 @@ impl Session {
     /// Ends the session. From now on, it takes none of the changed partitions, which the next session needs.
     pub fn end(&self) {
         let _ = self.with(|_| self.order.answered.store(ENDED, Ordering::SeqCst));
+        self.order.on_arrival.notify_waiters();
+        self.order.on_answer.notify_waiters();
         self.changed.wake();
     }
 }
@@ -65,32 +68,50 @@ impl Subscription {
 }
 
 /// The progress of a session's requests. It changes only within [`Session::with`].
+///
+/// Only the oldest request waits for records. The others wait here, so that records and high watermarks do not wake them.
 #[derive(Default)]
 pub struct RequestOrder {
     arrived: AtomicU64,
     answered: AtomicU64,
     /// Whether the follower takes records, according to its last request.
     has_room: AtomicBool,
+    on_arrival: Notify,
+    on_answer: Notify,
 }
 
 impl RequestOrder {
     pub fn arrive(&self, has_room: bool) {
         self.has_room.store(has_room, Ordering::SeqCst);
         self.arrived.fetch_add(1, Ordering::SeqCst);
+        self.on_arrival.notify_waiters();
     }
 
     pub fn answer(&self) {
         self.answered.fetch_add(1, Ordering::SeqCst);
+        self.on_answer.notify_waiters();
     }
 
-    /// Whether the requests before this one have arrived, which others may have overtaken.
-    pub fn may_arrive(&self, number: u64) -> bool {
-        self.arrived.load(Ordering::SeqCst) >= number || self.has_ended()
+    /// Waits until the requests before this one have arrived, which it may have overtaken.
+    pub async fn earlier_arrived(&self, number: u64) {
+        self.until(&self.on_arrival, || self.arrived.load(Ordering::SeqCst) >= number).await;
     }
 
-    /// Whether this is the oldest request.
-    pub fn is_next(&self, number: u64) -> bool {
-        self.answered.load(Ordering::SeqCst) == number || self.has_ended()
+    /// Waits until this is the oldest request.
+    pub async fn earlier_answered(&self, number: u64) {
+        self.until(&self.on_answer, || self.answered.load(Ordering::SeqCst) == number).await;
+    }
+
+    /// Also returns when the session ends.
+    async fn until(&self, event: &Notify, condition: impl Fn() -> bool) {
+        loop {
+            // Created before the check, so that nothing is missed.
+            let happened = event.notified();
+            if condition() || self.has_ended() {
+                return;
+            }
+            happened.await;
+        }
     }
 
     pub fn has_room(&self) -> bool {
