@@ -48,6 +48,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     stage.delete("", "namespace", NAMESPACE, LIMIT).await?;
     figures.add("namespace with everything in it deleted");
     test.with_its_volume().await?;
+    test.colliding_names().await?;
     test.single_namespace().await
 }
 
@@ -194,6 +195,55 @@ impl Test<'_> {
         self.stage.wait_deleted(SECOND, "pvc", "data-brief-main-0", LIMIT).await?;
         self.figures.add("deletionPolicy Delete: the PersistentVolumeClaim is deleted with the cluster");
         self.stage.delete_namespace(SECOND).await
+    }
+
+    /// Two clusters need the same claim. The one without it already has an id, and must not take it when the other is deleted.
+    async fn colliding_names(&self) -> Result<()> {
+        const NAMESPACE: &str = "e2e-deletion-collision";
+        const CLAIM: &str = "data-kafka-eu-main-0";
+        self.stage.namespace(NAMESPACE).await?;
+        self.stage.volume(2).await?;
+        let mut owner = manifest::cluster(NAMESPACE, "kafka");
+        owner["spec"]["pools"][0]["name"] = json!("eu-main");
+        self.stage.apply(&owner).await?;
+        self.stage.wait_ready(NAMESPACE, "kafka", s(90)).await?;
+
+        let mut other = manifest::cluster(NAMESPACE, "kafka-eu");
+        other["spec"]["deletionPolicy"] = json!("Delete");
+        self.stage.apply(&other).await?;
+        // As if both had been applied at once, before the claim existed.
+        let id = json!({"status": {"clusterId": "AAAAAAAAAAAAAAAAAAAAAQ"}}).to_string();
+        let patch =
+            ["patch", "chronikcluster", "kafka-eu", "--subresource=status", "--type=merge", "-p", &id];
+        self.stage.kubectl(&[&["-n", NAMESPACE], &patch[..]].concat()).await?;
+        self.stage.delete(NAMESPACE, "chronikcluster", "kafka", LIMIT).await?;
+        self.stage.wait_deleted(NAMESPACE, "pod", "kafka-eu-main-0", LIMIT).await?;
+
+        other["spec"]["config"] = json!({"num.partitions": "2"});
+        self.stage.apply(&other).await?;
+        until("the conflict, for the changed spec", s(60), || async {
+            let cluster = self.stage.api.get("chronikcluster", NAMESPACE, "kafka-eu").await?;
+            let ready = crate::stage::api::condition(&cluster, "Ready");
+            ensure!(number(&cluster, "/status/observedGeneration") == 2, "{}", cluster["status"]);
+            ensure!(ready.reason == "VolumeConflict" && ready.message.contains(CLAIM), "Ready is {ready}");
+            Ok(())
+        })
+        .await?;
+        ensure!(
+            self.stage.api.find("statefulset", NAMESPACE, "kafka-eu-main").await?.is_none(),
+            "it is mounted"
+        );
+
+        self.stage.delete(NAMESPACE, "chronikcluster", "kafka-eu", LIMIT).await?;
+        let claim = self.stage.api.get("pvc", NAMESPACE, CLAIM).await?;
+        let metadata = &claim["metadata"];
+        ensure!(
+            metadata["deletionTimestamp"].is_null() && metadata["ownerReferences"].is_null(),
+            "{metadata}"
+        );
+        self.figures
+            .add("colliding names: the retained claim of the other cluster is neither mounted nor deleted");
+        self.stage.delete_namespace(NAMESPACE).await
     }
 
     /// Two operator replicas that watch only one namespace. A cluster that is deleted and recreated at once waits until

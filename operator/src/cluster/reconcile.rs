@@ -22,6 +22,7 @@ use super::desired::{ip_families, placement, settings, storage, template};
 use super::names::{self, DISK_UUID, NEEDS_SHARE, Names, without_config_file};
 use super::observe::Observed;
 use super::observed::facts::{Facts, PodFacts};
+use super::observed::foreign_claims::VOLUME_CONFLICT;
 use super::observed::members::Members;
 use super::observed::peer_tls::PeerTls;
 use super::observed::{fetch, members, replacement, shared_nodes};
@@ -243,6 +244,12 @@ impl Reconciler<'_> {
 
     /// Validates the spec and determines the cluster id. Returns why nothing can be applied, if so.
     async fn check_preconditions(&mut self) -> Result<Option<Blocker>, ReconcileError> {
+        if !self.facts.claim_conflicts.is_empty() {
+            return Ok(Some(Blocker {
+                reason: VOLUME_CONFLICT,
+                message: self.facts.claim_conflicts.join("; "),
+            }));
+        }
         let mut problems = validate::problems(&self.cluster);
         if PeerTls::wanted(&self.cluster, &self.facts).is_on() {
             problems.extend(security::settings::problems(&self.cluster.spec));

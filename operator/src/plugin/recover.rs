@@ -19,6 +19,7 @@ use super::disk_pod::Disk;
 use super::output::{list, print, print_to_stderr};
 use super::show;
 use crate::cluster::names::{DATA, DISK_UUID, Names, RECOVERING};
+use crate::cluster::observed::foreign_claims::VOLUME_CONFLICT;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::BrokerStatus;
 
@@ -29,8 +30,8 @@ const END_OF_PLAN: &str = "Nothing was written.";
 /// What `chronik quorum inspect` says of an empty volume.
 const UNUSED: [&str; 2] = ["not the data directory of a broker", "No such file or directory"];
 /// The reasons of the condition Ready with which the operator leaves the StatefulSets as they are.
-const NOT_APPLIED: [&str; 5] =
-    ["InvalidConfig", "SecretUnusable", "ImageTooOld", "ApplyRefused", "TierInUse"];
+const NOT_APPLIED: [&str; 6] =
+    ["InvalidConfig", "SecretUnusable", "ImageTooOld", "ApplyRefused", "TierInUse", VOLUME_CONFLICT];
 
 #[derive(clap::Args)]
 pub struct Args {

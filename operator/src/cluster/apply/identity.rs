@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use kube::ResourceExt;
 
 use crate::cluster::names;
-use crate::cluster::names::{CLUSTER_ID, CLUSTER_LABEL, Names};
+use crate::cluster::names::{CLUSTER_ID, Names};
 use crate::cluster::observed::facts::Facts;
 use crate::crd::ChronikCluster;
 
@@ -39,11 +39,6 @@ pub fn cluster_id(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Clu
             if facts.is_left_over(&cluster.uid().unwrap_or_default(), claim) {
                 return ClusterId::Wait(format!(
                     "PersistentVolumeClaim {name} of a deleted cluster with this name is about to be deleted"
-                ));
-            }
-            if let Some(other) = claim.labels().get(CLUSTER_LABEL).filter(|other| **other != names.cluster) {
-                return ClusterId::Unknown(format!(
-                    "PersistentVolumeClaim {name} belongs to cluster {other}"
                 ));
             }
             match claim.annotations().get(CLUSTER_ID) {
@@ -141,10 +136,6 @@ mod tests {
         assert!(matches!(id_from(&bare), ClusterId::Unknown(why) if why.contains("data-demo-main-0")));
         let two = facts_with(&[("data-demo-main-0", of("a")), ("wal-demo-main-0", of("b"))]);
         assert!(matches!(id_from(&two), ClusterId::Unknown(why) if why.contains("a and b")));
-        let labelled =
-            json!({"labels": {"chronik.io/cluster": "other"}, "annotations": {"chronik.io/cluster-id": "a"}});
-        let foreign = facts_with(&[("data-demo-main-0", labelled)]);
-        assert!(matches!(id_from(&foreign), ClusterId::Unknown(why) if why.contains("cluster other")));
         let owner = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "demo-main", "uid": "s0"});
         let left = json!({"annotations": {"chronik.io/cluster-id": "a"}, "ownerReferences": [owner]});
         assert!(matches!(id_from(&facts_with(&[("data-demo-main-0", left)])), ClusterId::Wait(_)));

@@ -138,11 +138,13 @@ impl Apply<'_> {
         }
     }
 
-    /// With `deletionPolicy: Retain`, makes sure that deleting a StatefulSet does not delete its
-    /// PersistentVolumeClaims. This is applied first, even if everything else is blocked, because the cluster may be
+    /// With `deletionPolicy: Retain`, or if a claim belongs to another cluster, makes sure that deleting a StatefulSet does not
+    /// delete its PersistentVolumeClaims. This is applied first, even if everything else is blocked, because the cluster may be
     /// deleted next.
     pub async fn retain_volumes(&self) -> Result<(), Error> {
-        if self.cluster.spec.deletion_policy != DeletionPolicy::Retain {
+        if self.cluster.spec.deletion_policy != DeletionPolicy::Retain
+            && self.facts.claim_conflicts.is_empty()
+        {
             return Ok(());
         }
         let deletes = |set: &&StatefulSet| {

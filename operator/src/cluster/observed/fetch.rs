@@ -17,7 +17,7 @@ use kube::{Client, Error, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
 use super::facts::{Answers, Facts, NotRunning, PodFacts};
-use super::nodes;
+use super::{foreign_claims, nodes};
 use crate::broker::admin::{Admin, Readiness};
 use crate::broker::tls::OperatorTls;
 use crate::cluster::names::{CLUSTER_LABEL, Names, TOKEN_KEY};
@@ -53,6 +53,7 @@ pub async fn objects(ctx: &Context, cluster: &ChronikCluster, names: &Names) -> 
         token_metadata: secret.map(|secret| secret.metadata),
         ..Facts::default()
     };
+    facts.claim_conflicts = foreign_claims::remove(cluster, names, &mut facts.claims);
     let uid = cluster.uid().unwrap_or_default();
     let ours = |name: &String, pod: &Pod| is_broker(name) && !facts.is_left_over(&uid, pod);
     facts.pods = pods.into_iter().filter(|(name, pod)| ours(name, pod)).collect();

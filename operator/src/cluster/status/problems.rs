@@ -11,6 +11,7 @@ use crate::cluster::desired::storage::is_default;
 use crate::cluster::desired::tier::{guard, restore};
 use crate::cluster::names;
 use crate::cluster::observed::facts::{NotRunning, PodFacts, SharedNode};
+use crate::cluster::observed::foreign_claims::VOLUME_CONFLICT;
 use crate::cluster::observed::{nodes, replacement};
 use crate::cluster::plan::{ConfigVerdict, why_not_stop};
 use crate::crd::cluster::{BrokerStatus, OperationKind};
@@ -56,6 +57,7 @@ pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
             | "ClusterIdUnknown"
             | "ImageTooOld"
             | "SecretUnusable"
+            | VOLUME_CONFLICT
             | guard::IN_USE => Problem::severe(reason, message),
             _ => Problem::transient(reason, message),
         });
