@@ -14,6 +14,7 @@ use bytes::BufMut;
 use rustix::event::epoll;
 
 use super::report::FloorGroups;
+use super::stats::cpu_time;
 use super::wire::Wire;
 
 /// The Produce version of the floor's responses.
@@ -123,6 +124,7 @@ pub fn serve(dir: &Path, flush: Flush) -> Result<()> {
     epoll::add(&poll, io::stdin(), tag(STDIN), epoll::EventFlags::IN)?;
     writeln!(io::stdout(), "{}", listener.local_addr()?)?;
 
+    let cpu_time_at_start = cpu_time();
     let mut wires: Vec<Option<Wire>> = Vec::new();
     let mut waiting: Vec<(usize, [u8; 4])> = Vec::new();
     let mut events = Vec::with_capacity(1024);
@@ -135,6 +137,7 @@ pub fn serve(dir: &Path, flush: Flush) -> Result<()> {
         for event in &events {
             match event.data.u64() {
                 STDIN if io::stdin().read(&mut [0; 64])? == 0 => {
+                    log.counted.cpu_us = (cpu_time() - cpu_time_at_start).as_micros() as u64;
                     return Ok(writeln!(io::stdout(), "{}", serde_json::to_string(&log.counted)?)?);
                 }
                 STDIN => {}

@@ -74,6 +74,8 @@ pub struct FloorGroups {
     pub bytes: u64,
     /// The number of bytes written, including padding.
     pub bytes_written: u64,
+    /// The server's CPU time, without the preparation of its file.
+    pub cpu_us: u64,
 }
 
 /// The results of a run.

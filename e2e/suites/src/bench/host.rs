@@ -143,6 +143,16 @@ pub fn processor_s(pid: u32) -> f64 {
     (user_us + kernel_us) / 1e6
 }
 
+/// One of the counters in `/proc/PID/io`.
+///
+/// # Errors
+/// If the process has ended.
+pub fn io_counter(pid: u32, name: &str) -> Result<f64> {
+    let counters = fs::read_to_string(format!("/proc/{pid}/io"))?;
+    let value = counters.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+    Ok(value.with_context(|| format!("no counter {name}"))?.parse()?)
+}
+
 /// CPU time in microseconds.
 #[derive(Clone, Copy, Default, Serialize)]
 pub struct CpuTime {

@@ -8,7 +8,7 @@ use chronik_rig::process::Run;
 use chronik_rig::server::Server;
 
 use super::counts::wrapper_script;
-use super::host::thread_times;
+use super::host::{io_counter, thread_times};
 use super::life;
 use super::verdict::{columns, grouped, ms};
 
@@ -31,8 +31,10 @@ const HEADER: [&str; 9] = [
     "checkpoints/GiB",
     "MiB read/GiB",
 ];
+const RECOVERY_HEADER: [&str; 5] = ["", "MiB written", "s to the first acknowledgement", "CPU s", "MiB read"];
+const RECOVERY_ROUNDS: usize = 3;
 
-/// Measures, and prints the table. `previous` runs with its default sizes.
+/// Measures, and prints the tables. For the first one, `previous` runs with its default sizes.
 pub fn run(program: &Path, previous: Option<&Path>, dir: &Path, settings: &[String]) -> Result<()> {
     let with = |sizes: [&str; 2]| [&sizes.map(String::from)[..], settings].concat();
     let mut brokers =
@@ -45,12 +47,24 @@ pub fn run(program: &Path, previous: Option<&Path>, dir: &Path, settings: &[Stri
         lines.push([vec![name.to_owned()], costs(program, broker, memory.path(), dir, &settings)?].concat());
     }
     println!("\n{}1,000 partitions, batches of 64 KiB, with the data in memory (tmpfs)", columns(&lines));
-    let recovery =
-        life::recovery(program, dir, 2.0 * GIB, |dir| Server::chronik(program, dir, &with(LARGEST)))?;
-    println!(
-        "killed on this disk with the largest sizes, after {:.0} MiB: first acknowledgement after {:.1} s",
-        recovery.wal_mib, recovery.first_ack_s
-    );
+
+    let mut lines = vec![RECOVERY_HEADER.map(String::from).to_vec()];
+    let programs = [("Chronik", Some(program)), ("previous", previous)];
+    for (name, broker) in programs.repeat(RECOVERY_ROUNDS) {
+        let Some(broker) = broker else { continue };
+        let found =
+            life::recovery(program, dir, 2.0 * GIB, |dir| Server::chronik(broker, dir, &with(LARGEST)))?;
+        let [first_ack, processor] =
+            [found.first_ack_s, found.processor_s].map(|seconds| format!("{seconds:.1}"));
+        lines.push(vec![
+            name.to_owned(),
+            grouped(found.wal_mib),
+            first_ack,
+            processor,
+            grouped(found.read_mib),
+        ]);
+    }
+    println!("\n{}starts after a kill, on this disk and with the largest sizes", columns(&lines));
     Ok(())
 }
 
@@ -92,15 +106,13 @@ fn counters(broker: &Server, traced: &Path) -> Result<[f64; 6]> {
     let of_wal = threads.iter().filter(|(name, _)| ["wal-io_uring", "wal-pwrite"].contains(&name.as_str()));
     let calls = fs::read_to_string(traced.join("calls"))?;
     let count = |words: &str| calls.matches(words).count() as f64;
-    let io = fs::read_to_string(format!("/proc/{}/io", broker.pid()))?;
-    let read = io.lines().find_map(|line| line.strip_prefix("rchar: ")).context("no rchar")?;
     Ok([
         of_wal.clone().map(|(_, time)| time.user_us + time.kernel_us).sum(),
         of_wal.map(|(_, time)| time.kernel_us).sum(),
         count("sync(") + count("syncfs("),
         count("clone3(") + count("clone("),
         count("/checkpoint\""),
-        read.parse()?,
+        io_counter(broker.pid(), "rchar")?,
     ])
 }
 

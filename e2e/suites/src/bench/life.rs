@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use chronik_rig::server::Server;
 use serde::Serialize;
 
-use super::host::resident_mib;
+use super::host::{io_counter, processor_s, resident_mib};
 use super::rows::median;
 
 /// How long a server is idle before its memory is measured.
@@ -40,6 +40,10 @@ pub struct Recovery {
     pub ready_s: f64,
     /// Time until the first acknowledged record, in seconds.
     pub first_ack_s: f64,
+    /// The broker's CPU time until then, in seconds.
+    pub processor_s: f64,
+    /// What it has read from the disk until then, in MiB.
+    pub read_mib: f64,
 }
 
 /// Measures startup and memory, each `times` times.
@@ -105,9 +109,11 @@ pub fn recovery(
     let ready_s = begun.elapsed().as_secs_f64();
     first_ack(tool, &mut server)?;
     let first_ack_s = begun.elapsed().as_secs_f64();
+    let processor_s = processor_s(server.pid());
+    let read_mib = io_counter(server.pid(), "read_bytes")? / 1_048_576.0;
     server.terminate()?;
     std::fs::remove_dir_all(&dir)?;
-    Ok(Recovery { wal_mib, ready_s, first_ack_s })
+    Ok(Recovery { wal_mib, ready_s, first_ack_s, processor_s, read_mib })
 }
 
 /// Retries until one record is acknowledged.

@@ -46,6 +46,8 @@ struct Latency {
 #[derive(Debug, Clone, Deserialize)]
 struct Groups {
     groups: u64,
+    /// Older programs do not report it.
+    cpu_us: Option<f64>,
 }
 
 /// The size of a run.
@@ -121,7 +123,7 @@ impl<'a> Setup<'a> {
     /// When a run fails or a record is missing.
     pub fn warm_up(&self, row: &Row, size: Size, warm: bool) -> Result<bool> {
         let producers = match row.load {
-            Load::Loop(producers) => producers,
+            Load::Loop(producers) | Load::LargeLoop(producers) => producers,
             Load::Batches => return self.batches(row, size).map(|_| false),
             Load::Connections => {
                 // No other load makes Java compile the code for handshakes.
@@ -158,7 +160,9 @@ impl<'a> Setup<'a> {
     /// When the load generator fails; contains its error output.
     pub fn measure(&self, row: &Row, size: Size) -> Result<Sample> {
         match row.load {
-            Load::Loop(producers) => self.closed_loop(row, producers, size, false),
+            Load::Loop(producers) | Load::LargeLoop(producers) => {
+                self.closed_loop(row, producers, size, false)
+            }
             Load::Batches => self.batches(row, size),
             Load::Read => self.read(row, size),
             Load::Connections => self.connections(row, size),
@@ -192,6 +196,9 @@ impl<'a> Setup<'a> {
                 command.arg("floor").arg("--dir").arg(self.dir);
             }
         }
+        if let Load::LargeLoop(_) = row.load {
+            command.args(["--record-bytes", "1024", "--records-per-batch", "64"]);
+        }
         command.args(verify.then_some("--verify"));
         command.args(["--quiet", "--producers", &producers.to_string()]);
         command.args(["--warmup", &size.warmup.to_string(), "--duration", &size.duration.to_string()]);
@@ -205,6 +212,7 @@ impl<'a> Setup<'a> {
         ensure!(report.records > 0, "{}: no records acknowledged in {} s", row.title, report.seconds);
         if let Some(floor) = report.floor {
             used.groups = Some(floor.groups as f64);
+            used.processor_us = floor.cpu_us;
         }
         Ok(Sample {
             records_per_second: report.records_per_second,

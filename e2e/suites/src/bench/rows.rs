@@ -22,6 +22,8 @@ pub enum Target {
 pub enum Load {
     /// That many producers, each with its own connection and one record of 256 bytes in flight.
     Loop(u32),
+    /// The same with one batch of 64 KiB. For the brokers' CPU time, a batch counts as a record.
+    LargeLoop(u32),
     /// `kafka-producer-perf-test` with values of 1 KiB.
     Batches,
     /// `kafka-consumer-perf-test` reads such values.
@@ -60,6 +62,10 @@ pub const fn row(
     Row { key, title, target, load: Load::Loop(producers), partitions, brokers: 1, secured: false }
 }
 
+const fn large(key: &'static str, title: &'static str, target: Target) -> Row {
+    Row { key, title, target, load: Load::LargeLoop(32), partitions: 6, brokers: 1, secured: false }
+}
+
 const fn cluster(key: &'static str, title: &'static str, target: Target, load: Load) -> Row {
     Row { key, title, target, load, partitions: 3, brokers: CLUSTER, secured: false }
 }
@@ -72,7 +78,7 @@ const fn secured(key: &'static str, title: &'static str, target: Target, load: L
 pub const CLUSTER: usize = 3;
 
 /// All rows, in the order in which they run in a round.
-pub const ROWS: [Row; 37] = [
+pub const ROWS: [Row; 40] = [
     row("adaptive", "Chronik, adaptive (profile high)", Target::Chronik("high"), 128, 3),
     row("previous", "previous Chronik", Target::Previous("high"), 128, 3),
     row("kafka", "Kafka 4.4.0 as it ships (no flush)", Target::Kafka(false), 128, 3),
@@ -88,6 +94,9 @@ pub const ROWS: [Row; 37] = [
     row("lone", "Chronik, one producer", Target::Chronik("high"), 1, 1),
     row("lone-previous", "previous Chronik, one producer", Target::Previous("high"), 1, 1),
     row("lone-floor", "floor, one producer", Target::Floor, 1, 1),
+    large("large", "Chronik, 64 KiB (CPU per batch)", Target::Chronik("high")),
+    large("large-previous", "previous Chronik, 64 KiB", Target::Previous("high")),
+    large("large-floor", "floor, 64 KiB", Target::Floor),
     cluster("cluster", "128 producers: Chronik", Target::Chronik("high"), Load::Loop(128)),
     cluster("cluster-quorum", "128 producers: Chronik, quorum", Target::Chronik("quorum"), Load::Loop(128)),
     cluster(
