@@ -1,6 +1,6 @@
 //! Who decides where replicas and leaders are: Cruise Control's executor, a person, a topic's leader racks, or the planner.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use chronik_client::{Move, Reassignment, Resource};
 use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
 use kafka_protocol::messages::{BrokerId, CreateTopicsRequest, TopicName};
@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::common::cluster::{Cluster, eventually};
 use crate::logs;
+use crate::tools::Shell;
 
 const RECORDS: usize = 12;
 /// All of them are several times what a replica gets in one answer.
@@ -229,4 +230,66 @@ async fn assignments_by_hand_survive_a_cancelled_move_and_can_be_released() -> R
     cluster.expect("cluster assignments --topic t --release", "may move 3 partitions of t again").await?;
     ensure!(marked().await? == 0);
     cluster.expect("cluster rebalance", "1 partition to change").await.map(drop)
+}
+
+/// Broker 1 has four large partitions, and three empty brokers have joined. Moves take minutes.
+async fn with_slow_moves() -> Result<Cluster> {
+    let mut cluster = Cluster::new(1, "chronik.reassignment.bytes.per.second: 1000")?;
+    cluster.expect("topics create t -p 4 -r 1", "").await?;
+    let lines = [VALUE, b"\n"].concat().repeat(RECORDS);
+    for partition in 0..4 {
+        cluster.shell.output(&format!("produce --topic t --partition {partition}"), &lines)?;
+    }
+
+    // It forgets the rate of those writes, which is above the throttle.
+    cluster.kill(1);
+    for id in 1..=3 {
+        cluster.start(id)?;
+    }
+    cluster.voters(&[1, 2, 3]).await?;
+    cluster.start(4)?;
+    cluster.expect("cluster rebalance", "3 partitions to change").await?;
+    Ok(cluster)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn execute_stops_at_a_lost_target_and_the_next_run_needs_two_plans() -> Result<()> {
+    let mut cluster = with_slow_moves().await?;
+    let shell = Shell { server: cluster.shell.server.clone() };
+    let executing = tokio::task::spawn_blocking(move || {
+        let execute = || shell.refusal("cluster rebalance --execute", b"");
+        // On a busy machine, a broker's report may be late for the plan.
+        std::iter::repeat_with(execute)
+            .take(10)
+            .find(|end| !end.as_ref().is_ok_and(|why| why.contains("no plan")))
+    });
+    eventually(async || {
+        ensure!(cluster.client().await?.reassignments().await?.len() == 3);
+        Ok(())
+    })
+    .await?;
+
+    cluster.kill(4);
+    cluster.expect("cluster unregister 4", "is unregistered").await?;
+    let refusal = executing.await?.context("no plan was made")??;
+    ensure!(refusal.contains("stopped waiting") && refusal.contains("roker 4"), "{refusal}");
+
+    // Also without advice, the stalled move is counted for its alert.
+    cluster.expect("configs alter --cluster --config chronik.balance=off", "").await?;
+    let controller = cluster.voters(&[1, 2, 3]).await?;
+    eventually(async || {
+        let metrics = cluster.running[&controller].get("/metrics")?;
+        ensure!(
+            metrics.contains("balance_stalled_moves 1\n") && metrics.contains("balance_advised_moves 0\n")
+        );
+        Ok(())
+    })
+    .await?;
+
+    // The first plan withdraws that move, and a further one waits for the others.
+    cluster.expect("cluster rebalance", "continues with a further plan").await?;
+    let output = cluster.expect("cluster rebalance --execute --throttle 5MiB", "Done.").await?;
+    ensure!(cluster.client().await?.reassignments().await?.is_empty(), "{output}");
+    leaders(&cluster, "t", |ids| ids.ends_with(&[2, 3]) || ids.ends_with(&[3, 3])).await?;
+    cluster.expect("cluster rebalance", "Nothing to move").await.map(drop)
 }

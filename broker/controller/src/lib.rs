@@ -30,7 +30,7 @@ mod restore;
 mod sessions;
 mod topics;
 
-pub use balance::{Balancer, balance_interval_ms, requested_plan, start_moves};
+pub use balance::{Balancer, balance_interval_ms, requested_plan, stalled_moves, start_moves};
 pub use brokers::starts::DiskClaim;
 pub use brokers::{
     Registration, change_registration, fence_broker, register_broker, unfence_broker, unregister_broker,
@@ -45,7 +45,7 @@ pub use links::source::{follow_source, preview_link};
 pub use links::{
     LinkChange, LinkReport, Watched, change_link, expire_promotions, finish_promotion, is_watched,
 };
-pub use maintenance::evacuation::{evacuate, why_replicas_do_not_fit};
+pub use maintenance::evacuation::{current_evacuations, decommissioning, evacuate, why_replicas_do_not_fit};
 pub use maintenance::lease::{LeaseRequest, LeaseTimer, acquire_lease, release_lease};
 pub use maintenance::restart::{
     Affected, AffectedList, PostRestart, PreRestart, Quorum, disk_loss, post_restart, pre_restart,
@@ -71,7 +71,7 @@ pub use restore::{brokers_awaited, restore_steps, resume_cleanup, undelete_topic
 pub use sessions::backoff::Backoff;
 pub use sessions::fitness::DiskDelay;
 pub use sessions::probes::Probes;
-pub use sessions::{HEARTBEAT_MS, Heartbeat, HeartbeatAnswer, Phase, Sessions};
+pub use sessions::{HEARTBEAT_MS, Heartbeat, HeartbeatAnswer, Phase, STUCK_MOVES_MS, Sessions};
 pub use topics::configs::{
     AlterOp, ConfigOp, ResourceResults, alter_configs, config_resource, incremental_alter_configs,
     resource_type,

@@ -195,6 +195,17 @@ pub(super) fn layout(image: &MetadataImage) -> Layout<'_> {
         .with_leader_racks(image.topics().map(|topic| (&*topic.name, &topic.config.leader_racks[..])))
 }
 
+/// Whether moves that were planned on an earlier image keep their limits: the brokers are the same, and no other move has begun.
+pub(super) fn has_same_limits(image: &MetadataImage, planned_on: &MetadataImage) -> bool {
+    let mut moving = all_partitions(image).filter(|(_, _, p)| p.reassignment.is_some());
+    image.brokers() == planned_on.brokers()
+        && image.uncordoned().eq(planned_on.uncordoned())
+        && moving.all(|(topic, number, p)| {
+            let before = planned_on.topic_by_id(topic.id).and_then(|topic| topic.partition(number));
+            before.is_some_and(|before| before.target() == p.target())
+        })
+}
+
 /// The size of each broker's replicas.
 fn bytes_by_broker(image: &MetadataImage) -> BTreeMap<BrokerId, u64> {
     let mut sums = BTreeMap::<BrokerId, u64>::new();

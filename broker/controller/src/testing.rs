@@ -106,10 +106,11 @@ pub fn leased(image: &MetadataImage, operation: &str) -> Result<(MetadataImage, 
 pub fn settled(image: &MetadataImage) -> MetadataImage {
     let restored = MetadataImage::from_records(image.local().clone(), image.offset(), &image.to_records());
     assert_eq!(restored.as_ref(), Ok(image));
-    match Sessions::new(6_000, 0).next(image, 0).unwrap() {
-        records if records.is_empty() => image.clone(),
-        records => settled(&apply(image, &records)),
+    let mut records = Sessions::new(6_000, 0).next(image, 0).unwrap();
+    if records.is_empty() {
+        records = crate::evacuate(image).unwrap();
     }
+    if records.is_empty() { image.clone() } else { settled(&apply(image, &records)) }
 }
 
 /// The partition `t-0`, which the following functions are about.

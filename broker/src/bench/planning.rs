@@ -9,7 +9,8 @@ use anyhow::{Context, Result};
 use chronik_client::readable;
 use chronik_controller::testing::{apply, cluster, ids, registered, registration, topic, with_setting};
 use chronik_controller::{
-    Balancer, NewTopic, Registration, create_topics, evacuate, requested_plan, start_moves,
+    Balancer, NewTopic, Registration, create_topics, current_evacuations, evacuate, requested_plan,
+    start_moves,
 };
 use chronik_core::balance::{LoadReport, MODE, PartitionLoad, Usage};
 use chronik_core::metadata::{ConfigResource, Maintenance, MetadataImage, MetadataRecord};
@@ -65,8 +66,13 @@ pub fn run(args: &PlanningArgs) -> Result<()> {
     measure("plan a rebalance, with a new broker", &mut || requested_plan(&grown, false).move_count)?;
     let state = Maintenance { decommissioning: true, ..Maintenance::default() };
     let leaving = apply(&image, &[MetadataRecord::Maintenance { broker_id: BrokerId(1), state }]);
-    measure("start the moves of a decommission, which heartbeats wait for", &mut || {
-        evacuate(&leaving).map_or(0, |records| records.len())
+    let mut planned = Vec::new();
+    measure("plan the moves of a decommission", &mut || {
+        planned = evacuate(&leaving).unwrap_or_default();
+        planned.len()
+    })?;
+    measure("start those, which other changes wait for", &mut || {
+        current_evacuations(&leaving, &leaving, &planned).len()
     })?;
 
     let mut out = std::io::stdout().lock();

@@ -126,6 +126,12 @@ impl Admin {
         }
     }
 
+    /// Whether the controller's last advice names moves that make no progress.
+    pub async fn has_stalled_moves(self) -> Result<bool, AdminError> {
+        let advice: BalancePlan = self.for_surveys().get("advice", "/v1/balance?cached=true").await?;
+        Ok(advice.stalled > 0)
+    }
+
     pub async fn pre_restart(&self, broker: i32) -> Result<SafetyCheck, AdminError> {
         self.get("pre_restart", &format!("/v1/brokers/{broker}/pre-restart")).await
     }

@@ -197,9 +197,9 @@ impl Observed<'_> {
         let read = async {
             let mut kafka = self.kafka().await?;
             let (moving, bytes_left) = kafka.moving().await?;
-            // Planning takes time, and no move could begin.
             if moving > 0 || self.cluster.spec.paused {
-                return Ok(Spread { moving: moving as u64, bytes_left, ..Spread::default() });
+                let plan = if moving > 0 { self.plan_for_stalls().await } else { None };
+                return Ok(Spread { moving: moving as u64, bytes_left, plan, ..Spread::default() });
             }
             let plan = self.balance().await;
             let moves = match plan {
@@ -221,6 +221,16 @@ impl Observed<'_> {
             _ if !self.knows_sizes() => None,
             Some(admin) => admin.balance().await.map_err(|e| e.to_string()).transpose(),
             None => Some(Err(NO_BROKER.to_string())),
+        }
+    }
+
+    /// The brokers' plan if moves are stalled, since it names and withdraws them. Otherwise, planning would only take time.
+    async fn plan_for_stalls(&self) -> Answer<BalancePlan> {
+        let admin = self.admin().filter(|_| self.knows_sizes())?;
+        // Older brokers refuse the request.
+        match admin.has_stalled_moves().await {
+            Ok(true) => self.balance().await,
+            Ok(false) | Err(_) => None,
         }
     }
 

@@ -30,8 +30,10 @@ use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use draft::{Draft, Scope};
 use goals::{BUSY_PERCENT, Goals};
 use limits::EVEN_PERCENT;
+use stalls::Stalls;
 
 use crate::ControllerError;
+use crate::placement::has_same_limits;
 use crate::replicas::{ENTRY_PARTITIONS_MAX, all_partitions, is_in_service, partition_change};
 use crate::topics::reassignments::{moving_to, restored_mark};
 
@@ -59,6 +61,12 @@ pub fn requested_plan(image: &MetadataImage, includes_manual: bool) -> BalancePl
         evens_all_counts: true,
     };
     plan(draft, &goals)
+}
+
+/// The number of reassignments that make no progress. This costs much less than a plan.
+pub fn stalled_moves(image: &MetadataImage) -> usize {
+    let stalls = Stalls::of(image);
+    all_partitions(image).filter(|(_, _, p)| stalls.of_partition(p).is_some()).count()
 }
 
 fn plan(mut draft: Draft<'_>, goals: &Goals) -> BalancePlan {
@@ -200,12 +208,7 @@ pub fn start_moves(
 ) -> Result<(Vec<MetadataRecord>, Vec<PlannedMove>), ControllerError> {
     let is_allowed = setting!("chronik.balance").value(image) == "auto"
         && why_no_plan(image).or_else(|| why_no_start(image)).is_none()
-        && image.brokers() == planned_on.brokers()
-        && image.uncordoned().eq(planned_on.uncordoned())
-        && all_partitions(image).filter(|(_, _, p)| p.reassignment.is_some()).all(|(topic, number, p)| {
-            let before = planned_on.topic_by_id(topic.id).and_then(|topic| topic.partition(number));
-            before.is_some_and(|before| before.target() == p.target())
-        });
+        && has_same_limits(image, planned_on);
     let (mut records, mut started) = (Vec::new(), Vec::new());
     for one in moves.iter().filter(|_| is_allowed).take(ENTRY_PARTITIONS_MAX) {
         let Some(topic) = planned_on.topic(&one.topic).and_then(|topic| image.topic_by_id(topic.id)) else {

@@ -10,13 +10,14 @@ use chronik_core::units::readable;
 use chronik_protocol::ids::BrokerId;
 
 use crate::ControllerError;
-use crate::placement::layout;
+use crate::placement::{has_same_limits, layout};
 use crate::replicas::{
     ENTRY_PARTITIONS_MAX, Located, all_partitions, is_active, is_in_service, partition_changes,
 };
 use crate::topics::reassignments::moving_to;
 
-fn decommissioning(image: &MetadataImage) -> Vec<BrokerId> {
+/// The brokers that are being decommissioned.
+pub fn decommissioning(image: &MetadataImage) -> Vec<BrokerId> {
     image.brokers().keys().copied().filter(|id| image.maintenance(*id).decommissioning).collect()
 }
 
@@ -50,7 +51,8 @@ pub(super) fn without<'a>(
     Ok(layout.shift(partition, leaving, to, bytes))
 }
 
-/// Begins the next reassignments away from brokers that are being decommissioned.
+/// The records that begin the next reassignments away from brokers that are being decommissioned. With many partitions, this takes
+/// too long for the thread that answers heartbeats: see [`current_evacuations`].
 ///
 /// # Errors
 /// If a partition has no epochs left.
@@ -76,6 +78,26 @@ pub fn evacuate(image: &MetadataImage) -> Result<Vec<MetadataRecord>, Controller
             Some((moving_to(topic, p, target), false))
         },
     )
+}
+
+/// Those `records` of [`evacuate`] that still apply, although they were planned on an earlier image.
+pub fn current_evacuations(
+    image: &MetadataImage,
+    planned_on: &MetadataImage,
+    records: &[MetadataRecord],
+) -> Vec<MetadataRecord> {
+    if !has_same_limits(image, planned_on) {
+        return Vec::new();
+    }
+
+    let is_unchanged = |record: &&MetadataRecord| {
+        let MetadataRecord::PartitionChange { topic_id, partition, .. } = record else { return false };
+        let topics = image.topic_by_id(*topic_id).zip(planned_on.topic_by_id(*topic_id));
+        topics.is_some_and(|(now, then)| {
+            now.config == then.config && now.partition(*partition) == then.partition(*partition)
+        })
+    };
+    records.iter().filter(is_unchanged).cloned().collect()
 }
 
 /// Why the disks of the other brokers cannot take the replicas of broker `id`, by the sizes that the active controller knows.
@@ -108,4 +130,31 @@ pub fn why_replicas_do_not_fit(image: &MetadataImage, id: BrokerId) -> Option<St
         readable(disk.used_bytes),
         readable(disk.capacity_bytes),
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_core::metadata::Maintenance;
+
+    use super::*;
+    use crate::testing::*;
+
+    fn with_decommission(image: &MetadataImage, id: i32, decommissioning: bool) -> MetadataImage {
+        let state = Maintenance { decommissioning, ..Maintenance::default() };
+        apply(image, &[MetadataRecord::Maintenance { broker_id: BrokerId(id), state }])
+    }
+
+    #[test]
+    fn a_planned_move_is_dropped_if_its_partition_or_the_brokers_have_changed() {
+        let planned_on = with_decommission(&replicated(&brokers(4), "t", &[1, 2], 1), 1, true);
+        let records = evacuate(&planned_on).unwrap();
+        assert_eq!(records.len(), 1);
+        let current = |image: &MetadataImage| current_evacuations(image, &planned_on, &records);
+
+        assert_eq!(current(&replicated(&planned_on, "other", &[2], 1)), records);
+        assert_eq!(current(&in_sync(&planned_on, &[1])), []);
+        assert_eq!(current(&reassigned(&planned_on, &[2, 4])), []);
+        assert_eq!(current(&with_decommission(&planned_on, 1, false)), []);
+        assert_eq!(current(&with_decommission(&planned_on, 3, true)), []);
+    }
 }

@@ -28,7 +28,6 @@ use serde::{Deserialize, Serialize};
 
 use super::ControllerError;
 use super::brokers::{check_epoch, fence_broker, unfence_broker};
-use super::maintenance::evacuation::evacuate;
 use super::maintenance::without_drained;
 use super::replicas::{
     ENTRY_PARTITIONS_MAX, Located, all_partitions, first_eligible, is_active, is_in_service,
@@ -51,8 +50,8 @@ const REFUSED_MS: i64 = 400;
 /// How often preferred leaders that are in sync again get their partitions back.
 const BALANCE_MS: i64 = 10_000;
 
-/// How often a decommission that lacks space or reports looks at all partitions again.
-const STUCK_MOVES_MS: i64 = 3_000;
+/// How often moves that lack space or reports are planned again, while the metadata stays the same.
+pub const STUCK_MOVES_MS: i64 = 3_000;
 
 /// Whether a broker is serving or stopping, as its heartbeats report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -374,11 +373,9 @@ impl Sessions {
             return Ok(changes);
         }
         if self.no_moves.is_none_or(|(offset, until_ms)| offset != image.offset() || now_ms >= until_ms) {
-            for step in [evacuate, grow] {
-                let changes = step(image)?;
-                if !changes.is_empty() {
-                    return Ok(changes);
-                }
+            let changes = grow(image)?;
+            if !changes.is_empty() {
+                return Ok(changes);
             }
             self.no_moves = Some((image.offset(), now_ms.saturating_add(STUCK_MOVES_MS)));
         }

@@ -123,9 +123,26 @@ pub fn release_manual_assignments(
             format!("Unable to find a topic named {name}."),
         );
     };
-    let marked = (0..).zip(&topic.partitions).filter(|(_, p)| p.is_manual);
-    let ids = marked.map(|(partition, _)| TopicIdPartition { topic_id: topic.id, partition });
-    Ok(ids.filter_map(|id| manual_assignment(image, id, false)).collect())
+
+    let mut records = Vec::new();
+    for (partition, p) in (0..).zip(&topic.partitions) {
+        // Otherwise, cancelling the move would mark the partition again.
+        if p.reassignment.as_ref().is_some_and(|moving| moving.was_manual == Some(true)) {
+            let mut next = p.clone();
+            if let Some(moving) = &mut next.reassignment {
+                moving.was_manual = None;
+            }
+            records.extend(partition_change(topic, partition, p, next, false)?);
+        }
+        if p.is_manual {
+            records.extend(manual_assignment(
+                image,
+                TopicIdPartition { topic_id: topic.id, partition },
+                false,
+            ));
+        }
+    }
+    Ok(records)
 }
 
 fn find<'a>(image: &'a MetadataImage, request: &Reassign) -> Result<Located<'a>, ControllerError> {
@@ -281,6 +298,18 @@ mod tests {
             let records = Sessions::new(6_000, 0).next(&image, 10_000).unwrap();
             assert_eq!(partition(&apply(&image, &records)).leader, BrokerId(leader));
         }
+    }
+
+    #[test]
+    fn a_release_during_a_planned_move_outlasts_its_cancellation() {
+        let by_hand = reassigned(&replicated(&brokers(3), "t", &[1, 2], 1), &[2, 1]);
+        let planned = Reassign { target: Some(broker_ids(&[2, 3])), is_planned: true, ..cancel() };
+        let moving = apply(&by_hand, &reassign(&by_hand, &[planned], true).0);
+        assert!(partition(&cancelled(&moving)).is_manual);
+
+        let released = apply(&moving, &release_manual_assignments(&moving, "t").unwrap());
+        assert_eq!(shown(&released), shown(&moving));
+        assert!(!partition(&cancelled(&released)).is_manual);
     }
 
     #[test]

@@ -31,13 +31,24 @@ const SHORTAGE_LIMIT: Duration = Duration::from_secs(3);
 struct Parameters {
     #[serde(default)]
     include_manual: bool,
+    /// For callers that poll: the last advice will do, if there is one.
+    #[serde(default)]
+    cached: bool,
 }
 
 pub async fn plan(State(admin): State<Arc<Admin>>, uri: Uri) -> Result<Json<BalancePlan>, Failure> {
     let parameters = Query::<Parameters>::try_from_uri(&uri);
-    let includes_manual =
-        parameters.map_err(|e| Failure::new(StatusCode::BAD_REQUEST, e.body_text()))?.include_manual;
-    match admin.started()?.balance.ask(BalanceRequest::Plan { includes_manual }).await? {
+    let Parameters { include_manual, cached } =
+        parameters.map_err(|e| Failure::new(StatusCode::BAD_REQUEST, e.body_text()))?.0;
+    let broker = admin.started()?;
+    if cached
+        && !include_manual
+        && let Some(advice) = advice(broker).await
+    {
+        return Ok(Json(advice));
+    }
+
+    match broker.balance.ask(BalanceRequest::Plan { includes_manual: include_manual }).await? {
         BalanceResponse::Plan(plan) => Ok(Json(plan)),
         _ => Err(Failure::new(StatusCode::BAD_GATEWAY, "the controller gave an unexpected answer")),
     }

@@ -80,9 +80,10 @@ pub fn v1() -> Router<Arc<Admin>> {
     }
 
     let include_manual = json!({ "name": "includeManual", "in": "query", "description": "Also move partitions that were assigned by hand", "schema": { "type": "boolean" } });
+    let cached = json!({ "name": "cached", "in": "query", "description": "Return the last advice if there is one, with at most 100 moves", "schema": { "type": "boolean" } });
     let summary = "Plan the moves that balance disks, traffic and counts";
     api.add::<BalancePlan, _>(GET, "/v1/balance", super::balance::plan, summary)["parameters"] =
-        json!([include_manual]);
+        json!([include_manual, cached]);
     let summary = "The partitions that were assigned by hand";
     api.add::<Vec<ManualAssignment>, _>(GET, "/v1/assignments", manual_assignments, summary);
     let summary = "Let balancing move the partitions of a topic that were assigned by hand";

@@ -4,7 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chronik_controller::{
-    Balancer, ControllerError, balance_interval_ms, requested_plan, start_moves, why_replicas_do_not_fit,
+    Balancer, ControllerError, balance_interval_ms, requested_plan, stalled_moves, start_moves,
+    why_replicas_do_not_fit,
 };
 use chronik_core::balance::{BalancePlan, PlannedMove, Usage};
 use chronik_core::feature_level::BALANCE_LEVEL;
@@ -100,7 +101,10 @@ impl Balance {
         let mode = setting!("chronik.balance").value(&image);
         if mode == "off" {
             *kept = Balancer::default();
-            self.publish(None);
+            // People and the operator still start moves.
+            let stalled = spawn_blocking(move || stalled_moves(&image)).await.unwrap_or(0);
+            self.metrics.show(Some(&BalancePlan { stalled, ..BalancePlan::default() }));
+            *lock(&self.controller.advice) = None;
             return false;
         }
         let (mut balancer, planned_on, is_auto) = (std::mem::take(kept), image.clone(), mode == "auto");

@@ -3,6 +3,7 @@
 //! Every broker sends heartbeats to the active controller. The controller tracks which brokers are alive ([`Sessions`]), probes
 //! the silent ones, and writes the consequences to the metadata: fencing, unfencing and new leaders.
 
+mod evacuation;
 mod lease;
 mod probes;
 #[cfg(test)]
@@ -130,6 +131,7 @@ impl Controller {
         control.spawn(probes::probe(weak.clone(), peers.clone()));
         control.spawn(probe_silent_brokers(weak.clone(), peers));
         control.spawn(write_broker_changes(weak));
+        control.spawn(evacuation::run(Arc::downgrade(&metadata)));
         controller
     }
 

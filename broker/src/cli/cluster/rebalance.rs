@@ -150,7 +150,7 @@ async fn new_stalls(admin: &mut AdminServer, known: usize) -> String {
     let mut progressed = Instant::now();
     loop {
         sleep(STALL_CHECK_INTERVAL).await;
-        let Ok(plan) = admin.get::<BalancePlan>("/v1/balance").await else { continue };
+        let Ok(plan) = admin.get::<BalancePlan>("/v1/balance?cached=true").await else { continue };
         if plan.stalled <= known {
             progressed = Instant::now();
         } else if progressed.elapsed() > STALL_LIMIT || plan.moves.iter().any(PlannedMove::is_withdrawal) {

@@ -126,7 +126,7 @@ pub enum Lease {
 pub struct Spread {
     /// The moves by counts that have not begun. If the brokers plan, only those that add replicas to internal topics.
     pub moves: Vec<Move>,
-    /// The brokers' own plan, by bytes and traffic. `None` while partitions are moving, and for older clusters.
+    /// The brokers' own plan, by bytes and traffic. `None` while all moves make progress, and for older clusters.
     pub plan: Answer<BalancePlan>,
     /// The number of partitions that are moving, and the bytes that they still have to replicate.
     pub moving: u64,

@@ -209,7 +209,7 @@ fn a_decommission_that_cannot_fit_is_refused_unless_its_broker_is_down() {
             enable: true,
         };
         let image = apply(&image, &maintain(&image, &request).map_err(|e| e.message)?);
-        Ok::<_, String>(apply(&image, &crate::Sessions::new(6_000, 0).next(&image, 0).unwrap()))
+        Ok::<_, String>(apply(&image, &crate::evacuate(&image).unwrap()))
     };
     let mut fits =
         Model::new(THREE, &[(&[1], 20, 0), (&[1], 40, 0), (&[2], 60, 0), (&[3], 20, 0), (&[3], 20, 0)]);

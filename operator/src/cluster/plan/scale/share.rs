@@ -4,53 +4,122 @@
 //! claims of the new brokers.
 
 use chronik_client::Move;
-use chronik_core::balance::PlannedMove;
+use chronik_core::balance::{BalancePlan, PlannedMove};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::SignedDuration;
 
 use crate::cluster::plan::waiting::describe_remaining;
-use crate::cluster::plan::{Action, Broker, Decision, Input, Spread};
+use crate::cluster::plan::{Action, Broker, Claim, Decision, Input, Spread};
 use crate::crd::cluster::{Operation, OperationKind, Step};
 
 /// One plan may not be enough: it leaves out partitions that lag, and those whose writes the throttle could not keep up with.
 const PLANS_MAX: u32 = 10;
-/// How long to wait for a plan while all brokers are in service.
-const PLAN_WAIT_MINUTES: i64 = 5;
+/// How long to wait for a plan or for stalled moves while all brokers are in service.
+const WAIT_MINUTES: i64 = 5;
 const NO_PLAN: &str = "the brokers have no plan";
+const NO_PROGRESS: &str = "the moves make no progress";
 
 /// The next step for the brokers that need their share. `id` is the first of them.
 pub fn decide(input: &Input<'_>, id: i32, spread: &Spread) -> Decision {
-    let new = || input.brokers.iter().filter(|b| b.needs_share && !b.leaving);
-    let claims = || Vec::from_iter(new().filter_map(|b| b.claims.first().cloned()));
-    let act = |action: Action| input.act(OperationKind::ScaleUp, id, Step::Rebalancing, action);
-    let finish = |obstacles: Vec<String>| act(Action::FinishJoining { claims: claims(), obstacles });
+    let share = Share { input, id };
     if spread.moving > 0 {
-        let left = describe_remaining(spread.moving, spread.bytes_left);
-        return input.wait(OperationKind::ScaleUp, id, Step::Rebalancing, vec![left]);
+        return share.while_moving(spread);
     }
     if !spread.moves.is_empty() {
-        return act(Action::Rebalance(spread.moves.clone()));
+        return share.act(Action::Rebalance(spread.moves.clone()));
     }
-    let used = new().map(|b| b.plans_used).min().unwrap_or(0);
-    let without_plan = |why: String| {
-        wait_for_plan(input, id, &why).filter(|_| used < PLANS_MAX).unwrap_or_else(|| finish(vec![why]))
-    };
+
     match &spread.plan {
-        None => finish(Vec::new()),
-        Some(Err(why)) => without_plan(why.clone()),
-        Some(Ok(plan)) if plan.is_blocked => without_plan(plan.obstacles.join(" ")),
-        Some(Ok(plan)) if plan.moves.is_empty() || used >= PLANS_MAX => finish(plan.obstacles.clone()),
-        Some(Ok(plan)) => {
-            let gains = |broker: &Broker| plan.moves.iter().any(|one| adds_replica(one, broker.id));
-            let plans_used = match (plan.is_partial, new().any(gains)) {
-                (true, _) => used,
-                (false, true) => used + 1,
-                // The new brokers have their replicas. What later plans find is for `chronik.balance`.
-                (false, false) => PLANS_MAX,
-            };
-            let moves = plan.moves.iter().map(to_move).collect();
-            act(Action::FollowPlan { moves, claims: claims(), plans_used })
+        None => share.finish(Vec::new()),
+        Some(Err(why)) => share.wait_or_finish(NO_PLAN, why.clone()),
+        Some(Ok(plan)) if plan.is_blocked => share.wait_or_finish(NO_PLAN, plan.obstacles.join(" ")),
+        Some(Ok(plan)) if plan.moves.is_empty() || share.plans_used() >= PLANS_MAX => {
+            share.finish(plan.obstacles.clone())
         }
+        Some(Ok(plan)) => share.follow(plan.moves.iter().map(to_move).collect(), share.plans_used_with(plan)),
+    }
+}
+
+struct Share<'a> {
+    input: &'a Input<'a>,
+    id: i32,
+}
+
+impl Share<'_> {
+    fn new_brokers(&self) -> impl Iterator<Item = &Broker> {
+        self.input.brokers.iter().filter(|broker| broker.needs_share && !broker.leaving)
+    }
+
+    fn claims(&self) -> Vec<Claim> {
+        self.new_brokers().filter_map(|broker| broker.claims.first().cloned()).collect()
+    }
+
+    fn plans_used(&self) -> u32 {
+        self.new_brokers().map(|broker| broker.plans_used).min().unwrap_or(0)
+    }
+
+    /// The count after this plan has begun.
+    fn plans_used_with(&self, plan: &BalancePlan) -> u32 {
+        let gains = |broker: &Broker| plan.moves.iter().any(|one| adds_replica(one, broker.id));
+        if plan.is_partial && plan.moves.iter().any(PlannedMove::adds_replicas) {
+            self.plans_used()
+        } else if plan.is_partial || self.new_brokers().any(gains) {
+            self.plans_used() + 1
+        } else {
+            // The new brokers have their replicas. What later plans find is for `chronik.balance`.
+            PLANS_MAX
+        }
+    }
+
+    /// Withdraws the moves that cannot end, and waits for the others.
+    fn while_moving(&self, spread: &Spread) -> Decision {
+        let mut waits_for = Vec::new();
+        if let Some(Ok(plan)) = &spread.plan
+            && plan.stalled > 0
+        {
+            let withdrawals: Vec<Move> =
+                plan.moves.iter().filter(|one| one.is_withdrawal()).map(to_move).collect();
+            if !withdrawals.is_empty() {
+                return self.follow(withdrawals, self.plans_used() + 1);
+            }
+            if plan.stalled == plan.moving {
+                return self.wait_or_finish(NO_PROGRESS, plan.obstacles.join(" "));
+            }
+            waits_for.clone_from(&plan.obstacles);
+        }
+        waits_for.push(describe_remaining(spread.moving, spread.bytes_left));
+        self.input.wait(OperationKind::ScaleUp, self.id, Step::Rebalancing, waits_for)
+    }
+
+    /// Waits without the lease, for a limited time. It counts from the beginning of this wait, since earlier steps may have taken hours.
+    fn wait_or_finish(&self, problem: &str, why: String) -> Decision {
+        let Share { input, id } = *self;
+        let waiting =
+            input.last.filter(|last| last.blocked_by.first().is_some_and(|first| first.starts_with(problem)));
+        let since = waiting.and_then(|last| last.started_at.as_ref()).map_or(input.now, |time| time.0);
+        let has_time = input.now.duration_since(since) < SignedDuration::from_mins(WAIT_MINUTES);
+        if !has_time || self.plans_used() >= PLANS_MAX {
+            return self.finish(vec![why]);
+        }
+
+        let blocked_by = vec![
+            format!("{problem}: {why}"),
+            format!("after {WAIT_MINUTES} minutes, the scale-up ends without further moves"),
+        ];
+        let operation = input.operation(OperationKind::ScaleUp, id, Step::Pending, blocked_by);
+        Decision::Wait(Operation { started_at: Some(Time(since)), ..operation })
+    }
+
+    fn follow(&self, moves: Vec<Move>, plans_used: u32) -> Decision {
+        self.act(Action::FollowPlan { moves, claims: self.claims(), plans_used })
+    }
+
+    fn finish(&self, obstacles: Vec<String>) -> Decision {
+        self.act(Action::FinishJoining { claims: self.claims(), obstacles })
+    }
+
+    fn act(&self, action: Action) -> Decision {
+        self.input.act(OperationKind::ScaleUp, self.id, Step::Rebalancing, action)
     }
 }
 
@@ -61,17 +130,4 @@ fn adds_replica(one: &PlannedMove, broker: i32) -> bool {
 fn to_move(one: &PlannedMove) -> Move {
     let replicas = Some(one.to.iter().map(|id| id.0).collect());
     Move { topic: one.topic.clone(), partition: one.partition, replicas }
-}
-
-/// `None` when the time is up. It counts from the beginning of this wait, since earlier steps may have taken hours.
-fn wait_for_plan(input: &Input<'_>, id: i32, why: &str) -> Option<Decision> {
-    let waiting = input.last.filter(|last| last.blocked_by.first().is_some_and(|it| it.starts_with(NO_PLAN)));
-    let since = waiting.and_then(|last| last.started_at.as_ref()).map_or(input.now, |time| time.0);
-    let blocked_by = vec![
-        format!("{NO_PLAN}: {why}"),
-        format!("after {PLAN_WAIT_MINUTES} minutes, the scale-up ends without further moves"),
-    ];
-    let operation = input.operation(OperationKind::ScaleUp, id, Step::Pending, blocked_by);
-    let has_time = input.now.duration_since(since) < SignedDuration::from_mins(PLAN_WAIT_MINUTES);
-    has_time.then_some(Decision::Wait(Operation { started_at: Some(Time(since)), ..operation }))
 }

@@ -145,8 +145,10 @@ fn a_scale_up_ends_although_every_plan_has_moves() {
     assert_eq!(followed(vec![share.clone()], leaders.clone()), Some(2));
     assert_eq!(followed(vec![share.clone(); 3], unrelated), Some(4));
     assert_eq!(followed(Vec::new(), share), Some(10));
-    let partial = BalancePlan { is_partial: true, ..leaders.clone() };
-    assert_eq!(followed(vec![partial; 20], leaders), Some(21), "a large plan comes in parts");
+    let partial = BalancePlan { is_partial: true, ..plan_to([2, 1]) };
+    assert_eq!(followed(vec![partial; 20], leaders.clone()), Some(21), "a large plan comes in parts");
+    let always_partial = BalancePlan { is_partial: true, ..leaders };
+    assert_eq!(followed(Vec::new(), always_partial), Some(10));
 
     let mut brokers = scaled_up(10);
     brokers[2].needs_share = true;
@@ -179,6 +181,31 @@ fn a_scale_up_waits_for_a_plan_but_not_for_ever() {
         };
         assert_eq!(obstacles, [why.as_str()]);
     }
+}
+
+#[test]
+fn a_scale_up_withdraws_hopeless_moves_and_names_other_stalls() {
+    let (brokers, why) = (scaled_up(0), "The disk of broker 3 is full.".to_string());
+    let while_moving = |plan: BalancePlan| {
+        let spread = Spread { moving: plan.moving as u64, plan: Some(Ok(plan)), ..Spread::default() };
+        Input { spread: Some(Ok(spread)), ..with_lease(&brokers) }
+    };
+    let some_stalled = BalancePlan { moving: 2, stalled: 1, obstacles: vec![why.clone()], ..plan_to([2, 1]) };
+    assert_waits(&while_moving(some_stalled.clone()), Step::Rebalancing, &why);
+
+    let mut hopeless = some_stalled.clone();
+    let (from, to) = ([3, 1, 0].map(BrokerId).to_vec(), [0, 1].map(BrokerId).to_vec());
+    hopeless.moves.push(PlannedMove { partition: 8, from, to, ..hopeless.moves[0].clone() });
+    let moves = vec![Move { topic: "t".into(), partition: 8, replicas: Some(vec![0, 1]) }];
+    let withdraw = Action::FollowPlan { moves, claims: brokers[3].claims.clone(), plans_used: 1 };
+    assert_eq!(action(&while_moving(hopeless)).1, withdraw);
+
+    let all_stalled = while_moving(BalancePlan { stalled: 2, ..some_stalled });
+    let first = decide(&all_stalled);
+    assert!(waited(&first).blocked_by[0].contains(&why) && !first.keeps_lease(), "{first:?}");
+    let later =
+        Input { now: now() + SignedDuration::from_mins(5), last: Some(waited(&first)), ..all_stalled };
+    assert!(matches!(action(&later).1, Action::FinishJoining { obstacles, .. } if obstacles == [why]));
 }
 
 /// Brokers 3 and 4 leave.
