@@ -18,6 +18,8 @@ pub const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 pub const CONFIG_HASH: &str = "chronik.io/config-hash";
 /// On the PersistentVolumeClaims: the id of the cluster that they belong to.
 pub const CLUSTER_ID: &str = "chronik.io/cluster-id";
+/// On a PersistentVolumeClaim that the cluster has not created: the name of the cluster that uses it.
+pub const ADOPTED_BY: &str = "chronik.io/adopted-by";
 /// On the PersistentVolumeClaims of data volumes: the id of the disk that the broker first reported. If it reports
 /// another one later, the volume was replaced or wiped.
 pub const DISK_UUID: &str = "chronik.io/disk-uuid";

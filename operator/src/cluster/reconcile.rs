@@ -190,6 +190,11 @@ impl Reconciler<'_> {
                 changes.retain(|change| change.pod != pod);
                 unplaced.insert(id, "it has not loaded its newest certificates yet".to_string());
             }
+            // Without a placement, the broker does not touch its volumes.
+            if let Some(conflict) = self.facts.claim_conflicts.get(&id) {
+                changes.retain(|change| change.pod != pod);
+                unplaced.insert(id, conflict.clone());
+            }
         }
         self.outcome.unplaced = unplaced;
         self.annotate_pods(changes).await
@@ -245,10 +250,8 @@ impl Reconciler<'_> {
     /// Validates the spec and determines the cluster id. Returns why nothing can be applied, if so.
     async fn check_preconditions(&mut self) -> Result<Option<Blocker>, ReconcileError> {
         if !self.facts.claim_conflicts.is_empty() {
-            return Ok(Some(Blocker {
-                reason: VOLUME_CONFLICT,
-                message: self.facts.claim_conflicts.join("; "),
-            }));
+            let conflicts: Vec<&str> = self.facts.claim_conflicts.values().map(String::as_str).collect();
+            return Ok(Some(Blocker { reason: VOLUME_CONFLICT, message: conflicts.join("; ") }));
         }
         let mut problems = validate::problems(&self.cluster);
         if PeerTls::wanted(&self.cluster, &self.facts).is_on() {

@@ -157,6 +157,7 @@ pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>, Fai
     let links = OptionFuture::from(broker.links.as_ref().map(|links| links.statuses()));
     let (reports, quorum, links, balance) =
         tokio::join!(reports, broker.metadata.quorum(), links, advice(broker));
+    let balance = balance.filter(|advice| advice.mode != "off");
     let image = broker.metadata.image();
     let mut attention: Vec<_> = partitions(&image).filter(|(.., problem)| problem.is_some()).collect();
     attention.sort_by_key(|(.., problem)| *problem);

@@ -103,8 +103,7 @@ impl Balance {
             *kept = Balancer::default();
             // People and the operator still start moves.
             let stalled = spawn_blocking(move || stalled_moves(&image)).await.unwrap_or(0);
-            self.metrics.show(Some(&BalancePlan { stalled, ..BalancePlan::default() }));
-            *lock(&self.controller.advice) = None;
+            self.publish(Some(BalancePlan { mode: "off".to_string(), stalled, ..BalancePlan::default() }));
             return false;
         }
         let (mut balancer, planned_on, is_auto) = (std::mem::take(kept), image.clone(), mode == "auto");
@@ -199,7 +198,7 @@ impl Balance {
             .ok_or_else(|| unavailable("This broker is not the active controller"))
     }
 
-    /// The advice of the last round; `None` before the first, for a single broker, and with `off`.
+    /// The advice of the last round; `None` before the first, and for a single broker. With `off`, it only counts the stalled moves.
     pub(super) fn advice(&self) -> Result<Option<BalancePlan>, ControllerError> {
         self.require_controller().map(|()| lock(&self.controller.advice).clone())
     }

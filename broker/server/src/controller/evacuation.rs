@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::HEARTBEAT;
 use crate::quorum::MetadataStore;
 
-/// The last plan that has begun no move.
+/// When planning last started no move. It is repeated after a change of the metadata, or after a few seconds.
 struct Idle {
     metadata_offset: u64,
     planned_ms: i64,

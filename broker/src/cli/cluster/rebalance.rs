@@ -150,10 +150,16 @@ async fn new_stalls(admin: &mut AdminServer, known: usize) -> String {
     let mut progressed = Instant::now();
     loop {
         sleep(STALL_CHECK_INTERVAL).await;
-        let Ok(plan) = admin.get::<BalancePlan>("/v1/balance?cached=true").await else { continue };
-        if plan.stalled <= known {
+        let Ok(advice) = admin.get::<BalancePlan>("/v1/balance?cached=true").await else { continue };
+        if advice.stalled <= known {
             progressed = Instant::now();
-        } else if progressed.elapsed() > STALL_LIMIT || plan.moves.iter().any(PlannedMove::is_withdrawal) {
+            continue;
+        }
+
+        let Ok(plan) = admin.get::<BalancePlan>("/v1/balance").await else { continue };
+        let is_hopeless =
+            progressed.elapsed() > STALL_LIMIT || plan.moves.iter().any(PlannedMove::is_withdrawal);
+        if plan.stalled > known && is_hopeless {
             return plan.obstacles.join(" ");
         }
     }

@@ -34,6 +34,8 @@ pub fn create_dir(dir: &Path) -> io::Result<()> {
 /// contents.
 pub fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let tmp = temporary(dir, name);
+    // One that was kept on a full disk must not be overwritten: a power failure may make it the current file again.
+    remove_if_exists(&tmp)?;
     let mut file = File::create(&tmp)?;
     file.write_all(bytes)?;
     file.sync_all()?;
@@ -64,7 +66,10 @@ pub fn replace_on_full_disk(
     let mut releases = 0;
     while let Err(e) = overwrite(&tmp, bytes, pacer, pressure) {
         let may_release = e.kind() == io::ErrorKind::StorageFull && releases < RELEASES_MAX;
-        if !may_release || !release_space(&spare(dir, name), bytes.len())? {
+        // If the growth was not enough, the file system may need new blocks for overwriting, too.
+        let reused_bytes = if releases == 0 { tmp.metadata().map_or(0, |tmp| tmp.len() as usize) } else { 0 };
+        let needed_bytes = bytes.len().saturating_sub(reused_bytes).max(1);
+        if !may_release || !release_space(&spare(dir, name), needed_bytes)? {
             return Err(e);
         }
         tracing::debug!("the disk is full: writing {name} into reserved space");
@@ -136,7 +141,11 @@ pub fn reserve_space(dir: &Path, name: &str, bytes: usize) -> io::Result<()> {
         file.write_all(&zeros)?;
     }
 
-    match std::fs::remove_file(temporary(dir, name)) {
+    remove_if_exists(&temporary(dir, name))
+}
+
+fn remove_if_exists(path: &Path) -> io::Result<()> {
+    match std::fs::remove_file(path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,
     }

@@ -11,8 +11,9 @@ use kube::ResourceExt;
 use kube::api::ObjectMeta;
 use serde_json::{Map, Value, json};
 
-use crate::cluster::names::{ADDED_ANNOTATIONS, ADDED_LABELS, CLUSTER_ID, CLUSTER_LABEL, Names};
+use crate::cluster::names::{ADDED_ANNOTATIONS, ADDED_LABELS, ADOPTED_BY, CLUSTER_ID, CLUSTER_LABEL, Names};
 use crate::cluster::observed::facts::Facts;
+use crate::cluster::observed::foreign_claims::{is_in_use, owner};
 use crate::crd::{ChronikCluster, ExtraMetadata};
 
 const PROTECTION: [(&str, &str); 2] = [
@@ -57,7 +58,7 @@ pub fn protect(metadata: &mut ObjectMeta) {
 /// The merge patches that the existing claims need, by name.
 pub fn claim_patches(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Vec<(String, Value)> {
     let cluster_id = cluster.status.as_ref().and_then(|status| status.cluster_id.as_ref());
-    let is_ours = |claim: &PersistentVolumeClaim| match claim.labels().get(CLUSTER_LABEL) {
+    let is_ours = |claim: &PersistentVolumeClaim| match owner(claim) {
         Some(of) => *of == names.cluster,
         None => cluster_id.is_some() && claim.annotations().get(CLUSTER_ID) == cluster_id,
     };
@@ -67,8 +68,15 @@ pub fn claim_patches(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> 
         let volume = super::storage::volumes(pool).find(|(name, _)| *name == template)?.1;
         Some(&volume.claim_metadata)
     };
-    let patches = facts.claims.iter().filter(|(_, claim)| is_ours(claim)).filter_map(|(name, claim)| {
+    let ours = facts.claims.iter().filter(|(name, claim)| is_ours(claim) || is_in_use(cluster, name));
+    let patches = ours.filter_map(|(name, claim)| {
         let mut wanted = claim.metadata.clone();
+        if owner(claim) != Some(&names.cluster) {
+            wanted.annotations.get_or_insert_default().insert(ADOPTED_BY.to_string(), names.cluster.clone());
+        }
+        if let Some(id) = cluster_id.filter(|_| is_in_use(cluster, name)) {
+            wanted.annotations.get_or_insert_default().insert(CLUSTER_ID.to_string(), id.clone());
+        }
         if let Some(extra) = of_spec(name) {
             add(&mut wanted, extra);
         }

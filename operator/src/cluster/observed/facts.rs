@@ -28,8 +28,8 @@ pub struct Facts {
     pub stateful_sets: BTreeMap<String, StatefulSet>,
     pub pods: BTreeMap<String, Pod>,
     pub claims: BTreeMap<String, PersistentVolumeClaim>,
-    /// A sentence for each claim that a broker would mount, but that belongs to another cluster. Those are not in `claims`.
-    pub claim_conflicts: Vec<String>,
+    /// A sentence for each broker that would mount a claim of another cluster. Those are not in `claims`.
+    pub claim_conflicts: BTreeMap<i32, String>,
     pub services: BTreeMap<String, Service>,
     pub config_map: Option<ConfigMap>,
     pub network_policy: Option<NetworkPolicy>,

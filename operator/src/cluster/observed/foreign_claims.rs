@@ -8,30 +8,45 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
-use crate::cluster::names::{self, CLUSTER_ID, CLUSTER_LABEL, Names};
+use crate::cluster::names::{self, ADOPTED_BY, CLUSTER_ID, CLUSTER_LABEL, Names};
 use crate::crd::ChronikCluster;
 
 /// The reason in the conditions. Nothing is applied meanwhile.
 pub const VOLUME_CONFLICT: &str = "VolumeConflict";
 
-/// Removes them from `claims`, so that nothing annotates, resizes or deletes them. Returns a sentence for each.
+/// Removes them from `claims`, so that nothing annotates, resizes or deletes them. Returns a sentence for each broker concerned.
 pub fn remove(
     cluster: &ChronikCluster,
     names: &Names,
     claims: &mut BTreeMap<String, PersistentVolumeClaim>,
-) -> Vec<String> {
-    let mut conflicts = Vec::new();
-    for name in names::brokers(cluster).into_iter().flat_map(|(broker, pool)| names.claims(pool, broker)) {
-        if let Some(conflict) = claims.get(&name).and_then(|claim| conflict(cluster, claim)) {
-            claims.remove(&name);
-            conflicts.push(format!("PersistentVolumeClaim {name} {conflict}"));
+) -> BTreeMap<i32, String> {
+    let mut conflicts = BTreeMap::new();
+    for (broker, pool) in names::brokers(cluster) {
+        for name in names.claims(pool, broker).into_iter().filter(|name| !is_in_use(cluster, name)) {
+            if let Some(conflict) = claims.get(&name).and_then(|claim| conflict(cluster, claim)) {
+                claims.remove(&name);
+                conflicts.entry(broker).or_insert(format!("PersistentVolumeClaim {name} {conflict}"));
+            }
         }
     }
     conflicts
 }
 
+/// Whether one of the cluster's brokers runs on this claim, which it could not with the records of another cluster. Older versions
+/// of the operator have used the empty claims of other clusters.
+pub fn is_in_use(cluster: &ChronikCluster, claim: &str) -> bool {
+    let pod = claim.split_once('-').map(|(_template, pod)| pod);
+    let mut brokers = cluster.status.iter().flat_map(|status| &status.brokers);
+    brokers.any(|broker| Some(broker.pod.as_str()) == pod && broker.version.is_some())
+}
+
+/// The name of the cluster that a claim belongs to, if it is known.
+pub fn owner(claim: &PersistentVolumeClaim) -> Option<&String> {
+    claim.annotations().get(ADOPTED_BY).or(claim.labels().get(CLUSTER_LABEL))
+}
+
 fn conflict(cluster: &ChronikCluster, claim: &PersistentVolumeClaim) -> Option<String> {
-    if let Some(other) = claim.labels().get(CLUSTER_LABEL).filter(|name| **name != cluster.name_any()) {
+    if let Some(other) = owner(claim).filter(|name| **name != cluster.name_any()) {
         return Some(format!("belongs to cluster {other}: use another name for this cluster or its pool"));
     }
 
@@ -48,7 +63,10 @@ mod tests {
 
     use super::*;
     use crate::cluster::build::tests::small;
+    use crate::cluster::desired::metadata::claim_patches;
+    use crate::cluster::observed::facts::Facts;
     use crate::crd::ChronikClusterStatus;
+    use crate::crd::cluster::BrokerStatus;
 
     fn conflicts(own_id: Option<&str>, metadata: &Value) -> Vec<String> {
         let mut cluster = small();
@@ -59,7 +77,7 @@ mod tests {
 
         let found = remove(&cluster, &Names::of(&cluster, "cluster.local"), &mut claims);
         assert_eq!(claims.len() + found.len(), 1, "a claim is either kept or reported");
-        found
+        found.into_values().collect()
     }
 
     #[test]
@@ -76,6 +94,37 @@ mod tests {
         assert!(conflicts(None, &earlier).is_empty());
         assert!(conflicts(Some("a"), &earlier).is_empty());
         assert!(conflicts(Some("b"), &earlier)[0].contains("earlier cluster with the id a"));
+    }
+
+    #[test]
+    fn an_adopted_claim_belongs_to_its_adopter_whatever_its_label() {
+        let of_other = json!({"annotations": {ADOPTED_BY: "other", CLUSTER_ID: "a"}});
+        assert!(conflicts(None, &of_other)[0].contains("belongs to cluster other"));
+        let own =
+            json!({"labels": {CLUSTER_LABEL: "other"}, "annotations": {ADOPTED_BY: "demo", CLUSTER_ID: "a"}});
+        assert!(conflicts(Some("a"), &own).is_empty());
+    }
+
+    #[test]
+    fn a_claim_on_which_a_broker_runs_is_kept_and_marked_as_its_own() {
+        let mut cluster = small();
+        let running =
+            BrokerStatus { pod: "demo-main-0".into(), version: Some("1".into()), ..Default::default() };
+        let status = ChronikClusterStatus {
+            cluster_id: Some("b".into()),
+            brokers: vec![running],
+            ..Default::default()
+        };
+        cluster.status = Some(status);
+        let metadata = json!({"labels": {CLUSTER_LABEL: "other"}, "annotations": {CLUSTER_ID: "a"}});
+        let claim = serde_json::from_value(json!({"metadata": metadata})).unwrap();
+        let mut facts =
+            Facts { claims: BTreeMap::from([("data-demo-main-0".to_string(), claim)]), ..Facts::default() };
+
+        let names = Names::of(&cluster, "cluster.local");
+        assert!(remove(&cluster, &names, &mut facts.claims).is_empty());
+        let annotations = &claim_patches(&cluster, &names, &facts)[0].1["metadata"]["annotations"];
+        assert_eq!((&annotations[ADOPTED_BY], &annotations[CLUSTER_ID]), (&json!("demo"), &json!("b")));
     }
 
     #[test]
