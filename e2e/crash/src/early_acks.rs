@@ -41,7 +41,7 @@ pub fn quorum(env: &TestEnv) -> Result<String> {
 /// No disk has the records when the leader and a follower lose power.
 pub fn replicated(env: &TestEnv) -> Result<String> {
     let mut cluster = Cluster::found(env, "replicated")?;
-    let (leader, _) = cluster.leader()?;
+    let (leader, ..) = cluster.leader()?;
     let lost = [leader, (leader + 1) % 3];
     cluster.write_and_cut(&ALL, &lost, env.seed)?;
     cluster.start(&lost)?;
@@ -91,14 +91,14 @@ impl Cluster {
     }
 
     /// Waits until a leader says where the log ends.
-    fn leader(&self) -> Result<(usize, Connection)> {
+    fn leader(&self) -> Result<(usize, Connection, i64)> {
         let mut found = None;
         wait_until("the partition has a leader", || {
             let connections = ALL
                 .into_iter()
                 .filter_map(|index| Some((index, Connection::open(&self.nodes[index].spec.address()).ok()?)));
             found = connections
-                .filter_map(|(index, mut it)| it.offset(TOPIC, 0, -1).ok().map(|_| (index, it)))
+                .filter_map(|(index, mut it)| it.offset(TOPIC, 0, -1).ok().map(|end| (index, it, end)))
                 .next();
             found.is_some()
         })?;
@@ -107,7 +107,7 @@ impl Cluster {
 
     /// Writes records while the `hung` disks do nothing, and then cuts the power of the `lost` brokers.
     fn write_and_cut(&mut self, hung: &[usize], lost: &[usize], seed: u64) -> Result<()> {
-        let (leader, mut connection) = self.leader()?;
+        let (leader, mut connection, _) = self.leader()?;
         let leader = self.nodes[leader].running.as_ref().context("the leader")?;
         wait_until("all are in sync", || connection.in_sync(TOPIC).is_ok_and(|count| count == ALL.len()))?;
         let early = || leader.metric("chronik_wal_early_acks_total");
@@ -131,7 +131,13 @@ impl Cluster {
     }
 
     fn verify(&self) -> Result<()> {
-        let (_, mut connection) = self.leader()?;
+        let (_, mut connection, end) = self.leader()?;
+        let last = self.acknowledged.last().context("nothing is acknowledged")?;
+        ensure!(
+            end > *last,
+            "the leader says that the log ends at {end}, but offset {last} was acknowledged"
+        );
+
         let mut values = std::collections::BTreeMap::new();
         for (index, offset) in self.acknowledged.iter().enumerate() {
             if !values.contains_key(offset) {

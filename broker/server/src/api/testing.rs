@@ -565,6 +565,11 @@ impl FakePartition {
         self.0.lock().unwrap().refusing = refuse;
     }
 
+    /// As a log that has not taken the role that the metadata gives it.
+    pub fn stop_leading(&self) {
+        self.0.lock().unwrap().epoch = LeaderEpoch(-1);
+    }
+
     /// Makes all reads fail from now on.
     pub fn break_disk(&self) {
         self.0.lock().unwrap().broken = true;

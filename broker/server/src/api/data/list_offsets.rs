@@ -204,6 +204,11 @@ async fn look_up(
 /// consumer could see the latest offset decrease (KIP-207).
 fn is_behind(log: &dyn PartitionHandle) -> bool {
     let offsets = log.offsets();
+    if offsets.leader_epoch.0 < 0 {
+        // The metadata names a new leader a moment before its log leads, and longer if that is being truncated.
+        return offsets.log_end > offsets.high_watermark;
+    }
+
     let before = LeaderEpoch(offsets.leader_epoch.0 - 1);
     let began = if before.0 >= 0 { log.end_offset_for_epoch(before) } else { None };
     began.is_some_and(|(_, offset)| offset > offsets.high_watermark)
@@ -358,6 +363,18 @@ mod tests {
         }
         fixture.log("a", 0).commit(25);
         assert_eq!(answer(&fixture, 7, &ask("a", 0, LATEST)).await, (0, -1, 25, 1));
+    }
+
+    #[tokio::test]
+    async fn an_elected_leader_knows_no_end_before_its_log_leads() {
+        let fixture = filled().await;
+        fixture.log("a", 0).append(5, 3000);
+        fixture.log("a", 0).stop_leading();
+        assert_eq!(
+            answer(&fixture, 7, &ask("a", 0, LATEST)).await.0,
+            ResponseError::OffsetNotAvailable.code()
+        );
+        assert_eq!(answer(&fixture, 7, &ask("a", 0, EARLIEST)).await.0, 0);
     }
 
     #[tokio::test]
