@@ -117,6 +117,8 @@ pub struct Producer {
     /// Producer id and epoch, once given.
     identity: Option<(i64, i16)>,
     sequences: BTreeMap<Part, i32>,
+    /// For each partition, where the first batch with a sequence is in the history.
+    first_batches: BTreeMap<Part, usize>,
     /// Responses that no correct broker sends.
     pub violations: Vec<String>,
     /// The error that ended its last round, if any.
@@ -143,7 +145,8 @@ impl Producer {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let timestamp_ms = now.as_millis() as i64;
         let (identity, sequences, violations, end) = (None, BTreeMap::new(), Vec::new(), None);
-        Self { number, kind, seed, random, timestamp_ms, identity, sequences, violations, end }
+        let first_batches = BTreeMap::new();
+        Self { number, kind, seed, random, timestamp_ms, identity, sequences, first_batches, violations, end }
     }
 
     /// Produces until the connection fails or `signals.stop` is set.
@@ -182,6 +185,10 @@ impl Producer {
                 self.send(&mut round, vec![index])?;
             } else if room && !stopping && budget > 0 {
                 let batches = self.new_batches(&mut round);
+                if batches.is_empty() {
+                    self.receive(&mut round)?;
+                    continue;
+                }
                 budget = budget.saturating_sub(batches.len());
                 self.send(&mut round, batches)?;
                 if !self.kind.busy && self.random.one_in(6) {
@@ -200,7 +207,13 @@ impl Producer {
         }
     }
 
-    /// One to three new batches for as many partitions.
+    /// Whether the broker may not know this producer in a partition yet. Like Kafka, it would then accept a later batch after refusing
+    /// the first one, which could never be written (KAFKA-14359).
+    fn awaits_first_batch(&self, history: &History, part: Part) -> bool {
+        self.first_batches.get(&part).is_some_and(|index| history.batches[*index].outcome == Outcome::InDoubt)
+    }
+
+    /// Up to three new batches for as many partitions.
     fn new_batches(&mut self, round: &mut Round<'_>) -> Vec<usize> {
         let how_many = if self.random.one_in(4) { self.random.between(2, 3) } else { 1 };
         let parts = self.kind.parts();
@@ -208,9 +221,13 @@ impl Producer {
         let chosen: Vec<Part> = parts.iter().cycle().skip(start).take(how_many as usize).copied().collect();
         let mut indices = Vec::new();
         for part in chosen {
+            if self.awaits_first_batch(round.history, part) {
+                continue;
+            }
             let count = self.random.between(1, if self.kind.busy { 3 } else { 20 });
             let writer = match self.identity {
                 Some((producer_id, epoch)) => {
+                    self.first_batches.entry(part).or_insert(round.history.batches.len());
                     let next = self.sequences.entry(part).or_insert(0);
                     let sequence = *next;
                     *next += count as i32;
