@@ -69,11 +69,15 @@ impl Tier {
         *lock(&self.adopted_by) = owners.adopters.first().cloned();
         let is_owner = owners.contains(owner.id);
         self.is_owner.store(is_owner, Ordering::Relaxed);
-        if owners.is_retired {
-            return Err(Failure::Other(format!(
+        let retirement = owners.is_retired.then(|| {
+            format!(
                 "cluster {} has adopted this one, so the disks are an old copy. Nothing is uploaded or deleted, and uploaded records may be gone",
                 owners.adopters.join(" or ")
-            )));
+            )
+        });
+        lock(&self.failures).lasting_cause.clone_from(&retirement);
+        if let Some(retirement) = retirement {
+            return Err(Failure::Other(retirement));
         }
         is_owner.then_some(true).ok_or_else(|| {
             Failure::Other(format!(

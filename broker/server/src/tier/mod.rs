@@ -110,6 +110,8 @@ impl From<io::Error> for Failure {
 struct Failures {
     last: Option<(Instant, String)>,
     logged: Option<Instant>,
+    /// Explains all failures, and is shown instead of its effects, such as missing objects.
+    lasting_cause: Option<String>,
 }
 
 /// The state that the tier's tasks on this broker share.
@@ -274,7 +276,9 @@ impl Tier {
         if matches!(failure, Failure::Stale(_)) {
             return tracing::debug!("tier: cannot {what}: {failure}");
         }
-        let (text, mut failures) = (format!("cannot {what}: {failure}"), lock(&self.failures));
+        let mut failures = lock(&self.failures);
+        let cause = failures.lasting_cause.clone().unwrap_or_else(|| failure.to_string());
+        let text = format!("cannot {what}: {cause}");
         if failures.logged.is_none_or(|at| at.elapsed() >= FAILURES_LOGGED_EVERY) {
             failures.logged = Some(Instant::now());
             tracing::error!("tier: {text}");
