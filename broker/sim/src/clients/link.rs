@@ -152,14 +152,25 @@ async fn copied_topic(route: &mut Route, deleted: Uuid) -> Uuid {
 
 /// Returns whether the source may still change.
 async fn disturb(run: &Run, source: &mut Writer, route: &mut Route, admin: &LinkAdmin<'_>) -> bool {
+    // Resuming a link that is not paused dismisses its warnings, and the one about deleted keys is checked at the end.
+    let needs_warnings = source.removes_tombstones;
+    let resume = async || {
+        if !needs_warnings || admin.status().await.state == State::Paused {
+            admin.attempt("resume").await;
+        }
+    };
     let pause_or_resume = async |within_ms| {
         pause(0..=within_ms).await;
-        admin.attempt(if one_in(2) { "pause" } else { "resume" }).await;
+        if one_in(2) {
+            admin.attempt("pause").await;
+        } else {
+            resume().await;
+        }
     };
     match number(0..=39) {
         0 => world(|world| world.cut_power(source::HOST)),
         1 | 2 => _ = admin.attempt("pause").await,
-        3..=5 => _ = admin.attempt("resume").await,
+        3..=5 => resume().await,
         6 => _ = admin.attempt("retry").await,
         7 | 8 if run.mix.has(Feature::DeleteRecords) && !source.was_truncated => {
             let copied = list_offset(route, TopicName(text(TOPIC)), 0, LATEST).await;
