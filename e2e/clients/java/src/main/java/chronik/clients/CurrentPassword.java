@@ -1,11 +1,15 @@
 package chronik.clients;
 
 import java.io.IOException;
+import java.io.UncheckedIOException;
 import java.nio.channels.FileChannel;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executor;
+import java.util.concurrent.TimeUnit;
 import javax.security.auth.callback.Callback;
 import javax.security.auth.callback.NameCallback;
 import javax.security.auth.callback.PasswordCallback;
@@ -23,6 +27,9 @@ public final class CurrentPassword implements AuthenticateCallbackHandler {
     /** Static, since a file lock belongs to the whole process. */
     private static FileChannel lock;
     private static int exchanges;
+    private static long begun;
+    /** An exchange never ends if its connection is closed between the callbacks. */
+    private static final Executor AFTER_TIME_LIMIT = CompletableFuture.delayedExecutor(10, TimeUnit.SECONDS);
 
     @Override
     public void handle(Callback[] callbacks) throws IOException, UnsupportedCallbackException {
@@ -42,12 +49,26 @@ public final class CurrentPassword implements AuthenticateCallbackHandler {
             lock = FileChannel.open(Path.of(Security.DIR, "lock"));
             lock.lock(0, Long.MAX_VALUE, true);
         }
+        long number = ++begun;
+        AFTER_TIME_LIMIT.execute(() -> abandonIfLast(number));
         return Files.readString(Path.of(Security.DIR, "user"));
+    }
+
+    private static synchronized void abandonIfLast(long number) {
+        if (number != begun || exchanges == 0) {
+            return;
+        }
+        exchanges = 0;
+        try {
+            lock.close();
+        } catch (IOException e) {
+            throw new UncheckedIOException(e);
+        }
     }
 
     private static synchronized String end() throws IOException {
         String password = Files.readString(Path.of(Security.DIR, "secret"));
-        if (--exchanges == 0) {
+        if (exchanges > 0 && --exchanges == 0) {
             lock.close();
         }
         return password;
