@@ -69,6 +69,7 @@ async function contents(page) {
   await shows(page, "#groups tr", /^accountingEmptyinvoices08,5001\d min0$/);
   await shows(page, "#groups tr", /^shippingStableorders1/);
   await shows(page, "#attention tr", /^invoices-0would not survive/);
+  await shows(page, "#causes tr", /^Too few replicas are configured1 would not survive.*invoices$/);
   await shows(page, "#moves tr", /^invoices-01, 21, 33$/);
   // Three lines of fifteen points in each plot.
   await page.waitForFunction(() => {
@@ -88,6 +89,9 @@ async function contents(page) {
   kill(3);
   await shows(page, "#brokers tr", /^3fenced/);
   await shows(page, "#attention tr", "under-replicated");
+  await shows(page, "#causes tr", /^Broker 3 is not running\d+ under-replicated(clicks|orders|payments)/);
+  const brokers = await page.locator("#brokers").boundingBox();
+  assert.ok(brokers.y < page.viewportSize().height, "the brokers are on the first screen");
   await shows(page, "#source", "no report from broker 3");
   await shows(page, "#balance", "Broker 3 is not running");
   await shows(page, "#verdict", "Degraded");

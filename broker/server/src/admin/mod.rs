@@ -6,6 +6,7 @@
 mod access;
 mod audit;
 mod balance;
+mod causes;
 mod failure;
 mod give_up;
 mod link;

@@ -14,7 +14,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::balance::advice;
-use super::views::is_offline;
+use super::causes::{Cause, Causes, Problem};
 use super::{Admin, Cluster, Failure};
 use crate::monitoring::report::{self, TOPICS_MAX};
 use crate::peer::message::monitoring::BrokerReport;
@@ -30,7 +30,9 @@ pub struct Status {
     cluster: Cluster,
     /// The voters that are known to have all committed metadata.
     caught_up_voters: Vec<i32>,
-    /// The hundred partitions with the worst problems.
+    /// All partitions that have a problem, summed up by its cause. The worst come first.
+    causes: Vec<Cause>,
+    /// The hundred partitions with the worst problems, those of internal topics last.
     attention: Vec<PartitionStatus>,
     attention_count: usize,
     /// The first hundred partitions whose replicas are being moved.
@@ -71,15 +73,6 @@ impl LinkSummary {
     }
 }
 
-/// What is wrong with a partition, ordered from the worst.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Problem {
-    Offline,
-    UnderMinIsr,
-    UnderReplicated,
-    AtRisk,
-}
-
 #[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 struct PartitionStatus {
@@ -112,18 +105,6 @@ fn ids(brokers: &[BrokerId]) -> Vec<i32> {
     brokers.iter().map(|id| id.0).collect()
 }
 
-fn problem(image: &MetadataImage, topic: &TopicImage, p: &PartitionImage) -> Option<Problem> {
-    if is_offline(image, p) {
-        Some(Problem::Offline)
-    } else if p.isr.len() < topic.min_in_sync(p) {
-        Some(Problem::UnderMinIsr)
-    } else if p.isr.len() < p.original().len() {
-        Some(Problem::UnderReplicated)
-    } else {
-        (image.brokers().len() > 1 && topic.is_at_risk(p)).then_some(Problem::AtRisk)
-    }
-}
-
 /// A partition with its topic, number and problem.
 type PartitionEntry<'a> = (&'a TopicImage, i32, &'a PartitionImage, Option<Problem>);
 
@@ -131,12 +112,7 @@ fn describe((topic, partition, p, problem): PartitionEntry<'_>) -> PartitionStat
     PartitionStatus {
         topic: topic.name.to_string(),
         partition,
-        problem: problem.map(|problem| match problem {
-            Problem::Offline => "offline",
-            Problem::UnderMinIsr => "under-min-isr",
-            Problem::UnderReplicated => "under-replicated",
-            Problem::AtRisk => "at-risk",
-        }),
+        problem: problem.map(Problem::name),
         leader: (p.leader != NO_LEADER).then_some(p.leader.0),
         replicas: ids(p.original()),
         target: ids(p.target()),
@@ -146,7 +122,7 @@ fn describe((topic, partition, p, problem): PartitionEntry<'_>) -> PartitionStat
 
 fn partitions(image: &MetadataImage) -> impl Iterator<Item = PartitionEntry<'_>> {
     image.topics().flat_map(move |topic| {
-        (0..).zip(&topic.partitions).map(move |(index, p)| (&**topic, index, p, problem(image, topic, p)))
+        (0..).zip(&topic.partitions).map(move |(index, p)| (&**topic, index, p, Problem::of(image, topic, p)))
     })
 }
 
@@ -159,8 +135,16 @@ pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>, Fai
         tokio::join!(reports, broker.metadata.quorum(), links, advice(broker));
     let balance = balance.filter(|advice| advice.mode != "off");
     let image = broker.metadata.image();
+
     let mut attention: Vec<_> = partitions(&image).filter(|(.., problem)| problem.is_some()).collect();
-    attention.sort_by_key(|(.., problem)| *problem);
+    attention.sort_by_key(|(topic, .., problem)| (*problem, topic.is_internal));
+    let mut causes = Causes::default();
+    for &(topic, _, partition, problem) in &attention {
+        if let Some(problem) = problem {
+            causes.add(&image, topic, partition, problem);
+        }
+    }
+
     let moves = partitions(&image).filter(|(_, _, p, _)| p.reassignment.is_some());
     let topics = image.topics().take(TOPICS_MAX).map(|topic| TopicStatus {
         name: topic.name.to_string(),
@@ -174,6 +158,7 @@ pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>, Fai
         broker_id: broker.config.broker_id.0,
         cluster: Cluster::of(broker),
         caught_up_voters: ids(&quorum.caught_up),
+        causes: causes.worst_first(),
         attention_count: attention.len(),
         attention: attention.into_iter().take(PARTITIONS_MAX).map(describe).collect(),
         moves: moves.take(PARTITIONS_MAX).map(describe).collect(),

@@ -118,6 +118,28 @@ function showTiles({ cluster: { brokers, partitions, controllerId }, topics }, r
   document.getElementById("tiles").replaceChildren(...tiles.map(tile));
 }
 
+/** Why the partitions of a cause lack this broker. */
+function reason({ brokerId, effects }, brokers) {
+  if (brokerId === null) return effects[0].problem === "offline" ? "No leader is elected" : "Too few replicas are configured";
+  const broker = brokers.find(({ id }) => id === brokerId);
+  if (!broker) return `Broker ${brokerId} is not registered`;
+  if (broker.impairment) return `Broker ${brokerId}: ${broker.impairment}`;
+  return `Broker ${brokerId} is ${broker.fenced ? "not running" : "not in sync"}`;
+}
+
+function showCauses({ causes, cluster }) {
+  const effect = ({ problem, partitions }) => badge(PROBLEMS[problem][0], `${count(partitions)} ${PROBLEMS[problem][1]}`);
+  const topics = ({ topics, topicCount }) => {
+    const more = topicCount > topics.length ? ` and ${count(topicCount - topics.length)} more` : "";
+    return span("muted cause", list(topics), more);
+  };
+  fill("causes", causes, [
+    ["Cause", (cause) => element("strong", "", reason(cause, cluster.brokers))],
+    ["Partitions", ({ effects }) => span("", ...effects.map(effect))],
+    ["Topics", topics],
+  ]);
+}
+
 function showBrokers({ cluster, caughtUpVoters, reports }) {
   const report = (broker) => reports.find((report) => report.brokerId === broker.id);
   const state = (broker) =>
@@ -315,7 +337,7 @@ export function show(status) {
   const note = missing.length ? span("warn", ` · no report from broker ${list(missing.map(({ id }) => id))}`) : "";
   document.getElementById("source").replaceChildren(`Cluster ${cluster.clusterId}, as broker ${brokerId} sees it`, note);
   document.getElementById("verdict").replaceChildren(verdict(status));
-  const parts = [showUnoptimised, showTiles, showBrokers, showCommit, showTier, showLinks, showBalance, showPartitions, showTopics, showGroups];
+  const parts = [showUnoptimised, showTiles, showCauses, showBrokers, showCommit, showTier, showLinks, showBalance, showPartitions, showTopics, showGroups];
   for (const part of parts) part(status, rate);
 }
 
