@@ -37,14 +37,22 @@ enum Credentials {
 
 impl ClientConfig {
     pub fn read(path: &str) -> Result<ClientConfig, String> {
-        let all: BTreeMap<String, String> = read_file(Path::new(path))?.into_iter().collect();
-        check_credential_files(&all)?;
+        ClientConfig::new(&ClientConfig::read_properties(Path::new(path))?)
+    }
+
+    /// All properties in a file, also those that do not concern the connection.
+    pub fn read_properties(path: &Path) -> Result<BTreeMap<String, String>, String> {
+        Ok(read_file(path)?.into_iter().collect())
+    }
+
+    pub fn new(all: &BTreeMap<String, String>) -> Result<ClientConfig, String> {
+        check_credential_files(all)?;
         let (uses_tls, login) =
             match all.get("security.protocol").map(|name| name.trim().to_uppercase()).as_deref() {
                 None | Some("PLAINTEXT") => (false, None),
                 Some("SSL") => (true, None),
-                Some("SASL_PLAINTEXT") => (false, Some(login(&all)?)),
-                Some("SASL_SSL") => (true, Some(login(&all)?)),
+                Some("SASL_PLAINTEXT") => (false, Some(login(all)?)),
+                Some("SASL_SSL") => (true, Some(login(all)?)),
                 // The value is not shown: after a stray backslash, it has the next line, which may be a password.
                 Some(_) => {
                     return Err(
@@ -52,7 +60,7 @@ impl ClientConfig {
                     );
                 }
             };
-        match load(Settings::new(&all, "")) {
+        match load(Settings::new(all, "")) {
             Err(why) if uses_tls => Err(why),
             tls => Ok(ClientConfig { uses_tls, tls: Some(tls), login }),
         }
