@@ -68,13 +68,13 @@ pub fn claim_patches(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> 
         let volume = super::storage::volumes(pool).find(|(name, _)| *name == template)?.1;
         Some(&volume.claim_metadata)
     };
-    let ours = facts.claims.iter().filter(|(name, claim)| is_ours(claim) || is_in_use(cluster, name));
+    let ours = facts.claims.iter().filter(|(name, claim)| is_ours(claim) || is_in_use(facts, name));
     let patches = ours.filter_map(|(name, claim)| {
         let mut wanted = claim.metadata.clone();
         if owner(claim) != Some(&names.cluster) {
             wanted.annotations.get_or_insert_default().insert(ADOPTED_BY.to_string(), names.cluster.clone());
         }
-        if let Some(id) = cluster_id.filter(|_| is_in_use(cluster, name)) {
+        if let Some(id) = cluster_id.filter(|_| is_in_use(facts, name)) {
             wanted.annotations.get_or_insert_default().insert(CLUSTER_ID.to_string(), id.clone());
         }
         if let Some(extra) = of_spec(name) {

@@ -53,10 +53,10 @@ pub async fn objects(ctx: &Context, cluster: &ChronikCluster, names: &Names) -> 
         token_metadata: secret.map(|secret| secret.metadata),
         ..Facts::default()
     };
-    facts.claim_conflicts = foreign_claims::remove(cluster, names, &mut facts.claims);
     let uid = cluster.uid().unwrap_or_default();
     let ours = |name: &String, pod: &Pod| is_broker(name) && !facts.is_left_over(&uid, pod);
     facts.pods = pods.into_iter().filter(|(name, pod)| ours(name, pod)).collect();
+    facts.claim_conflicts = foreign_claims::remove(cluster, names, &mut facts);
     facts.nodes = nodes(client, facts.pods.values()).await?;
     facts.service_account = api::<ServiceAccount>(client, names).get_opt(&names.brokers()).await?;
     facts.tls_routes = gateway::fetch(client, cluster, names, &facts.services).await?;

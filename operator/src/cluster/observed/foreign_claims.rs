@@ -8,23 +8,21 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
+use super::facts::{Facts, PodFacts};
 use crate::cluster::names::{self, ADOPTED_BY, CLUSTER_ID, CLUSTER_LABEL, Names};
 use crate::crd::ChronikCluster;
 
 /// The reason in the conditions. Nothing is applied meanwhile.
 pub const VOLUME_CONFLICT: &str = "VolumeConflict";
 
-/// Removes them from `claims`, so that nothing annotates, resizes or deletes them. Returns a sentence for each broker concerned.
-pub fn remove(
-    cluster: &ChronikCluster,
-    names: &Names,
-    claims: &mut BTreeMap<String, PersistentVolumeClaim>,
-) -> BTreeMap<i32, String> {
+/// Removes them from the facts, so that nothing annotates, resizes or deletes them. Returns a sentence for each broker concerned.
+pub fn remove(cluster: &ChronikCluster, names: &Names, facts: &mut Facts) -> BTreeMap<i32, String> {
     let mut conflicts = BTreeMap::new();
     for (broker, pool) in names::brokers(cluster) {
-        for name in names.claims(pool, broker).into_iter().filter(|name| !is_in_use(cluster, name)) {
-            if let Some(conflict) = claims.get(&name).and_then(|claim| conflict(cluster, claim)) {
-                claims.remove(&name);
+        for name in names.claims(pool, broker) {
+            let conflict = facts.claims.get(&name).and_then(|claim| conflict(cluster, claim));
+            if let Some(conflict) = conflict.filter(|_| !is_in_use(facts, &name)) {
+                facts.claims.remove(&name);
                 conflicts.entry(broker).or_insert(format!("PersistentVolumeClaim {name} {conflict}"));
             }
         }
@@ -32,12 +30,13 @@ pub fn remove(
     conflicts
 }
 
-/// Whether one of the cluster's brokers runs on this claim, which it could not with the records of another cluster. Older versions
-/// of the operator have used the empty claims of other clusters.
-pub fn is_in_use(cluster: &ChronikCluster, claim: &str) -> bool {
-    let pod = claim.split_once('-').map(|(_template, pod)| pod);
-    let mut brokers = cluster.status.iter().flat_map(|status| &status.brokers);
-    brokers.any(|broker| Some(broker.pod.as_str()) == pod && broker.version.is_some())
+/// Whether one of the cluster's brokers serves from this claim now, which it could not with the records of another cluster. Older
+/// versions of the operator have used the empty claims of other clusters.
+///
+/// The last status would prove nothing, since the claim may have been replaced since. Kubernetes prevents that while a pod runs.
+pub fn is_in_use(facts: &Facts, claim: &str) -> bool {
+    let pod = claim.split_once('-').and_then(|(_template, pod)| facts.pods.get(pod));
+    pod.map(PodFacts::of).is_some_and(|pod| pod.ready && !pod.terminating)
 }
 
 /// The name of the cluster that a claim belongs to, if it is known.
@@ -64,7 +63,7 @@ mod tests {
     use super::*;
     use crate::cluster::build::tests::small;
     use crate::cluster::desired::metadata::claim_patches;
-    use crate::cluster::observed::facts::Facts;
+    use crate::cluster::observed::facts::testing::{container, pod};
     use crate::crd::ChronikClusterStatus;
     use crate::crd::cluster::BrokerStatus;
 
@@ -73,10 +72,11 @@ mod tests {
         cluster.status =
             Some(ChronikClusterStatus { cluster_id: own_id.map(Into::into), ..Default::default() });
         let claim = serde_json::from_value(json!({"metadata": metadata})).unwrap();
-        let mut claims = BTreeMap::from([("data-demo-main-0".to_string(), claim)]);
+        let claims = BTreeMap::from([("data-demo-main-0".to_string(), claim)]);
+        let mut facts = Facts { claims, ..Facts::default() };
 
-        let found = remove(&cluster, &Names::of(&cluster, "cluster.local"), &mut claims);
-        assert_eq!(claims.len() + found.len(), 1, "a claim is either kept or reported");
+        let found = remove(&cluster, &Names::of(&cluster, "cluster.local"), &mut facts);
+        assert_eq!(facts.claims.len() + found.len(), 1, "a claim is either kept or reported");
         found.into_values().collect()
     }
 
@@ -105,8 +105,8 @@ mod tests {
         assert!(conflicts(Some("a"), &own).is_empty());
     }
 
-    #[test]
-    fn a_claim_on_which_a_broker_runs_is_kept_and_marked_as_its_own() {
+    /// A cluster whose broker ran at the last reconciliation, and whose claim has the marks of another one.
+    fn with_foreign_claim(is_ready: bool) -> (ChronikCluster, Facts) {
         let mut cluster = small();
         let running =
             BrokerStatus { pod: "demo-main-0".into(), version: Some("1".into()), ..Default::default() };
@@ -118,11 +118,27 @@ mod tests {
         cluster.status = Some(status);
         let metadata = json!({"labels": {CLUSTER_LABEL: "other"}, "annotations": {CLUSTER_ID: "a"}});
         let claim = serde_json::from_value(json!({"metadata": metadata})).unwrap();
-        let mut facts =
-            Facts { claims: BTreeMap::from([("data-demo-main-0".to_string(), claim)]), ..Facts::default() };
+        let mut pod = pod(container(json!({"running": {}})));
+        let ready = json!([{"type": "Ready", "status": if is_ready { "True" } else { "False" }}]);
+        pod.status.as_mut().unwrap().conditions = serde_json::from_value(ready).unwrap();
+        let claims = BTreeMap::from([("data-demo-main-0".to_string(), claim)]);
+        let pods = BTreeMap::from([("demo-main-0".to_string(), pod)]);
+        (cluster, Facts { claims, pods, ..Facts::default() })
+    }
 
+    #[test]
+    fn a_claim_that_was_replaced_since_the_last_status_is_foreign() {
+        let (cluster, mut facts) = with_foreign_claim(false);
         let names = Names::of(&cluster, "cluster.local");
-        assert!(remove(&cluster, &names, &mut facts.claims).is_empty());
+        assert!(remove(&cluster, &names, &mut facts)[&0].contains("belongs to cluster other"));
+        assert!(claim_patches(&cluster, &names, &facts).is_empty());
+    }
+
+    #[test]
+    fn a_claim_on_which_a_broker_runs_is_kept_and_marked_as_its_own() {
+        let (cluster, mut facts) = with_foreign_claim(true);
+        let names = Names::of(&cluster, "cluster.local");
+        assert!(remove(&cluster, &names, &mut facts).is_empty());
         let annotations = &claim_patches(&cluster, &names, &facts)[0].1["metadata"]["annotations"];
         assert_eq!((&annotations[ADOPTED_BY], &annotations[CLUSTER_ID]), (&json!("demo"), &json!("b")));
     }
