@@ -37,7 +37,7 @@
           chronik.io/config-hash: 558e047fb505813c
           chronik.io/service-account-hash: 08f44b07b5901a25
           chronik.io/spec-hash: a3f61e8b5051961f
-          chronik.io/template-version: '4'
+          chronik.io/template-version: '5'
           note: x
         labels:
           app.kubernetes.io/component: broker
@@ -75,6 +75,8 @@
                 fieldPath: spec.nodeName
           - name: CHRONIK_WAL_DIR
             value: /var/lib/chronik-wal/wal
+          - name: CHRONIK_ADMIN_TOKEN_FILE
+            value: /etc/chronik/admin/token
           - name: CHRONIK_PEER_LISTENER
             value: 0.0.0.0:9645
           - name: CHRONIK_PEER_ADVERTISED

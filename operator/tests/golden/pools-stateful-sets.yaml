@@ -37,7 +37,7 @@
           chronik.io/config-hash: be831afcc8a56aea
           chronik.io/service-account-hash: 6106fbdf455521b2
           chronik.io/spec-hash: 77a36c1ac3ad4006
-          chronik.io/template-version: '4'
+          chronik.io/template-version: '5'
         labels:
           app.kubernetes.io/component: broker
           app.kubernetes.io/instance: demo
@@ -75,6 +75,8 @@
                 fieldPath: spec.nodeName
           - name: CHRONIK_WAL_DIR
             value: /var/lib/chronik/data/wal
+          - name: CHRONIK_ADMIN_TOKEN_FILE
+            value: /etc/chronik/admin/token
           - name: CHRONIK_PEER_LISTENER
             value: 0.0.0.0:9645
           - name: CHRONIK_PEER_ADVERTISED
@@ -244,7 +246,7 @@
           chronik.io/config-hash: be831afcc8a56aea
           chronik.io/service-account-hash: 6106fbdf455521b2
           chronik.io/spec-hash: 4caa0b5dcd2b3954
-          chronik.io/template-version: '4'
+          chronik.io/template-version: '5'
         labels:
           app.kubernetes.io/component: broker
           app.kubernetes.io/instance: demo
@@ -286,6 +288,8 @@
                 fieldPath: spec.nodeName
           - name: CHRONIK_WAL_DIR
             value: /var/lib/chronik-wal/wal
+          - name: CHRONIK_ADMIN_TOKEN_FILE
+            value: /etc/chronik/admin/token
           - name: CHRONIK_PEER_LISTENER
             value: 0.0.0.0:9645
           - name: CHRONIK_PEER_ADVERTISED

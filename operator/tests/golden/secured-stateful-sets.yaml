@@ -38,7 +38,7 @@
           chronik.io/peer-tls: required
           chronik.io/service-account-hash: 08f44b07b5901a25
           chronik.io/spec-hash: da29f3d70bd9d384
-          chronik.io/template-version: '4'
+          chronik.io/template-version: '5'
         labels:
           app.kubernetes.io/component: broker
           app.kubernetes.io/instance: demo
@@ -74,6 +74,8 @@
                 fieldPath: spec.nodeName
           - name: CHRONIK_WAL_DIR
             value: /var/lib/chronik/data/wal
+          - name: CHRONIK_ADMIN_TOKEN_FILE
+            value: /etc/chronik/admin/token
           - name: CHRONIK_PEER_LISTENER
             value: 0.0.0.0:9645
           - name: CHRONIK_PEER_ADVERTISED

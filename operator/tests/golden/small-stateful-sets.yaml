@@ -37,7 +37,7 @@
           chronik.io/config-hash: ec30c3084b8335d1
           chronik.io/service-account-hash: 08f44b07b5901a25
           chronik.io/spec-hash: 53911365ffea29ec
-          chronik.io/template-version: '4'
+          chronik.io/template-version: '5'
         labels:
           app.kubernetes.io/component: broker
           app.kubernetes.io/instance: demo
@@ -73,6 +73,8 @@
                 fieldPath: spec.nodeName
           - name: CHRONIK_WAL_DIR
             value: /var/lib/chronik/data/wal
+          - name: CHRONIK_ADMIN_TOKEN_FILE
+            value: /etc/chronik/admin/token
           - name: CHRONIK_PEER_LISTENER
             value: 0.0.0.0:9645
           - name: CHRONIK_PEER_ADVERTISED

@@ -191,6 +191,8 @@ fn environment(input: &Input<'_>, pool: &Pool) -> Vec<EnvVar> {
         variables.push(EnvVar { name: name.to_string(), value: Some(value), ..EnvVar::default() })
     };
     set("CHRONIK_WAL_DIR", settings::wal_dir(pool));
+    // The broker has this setting in its file, too. The variable is for the tools that `kubectl exec` runs.
+    set("CHRONIK_ADMIN_TOKEN_FILE", settings::TOKEN_FILE.to_string());
     if input.cluster.spec.tier.is_some() {
         // Backups record this name, by which a restore finds them. Older brokers would refuse it in `broker.yaml`.
         set("CHRONIK_RESTORE_NAME", format!("{}/{}", input.names.namespace, input.names.cluster));
