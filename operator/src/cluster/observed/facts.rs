@@ -228,10 +228,22 @@ fn is_broker_ready(pod: &Pod) -> bool {
         || (unready_sidecar(pod).is_some() && broker_container(pod).is_some_and(|broker| broker.ready))
 }
 
-fn unready_sidecar(pod: &Pod) -> Option<NotRunning> {
+fn first_unready_sidecar(pod: &Pod) -> Option<&ContainerStatus> {
     let status = pod.status.as_ref().filter(|_| !is_pod_ready(pod))?;
     let mut containers = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
-    let sidecar = containers.find(|c| c.name != CONTAINER && !c.ready)?;
+    containers.find(|c| c.name != CONTAINER && !c.ready)
+}
+
+/// Since when a running sidecar has kept its pod from being ready.
+pub fn sidecar_unready_since(pod: &Pod) -> Option<Timestamp> {
+    let started = first_unready_sidecar(pod)?.state.as_ref()?.running.as_ref()?.started_at.as_ref();
+    let ready = pod.status.as_ref()?.conditions.iter().flatten().find(|c| c.type_ == "Ready");
+    let changed = ready.and_then(|ready| ready.last_transition_time.as_ref());
+    started.into_iter().chain(changed).map(|time| time.0).max()
+}
+
+fn unready_sidecar(pod: &Pod) -> Option<NotRunning> {
+    let sidecar = first_unready_sidecar(pod)?;
     let name = &sidecar.name;
     Some(match container_not_running(sidecar) {
         Some(NotRunning::Image(why)) => NotRunning::Image(format!("container {name}: {why}")),
@@ -243,7 +255,12 @@ fn unready_sidecar(pod: &Pod) -> Option<NotRunning> {
 /// Why the broker's container is not running; `None` if it is.
 fn not_running(pod: &Pod) -> Option<NotRunning> {
     if let Some(("False", reason, message)) = condition(pod, "PodScheduled") {
-        return Some(NotRunning::Unschedulable(reason_and_message(reason, message)));
+        // The scheduler retries after its own errors.
+        let why = reason_and_message(reason, message);
+        return Some(match reason {
+            "Unschedulable" => NotRunning::Unschedulable(why),
+            _ => NotRunning::Waiting(why),
+        });
     }
     let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or_default();
     let Some(container) = broker_container(pod) else {

@@ -307,7 +307,7 @@ mod tests {
         let mut cluster = small();
         cluster.spec.pools[0].replicas = 2;
         let names = Names::of(&cluster, "cluster.local");
-        let pending = json!({"status": {"conditions": [{"type": "PodScheduled", "status": "False"}]}});
+        let pending = json!({"status": {"conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}]}});
         let found = |host: &str, taint| {
             let mut facts = facts(volume(HOST, host, "10Gi"), Some(node("True", taint)));
             facts.pods.insert("demo-main-0".into(), from_value(pending.clone()).unwrap());
@@ -346,7 +346,7 @@ mod tests {
         let mut cluster = small();
         (cluster.spec.pools[0].replicas, cluster.spec.pools[0].brokers_per_node) = (3, Some(2));
         let (names, pool) = (Names::of(&cluster, "cluster.local"), &cluster.spec.pools[0]);
-        let pending = json!({"status": {"conditions": [{"type": "PodScheduled", "status": "False"}]}});
+        let pending = json!({"status": {"conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}]}});
         let mut facts = facts(volume(HOST, "n1", "10Gi"), Some(node("True", None)));
         facts.pods.insert("demo-main-0".into(), from_value(pending).unwrap());
         assert_eq!(home(&names, &facts, pool, 0).as_deref(), Some("n1"));

@@ -14,7 +14,7 @@ mod waiting;
 mod window;
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use chronik_client::Move;
 pub use eviction::{disruptable, released_pods, why_not_stop};

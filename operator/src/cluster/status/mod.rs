@@ -1,6 +1,7 @@
 //! Computes the status of a cluster from the observed state and the results of the reconciliation. `problems` finds what the
-//! conditions Ready and Degraded report, and `redundancy` computes the condition Redundant. Pure functions.
+//! conditions Ready and Degraded report; `availability` and `redundancy` compute their conditions. Pure functions.
 
+mod availability;
 mod problems;
 mod redundancy;
 
@@ -8,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::ResourceExt;
-use problems::{Problem, describe, problems, producers_rejected, why_node_down};
+use problems::{Problem, describe, problems, why_node_down};
 
 use super::apply;
 use super::apply::live;
@@ -90,6 +91,9 @@ pub fn status(input: &Input<'_>) -> ChronikClusterStatus {
         brokers,
     };
     let problems = problems(input, &status.brokers);
+    let (available, why_available) = availability::condition(input);
+    let redundant = redundancy::condition(input);
+
     let mut set = |kind: &str, is: bool, (reason, message): (&str, String)| {
         let generation = input.cluster.metadata.generation;
         conditions::set(&mut status.conditions, &input.now, generation, kind, is, reason, message);
@@ -103,8 +107,7 @@ pub fn status(input: &Input<'_>) -> ChronikClusterStatus {
         None => set("Ready", true, ("Ready", "all brokers are ready and match the spec".to_string())),
         Some(problem) => set("Ready", false, (problem.reason, problem.message.clone())),
     }
-    let (available, why) = available(input);
-    set("Available", available, why);
+    set("Available", available, why_available);
     let (progressing, (reason, message)) = progressing(input);
     set("Progressing", progressing, (&reason, message));
     let (degraded, why) = degraded(&problems);
@@ -112,7 +115,7 @@ pub fn status(input: &Input<'_>) -> ChronikClusterStatus {
     let (applied, why) = config_applied(input);
     set("ConfigApplied", applied, why);
     set("Paused", input.cluster.spec.paused, paused(input));
-    if let Some((is, why)) = redundancy::condition(input) {
+    if let Some((is, why)) = redundant {
         set("Redundant", is, why);
     }
     if let Some((is, why)) = restore::outcome(&input.cluster.spec, input.facts) {
@@ -206,35 +209,6 @@ fn phase(
             let why = input.unplaced.get(&id).cloned().or(own).filter(|why| !why.is_empty());
             ("Starting", why)
         }
-    }
-}
-
-/// Whether clients can produce to all partitions. With replicas, they can while a broker is down.
-fn available(input: &Input<'_>) -> (bool, Why) {
-    let Some(cluster) = input.facts.view() else {
-        return (false, ("NoBroker", "no broker responds to the operator".to_string()));
-    };
-    let brokers = names::brokers(input.cluster);
-    let down = brokers.iter().filter_map(|(id, pool)| {
-        let pod = input.facts.pods.get(&input.names.pod(&pool.name, id)).map(PodFacts::of);
-        match input.facts.member(*id) {
-            _ if !pod.is_some_and(|pod| pod.ready) => {
-                Some(("BrokerNotReady", format!("broker {id} is not ready")))
-            }
-            None => Some(("NotRegistered", format!("broker {id} is not registered"))),
-            Some(broker) => broker.fenced.then(|| ("Fenced", format!("broker {id} is fenced"))),
-        }
-    });
-    let down: Vec<Why> = down.collect();
-    let others_serve =
-        down.len() < brokers.len() && input.facts.has_quorum() && cluster.partitions.offline == 0;
-    match (down.into_iter().next(), producers_rejected(input)) {
-        (Some(why), _) if !others_serve => (false, why),
-        (_, Some(why)) => (false, ("ProducersRejected", why)),
-        (Some((_, why)), None) => {
-            (true, ("Available", format!("{why}, but the others serve all partitions")))
-        }
-        (None, None) => (true, ("Available", "all brokers are ready and registered".to_string())),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Finds the problems of a cluster, each with its cause and the next step.
 
-use k8s_openapi::jiff::SignedDuration;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::{GROWING, Input, POD_REFUSED, Why};
 use crate::cluster::apply::live;
@@ -10,7 +11,7 @@ use crate::cluster::desired::storage;
 use crate::cluster::desired::storage::is_default;
 use crate::cluster::desired::tier::{guard, restore};
 use crate::cluster::names;
-use crate::cluster::observed::facts::{NotRunning, PodFacts, SharedNode};
+use crate::cluster::observed::facts::{NotRunning, PodFacts, SharedNode, sidecar_unready_since};
 use crate::cluster::observed::foreign_claims::VOLUME_CONFLICT;
 use crate::cluster::observed::{nodes, replacement};
 use crate::cluster::plan::{ConfigVerdict, why_not_stop};
@@ -18,6 +19,8 @@ use crate::crd::cluster::{BrokerStatus, OperationKind};
 
 /// How long a volume may grow until this counts as a problem.
 const GROWTH_MAX: SignedDuration = SignedDuration::from_mins(5);
+/// How long a running sidecar may be unready, or a new pod without its claims, until a user has to look at it.
+const SETTLING_MAX: SignedDuration = SignedDuration::from_mins(1);
 
 /// One problem, for the conditions Ready and Degraded.
 pub struct Problem {
@@ -84,7 +87,7 @@ pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
         let name = input.names.pod(&pool.name, id);
         let pod = input.facts.pods.get(&name).map(PodFacts::of);
         problems.extend(pod.as_ref().and_then(|pod| why_not_running(input, id, pod)));
-        problems.extend(pod.as_ref().and_then(unready_sidecar));
+        problems.extend(input.facts.pods.get(&name).and_then(|pod| unready_sidecar(input, pod)));
         if let Some(why) = input.refused.get(&id) {
             let effect = match pod {
                 Some(_) => "is kept as it is, because Kubernetes would not create the next one",
@@ -271,6 +274,7 @@ fn why_not_running(input: &Input<'_>, id: i32, pod: &PodFacts) -> Option<Problem
     match not_running {
         NotRunning::Image(why) => Some(Problem::severe("ImagePull", format!("{name}: {why}"))),
         NotRunning::Failing(why) => Some(Problem::severe("BrokerFailing", format!("{name}: {why}"))),
+        NotRunning::Unschedulable(why) if awaits_new_claim(input, pod, why) => None,
         NotRunning::Unschedulable(why) => Some(volume().unwrap_or_else(|| {
             // The scheduler's words for volumes that are only bound once their pod has a node.
             let no_volume = ["persistent volumes to bind", "enough free storage"];
@@ -282,6 +286,12 @@ fn why_not_running(input: &Input<'_>, id: i32, pod: &PodFacts) -> Option<Problem
         })),
         NotRunning::Waiting(_) => volume(),
     }
+}
+
+/// The scheduler may learn of a new pod before its claims.
+fn awaits_new_claim(input: &Input<'_>, pod: &PodFacts, message: &str) -> bool {
+    let is_new = pod.created.is_some_and(|created| input.now.0.duration_since(created) <= SETTLING_MAX);
+    is_new && message.contains("persistentvolumeclaim") && message.contains("not found")
 }
 
 /// The next step for a pod that cannot be scheduled, to be appended to the scheduler's message. Empty if none is known.
@@ -302,10 +312,16 @@ fn scheduling_advice(input: &Input<'_>, id: i32, message: &str) -> String {
 }
 
 /// Why the pod of a ready broker is not ready.
-fn unready_sidecar(pod: &PodFacts) -> Option<Problem> {
-    let why = pod.unready_sidecar.as_ref().filter(|_| pod.ready && !pod.terminating)?;
-    let message = format!("{} is left out of the bootstrap Services: {}", pod.name, why.message());
+fn unready_sidecar(input: &Input<'_>, pod: &Pod) -> Option<Problem> {
+    let found = PodFacts::of(pod);
+    let why = found.unready_sidecar.as_ref().filter(|_| found.ready && !found.terminating)?;
+    let message = format!("{} is left out of the bootstrap Services: {}", found.name, why.message());
+
+    let is_overdue = |since: Timestamp| input.now.0.duration_since(since) > SETTLING_MAX;
     Some(match why {
+        NotRunning::Waiting(_) if sidecar_unready_since(pod).is_some_and(is_overdue) => {
+            Problem::severe("SidecarNotReady", format!("{message}; see its log and its readiness probe"))
+        }
         NotRunning::Waiting(_) => Problem::transient("SidecarNotReady", message),
         _ => Problem::severe("SidecarFailing", message),
     })

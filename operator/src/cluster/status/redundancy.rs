@@ -1,17 +1,26 @@
-//! The condition Redundant: whether everything would survive the loss of one broker, or of one node with all its brokers.
+//! The condition Redundant: whether everything would survive the loss of one more broker, or of one node with all its brokers.
+//!
+//! Faults of the placement come first, since they last. Then come the brokers and replicas that are down now.
 
 use chronik_core::feature_level::BALANCE_LEVEL;
 
 use super::problems::describe_node;
 use super::{Input, Why};
 use crate::broker::admin::{Cluster, ClusterBroker};
-use crate::cluster::observed::facts::SharedNode;
+use crate::cluster::observed::facts::{Facts, SharedNode};
 use crate::cluster::observed::shared_nodes::brokers_by_node;
 use crate::cluster::plan::list_partitions;
+use crate::crd::conditions;
+
+const BROKER_DOWN: &str = "BrokerDown";
 
 /// `None` keeps the condition as it is, if the brokers do not report this.
 pub fn condition(input: &Input<'_>) -> Option<(bool, Why)> {
-    let cluster = input.facts.view()?;
+    let Some(cluster) = input.facts.view() else {
+        let conditions = &input.cluster.status.as_ref()?.conditions;
+        let why = (BROKER_DOWN, "no broker responds to the operator".to_string());
+        return conditions::is_true(conditions, "Redundant").then_some((false, why));
+    };
     if let Some(why) = risk_of_one_broker(cluster, cluster.topics_at_risk.as_ref()?) {
         return Some((false, why));
     }
@@ -35,13 +44,76 @@ pub fn condition(input: &Input<'_>) -> Option<(bool, Why)> {
                 describe_node(node)
             ),
         ),
-        (None, None) if nodes.iter().any(|node| lasting_blockers(cluster, node).is_none()) => return None,
-        (None, None) => {
-            let why = "all topics and the quorum survive the loss of one broker or node";
-            return Some((true, ("Redundant", why.to_string())));
-        }
+        (None, None) => return Some(current_state(input.facts, cluster)),
     };
     Some((false, why))
+}
+
+/// The condition of a cluster whose placement has no known fault.
+fn current_state(facts: &Facts, cluster: &Cluster) -> (bool, Why) {
+    let unchecked_node = facts.shared_nodes.iter().find_map(|node| {
+        let error = node.pre_restart.as_ref()?.as_ref().err()?;
+        Some(("NodesUnknown", format!("{}, and its loss cannot be checked: {error}", describe_node(node))))
+    });
+    match risk_from_brokers(facts, cluster).or_else(|| risk_from_replicas(facts, cluster)).or(unchecked_node)
+    {
+        Some(why) => (false, why),
+        None => (
+            true,
+            ("Redundant", "all topics and the quorum survive the loss of one broker or node".to_string()),
+        ),
+    }
+}
+
+fn is_down(facts: &Facts, broker: &ClusterBroker) -> bool {
+    broker.fenced || !facts.responds(broker.id)
+}
+
+fn risk_from_brokers(facts: &Facts, cluster: &Cluster) -> Option<Why> {
+    let voters = cluster.brokers.iter().filter(|broker| broker.voter);
+    let (down, running): (Vec<&ClusterBroker>, Vec<&ClusterBroker>) =
+        voters.partition(|voter| is_down(facts, voter));
+    let votes_on =
+        |node: &SharedNode| running.iter().filter(|voter| node.brokers.contains(&voter.id)).count();
+    let lost_at_once = facts.shared_nodes.iter().map(votes_on).max().unwrap_or(0).max(1);
+    let all = down.len() + running.len();
+    if let Some(voter) = down.first()
+        && running.len().saturating_sub(lost_at_once) * 2 <= all
+    {
+        let why = format!("broker {} is down, and only {} of {all} voters run", voter.id, running.len());
+        return Some((BROKER_DOWN, why));
+    }
+
+    // Until it is fenced, its replicas still count as in sync.
+    let is_silent = |b: &&ClusterBroker| !b.fenced && is_down(facts, b) && b.replicas != Some(0);
+    let silent = cluster.brokers.iter().find(is_silent)?;
+    Some((BROKER_DOWN, format!("broker {} has replicas, and does not respond to the operator", silent.id)))
+}
+
+/// The partitions that have no replica to spare, because others are down or behind.
+fn risk_from_replicas(facts: &Facts, cluster: &Cluster) -> Option<Why> {
+    let of_brokers = facts.answers.values().map(|answers| &answers.pre_restart);
+    let of_nodes = facts.shared_nodes.iter().map(|node| &node.pre_restart);
+    let mut checks = of_brokers.chain(of_nodes).filter_map(|answer| answer.as_ref()?.as_ref().ok());
+
+    let has_failed_check = facts.answers.values().any(|answers| matches!(answers.pre_restart, Some(Err(_))));
+    let behind = cluster.partitions.under_replicated;
+    let too_few = cluster.partitions.under_min_isr.max(cluster.partitions.offline);
+    let effect = match checks.find(|check| !check.blocking.is_empty()) {
+        _ if too_few > 0 => format!("{too_few} partitions have too few replicas in sync"),
+        Some(check) => {
+            let partitions = list_partitions(&check.blocking, check.blocking_count).join("; ");
+            format!("another loss would stop partitions ({partitions})")
+        }
+        None if behind > 0 && has_failed_check => {
+            format!("{behind} partitions have replicas that are not in sync")
+        }
+        None => return None,
+    };
+    Some(match cluster.brokers.iter().find(|broker| broker.fenced) {
+        Some(broker) => (BROKER_DOWN, format!("broker {} is down: {effect}", broker.id)),
+        None => ("ReplicasOutOfSync", effect),
+    })
 }
 
 fn risk_of_one_broker(cluster: &Cluster, topics: &[String]) -> Option<Why> {

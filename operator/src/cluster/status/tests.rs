@@ -1,5 +1,7 @@
 //! Tests of the status for different observed states.
 
+mod oracle;
+
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::json;
@@ -555,7 +557,8 @@ fn what_would_not_survive_the_loss_of_a_node_is_named() {
     assert!(found.contains("the metadata quorum (2 of 3 voters)"), "{found}");
     let found = redundant(&three, &["orders"], |_| ());
     assert!(found.starts_with("False SharedNode: node n1") && found.contains("(orders-0)"), "{found}");
-    assert_eq!(redundant(&three, &["orders"], |view| view.partitions.under_replicated = 1), "");
+    let found = redundant(&three, &["orders"], |view| view.partitions.under_replicated = 1);
+    assert_eq!(found, "False ReplicasOutOfSync: another loss would stop partitions (orders-0)");
     let found = redundant(&three, &[], |view| view.brokers[1].node = None);
     assert!(found.starts_with("False NodesUnknown") && found.contains("broker 1 has not"), "{found}");
     let found = redundant(&three, &[], |view| (view.feature_level, view.brokers[0].node) = (10, None));
@@ -567,7 +570,7 @@ fn a_drain_that_cannot_go_on_names_the_node_and_the_partitions() {
     let ready_after_eviction = |blocking: &[&str]| {
         let mut scenario = sharing_a_node(&["n1", "n1", "n2", "n3"], blocking);
         let pending = json!({"metadata": {"name": "demo-main-0"},
-            "status": {"conditions": [{"type": "PodScheduled", "status": "False", "message": "0/3 nodes."}]}});
+            "status": {"conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/3 nodes."}]}});
         scenario.facts.pods.insert("demo-main-0".into(), serde_json::from_value(pending).unwrap());
         let node =
             json!({"metadata": {"name": "n1", "labels": {"node": "n1"}}, "spec": {"unschedulable": true}});
@@ -688,6 +691,81 @@ fn a_dead_broker_is_reported_before_kubernetes_notices() {
     let status = scenario.status();
     assert!(condition(&status, "Ready").2.contains("the other brokers have lost contact"));
     assert_eq!((status.ready.as_deref(), condition(&status, "Available").0), (Some("2/3"), "True"));
+}
+
+#[test]
+fn without_a_quorum_the_cluster_is_unavailable_before_kubernetes_notices() {
+    let why = "broker 1 does not respond to the operator, and no majority of the voters responds, so no leaders can be elected";
+    assert_eq!(condition(&three(&[0]).status(), "Available"), ("False", "BrokerUnreachable", why));
+    assert_eq!(reason(&three(&[0, 1]).status(), "Available"), ("True", "Available"));
+}
+
+#[test]
+fn a_cluster_with_a_broker_down_is_not_redundant() {
+    let with = |responding: &[i32]| {
+        let mut scenario = three(responding);
+        for view in scenario.facts.answers.values_mut().filter_map(|answers| answers.cluster.as_mut()) {
+            view.topics_at_risk = Some(vec![]);
+        }
+        scenario
+    };
+    let before = with(&[0, 1, 2]).status();
+    assert_eq!(reason(&before, "Redundant"), ("True", "Redundant"));
+    let why = "broker 2 is down, and only 2 of 3 voters run";
+    assert_eq!(condition(&with(&[0, 1]).status(), "Redundant"), ("False", "BrokerDown", why));
+
+    let mut all_down = with(&[]);
+    all_down.cluster.status = Some(before);
+    assert_eq!(reason(&all_down.status(), "Redundant"), ("False", "BrokerDown"));
+}
+
+/// A pod with a ready broker, and a sidecar that has been running without being ready since this time.
+fn with_unready_sidecar(since: &str) -> Pod {
+    let mut broker = container(json!({"running": {}}));
+    let mut sidecar = container(json!({"running": {"startedAt": since}}));
+    broker["ready"] = json!(true);
+    sidecar["name"] = json!("agent");
+    let mut unready = pod(broker);
+    unready.status.as_mut().unwrap().init_container_statuses =
+        serde_json::from_value(json!([sidecar])).unwrap();
+    unready
+}
+
+#[test]
+fn sidecars_that_empty_the_bootstrap_service_make_the_cluster_unavailable() {
+    let status = |unready: i32, since: &str| {
+        let mut scenario = three(&[0, 1, 2]);
+        for id in 0..unready {
+            scenario.facts.pods.insert(format!("demo-main-{id}"), with_unready_sidecar(since));
+        }
+        scenario.status()
+    };
+    let (just_started, long_ago) = ("2026-01-01T11:59:50Z", "2026-01-01T11:58:00Z");
+    assert_eq!(reason(&status(2, long_ago), "Available"), ("True", "Available"));
+    assert_eq!(reason(&status(3, just_started), "Available"), ("False", "NoEndpoints"));
+    assert_eq!(reason(&status(3, just_started), "Degraded"), ("False", "AsExpected"));
+    assert_eq!(reason(&status(3, long_ago), "Degraded"), ("True", "SidecarNotReady"));
+}
+
+#[test]
+fn what_the_scheduler_retries_by_itself_needs_no_action() {
+    for (why, message) in [
+        ("SchedulerError", "running PreBind plugin \"VolumeBinding\": the object has been modified"),
+        ("SchedulingGated", "Scheduling is blocked due to non-empty scheduling gates"),
+        ("Unschedulable", "0/3 nodes are available: persistentvolumeclaim \"data-demo-main-0\" not found."),
+    ] {
+        let mut scenario = Scenario { now: at("2026-01-01T00:00:05Z"), ..Scenario::not_running(json!({})) };
+        let pending = json!({"phase": "Pending", "conditions": [
+            {"type": "PodScheduled", "status": "False", "reason": why, "message": message}]});
+        scenario.facts.pods.get_mut("demo-main-0").unwrap().status = serde_json::from_value(pending).unwrap();
+        let status = scenario.status();
+        assert_eq!(reason(&status, "Degraded"), ("False", "AsExpected"), "{why}");
+        assert_eq!(reason(&status, "Ready"), ("False", "Starting"), "{why}");
+        assert!(condition(&status, "Ready").2.contains(message));
+
+        scenario.now = at("2026-01-01T00:02:00Z");
+        assert_eq!(reason(&scenario.status(), "Degraded").0 == "True", why == "Unschedulable", "{why}");
+    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner, contextualize_config};
 
-use super::world::{BROKERS_MAX, World};
+use super::world::{BROKERS_MAX, Snapshot, World};
 use super::*;
 
 #[derive(Clone, Copy, Debug)]
@@ -108,6 +108,20 @@ impl History {
         }
         if self.settle()? { Ok(()) } else { Err(format!("never ends: {:?} in {:?}", self.last, self.world)) }
     }
+}
+
+/// The different states that a random history passes through.
+pub fn snapshots() -> impl Strategy<Value = Vec<Snapshot>> {
+    (3..=BROKERS_MAX, proptest::collection::vec(event(), 0..300)).prop_map(|(replicas, events)| {
+        let mut history = History { world: World::new(replicas), last: None, bug: |_, _| () };
+        let mut snapshots = vec![history.world.snapshot()];
+        for event in events {
+            history.apply(event).unwrap();
+            snapshots.push(history.world.snapshot());
+        }
+        snapshots.dedup();
+        snapshots
+    })
 }
 
 /// The first failure.

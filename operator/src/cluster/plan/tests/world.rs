@@ -6,7 +6,7 @@ use super::*;
 
 pub const BROKERS_MAX: usize = 5;
 const PARTITIONS: usize = 4;
-const MIN_IN_SYNC: usize = 2;
+pub const MIN_IN_SYNC: usize = 2;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
@@ -63,6 +63,16 @@ pub struct World {
     slots: [Slot; BROKERS_MAX],
     partitions: Vec<Partition>,
     uids: u32,
+}
+
+/// What clients would find in a [`World`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Snapshot {
+    /// For each broker of the StatefulSet, whether it runs.
+    pub running: Vec<bool>,
+    pub registered: BTreeSet<usize>,
+    /// The replicas of each partition, and those that are in sync.
+    pub partitions: Vec<(BTreeSet<usize>, BTreeSet<usize>)>,
 }
 
 fn check(holds: bool, otherwise: &str) -> Result<(), String> {
@@ -213,6 +223,14 @@ impl World {
 
     pub fn has_offline_partitions(&self) -> bool {
         self.partitions.iter().any(|p| p.in_sync.is_empty())
+    }
+
+    pub fn snapshot(&self) -> Snapshot {
+        Snapshot {
+            running: self.slots[..self.running()].iter().map(|slot| slot.phase == Phase::Ready).collect(),
+            registered: (0..self.running()).filter(|id| self.slots[*id].member.is_some()).collect(),
+            partitions: self.partitions.iter().map(|p| (p.replicas.clone(), p.in_sync.clone())).collect(),
+        }
     }
 
     pub fn brokers(&self) -> Vec<Broker> {
