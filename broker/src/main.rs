@@ -14,6 +14,7 @@ use chronik_broker::cli::cluster::{self, ClusterArgs};
 use chronik_broker::cli::configs::{self, ConfigsArgs};
 use chronik_broker::cli::consume::{self, ConsumeArgs};
 use chronik_broker::cli::dev_cluster::{self, DevClusterArgs};
+use chronik_broker::cli::examples::with_examples;
 use chronik_broker::cli::groups::{self, GroupsArgs};
 use chronik_broker::cli::kafka_flags::{with_command_config, with_kafka_flags};
 use chronik_broker::cli::link::{self, LinkArgs};
@@ -27,7 +28,7 @@ use chronik_broker::cli::topics::{self, TopicsArgs};
 use chronik_broker::cli::transactions::{self, TransactionsArgs};
 use chronik_broker::cli::users::{self, UsersArgs};
 use chronik_broker::cli::wal::{self, WalArgs};
-use chronik_broker::cli::{install, is_closed_pipe, note};
+use chronik_broker::cli::{install, is_closed_pipe, kafka_tools, note};
 use chronik_server::config::{BrokerArgs, Config, ProcessContext};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
@@ -124,7 +125,11 @@ enum ConfigCommand {
 }
 
 fn main() {
-    let mut program = with_kafka_flags(Cli::command());
+    if let Some(tool) = kafka_tools::Tool::called() {
+        exit(tool.name, tool.run());
+    }
+
+    let mut program = with_kafka_flags(with_examples(Cli::command()));
     let parsed = program.try_get_matches_from_mut(with_command_config(std::env::args_os()));
     let cli = parsed.and_then(|found| Cli::from_arg_matches(&found)).unwrap_or_else(|error| error.exit());
     let result = match cli.command {
@@ -154,16 +159,19 @@ fn main() {
         Some(Command::Produce(args)) => produce::run(args),
         Some(Command::Consume(args)) => consume::run(args),
         Some(Command::Completions { shell }) => install::completions(Cli::command(), shell),
-        Some(Command::Man { dir }) => install::manual(Cli::command(), dir),
+        Some(Command::Man { dir }) => install::manual(with_examples(Cli::command()), dir),
     };
+    exit("chronik", result)
+}
+
+fn exit(program: &str, result: Result<()>) -> ! {
     match result {
-        Ok(()) => {}
         // A closed pipe is not a failure, as in `chronik config | head`.
-        Err(e) if is_closed_pipe(&e) => {}
-        Err(e) => {
-            note(format_args!("chronik: {}", in_one_line(&e)));
-            std::process::exit(1);
+        Err(e) if !is_closed_pipe(&e) => {
+            note(format_args!("{program}: {}", in_one_line(&e)));
+            std::process::exit(1)
         }
+        _ => std::process::exit(0),
     }
 }
 

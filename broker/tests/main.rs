@@ -10,6 +10,7 @@ mod defaults;
 mod descriptors;
 mod dev_cluster;
 mod groups;
+mod kafka_tools;
 mod link;
 mod live_settings;
 mod log_life;

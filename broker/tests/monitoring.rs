@@ -114,6 +114,26 @@ async fn the_coordinator_reports_the_lag_of_partitions_that_others_lead() -> Res
 }
 
 #[tokio::test]
+async fn the_status_sums_up_the_partitions_that_lack_a_broker() -> Result<()> {
+    let mut cluster = Cluster::new(3, "")?;
+    cluster.voters(&[1, 2, 3]).await?;
+    for topic in ["a", "b", "c", "d"] {
+        cluster.shell.output(&format!("topics create {topic} --partitions 2 --replication-factor 3"), b"")?;
+    }
+    cluster.kill(3);
+
+    let effects = json!([{"problem": "under-replicated", "partitions": 8}]);
+    let expected = json!([{"brokerId": 3, "effects": effects, "topics": ["a", "b", "c"], "topicCount": 4}]);
+    eventually(async || {
+        let response = cluster.running[&1].response("/v1/status")?;
+        let status: Value = serde_json::from_str(response.split_once("\r\n\r\n").context("a body")?.1)?;
+        ensure!(status["causes"] == expected, "{}", status["causes"]);
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
 async fn a_topic_has_series_until_it_is_deleted() -> Result<()> {
     let cluster = Cluster::new(1, "")?;
     let mut client = cluster.client().await?;

@@ -396,3 +396,59 @@ async fn http_requests_to_a_kafka_port_are_logged_once_in_plain_words() -> Resul
     ensure!(log.matches("sent an HTTP request to the Kafka listener").count() == 1, "{log}");
     Ok(())
 }
+
+#[tokio::test]
+async fn the_oldest_records_are_deleted_by_offset_by_time_or_all() -> Result<()> {
+    let cluster = Cluster::new(1, "")?;
+    let (shell, mut client) = (&cluster.shell, cluster.client().await?);
+    logs::topic(&mut client, "t", &[]).await?;
+    let now = logs::now_ms();
+    for (hours, value) in [(4, "a"), (3, "b"), (2, "c"), (0, "d")] {
+        logs::produce(&mut client, "t", &[(now - hours * 3_600_000, b"k", Some(value.as_bytes()))]).await?;
+    }
+    let left_after = |options: &str| {
+        shell.output(&format!("topics delete-records t {options}"), b"")?;
+        shell.output("consume --topic t", b"")
+    };
+
+    ensure!(left_after("--all --dry-run")? == "a\nb\nc\nd\n");
+    ensure!(left_after("--partition 0 --before-offset 1")? == "b\nc\nd\n");
+    ensure!(left_after("--partition 0 --before-offset 0")? == "b\nc\nd\n");
+    ensure!(left_after(&format!("--before-time {}", now - 1000))? == "d\n");
+    let refusal = shell.refusal("topics delete-records t --partition 0 --before-offset 5", b"")?;
+    ensure!(refusal.contains("t-0: offset 5 is beyond its end, 4"), "{refusal}");
+    ensure!(shell.refusal("topics delete-records t", b"")?.contains("--before-time"));
+    ensure!(left_after("--all")?.is_empty());
+    Ok(())
+}
+
+#[test]
+fn help_pages_end_with_examples_that_parse() -> Result<()> {
+    // Nothing listens there, so no example has an effect.
+    let shell = Shell { server: "127.0.0.1:1".to_owned() };
+    for command in [
+        "produce",
+        "consume",
+        "topics create",
+        "topics alter",
+        "topics delete-records",
+        "quotas set",
+        "acls add",
+    ] {
+        let help = shell.output(&format!("{command} --help"), b"")?;
+        let (_, examples) = help.rsplit_once("\nExample").with_context(|| help.clone())?;
+        for example in examples.lines().skip(1) {
+            let example = example.trim().strip_prefix("chronik ").with_context(|| help.clone())?;
+            let refusal = shell.refusal(example.split(" < ").next().unwrap_or_default(), b"")?;
+            ensure!(refusal.contains("cannot connect to 127.0.0.1:1"), "{example}: {refusal}");
+        }
+    }
+    for line in [
+        "cluster verify --throttle 50MiB --wait 1m",
+        "link create l --source 127.0.0.1:1 --topics t --throttle 50MiB/s",
+    ] {
+        let refusal = shell.refusal(line, b"")?;
+        ensure!(refusal.contains("cannot connect to 127.0.0.1:1"), "{line}: {refusal}");
+    }
+    Ok(())
+}

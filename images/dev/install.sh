@@ -17,7 +17,7 @@ printf '%s\n' 'root:x:0:' 'appuser:x:1000:' > etc/group
 
 # A container may run as any user, and a new volume gets the mode of the directory that it covers.
 for directory in bitnami/kafka bitnami/kafka/data etc/confluent/docker etc/kafka etc/kafka/secrets home/appuser \
-  mnt/shared/config opt/bitnami/kafka/config opt/kafka/config tmp/kafka-logs tmp/kraft-combined-logs var/lib/chronik \
+  mnt/shared/config opt/bitnami/kafka/config opt/kafka opt/kafka/config tmp/kafka-logs tmp/kraft-combined-logs var/lib/chronik \
   var/lib/kafka var/lib/kafka/data; do
   mkdir -p "$directory"
   chmod 777 "$directory"
@@ -37,24 +37,26 @@ printf '%s\n' '#!/bin/sh' 'exec "$@"' > opt/bitnami/scripts/kafka/entrypoint.sh
 chmod 755 opt/bitnami/scripts/kafka/entrypoint.sh
 ln -s /etc/confluent/docker/configure opt/bitnami/scripts/kafka/setup.sh
 ln -s /opt/chronik/launch opt/bitnami/scripts/kafka/run.sh
+ln -s /opt/bitnami/scripts/kafka/entrypoint.sh entrypoint.sh
+ln -s /opt/bitnami/scripts/kafka/run.sh run.sh
 
-# tool SCRIPT NAME... - Apache's and Bitnami's names end in .sh, Confluent's do not.
+# tool PROGRAM NAME... - Apache's and Bitnami's names end in .sh, Confluent's do not.
 tool() {
-  script=$1
+  program=$1
   shift
   for name; do
-    ln -s "/opt/chronik/$script" "usr/bin/$name"
-    ln -s "/opt/chronik/$script" "usr/bin/$name.sh"
+    ln -s "$program" "usr/bin/$name"
+    ln -s "$program" "usr/bin/$name.sh"
   done
 }
-tool launch kafka-server-start
-tool storage kafka-storage
-tool topics kafka-topics
-tool health kafka-broker-api-versions kafka-cluster kafka-metadata-quorum
-tool zookeeper zookeeper-server-start
-tool replaced kafka-acls kafka-configs kafka-console-consumer kafka-console-producer kafka-console-share-consumer \
-  kafka-consumer-groups kafka-consumer-perf-test kafka-dump-log kafka-features kafka-get-offsets kafka-groups kafka-log-dirs \
-  kafka-producer-perf-test kafka-reassign-partitions kafka-run-class kafka-share-groups kafka-transactions
+tool /usr/bin/chronik kafka-acls kafka-configs kafka-console-consumer kafka-console-producer kafka-consumer-groups \
+  kafka-get-offsets kafka-topics
+tool /opt/chronik/launch kafka-server-start
+tool /opt/chronik/storage kafka-storage
+tool /opt/chronik/health kafka-broker-api-versions kafka-cluster kafka-metadata-quorum
+tool /opt/chronik/zookeeper zookeeper-server-start
+tool /opt/chronik/replaced kafka-console-share-consumer kafka-consumer-perf-test kafka-delete-records kafka-dump-log kafka-features \
+  kafka-groups kafka-log-dirs kafka-producer-perf-test kafka-reassign-partitions kafka-run-class kafka-share-groups kafka-transactions
 ln -s /opt/chronik/health usr/bin/cub
 ln -s /opt/chronik/health usr/bin/ub
 ln -s /opt/chronik/nc usr/bin/nc

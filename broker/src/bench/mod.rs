@@ -39,7 +39,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 pub use verify::Verification;
 
-use crate::cli::{Server, count, key_value, note, runtime};
+use crate::cli::{Server, count, key_value, note, runtime, units};
 
 /// Options of `chronik bench`.
 #[derive(Debug, Args)]
@@ -123,8 +123,8 @@ struct LoadArgs {
     /// Maximum number of unanswered requests per producer
     #[arg(long, default_value = "1", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     in_flight: u32,
-    /// Size of each record's value, in bytes
-    #[arg(long, default_value = "256", value_parser = clap::value_parser!(u32).range(28..=16_777_216))]
+    /// Size of each record's value, such as 256 or 1KiB
+    #[arg(long, default_value = "256", value_parser = record_bytes)]
     record_bytes: u32,
     /// Number of records in each request
     #[arg(long, default_value = "1", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
@@ -155,11 +155,15 @@ struct LoadArgs {
 }
 
 fn seconds(text: &str) -> Result<Duration, String> {
-    let seconds: f64 = text.parse().map_err(|_| format!("{text:?} is not a number of seconds"))?;
-    Duration::try_from_secs_f64(seconds)
-        .ok()
-        .filter(|duration| duration.as_secs() <= 86_400)
-        .ok_or_else(|| "must be between 0 and 86400 seconds".to_owned())
+    let duration = units::duration(text)?;
+    if duration.as_secs() <= 86_400 { Ok(duration) } else { Err("must be at most 86400 seconds".to_owned()) }
+}
+
+fn record_bytes(text: &str) -> Result<u32, String> {
+    match units::size(text)? {
+        bytes @ 28..=16_777_216 => Ok(bytes as u32),
+        _ => Err("must be between 28 and 16777216 bytes".to_owned()),
+    }
 }
 
 fn seed_from_clock() -> u64 {

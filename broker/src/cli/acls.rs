@@ -44,44 +44,44 @@ enum Command {
 }
 
 /// The options that select ACLs. Each option with a value can be repeated.
-#[derive(Debug, Args)]
-struct Rules {
+#[derive(Debug, Clone, Default, Args)]
+pub(super) struct Rules {
     /// Name of a user, or * for everybody
     #[arg(long, value_name = "NAME", alias = "principal", value_parser = principal)]
-    user: Vec<String>,
+    pub user: Vec<String>,
     /// Address or network of the client, such as 10.0.0.0/8 [default: all]
     #[arg(long, value_name = "ADDRESS")]
-    host: Vec<String>,
+    pub host: Vec<String>,
     /// Name of a topic, or * for all
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
-    topic: Vec<String>,
+    pub topic: Vec<String>,
     /// Name of a group, or * for all
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
-    group: Vec<String>,
+    pub group: Vec<String>,
     /// A transactional id, or * for all
     #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
-    transactional_id: Vec<String>,
+    pub transactional_id: Vec<String>,
     /// The cluster itself
     #[arg(long)]
-    cluster: bool,
+    pub cluster: bool,
     /// Treat the names of topics, groups and transactional ids as prefixes
     #[arg(long)]
-    prefixed: bool,
+    pub prefixed: bool,
     /// Operation, such as read, write, describe-configs or all; separate several with commas
     #[arg(long, value_delimiter = ',', value_parser = operation)]
-    operation: Vec<Operation>,
+    pub operation: Vec<Operation>,
     /// The operations that a producer needs: Write, Describe and Create on topics, Write and Describe on transactional ids
     #[arg(long, requires = "topic", conflicts_with_all = ["operation", "deny"])]
-    producer: bool,
+    pub producer: bool,
     /// The operations that a consumer needs: Read and Describe on topics, Read on groups
     #[arg(long, requires = "topic", requires = "group", conflicts_with_all = ["operation", "deny"])]
-    consumer: bool,
+    pub consumer: bool,
     /// Deny the operations instead of allowing them; a denial takes precedence
     #[arg(long)]
-    deny: bool,
+    pub deny: bool,
 }
 
-fn principal(name: &str) -> Result<String, &'static str> {
+pub(super) fn principal(name: &str) -> Result<String, &'static str> {
     let kind = name.split_once(':').map_or("", |(kind, _)| kind);
     if kind != "User" && ["user", "group"].iter().any(|other| kind.eq_ignore_ascii_case(other)) {
         return Err("write NAME or User:NAME; there are no other kinds of principals");
@@ -92,7 +92,7 @@ fn principal(name: &str) -> Result<String, &'static str> {
     }
 }
 
-fn operation(name: &str) -> Result<Operation, String> {
+pub(super) fn operation(name: &str) -> Result<Operation, String> {
     let name = name.replace(['-', '_'], "");
     let found = Operation::VALUES.iter().find(|known| format!("{known:?}").eq_ignore_ascii_case(&name));
     found.copied().ok_or_else(|| format!("the operations are {:?}", Operation::VALUES))
@@ -133,7 +133,7 @@ impl Rules {
 
     /// One filter for each combination of the options. `pattern` applies to names without `--prefixed`, `permission` without
     /// `--deny`.
-    fn filters(&self, pattern: PatternFilter, permission: Option<Permission>) -> Result<Vec<Filter>> {
+    pub fn filters(&self, pattern: PatternFilter, permission: Option<Permission>) -> Result<Vec<Filter>> {
         let mut filters = Vec::new();
         for resource in each_or_any(&self.resources()) {
             let (resource_type, name) = resource.unzip();
@@ -163,6 +163,11 @@ impl Rules {
     /// The filters for `add` and `remove`. Rules that deny are removed only with `--deny`, because removing them grants rights.
     fn exact_filters(&self) -> Result<Vec<Filter>> {
         self.filters(PatternFilter::Only(PatternType::Literal), Some(Permission::Allow))
+    }
+
+    /// The ACLs that `add` creates.
+    pub fn acls(&self) -> Result<Vec<Acl>> {
+        self.exact_filters()?.into_iter().map(rule).collect()
     }
 }
 
@@ -213,11 +218,11 @@ pub fn run(args: AclsArgs) -> Result<()> {
 async fn execute(args: &AclsArgs) -> Result<BTreeSet<Acl>> {
     match &args.command {
         Command::List(rules) => {
-            select(&rules.filters(PatternFilter::Match, None)?, args.server.connect_with_retries().await?)
-                .await
+            let filters = rules.filters(PatternFilter::Match, None)?;
+            select(&filters, &mut args.server.connect_with_retries().await?).await
         }
         Command::Add(rules) => {
-            let acls: Vec<Acl> = rules.exact_filters()?.into_iter().map(rule).collect::<Result<_>>()?;
+            let acls = rules.acls()?;
             args.server.connect_with_retries().await?.create_acls(&acls).await?;
             let acls = BTreeSet::from_iter(acls);
             note(format!("Added {}.", count(acls.len(), "ACL")));
@@ -230,7 +235,7 @@ async fn execute(args: &AclsArgs) -> Result<BTreeSet<Acl>> {
             );
             let (filters, mut client) = (rules.exact_filters()?, args.server.connect_with_retries().await?);
             if *dry_run {
-                return select(&filters, client).await;
+                return select(&filters, &mut client).await;
             }
             let removed = BTreeSet::from_iter(client.delete_acls(&filters).await?);
             note(match removed.len() {
@@ -245,7 +250,7 @@ async fn execute(args: &AclsArgs) -> Result<BTreeSet<Acl>> {
     }
 }
 
-async fn select(filters: &[Filter], mut client: Client) -> Result<BTreeSet<Acl>> {
+pub(super) async fn select(filters: &[Filter], client: &mut Client) -> Result<BTreeSet<Acl>> {
     let mut acls = BTreeSet::new();
     for filter in filters {
         acls.extend(client.acls(filter).await?);

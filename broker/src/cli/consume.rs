@@ -1,7 +1,10 @@
 //! `chronik consume`: prints the records of a topic, without a group or as a member of a share group.
 
+pub(super) mod group;
 mod last;
-mod reader;
+pub(super) mod member;
+pub(super) mod poll;
+pub(super) mod reader;
 mod share;
 
 use std::io::{BufWriter, IsTerminal, Write};
@@ -9,11 +12,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use chronik_client::{Position, Record, Topic};
+use chronik_client::{Batch, Position, Record, Topic};
 use clap::Args;
 use serde_json::{Value, json};
 
-use self::reader::{Reader, WAIT_MS};
+use self::poll::{Cursor, Poller, Printer};
+use self::reader::Reader;
 use super::{Server, count, find_topic, note, runtime, time};
 
 /// Options of `chronik consume`.
@@ -62,11 +66,26 @@ impl ConsumeArgs {
     fn waits(&self) -> bool {
         self.follow || self.timeout_ms.is_some()
     }
+
+    fn selection(&self) -> Selection {
+        let usual = if self.follow && !self.from_beginning { Start::Latest } else { Start::Earliest };
+        let start = self.from_time.map(Start::Time).or(self.offset).unwrap_or(usual);
+        Selection { partition: self.partition, start, waits: self.waits() }
+    }
+}
+
+/// The records to read without a group.
+pub(super) struct Selection {
+    /// `None` for all.
+    pub partition: Option<i32>,
+    pub start: Start,
+    /// Whether to wait for new records, instead of stopping at the end.
+    pub waits: bool,
 }
 
 /// Where to start in each partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Start {
+pub(super) enum Start {
     Earliest,
     Latest,
     Offset(i64),
@@ -75,7 +94,7 @@ enum Start {
 }
 
 /// Parses a start position as in Kafka's console consumer or kcat.
-fn start(text: &str) -> Result<Start, String> {
+pub(super) fn start(text: &str) -> Result<Start, String> {
     match text {
         "earliest" | "beginning" => return Ok(Start::Earliest),
         "latest" | "end" => return Ok(Start::Latest),
@@ -110,21 +129,21 @@ enum Isolation {
     ReadCommitted,
 }
 
-const FETCH_BYTES: i32 = 4 << 20;
 /// How often to look for new partitions while waiting for records.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// The position in a partition.
-struct Cursor {
-    partition: i32,
-    next: i64,
-    /// The offset at which to stop; `None` if new records are waited for.
-    end: Option<i64>,
+struct FormatPrinter<W> {
+    format: Format,
+    out: W,
 }
 
-impl Cursor {
-    fn is_done(&self) -> bool {
-        self.end.is_some_and(|end| self.next >= end)
+impl<W: Write> Printer for FormatPrinter<W> {
+    fn print(&mut self, partition: i32, _: &Batch, record: &Record) -> std::io::Result<()> {
+        show(&mut self.out, self.format, partition, record)
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        self.out.flush()
     }
 }
 
@@ -150,74 +169,56 @@ async fn consume(args: &ConsumeArgs, format: Format, out: &mut impl Write) -> Re
     if let Some(group) = &args.share_group {
         return share::consume(&mut client, args, group, format, out).await;
     }
-    let mut topic = find_topic(&mut client, &args.topic).await?;
+    let topic = find_topic(&mut client, &args.topic).await?;
     let read_committed = args.isolation_level == Some(Isolation::ReadCommitted);
     let mut reader = Reader { client: &mut client, topic: &args.topic, read_committed };
-    let mut cursors = cursors(&mut reader, &topic, args).await?;
-    let max = args.max.unwrap_or(u64::MAX);
-    let timeout = args.timeout_ms.map_or(Duration::MAX, Duration::from_millis);
-    let (mut last_record, mut last_look) = (Instant::now(), Instant::now());
-    let mut shown = 0;
-    while shown < max && !cursors.is_empty() {
-        if args.waits() && args.partition.is_none() && last_look.elapsed() >= LOOK_EVERY {
-            cursors.extend(new_cursors(&mut reader, &mut topic).await?);
+    let mut poller = Poller::new(FormatPrinter { format, out }, args.max, args.timeout_ms);
+    read_selection(&mut reader, topic, &args.selection(), &mut poller).await?;
+    Ok(poller.printed())
+}
+
+/// Prints the selected records, until there are no more or the poller is done.
+pub(super) async fn read_selection(
+    reader: &mut Reader<'_>,
+    mut topic: Topic,
+    selection: &Selection,
+    poller: &mut Poller<impl Printer>,
+) -> Result<()> {
+    let mut cursors = cursors(reader, &topic, selection).await?;
+    let mut last_look = Instant::now();
+    poller.restart_timeout();
+
+    while !poller.is_done() && !cursors.is_empty() {
+        if selection.waits && selection.partition.is_none() && last_look.elapsed() >= LOOK_EVERY {
+            cursors.extend(new_cursors(reader, &mut topic).await?);
             last_look = Instant::now();
         }
-        let round = Instant::now();
-        let mut quiet = true;
-        let alone = cursors.len() == 1;
-        for cursor in &mut cursors {
-            let before = cursor.next;
-            let left_ms = timeout.saturating_sub(last_record.elapsed()).as_millis();
-            let wait = if cursor.end.is_some() || alone { WAIT_MS } else { 0 };
-            let wait = wait.min(i32::try_from(left_ms).unwrap_or(i32::MAX));
-            shown += advance(&mut reader, cursor, format, max - shown, wait, out).await?;
-            quiet &= cursor.next == before;
-            if shown == max {
-                break;
-            }
-        }
-        out.flush()?;
-        match quiet {
-            true if last_record.elapsed() >= timeout => break,
-            true => {}
-            false => last_record = Instant::now(),
-        }
+        poller.poll(reader, &mut cursors).await?;
         cursors.retain(|cursor| !cursor.is_done());
-        if quiet && !alone {
-            let pause = Duration::from_millis(100).saturating_sub(round.elapsed());
-            tokio::time::sleep(pause).await;
-        }
     }
-    out.flush()?;
-    Ok(shown)
+    Ok(())
 }
 
 /// The start and end positions in all selected partitions.
-async fn cursors(reader: &mut Reader<'_>, topic: &Topic, args: &ConsumeArgs) -> Result<Vec<Cursor>> {
-    let selected = |index: &i32| args.partition.is_none_or(|partition| partition == *index);
+async fn cursors(reader: &mut Reader<'_>, topic: &Topic, selection: &Selection) -> Result<Vec<Cursor>> {
+    let selected = |index: &i32| selection.partition.is_none_or(|partition| partition == *index);
     let indices: Vec<i32> = topic.partitions.iter().map(|p| p.index).filter(selected).collect();
     ensure!(
         !indices.is_empty(),
         "topic {} has {}; there is no partition {}",
-        args.topic,
+        topic.name,
         count(topic.partitions.len(), "partition"),
-        args.partition.unwrap_or_default()
+        selection.partition.unwrap_or_default()
     );
-    let chosen = args.from_time.map(Start::Time).or(args.offset);
-    let begin = chosen.unwrap_or(match args.follow && !args.from_beginning {
-        true => Start::Latest,
-        false => Start::Earliest,
-    });
     let mut cursors = Vec::with_capacity(indices.len());
     for partition in indices {
         let bounds = reader.bounds(partition).await?;
-        let next = match begin {
+        let next = match selection.start {
             Start::Earliest => bounds.start,
             Start::Latest => bounds.end,
             Start::BeforeEnd(records) => last::start(reader, partition, bounds.clone(), records).await?,
             Start::Time(time) => {
-                match reader.client.list_offset(&args.topic, partition, Position::Time(time)).await? {
+                match reader.client.list_offset(&topic.name, partition, Position::Time(time)).await? {
                     found if found >= 0 => found,
                     // There is no record at or after this time.
                     _ => bounds.end,
@@ -225,17 +226,17 @@ async fn cursors(reader: &mut Reader<'_>, topic: &Topic, args: &ConsumeArgs) -> 
             }
             Start::Offset(offset) => {
                 // An offset in an open transaction is valid, too.
-                let end = reader.client.list_offset(&args.topic, partition, Position::Latest).await?;
+                let end = reader.client.list_offset(&topic.name, partition, Position::Latest).await?;
                 let start = bounds.start;
                 ensure!(
                     (start..=end).contains(&offset),
                     "offset {offset} is out of range: {}-{partition} has offsets {start} to {end}",
-                    args.topic
+                    topic.name
                 );
                 offset
             }
         };
-        let cursor = Cursor { partition, next, end: (!args.waits()).then_some(bounds.end) };
+        let cursor = Cursor { partition, next, end: (!selection.waits).then_some(bounds.end) };
         if !cursor.is_done() {
             cursors.push(cursor);
         }
@@ -254,31 +255,6 @@ async fn new_cursors(reader: &mut Reader<'_>, topic: &mut Topic) -> Result<Vec<C
         topic.partitions.push(partition);
     }
     Ok(cursors)
-}
-
-/// Fetches once and prints at most `max` records. Returns the number of printed records.
-async fn advance(
-    reader: &mut Reader<'_>,
-    cursor: &mut Cursor,
-    format: Format,
-    max: u64,
-    wait_ms: i32,
-    out: &mut impl Write,
-) -> Result<u64> {
-    let page = reader.read(cursor.partition, cursor.next, FETCH_BYTES, wait_ms).await?;
-    let wanted = cursor.next..cursor.end.unwrap_or(i64::MAX);
-    let mut shown = 0;
-    for batch in &page.batches {
-        for record in batch.records()?.iter().filter(|record| wanted.contains(&record.offset)) {
-            show(out, format, cursor.partition, record)?;
-            shown += 1;
-            if shown == max {
-                return Ok(shown);
-            }
-        }
-    }
-    cursor.next = page.next;
-    Ok(shown)
 }
 
 fn show(out: &mut impl Write, format: Format, partition: i32, record: &Record) -> std::io::Result<()> {

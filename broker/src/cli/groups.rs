@@ -84,7 +84,7 @@ struct ResetArgs {
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-struct ResetTarget {
+pub(super) struct ResetTarget {
     /// Reset to the first available record
     #[arg(long)]
     to_earliest: bool,
@@ -139,21 +139,30 @@ async fn list(client: &mut Client, json: bool, out: &mut impl Write) -> Result<(
 
 /// A partition for which the group has a committed offset, or which is assigned to a member.
 #[derive(Debug, Default, PartialEq)]
-struct Row {
-    offset: Option<i64>,
-    end: Option<i64>,
+pub(super) struct Row {
+    pub offset: Option<i64>,
+    pub end: Option<i64>,
     /// The lag of a share group. It does not follow from the offsets, since records are not acknowledged in order.
     share_lag: Option<i64>,
     /// The start of the log, if a consumer group has no committed offset.
     start: Option<i64>,
-    member: Option<usize>,
+    pub member: Option<usize>,
 }
 
 async fn describe(client: &mut Client, id: &str, json: bool, out: &mut impl Write) -> Result<()> {
     let group = client.describe_group(id).await?;
     ensure!(group.state != "Dead", "there is no group {id}");
+    let rows = progress(client, &group).await?;
+    match json {
+        true => Ok(writeln!(out, "{:#}", as_json(&group, &rows))?),
+        false => show(&group, &rows, out),
+    }
+}
+
+/// How far a group has read, by topic and partition.
+pub(super) async fn progress(client: &mut Client, group: &Group) -> Result<BTreeMap<(String, i32), Row>> {
     let mut rows: BTreeMap<(String, i32), Row> = BTreeMap::new();
-    for (at, share_lag) in offsets_of(client, &group).await? {
+    for (at, share_lag) in offsets_of(client, group).await? {
         rows.insert((at.topic, at.partition), Row { offset: Some(at.offset), share_lag, ..Row::default() });
     }
     for (number, member) in group.members.iter().enumerate() {
@@ -169,14 +178,11 @@ async fn describe(client: &mut Client, id: &str, json: bool, out: &mut impl Writ
             .await;
     }
     for ((topic, partition), row) in &mut rows {
-        if row.offset.is_none() && row.end.is_some() && !is_share_group(&group) {
+        if row.offset.is_none() && row.end.is_some() && !is_share_group(group) {
             row.start = client.list_offset(topic, *partition, Position::Earliest).await.ok();
         }
     }
-    match json {
-        true => Ok(writeln!(out, "{:#}", as_json(&group, &rows))?),
-        false => show(&group, &rows, out),
-    }
+    Ok(rows)
 }
 
 /// A group's offsets, and the lags if it is a share group.
@@ -192,7 +198,7 @@ fn is_share_group(group: &Group) -> bool {
 }
 
 /// The number of records that the group has not read yet.
-fn lag(row: &Row) -> Option<i64> {
+pub(super) fn lag(row: &Row) -> Option<i64> {
     row.share_lag.or(row.offset.zip(row.end).map(|(offset, end)| (end - offset).max(0)))
 }
 
@@ -340,44 +346,24 @@ fn name(member: &GroupMember) -> String {
     member.instance_id.clone().unwrap_or_else(|| member.id.clone())
 }
 
-fn number(n: Option<i64>) -> String {
+pub(super) fn number(n: Option<i64>) -> String {
     n.map_or("-".to_owned(), |n| n.to_string())
 }
 
-fn or_dash(text: String) -> String {
+pub(super) fn or_dash(text: String) -> String {
     if text.is_empty() { "-".to_owned() } else { text }
 }
 
 async fn reset(client: &mut Client, args: ResetArgs, out: &mut impl Write) -> Result<()> {
     let group = &String::from(args.group);
     let described = client.describe_group(group).await?;
-    let before: BTreeMap<(String, i32), i64> = offsets_of(client, &described)
-        .await?
-        .into_iter()
-        .map(|(at, _)| ((at.topic, at.partition), at.offset))
-        .collect();
-    let mut partitions: Vec<(String, i32)> = Vec::new();
-    for list in &args.topic {
-        for (topic, partition) in selections(list)? {
-            let indices = match partition {
-                Some(index) => vec![index],
-                None => find_topic(client, topic).await?.partitions.iter().map(|p| p.index).collect(),
-            };
-            partitions.extend(indices.into_iter().map(|index| (topic.to_owned(), index)));
-        }
-    }
-    if args.topic.is_empty() {
-        partitions.extend(before.keys().cloned());
-    }
-    ensure!(!partitions.is_empty(), "group {group} has no offsets yet; select topics with --topic");
-    let mut rows = Vec::new();
-    let mut offsets = Vec::new();
-    for at in partitions {
-        let known = before.get(&at).copied();
-        let offset = target(client, &at, known, &args.to).await?;
-        rows.push([at.0.clone().into(), at.1.into(), known.into(), offset.into()]);
-        offsets.push(CommittedOffset { topic: at.0, partition: at.1, offset });
-    }
+    let (before, offsets): (Vec<Option<i64>>, Vec<CommittedOffset>) =
+        plan_reset(client, &described, &args.topic, &args.to).await?.into_iter().unzip();
+    let rows = offsets
+        .iter()
+        .zip(before)
+        .map(|(at, before)| [at.topic.clone().into(), at.partition.into(), before.into(), at.offset.into()]);
+
     let members = described.members.len();
     let active = format!("group {group} has {}; stop them first", count(members, "active member"));
     if !args.dry_run {
@@ -395,6 +381,42 @@ async fn reset(client: &mut Client, args: ResetArgs, out: &mut impl Write) -> Re
         note(format_args!("Without --dry-run, this fails: {active}."));
     }
     Ok(())
+}
+
+/// The old and the new offset of each selected partition. Without `topics`, those are all for which the group has offsets.
+pub(super) async fn plan_reset(
+    client: &mut Client,
+    group: &Group,
+    topics: &[String],
+    to: &ResetTarget,
+) -> Result<Vec<(Option<i64>, CommittedOffset)>> {
+    let before: BTreeMap<(String, i32), i64> = offsets_of(client, group)
+        .await?
+        .into_iter()
+        .map(|(at, _)| ((at.topic, at.partition), at.offset))
+        .collect();
+    let mut partitions: Vec<(String, i32)> = Vec::new();
+    for list in topics {
+        for (topic, partition) in selections(list)? {
+            let indices = match partition {
+                Some(index) => vec![index],
+                None => find_topic(client, topic).await?.partitions.iter().map(|p| p.index).collect(),
+            };
+            partitions.extend(indices.into_iter().map(|index| (topic.to_owned(), index)));
+        }
+    }
+    if topics.is_empty() {
+        partitions.extend(before.keys().cloned());
+    }
+    ensure!(!partitions.is_empty(), "group {} has no offsets yet; select topics with --topic", group.id);
+
+    let mut planned = Vec::new();
+    for at in partitions {
+        let known = before.get(&at).copied();
+        let offset = target(client, &at, known, to).await?;
+        planned.push((known, CommittedOffset { topic: at.0, partition: at.1, offset }));
+    }
+    Ok(planned)
 }
 
 /// The topics and partitions in a list such as `a,b:0,1`: all of a, and two partitions of b. Like Kafka's tools, takes a

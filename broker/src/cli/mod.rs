@@ -1,5 +1,5 @@
 //! The command line tools, with one module for each command. `install` has the commands for completions and manual pages,
-//! and `kafka_flags` the flags of Kafka's tools and kcat.
+//! `kafka_flags` the flags of Kafka's tools and kcat, and `kafka_tools` stands in for those tools themselves.
 //!
 //! Each command consists of its options as a clap `Args`, and a function `run`, which creates its own small runtime if it needs one.
 //! `run` returns the error of a closed pipe like any other, and `main` then ends the program quietly.
@@ -10,9 +10,11 @@ pub mod cluster;
 pub mod configs;
 pub mod consume;
 pub mod dev_cluster;
+pub mod examples;
 pub mod groups;
 pub mod install;
 pub mod kafka_flags;
+pub mod kafka_tools;
 pub mod link;
 pub mod log_dirs;
 mod output;
@@ -24,6 +26,7 @@ pub mod segment;
 pub mod tier;
 pub mod topics;
 pub mod transactions;
+pub(crate) mod units;
 pub mod users;
 pub mod wal;
 
@@ -88,12 +91,16 @@ impl Server {
     }
 }
 
-/// Adds Kafka's usual port to servers without one.
+/// Completes servers as Kafka's tools accept them: without a port, without a host, or after the name of a listener.
 fn with_ports(servers: &str) -> Result<String, std::convert::Infallible> {
-    let with_port = |server: &str| match server.trim() {
-        host if host.is_empty() || host.contains(':') && !host.ends_with(']') => host.to_owned(),
-        host => format!("{host}:9092"),
-    };
+    let with_port =
+        |server: &str| match server.split_once("://").map_or(server, |(_, address)| address).trim() {
+            port if port.strip_prefix(':').is_some_and(|port| port.parse::<u16>().is_ok()) => {
+                format!("localhost{port}")
+            }
+            host if host.is_empty() || host.contains(':') && !host.ends_with(']') => host.to_owned(),
+            host => format!("{host}:9092"),
+        };
     Ok(servers.split(',').map(with_port).collect::<Vec<_>>().join(","))
 }
 
@@ -149,6 +156,8 @@ mod tests {
             ("a:1, b", "a:1,b:9092"),
             ("[::1]", "[::1]:9092"),
             ("[::1]:7", "[::1]:7"),
+            (":7", "localhost:7"),
+            ("PLAINTEXT://a:1,PLAINTEXT://:2", "a:1,localhost:2"),
         ] {
             assert_eq!(with_ports(given).unwrap(), used);
         }

@@ -25,31 +25,38 @@ use super::{Server, count, find_topic, is_refused, key_value, note, runtime};
 pub struct ProduceArgs {
     #[command(flatten)]
     server: Server,
+    #[command(flatten)]
+    options: ProduceOptions,
+}
+
+/// How lines become records.
+#[derive(Debug, Args)]
+pub(super) struct ProduceOptions {
     /// Topic to produce to
     #[arg(long, short)]
-    topic: String,
+    pub topic: String,
     /// Partition to produce to [default: chosen by key, or round-robin without keys]
     #[arg(long, short)]
-    partition: Option<i32>,
+    pub partition: Option<i32>,
     /// Text between key and value; \t is a tab, and \x1f the character with this hexadecimal code
     #[arg(long, short, short_alias = 'K', value_name = "TEXT", value_parser = unescape)]
-    key_separator: Option<String>,
+    pub key_separator: Option<String>,
     /// Text that stands for null as a key or value; a null value deletes its key from a compacted topic
     #[arg(long, value_name = "TEXT")]
-    null_marker: Option<String>,
+    pub null_marker: Option<String>,
     /// Header to add to every record; can be repeated
     #[arg(long, short_alias = 'H', value_name = "NAME=VALUE", value_parser = key_value)]
-    header: Vec<(String, String)>,
+    pub header: Vec<(String, String)>,
     /// Compression of the records
     #[arg(long, short = 'z', value_name = "CODEC", default_value = "none", value_parser = codecs())]
     #[arg(alias = "compression-codec")]
-    compression: Codec,
+    pub compression: Codec,
     /// Acknowledgements to wait for: 0 (none), 1 (the leader) or all (all in-sync replicas)
     #[arg(long, default_value = "all", alias = "request-required-acks")]
-    acks: Acks,
+    pub acks: Acks,
     /// Send the whole input, unchanged, as the value of one record
     #[arg(long, conflicts_with_all = ["key_separator", "null_marker"])]
-    whole: bool,
+    pub whole: bool,
 }
 
 /// A batch is sent when it has this size, or when there are no more lines.
@@ -67,14 +74,22 @@ const FAILED_MAX: u64 = 100;
 /// `INVALID_TIMESTAMP` and `INVALID_RECORD`, such as one without a key for a compacted topic.
 const RECORD_ERRORS: [i16; 4] = [10, 18, 32, 87];
 
+/// The codecs by Kafka's names.
+const CODECS: [(&str, Codec); 5] = [
+    ("none", Codec::None),
+    ("gzip", Codec::Gzip),
+    ("snappy", Codec::Snappy),
+    ("lz4", Codec::Lz4),
+    ("zstd", Codec::Zstd),
+];
+
+pub(super) fn codec(name: &str) -> Result<Codec> {
+    let found = CODECS.into_iter().find(|(known, _)| *known == name).map(|(_, codec)| codec);
+    found.with_context(|| format!("the codecs are {}", CODECS.map(|(name, _)| name).join(", ")))
+}
+
 fn codecs() -> impl TypedValueParser<Value = Codec> {
-    PossibleValuesParser::new(["none", "gzip", "snappy", "lz4", "zstd"]).map(|name| match name.as_str() {
-        "gzip" => Codec::Gzip,
-        "snappy" => Codec::Snappy,
-        "lz4" => Codec::Lz4,
-        "zstd" => Codec::Zstd,
-        _ => Codec::None,
-    })
+    PossibleValuesParser::new(CODECS.map(|(name, _)| name)).try_map(|name| codec(&name))
 }
 
 /// Replaces `\t` and `\x1f` by these characters, since they are hard to type in a shell. Anything else stays as it is.
@@ -103,35 +118,30 @@ fn unescape(text: &str) -> Result<String, std::convert::Infallible> {
 pub fn run(args: ProduceArgs) -> Result<()> {
     runtime()?.block_on(async {
         let mut client = args.server.connect_with_retries().await?;
-        let partitions = partitions(&mut client, &args.topic).await?;
-        if let Some(partition) = args.partition {
-            ensure!(
-                partitions.contains(&partition),
-                "topic {} has {}; there is no partition {partition}",
-                args.topic,
-                count(partitions.len(), "partition")
-            );
-        }
-        if io::stdin().is_terminal() {
-            note("Enter one record per line, and Ctrl-D to finish.");
-        }
-        let open = partitions.iter().map(|_| PendingBatch::default()).collect();
-        // Idempotence needs acks=all, and a right that the user may lack.
-        let producer = if args.acks == Acks::All { client.init_producer_id().await.ok() } else { None };
-        let sequences = vec![0; partitions.len()];
-        let mut sender = Sender {
-            client: &mut client,
-            args: &args,
-            producer,
-            sequences,
-            open,
-            turn: 0,
-            sent: 0,
-            failed: 0,
-        };
-
-        send_input(&mut sender).await
+        produce(&mut client, &args.options).await
     })
+}
+
+/// Sends the lines of standard input.
+pub(super) async fn produce(client: &mut Client, args: &ProduceOptions) -> Result<()> {
+    let partitions = partitions(client, &args.topic).await?;
+    if let Some(partition) = args.partition {
+        ensure!(
+            partitions.contains(&partition),
+            "topic {} has {}; there is no partition {partition}",
+            args.topic,
+            count(partitions.len(), "partition")
+        );
+    }
+    if io::stdin().is_terminal() {
+        note("Enter one record per line, and Ctrl-D to finish.");
+    }
+
+    let open = partitions.iter().map(|_| PendingBatch::default()).collect();
+    // Idempotence needs acks=all, and a right that the user may lack.
+    let producer = if args.acks == Acks::All { client.init_producer_id().await.ok() } else { None };
+    let sequences = vec![0; partitions.len()];
+    send_input(&mut Sender { client, args, producer, sequences, open, turn: 0, sent: 0, failed: 0 }).await
 }
 
 /// Sends standard input. A signal stops the reading, and ends the process when the lines that were read are sent.
@@ -193,7 +203,7 @@ struct PendingBatch {
 
 struct Sender<'a> {
     client: &'a mut Client,
-    args: &'a ProduceArgs,
+    args: &'a ProduceOptions,
     /// With a producer id, a batch can be sent again without being stored twice.
     producer: Option<Producer>,
     /// The sequence number of the next record, by partition.
@@ -247,7 +257,9 @@ impl Sender<'_> {
     /// Adds a line to the next batch of its partition.
     async fn take(&mut self, number: u64, line: Bytes) -> Result<()> {
         if number == 1 && matches!(line.as_ref(), b"{" | b"[") {
-            note("Each line becomes a record. To send a document of several lines as one, use --whole.");
+            note(
+                "Each line becomes a record. To send a document of several lines as one, use --whole with `chronik produce`.",
+            );
         }
         let separator = self.args.key_separator.as_deref().filter(|text| !text.is_empty());
         let (key, value) = match separator {
@@ -300,7 +312,7 @@ impl Sender<'_> {
         self.turn += 1;
         let mut batches = vec![entries.as_slice()];
         while let Some(batch) = batches.pop() {
-            let ProduceArgs { topic, acks, .. } = self.args;
+            let ProduceOptions { topic, acks, .. } = self.args;
             let records = self.batch(batch, self.sequences[partition])?;
             match self.client.produce(topic, partition as i32, *acks, records).await {
                 Ok(_) => {

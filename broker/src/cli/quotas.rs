@@ -9,7 +9,7 @@ use chronik_core::security::quota::{Entity, Kind, Name};
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
-use super::cluster::plan::rate;
+use super::units::rate;
 use super::{Server, Table, key_value, runtime};
 
 const QUOTAS: &str = "Quotas:

@@ -1,4 +1,6 @@
-//! `chronik topics`: lists, creates, describes, alters and deletes topics.
+//! `chronik topics`: lists, creates, describes, alters and deletes topics, and deletes their oldest records.
+
+mod delete_records;
 
 use std::io::Write;
 
@@ -7,6 +9,7 @@ use chronik_client::{Client, ConfigSource, NewTopic, Position, Resource, Topic};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
+use self::delete_records::DeleteRecordsArgs;
 use super::cluster::plan::{MoveOptions, resize_topic};
 use super::cluster::reassignments::topics_without_copies;
 use super::{DeferredErrorWriter, Server, Table, count, find_topic, is_refused, key_value, runtime};
@@ -107,6 +110,8 @@ enum Command {
         #[arg(long)]
         if_exists: bool,
     },
+    /// Delete the oldest records of a topic, to free disk space
+    DeleteRecords(DeleteRecordsArgs),
 }
 
 /// Runs `chronik topics`. Must not be called inside an async runtime, since it creates its own.
@@ -125,7 +130,7 @@ pub fn run(args: TopicsArgs) -> Result<()> {
 /// Kafka's `UNKNOWN_TOPIC_OR_PARTITION`.
 pub(super) const NO_SUCH_TOPIC: i16 = 3;
 /// Kafka's `TOPIC_ALREADY_EXISTS`.
-const TOPIC_EXISTS: i16 = 36;
+pub(super) const TOPIC_EXISTS: i16 = 36;
 
 async fn execute(client: &mut Client, command: Command, out: &mut impl Write) -> Result<()> {
     match command {
@@ -170,6 +175,7 @@ async fn execute(client: &mut Client, command: Command, out: &mut impl Write) ->
             }
             Ok(())
         }
+        Command::DeleteRecords(args) => delete_records::run(client, args, out).await,
         Command::Delete { topic, if_exists } => {
             let topic = String::from(topic);
             match client.delete_topic(&topic).await {

@@ -79,11 +79,7 @@ pub fn run(args: UsersArgs) -> Result<()> {
             }
             Command::Set { name, password_file, iterations, data_dir } => {
                 let password = read_password(password_file.as_deref())?;
-                let salted = mechanisms.into_iter().map(|mechanism| {
-                    let salt = scram::new_salt();
-                    let salted = scram::salted_password(mechanism, &password, &salt, iterations);
-                    SaltedPassword { mechanism, iterations, salt, salted }
-                });
+                let salted = mechanisms.into_iter().map(|mechanism| salt(mechanism, &password, iterations));
                 if let Some(dir) = data_dir {
                     let changes = salted.map(|new| Change {
                         user: name.clone(),
@@ -120,6 +116,12 @@ pub fn run(args: UsersArgs) -> Result<()> {
             }
         }
     })
+}
+
+pub(super) fn salt(mechanism: ScramMechanism, password: &str, iterations: u32) -> SaltedPassword {
+    let salt = scram::new_salt();
+    let salted = scram::salted_password(mechanism, password, &salt, iterations);
+    SaltedPassword { mechanism, iterations, salt, salted }
 }
 
 fn read_password(file: Option<&Path>) -> Result<String> {

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# What the tools share that connect to a broker.
+# How the health checks connect to a broker.
 
 connection=()
 options=()
@@ -7,14 +7,14 @@ wait_seconds=60
 
 # read_options ARGUMENT... - takes those for the connection, and leaves the others in `options`, with --NAME=VALUE split.
 read_options() {
-  local servers timeout_ms
+  local timeout_ms
   while (($#)); do
+    [[ $1 != -[a-z][a-z]* ]] || set -- "-$1" "${@:2}"
     [[ $1 != --*=* ]] || set -- "${1%%=*}" "${1#*=}" "${@:2}"
     case $1 in
       -b | --bootstrap-server | --bootstrap-servers | --bootstrap | --bootstrap_broker_list)
         (($# > 1)) || fail "$1 needs HOST:PORT"
-        servers=$(sed -E 's|[^,]*://||g' <<<"$2")
-        connection+=(--bootstrap "$servers")
+        connection+=(--bootstrap "$2")
         shift
         ;;
       --command-config)
@@ -35,15 +35,9 @@ read_options() {
 
 # ask ARGUMENT... - runs a command of chronik. Like Kafka's tools, it waits for the broker, which init containers rely on.
 ask() {
-  local error deadline=$wait_seconds brokers_deadline=''
+  local error
   until error=$(chronik "$1" "${connection[@]}" "${@:2}" 2>&1 >&3); do
-    case ${error##*$'\n'} in
-      *"cannot connect to"*) deadline=$wait_seconds ;;
-      # The first broker of a new cluster serves before the others have joined.
-      *INVALID_REPLICATION_FACTOR*) deadline=${brokers_deadline:=$((SECONDS + 10))} ;;
-      *) deadline=0 ;;
-    esac
-    ((SECONDS < deadline && SECONDS < wait_seconds)) || fail "${error#chronik: }"
+    [[ ${error##*$'\n'} == *"cannot connect to"* && $SECONDS -lt $wait_seconds ]] || fail "${error#chronik: }"
     sleep 0.1
   done 3>&1
 }

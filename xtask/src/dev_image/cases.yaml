@@ -151,7 +151,20 @@
     - "/opt/bitnami/kafka/bin/kafka-broker-api-versions.sh --bootstrap-server localhost:9092 | grep -F 'localhost:9092 (id: 1 rack: null)'"
     - cub kafka-ready -b localhost:9092 1 5 && ! cub kafka-ready -b localhost:9092 2 0
     - kafka-metadata-quorum --bootstrap-server localhost:9092 describe --status && nc localhost 9092 -zw2
-    - kafka-console-consumer.sh --topic first 2>&1 | grep 'chronik consume'
+    - kafka-cluster cluster-id -bootstrap-server :9092
+    - echo event | /opt/kafka/bin/kafka-console-producer.sh --topic quickstart --bootstrap-server :9092
+    - kafka-console-consumer --topic quickstart --from-beginning --max-messages 1 | grep -x event
+    - kafka-dump-log.sh 2>&1 | grep 'chronik segment'
+
+- name: Kafka's quick start
+  command: cd /opt/kafka && touch written && bin/kafka-server-start.sh config/server.properties
+  line: Kafka Server started
+  ports: [9092, 9092]
+
+- name: Bitnami's entry point
+  command: /entrypoint.sh /run.sh
+  line: Kafka Server started
+  ports: [9092, 9092]
 
 - name: Apache's mounted file, and a JAAS file
   environment:

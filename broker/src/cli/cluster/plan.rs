@@ -14,7 +14,7 @@ use chronik_protocol::ids::BrokerId;
 use clap::Args;
 
 use super::reassignments::wait;
-use crate::cli::{Table, count, find_topic};
+use crate::cli::{Table, count, find_topic, units};
 
 /// The maximum number of partitions in a table. Further ones are only counted.
 pub const ROWS_MAX: usize = 20;
@@ -22,7 +22,7 @@ pub const ROWS_MAX: usize = 20;
 #[derive(Debug, Args)]
 pub struct MoveOptions {
     /// Limit reassignments to this many bytes per second and broker, such as 50MiB; stays set as chronik.reassignment.bytes.per.second
-    #[arg(long, value_name = "RATE", value_parser = rate)]
+    #[arg(long, value_name = "RATE", value_parser = units::rate)]
     pub throttle: Option<u64>,
     /// Only show the planned reassignments
     #[arg(long)]
@@ -30,30 +30,6 @@ pub struct MoveOptions {
     /// Return as soon as all reassignments have started
     #[arg(long)]
     pub no_wait: bool,
-}
-
-pub(in crate::cli) fn rate(text: &str) -> Result<u64, String> {
-    let text = text.trim().to_ascii_lowercase();
-    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-    let factor: Option<u32> = match unit.trim_end_matches("/s").trim_end_matches('b') {
-        "" => Some(1),
-        "k" => Some(1_000),
-        "m" => Some(1_000_000),
-        "g" => Some(1_000_000_000),
-        "ki" => Some(1 << 10),
-        "mi" => Some(1 << 20),
-        "gi" => Some(1 << 30),
-        _ => None,
-    };
-    let bytes = number
-        .trim()
-        .parse::<f64>()
-        .ok()
-        .zip(factor)
-        .map(|(number, factor)| (number * f64::from(factor)) as u64);
-    bytes
-        .filter(|bytes| *bytes > 0)
-        .ok_or_else(|| "expected bytes per second, such as 1000000 or 50MiB".to_owned())
 }
 
 fn resized(survey: &Survey, factor: usize, is_selected: impl Fn(&Placed) -> bool) -> Result<Plan<'_>> {
@@ -338,22 +314,6 @@ mod tests {
             [("--admin=a:1", "--admin=a:1"), ("my token", "'my token'"), ("it's", r"'it'\''s'")]
         {
             assert_eq!(shell_word(argument.to_owned()), word);
-        }
-    }
-
-    #[test]
-    fn rates_are_read_as_people_write_them() {
-        for (text, bytes) in [
-            ("1000", 1_000),
-            ("50MiB", 50 << 20),
-            (" 1.5 mb/s", 1_500_000),
-            ("2Gi", 2 << 30),
-            ("10k", 10_000),
-        ] {
-            assert_eq!(rate(text), Ok(bytes), "{text}");
-        }
-        for text in ["", "0", "-5", "fast", "5 Mbit", "inf"] {
-            assert!(rate(text).is_err(), "{text}");
         }
     }
 }

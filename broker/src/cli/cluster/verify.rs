@@ -19,7 +19,7 @@ use clap::Args;
 use self::compare::{Cleanup, Difference, Pair};
 use self::reader::Replicas;
 use crate::cli::retry::Optional;
-use crate::cli::{count, find_topic};
+use crate::cli::{count, find_topic, units};
 
 /// The maximum size of one fetch.
 const FETCH_BYTES: u64 = 1 << 20;
@@ -36,11 +36,11 @@ pub struct VerifyArgs {
     #[arg(long, short, requires = "topic")]
     partition: Option<i32>,
     /// Read at most this many bytes a second, from all brokers together
-    #[arg(long, value_name = "BYTES", default_value_t = 50 << 20, value_parser = clap::value_parser!(u64).range(1024..))]
+    #[arg(long, value_name = "RATE", default_value = "50MiB", value_parser = units::read_rate)]
     throttle: u64,
     /// How long to wait for a replica that does not respond or is behind
-    #[arg(long, value_name = "SECONDS", default_value_t = 30)]
-    wait: u32,
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = units::duration)]
+    wait: Duration,
 }
 
 /// Reads from the brokers at a limited rate, and prints the progress.
@@ -112,7 +112,7 @@ pub async fn run(client: &mut Client, args: &VerifyArgs, out: &mut impl Write) -
             bail!(ClientError::NoPartition { topic: topic.name.clone(), partition });
         }
     }
-    let wait = Duration::from_secs(args.wait.into());
+    let wait = args.wait;
     // The comparison has retries of its own, which follow `--wait`.
     client.set_retry_limit(Duration::ZERO);
     let mut source = Source {

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use crate::cli::units;
 use anyhow::{Context, Result};
 use chronik_core::link::LinkSpec;
 use clap::Args;
@@ -38,8 +39,8 @@ pub struct Definition {
     /// Copy the quotas of these users, client ids and addresses [default: none]
     #[arg(long, value_name = "REGEX")]
     quotas: Option<String>,
-    /// Bytes per second that each broker may fetch; 0 for no limit
-    #[arg(long, value_name = "BYTES")]
+    /// Bytes per second that each broker may fetch, such as 50MiB; 0 for no limit
+    #[arg(long, value_name = "RATE", value_parser = units::rate_or_zero)]
     throttle: Option<u64>,
     /// Replication factor of new linked topics [default: this cluster's default]
     #[arg(long, value_name = "COUNT")]

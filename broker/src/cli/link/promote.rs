@@ -16,6 +16,7 @@ use tokio::time::{Duration, Instant, sleep};
 use super::LinkClient;
 use crate::cli::cluster::progress::duration;
 use crate::cli::count;
+use crate::cli::units;
 
 const POLL: Duration = Duration::from_millis(100);
 /// The minimum interval between two progress lines.
@@ -29,9 +30,9 @@ pub struct Options {
     /// If the source is lost: promote at once, without the records that were not copied yet, and abort open transactions
     #[arg(long)]
     force: bool,
-    /// Cancel the promotion if it is not complete after this time [default: wait]
-    #[arg(long, value_name = "SECONDS", conflicts_with = "force")]
-    timeout: Option<u64>,
+    /// Cancel the promotion if it is not complete after this time, such as 90s or 10m [default: wait]
+    #[arg(long, value_name = "DURATION", value_parser = units::duration, conflicts_with = "force")]
+    timeout: Option<Duration>,
 }
 
 fn selected<'a>(status: &'a LinkStatus, filter: &Regex) -> Vec<&'a TopicStatus> {
@@ -48,7 +49,9 @@ pub async fn run(
     let (selection, began) = (Selection { topics, force: options.force }, Instant::now());
     let before = link.status().await?;
     let (mut signals, mut progress) = (Signals::new()?, Progress::new());
-    let path = options.timeout.map_or("/promote".to_owned(), |seconds| format!("/promote?timeout={seconds}"));
+    // The admin server takes whole seconds.
+    let seconds = options.timeout.map(|timeout| timeout.as_secs_f64().ceil() as u64);
+    let path = seconds.map_or("/promote".to_owned(), |seconds| format!("/promote?timeout={seconds}"));
     // A signal has to wait for this request, which could otherwise arrive after the one that cancels it.
     let accepted = link.call::<LinkStatus>(Method::POST, &path, &selection).await;
     let mut status = match accepted {
@@ -57,7 +60,7 @@ pub async fn run(
         }
         accepted => accepted?,
     };
-    let limit = options.timeout.map_or(Duration::MAX, Duration::from_secs).saturating_sub(began.elapsed());
+    let limit = seconds.map_or(Duration::MAX, Duration::from_secs).saturating_sub(began.elapsed());
     let is_over = tokio::select! {
         biased;
         waited = wait(&mut link, (&selection, &filter), &mut status, &mut progress, out) => waited.with_context(|| unknown_outcome(&link)).map(|()| true)?,

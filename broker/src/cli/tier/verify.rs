@@ -13,7 +13,7 @@ use futures::{StreamExt, stream};
 use tokio::runtime::Handle;
 
 use super::store::BackupOptions;
-use crate::cli::{count, time};
+use crate::cli::{count, time, units};
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 const OBJECTS_AHEAD: usize = 16;
@@ -28,8 +28,8 @@ pub struct VerifyArgs {
     /// Read only the footer of each object, and not its records
     #[arg(long)]
     quick: bool,
-    /// Read at most this many bytes a second
-    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1024..))]
+    /// Read at most this many bytes a second, such as 50MiB
+    #[arg(long, value_name = "RATE", value_parser = units::read_rate)]
     throttle: Option<u64>,
     #[command(flatten)]
     backup: BackupOptions,

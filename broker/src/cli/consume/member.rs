@@ -1,0 +1,297 @@
+//! A member of a consumer group with the classic protocol, which all of Kafka's clients can share a group with.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use chronik_client::{Client, ClientError, Refusal, RequestVersion, ResponseError, address};
+use kafka_protocol::messages::consumer_protocol_assignment::TopicPartition;
+use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
+use kafka_protocol::messages::leave_group_request::MemberIdentity;
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
+use kafka_protocol::messages::{
+    ConsumerProtocolAssignment, ConsumerProtocolSubscription, FindCoordinatorRequest, GroupId,
+    HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, OffsetCommitRequest, SyncGroupRequest, TopicName,
+};
+use kafka_protocol::protocol::{Encodable, Request, StrBytes, VersionRange};
+
+use super::poll::Cursor;
+
+/// The default assignor of Java's clients and of librdkafka.
+const ASSIGNOR: &str = "range";
+const SESSION_TIMEOUT_MS: i32 = 45_000;
+const REBALANCE_TIMEOUT_MS: i32 = 60_000;
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const JOIN_VERSIONS: VersionRange = VersionRange { min: 5, max: 7 };
+/// Of SyncGroup, Heartbeat and LeaveGroup.
+const VERSIONS: VersionRange = VersionRange { min: 3, max: 4 };
+
+pub struct Member {
+    group: GroupId,
+    topic: StrBytes,
+    /// Empty until the coordinator has assigned one.
+    id: StrBytes,
+    generation: i32,
+    coordinator: Option<i32>,
+    /// How long a request is repeated while there is no coordinator.
+    pub retry_limit: Duration,
+}
+
+/// The id and the address of a group's coordinator.
+pub async fn find_coordinator(client: &mut Client, group: &str) -> Result<(i32, String), ClientError> {
+    let request = FindCoordinatorRequest::default().with_coordinator_keys(vec![group.to_owned().into()]);
+    let found = client.call_any(&request).await?.coordinators.pop();
+    let code = found.as_ref().map_or(ResponseError::CoordinatorNotAvailable.code(), |found| found.error_code);
+    match found.filter(|_| code == 0) {
+        Some(found) => Ok((found.node_id.0, address(&found.host, found.port))),
+        None => Err(refusal(format!("find the coordinator of group {group}"), code)),
+    }
+}
+
+fn refusal(what: String, code: i16) -> ClientError {
+    ClientError::Refused(Refusal { what, code, message: None })
+}
+
+impl Member {
+    pub fn new(group: &str, topic: &str, retry_limit: Duration) -> Member {
+        // A rebalance may wait for a dead member for longer than the client waits for a response.
+        let retry_limit = retry_limit.max(Duration::from_millis(REBALANCE_TIMEOUT_MS.unsigned_abs().into()));
+        let (group, topic) = (GroupId(group.to_owned().into()), topic.to_owned().into());
+        Member { group, topic, id: StrBytes::new(), generation: -1, coordinator: None, retry_limit }
+    }
+
+    /// Takes part in the next rebalance, and returns the partitions that it has got.
+    pub async fn join(&mut self, client: &mut Client) -> Result<Vec<i32>> {
+        while !self.try_join(client).await? {}
+
+        // The client already decodes assignments, without trusting the member that has made them.
+        let members = client.describe_group(&self.group).await?.members;
+        let own =
+            members.into_iter().filter(|member| member.id == *self.id).flat_map(|member| member.assigned);
+        Ok(own.filter(|(topic, _)| *topic == *self.topic).map(|(_, partition)| partition).collect())
+    }
+
+    async fn try_join(&mut self, client: &mut Client) -> Result<bool> {
+        let subscription = ConsumerProtocolSubscription::default().with_topics(vec![self.topic.clone()]);
+        let protocol = JoinGroupRequestProtocol::default()
+            .with_name(ASSIGNOR.into())
+            .with_metadata(encode(&subscription)?);
+        let request = JoinGroupRequest::default()
+            .with_group_id(self.group.clone())
+            .with_member_id(self.id.clone())
+            .with_session_timeout_ms(SESSION_TIMEOUT_MS)
+            .with_rebalance_timeout_ms(REBALANCE_TIMEOUT_MS)
+            .with_protocol_type("consumer".into())
+            .with_protocols(vec![protocol]);
+        let joined = self.call(client, JOIN_VERSIONS, &request, |response| response.error_code).await?;
+        if joined.error_code == ResponseError::MemberIdRequired.code() {
+            self.id = joined.member_id;
+            return Ok(false);
+        }
+        if !self.is_current("join", joined.error_code)? {
+            return Ok(false);
+        }
+        (self.id, self.generation) = (joined.member_id, joined.generation_id);
+
+        // Only the leader is told of the members.
+        let request = SyncGroupRequest::default()
+            .with_group_id(self.group.clone())
+            .with_member_id(self.id.clone())
+            .with_generation_id(self.generation)
+            .with_assignments(assign(client, &joined.members).await?);
+        let synced = self.call(client, VERSIONS, &request, |response| response.error_code).await?;
+        self.is_current("join", synced.error_code)
+    }
+
+    /// Returns false if the member has to join again.
+    pub async fn heartbeat(&mut self, client: &mut Client) -> Result<bool> {
+        let request = HeartbeatRequest::default()
+            .with_group_id(self.group.clone())
+            .with_member_id(self.id.clone())
+            .with_generation_id(self.generation);
+        let response = self.call(client, VERSIONS, &request, |response| response.error_code).await?;
+        self.is_current("stay in", response.error_code)
+    }
+
+    /// Returns false if the partitions may belong to other members by now.
+    pub async fn commit(&mut self, client: &mut Client, cursors: &[Cursor]) -> Result<bool> {
+        let partition = |cursor: &Cursor| {
+            OffsetCommitRequestPartition::default()
+                .with_partition_index(cursor.partition)
+                .with_committed_offset(cursor.next)
+        };
+        let topic = OffsetCommitRequestTopic::default()
+            .with_name(TopicName(self.topic.clone()))
+            .with_partitions(cursors.iter().map(partition).collect());
+        let request = OffsetCommitRequest::default()
+            .with_group_id(self.group.clone())
+            .with_member_id(self.id.clone())
+            .with_generation_id_or_member_epoch(self.generation)
+            .with_topics(vec![topic]);
+
+        let first_error = |response: &<OffsetCommitRequest as Request>::Response| {
+            let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+            partitions.map(|partition| partition.error_code).find(|code| *code != 0).unwrap_or(0)
+        };
+        let response = self.call(client, OffsetCommitRequest::SUPPORTED, &request, first_error).await?;
+        self.is_current("commit the offsets of", first_error(&response))
+    }
+
+    /// Without this, the member's partitions would get no other member until its session expires.
+    pub async fn leave(mut self, client: &mut Client) -> Result<()> {
+        if !self.id.is_empty() {
+            let member = MemberIdentity::default().with_member_id(self.id.clone());
+            let request =
+                LeaveGroupRequest::default().with_group_id(self.group.clone()).with_members(vec![member]);
+            self.call(client, VERSIONS, &request, |response| response.error_code).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether the member's generation is still that of the group, by the error code of a response.
+    fn is_current(&mut self, action: &str, code: i16) -> Result<bool> {
+        match ResponseError::try_from_code(code) {
+            None => Ok(true),
+            Some(ResponseError::RebalanceInProgress | ResponseError::IllegalGeneration) => Ok(false),
+            Some(ResponseError::UnknownMemberId) => {
+                self.id = StrBytes::new();
+                Ok(false)
+            }
+            Some(_) => Err(refusal(format!("{action} group {}", *self.group), code).into()),
+        }
+    }
+
+    /// Sends a request to the coordinator, and follows it to another broker.
+    async fn call<R: Request>(
+        &mut self,
+        client: &mut Client,
+        versions: VersionRange,
+        request: &R,
+        code: impl Fn(&R::Response) -> i16,
+    ) -> Result<R::Response, ClientError> {
+        let began = Instant::now();
+        loop {
+            let what = format!("reach the coordinator of group {}", *self.group);
+            let error = match self.call_once(client, versions, request).await {
+                Ok(response) => match refusal(what, code(&response)) {
+                    error if error.is_transient() => error,
+                    _ => return Ok(response),
+                },
+                Err(error) => error,
+            };
+            if !error.is_transient() || began.elapsed() >= self.retry_limit {
+                return Err(error);
+            }
+            self.coordinator = None;
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn call_once<R: Request>(
+        &mut self,
+        client: &mut Client,
+        versions: VersionRange,
+        request: &R,
+    ) -> Result<R::Response, ClientError> {
+        let id = match self.coordinator {
+            Some(id) => id,
+            None => *self.coordinator.insert(find_coordinator(client, &self.group).await?.0),
+        };
+        match client.listed_broker(id).await? {
+            Some(connection) => connection.call_in(versions, request).await,
+            None => Err(refusal(format!("reach broker {id}"), ResponseError::CoordinatorNotAvailable.code())),
+        }
+    }
+}
+
+/// The leader's work. The other members may read other topics.
+async fn assign(
+    client: &mut Client,
+    members: &[JoinGroupResponseMember],
+) -> Result<Vec<SyncGroupRequestAssignment>> {
+    let mut readers: BTreeMap<String, Vec<&StrBytes>> = BTreeMap::new();
+    for member in members {
+        let topics = subscribed_topics(member.metadata.clone());
+        for topic in
+            topics.with_context(|| format!("member {} has an invalid subscription", member.member_id))?
+        {
+            readers.entry(topic).or_default().push(&member.member_id);
+        }
+    }
+
+    let mut shares: BTreeMap<&StrBytes, Vec<TopicPartition>> =
+        members.iter().map(|member| (&member.member_id, Vec::new())).collect();
+    for (topic, mut readers) in readers {
+        let partitions = match client.topic(&topic).await {
+            Ok(topic) => topic.partitions.len(),
+            // It does not exist, or is hidden from this user.
+            Err(ClientError::Refused(_)) => continue,
+            Err(error) => return Err(error.into()),
+        };
+        readers.sort();
+        for (reader, range) in readers.iter().zip(ranges(partitions, readers.len())) {
+            let share =
+                TopicPartition::default().with_topic(TopicName(topic.clone().into())).with_partitions(range);
+            shares.entry(reader).or_default().push(share);
+        }
+    }
+
+    let assignment = |(member, share): (&StrBytes, Vec<TopicPartition>)| {
+        let encoded = encode(&ConsumerProtocolAssignment::default().with_assigned_partitions(share))?;
+        Ok(SyncGroupRequestAssignment::default().with_member_id(member.clone()).with_assignment(encoded))
+    };
+    shares.into_iter().map(assignment).collect()
+}
+
+/// Consecutive partitions for each reader. The first readers get those that are left over.
+fn ranges(partitions: usize, readers: usize) -> Vec<Vec<i32>> {
+    let start = |reader: usize| (reader * (partitions / readers) + reader.min(partitions % readers)) as i32;
+    (0..readers).map(|reader| (start(reader)..start(reader + 1)).collect()).collect()
+}
+
+/// Encodes a subscription or an assignment in version 0, which every client reads.
+fn encode(message: &impl Encodable) -> Result<Bytes> {
+    let mut bytes = BytesMut::new();
+    bytes.put_i16(0);
+    message.encode(&mut bytes, 0)?;
+    Ok(bytes.freeze())
+}
+
+/// The topics with which every version of a subscription begins. The codec would trust another client's lengths.
+fn subscribed_topics(mut subscription: Bytes) -> Option<Vec<String>> {
+    let _version = subscription.try_get_i16().ok()?;
+    let mut topics = Vec::new();
+    for _ in 0..subscription.try_get_i32().ok()? {
+        let length = usize::try_from(subscription.try_get_i16().ok()?).ok()?;
+        topics.push(str::from_utf8(subscription.get(..length)?).ok()?.to_owned());
+        subscription.advance(length);
+    }
+    Some(topics)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_partition_has_one_reader() {
+        assert_eq!(ranges(5, 3), [vec![0, 1], vec![2, 3], vec![4]]);
+        assert_eq!(ranges(1, 2), [vec![0], vec![]]);
+    }
+
+    #[test]
+    fn a_subscription_that_is_cut_short_is_refused() {
+        let encoded =
+            encode(&ConsumerProtocolSubscription::default().with_topics(vec!["a".into(), "bc".into()]))
+                .unwrap();
+        assert_eq!(subscribed_topics(encoded.clone()).unwrap(), ["a", "bc"]);
+        for length in 0..13 {
+            assert_eq!(subscribed_topics(encoded.slice(..length)), None, "{length}");
+        }
+    }
+}

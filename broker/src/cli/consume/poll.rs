@@ -1,0 +1,180 @@
+//! Fetches from partitions in turn, prints their records, and knows when to stop.
+
+use std::io;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use chronik_client::{Batch, ClientError, Record, ResponseError};
+
+use super::reader::{Reader, WAIT_MS};
+use crate::cli::retry::note_wait;
+use crate::cli::topics::NO_SUCH_TOPIC;
+use crate::cli::{is_refused, note};
+
+const FETCH_BYTES: i32 = 4 << 20;
+/// The least time between two rounds without records.
+const IDLE_ROUND: Duration = Duration::from_millis(100);
+
+pub trait Printer {
+    fn print(&mut self, partition: i32, batch: &Batch, record: &Record) -> io::Result<()>;
+
+    fn flush(&mut self) -> io::Result<()>;
+}
+
+/// The position in a partition.
+pub struct Cursor {
+    pub partition: i32,
+    /// All records before this offset are printed.
+    pub next: i64,
+    /// The offset at which to stop; `None` if new records are waited for.
+    pub end: Option<i64>,
+}
+
+impl Cursor {
+    pub fn is_done(&self) -> bool {
+        self.end.is_some_and(|end| self.next >= end)
+    }
+}
+
+/// Where a partition continues when its offset is not in the log, as with Kafka's `auto.offset.reset`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OffsetReset {
+    Earliest,
+    Latest,
+}
+
+impl OffsetReset {
+    pub fn offset_in(self, bounds: &Range<i64>) -> i64 {
+        match self {
+            OffsetReset::Earliest => bounds.start,
+            OffsetReset::Latest => bounds.end,
+        }
+    }
+}
+
+pub struct Poller<P> {
+    printer: P,
+    printed: u64,
+    max: u64,
+    timeout: Duration,
+    last_record: Instant,
+    has_timed_out: bool,
+    /// `None` if an error of one partition ends the reading.
+    recovery: Option<OffsetReset>,
+    has_noted_wait: bool,
+}
+
+impl<P: Printer> Poller<P> {
+    /// It is done after `max` records, or when none has arrived for `timeout_ms`.
+    pub fn new(printer: P, max: Option<u64>, timeout_ms: Option<u64>) -> Self {
+        Poller {
+            printer,
+            printed: 0,
+            max: max.unwrap_or(u64::MAX),
+            timeout: timeout_ms.map_or(Duration::MAX, Duration::from_millis),
+            last_record: Instant::now(),
+            has_timed_out: false,
+            recovery: None,
+            has_noted_wait: false,
+        }
+    }
+
+    /// Like Kafka's consumer, it then reads the other partitions while one is unavailable, and resets offsets that are out of range.
+    pub fn with_recovery(self, reset: OffsetReset) -> Self {
+        Poller { recovery: Some(reset), ..self }
+    }
+
+    pub fn printed(&self) -> u64 {
+        self.printed
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.printed >= self.max || self.has_timed_out
+    }
+
+    /// Leaves out the time that finding the partitions has taken.
+    pub fn restart_timeout(&mut self) {
+        self.last_record = Instant::now();
+    }
+
+    pub fn flush(&mut self) -> io::Result<()> {
+        self.printer.flush()
+    }
+
+    /// Fetches once from each partition.
+    pub async fn poll(&mut self, reader: &mut Reader<'_>, cursors: &mut [Cursor]) -> Result<()> {
+        let (began, is_alone) = (Instant::now(), cursors.len() == 1);
+        let mut has_advanced = false;
+        for cursor in cursors {
+            // Waiting for new records in one partition would hold up the others.
+            let wait_ms = if cursor.end.is_some() || is_alone { WAIT_MS } else { 0 };
+            let left_ms = self.timeout.saturating_sub(self.last_record.elapsed()).as_millis();
+            let before = cursor.next;
+            let wait_ms = wait_ms.min(i32::try_from(left_ms).unwrap_or(i32::MAX));
+            match self.recovery {
+                Some(reset) => self.advance_or_recover(reader, cursor, wait_ms, reset).await?,
+                None => self.advance(reader, cursor, wait_ms).await?,
+            }
+            self.flush()?;
+            has_advanced |= cursor.next != before;
+            if self.is_done() {
+                break;
+            }
+        }
+
+        if has_advanced {
+            self.restart_timeout();
+        } else if self.last_record.elapsed() >= self.timeout {
+            self.has_timed_out = true;
+        } else {
+            tokio::time::sleep(IDLE_ROUND.saturating_sub(began.elapsed())).await;
+        }
+        Ok(())
+    }
+
+    async fn advance_or_recover(
+        &mut self,
+        reader: &mut Reader<'_>,
+        cursor: &mut Cursor,
+        wait_ms: i32,
+        reset: OffsetReset,
+    ) -> Result<()> {
+        let usual = reader.client.set_retry_limit(Duration::ZERO);
+        let result = self.advance(reader, cursor, wait_ms).await;
+        reader.client.set_retry_limit(usual);
+
+        match result.as_ref().err().and_then(|error| error.downcast_ref::<ClientError>()) {
+            // A leader may not know a new partition yet.
+            Some(error) if error.is_transient() || is_refused(error, NO_SUCH_TOPIC) => {
+                if !std::mem::replace(&mut self.has_noted_wait, true) {
+                    note_wait(error);
+                }
+                Ok(())
+            }
+            Some(error) if is_refused(error, ResponseError::OffsetOutOfRange.code()) => {
+                cursor.next = reset.offset_in(&reader.bounds(cursor.partition).await?);
+                note(format_args!("{error}; continuing at offset {}", cursor.next));
+                Ok(())
+            }
+            _ => result,
+        }
+    }
+
+    async fn advance(&mut self, reader: &mut Reader<'_>, cursor: &mut Cursor, wait_ms: i32) -> Result<()> {
+        let page = reader.read(cursor.partition, cursor.next, FETCH_BYTES, wait_ms).await?;
+        let wanted = cursor.next..cursor.end.unwrap_or(i64::MAX);
+        for batch in &page.batches {
+            for record in batch.records()?.iter().filter(|record| wanted.contains(&record.offset)) {
+                self.printer.print(cursor.partition, batch, record)?;
+                self.printed += 1;
+                cursor.next = record.offset + 1;
+                if self.is_done() {
+                    return Ok(());
+                }
+            }
+        }
+        cursor.next = page.next;
+        Ok(())
+    }
+}
