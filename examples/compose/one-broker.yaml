@@ -18,6 +18,8 @@ services:
       retries: 30
 
   topics:
+    # It runs only when it is named: `up --wait` takes a service that ends for a failure.
+    profiles: [setup]
     image: ${CHRONIK_IMAGE:-localhost/chronik-dev:dev}
     command: chronik topics create orders --partitions 3 --if-not-exists --bootstrap kafka:19092
     depends_on:

@@ -66,7 +66,8 @@ impl Service {
 
 fn read(root: &Path, file: &str) -> Result<Project> {
     let compose = Run::new(DOCKER_COMPOSE.program(root)?).dir(&root.join("examples/compose"));
-    let printed = compose.args(["--file", file, "config", "--format", "json"]).output()?;
+    let printed =
+        compose.args(["--file", file, "--profile", "setup", "config", "--format", "json"]).output()?;
     serde_json::from_slice(&printed.stdout).with_context(|| format!("the services of {file}"))
 }
 
@@ -99,6 +100,9 @@ fn start(host: &Host, file: &str, project: &Project) -> Result<()> {
     for (place, options) in jobs {
         let mut job = host.start(&names, place, &options)?;
         ensure!(job.process.wait_exit()?.success(), "{} failed:\n{}", names[place], job.process.tail());
+    }
+    for (broker, _) in &brokers {
+        broker.exec(&["kafka-get-offsets", "--bootstrap-server", "localhost:9092"]).output()?;
     }
     let ((first, _), port) = brokers.first().zip(ports.first()).context("no broker publishes a port")?;
     // The consumer asks the leader of each partition, and so uses all published ports.
