@@ -29,7 +29,7 @@ use chronik_rig::workspace::{build, target_dir};
 use clap::builder::PossibleValuesParser;
 
 use cluster::Cluster;
-use install::Places;
+pub use install::Places;
 use report::Report;
 use security::{Extent, Security};
 use table::{CLIENTS, Client};

@@ -1,12 +1,21 @@
 //! Runs `cases.yaml`: single containers, as Testcontainers and users of Kafka's images start them.
 
 use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use chronik_rig::process::{Running, until};
 use serde::Deserialize;
 
-use super::containers::{Container, Host, Options};
+use super::client::Client;
+use super::docker::{Container, Docker};
 
+const LIMIT: Duration = Duration::from_secs(60);
+/// On a network of their own, containers are found by their names.
+const NETWORK: &str = "cases";
 /// If a case has this file, it is the client's configuration.
 const CLIENT_PROPERTIES: &str = "client.properties";
 
@@ -35,43 +44,70 @@ fn read() -> Result<Vec<Case>> {
     Ok(serde_yaml::from_value(cases)?)
 }
 
-pub fn run(host: &Host) -> Result<()> {
-    println!("From the start of a container to the first acknowledgement:");
+pub fn run(docker: &Docker, program: &Path) -> Result<()> {
+    docker.command(["network", "create", NETWORK]).output()?;
     for case in read()? {
-        let options = Options {
-            environment: case.environment.clone(),
-            command: case.command.clone().map(|command| vec!["sh".to_owned(), "-c".to_owned(), command]),
-            files: case.files.clone(),
-            volumes: case.volumes.clone(),
-            ports: Vec::from_iter(case.ports),
-        };
-        let mut container = host.start(&["kafka"], 0, &options)?;
-        let result = check(host, &case, &mut container);
-        result.with_context(|| format!("{}, which printed:\n{}\n", case.name, container.process.tail()))?;
+        let files = tempfile::tempdir()?;
+        let container = create(docker, &case, files.path()).with_context(|| case.name.clone())?;
+        let properties =
+            case.files.contains_key(CLIENT_PROPERTIES).then(|| files.path().join(CLIENT_PROPERTIES));
+        let client = case.ports.map(|(port, _)| Client { program, port, properties });
+
+        let started = Instant::now();
+        let mut process = container.start()?;
+        let result = check(&case, &container, &mut process, client.as_ref(), started);
+        result.with_context(|| format!("{}, which printed:\n{}\n", case.name, process.tail()))?;
     }
     Ok(())
 }
 
-fn check(host: &Host, case: &Case, container: &mut Container) -> Result<()> {
+/// Creates the case's container, and copies its files into it by way of `dir`.
+fn create<'a>(docker: &'a Docker, case: &Case, dir: &Path) -> Result<Container<'a>> {
+    let mut options =
+        vec!["--hostname=kafka".to_owned(), "--name=kafka".to_owned(), format!("--network={NETWORK}")];
+    options.extend(case.environment.iter().map(|(name, value)| format!("--env={name}={value}")));
+    options.extend(case.volumes.iter().map(|path| format!("--volume={path}")));
+    options.extend(case.ports.map(|(outer, inner)| format!("--publish=127.0.0.1:{outer}:{inner}")));
+    let command = case.command.as_ref().map_or(Vec::new(), |script| vec!["sh", "-c", script]);
+    let container = docker.create(&options, &command)?;
+
+    for (path, text) in &case.files {
+        let file = dir.join(path.replace('/', "-"));
+        fs::write(&file, text)?;
+        fs::set_permissions(&file, Permissions::from_mode(0o755))?;
+        container.copy_in(&file, path)?;
+    }
+    Ok(container)
+}
+
+fn check(
+    case: &Case,
+    container: &Container<'_>,
+    process: &mut Running,
+    client: Option<&Client<'_>>,
+    started: Instant,
+) -> Result<()> {
     if let Some(line) = &case.line {
-        container.process.wait_for_line(&[line.as_str()])?;
+        process.wait_for_line(&[line.as_str()])?;
     }
     if let Some(condition) = &case.condition {
-        container.wait_until(&["sh", "-c", condition.as_str()])?;
+        until(condition, LIMIT, || {
+            process.check_alive()?;
+            Ok(container.exec(condition).may_fail().output()?.success)
+        })?;
     }
-    if let Some((port, _)) = case.ports {
-        let properties =
-            case.files.contains_key(CLIENT_PROPERTIES).then(|| container.root.join(CLIENT_PROPERTIES));
-        let client = host.client(port, properties);
+
+    if let Some(client) = client {
         client.run(&["topics", "create", "first"])?;
-        client.check(&case.name, "first", container.started)?;
+        client.check(&case.name, "first", started)?;
     }
     for command in &case.checks {
-        container.exec(&["sh", "-c", command.as_str()]).output().with_context(|| command.clone())?;
+        container.exec(command).output().with_context(|| command.clone())?;
     }
+
     // Only the image's own command passes signals on.
     if case.command.is_none() {
-        container.process.stop()?;
+        process.stop()?;
     }
     Ok(())
 }

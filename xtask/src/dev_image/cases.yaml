@@ -1,5 +1,5 @@
-# How the image is started. The cases of Testcontainers follow its Kafka modules for Java and Go of mid-2026, for Node 12.2 and for
-# Python 4.15. cases.rs describes the fields. The container's name is `kafka`.
+# How the image is started. The cases of Testcontainers follow its Kafka modules for Java and Go of mid-2026, and for Node 12.2.
+# cases.rs describes the fields. The container's name is `kafka`.
 
 - name: Java, KafkaContainer
   environment: &java
@@ -67,15 +67,14 @@
 
 - name: Node
   environment:
-    <<: &zookeeper
-      KAFKA_LISTENERS: PLAINTEXT://0.0.0.0:9093,BROKER://0.0.0.0:9092
-      KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: BROKER:PLAINTEXT,PLAINTEXT:PLAINTEXT
-      KAFKA_INTER_BROKER_LISTENER_NAME: BROKER
-      KAFKA_BROKER_ID: "1"
-      KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR: "1"
-      KAFKA_OFFSETS_TOPIC_NUM_PARTITIONS: "1"
-      KAFKA_LOG_FLUSH_INTERVAL_MESSAGES: "10000000"
-      KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS: "0"
+    KAFKA_LISTENERS: PLAINTEXT://0.0.0.0:9093,BROKER://0.0.0.0:9092
+    KAFKA_LISTENER_SECURITY_PROTOCOL_MAP: BROKER:PLAINTEXT,PLAINTEXT:PLAINTEXT
+    KAFKA_INTER_BROKER_LISTENER_NAME: BROKER
+    KAFKA_BROKER_ID: "1"
+    KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR: "1"
+    KAFKA_OFFSETS_TOPIC_NUM_PARTITIONS: "1"
+    KAFKA_LOG_FLUSH_INTERVAL_MESSAGES: "10000000"
+    KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS: "0"
     KAFKA_ADVERTISED_LISTENERS: BROKER://localhost:9092
     KAFKA_CONFLUENT_SUPPORT_METRICS_ENABLE: "false"
     KAFKA_TRANSACTION_STATE_LOG_MIN_ISR: "1"
@@ -117,21 +116,6 @@
   condition: </dev/tcp/localhost/9093 && </dev/tcp/localhost/9095
   ports: [29092, 9095]
 
-- name: Python
-  environment: *zookeeper
-  command: while [ ! -f /tc-start.sh ]; do sleep 0.1; done; sh /tc-start.sh
-  files:
-    tc-start.sh: |
-      echo 'clientPort=2181' > zookeeper.properties
-      zookeeper-server-start zookeeper.properties &
-      export KAFKA_ZOOKEEPER_CONNECT='localhost:2181'
-      export KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://localhost:29092,BROKER://$(hostname -i):9092
-      . /etc/confluent/docker/bash-config
-      /etc/confluent/docker/configure
-      /etc/confluent/docker/launch
-  line: "[KafkaServer id=1] started"
-  ports: [29092, 9093]
-
 - name: no settings, beside a Service named kafka
   environment:
     CHRONIK_LOG: warn
@@ -152,6 +136,7 @@
     - cub kafka-ready -b localhost:9092 1 5 && ! cub kafka-ready -b localhost:9092 2 0
     - kafka-metadata-quorum --bootstrap-server localhost:9092 describe --status && nc localhost 9092 -zw2
     - kafka-cluster cluster-id -bootstrap-server :9092
+    - kafka-topics --list --bootstrap-server "$(hostname -i):9092"
     - echo event | /opt/kafka/bin/kafka-console-producer.sh --topic quickstart --bootstrap-server :9092
     - kafka-console-consumer --topic quickstart --from-beginning --max-messages 1 | grep -x event
     - kafka-dump-log.sh 2>&1 | grep 'chronik segment'

@@ -8,7 +8,7 @@ use anyhow::{Result, bail, ensure};
 use chronik_rig::conda::{ACTIONLINT, CARGO_DENY, DOCKER_COMPOSE, GO, HELM, KUBERNETES, Package, SEAWEEDFS};
 use chronik_rig::level::Level;
 use chronik_rig::system::{
-    DOWNLOADS, JAVA, KCAT, KEYTOOL, Missing, NAMESPACES, NODES, OPENSSL, PYTHON_VENV, Program, RUNC, on_path,
+    DOWNLOADS, JAVA, KCAT, KEYTOOL, Missing, NAMESPACES, NODES, OPENSSL, PYTHON_VENV, Program, on_path,
     skip_named,
 };
 use chronik_rig::workspace::succeed;
@@ -56,7 +56,7 @@ fn programs(step: &Step, level: Level) -> Vec<Program> {
         "e2e" => [&NODES[..], &NAMESPACES, &DOWNLOADS, &[OPENSSL]].concat(),
         "failover" | "lifecycle" => NAMESPACES.to_vec(),
         "page" => [&NODE_JS[..], &[("chromium", "chromium")]].concat(),
-        "image" => [&NAMESPACES[..], &DOWNLOADS, &[RUNC]].concat(),
+        "image" => crate::dev_image::programs(),
         "fuzz" | "fuzzers" => vec![("g++", "g++")],
         "counts" => vec![("valgrind", "valgrind"), ("perl", "perl")],
         "alerts" => [&DOWNLOADS[..], &[("promtool", "prometheus")]].concat(),

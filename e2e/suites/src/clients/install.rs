@@ -85,7 +85,7 @@ impl Places {
         std::fs::create_dir_all(&installed)?;
         match language {
             "java" => install_java(&sources, &installed),
-            "python" => install_python(&sources, &installed),
+            "python" | "testcontainers" => install_python(&sources, &installed),
             "node" => install_node(&sources, &installed),
             "go" => install_go(&conda::GO.program(&self.root)?, &sources, &installed),
             "rust" => install_rust(&sources, &installed),
