@@ -53,7 +53,8 @@ jobs:
           save-if: ${{ github.ref == 'refs/heads/main' }}
       - name: Test
         run: |
-          options=(--install)
+          # The expected instruction counts hold only for the machine on which they were taken.
+          options=(--install --skip counts)
           if [ "$LEVEL" != full ]; then options+=("--$LEVEL"); fi
           if [ "$RUNNER_ENVIRONMENT" = github-hosted ]; then
             echo "::notice::The steps e2e and memory are left out: they need cgroups v1, which GitHub's runners do not have."

@@ -75,8 +75,29 @@ jobs:
           if-no-files-found: error
           retention-days: 7
 
+  # The builds run in containers, which cannot start others.
+  start:
+    needs: [names, build]
+    strategy:
+      matrix:
+        include:
+          - {architecture: amd64, runner: ubuntu-24.04}
+          - {architecture: arm64, runner: ubuntu-24.04-arm}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v7
+        with:
+          name: ${{ matrix.architecture }}
+          path: dist
+      - name: Start the images
+        run: .github/start-images.sh dist
+
   publish:
-    needs: [names, test, build]
+    needs: [names, test, start]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
@@ -106,6 +127,8 @@ jobs:
           .github/publish.sh "$REGISTRY" "$VERSION" builds files
         env:
           TOKEN: ${{ github.token }}
+          # Its default is below /run, which the runner's user may not write to.
+          REGISTRY_AUTH_FILE: ${{ runner.temp }}/registry-auth.json
       - name: Create the release
         run: |
           cat > notes.md <<END
