@@ -196,11 +196,7 @@ fn phase(
         None if pod.ready && input.facts.member(id).is_some_and(|member| member.fenced) => {
             ("Unreachable", Some("the other brokers have lost contact with it".to_string()))
         }
-        None if pod.ready
-            && answers.is_some()
-            && input.facts.view().is_some()
-            && !input.facts.responds(id) =>
-        {
+        None if pod.ready && answers.is_some() && !input.facts.responds(id) => {
             ("Unreachable", Some("it does not respond to the operator".to_string()))
         }
         None if pod.ready => ("Ready", None),

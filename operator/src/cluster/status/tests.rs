@@ -684,6 +684,7 @@ fn a_dead_broker_is_reported_before_kubernetes_notices() {
     let mut scenario = three(&[0, 1]);
     let expected = "broker 2 is unreachable: it does not respond to the operator";
     assert_eq!(condition(&scenario.status(), "Ready"), ("False", "BrokerUnreachable", expected));
+    assert_eq!(three(&[]).status().ready.as_deref(), Some("0/3"));
     scenario = three(&[0, 1, 2]);
     for answers in scenario.facts.answers.values_mut() {
         answers.cluster.as_mut().unwrap().brokers[2].fenced = true;
