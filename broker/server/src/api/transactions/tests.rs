@@ -515,7 +515,14 @@ async fn a_deposed_coordinator_that_is_behind_in_the_metadata_ends_no_producer()
 
     successor.lead(TRANSACTIONS_TOPIC, shard, 2).await;
     nodes[1].store().refresh().await.unwrap();
-    assert_eq!(verify().await, Err(ResponseError::InvalidProducerIdMapping));
+    // Like a client, it tries again while the new coordinator cannot confirm its leadership.
+    let began = Instant::now();
+    let mut refusal = verify().await;
+    while refusal == Err(ResponseError::NotCoordinator) && began.elapsed() < Duration::from_secs(60) {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        refusal = verify().await;
+    }
+    assert_eq!(refusal, Err(ResponseError::InvalidProducerIdMapping));
 
     // The successor may have created this producer by now.
     nodes[1].peers().entries_delay_ms.store(200, Ordering::SeqCst);
