@@ -1,4 +1,4 @@
-# How the image is started. The cases of Testcontainers follow its Kafka modules for Java and Go of mid-2026, and for Node 12.2.
+# How the image is started. The cases of Testcontainers follow its Kafka modules for Java and Go of mid-2026, for Node 12.2, and Quarkus 3.38.
 # cases.rs describes the fields. The container's name is `kafka`.
 
 - name: Java, KafkaContainer
@@ -43,6 +43,21 @@
   ports: [29092, 9092]
   checks:
     - chronik consume --topic first --bootstrap kafka:19092 | grep -x hello
+
+- name: Quarkus Dev Services
+  environment:
+    <<: *java
+    KAFKA_GROUP_COORDINATOR_REBALANCE_PROTOCOLS: classic,consumer,share
+    KAFKA_UNSTABLE_API_VERSIONS_ENABLE: "true"
+    KAFKA_SHARE_COORDINATOR_STATE_TOPIC_REPLICATION_FACTOR: "1"
+  command: *starter
+  files:
+    tmp/testcontainers_start.sh: |
+      #!/bin/bash
+      export KAFKA_ADVERTISED_LISTENERS=PLAINTEXT://localhost:29092,BROKER://kafka:9093
+      [ -f /opt/kafka/kafka.Kafka ] || exec /etc/kafka/docker/run
+  line: Transitioning from RECOVERY to RUNNING
+  ports: [29092, 9092]
 
 - name: Go
   environment:

@@ -1,6 +1,8 @@
 //! The table of all settings; any other name is rejected. Some have no effect, because Chronik always behaves as any
 //! of their values asks for, or better. They are accepted so that topics and configurations of Kafka can be used.
 
+use std::collections::BTreeSet;
+
 use super::groups::OffsetReset;
 use super::{ConfigError, ConfigKind};
 
@@ -15,10 +17,12 @@ pub enum Check {
     },
     /// One of these values.
     OneOf(&'static [&'static str]),
+    /// One of these lower-case values, written in any case.
+    OneOfAnyCase(&'static [&'static str]),
     /// A comma-separated list of these values, which may be empty.
     SomeOf(&'static [&'static str]),
-    /// A comma-separated list of these values in order of preference: at least one, no duplicates, and including `must`
-    /// if it is set.
+    /// A comma-separated list of these values in order of preference: at least one, and including `must` if it is set.
+    /// As in Kafka, duplicates are dropped.
     InOrder {
         words: &'static [&'static str],
         must: Option<&'static str>,
@@ -81,19 +85,20 @@ impl Check {
             }
             Check::OneOf(words) if words.contains(&value) => Ok(value.to_string()),
             Check::OneOf(words) => Err(bad(format!("String must be one of: {}", words.join(", ")))),
+            Check::OneOfAnyCase(words) => Check::OneOf(words).check(name, &value.to_ascii_lowercase()),
             Check::SomeOf(words) => {
                 let none = value.is_empty();
                 let chosen = if none { Vec::new() } else { words_of(value, words).map_err(bad)? };
                 Ok(chosen.join(","))
             }
             Check::InOrder { words, must } => {
-                let chosen = words_of(value, words).map_err(bad)?;
+                let mut chosen = words_of(value, words).map_err(bad)?;
                 if let Some(must) = must.filter(|must| !chosen.contains(must)) {
                     return Err(bad(format!("the list must include {must}")));
                 }
-                if (1..chosen.len()).any(|at| chosen[..at].contains(&chosen[at])) {
-                    return Err(bad("a value is listed twice".to_string()));
-                }
+
+                let mut seen = BTreeSet::new();
+                chosen.retain(|word| seen.insert(*word));
                 Ok(chosen.join(","))
             }
             Check::Ratio => match value.parse::<f64>() {
@@ -160,10 +165,19 @@ impl Check {
 
 /// Splits a comma-separated list, and checks that each item is one of `words`.
 fn words_of<'a>(value: &'a str, words: &[&str]) -> Result<Vec<&'a str>, String> {
-    let chosen: Vec<&str> = value.split(',').map(str::trim).collect();
+    let chosen: Vec<&str> = value.split(',').map(str::trim).map(short_name).collect();
     match chosen.iter().find(|word| !words.contains(word)) {
         Some(other) => Err(format!("{other:?} is not one of: {}", words.join(", "))),
         None => Ok(chosen),
+    }
+}
+
+/// Kafka also takes its assignors by the names of their classes, and only by those before 4.0.
+fn short_name(word: &str) -> &str {
+    match word.strip_prefix("org.apache.kafka.coordinator.group.assignor.") {
+        Some("UniformAssignor") => "uniform",
+        Some("RangeAssignor") => "range",
+        _ => word,
     }
 }
 
@@ -242,8 +256,9 @@ const INDEX_BYTES: Check = Check::Number { min: 4, max: INT_MAX };
 pub(super) const POSITIVE_INT: Check = Check::Number { min: 1, max: INT_MAX };
 const POSITIVE_LONG: Check = Check::Number { min: 1, max: i64::MAX };
 const ASSIGNORS: Check = Check::InOrder { words: &["uniform", "range"], must: None };
-const MIGRATION_POLICY: Check = Check::OneOf(&["bidirectional", "upgrade", "downgrade", "disabled"]);
-const REBALANCE_PROTOCOLS: Check = Check::InOrder { words: &["classic", "consumer"], must: Some("classic") };
+const MIGRATION_POLICY: Check = Check::OneOfAnyCase(&["bidirectional", "upgrade", "downgrade", "disabled"]);
+const REBALANCE_PROTOCOLS: Check =
+    Check::InOrder { words: &["classic", "consumer", "share", "streams"], must: Some("classic") };
 
 /// While this topic setting is true, the topic cannot be deleted.
 pub const DELETION_PROTECTION: &str = "chronik.deletion.protection";
@@ -858,7 +873,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "classic,consumer",
         update: Update::ReadOnly,
         check: REBALANCE_PROTOCOLS,
-        doc: "The rebalance protocols that consumer groups may use. consumer is the protocol of KIP-848; without it in the list, its requests are rejected.",
+        doc: "The rebalance protocols that consumer groups may use. consumer is the protocol of KIP-848; without it in the list, its requests are rejected. share and streams are accepted without effect: share groups are always available, and streams groups are not.",
     },
     BrokerSetting {
         name: "group.initial.rebalance.delay.ms",
@@ -1689,12 +1704,24 @@ mod tests {
         assert_eq!(["delete , compact", "compact", " "].map(stored), ["delete,compact", "compact", ""]);
         let assignors = |value| ASSIGNORS.check("a", value);
         assert_eq!(assignors(" range , uniform"), Ok("range,uniform".to_string()));
-        assert!(assignors("range,range").unwrap_err().to_string().contains("twice"));
         assert!(assignors("sticky").unwrap_err().to_string().contains("not one of: uniform, range"));
         let without_classic = REBALANCE_PROTOCOLS.check("p", "consumer").unwrap_err().to_string();
         assert!(without_classic.contains("must include classic"), "{without_classic}");
         assert!(refused("max.message.bytes", "2147483648").ends_with("Not a number of type INT"));
         assert!(refused("retention.ms", "soon").ends_with("Not a number of type LONG"));
         assert!(refused("message.timestamp.type", "x").contains("CreateTime, LogAppendTime"));
+    }
+
+    #[test]
+    fn lists_and_choices_take_what_kafka_takes() {
+        for (check, value, stored) in [
+            (REBALANCE_PROTOCOLS, "classic,consumer,share", "classic,consumer,share"),
+            (REBALANCE_PROTOCOLS, "streams, classic", "streams,classic"),
+            (ASSIGNORS, "range,uniform,range", "range,uniform"),
+            (ASSIGNORS, "org.apache.kafka.coordinator.group.assignor.RangeAssignor,uniform", "range,uniform"),
+            (MIGRATION_POLICY, "DISABLED", "disabled"),
+        ] {
+            assert_eq!(check.check("name", value), Ok(stored.to_string()));
+        }
     }
 }
