@@ -67,7 +67,7 @@ impl Key {
             Field::Metadata(setting) => match setting.check {
                 Check::Bool => "true or false".to_string(),
                 Check::Number { min, max } => format!("a whole number from {min} to {max}"),
-                Check::OneOf(words) => format!("one of {}", words.join(", ")),
+                Check::OneOf(words) | Check::OneOfAnyCase(words) => format!("one of {}", words.join(", ")),
                 Check::SomeOf(words) => {
                     format!("any of {}, separated by commas, or empty", words.join(", "))
                 }
@@ -446,7 +446,7 @@ static OWN: &[Key] = &[
             c.raw.data_dir = optional_path(v);
             Ok(())
         }),
-        "The directory for segments, and for metadata and the write-ahead log (WAL) unless chronik.metadata.dir and chronik.wal.dir are set. If not set, /var/lib/chronik for root, otherwise $XDG_DATA_HOME/chronik or ~/.local/share/chronik.",
+        "The directory for segments, and for metadata and the write-ahead log (WAL) unless chronik.metadata.dir and chronik.wal.dir are set. If not set, /var/lib/chronik for root and for a container with a volume there, otherwise $XDG_DATA_HOME/chronik or ~/.local/share/chronik.",
     ),
     key(
         "chronik.metadata.dir",

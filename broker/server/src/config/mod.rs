@@ -10,6 +10,7 @@ mod authentication;
 mod authorizer;
 mod check;
 mod client;
+mod data_dir;
 mod environment;
 mod file;
 mod kafka;
@@ -37,6 +38,7 @@ use chronik_core::wal::profile::{self, WalProfile};
 use chronik_protocol::ids::BrokerId;
 use chronik_storage::wal::FlushMode;
 pub use client::ClientConfig;
+pub use data_dir::default_data_dir;
 use keys::optional;
 pub use keys::{KEYS, Key, find, listing};
 pub use listeners::{AddressError, HostPort, Listener, PeerListener};
@@ -239,6 +241,8 @@ impl fmt::Display for ConfigErrors {
 pub struct ProcessContext {
     pub environment: BTreeMap<String, String>,
     pub is_root: bool,
+    /// Whether a volume is mounted on `/var/lib/chronik`.
+    pub has_data_volume: bool,
     /// The name that clients may know the machine by.
     pub host_name: Option<String>,
     /// The memory limit of the container, in bytes.
@@ -262,6 +266,7 @@ impl ProcessContext {
         ProcessContext {
             environment: BTreeMap::new(),
             is_root: rustix::process::geteuid().is_root(),
+            has_data_volume: data_dir::has_volume(),
             host_name: optional(host_name.trim()),
             memory_limit: memory::limit(Path::new("/")),
             disk_bytes: Some(memory::disk_bytes),
@@ -593,18 +598,6 @@ impl Config {
 pub fn read_file(path: &Path) -> Result<Vec<(String, String)>, String> {
     let bytes = std::fs::read(path).map_err(|e| e.to_string())?;
     file::parse(&bytes, path.extension().is_some_and(|e| e == "properties")).map_err(|e| e.to_string())
-}
-
-/// The data directory of a broker that is given none; `None` for a user without a home directory.
-pub fn default_data_dir(process: &ProcessContext) -> Option<PathBuf> {
-    let variable = |name: &str| process.environment.get(name).filter(|v| v.starts_with('/'));
-    if process.is_root {
-        return Some(PathBuf::from("/var/lib/chronik"));
-    }
-    match variable("XDG_DATA_HOME") {
-        Some(data) => Some(Path::new(data).join("chronik")),
-        None => Some(Path::new(variable("HOME")?).join(".local/share/chronik")),
-    }
 }
 
 #[cfg(test)]

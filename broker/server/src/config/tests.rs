@@ -156,9 +156,7 @@ fn every_key_of_kafka_is_known_and_asks_for_nothing_by_default() {
         assert!(find(name).is_some() || kafka::meaning(name).is_some(), "{name}");
     }
     let file: String = set.iter().map(|(name, default)| format!("{name}={default}\n")).collect();
-    let refused = properties(&file).unwrap_err();
-    let refused: Vec<&str> = refused.lines().map(|line| line.split_once('=').unwrap().0).collect();
-    assert_eq!(refused, ["group.coordinator.rebalance.protocols"]);
+    assert_eq!(properties(&file).err(), None);
 }
 
 #[test]
@@ -333,7 +331,12 @@ fn settings_of_consumer_groups_fit_together() {
     ];
     assert!(Config::of(&[&low[..], &lower[..]].concat()).is_ok());
     let e = errors(&[("group.coordinator.rebalance.protocols", "consumer")]);
-    assert!(e.contains("one or more of classic, consumer, separated by commas; classic is required"), "{e}");
+    assert!(
+        e.contains(
+            "one or more of classic, consumer, share, streams, separated by commas; classic is required"
+        ),
+        "{e}"
+    );
 }
 
 #[test]
