@@ -18,7 +18,7 @@ const LAYERS: [&[&str]; 7] = [
 ];
 /// These do no I/O.
 const PURE: [&str; 4] = ["protocol", "core", "controller", "coordinators"];
-const WITHOUT_TESTS: [&str; 2] = ["chronik-service", "chronik-tls"];
+const WITHOUT_TESTS: [&str; 1] = ["chronik-tls"];
 /// Members that `cargo test` builds, but that are no part of the product.
 const FOR_TESTS: [&str; 2] = ["chronik-deps", "chronik-faultfs"];
 

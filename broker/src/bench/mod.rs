@@ -29,6 +29,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use chronik_client::{Acks, Client, NewTopic};
+use chronik_service::units;
 use clap::{Args, Subcommand};
 pub use dial::Dialer;
 pub use engine::{Engine, Load, Outcome};
@@ -39,7 +40,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 pub use verify::Verification;
 
-use crate::cli::{Server, count, key_value, note, runtime, units};
+use crate::cli::{Server, count, key_value, note, runtime};
 
 /// Options of `chronik bench`.
 #[derive(Debug, Args)]

@@ -26,7 +26,6 @@ pub mod segment;
 pub mod tier;
 pub mod topics;
 pub mod transactions;
-pub(crate) mod units;
 pub mod users;
 pub mod wal;
 

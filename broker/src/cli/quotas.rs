@@ -6,10 +6,10 @@ use std::io::{self, Write};
 use anyhow::{Context, Result, anyhow, ensure};
 use chronik_client::readable;
 use chronik_core::security::quota::{Entity, Kind, Name};
+use chronik_service::units::rate;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
-use super::units::rate;
 use super::{Server, Table, key_value, runtime};
 
 const QUOTAS: &str = "Quotas:

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail, ensure};
+use chronik_service::units;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
@@ -27,9 +28,9 @@ pub struct Args {
     /// Show the progress until the brokers are back
     #[arg(long)]
     wait: bool,
-    /// With --wait: fail after this time; the restart continues [default: no limit]
-    #[arg(long, value_name = "SECONDS", requires = "wait")]
-    timeout: Option<u64>,
+    /// With --wait: fail after this time, such as 600 or 10m; the restart continues [default: no limit]
+    #[arg(long, value_name = "DURATION", requires = "wait", value_parser = units::duration)]
+    timeout: Option<Duration>,
 }
 
 pub async fn run(args: &Args) -> Result<()> {
@@ -52,7 +53,7 @@ pub async fn run(args: &Args) -> Result<()> {
     if !args.wait {
         return Ok(());
     }
-    let limit = args.timeout.map_or(Duration::MAX, Duration::from_secs);
+    let limit = args.timeout.unwrap_or(Duration::MAX);
     tokio::time::timeout(limit, follow(&found, &requested)).await.map_err(|_| {
         anyhow!("the restart has not finished in {limit:?}, and stays requested: see `kubectl chronik why`")
     })?

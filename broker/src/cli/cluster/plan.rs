@@ -11,10 +11,11 @@ use chronik_client::{Client, Move, Placed, Placement, Plan, Resource, Shortage, 
 use chronik_core::internal_topics::INTERNAL_TOPICS;
 use chronik_core::replication::Throttle;
 use chronik_protocol::ids::BrokerId;
+use chronik_service::units;
 use clap::Args;
 
 use super::reassignments::wait;
-use crate::cli::{Table, count, find_topic, units};
+use crate::cli::{Table, count, find_topic};
 
 /// The maximum number of partitions in a table. Further ones are only counted.
 pub const ROWS_MAX: usize = 20;

@@ -14,12 +14,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use chronik_client::{Client, ClientError, Position, ReplicaFetched, Resource, Topic, readable};
+use chronik_service::units;
 use clap::Args;
 
 use self::compare::{Cleanup, Difference, Pair};
 use self::reader::Replicas;
 use crate::cli::retry::Optional;
-use crate::cli::{count, find_topic, units};
+use crate::cli::{count, find_topic};
 
 /// The maximum size of one fetch.
 const FETCH_BYTES: u64 = 1 << 20;

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use crate::cli::units;
 use anyhow::{Context, Result};
 use chronik_core::link::LinkSpec;
+use chronik_service::units;
 use clap::Args;
 
 #[derive(Debug, Args)]

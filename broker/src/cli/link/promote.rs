@@ -8,6 +8,7 @@ use chronik_core::link::status::{Lag, LinkStatus, Selection, State, TopicStatus,
 use chronik_core::link::topic_filter;
 use chronik_server::admin::Failure;
 use chronik_server::run::Signals;
+use chronik_service::units;
 use clap::Args;
 use regex::Regex;
 use reqwest::Method;
@@ -16,7 +17,6 @@ use tokio::time::{Duration, Instant, sleep};
 use super::LinkClient;
 use crate::cli::cluster::progress::duration;
 use crate::cli::count;
-use crate::cli::units;
 
 const POLL: Duration = Duration::from_millis(100);
 /// The minimum interval between two progress lines.

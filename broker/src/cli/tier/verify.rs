@@ -7,13 +7,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use chronik_client::readable;
 use chronik_core::tier::{ObjectId, TierState};
+use chronik_service::units;
 use chronik_tier::{Directory, Reader, TierError};
 use clap::Args;
 use futures::{StreamExt, stream};
 use tokio::runtime::Handle;
 
 use super::store::BackupOptions;
-use crate::cli::{count, time, units};
+use crate::cli::{count, time};
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 const OBJECTS_AHEAD: usize = 16;
