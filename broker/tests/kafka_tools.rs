@@ -11,6 +11,7 @@ use chronik_client::{Client, Position};
 use chronik_rig::process::Run;
 use chronik_rig::server::Server;
 use regex::Regex;
+use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::acls::AUTHORIZER;
@@ -49,6 +50,22 @@ impl Shell {
             server: broker.bootstrap.clone(),
             _broker: Some(broker),
         })
+    }
+
+    fn of_cluster(cluster: &Cluster) -> Result<Shell> {
+        let dir = tempfile::tempdir()?;
+        link_tools(dir.path())?;
+        Ok(Shell { tools: dir.path().to_owned(), dir, server: cluster.shell.server.clone(), _broker: None })
+    }
+
+    /// Waits until a file has exactly these numbers.
+    async fn await_lines(&self, file: &str, expected: &[u32]) -> Result<()> {
+        eventually(async || {
+            let read = lines(&self.dir.path().join(file))?;
+            ensure!(read == expected, "{read:?}");
+            Ok(())
+        })
+        .await
     }
 
     fn port(&self) -> &str {
@@ -231,34 +248,94 @@ async fn records_that_cannot_be_written_out_are_not_committed() -> Result<()> {
 async fn an_offline_partition_does_not_hold_up_the_others() -> Result<()> {
     let mut cluster = Cluster::new(3, "")?;
     cluster.voters(&[1, 2, 3]).await?;
-    let dir = tempfile::tempdir()?;
-    link_tools(dir.path())?;
-    let shell =
-        Shell { tools: dir.path().to_owned(), dir, server: cluster.shell.server.clone(), _broker: None };
+    let shell = Shell::of_cluster(&cluster)?;
     shell.output("kafka-topics $B --create --topic t --partitions 3 --replication-factor 1")?;
     let partitions = cluster.client().await?.topic("t").await?.partitions;
 
     let mut consumer =
         shell.command("exec kafka-console-consumer $B --topic t --from-beginning > read").start()?;
-    let has_read = async |expected: &[u32]| {
-        eventually(async || {
-            let read = lines(&shell.dir.path().join("read"))?;
-            ensure!(read == expected, "{read:?}");
-            Ok(())
-        })
-        .await
-    };
     cluster.shell.output("produce --topic t --partition 2", b"1")?;
-    has_read(&[1]).await?;
+    shell.await_lines("read", &[1]).await?;
 
     let leader = u16::try_from(partitions[0].leader.context("a leader")?)?;
     cluster.kill(leader);
     cluster.shell.output("produce --topic t --partition 2", b"2")?;
-    has_read(&[1, 2]).await?;
+    shell.await_lines("read", &[1, 2]).await?;
 
     cluster.start(leader)?;
     cluster.shell.output("produce --topic t --partition 0", b"3")?;
-    has_read(&[1, 2, 3]).await?;
+    shell.await_lines("read", &[1, 2, 3]).await?;
+    consumer.stop()?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_committed_offset_that_is_out_of_range_is_named() -> Result<()> {
+    let shell = Shell::with_chronik("")?;
+    let consume = "kafka-console-consumer $B --topic t --group g --from-beginning --max-messages 1 2>&1";
+    shell.output("seq 3 | kafka-console-producer $B --topic t")?;
+    shell.output(consume)?;
+    Client::connect(&shell.server, TIMEOUT).await?.delete_records("t", 0, 2).await?;
+
+    let printed = shell.output(consume)?;
+    ensure!(printed.contains("continuing at offset 2\n3\n"), "{printed}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn records_that_replace_lost_ones_are_not_skipped() -> Result<()> {
+    let mut cluster = Cluster::new(3, "")?;
+    cluster.voters(&[1, 2, 3]).await?;
+    let shell = Shell::of_cluster(&cluster)?;
+    let unclean = "--config unclean.leader.election.enable=true --config min.insync.replicas=1";
+    shell.output(&format!("kafka-topics $B --create --topic t --replication-factor 2 {unclean}"))?;
+    let replicas = cluster.client().await?.topic("t").await?.partitions.remove(0).replicas;
+    let (leader, follower) = (u16::try_from(replicas[0])?, u16::try_from(replicas[1])?);
+    cluster.shell.output("produce --topic t", b"1")?;
+    cluster.kill(follower);
+    cluster.shell.output("produce --topic t", b"2\n3")?;
+    let mut consumer =
+        shell.command("exec kafka-console-consumer $B --topic t --from-beginning > read 2> notes").start()?;
+    shell.await_lines("read", &[1, 2, 3]).await?;
+
+    // When it continues, its offset is in range again.
+    consumer.signal(Signal::STOP)?;
+    cluster.kill(leader);
+    cluster.start(follower)?;
+    cluster.shell.output("produce --topic t", b"4\n5\n6")?;
+    consumer.signal(Signal::CONT)?;
+
+    shell.await_lines("read", &[1, 2, 3, 4, 5, 6]).await?;
+    consumer.stop()?;
+    let notes = std::fs::read_to_string(shell.dir.path().join("notes"))?;
+    ensure!(
+        notes.contains("t-0 was truncated: its new leader lacks the records from offset 1 on"),
+        "{notes}"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_group_continues_when_its_coordinator_dies() -> Result<()> {
+    let mut cluster = Cluster::new(3, "")?;
+    cluster.voters(&[1, 2, 3]).await?;
+    let shell = Shell::of_cluster(&cluster)?;
+    shell.output("kafka-topics $B --create --topic t --partitions 1 --replication-factor 3")?;
+    let mut consumer = shell
+        .command("exec kafka-console-consumer $B --topic t --group g --from-beginning > read")
+        .start()?;
+
+    // One of them is the coordinator.
+    for id in 1..=3 {
+        cluster.shell.output("produce --topic t", id.to_string().as_bytes())?;
+        await_no_lag(&mut cluster.client().await?).await?;
+        cluster.kill(id);
+        cluster.start(id)?;
+    }
+    cluster.shell.output("produce --topic t", b"4")?;
+    await_no_lag(&mut cluster.client().await?).await?;
+
+    shell.await_lines("read", &[1, 2, 3, 4]).await?;
     consumer.stop()?;
     Ok(())
 }

@@ -243,6 +243,8 @@ pub struct Batch {
     pub producer: Option<Producer>,
     /// The sequence number of the first record; -1 for none.
     pub base_sequence: i32,
+    /// The epoch of the leader that appended it.
+    pub leader_epoch: i32,
     base_timestamp: i64,
     payload: Bytes,
 }
@@ -332,7 +334,7 @@ impl Iterator for Batches {
         let mut head = self.data.slice(..header::BYTES);
         let offset = head.get_i64();
         let length = head.get_i32();
-        let _leader_epoch = head.get_i32();
+        let leader_epoch = head.get_i32();
         let magic = head.get_i8();
         let result = if magic != 2 {
             Err(BatchError::Magic { offset, magic })
@@ -340,7 +342,7 @@ impl Iterator for Batches {
             match usize::try_from(length).ok().filter(|n| *n >= header::BYTES - 12) {
                 None => Err(BatchError::Malformed { offset, what: "length smaller than the header" }),
                 Some(length) if length + 12 > self.data.len() => return None,
-                Some(length) => self.read(offset, length + 12, head),
+                Some(length) => self.read(offset, length + 12, leader_epoch, head),
             }
         };
         if result.is_err() {
@@ -353,7 +355,13 @@ impl Iterator for Batches {
 
 impl Batches {
     /// Reads a complete batch. `head` is positioned at the CRC.
-    fn read(&mut self, offset: i64, length: usize, mut head: Bytes) -> Result<Batch, BatchError> {
+    fn read(
+        &mut self,
+        offset: i64,
+        length: usize,
+        leader_epoch: i32,
+        mut head: Bytes,
+    ) -> Result<Batch, BatchError> {
         let bytes = self.data.split_to(length);
         let expected = head.get_u32();
         let found = crc32c::crc32c(&bytes[header::ATTRIBUTES..]);
@@ -380,6 +388,7 @@ impl Batches {
             max_timestamp,
             producer: Some(producer).filter(|producer| producer.id >= 0),
             base_sequence,
+            leader_epoch,
             base_timestamp,
             payload,
         })

@@ -16,8 +16,9 @@ use kafka_protocol::messages::{
     DescribeTransactionsRequest, DescribeUserScramCredentialsRequest, ElectLeadersRequest, FetchRequest,
     FindCoordinatorRequest, IncrementalAlterConfigsRequest, InitProducerIdRequest, ListGroupsRequest,
     ListOffsetsRequest, ListPartitionReassignmentsRequest, ListTransactionsRequest, MetadataRequest,
-    OffsetCommitRequest, OffsetFetchRequest, ProduceRequest, RemoveRaftVoterRequest, RequestHeader,
-    SaslAuthenticateRequest, SaslHandshakeRequest, UnregisterBrokerRequest, UpdateFeaturesRequest,
+    OffsetCommitRequest, OffsetFetchRequest, OffsetForLeaderEpochRequest, ProduceRequest,
+    RemoveRaftVoterRequest, RequestHeader, SaslAuthenticateRequest, SaslHandshakeRequest,
+    UnregisterBrokerRequest, UpdateFeaturesRequest,
 };
 use kafka_protocol::messages::{AlterClientQuotasRequest, DescribeClientQuotasRequest};
 use kafka_protocol::messages::{
@@ -70,6 +71,7 @@ supported! {
     ProduceRequest => 9..=9,
     FetchRequest => 4..=12,
     ListOffsetsRequest => 2..=9,
+    OffsetForLeaderEpochRequest => 3..=4,
     CreateTopicsRequest => 7..=7,
     DeleteTopicsRequest => 6..=6,
     CreatePartitionsRequest => 2..=3,

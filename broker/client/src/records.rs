@@ -6,11 +6,14 @@ use bytes::Bytes;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::offset_for_leader_epoch_request::{
+    OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
     BrokerId, DeleteRecordsRequest, DeleteRecordsResponse, FetchRequest, FetchResponse,
-    InitProducerIdRequest, ListOffsetsRequest, ListOffsetsResponse, ProduceRequest, ProduceResponse,
-    TransactionalId,
+    InitProducerIdRequest, ListOffsetsRequest, ListOffsetsResponse, OffsetForLeaderEpochRequest,
+    OffsetForLeaderEpochResponse, ProduceRequest, ProduceResponse, TransactionalId,
 };
 
 use super::admin::first;
@@ -220,6 +223,35 @@ impl Client {
     /// As [`Client::list_offset`].
     pub async fn stable_offset(&mut self, topic: &str, partition: i32) -> Result<i64, ClientError> {
         self.look_up((topic, partition), Position::Latest, true).await
+    }
+
+    /// The offset at which a leader epoch ends in the current leader's log, or -1 if the leader does not know the epoch. Records
+    /// of that epoch at or after this offset have been lost.
+    ///
+    /// # Errors
+    /// As [`Client::list_offset`].
+    pub async fn epoch_end(
+        &mut self,
+        topic: &str,
+        partition: i32,
+        leader_epoch: i32,
+    ) -> Result<i64, ClientError> {
+        let requested =
+            OffsetForLeaderPartition::default().with_partition(partition).with_leader_epoch(leader_epoch);
+        let requested =
+            OffsetForLeaderTopic::default().with_topic(topic_name(topic)).with_partitions(vec![requested]);
+        let request =
+            OffsetForLeaderEpochRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![requested]);
+        let code = |response: &OffsetForLeaderEpochResponse| {
+            let results = response.topics.iter().flat_map(|topic| &topic.partitions);
+            first_error(results.map(|result| result.error_code))
+        };
+
+        let response = self.call(Target::Leader(topic, partition), &request, code).await?;
+        let what = || format!("find the end of leader epoch {leader_epoch} in {topic}-{partition}");
+        let result = first(first(response.topics, what)?.partitions, what)?;
+        check(result.error_code, None, what)?;
+        Ok(result.end_offset)
     }
 
     async fn look_up(

@@ -236,7 +236,7 @@ async fn cursors(reader: &mut Reader<'_>, topic: &Topic, selection: &Selection) 
                 offset
             }
         };
-        let cursor = Cursor { partition, next, end: (!selection.waits).then_some(bounds.end) };
+        let cursor = Cursor::new(partition, next, (!selection.waits).then_some(bounds.end));
         if !cursor.is_done() {
             cursors.push(cursor);
         }
@@ -251,7 +251,7 @@ async fn new_cursors(reader: &mut Reader<'_>, topic: &mut Topic) -> Result<Vec<C
     let mut cursors = Vec::new();
     for partition in now.partitions.into_iter().skip(topic.partitions.len()) {
         let next = reader.bounds(partition.index).await?.start;
-        cursors.push(Cursor { partition: partition.index, next, end: None });
+        cursors.push(Cursor::new(partition.index, next, None));
         topic.partitions.push(partition);
     }
     Ok(cursors)

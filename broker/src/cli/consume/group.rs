@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use chronik_client::{Client, Position};
+use chronik_client::Client;
 
 use super::member::Member;
 use super::poll::{Cursor, OffsetReset, Poller, Printer};
@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct GroupOptions {
     pub id: String,
-    /// Where a partition without a valid committed offset is read from.
+    /// Where a partition without a committed offset is read from.
     pub reset: OffsetReset,
     pub commits: bool,
 }
@@ -89,14 +89,13 @@ impl GroupConsumer {
         let committed = reader.client.committed(&self.options.id).await?;
         let mut cursors = Vec::new();
         for &partition in partitions {
-            let bounds = reader.bounds(partition).await?;
-            // A consumer with another isolation level may have committed an offset in an open transaction.
-            let end = reader.client.list_offset(reader.topic, partition, Position::Latest).await?;
+            // Only a fetch can tell whether a committed offset is out of range: a new leader's high watermark may still be below it.
             let known = committed.iter().find(|at| at.topic == reader.topic && at.partition == partition);
-            let known = known.map(|at| at.offset).filter(|offset| (bounds.start..=end).contains(offset));
-
-            let otherwise = self.options.reset.offset_in(&bounds);
-            cursors.push(Cursor { partition, next: known.unwrap_or(otherwise), end: None });
+            let next = match known {
+                Some(known) => known.offset,
+                None => self.options.reset.offset_in(&reader.bounds(partition).await?),
+            };
+            cursors.push(Cursor::new(partition, next, None));
         }
         Ok(cursors)
     }

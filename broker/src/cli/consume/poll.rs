@@ -28,12 +28,36 @@ pub struct Cursor {
     /// All records before this offset are printed.
     pub next: i64,
     /// The offset at which to stop; `None` if new records are waited for.
-    pub end: Option<i64>,
+    end: Option<i64>,
+    /// The leader epoch of the last batch that was read.
+    leader_epoch: Option<i32>,
 }
 
 impl Cursor {
+    pub fn new(partition: i32, next: i64, end: Option<i64>) -> Cursor {
+        Cursor { partition, next, end, leader_epoch: None }
+    }
+
     pub fn is_done(&self) -> bool {
         self.end.is_some_and(|end| self.next >= end)
+    }
+
+    /// Goes back if the leader lacks records that have been read, as after an unclean election. Otherwise the new records at their
+    /// offsets would be skipped. Returns whether it has gone back.
+    async fn rewind_if_truncated(&mut self, reader: &mut Reader<'_>) -> Result<bool> {
+        let Some(leader_epoch) = self.leader_epoch else { return Ok(false) };
+        let epoch_end = reader.client.epoch_end(reader.topic, self.partition, leader_epoch).await?;
+        if !(0..self.next).contains(&epoch_end) {
+            return Ok(false);
+        }
+
+        let (topic, partition) = (reader.topic, self.partition);
+        note(format_args!(
+            "{topic}-{partition} was truncated: its new leader lacks the records from offset {epoch_end} on; continuing there"
+        ));
+        self.next = epoch_end;
+        self.leader_epoch = None;
+        Ok(true)
     }
 }
 
@@ -152,8 +176,9 @@ impl<P: Printer> Poller<P> {
                 }
                 Ok(())
             }
-            Some(error) if is_refused(error, ResponseError::OffsetOutOfRange.code()) => {
+            Some(error) if is_out_of_range(error) => {
                 cursor.next = reset.offset_in(&reader.bounds(cursor.partition).await?);
+                cursor.leader_epoch = None;
                 note(format_args!("{error}; continuing at offset {}", cursor.next));
                 Ok(())
             }
@@ -162,7 +187,16 @@ impl<P: Printer> Poller<P> {
     }
 
     async fn advance(&mut self, reader: &mut Reader<'_>, cursor: &mut Cursor, wait_ms: i32) -> Result<()> {
-        let page = reader.read(cursor.partition, cursor.next, FETCH_BYTES, wait_ms).await?;
+        let page = reader.read(cursor.partition, cursor.next, FETCH_BYTES, wait_ms).await;
+        let may_be_truncated = match &page {
+            Ok(page) => page.leader_epoch > cursor.leader_epoch,
+            Err(error) => error.downcast_ref().is_some_and(is_out_of_range),
+        };
+        if may_be_truncated && cursor.rewind_if_truncated(reader).await? {
+            return Ok(());
+        }
+
+        let page = page?;
         let wanted = cursor.next..cursor.end.unwrap_or(i64::MAX);
         for batch in &page.batches {
             for record in batch.records()?.iter().filter(|record| wanted.contains(&record.offset)) {
@@ -175,6 +209,11 @@ impl<P: Printer> Poller<P> {
             }
         }
         cursor.next = page.next;
+        cursor.leader_epoch = page.leader_epoch.or(cursor.leader_epoch);
         Ok(())
     }
+}
+
+fn is_out_of_range(error: &ClientError) -> bool {
+    is_refused(error, ResponseError::OffsetOutOfRange.code())
 }

@@ -22,6 +22,8 @@ pub struct Page {
     pub batches: Vec<Batch>,
     /// The offset of the next fetch.
     pub next: i64,
+    /// The leader epoch of the last batch, hidden or not.
+    pub leader_epoch: Option<i32>,
 }
 
 impl Reader<'_> {
@@ -40,10 +42,11 @@ impl Reader<'_> {
         let answer =
             self.client.fetch_isolated((topic, partition), from, bytes_max, wait_ms, read_committed).await?;
         let mut aborted = Aborted::new(answer.aborted);
-        let mut page = Page { batches: Vec::new(), next: from };
+        let mut page = Page { batches: Vec::new(), next: from, leader_epoch: None };
         for batch in batches(answer.fetched.records) {
             let batch = batch.with_context(|| format!("{topic}-{partition}"))?;
             page.next = page.next.max(batch.next_offset);
+            page.leader_epoch = Some(batch.leader_epoch);
             if !aborted.covers(&batch)? && !batch.is_control() && batch.next_offset > from {
                 page.batches.push(batch);
             }
