@@ -1,6 +1,7 @@
 //! The scenarios, one file each, and the table of what they came to.
 
 mod adoption;
+mod conditions;
 mod deletion;
 mod disturbances;
 mod fields;
@@ -78,7 +79,7 @@ macro_rules! scenario {
 const SHORT: usize = 11;
 
 /// All scenarios, in the order in which they run. Those that start further nodes come late.
-pub const ALL: [Scenario; 23] = [
+pub const ALL: [Scenario; 24] = [
     scenario!(install, "both charts by helm; clients inside and outside; helm test"),
     scenario!(profiles, "WAL profiles of topics and clusters change live; another cluster notices nothing"),
     scenario!(disturbances, "restarts, a killed pod, a killed node, a killed operator, under load"),
@@ -90,6 +91,10 @@ pub const ALL: [Scenario; 23] = [
     scenario!(deletion, "deleting in every order; old volumes serve old records"),
     scenario!(security, "TLS, passwords and ACLs; unknown clients; new certificates under load"),
     scenario!(operations, "three brokers by helm: restarts, scaling and lost nodes, under load"),
+    scenario!(
+        conditions,
+        "conditions during a creation, with an unready sidecar and with dead nodes; tools in a pod"
+    ),
     scenario!(recovery, "a new broker takes the node of an old one; two of three nodes are lost"),
     scenario!(shared_nodes, "three nodes with two brokers each: a drain and a lost node, under load"),
     scenario!(restore, "a cluster with a tier is deleted under load, and restored from YAML alone"),
