@@ -12,6 +12,7 @@ mod records;
 mod report;
 mod security;
 pub mod share;
+mod silence;
 mod streams;
 mod table;
 mod tests;
@@ -57,6 +58,18 @@ pub struct Args {
     #[arg(long, value_name = "EXTENT", num_args = 0..=1, require_equals = true, default_missing_value = "full")]
     #[arg(conflicts_with_all = ["bootstrap", "mixed", "cluster"])]
     security: Option<Extent>,
+    /// Only measure how long Java and librdkafka wait for a broker that has become silent
+    #[arg(long, conflicts_with_all = ["names", "bootstrap", "mixed", "cluster", "security"])]
+    silent_broker: bool,
+}
+
+impl Args {
+    fn chooses(&self, client: &Client) -> bool {
+        if self.silent_broker {
+            return silence::is_measured(client);
+        }
+        self.names.is_empty() || self.names.iter().any(|name| name == client.name)
+    }
 }
 
 const PARTITIONS: u32 = 3;
@@ -67,8 +80,7 @@ const MORE_RECORDS: u32 = 30;
 
 pub fn run(root: &Path, args: &Args) -> Result<()> {
     let target = target_dir(root);
-    let chosen: Vec<&Client> =
-        CLIENTS.iter().filter(|c| args.names.is_empty() || args.names.iter().any(|n| n == c.name)).collect();
+    let chosen: Vec<&Client> = CLIENTS.iter().filter(|client| args.chooses(client)).collect();
     let places = Places::new(root, &target);
     let begun = Instant::now();
     install(&places, &chosen)?;
@@ -87,6 +99,9 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
         Some(bin) => bin.clone(),
         None => build(root, "chronik")?,
     };
+    if args.silent_broker {
+        return silence::measure(&places, &chosen, &bin, &target.join("clients/silence"), &report);
+    }
     if !args.cluster {
         let security = Security { places: &places, clients: &chosen, report: &report };
         security.run(&bin, &target.join("clients/security"), args.security.unwrap_or(Extent::Brief))?;

@@ -58,6 +58,10 @@ impl Cluster {
     /// Starts a broker again, and waits until all replicas are in sync.
     pub fn restart(&self, broker: u16) -> Result<()> {
         self.brokers.restart(broker)?;
+        self.await_in_sync()
+    }
+
+    pub fn await_in_sync(&self) -> Result<()> {
         let mut status = String::new();
         let in_sync = until("all replicas are in sync", WITHIN, || {
             status = self.chronik(&["cluster", "status"])?;

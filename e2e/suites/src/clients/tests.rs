@@ -29,6 +29,8 @@ pub struct Tests<'a> {
     pub bootstrap: String,
     /// As whom the programs connect.
     identity: Option<Identity>,
+    /// A directory with further settings of the programs, in the files of an identity.
+    pub settings_dir: Option<PathBuf>,
     pub prefix: String,
     /// For what programs leave on the disk.
     pub dir: PathBuf,
@@ -47,7 +49,17 @@ impl<'a> Tests<'a> {
     ) -> Result<Tests<'a>> {
         let prefix = format!("t{}", SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs());
         let (bootstrap, kcat) = (bootstrap.to_owned(), Kcat::new(bootstrap, dir.clone()));
-        Ok(Tests { places, bootstrap, identity: None, prefix, dir, clients, kcat, report })
+        Ok(Tests {
+            places,
+            bootstrap,
+            identity: None,
+            settings_dir: None,
+            prefix,
+            dir,
+            clients,
+            kcat,
+            report,
+        })
     }
 
     /// For one user on a listener with TLS. The names of topics begin with the user's.
@@ -149,7 +161,11 @@ impl<'a> Tests<'a> {
             "krafka" => places.rust(),
             other => bail!("{other} has no program"),
         };
-        let program = self.identity.iter().fold(program, |run, identity| identity.apply(run));
+        let program = match (&self.identity, &self.settings_dir) {
+            (Some(identity), _) => identity.apply(program),
+            (None, Some(dir)) => program.env("CLIENT_SECURITY", &dir.to_string_lossy()),
+            (None, None) => program,
+        };
         let numbers = [("--partitions", partitions), ("--first", first), ("--records", records)];
         let numbers = numbers.map(|(name, number)| [name.to_owned(), number.to_string()]).concat();
         Ok(program.args([command, "--bootstrap", &self.bootstrap]).args(numbers))

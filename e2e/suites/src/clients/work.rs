@@ -62,7 +62,7 @@ impl<'t, 'a> Work<'t, 'a> {
     }
 
     /// How many records of each partition are acknowledged, and read by the group.
-    fn progress(&mut self) -> Result<Vec<u32>> {
+    pub fn progress(&mut self) -> Result<Vec<u32>> {
         let lines = self.producer.new_lines()?;
         self.hear(&lines)?;
         self.group.listen()?;
