@@ -81,12 +81,16 @@ fn end_processes(run_dir: &Path) -> Result<()> {
 
 /// A cgroup goes when it has no processes and none below.
 fn remove_cgroups(cgroup: &Path) {
+    remove_cgroups_below(cgroup);
+    let _ = std::fs::remove_dir(cgroup);
+}
+
+pub(super) fn remove_cgroups_below(cgroup: &Path) {
     for entry in std::fs::read_dir(cgroup).into_iter().flatten().flatten() {
         if entry.path().is_dir() {
             remove_cgroups(&entry.path());
         }
     }
-    let _ = std::fs::remove_dir(cgroup);
 }
 
 fn unmount(run_dir: &Path) -> Result<()> {

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::process::{self, output, signal, wait};
-use super::{Kubernetes, NODES_MAX, requirements};
+use super::{Kubernetes, NODES_MAX, clean, requirements};
 
 /// Runs containerd where a node's directories are the usual ones. The CNI plugins' names for network namespaces stay
 /// inside.
@@ -48,6 +48,10 @@ impl Kubernetes {
         let is_new = !self.node_dir(node).exists();
         if is_new {
             self.node_files(node)?;
+        }
+        // As a reboot does. The kubelet would spend seconds on each dead container, and exit if that takes half a minute.
+        for cgroup in requirements::cgroups(node) {
+            clean::remove_cgroups_below(&cgroup);
         }
         self.start_containerd(node)?;
         if is_new {
