@@ -1,5 +1,5 @@
 //! The tools and the load generator of the program `chronik`. This is not a stable interface. The broker itself is in
-//! `chronik-server` and `chronik-storage`.
+//! `chronik-runtime` and the crates below it.
 
 // `println!` and `eprintln!` panic when the output is closed, as in `chronik config | head`.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -7,8 +7,13 @@
 pub mod bench;
 pub mod cli;
 
-pub use chronik_server::{
-    admin, api, audit, config, control, controller, coordinator, group, logging, metrics, monitoring, net,
-    peer, placement, quorum, replication, run, sasl, txn,
-};
+pub use chronik_background::placement;
+pub use chronik_common::{audit, control, logging, metrics};
+pub use chronik_config::{self as config, sasl};
+pub use chronik_coordination::{coordinator, group, txn};
+pub use chronik_peer as peer;
+pub use chronik_quorum::{self as quorum, controller};
+pub use chronik_replication as replication;
+pub use chronik_runtime::{admin, run};
+pub use chronik_server::{api, monitoring, net};
 pub use chronik_storage::{self as storage, clock, handle as partition};

@@ -29,7 +29,7 @@ use chronik_broker::cli::transactions::{self, TransactionsArgs};
 use chronik_broker::cli::users::{self, UsersArgs};
 use chronik_broker::cli::wal::{self, WalArgs};
 use chronik_broker::cli::{install, is_closed_pipe, kafka_tools, note};
-use chronik_server::config::{BrokerArgs, Config, ProcessContext};
+use chronik_config::{BrokerArgs, Config, ProcessContext};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
@@ -136,7 +136,7 @@ fn main() {
         None => run_broker(&cli.broker),
         Some(Command::Broker(args)) => run_broker(&args),
         Some(Command::Config { command: None, json }) => {
-            let keys = if json { configs::keys_as_json() } else { chronik_server::config::listing() };
+            let keys = if json { configs::keys_as_json() } else { chronik_config::listing() };
             std::io::stdout().write_all(keys.as_bytes()).map_err(Into::into)
         }
         Some(Command::Config { command: Some(ConfigCommand::Check { file }), .. }) => check_config(file),
@@ -188,7 +188,7 @@ fn in_one_line(e: &anyhow::Error) -> String {
 }
 
 fn check_config(file: PathBuf) -> Result<()> {
-    let (report, result) = chronik_server::config::check_file(file, &ProcessContext::current());
+    let (report, result) = chronik_config::check_file(file, &ProcessContext::current());
     std::io::stdout().write_all(report.as_bytes())?;
     Ok(result?)
 }
@@ -196,7 +196,7 @@ fn check_config(file: PathBuf) -> Result<()> {
 fn run_broker(args: &BrokerArgs) -> Result<()> {
     let filter = std::env::var("CHRONIK_LOG").ok();
     let shown = || format!("CHRONIK_LOG={}", filter.as_deref().unwrap_or_default());
-    chronik_server::logging::start(filter.as_deref()).with_context(shown)?;
+    chronik_common::logging::start(filter.as_deref()).with_context(shown)?;
 
     let process = ProcessContext::current();
     let config = Config::load(args, &process)?;
@@ -204,5 +204,5 @@ fn run_broker(args: &BrokerArgs) -> Result<()> {
     if let Some(limit) = process.memory_limit {
         allocator::watch(limit).context("cannot start the thread `allocator`")?;
     }
-    chronik_server::run::run(config)
+    chronik_runtime::run::run(config)
 }

@@ -7,12 +7,18 @@ use chronik_rig::process::Run;
 use crate::test::steps::HARNESS;
 
 /// The crates of the product, as in ARCHITECTURE.md. Each uses only those of earlier layers.
-const LAYERS: [&[&str]; 7] = [
+const LAYERS: [&[&str]; 13] = [
     &["protocol", "tls"],
     &["core", "service"],
     &["client", "controller", "coordinators", "tier"],
     &["storage"],
+    &["common"],
+    &["peer"],
+    &["quorum"],
+    &["config", "coordination", "replication"],
+    &["background"],
     &["server", "operator"],
+    &["runtime"],
     &["broker"],
     &["sim"],
 ];
@@ -103,6 +109,9 @@ fn features(selection: &str) -> BTreeMap<String, BTreeSet<String>> {
 #[test]
 fn a_build_in_the_root_adds_only_harmless_features_to_the_broker() {
     let expected = [
+        "chronik-peer: testing",
+        "chronik-quorum: testing",
+        "chronik-server: testing",
         "chronik-storage: testing",
         "either: default",
         "hashbrown: allocator-api2 default default-hasher equivalent inline-more raw-entry",

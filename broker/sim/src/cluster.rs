@@ -5,9 +5,9 @@ use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use chronik_server::config::Config;
-use chronik_server::quorum::MetadataLimits;
-use chronik_server::run::{run_until, runtime};
+use chronik_config::Config;
+use chronik_quorum::MetadataLimits;
+use chronik_runtime::run::{run_until, runtime};
 use kafka_protocol::messages::describe_quorum_request::{PartitionData, TopicData};
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 use kafka_protocol::messages::{

@@ -1,7 +1,7 @@
 //! Loses all disks but one, and continues by `chronik quorum recover`. The tier has all that this disk lacks.
 
 use chronik_protocol::ids::BrokerId;
-use chronik_server::quorum::{Dirs, Disks, RecoveryPlan, StoppedDisk};
+use chronik_quorum::{Dirs, Disks, RecoveryPlan, StoppedDisk};
 
 use crate::cluster::{replace_disks, wait_until_ended};
 use crate::mix::Feature;

@@ -1,7 +1,7 @@
 //! The source of a link: a cluster of one broker, on a machine of its own.
 
-use chronik_server::config::Config;
-use chronik_server::run::{run_until, runtime};
+use chronik_config::Config;
+use chronik_runtime::run::{run_until, runtime};
 
 use crate::cluster::{
     ADMIN_PORT, AUTHORIZER, CLIENT_PORT, SETTINGS, provide_token, replace_disks, wait_until_ended,

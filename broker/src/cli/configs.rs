@@ -136,7 +136,7 @@ fn selected(resource: &dyn Configurable, mut settings: Vec<ConfigDetails>, all: 
 
 /// The keys of the broker's configuration, for `chronik config --json`.
 pub fn keys_as_json() -> String {
-    let keys = chronik_server::config::KEYS.iter().map(|key| {
+    let keys = chronik_config::KEYS.iter().map(|key| {
         json!({
             "name": key.name,
             "alias": key.alias,

@@ -15,9 +15,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use chronik_client::Client;
+use chronik_config::{BrokerArgs, Config, HostPort, ProcessContext, default_data_dir};
+use chronik_runtime::run::Signals;
 use chronik_server::build_info::{IS_UNOPTIMISED, unoptimised_warning};
-use chronik_server::config::{BrokerArgs, Config, HostPort, ProcessContext, default_data_dir};
-use chronik_server::run::Signals;
 use chronik_storage::directory::identity;
 use chronik_storage::directory::identity::IdentityError;
 use clap::{Args, Subcommand};

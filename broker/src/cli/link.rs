@@ -9,7 +9,7 @@ use std::io::Write;
 use anyhow::{Result, ensure};
 use chronik_core::link::status::{LinkStatus, Preview, Selection};
 use chronik_core::link::{LinkSpec, check_name};
-use chronik_server::admin::Failure;
+use chronik_runtime::admin::Failure;
 use clap::{Args, Subcommand};
 use reqwest::{Method, StatusCode};
 use serde::Serialize;

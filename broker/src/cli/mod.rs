@@ -33,9 +33,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use chronik_client::{Client, ClientError, Topic};
+pub use chronik_config::ClientConfig;
+use chronik_config::time;
 use chronik_controller::check_topic_name;
-pub use chronik_server::config::ClientConfig;
-use chronik_server::time;
 use clap::Args;
 
 pub use self::output::{DeferredErrorWriter, Table, count, is_closed_pipe, note, table};

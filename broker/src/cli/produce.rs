@@ -9,7 +9,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use chronik_client::{Acks, BatchBuilder, Client, ClientError, NewRecord, Producer};
 use chronik_protocol::compression::Codec;
-use chronik_server::run::Signals;
+use chronik_runtime::run::Signals;
 use chronik_storage::clock::now_ms;
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use chronik_controller::{Recovery, Survival};
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
-use chronik_server::quorum::{Dirs, DiskReport, Disks, RecoveryPlan, StoppedDisk};
+use chronik_quorum::{Dirs, DiskReport, Disks, RecoveryPlan, StoppedDisk};
 use clap::{Args, Subcommand};
 use serde_json::json;
 

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use chronik_client::SaltedPassword;
+use chronik_config::sasl::{new_users, scram};
 use chronik_core::controller::users::Change;
 use chronik_core::security::users::{ITERATIONS, ScramMechanism};
-use chronik_server::sasl::{new_users, scram};
 use clap::{Args, Subcommand};
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 

@@ -21,7 +21,7 @@ const PROGRAMS: [Program; 2] = [
     Program {
         prefix: "chronik_",
         document: "docs/reference/metrics.md",
-        sources: &["broker/server/src/metrics", "broker/storage/src/metrics"],
+        sources: &["broker/common/src/metrics", "broker/storage/src/metrics"],
     },
     Program {
         prefix: "chronik_operator_",
@@ -308,7 +308,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let root = root.path();
         let source = "//! \"not_this\"\nregister(\"requests\", \"Requests\"); register(\"wal\", x);\n#[cfg(test)]\n\"late\"";
-        write(root, "broker/server/src/metrics/mod.rs", source);
+        write(root, "broker/common/src/metrics/mod.rs", source);
         write(root, "broker/storage/src/metrics/mod.rs", "");
         write(root, "operator/src/metrics.rs", "register(\"leader\", \"Whether\")");
         write(root, "docs/reference/metrics.md", "| `requests_total` | counter |\n| `wal_info` | info |\n");

@@ -14,7 +14,7 @@ use thiserror::Error;
 pub(crate) use timers::Timers;
 pub(crate) use wire::{Reader, Writer, writable};
 
-/// Identifies a pending request to the caller (`server/coordinator`), which matches the response to it. Never reused.
+/// Identifies a pending request to the caller (`coordination/coordinator`), which matches the response to it. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 

@@ -12,14 +12,14 @@ mod data;
 mod groups;
 mod leader_hint;
 mod newer_versions;
-pub mod quota;
-pub mod relay;
+pub(crate) mod quota;
+pub(crate) mod relay;
 mod request;
 mod security;
 mod service;
 mod share;
-#[cfg(test)]
-pub(crate) mod testing;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 #[cfg(test)]
 mod tests;
 mod transactions;

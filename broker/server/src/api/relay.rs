@@ -7,8 +7,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chronik_core::feature_level::SECURITY_LEVEL;
 use chronik_core::security::acl::Standing;
+use chronik_peer::message::Relayed;
+use chronik_peer::{PeerError, PeerRequest, PeerResponse};
 use chronik_protocol::ids::BrokerId;
 use chronik_protocol::wire::guard;
+use chronik_quorum::MetadataStore;
 use chronik_storage::Blob;
 use kafka_protocol::messages::{
     ApiKey, CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, ElectLeadersRequest,
@@ -20,9 +23,6 @@ use super::admin::{incremental_alter_configs, listener_tls};
 use super::security::acls;
 use super::{Close, Frame, Reply, Request, RequestHead, RequestPermit, Serve, find, is_served};
 use crate::broker::{Broker, ConnectionInfo};
-use crate::peer::message::Relayed;
-use crate::peer::{PeerError, PeerRequest, PeerResponse};
-use crate::quorum::MetadataStore;
 
 /// How long the active controller may take. Clients wait for half a minute by default.
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
@@ -204,6 +204,8 @@ pub async fn answer(
 
 #[cfg(test)]
 mod tests {
+    use chronik_config::Config;
+    use chronik_quorum::testing::{Node, cluster};
     use kafka_protocol::messages::alter_configs_request::AlterConfigsResource;
     use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
     use kafka_protocol::messages::create_topics_request::CreatableTopic;
@@ -217,8 +219,6 @@ mod tests {
     use super::*;
     use crate::api::testing::Fixture;
     use crate::api::text;
-    use crate::config::Config;
-    use crate::quorum::tests::cluster::{Node, cluster};
 
     /// Clients then ask again by themselves.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -268,7 +268,7 @@ mod tests {
         let broker = |node: &Node, id: &str| {
             let config = Config::of(&[("broker.id", id)]).unwrap();
             let fixture = Fixture::on(config, node.store().clone(), None);
-            node.peers().services().register(crate::peer::Part::Broker, &fixture.broker);
+            node.peers().services().register(chronik_peer::Part::Broker, &fixture.broker);
             fixture
         };
         let (controller, other) = (broker(&nodes[0], "1"), broker(&nodes[1], "2"));

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use chronik_peer::{PeerRequest, PeerResponse, Service, ServiceError};
 use chronik_protocol::ids::BrokerId;
 use chronik_storage::BoxFuture;
 
 use super::relay;
 use crate::broker::Broker;
 use crate::monitoring::{lag, progress, report};
-use crate::peer::{PeerRequest, PeerResponse, Service, ServiceError};
 
 impl Service for Broker {
     fn serve(

@@ -1,6 +1,7 @@
 //! A broker without disks and sockets, for tests of the handlers. Its metadata is real, its partitions are
 //! fake.
 
+#[cfg(test)]
 pub mod samples;
 
 use std::collections::HashMap;
@@ -9,16 +10,22 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Instant;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use chronik_common::metrics::Metrics;
+use chronik_config::Config;
 use chronik_controller::{
     NewTopic, Registration, create_topics, fence_broker, register_broker, unfence_broker,
 };
+use chronik_coordination::txn::remote::{OtherBrokers, Unanswered};
+use chronik_coordination::txn::verifier::TransactionVerifier;
 use chronik_core::log::{AbortedTransaction, ActiveProducer, AppendError, ProducerStateMap};
 use chronik_core::metadata::{Listener, MetadataRecord, SecurityProtocol, TopicConfig};
+use chronik_peer::message::transactions::{TransactionAnswers, TransactionBatch};
 use chronik_protocol::ids::{
     BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, Offset, PartitionEpoch, ProducerEpoch, ProducerId, TopicId,
     TopicIdPartition, Uuid,
 };
 use chronik_protocol::record_batch::{BatchHeader, BatchSummary, EndMarker, Verified, patch_base};
+use chronik_quorum::MetadataStore;
 use chronik_storage::BoxFuture;
 use chronik_storage::clock::SystemClock;
 use chronik_storage::handle::{Acks, Logs, Offsets, PartitionHandle, Produced, Producing};
@@ -29,20 +36,14 @@ use chronik_storage::partition::{
     DeleteRefused, FoundOffset, Listeners, Partition, ReadBytes, ReadError, Refused, Rest,
 };
 use chronik_storage::wal::{ChosenMode, FlushMode};
+use kafka_protocol::messages::IncrementalAlterConfigsRequest;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
-use kafka_protocol::messages::{ApiKey, IncrementalAlterConfigsRequest};
 use kafka_protocol::protocol::{Decodable, HeaderVersion, Message};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Close, Frame, Reply, Request, RequestHead, RequestPermit, dispatch, text};
 use crate::broker::{Broker, ConnectionInfo, Identity};
-use crate::config::Config;
-use crate::metrics::Metrics;
-use crate::peer::message::transactions::{TransactionAnswers, TransactionBatch};
-use crate::quorum::MetadataStore;
-use crate::txn::remote::{OtherBrokers, Unanswered};
-use crate::txn::verifier::TransactionVerifier;
 
 /// All operations on the cluster, a topic and a group, with Kafka's codes as the numbers of the bits.
 pub const CLUSTER_OPERATIONS: i32 = 0b1_1111_1010_0000;
@@ -383,7 +384,7 @@ impl FakeLink {
     fn connect(self: &Arc<Self>, broker: &Arc<Broker>) {
         let id = broker.config.broker_id;
         self.brokers.lock().unwrap().insert(id, Arc::downgrade(broker));
-        broker.txn.connect(Arc::new((id, self.clone())));
+        broker.txn.connect(Arc::new(LinkEnd(id, self.clone())));
     }
 }
 
@@ -392,13 +393,15 @@ fn encoded<T: Serialize + DeserializeOwned>(message: &T) -> T {
 }
 
 /// One broker's end of the link.
-impl OtherBrokers for (BrokerId, Arc<FakeLink>) {
+struct LinkEnd(BrokerId, Arc<FakeLink>);
+
+impl OtherBrokers for LinkEnd {
     fn ask(
         &self,
         to: BrokerId,
         batch: TransactionBatch,
     ) -> BoxFuture<'_, Result<TransactionAnswers, Unanswered>> {
-        let (from, link) = self;
+        let LinkEnd(from, link) = self;
         let broker = link.brokers.lock().unwrap().get(&to).and_then(Weak::upgrade);
         let broker = broker.filter(|_| !link.cut.load(Ordering::SeqCst));
         Box::pin(async move {
@@ -768,32 +771,5 @@ impl PartitionHandle for FakePartition {
 
     fn listeners(&self) -> &Listeners {
         &self.1
-    }
-}
-
-/// The generated messages must be able to decode the versions in the table.
-#[test]
-fn the_table_is_what_can_be_decoded() {
-    /// Versions that the codec crate lacks, added by [`super::newer_versions`]. Of OffsetCommit and OffsetFetch it
-    /// has the responses.
-    const ADDED: [(ApiKey, i16); 9] = [
-        (ApiKey::ListOffsets, 11),
-        (ApiKey::WriteTxnMarkers, 2),
-        (ApiKey::DescribeLogDirs, 5),
-        (ApiKey::ApiVersions, 5),
-        (ApiKey::TxnOffsetCommit, 6),
-        (ApiKey::DeleteGroups, 3),
-        (ApiKey::ShareFetch, 2),
-        (ApiKey::ShareAcknowledge, 2),
-        (ApiKey::DescribeShareGroupOffsets, 1),
-    ];
-    for api in super::TABLE {
-        let decodable = ApiKey::valid_versions(&api.key);
-        let added = ADDED.into_iter().find_map(|(key, max)| (key == api.key).then_some(max));
-        assert!(added.is_none_or(|max| max > decodable.max), "the crate has this version of {:?}", api.key);
-        assert!(api.min <= api.max && api.max <= added.unwrap_or(decodable.max), "{:?}", api.key);
-        // Produce advertises versions that it rejects, because librdkafka expects them.
-        assert!(api.min >= decodable.min || api.key == ApiKey::Produce, "{:?}", api.key);
-        assert_ne!(super::name(api.key), "Other");
     }
 }

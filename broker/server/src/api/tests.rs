@@ -3,9 +3,11 @@
 
 use std::sync::atomic::Ordering;
 
+use chronik_coordination::coordinator::Term;
 use chronik_coordinators::txn::Producer;
 use chronik_core::internal_topics::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use chronik_core::log::EndMarker;
+use chronik_peer::message::transactions::{TransactionAnswer, TransactionBatch, TransactionRequest};
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, ProducerEpoch, ProducerId as Id, Uuid};
 use chronik_protocol::record_batch::BatchBuilder;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -14,8 +16,6 @@ use kafka_protocol::messages::*;
 use super::testing::Fixture;
 use super::text;
 use super::transactions::tests::{add, coordinated, describe, end, init, markers, wait_for_state};
-use crate::coordinator::Term;
-use crate::peer::message::transactions::{TransactionAnswer, TransactionBatch, TransactionRequest};
 
 const LOADING: i16 = 14;
 const NOT_LEADER: i16 = 6;
@@ -383,5 +383,32 @@ async fn replicas_are_spread_over_all_brokers() {
         let led = |id: i32| partitions.iter().filter(|p| p.leader.0 == id).count();
         assert_eq!([led(1), led(2), led(3)], [2; 3]);
         assert!(partitions.iter().all(|p| p.replicas.len() == replicas && p.isr.len() == replicas));
+    }
+}
+
+/// The generated messages must be able to decode the versions in the table.
+#[test]
+fn the_table_is_what_can_be_decoded() {
+    /// Versions that the codec crate lacks, added by [`super::newer_versions`]. Of OffsetCommit and OffsetFetch it
+    /// has the responses.
+    const ADDED: [(ApiKey, i16); 9] = [
+        (ApiKey::ListOffsets, 11),
+        (ApiKey::WriteTxnMarkers, 2),
+        (ApiKey::DescribeLogDirs, 5),
+        (ApiKey::ApiVersions, 5),
+        (ApiKey::TxnOffsetCommit, 6),
+        (ApiKey::DeleteGroups, 3),
+        (ApiKey::ShareFetch, 2),
+        (ApiKey::ShareAcknowledge, 2),
+        (ApiKey::DescribeShareGroupOffsets, 1),
+    ];
+    for api in super::TABLE {
+        let decodable = ApiKey::valid_versions(&api.key);
+        let added = ADDED.into_iter().find_map(|(key, max)| (key == api.key).then_some(max));
+        assert!(added.is_none_or(|max| max > decodable.max), "the crate has this version of {:?}", api.key);
+        assert!(api.min <= api.max && api.max <= added.unwrap_or(decodable.max), "{:?}", api.key);
+        // Produce advertises versions that it rejects, because librdkafka expects them.
+        assert!(api.min >= decodable.min || api.key == ApiKey::Produce, "{:?}", api.key);
+        assert_ne!(super::name(api.key), "Other");
     }
 }

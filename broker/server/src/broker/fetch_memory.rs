@@ -6,10 +6,9 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use chronik_common::memory_budget::MemoryBudget;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::OwnedSemaphorePermit;
-
-use crate::memory_budget::MemoryBudget;
 
 /// A response may always have this many bytes. Smaller ones are not counted, since the socket usually takes them at once.
 const ALWAYS_BYTES: usize = 64 << 10;

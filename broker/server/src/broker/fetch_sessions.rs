@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use chronik_common::metrics::Metrics;
 use chronik_protocol::ids::{Offset, Uuid};
 use chronik_storage::lock;
 use kafka_protocol::error::ResponseError;
@@ -15,8 +16,6 @@ use kafka_protocol::messages::TopicName;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-use crate::metrics::Metrics;
 
 /// A session may be evicted in favour of another only after this time.
 const EVICTABLE_AFTER: Duration = Duration::from_secs(120);

@@ -1,18 +1,32 @@
 //! The state that API handlers and the admin server share.
 
 mod connection;
-pub mod fetch_memory;
-pub mod fetch_sessions;
+pub(crate) mod fetch_memory;
+pub(crate) mod fetch_sessions;
 pub(crate) mod recent;
-pub mod throttler;
+pub(crate) mod throttler;
 
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
+use chronik_background::balance::Balance;
+use chronik_background::link::LinkService;
+use chronik_background::tier::Tier;
+use chronik_common::audit::AuditLog;
+use chronik_common::logging::LineLimit;
+use chronik_common::memory_budget::MemoryBudget;
+use chronik_common::metrics::{Lags, Metrics, Space, TierReport};
+use chronik_config::Config;
 use chronik_controller::ControllerError;
+use chronik_coordination::group;
+use chronik_coordination::share::Shares;
+use chronik_coordination::txn::Transactions;
+use chronik_coordination::txn::verifier::TransactionVerifier;
 use chronik_core::metadata::{MetadataImage, MetadataRecord, TopicImage};
 use chronik_protocol::ids::DiskUuid;
+use chronik_quorum::MetadataStore;
+use chronik_quorum::controller::Controller;
 use chronik_storage::handle::Logs;
 use chronik_storage::handle::led::{LedPartition, LocalReplica};
 use chronik_storage::wal::ChosenMode;
@@ -26,20 +40,6 @@ use self::fetch_memory::FetchMemory;
 use self::fetch_sessions::FetchSessions;
 use self::recent::Recent;
 use self::throttler::Throttler;
-use crate::audit::AuditLog;
-use crate::balance::Balance;
-use crate::config::Config;
-use crate::controller::Controller;
-use crate::group;
-use crate::link::LinkService;
-use crate::logging::LineLimit;
-use crate::memory_budget::MemoryBudget;
-use crate::metrics::{Lags, Metrics, Space, TierReport};
-use crate::quorum::MetadataStore;
-use crate::share::Shares;
-use crate::tier::Tier;
-use crate::txn::Transactions;
-use crate::txn::verifier::TransactionVerifier;
 
 /// How many metadata changes of clients may wait for the controller. They outlive their requests, so the request budget
 /// does not limit them.

@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use chronik_config::Config;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::security::quota::{Ledger, Limit, PAUSE_MAX};
+use chronik_quorum::MetadataStore;
 use chronik_storage::lock;
 
 use super::ConnectionInfo;
-use crate::config::Config;
-use crate::quorum::MetadataStore;
 
 /// The value of `Throttler::version` in a cluster without quotas.
 const NO_QUOTAS: u64 = 0;

@@ -5,11 +5,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use chronik_common::metrics::Lags;
 use chronik_coordinators::group::lag::{
     FirstEnds, GroupLag, Oldest, PartitionLag, SeriesBudget, Unread, first_ends,
 };
 use chronik_core::metadata::MetadataImage;
 use chronik_core::setting;
+use chronik_peer::message::monitoring::UnreadRequest;
+use chronik_peer::{PeerRequest, PeerResponse};
 use chronik_protocol::ids::{BrokerId, Offset, TopicIdPartition};
 use chronik_protocol::record_batch::{Batches, Crc};
 use chronik_storage::handle::{Offsets, PartitionHandle};
@@ -17,9 +20,6 @@ use futures::future::join_all;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::broker::Broker;
-use crate::metrics::Lags;
-use crate::peer::message::monitoring::UnreadRequest;
-use crate::peer::{PeerRequest, PeerResponse};
 
 /// How long a leader is waited for.
 pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(2);

@@ -9,12 +9,12 @@ mod space;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chronik_common::metrics::{Lags, Space};
 use chronik_core::feature_level::SAFE_DEFAULTS_LEVEL;
+use chronik_peer::{PeerRequest, PeerResponse};
 use chronik_protocol::ids::BrokerId;
 
 use crate::broker::Broker;
-use crate::metrics::{Lags, Space};
-use crate::peer::{PeerRequest, PeerResponse};
 
 /// How long to wait for the disks. A scrape omits their figures if they take longer.
 const SPACE_LIMIT: Duration = Duration::from_secs(1);

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use chronik_core::metadata::{MetadataImage, PartitionImage};
+use chronik_peer::{PeerRequest, PeerResponse};
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use futures::future::join_all;
 
 use crate::broker::Broker;
-use crate::peer::{PeerRequest, PeerResponse};
 
 /// The replicas of a broker that takes longer to answer count as empty.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);

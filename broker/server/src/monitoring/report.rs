@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_coordinators::group::lag::{GroupLag, age_ms, records, uncommitted_records};
+use chronik_peer::message::monitoring::{BrokerReport, GroupReport, ProfileReport, TopicReport, WalReport};
+use chronik_peer::{PeerRequest, PeerResponse};
 use chronik_protocol::ids::BrokerId;
 
 use crate::broker::Broker;
 use crate::build_info;
-use crate::peer::message::monitoring::{BrokerReport, GroupReport, ProfileReport, TopicReport, WalReport};
-use crate::peer::{PeerRequest, PeerResponse};
 
 /// The maximum number of topics in a report, which has the first ones by name.
 pub const TOPICS_MAX: usize = 1000;

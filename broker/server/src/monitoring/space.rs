@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use chronik_common::metrics::{DiskSpace, Space};
 use chronik_storage::capacity::Capacity;
 
 use crate::broker::Broker;
-use crate::metrics::{DiskSpace, Space};
 
 pub async fn measure(broker: Arc<Broker>) -> Space {
     // It asks the file systems.

@@ -7,6 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use chronik_common::audit::{Actor, Event, Kind, Outcome};
+use chronik_common::logging::LineLimit;
+use chronik_config::sasl::{AuthError, AuthenticatedUser, Exchange, Sasl};
 use chronik_protocol::wire::guard;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{
@@ -16,10 +19,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::{Encodable, HeaderVersion, StrBytes};
 
 use crate::api::{self, Close, Frame, Reply, Request, RequestHead, RequestPermit};
-use crate::audit::{Actor, Event, Kind, Outcome};
 use crate::broker::{Broker, ConnectionInfo};
-use crate::logging::LineLimit;
-use crate::sasl::{AuthError, AuthenticatedUser, Exchange, Sasl};
 
 /// The time limit of the first authentication. Re-authentication has none, because its responses may wait behind those
 /// of long requests.

@@ -12,12 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chronik_common::metrics::NetworkMetrics;
 use chronik_storage::partition::disk::admission::Admission;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::slow_readers::SlowReaders;
-use crate::metrics::NetworkMetrics;
 
 /// While others wait for memory, a client that holds some is closed if it neither sends nor reads for this long.
 pub const HOLD_LIMIT: Duration = Duration::from_secs(10);

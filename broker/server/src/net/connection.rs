@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use chronik_common::logging::LineLimit;
 use chronik_protocol::wire::frame::{FrameError, FrameSplitter, READ_BUFFER_MIN, SIZE_LEN};
 use chronik_protocol::wire::guard;
 use kafka_protocol::messages::ApiKey;
@@ -27,7 +28,6 @@ use super::responses::{self, Pending, Responses, WriteError, WriteHalf, WriterGo
 use crate::api::quota::Account;
 use crate::api::{self, Close, Reply, Request, RequestHead, RequestPermit};
 use crate::broker::{Broker, ConnectionInfo};
-use crate::logging::LineLimit;
 
 /// How long a connection that is being closed may take to receive its remaining responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,11 +1,10 @@
 //! Divides the file descriptors of the process, so that no listener can use up those that the storage and the quorum need.
 
 use anyhow::{Result, ensure};
+use chronik_config::Config;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::setting;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
-use crate::config::Config;
 
 /// The descriptors for segments, snapshots, the metadata WAL, listeners and runtimes. A segment is open only while a
 /// thread works on it, so this depends on the number of threads, not of partitions.

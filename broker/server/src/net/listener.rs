@@ -5,8 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use chronik_common::logging::LineLimit;
 use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::setting;
+use chronik_storage::BoxFuture;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
@@ -16,7 +18,6 @@ use super::budget::{Budget, HOLD_LIMIT};
 use super::creation_rate::CreationRateLimiter;
 use super::{connection, socket};
 use crate::broker::{Broker, ConnectionInfo};
-use crate::logging::LineLimit;
 
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 /// The pause after a failed accept, for example when the process has no free file descriptors.
@@ -57,7 +58,12 @@ impl Connections {
     }
 
     /// Accepts until the task is dropped.
-    pub async fn accept(self: Arc<Self>, listener: TcpListener, name: Arc<str>) {
+    pub fn accept(self: Arc<Self>, listener: TcpListener, name: Arc<str>) -> BoxFuture<'static, ()> {
+        // Boxed, so that the connections are compiled in this crate, with its optimisation level.
+        Box::pin(self.accept_all(listener, name))
+    }
+
+    async fn accept_all(self: Arc<Self>, listener: TcpListener, name: Arc<str>) {
         let limiter = CreationRateLimiter::new();
         loop {
             match listener.accept().await {

@@ -1,9 +1,9 @@
 //! Listeners and connections: splits bytes into requests, and writes responses.
 
 mod activity;
-pub mod authentication;
+pub(crate) mod authentication;
 mod budget;
-pub mod connection;
+pub(crate) mod connection;
 mod creation_rate;
 pub mod descriptors;
 pub mod listener;

@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use chronik_common::vectored;
 use futures::FutureExt;
 use tokio::io::AsyncWrite;
 use tokio::time::{Instant, timeout};
@@ -17,7 +18,6 @@ use super::budget::{Budget, HOLD_LIMIT};
 use super::slow_readers::{SlowReader, SlowReaders};
 use crate::api::{Close, Frame};
 use crate::broker::Broker;
-use crate::vectored;
 
 /// Responses are written together up to this many buffers or bytes.
 const BUFFERS_MAX: usize = 256;

@@ -3,10 +3,9 @@
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
 
+use chronik_config::HostPort;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
-
-use crate::config::HostPort;
 
 /// The most bytes that wait in the kernel for a client to read. By default that is megabytes, which count for the memory limit but
 /// for no budget, and hide the progress of a slow client.

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use chronik_common::audit::{Actor, AuditLog, Event, Kind, Outcome};
+use chronik_common::logging::LineLimit;
+use chronik_common::metrics::Metrics;
 use chronik_tls::{Tls, TlsStream};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::audit::{Actor, AuditLog, Event, Kind, Outcome};
 use crate::broker::{Broker, ConnectionInfo};
-use crate::logging::LineLimit;
-use crate::metrics::Metrics;
 
 /// The time limit for a connection's first byte. Without it, an unauthenticated client could hold a connection for
 /// `connections.max.idle.ms`.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_server::admin::TierStatus;
+use chronik_runtime::admin::TierStatus;
 use tokio::time::sleep;
 
 use super::operator::Operator;

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use chronik_server::admin::TierStatus;
+use chronik_runtime::admin::TierStatus;
 use chronik_service::http_client;
 use reqwest::{Client, Method, StatusCode};
 use serde_json::{Value, json};

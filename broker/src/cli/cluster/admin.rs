@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
 use chronik_client::{Broker, Client, Cluster};
-use chronik_server::admin::{Failure, read_token};
+use chronik_runtime::admin::{Failure, read_token};
 use chronik_service::http_client::{self, HttpError};
 use clap::Args;
 use reqwest::header::AUTHORIZATION;

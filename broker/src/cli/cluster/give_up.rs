@@ -5,7 +5,7 @@ use std::io::Write;
 use anyhow::{Result, ensure};
 use chronik_client::{Client, Partition};
 use chronik_core::internal_topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
-use chronik_server::admin::{GiveUpRequest, GiveUpResponse, PartitionName};
+use chronik_runtime::admin::{GiveUpRequest, GiveUpResponse, PartitionName};
 use clap::{ArgGroup, Args};
 
 use super::admin::AdminOptions;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use chronik_client::{Client, ClientError, Members, Partition, Quorum, Resource, Topic, error_name};
-use chronik_server::admin::{Cluster, TierStatus};
-use chronik_server::metrics::TierReport;
+use chronik_common::metrics::TierReport;
+use chronik_runtime::admin::{Cluster, TierStatus};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 

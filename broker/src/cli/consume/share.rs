@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use chronik_client::{Client, ClientError, ShareMember, Verdict};
-use chronik_server::run::Signals;
+use chronik_runtime::run::Signals;
 
 use super::{ConsumeArgs, Format, show};
 use crate::cli::retry::SHORT_RETRY_LIMIT;

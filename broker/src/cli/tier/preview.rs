@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::io::Write;
 
 use anyhow::Result;
+use chronik_background::tier::backup_at;
 use chronik_core::metadata::{ConfigResource, MetadataImage, MetadataRecord};
 use chronik_core::tier::Backup;
-use chronik_server::tier::backup_at;
 use chronik_tier::Store;
 
 use crate::cli::note;

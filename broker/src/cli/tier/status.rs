@@ -4,7 +4,7 @@ use std::io::Write;
 
 use anyhow::Result;
 use chronik_client::{Position, readable};
-use chronik_server::admin::{TierStatus, TieredPartition};
+use chronik_runtime::admin::{TierStatus, TieredPartition};
 use serde_json::{Value, json};
 
 use crate::cli::cluster::admin::AdminServer;

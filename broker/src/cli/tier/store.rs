@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
+use chronik_background::tier::backup_at;
 use chronik_client::readable;
+use chronik_config::{BrokerArgs, Config, ProcessContext};
 use chronik_core::link::status::some_of;
 use chronik_core::tier::Backup;
-use chronik_server::config::{BrokerArgs, Config, ProcessContext};
-use chronik_server::tier::backup_at;
 use chronik_tier::{Store, StoreMetrics};
 use clap::Args;
 use serde_json::json;

@@ -1,10 +1,10 @@
 //! Logs each distinct denial at most once a minute. Clients choose the names, so the number and the length of the lines
 //! are limited.
 
+use chronik_common::logging::LineLimit;
 use chronik_core::security::acl::{Operation, Resource, Subject};
 
 use crate::api;
-use crate::logging::LineLimit;
 
 const NAME_CHARS_MAX: usize = 256;
 

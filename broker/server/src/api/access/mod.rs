@@ -11,7 +11,9 @@ mod tests;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use chronik_common::audit::{Event, Kind, Outcome};
 use chronik_controller::ControllerError;
+use chronik_coordination::group::host_of;
 use chronik_coordinators::group::Caller;
 use chronik_core::metadata::MetadataImage;
 pub(super) use chronik_core::security::acl::{Operation, Resource};
@@ -22,9 +24,7 @@ use kafka_protocol::protocol::Decodable;
 use serde_json::json;
 
 use super::{Close, Request, RequestHead, audit, name};
-use crate::audit::{Event, Kind, Outcome};
 use crate::broker::{Broker, ConnectionInfo};
-use crate::group::host_of;
 
 /// The APIs that need no ACL in Kafka.
 pub(super) const UNRESTRICTED_APIS: [ApiKey; 5] = [

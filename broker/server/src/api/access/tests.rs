@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use chronik_config::Config;
 use chronik_core::feature_level::SECURITY_LEVEL;
 use chronik_core::metadata::MetadataRecord;
 use chronik_core::security::acl::{Acl, PatternType, Permission};
+use chronik_quorum::testing::{Node, cluster};
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
@@ -18,8 +20,6 @@ use crate::api::testing::samples::samples;
 use crate::api::testing::{Fixture, decode, settle};
 use crate::api::{Reply, TABLE, text};
 use crate::broker::CHANGES_MAX;
-use crate::config::Config;
-use crate::quorum::tests::cluster::{Node, cluster};
 
 const SECURED: &[(&str, &str)] = &[
     ("authorizer.class.name", "kafka.security.authorizer.AclAuthorizer"),
@@ -183,7 +183,7 @@ async fn a_fetch_session_is_its_users_own_and_keeps_no_rights() {
 fn broker_on(node: &Node, id: &str, settings: &[(&str, &str)]) -> Fixture {
     let config = Config::of(&[settings, &[("broker.id", id)]].concat()).unwrap();
     let fixture = Fixture::on(config, node.store().clone(), None);
-    node.peers().services().register(crate::peer::Part::Broker, &fixture.broker);
+    node.peers().services().register(chronik_peer::Part::Broker, &fixture.broker);
     fixture
 }
 

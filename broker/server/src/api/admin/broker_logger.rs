@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use chronik_common::logging::{LOGGERS, LoggerError};
 use chronik_controller::{AlterOp, ControllerError};
 use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
@@ -10,7 +11,6 @@ use kafka_protocol::messages::incremental_alter_configs_request::AlterConfigsRes
 
 use super::incremental_alter_configs::ops;
 use crate::api::text;
-use crate::logging::{LOGGERS, LoggerError};
 
 /// Kafka's `ConfigSource` for the level of a logger.
 const DYNAMIC_BROKER_LOGGER: i8 = 6;

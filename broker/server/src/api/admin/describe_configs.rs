@@ -264,7 +264,7 @@ mod tests {
         let request = ask(BROKER, "1", None).with_include_synonyms(true).with_include_documentation(true);
         let response: DescribeConfigsResponse = fixture.call(4, &request).await;
         let configs = &response.results[0].configs;
-        for key in crate::config::KEYS.iter() {
+        for key in chronik_config::KEYS.iter() {
             let setting = configs.iter().filter(|c| *c.name == *key.name).collect::<Vec<_>>();
             let [setting] = &setting[..] else { panic!("{}: listed {} times", key.name, setting.len()) };
             let documented = setting.documentation.as_ref().is_some_and(|text| !text.is_empty());

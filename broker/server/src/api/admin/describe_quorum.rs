@@ -1,6 +1,8 @@
 //! DescribeQuorum (55): returns the metadata quorum's leader, voters and observers, with their offsets
 //! (KIP-595, KIP-836).
 
+use chronik_peer::PEER_LISTENER;
+use chronik_quorum::{QuorumState, ReplicaLog};
 use chronik_storage::clock::now_ms;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_quorum_request::TopicData as RequestedTopic;
@@ -12,8 +14,6 @@ use kafka_protocol::messages::{ApiKey, BrokerId, DescribeQuorumRequest, Describe
 use crate::api::access::{Operation, Resource};
 use crate::api::{Api, Close, Reply, Request, text};
 use crate::broker::Broker;
-use crate::peer::PEER_LISTENER;
-use crate::quorum::{QuorumState, ReplicaLog};
 
 pub const API: Api =
     Api { key: ApiKey::DescribeQuorum, min: 0, max: 2, serve: crate::api::Serve::Controller(serve) };

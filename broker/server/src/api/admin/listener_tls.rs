@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use chronik_config::altered_tls;
 use chronik_controller::resource_type::BROKER;
 use chronik_controller::{AlterOp, ControllerError};
 use chronik_core::metadata::ConfigResource;
@@ -15,7 +16,6 @@ use kafka_protocol::protocol::{Decodable, StrBytes};
 
 use crate::api::Request;
 use crate::api::access::{Access, Operation, Resource};
-use crate::config::altered_tls;
 
 /// Checks this broker's TLS settings in an AlterConfigs or IncrementalAlterConfigs request whose body has not been
 /// decoded yet. Other requests pass.

@@ -1,6 +1,7 @@
 //! GetTelemetrySubscriptions (71) and PushTelemetry (72): clients push their metrics (KIP-714), and the broker serves
 //! them with its own.
 
+use chronik_coordination::group::host_of;
 use chronik_core::setting;
 use chronik_core::telemetry::{Client, Push, Readings, otlp};
 use chronik_protocol::compression::decompress_up_to;
@@ -14,7 +15,6 @@ use kafka_protocol::messages::{
 
 use crate::api::{Api, Close, Reply, Request, text};
 use crate::broker::Broker;
-use crate::group::host_of;
 
 pub const GET: Api =
     Api { key: ApiKey::GetTelemetrySubscriptions, min: 0, max: 0, serve: crate::api::Serve::Call(get) };

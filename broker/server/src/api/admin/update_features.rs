@@ -6,6 +6,7 @@
 use chronik_controller::{ControllerError, FEATURE_NAME, raise_level};
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use chronik_protocol::ids::BrokerId;
+use chronik_quorum::controller::Controller;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use kafka_protocol::messages::update_features_response::UpdatableFeatureResult;
@@ -14,7 +15,6 @@ use kafka_protocol::messages::{ApiKey, ApiVersionsResponse, UpdateFeaturesReques
 use super::alter_configs::CHANGE_MS;
 use crate::api::access::{Operation, Resource};
 use crate::api::{Api, Close, Reply, Request, api_versions, text};
-use crate::controller::Controller;
 
 pub const API: Api =
     Api { key: ApiKey::UpdateFeatures, min: 0, max: 2, serve: crate::api::Serve::Controller(serve) };

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use bytes::{Buf, Bytes};
 use chronik_client::error_name;
+use chronik_common::audit::{Actor, AuditLog, Event, Kind, Outcome, TEXT_CHARS_MAX};
 use chronik_controller::{BrokerAnswer, ControllerError};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, ResponseHeader};
@@ -21,7 +22,6 @@ use serde_json::Value;
 
 use super::newer_versions::Unchanged;
 use super::{Frame, Reply, Request, RequestHead, name};
-use crate::audit::{Actor, AuditLog, Event, Kind, Outcome, TEXT_CHARS_MAX};
 use crate::broker::ConnectionInfo;
 
 /// Errors after which the controller or the replicas may still carry out the change.

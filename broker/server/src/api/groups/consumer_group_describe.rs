@@ -1,6 +1,7 @@
 //! ConsumerGroupDescribe (69): describes groups of the consumer protocol, with each member's current and
 //! target assignment (KIP-848).
 
+use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
 use chronik_core::metadata::config::groups::consumer_protocol;
 use kafka_protocol::error::ResponseError;
@@ -11,7 +12,6 @@ use kafka_protocol::messages::{
 
 use crate::api::access::{Operation, Resource};
 use crate::api::{Api, Close, NOT_REQUESTED, Reply, Request, text};
-use crate::coordinator;
 
 pub const API: Api =
     Api { key: ApiKey::ConsumerGroupDescribe, min: 0, max: 1, serve: crate::api::Serve::Call(serve) };

@@ -3,6 +3,7 @@
 //!
 //! The request keeps its permit until its changes are durable.
 
+use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
 use chronik_core::metadata::config::groups::consumer_protocol;
 use chronik_core::plant;
@@ -11,7 +12,6 @@ use kafka_protocol::messages::{ApiKey, ConsumerGroupHeartbeatRequest, ConsumerGr
 
 use crate::api::access::{Operation, Resource};
 use crate::api::{Api, Close, Reply, Request, text};
-use crate::coordinator;
 
 pub const API: Api =
     Api { key: ApiKey::ConsumerGroupHeartbeat, min: 0, max: 1, serve: crate::api::Serve::Call(serve) };

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
 use futures::future::join_all;
 use kafka_protocol::error::ResponseError;
@@ -12,7 +13,6 @@ use crate::api::access::{Access, Operation, Resource};
 use crate::api::newer_versions::{DeletedGroups, Unchanged};
 use crate::api::{Api, Close, Reply, Request};
 use crate::broker::Broker;
-use crate::coordinator;
 
 pub const API: Api = Api { key: ApiKey::DeleteGroups, min: 0, max: 3, serve: crate::api::Serve::Call(serve) };
 

@@ -1,12 +1,12 @@
 //! DescribeGroups (15): describes groups and their members.
 
+use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
 use kafka_protocol::messages::describe_groups_response::DescribedGroup;
 use kafka_protocol::messages::{ApiKey, DescribeGroupsRequest, DescribeGroupsResponse};
 
 use crate::api::access::{Operation, Resource};
 use crate::api::{Api, Close, NOT_REQUESTED, Reply, Request};
-use crate::coordinator;
 
 pub const API: Api =
     Api { key: ApiKey::DescribeGroups, min: 0, max: 6, serve: crate::api::Serve::Call(serve) };

@@ -1,12 +1,12 @@
 //! Heartbeat (12): keeps a member's session alive, and reports a rebalance of its group.
 
+use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, HeartbeatRequest, HeartbeatResponse};
 
 use crate::api::access::{Operation, Resource};
 use crate::api::{Api, Close, Reply, Request};
-use crate::coordinator;
 
 pub const API: Api = Api { key: ApiKey::Heartbeat, min: 0, max: 4, serve: crate::api::Serve::Call(serve) };
 

@@ -3,12 +3,12 @@
 //!
 //! A waiting request holds no permit. The coordinator limits the size of its groups.
 
+use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
 use kafka_protocol::messages::{ApiKey, JoinGroupRequest, JoinGroupResponse};
 
 use crate::api::access::{Operation, Resource};
 use crate::api::{Api, Close, Reply, Request};
-use crate::coordinator;
 
 pub const API: Api = Api { key: ApiKey::JoinGroup, min: 0, max: 9, serve: crate::api::Serve::Call(serve) };
 

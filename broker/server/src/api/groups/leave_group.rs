@@ -1,11 +1,11 @@
 //! LeaveGroup (13): removes members from their group, from version 3 on several at once (KIP-345).
 
+use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
 use kafka_protocol::messages::{ApiKey, LeaveGroupRequest, LeaveGroupResponse};
 
 use crate::api::access::{Operation, Resource};
 use crate::api::{Api, Close, Reply, Request};
-use crate::coordinator;
 
 pub const API: Api = Api { key: ApiKey::LeaveGroup, min: 0, max: 5, serve: crate::api::Serve::Call(serve) };
 

@@ -1,12 +1,12 @@
 //! ListGroups (16): lists the groups that this broker coordinates, optionally by state (KIP-518) and type
 //! (KIP-848).
 
+use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
 use kafka_protocol::messages::{ApiKey, ListGroupsRequest, ListGroupsResponse};
 
 use crate::api::access::{Operation, Resource};
 use crate::api::{Api, Close, Reply, Request};
-use crate::coordinator;
 
 pub const API: Api = Api { key: ApiKey::ListGroups, min: 0, max: 5, serve: crate::api::Serve::Call(serve) };
 

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 
+use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
 use chronik_core::metadata::{MetadataImage, TopicImage};
 use kafka_protocol::error::ResponseError;
@@ -15,7 +16,6 @@ use kafka_protocol::messages::{ApiKey, OffsetCommitRequest, OffsetCommitResponse
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::newer_versions::{TOPIC_IDS, WithTopicIds};
 use crate::api::{Api, Close, Reply, Request, name_of};
-use crate::coordinator;
 
 pub const API: Api =
     Api { key: ApiKey::OffsetCommit, min: 2, max: 10, serve: crate::api::Serve::Call(serve) };

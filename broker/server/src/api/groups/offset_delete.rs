@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::offset_delete_response::{
@@ -12,7 +13,6 @@ use kafka_protocol::messages::{ApiKey, OffsetDeleteRequest, OffsetDeleteResponse
 use super::offset_commit::readable;
 use crate::api::access::{Operation, Resource};
 use crate::api::{Api, Close, Reply, Request};
-use crate::coordinator;
 
 pub const API: Api = Api { key: ApiKey::OffsetDelete, min: 0, max: 0, serve: crate::api::Serve::Call(serve) };
 

@@ -1,5 +1,6 @@
 //! OffsetFetch (9): returns committed offsets, from version 8 on of several groups (KIP-709).
 
+use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
 use chronik_core::metadata::MetadataImage;
 use kafka_protocol::error::ResponseError;
@@ -13,7 +14,6 @@ use kafka_protocol::messages::{ApiKey, OffsetFetchRequest, OffsetFetchResponse};
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::newer_versions::{TOPIC_IDS, WithTopicIds};
 use crate::api::{Api, Close, Reply, Request, name_of, text};
-use crate::coordinator;
 
 pub const API: Api = Api { key: ApiKey::OffsetFetch, min: 1, max: 10, serve: crate::api::Serve::Call(serve) };
 

@@ -1,11 +1,11 @@
 //! SyncGroup (14): receives the assignment from the group's leader, and returns each member's part.
 
+use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
 use kafka_protocol::messages::{ApiKey, SyncGroupRequest, SyncGroupResponse};
 
 use crate::api::access::{Operation, Resource};
 use crate::api::{Api, Close, Reply, Request};
-use crate::coordinator;
 
 pub const API: Api = Api { key: ApiKey::SyncGroup, min: 0, max: 5, serve: crate::api::Serve::Call(serve) };
 

@@ -1,5 +1,6 @@
 //! AlterUserScramCredentials (51): sets and deletes the passwords of users.
 
+use chronik_config::sasl::scram;
 use chronik_core::controller::users::{Change, alter, check_count};
 use chronik_core::security::users::ScramMechanism;
 use kafka_protocol::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
@@ -8,7 +9,6 @@ use kafka_protocol::messages::{AlterUserScramCredentialsRequest, AlterUserScramC
 use crate::api::access::{Operation, Resource};
 use crate::api::admin::alter_configs::CHANGE_MS;
 use crate::api::{Api, Close, Reply, Request, text};
-use crate::sasl::scram;
 
 pub const API: Api = Api {
     key: ApiKey::AlterUserScramCredentials,

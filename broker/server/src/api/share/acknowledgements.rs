@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_controller::ControllerError;
+use chronik_coordination::share::SharePartition;
 use chronik_coordinators::share::acknowledgement::parse;
 use chronik_coordinators::share::config::ShareConfig;
 use chronik_coordinators::share::session::SessionKey;
@@ -17,7 +18,6 @@ use tokio::time::{Instant, timeout_at};
 use super::{failed, readable};
 use crate::api::Access;
 use crate::broker::Broker;
-use crate::share::SharePartition;
 
 /// The first and last offset of a batch of acknowledgements, and their types.
 pub type Batch<'a> = (Offset, Offset, &'a [i8]);

@@ -11,6 +11,7 @@ pub(super) mod share_group_heartbeat;
 mod wire;
 
 use chronik_controller::ControllerError;
+use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call, ShareChange};
 use chronik_coordinators::share::config::is_enabled;
 use chronik_coordinators::share::session::SessionKey;
@@ -24,7 +25,6 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::access::{Access, Operation, Resource};
 use crate::broker::Broker;
-use crate::coordinator;
 
 /// The maximum length of a member id, which is the length of a UUID. Clients choose their ids.
 const MEMBER_ID_MAX: usize = 36;

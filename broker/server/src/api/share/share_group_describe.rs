@@ -1,6 +1,7 @@
 //! ShareGroupDescribe (77): describes share groups, with each member's assignment.
 
 use chronik_controller::ControllerError;
+use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
 use kafka_protocol::messages::share_group_describe_response::DescribedGroup;
 use kafka_protocol::messages::{ApiKey, GroupId, ShareGroupDescribeRequest, ShareGroupDescribeResponse};
@@ -9,7 +10,6 @@ use super::{admit, failed};
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::{Api, Close, Reply, Request, Serve};
 use crate::broker::Broker;
-use crate::coordinator;
 
 pub const API: Api = Api { key: ApiKey::ShareGroupDescribe, min: 1, max: 1, serve: Serve::Call(serve) };
 

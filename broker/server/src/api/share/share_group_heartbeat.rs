@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use chronik_coordination::coordinator;
+use chronik_coordination::share::StateStore;
 use chronik_coordinators::group::{Answer, Call};
 use chronik_coordinators::share::state::StateRequest;
 use chronik_protocol::ids::TopicId;
@@ -11,8 +13,6 @@ use kafka_protocol::messages::{ApiKey, ShareGroupHeartbeatRequest, ShareGroupHea
 use super::{admit_member, failed};
 use crate::api::access::{Operation, Resource};
 use crate::api::{Api, Close, Reply, Request, Serve};
-use crate::coordinator;
-use crate::share::StateStore;
 
 pub const API: Api = Api { key: ApiKey::ShareGroupHeartbeat, min: 1, max: 1, serve: Serve::Call(serve) };
 

@@ -1,13 +1,13 @@
 //! ListTransactions (66): lists the transactional ids that this broker coordinates (KIP-664), optionally by
 //! state, producer, duration of the transaction (KIP-994) and pattern (KIP-1152).
 
+use chronik_coordination::coordinator;
 use chronik_coordinators::txn::{Answer, Call, State};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, ListTransactionsRequest, ListTransactionsResponse};
 
 use crate::api::access::{Operation, Resource};
 use crate::api::{Api, Close, Reply, Request};
-use crate::coordinator;
 
 pub const API: Api =
     Api { key: ApiKey::ListTransactions, min: 0, max: 2, serve: crate::api::Serve::Call(serve) };

@@ -5,10 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use chronik_config::Config;
+use chronik_coordination::txn::backoff;
 use chronik_coordinators::txn::Producer;
 use chronik_core::internal_topics::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use chronik_core::log::EndMarker;
 use chronik_protocol::record_batch::{BatchBuilder, Batches, Crc};
+use chronik_quorum::testing::cluster;
 use chronik_storage::handle::PartitionHandle;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::add_partitions_to_txn_request::{
@@ -18,9 +21,6 @@ use kafka_protocol::messages::*;
 
 use crate::api::testing::{FakePartition, Fixture};
 use crate::api::text;
-use crate::config::Config;
-use crate::quorum::tests::cluster::cluster;
-use crate::txn::backoff;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 

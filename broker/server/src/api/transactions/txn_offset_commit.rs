@@ -7,6 +7,9 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use chronik_coordination::coordinator;
+use chronik_coordination::txn::backoff::{RETRY_TIMEOUT, until_complete};
+use chronik_coordination::txn::verifier::{IfMissing, TransactionPartition};
 use chronik_coordinators::group::{Answer, Call};
 use chronik_core::internal_topics::OFFSETS_TOPIC;
 use chronik_core::metadata::MetadataImage;
@@ -25,9 +28,6 @@ use crate::api::groups::offset_commit::{add_rejected, readable};
 use crate::api::newer_versions::{TXN_TOPIC_IDS, TxnOffsetResults, TxnOffsets};
 use crate::api::{Api, Close, Reply, Request, name_of, text};
 use crate::broker::Broker;
-use crate::coordinator;
-use crate::txn::backoff::{RETRY_TIMEOUT, until_complete};
-use crate::txn::verifier::{IfMissing, TransactionPartition};
 
 pub const API: Api =
     Api { key: ApiKey::TxnOffsetCommit, min: 0, max: 6, serve: crate::api::Serve::Call(serve) };
@@ -188,6 +188,8 @@ mod tests {
     use std::pin::Pin;
     use std::sync::{Arc, Mutex, OnceLock};
 
+    use chronik_coordination::group::Coordinator;
+    use chronik_coordination::txn::verifier::TransactionVerifier;
     use chronik_core::log::EndMarker;
     use kafka_protocol::messages::txn_offset_commit_request::TxnOffsetCommitRequestPartition;
     use kafka_protocol::messages::write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic};
@@ -198,8 +200,6 @@ mod tests {
 
     use super::*;
     use crate::api::testing::Fixture;
-    use crate::group::Coordinator;
-    use crate::txn::verifier::TransactionVerifier;
 
     const PRODUCER: ProducerId = ProducerId(7);
 

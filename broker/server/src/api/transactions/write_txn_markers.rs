@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use chronik_coordination::txn::end_marker::Appended;
 use chronik_core::log::EndMarker;
 use chronik_core::metadata::MetadataImage;
 use chronik_protocol::ids::{ProducerEpoch, ProducerId};
@@ -18,7 +19,6 @@ use crate::api::by_topic::group_by_topic;
 use crate::api::newer_versions::{Markers, Unchanged};
 use crate::api::{Api, Close, Reply, Request};
 use crate::broker::Broker;
-use crate::txn::end_marker::Appended;
 
 pub const API: Api =
     Api { key: ApiKey::WriteTxnMarkers, min: 1, max: 2, serve: crate::api::Serve::Call(serve) };

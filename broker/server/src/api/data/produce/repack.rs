@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use chronik_config::Config;
 use chronik_core::metadata::TopicConfig;
 use chronik_core::metadata::config::StoredCompression;
 use chronik_protocol::compression::{Codec, DECOMPRESSED_BYTES_MAX, decompress_up_to};
@@ -15,7 +16,6 @@ use tokio::sync::Semaphore;
 
 use super::{Checked, Rejection};
 use crate::broker::Broker;
-use crate::config::Config;
 
 /// A batch up to this size is checked on the worker, since handing it to another thread would take about as long.
 const SMALL_BATCH_BYTES: usize = 16 << 10;

@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use chronik_common::memory_budget::MemoryBudget;
+use chronik_coordination::txn::backoff::{RETRY_TIMEOUT, until_complete};
 use chronik_coordinators::txn::Producer;
 use chronik_protocol::record_batch::{BatchHeader, Verified};
 use kafka_protocol::error::ResponseError;
@@ -13,8 +15,6 @@ use kafka_protocol::messages::{TopicName, TransactionalId};
 use super::{ParsedRequest, Rejection};
 use crate::api::access::{Operation, Resource};
 use crate::api::text;
-use crate::memory_budget::MemoryBudget;
-use crate::txn::backoff::{RETRY_TIMEOUT, until_complete};
 
 /// From this version on, writing to a partition adds it to the transaction.
 const ADDS_FROM: i16 = 12;

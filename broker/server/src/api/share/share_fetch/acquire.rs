@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chronik_coordination::share::{Fetched, LEASE, SharePartition};
 use chronik_coordinators::share::config::ShareConfig;
 use chronik_coordinators::share::session::SessionKey;
 use chronik_coordinators::share::window::Demand;
@@ -21,7 +22,6 @@ use super::super::readable;
 use crate::api::Access;
 use crate::broker::Broker;
 use crate::broker::fetch_memory::Reservation;
-use crate::share::{Fetched, LEASE, SharePartition};
 
 /// How often a waiting request checks the metadata. Changes of its partitions wake it at once.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,5 +1,6 @@
 //! Requests that wait for a replica or a disk delay no others, whatever their API is.
 
+use crate::tests::group::{ask, commit_of};
 use chronik_core::internal_topics::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use chronik_storage::partition::Partition;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
@@ -9,7 +10,6 @@ use kafka_protocol::messages::{FetchRequest, ListOffsetsRequest, MetadataRequest
 use super::*;
 use crate::api::testing::samples::samples;
 use crate::api::{Api, TABLE};
-use crate::group::tests::{ask, commit_of};
 
 /// For each kind of request. Together, they need more than the whole budget.
 const CONNECTIONS: usize = 4;

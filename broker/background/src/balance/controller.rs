@@ -1,0 +1,230 @@
+//! The active controller collects the brokers' reports, keeps its advice current, and with `chronik.balance=auto` follows it.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use chronik_controller::{
+    Balancer, ControllerError, balance_interval_ms, requested_plan, stalled_moves, start_moves,
+    why_replicas_do_not_fit,
+};
+use chronik_core::balance::{BalancePlan, PlannedMove, Usage};
+use chronik_core::feature_level::BALANCE_LEVEL;
+use chronik_core::metadata::MetadataImage;
+use chronik_core::setting;
+use chronik_core::units::readable;
+use chronik_peer::message::balance::{BalanceRequest, BalanceResponse};
+use chronik_protocol::ids::BrokerId;
+use chronik_storage::clock::steady_ms;
+use chronik_storage::lock;
+use futures::future::join_all;
+use tokio::task::spawn_blocking;
+
+use super::{Balance, REPORT_LIMIT, unavailable};
+
+/// How often a broker checks whether it is the active controller, and a round is due.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// While the controller has moves to make, rounds are this many times as frequent, so that the next ones start soon.
+const BUSY_SPEED_UP: i64 = 6;
+/// Reports and plans take at most about this fraction of the time.
+const DUTY_DIVISOR: i64 = 5;
+/// Reports of this age serve a request, so that callers that poll cause few of them.
+const FRESH_MS: i64 = 1000;
+/// The most moves in the advice that is kept for the status page.
+const ADVICE_MOVES_MAX: usize = 100;
+
+#[derive(Default)]
+pub struct State {
+    /// Until when the reports count as fresh. Held while they are collected.
+    fresh_until_ms: tokio::sync::Mutex<Option<i64>>,
+    advice: Mutex<Option<BalancePlan>>,
+    /// Held while a requested plan is made, so that many requests take one thread.
+    planning: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// What the loop keeps during one term as the active controller.
+struct Term {
+    number: u64,
+    balancer: Balancer,
+    last_round: Option<Round>,
+}
+
+struct Round {
+    image: Arc<MetadataImage>,
+    began_ms: i64,
+    ended_ms: i64,
+    /// It has left moves to make.
+    is_busy: bool,
+}
+
+impl Round {
+    fn is_next_due(&self, image: &MetadataImage, now_ms: i64) -> bool {
+        let mode = setting!("chronik.balance");
+        let is_outdated =
+            image.brokers() != self.image.brokers() || mode.value(image) != mode.value(&self.image);
+        let pause_ms = match (is_outdated, self.is_busy) {
+            (true, _) => FRESH_MS.min(balance_interval_ms(image)),
+            (false, true) => balance_interval_ms(image) / BUSY_SPEED_UP,
+            (false, false) => balance_interval_ms(image),
+        };
+        now_ms - self.ended_ms >= pause_ms.max(DUTY_DIVISOR * (self.ended_ms - self.began_ms))
+    }
+}
+
+impl Balance {
+    /// Does the active controller's part whenever this broker is that. Runs until it is dropped.
+    pub async fn run(self: Arc<Self>) {
+        let mut term: Option<Term> = None;
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let image = self.metadata.image();
+            let is_useful = image.brokers().len() > 1 && image.feature_level() >= BALANCE_LEVEL;
+            let leading = self.metadata.leading_term().filter(|_| is_useful);
+            if term.as_ref().map(|term| term.number) != leading {
+                self.metadata.set_usage(Usage::of([]));
+                self.publish(None);
+                term = leading.map(|number| Term { number, balancer: Balancer::default(), last_round: None });
+            }
+            let began_ms = steady_ms();
+            if let Some(term) = &mut term
+                && term.last_round.as_ref().is_none_or(|last| last.is_next_due(&image, began_ms))
+            {
+                let is_busy = self.round(&mut term.balancer).await;
+                term.last_round = Some(Round { image, began_ms, ended_ms: steady_ms(), is_busy });
+            }
+        }
+    }
+
+    /// Returns whether the next round should follow soon.
+    async fn round(self: &Arc<Self>, kept: &mut Balancer) -> bool {
+        // Also with `off`: new partitions and decommissions use the reports.
+        let image = self.collect().await;
+        let mode = setting!("chronik.balance").value(&image);
+        if mode == "off" {
+            *kept = Balancer::default();
+            // People and the operator still start moves.
+            let stalled = spawn_blocking(move || stalled_moves(&image)).await.unwrap_or(0);
+            self.publish(Some(BalancePlan { mode: "off".to_string(), stalled, ..BalancePlan::default() }));
+            return false;
+        }
+        let (mut balancer, planned_on, is_auto) = (std::mem::take(kept), image.clone(), mode == "auto");
+        let planned = spawn_blocking(move || {
+            let advice = balancer.advise(&planned_on, steady_ms());
+            let is_due = is_auto && advice.move_count > 0;
+            let moves = if is_due { balancer.next_moves(&planned_on, steady_ms()) } else { Vec::new() };
+            (balancer, advice, moves)
+        });
+        let Ok((balancer, advice, moves)) = planned.await else { return false };
+        *kept = balancer;
+        let is_busy = is_auto && advice.move_count > 0;
+        self.publish(Some(advice));
+        if !moves.is_empty() {
+            match self.metadata.change(|now| start_moves(now, &image, &moves)).await {
+                Ok(started) => {
+                    kept.started(&image, &started, steady_ms());
+                    self.log_started(&started);
+                }
+                Err(e) => tracing::info!("balancing cannot start its moves now: {}", e.message),
+            }
+        }
+        is_busy
+    }
+
+    fn publish(&self, mut advice: Option<BalancePlan>) {
+        self.metrics.show(advice.as_ref());
+        advice.iter_mut().for_each(|advice| advice.moves.truncate(ADVICE_MOVES_MAX));
+        *lock(&self.controller.advice) = advice;
+    }
+
+    fn log_started(&self, started: &[PlannedMove]) {
+        let ids = |ids: &[BrokerId]| Vec::from_iter(ids.iter().map(BrokerId::to_string)).join(",");
+        let mut reorders = 0;
+        for one @ PlannedMove { topic, partition, from, to, bytes_to_copy, goal } in started {
+            let (from, to, goal) = (ids(from), ids(to), goal.name());
+            if one.is_withdrawal() {
+                tracing::warn!(
+                    goal,
+                    "balancing withdraws the move of {topic}-{partition}, whose target is gone or full. It stays on the brokers {to}"
+                );
+            } else if one.adds_replicas() {
+                let size = readable(*bytes_to_copy);
+                tracing::info!(
+                    goal,
+                    "balancing moves {topic}-{partition} ({size}) from the brokers {from} to {to}"
+                );
+                self.metrics.moves.inc();
+                self.metrics.moved_bytes.inc_by(*bytes_to_copy);
+            } else {
+                reorders += 1;
+            }
+        }
+
+        if reorders > 0 {
+            tracing::info!(partitions = reorders, "balancing changes preferred leaders");
+            self.metrics.leader_changes.inc_by(reorders);
+        }
+    }
+
+    /// Asks the running brokers for their reports, unless these are fresh. Returns the image with them.
+    async fn collect(self: &Arc<Self>) -> Arc<MetadataImage> {
+        let mut fresh_until_ms = self.controller.fresh_until_ms.lock().await;
+        let (image, began_ms) = (self.metadata.image_with_usage(), steady_ms());
+        let running =
+            Vec::from_iter(image.brokers().values().filter(|it| it.is_active()).map(|it| it.broker_id));
+        let is_complete = running.iter().all(|id| image.usage().has_report(*id));
+        if is_complete && fresh_until_ms.is_some_and(|until_ms| began_ms < until_ms) {
+            return image;
+        }
+        let report = |id: BrokerId| async move {
+            match self.call(id, BalanceRequest::Load, REPORT_LIMIT).await {
+                Ok(BalanceResponse::Load(report)) => Some((id, report)),
+                _ => None,
+            }
+        };
+        let reports = join_all(running.into_iter().map(report)).await;
+        if let Ok(usage) = spawn_blocking(move || Usage::of(reports.into_iter().flatten())).await {
+            self.metadata.set_usage(usage);
+        }
+        let fresh_ms = FRESH_MS
+            .min(balance_interval_ms(&image) / BUSY_SPEED_UP)
+            .max(DUTY_DIVISOR * (steady_ms() - began_ms));
+        *fresh_until_ms = Some(began_ms + fresh_ms);
+        self.metadata.image_with_usage()
+    }
+
+    fn require_controller(&self) -> Result<(), ControllerError> {
+        self.metadata
+            .leading_term()
+            .map(drop)
+            .ok_or_else(|| unavailable("This broker is not the active controller"))
+    }
+
+    /// The advice of the last round; `None` before the first, and for a single broker. With `off`, it only counts the stalled moves.
+    pub(super) fn advice(&self) -> Result<Option<BalancePlan>, ControllerError> {
+        self.require_controller().map(|()| lock(&self.controller.advice).clone())
+    }
+
+    /// Calls `decide` with the current metadata and fresh reports, on a thread that may block.
+    async fn with_reports<T: Send + 'static>(
+        self: &Arc<Self>,
+        decide: impl FnOnce(&MetadataImage) -> T + Send + 'static,
+    ) -> Result<T, ControllerError> {
+        self.require_controller()?;
+        let turn = self.controller.planning.clone().lock_owned().await;
+        let image = self.collect().await;
+        spawn_blocking(move || (decide(&image), drop(turn)).0).await.map_err(unavailable)
+    }
+
+    pub(super) async fn plan(
+        self: &Arc<Self>,
+        includes_manual: bool,
+    ) -> Result<BalancePlan, ControllerError> {
+        self.with_reports(move |image| requested_plan(image, includes_manual)).await
+    }
+
+    pub(super) async fn shortage(
+        self: &Arc<Self>,
+        leaving: BrokerId,
+    ) -> Result<Option<String>, ControllerError> {
+        self.with_reports(move |image| why_replicas_do_not_fit(image, leaving)).await
+    }
+}

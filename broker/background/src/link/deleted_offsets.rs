@@ -1,0 +1,77 @@
+//! Finds the copied offsets that the source no longer has. Their groups would skip records after a promotion.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Result;
+use chronik_coordination::coordinator;
+use chronik_coordinators::group::{Answer, Call, GroupPartitions};
+use chronik_core::feature_level::DELETED_OFFSETS_LEVEL;
+use chronik_core::link::Filters;
+use chronik_peer::message::link::{LinkRequest, LinkResponse};
+
+use super::LinkService;
+use super::source::{SourceClient, SourceOffsets, Topology};
+
+const LIST_LIMIT: Duration = Duration::from_secs(5);
+
+impl LinkService {
+    /// Fills [`SourceOffsets::deleted`]. Returns a problem if not all coordinators here have answered.
+    pub(super) async fn find_deleted_offsets(
+        &self,
+        (link, filters): (&str, &Filters),
+        source: &mut SourceClient,
+        topology: &Topology,
+        offsets: &mut SourceOffsets,
+    ) -> Result<Option<String>> {
+        let (image, mut problem) = (self.metadata.image(), None);
+        if image.feature_level() < DELETED_OFFSETS_LEVEL || source.spec.groups.is_empty() {
+            return Ok(None);
+        }
+        // A topic that was deleted on the source stays here, with its offsets.
+        let is_copied = |topology: &Topology, topic: &str, partition: i32| {
+            let linked = image.topic(topic).and_then(|it| it.active_link()).filter(|it| it.state.is_active());
+            linked.is_some_and(|it| topology.leader(topic, it.source_id, partition).is_ok())
+        };
+        for (broker, answer) in self.ask_all(LinkRequest::ListCopied(link.to_owned()), LIST_LIMIT).await {
+            let Some(LinkResponse::Listed(Some(copied))) = answer else {
+                problem = Some(format!(
+                    "The consumer groups on broker {broker} cannot be read. The link tries again."
+                ));
+                continue;
+            };
+            for (group, mut topics) in copied.into_iter().filter(|(group, _)| filters.has_group(group)) {
+                let listed = offsets.committed.get(&group).into_iter().flatten();
+                let listed = BTreeSet::from_iter(listed.map(|it| (it.topic.as_str(), it.partition)));
+                topics.retain(|topic, partitions| {
+                    partitions.retain(|index| {
+                        !listed.contains(&(topic, *index)) && is_copied(topology, topic, *index)
+                    });
+                    !partitions.is_empty()
+                });
+                if !topics.is_empty() {
+                    source.confirm_deleted(topology, &group, topics, offsets).await?;
+                }
+            }
+        }
+        let topics = BTreeSet::from_iter(offsets.deleted.values().flatten().map(|it| it.topic.as_str()));
+        if !topics.is_empty() {
+            // Their topics may have been deleted meanwhile.
+            let topology = source.topology(Some(Vec::from_iter(topics))).await?;
+            for of_group in offsets.deleted.values_mut() {
+                of_group.retain(|it| is_copied(&topology, &it.topic, it.partition));
+            }
+        }
+        Ok(problem)
+    }
+
+    /// The offsets that the coordinators on this broker have from this link; `None` if one cannot answer.
+    pub(super) async fn list_copied(&self, link: String) -> Option<GroupPartitions> {
+        let listed =
+            coordinator::gather(self.groups.call_all(&Call::ListCopied(link)), |answer| match answer {
+                Answer::ListCopied(groups) => Some(Vec::from_iter(groups)),
+                _ => None,
+            });
+        listed.await.ok().map(GroupPartitions::from_iter)
+    }
+}

@@ -1,0 +1,136 @@
+//! Brings the offsets of a source's groups to their coordinators here.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use chronik_client::error_name;
+use chronik_coordination::coordinator;
+use chronik_coordinators::group::{Answer, Call};
+use chronik_core::link::status::some_of;
+use chronik_core::metadata::MetadataImage;
+use chronik_peer::message::link::{GroupOffset, GroupOffsets, LinkRequest, LinkResponse};
+use chronik_protocol::ids::{BrokerId, TopicIdPartition};
+use futures::future::join_all;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::{GroupId, OffsetCommitRequest};
+
+use super::LinkService;
+use super::source::{Groups, SourceOffsets, topic_name};
+use super::status::Progress;
+
+/// The maximum number of offsets in one batch of a coordinator.
+const OFFSETS_MAX: usize = 500;
+/// The maximum number of batches in one request to a broker.
+const BATCHES_MAX: usize = 200;
+const COMMIT_LIMIT: Duration = Duration::from_secs(5);
+
+/// The offset as it may be committed here: never beyond the copy, or a consumer would skip the records that get these offsets.
+fn clamped(image: &MetadataImage, progress: &Progress, offset: &GroupOffset) -> Option<GroupOffset> {
+    let id = TopicIdPartition { topic_id: image.topic(&offset.topic)?.id, partition: offset.partition };
+    let copy = progress.partitions.get(&id).filter(|copy| copy.is_verified)?;
+    Some(GroupOffset { offset: offset.offset.min(copy.high_watermark), ..offset.clone() })
+}
+
+impl LinkService {
+    /// Copies the offsets of the partitions in `progress`. Returns problems and notes.
+    pub(super) async fn copy_offsets(
+        &self,
+        source: &SourceOffsets,
+        progress: &Progress,
+    ) -> (Vec<String>, Vec<String>) {
+        let (mut problems, mut notes) = (Vec::new(), Vec::new());
+        if source.may_be_incomplete {
+            // If the source shows some groups, the link's user may probably describe the selected ones.
+            if source.committed.is_empty() { &mut problems } else { &mut notes }
+                .push(Groups::HIDDEN.to_owned());
+        }
+        for (code, groups) in &source.refused {
+            let (groups, error) = (some_of(groups.iter().map(String::as_str)), error_name(*code));
+            problems.push(format!("The source answers {error} for the offsets of {groups}. The link's user needs Describe on the groups that it selects."));
+        }
+        let mut failed: BTreeMap<i16, BTreeSet<String>> = BTreeMap::new();
+        for (broker, batches) in self.by_coordinator(source, progress).await {
+            for batches in batches.chunks(BATCHES_MAX) {
+                let codes =
+                    match self.ask(broker, LinkRequest::CopyOffsets(batches.to_vec()), COMMIT_LIMIT).await {
+                        Some(LinkResponse::Copied(codes)) => codes,
+                        _ => vec![ResponseError::CoordinatorNotAvailable.code(); batches.len()],
+                    };
+                for (batch, code) in batches.iter().zip(codes).filter(|(_, code)| *code != 0) {
+                    failed.entry(code).or_default().insert(batch.group.clone());
+                }
+            }
+        }
+        for (code, groups) in failed {
+            let groups = some_of(groups.iter().map(String::as_str));
+            match code == ResponseError::NonEmptyGroup.code() {
+                true => {
+                    notes.push(format!("The offsets of {groups} are not copied: consumers here use these groups. To copy them again, delete the groups here."))
+                }
+                false => problems.push(format!(
+                    "The offsets of {groups} cannot be committed here: {}. The link tries again.",
+                    error_name(code)
+                )),
+            }
+        }
+        (problems, notes)
+    }
+
+    async fn by_coordinator(
+        &self,
+        source: &SourceOffsets,
+        progress: &Progress,
+    ) -> BTreeMap<BrokerId, Vec<GroupOffsets>> {
+        let (image, mut batches) = (self.metadata.image(), Vec::new());
+        for (group, offsets) in source.committed.iter().chain(&source.deleted) {
+            let offsets: Vec<_> =
+                offsets.iter().filter_map(|offset| clamped(&image, progress, offset)).collect();
+            batches.extend(
+                offsets
+                    .chunks(OFFSETS_MAX)
+                    .map(|some| GroupOffsets { group: group.clone(), offsets: some.to_vec() }),
+            );
+        }
+        let topic = if batches.is_empty() { None } else { self.groups.ensure_topic().await.ok() };
+        let mut by_coordinator: BTreeMap<BrokerId, Vec<GroupOffsets>> = BTreeMap::new();
+        for batch in batches {
+            let partition =
+                topic.as_ref().and_then(|topic| topic.partition(self.groups.partition_of(&batch.group)?));
+            // Without a coordinator, this broker gives the error.
+            by_coordinator.entry(partition.map_or(self.broker_id, |p| p.leader)).or_default().push(batch);
+        }
+        by_coordinator
+    }
+
+    /// Commits copied offsets as the coordinator of these groups. Returns an error code for each batch.
+    pub(super) async fn commit_offsets(&self, groups: Vec<GroupOffsets>) -> Vec<i16> {
+        let commits = groups.into_iter().map(|batch| {
+            let pending = self.groups.call(&batch.group, Call::CopyOffsets(commit_request(&batch)));
+            coordinator::answer(pending, |answer| match answer {
+                Answer::CopyOffsets(result) => Some(result),
+                _ => None,
+            })
+        });
+        let results = join_all(commits.collect::<Vec<_>>()).await;
+        results.into_iter().map(|result| result.flatten().err().map_or(0, |error| error.code())).collect()
+    }
+}
+
+/// The request has no leader epochs, since those of the source mean nothing here.
+fn commit_request(GroupOffsets { group, offsets }: &GroupOffsets) -> OffsetCommitRequest {
+    let topics = offsets.chunk_by(|one, next| one.topic == next.topic).map(|of_topic| {
+        let partitions = of_topic.iter().map(|it| {
+            OffsetCommitRequestPartition::default()
+                .with_partition_index(it.partition)
+                .with_committed_offset(it.offset)
+                .with_committed_metadata(Some(it.metadata.clone().into()))
+        });
+        OffsetCommitRequestTopic::default()
+            .with_name(topic_name(&of_topic[0].topic))
+            .with_partitions(partitions.collect())
+    });
+    OffsetCommitRequest::default().with_group_id(GroupId(group.clone().into())).with_topics(topics.collect())
+}

@@ -1,0 +1,223 @@
+//! Reads the groups of a source, and their offsets.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, Result, ensure};
+use chronik_client::error_name;
+use chronik_core::link::Filters;
+use chronik_peer::message::link::GroupOffset;
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopic};
+use kafka_protocol::messages::{
+    ApiKey, FindCoordinatorRequest, GroupId, ListGroupsRequest, OffsetFetchRequest,
+};
+use kafka_protocol::protocol::{StrBytes, VersionRange};
+
+use super::{SourceClient, Topology, topic_name};
+
+/// The maximum number of groups in one OffsetFetch request.
+const GROUPS_MAX: usize = 200;
+/// The first versions of OffsetFetch with `require_stable`, and with several groups.
+const STABLE_FROM: i16 = 7;
+const BATCHED_FROM: i16 = 8;
+
+/// The selected groups.
+#[derive(Default)]
+pub struct Groups {
+    /// The consumer groups, by the id of their coordinator.
+    pub of_consumers: BTreeMap<i32, Vec<GroupId>>,
+    /// Share groups have no offsets to copy.
+    pub share_groups: Vec<String>,
+    /// The groups that have members, or may have: Kafka reports their state only from 2.6 on.
+    in_use: BTreeSet<String>,
+    /// The source shows only the groups that the link's user may describe.
+    pub may_be_incomplete: bool,
+}
+
+impl Groups {
+    pub const HIDDEN: &str = "The source shows only the groups that the link's user may describe. Allow it Describe on the cluster to see all, or select no groups.";
+}
+
+#[derive(Default)]
+pub struct SourceOffsets {
+    pub in_use: BTreeSet<String>,
+    pub may_be_incomplete: bool,
+    pub committed: BTreeMap<String, Vec<GroupOffset>>,
+    /// The copied offsets that the source no longer has, each as -1.
+    pub deleted: BTreeMap<String, Vec<GroupOffset>>,
+    /// Group and topic of the offsets that cannot be read at the moment, such as those of an open transaction.
+    pub unstable: Vec<(String, String)>,
+    /// The groups that the source refuses, by its error code.
+    pub refused: BTreeMap<i16, BTreeSet<String>>,
+    pub share_groups: Vec<String>,
+}
+
+impl SourceOffsets {
+    fn add(
+        &mut self,
+        group: &str,
+        topic: &str,
+        (partition, code): (i32, i16),
+        offset: i64,
+        metadata: Option<&str>,
+    ) {
+        if code != 0 {
+            self.unstable.push((group.to_owned(), topic.to_owned()));
+        } else if offset >= 0 {
+            let offset = GroupOffset {
+                topic: topic.to_owned(),
+                partition,
+                offset,
+                metadata: metadata.unwrap_or_default().to_owned(),
+            };
+            self.committed.entry(group.to_owned()).or_default().push(offset);
+        }
+    }
+
+    fn check(&mut self, group: &str, code: i16) {
+        // A group that is not found was deleted after it was listed.
+        if code != 0 && code != ResponseError::GroupIdNotFound.code() {
+            self.refused.entry(code).or_default().insert(group.to_owned());
+        }
+    }
+}
+
+impl SourceClient {
+    pub async fn groups(&mut self, topology: &Topology, filters: &Filters) -> Result<Groups> {
+        let mut groups = Groups::default();
+        if self.spec.groups.is_empty() {
+            return Ok(groups);
+        }
+        if let Some(Ok(offsets)) = topology.topics.get(chronik_core::internal_topics::OFFSETS_TOPIC) {
+            ensure!(
+                offsets.partitions.values().all(Option::is_some),
+                "some of its groups have no coordinator"
+            );
+        }
+        groups.may_be_incomplete = self.may_hide_groups().await?;
+        for id in topology.brokers.keys() {
+            let response = self.broker(*id).await?.call(&ListGroupsRequest::default()).await?;
+            ensure!(
+                response.error_code == 0,
+                "its broker {id} answers ListGroups with {}",
+                error_name(response.error_code)
+            );
+            for group in response.groups.into_iter().filter(|group| filters.has_group(&group.group_id)) {
+                if !["Empty", "Dead"].contains(&&*group.group_state) {
+                    groups.in_use.insert(group.group_id.to_string());
+                }
+                match &*group.protocol_type == "share" {
+                    true => groups.share_groups.push(group.group_id.to_string()),
+                    false => groups.of_consumers.entry(*id).or_default().push(group.group_id),
+                }
+            }
+        }
+        Ok(groups)
+    }
+
+    /// Asks a group's coordinator for these partitions by name: missing rights would hide them in a listing. Adds those without an
+    /// offset to [`SourceOffsets::deleted`].
+    pub async fn confirm_deleted(
+        &mut self,
+        topology: &Topology,
+        group: &str,
+        topics: BTreeMap<String, Vec<i32>>,
+        offsets: &mut SourceOffsets,
+    ) -> Result<()> {
+        let (any, id) = (
+            topology.brokers.keys().next().context("it lists no brokers")?,
+            StrBytes::from(group.to_owned()),
+        );
+        let find = FindCoordinatorRequest::default().with_key(id.clone());
+        let found = self.broker(*any).await?.call_in(VersionRange { min: 0, max: 3 }, &find).await?;
+        if found.error_code != 0 {
+            offsets.check(group, found.error_code);
+            return Ok(());
+        }
+        let named = topics.iter().map(|(topic, partitions)| {
+            OffsetFetchRequestTopic::default()
+                .with_name(topic_name(topic))
+                .with_partition_indexes(partitions.clone())
+        });
+        let request =
+            OffsetFetchRequest::default().with_group_id(GroupId(id)).with_topics(Some(named.collect()));
+        let coordinator = self.broker(found.node_id.0).await?;
+        let response = coordinator.call_in(VersionRange { min: 2, max: STABLE_FROM }, &request).await?;
+        offsets.check(group, response.error_code);
+        for topic in response.topics.iter().filter(|_| response.error_code == 0) {
+            let absent = topic.partitions.iter().filter(|p| p.error_code == 0 && p.committed_offset < 0);
+            offsets.deleted.entry(group.to_owned()).or_default().extend(absent.map(|p| GroupOffset {
+                topic: topic.name.to_string(),
+                partition: p.partition_index,
+                offset: -1,
+                metadata: String::new(),
+            }));
+        }
+        Ok(())
+    }
+
+    /// The offsets of the selected groups. With `stable`, offsets that an open transaction may change are listed as unstable instead.
+    pub async fn group_offsets(
+        &mut self,
+        topology: &Topology,
+        filters: &Filters,
+        stable: bool,
+    ) -> Result<SourceOffsets> {
+        let Groups { of_consumers, share_groups, in_use, may_be_incomplete } =
+            self.groups(topology, filters).await?;
+        let mut offsets =
+            SourceOffsets { share_groups, in_use, may_be_incomplete, ..SourceOffsets::default() };
+        for (id, groups) in of_consumers {
+            let coordinator = self.broker(id).await?;
+            let newest = coordinator.offered(ApiKey::OffsetFetch).map_or(0, |versions| versions.max);
+            let request = OffsetFetchRequest::default().with_require_stable(stable && newest >= STABLE_FROM);
+            if newest < BATCHED_FROM {
+                for group in groups {
+                    let request = request.clone().with_group_id(group.clone()).with_topics(None);
+                    let response =
+                        coordinator.call_in(VersionRange { min: 2, max: STABLE_FROM }, &request).await?;
+                    offsets.check(&group, response.error_code);
+                    for topic in &response.topics {
+                        for p in &topic.partitions {
+                            let metadata = p.metadata.as_ref().map(StrBytes::as_str);
+                            offsets.add(
+                                &group,
+                                &topic.name,
+                                (p.partition_index, p.error_code),
+                                p.committed_offset,
+                                metadata,
+                            );
+                        }
+                    }
+                }
+                continue;
+            }
+            for groups in groups.chunks(GROUPS_MAX) {
+                let all_of = |group: &GroupId| {
+                    OffsetFetchRequestGroup::default().with_group_id(group.clone()).with_topics(None)
+                };
+                let request = request.clone().with_groups(groups.iter().map(all_of).collect());
+                for group in coordinator.call(&request).await?.groups {
+                    offsets.check(&group.group_id, group.error_code);
+                    for topic in &group.topics {
+                        for p in &topic.partitions {
+                            let metadata = p.metadata.as_ref().map(StrBytes::as_str);
+                            offsets.add(
+                                &group.group_id,
+                                &topic.name,
+                                (p.partition_index, p.error_code),
+                                p.committed_offset,
+                                metadata,
+                            );
+                        }
+                    }
+                }
+            }
+        }
+        // The order of an answer is arbitrary, and a promotion compares them.
+        for of_group in offsets.committed.values_mut() {
+            of_group.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+        }
+        Ok(offsets)
+    }
+}

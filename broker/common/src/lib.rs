@@ -1,0 +1,14 @@
+//! What all parts of a running broker use: logging, metrics, health, the audit log and the control thread.
+//!
+//! This is the inside of the program `chronik`, not a stable interface.
+
+// `println!` and `eprintln!` panic when the output is closed.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
+pub mod audit;
+pub mod control;
+pub mod health;
+pub mod logging;
+pub mod memory_budget;
+pub mod metrics;
+pub mod vectored;

@@ -1,0 +1,149 @@
+//! The SASL mechanisms, with their cryptography. `core` parses their messages, and `net/authentication` carries them.
+
+mod endpoint;
+pub(crate) mod key_set;
+pub mod new_users;
+pub(crate) mod oauth;
+pub mod password_login;
+pub mod scram;
+pub(crate) mod token_login;
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aws_lc_rs::hmac;
+use chronik_core::metadata::MetadataImage;
+use chronik_core::security::users::{ScramMechanism, messages};
+
+pub const PLAIN: &str = "PLAIN";
+pub const OAUTHBEARER: &str = "OAUTHBEARER";
+
+/// Why a mechanism has rejected a client. It is for the log only: it tells whether the user exists.
+#[derive(Debug, thiserror::Error)]
+pub enum AuthError {
+    #[error("the SASL message is malformed, or its authorization id names another user")]
+    Malformed,
+    /// The name is left out, because it may be a password in the wrong field.
+    #[error("an unknown user")]
+    UnknownUser,
+    #[error("a wrong password for {0:?}")]
+    WrongPassword(String),
+    #[error("the client's nonce does not match the server's challenge")]
+    WrongNonce,
+    #[error("the token is not a signed JWT")]
+    NotSignedJwt,
+    #[error("the token is not signed with a key of sasl.oauthbearer.jwks.endpoint.url")]
+    UnknownSigningKey,
+    /// The token is signed correctly, but one of its claims is not accepted.
+    #[error("{0}")]
+    Claims(String),
+}
+
+/// The SASL settings of one listener.
+#[derive(Debug)]
+pub struct Sasl {
+    pub mechanisms: Vec<Mechanism>,
+    /// How long the response to a failed authentication is delayed.
+    pub failure_delay: Duration,
+    /// The largest frame of a client that has not authenticated.
+    pub frame_bytes_max: usize,
+}
+
+/// A mechanism that a listener offers.
+pub struct Mechanism {
+    pub name: String,
+    pub verifier: Verifier,
+    /// The time after which a client must authenticate again (KIP-368).
+    pub session_max: Option<Duration>,
+}
+
+/// Shows only the name, never the passwords.
+impl fmt::Debug for Mechanism {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)
+    }
+}
+
+/// What a client's messages are checked against.
+pub enum Verifier {
+    /// Passwords by user.
+    Plain(HashMap<String, String>),
+    /// PLAIN, checked against the SCRAM credentials in the metadata, so passwords can change without a restart.
+    PlainStored,
+    Scram(ScramMechanism),
+    OAuth(Arc<oauth::OAuth>),
+}
+
+/// The result of a successful authentication.
+pub struct AuthenticatedUser {
+    pub user: String,
+    /// How long the client's token is still valid.
+    pub valid_for: Option<Duration>,
+}
+
+/// The server's side of one authentication.
+pub struct Exchange<'a> {
+    pub mechanism: &'a Mechanism,
+    challenge: Option<Box<scram::Challenge>>,
+}
+
+impl Exchange<'_> {
+    pub fn new(mechanism: &Mechanism) -> Exchange<'_> {
+        Exchange { mechanism, challenge: None }
+    }
+
+    /// Processes a message of the client. Returns the answer and, after the last message, the user.
+    ///
+    /// # Errors
+    /// If the client is rejected. The cause must not be sent to it.
+    pub async fn step(
+        &mut self,
+        message: &[u8],
+        image: &MetadataImage,
+    ) -> Result<(String, Option<AuthenticatedUser>), AuthError> {
+        let message = str::from_utf8(message).map_err(|_| AuthError::Malformed)?;
+        let (answer, user) = match (&self.mechanism.verifier, self.challenge.take()) {
+            (Verifier::Plain(passwords), _) => {
+                let (user, password) = messages::plain(message).ok_or(AuthError::Malformed)?;
+                let known = passwords.get(user).map(String::as_bytes);
+                password_result(
+                    user,
+                    known.is_some(),
+                    constant_time_eq(password.as_bytes(), known.unwrap_or_default()),
+                )?;
+                (String::new(), user.to_owned())
+            }
+            (Verifier::PlainStored, _) => {
+                let (user, password) = messages::plain(message).ok_or(AuthError::Malformed)?;
+                scram::verify_password(user, password, image).await?;
+                (String::new(), user.to_owned())
+            }
+            (Verifier::Scram(mechanism), None) => {
+                let (challenge, answer) = scram::Challenge::new(*mechanism, message, image)?;
+                self.challenge = Some(Box::new(challenge));
+                return Ok((answer, None));
+            }
+            (Verifier::Scram(_), Some(challenge)) => (challenge.verify(message, image)?, challenge.user),
+            (Verifier::OAuth(oauth), _) => return Ok((String::new(), Some(oauth.verify(message).await?))),
+        };
+        Ok((answer, Some(AuthenticatedUser { user, valid_for: None })))
+    }
+}
+
+/// The result of a password check. Callers do the same work for an unknown user as for a wrong password, and tell them
+/// apart only here.
+fn password_result(user: &str, exists: bool, is_right: bool) -> Result<(), AuthError> {
+    match (exists, is_right) {
+        (true, true) => Ok(()),
+        (true, false) => Err(AuthError::WrongPassword(user.to_owned())),
+        (false, _) => Err(AuthError::UnknownUser),
+    }
+}
+
+/// Compares secrets in a time that does not reveal where they differ.
+fn constant_time_eq(given: &[u8], secret: &[u8]) -> bool {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, &[]);
+    hmac::verify(&key, given, hmac::sign(&key, secret).as_ref()).is_ok()
+}

@@ -1,0 +1,226 @@
+//! The group coordinator: consumer groups, served from the partitions of `__consumer_offsets` that this broker leads.
+//!
+//! The state machine is [`chronik_coordinators::group::Shard`]. Loading, writing and timers are in [`crate::coordinator`].
+
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use chronik_common::metrics::GroupMetrics;
+use chronik_coordinators::coordinator::{RecordError, Subject};
+use chronik_coordinators::group::{
+    Answer, AssignorKind, Call, GroupConfig, MigrationPolicy, Shard, Step, Ticket,
+};
+use chronik_core::clock::Now;
+use chronik_core::internal_topics::OFFSETS_TOPIC;
+use chronik_core::metadata::MetadataImage;
+use chronik_core::metadata::config::table::{BrokerSetting, broker_setting};
+use chronik_core::metadata::config::{ConfigSource, broker_values};
+use chronik_core::{plant, setting};
+use chronik_protocol::ids::{BrokerId, ProducerEpoch, ProducerId, Uuid};
+use chronik_protocol::record_batch::EndMarker;
+use chronik_quorum::MetadataStore;
+use chronik_storage::handle::Logs;
+use kafka_protocol::error::ResponseError;
+
+use crate::coordinator::{self, Machine, Origin, Outcome, Record, Setup, Transactional};
+
+/// The coordinator of the groups in `__consumer_offsets`.
+pub type Coordinator = coordinator::Coordinator<Shard>;
+/// The answer of a shard, or Kafka's error.
+pub type Answered = coordinator::Answered<Answer>;
+
+/// Starts the group coordinator.
+pub fn start(
+    broker_id: BrokerId,
+    metadata: Arc<MetadataStore>,
+    logs: Arc<dyn Logs>,
+    metrics: &GroupMetrics,
+) -> Arc<Coordinator> {
+    let config = config_of(&metadata.image());
+    let effects = Arc::new(|_, effect: Infallible| match effect {});
+    Coordinator::start(Setup { broker_id, metadata, logs, config, metrics: metrics.load.clone(), effects })
+}
+
+impl Machine for Shard {
+    const TOPIC: &'static str = OFFSETS_TOPIC;
+    const MANAGES: &'static str = "consumer groups";
+
+    type Config = GroupConfig;
+    type Call = Call;
+    type Answer = Answer;
+    type Effect = Infallible;
+
+    fn new(config: &GroupConfig, batch_bytes_max: usize) -> Shard {
+        Shard::new(GroupConfig { max_batch_bytes: batch_bytes_max, ..config.clone() })
+    }
+
+    fn replay(
+        &mut self,
+        at_ms: Option<i64>,
+        origin: Origin,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<(), RecordError> {
+        let mut producer = (origin != Origin::NONE).then_some(origin.producer_id);
+        plant!(OffsetsBeforeMarker => producer = None);
+        plant!(GenerationsForgotten if key.starts_with(&[0, 2]) => return Ok(()));
+        plant!(AssignmentsForgotten if key.starts_with(&[0, 8]) => return Ok(()));
+        Shard::replay_at(self, at_ms, producer, key, value)
+    }
+
+    fn replay_end(&mut self, marker: EndMarker) {
+        Shard::replay_end(self, marker.producer_id, marker.commit);
+    }
+
+    fn replayed_restored(&mut self, later_restores: usize) {
+        Shard::replayed_restored(self, later_restores);
+    }
+
+    fn metadata(&mut self, now: Now, image: Arc<MetadataImage>) -> Outcome<Shard> {
+        outcome(Shard::metadata(self, now, image))
+    }
+
+    fn loaded(&mut self, now: Now) -> Outcome<Shard> {
+        outcome(Shard::loaded(self, now))
+    }
+
+    fn handle(&mut self, now: Now, ticket: u64, call: Call) -> Outcome<Shard> {
+        let by_marker = self.changed_by_marker(&call);
+        let mut outcome = outcome(Shard::handle(self, now, Ticket(ticket), call, Uuid::new_v4()));
+        outcome.changed.extend(by_marker);
+        outcome
+    }
+
+    fn transactional(call: &Call) -> Option<Transactional> {
+        match call {
+            Call::TxnOffsetCommit(request, verified, _) => {
+                let origin = Origin {
+                    producer_id: ProducerId(request.producer_id.0),
+                    producer_epoch: ProducerEpoch(request.producer_epoch),
+                };
+                Some(Transactional::Records(origin, *verified))
+            }
+            Call::Marker(marker) => Some(Transactional::Marker(*marker)),
+            _ => None,
+        }
+    }
+
+    fn needs_replicas(call: &Call) -> bool {
+        matches!(
+            call,
+            Call::OffsetCommit(..)
+                | Call::CopyOffsets(_)
+                | Call::TxnOffsetCommit(..)
+                | Call::Marker(_)
+                | Call::OffsetDelete(_)
+                | Call::DeleteGroup(_)
+        )
+    }
+
+    /// While a replica does not answer, offsets cannot be committed. Members must not be removed from their group because of that.
+    fn is_answered_at_once(call: &Call) -> bool {
+        plant!(EpochsBeforeDurable if matches!(call, Call::ConsumerGroupHeartbeat(..)) => return true);
+        matches!(call, Call::Heartbeat(..))
+    }
+
+    fn shown(call: &Call) -> Option<Vec<Subject>> {
+        call.shown()
+    }
+
+    fn tick(&mut self, now: Now) -> Outcome<Shard> {
+        outcome(Shard::tick(self, now))
+    }
+
+    fn next_tick_ms(&self) -> Option<i64> {
+        Shard::next_tick_ms(self)
+    }
+}
+
+fn outcome(step: Step) -> Outcome<Shard> {
+    let changed = step.changed();
+    let records = step.records.into_iter().map(|r| Record { key: r.key, value: r.value });
+    let answers = step.answers.into_iter().map(|(ticket, answer)| (ticket.0, answer));
+    let origin = step
+        .producer
+        .map_or(Origin::NONE, |(producer_id, producer_epoch)| Origin { producer_id, producer_epoch });
+    Outcome {
+        records: records.collect(),
+        changed,
+        origin,
+        marker: step.marker,
+        answers: answers.collect(),
+        expired: step.expired,
+        effects: Vec::new(),
+    }
+}
+
+impl Coordinator {
+    /// Writes the marker that ends a producer's transaction into a partition of `__consumer_offsets`, and commits or
+    /// discards its pending offsets there. Resolves when the marker is durable.
+    ///
+    /// # Errors
+    /// The error code for the partition in the WriteTxnMarkers response.
+    pub fn write_marker(
+        &self,
+        partition: i32,
+        marker: EndMarker,
+    ) -> impl Future<Output = Result<(), ResponseError>> + Send + use<> {
+        let receiver = self.call_partition(partition, Call::Marker(marker));
+        async move {
+            let written =
+                coordinator::answer(receiver, |answer| matches!(answer, Answer::Marker).then_some(()));
+            written.await.map_err(|e| match e {
+                ResponseError::NotCoordinator
+                | ResponseError::CoordinatorNotAvailable
+                | ResponseError::CoordinatorLoadInProgress => ResponseError::NotLeaderOrFollower,
+                e => e,
+            })
+        }
+    }
+}
+
+/// A client's address in the format of Java.
+pub fn host_of(address: IpAddr) -> String {
+    match address.to_canonical() {
+        IpAddr::V4(v4) => format!("/{v4}"),
+        IpAddr::V6(v6) => {
+            let parts: Vec<String> = v6.segments().iter().map(|part| format!("{part:x}")).collect();
+            format!("/{}", parts.join(":"))
+        }
+    }
+}
+
+fn config_of(image: &MetadataImage) -> GroupConfig {
+    // The values were validated when they were set.
+    let number = |setting: &'static BrokerSetting| setting.value(image).parse::<i64>().unwrap_or_default();
+    let int = |setting: &'static BrokerSetting| i32::try_from(number(setting)).unwrap_or(i32::MAX);
+    let size = |setting: &'static BrokerSetting| usize::try_from(number(setting)).unwrap_or(usize::MAX);
+    let assignors = setting!("group.consumer.assignors").value(image).split(',');
+    let policy = MigrationPolicy::parse(setting!("group.consumer.migration.policy").value(image));
+    GroupConfig {
+        min_session_timeout_ms: int(setting!("group.min.session.timeout.ms")),
+        max_session_timeout_ms: int(setting!("group.max.session.timeout.ms")),
+        initial_rebalance_delay_ms: int(setting!("group.initial.rebalance.delay.ms")),
+        max_size: size(setting!("group.max.size")),
+        consumer_session_timeout_ms: int(setting!("group.consumer.session.timeout.ms")),
+        consumer_heartbeat_interval_ms: int(setting!("group.consumer.heartbeat.interval.ms")),
+        consumer_assignment_interval_ms: fixed_int(image, "group.consumer.assignment.interval.ms"),
+        consumer_max_size: size(setting!("group.consumer.max.size")),
+        consumer_assignors: assignors.filter_map(AssignorKind::parse).collect(),
+        consumer_migration_policy: policy.unwrap_or(MigrationPolicy::Bidirectional),
+        consumer_regex_refresh_interval_ms: int(setting!("group.consumer.regex.refresh.interval.ms")),
+        offset_metadata_max_bytes: size(setting!("offset.metadata.max.bytes")),
+        offsets_retention_ms: number(setting!("offsets.retention.minutes")).saturating_mul(60_000),
+        offsets_retention_check_interval_ms: number(setting!("offsets.retention.check.interval.ms")),
+        ..GroupConfig::default()
+    }
+}
+
+/// The static value of a setting that can also be altered dynamically. The shard reads the dynamic value from the metadata.
+fn fixed_int(image: &MetadataImage, name: &str) -> i32 {
+    let fixed = [ConfigSource::StaticBroker, ConfigSource::Default];
+    let mut values = broker_setting(name).into_iter().flat_map(|setting| broker_values(image, setting));
+    let value = values.find(|(_, source)| fixed.contains(source));
+    value.and_then(|(value, _)| value.parse().ok()).unwrap_or_default()
+}

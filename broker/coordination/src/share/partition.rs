@@ -1,0 +1,312 @@
+//! A share-partition at its leader, in one leader epoch: members acquire and acknowledge records here.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use bytes::Bytes;
+use chronik_common::metrics::ShareMetrics;
+use chronik_coordinators::share::ShareKey;
+use chronik_coordinators::share::config::ShareConfig;
+use chronik_coordinators::share::window::{Batch, Delivery, Demand, Window};
+use chronik_core::plant;
+use chronik_protocol::ids::{LeaderEpoch, Offset};
+use chronik_protocol::record_batch::{Batches, Crc};
+use chronik_storage::clock::steady_ms;
+use chronik_storage::handle::{Offsets, PartitionHandle};
+use chronik_storage::partition::{Listeners, ReadBytes, ReadError, Rest};
+use chronik_storage::{BoxFuture, lock};
+use futures::FutureExt;
+use kafka_protocol::error::ResponseError;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout};
+
+/// A leader delivers records only for this long after it has sent a state write that succeeded, and a new leader waits as long.
+/// So a leader that was replaced without knowing it delivers no record whose acknowledgement its successor has confirmed.
+pub const LEASE: Duration = Duration::from_millis(500);
+/// While there is nothing to deliver, the lease is renewed this often, to learn whether the state was reset.
+const IDLE_RENEWAL: Duration = Duration::from_secs(60);
+/// How long a fetch waits for its turn. A fetch that keeps the turn longer may belong to a blocked connection.
+const TURN_LIMIT: Duration = Duration::from_millis(50);
+/// The maximum number of reads with which a fetch gets past markers and aborted records before it lets others have their turn.
+const READS_MAX: usize = 32;
+
+pub struct SharePartition {
+    pub(super) key: ShareKey,
+    pub(super) epoch: LeaderEpoch,
+    pub log: Arc<dyn PartitionHandle>,
+    /// Woken when records that are in the log already can be acquired.
+    pub listeners: Listeners,
+    state: Mutex<State>,
+    /// The window's version that is committed; `None` when the share-partition is closed.
+    pub(super) stored: watch::Sender<Option<u64>>,
+    /// Notified when there is something to store, or the lease is needed.
+    pub(super) write_needed: Notify,
+    /// One fetch reads at a time, or all would read the same records.
+    turn: tokio::sync::Mutex<()>,
+    metrics: ShareMetrics,
+}
+
+pub(super) struct State {
+    /// `None` unless it is loaded.
+    pub window: Option<Window>,
+    /// The group has no state for this partition.
+    pub is_unknown: bool,
+    pub lease_until: Instant,
+    pub needs_lease: bool,
+    pub used: Instant,
+    /// The average record size in the last read, from which the size of the next read is estimated.
+    bytes_per_offset: usize,
+}
+
+/// The result of a fetch from a share-partition.
+#[derive(Default)]
+pub struct Fetched {
+    /// Whole batches, of which the member must use only the acquired records.
+    pub batches: Vec<Bytes>,
+    pub acquired: Vec<Delivery>,
+    /// Bytes that were not delivered because they are fewer than the fetch's minimum.
+    pub withheld: usize,
+    /// The size of the first batch, if it exceeds the limit.
+    pub oversized_batch: Option<usize>,
+    /// There are records, but the lease has to be renewed first.
+    pub awaits_lease: bool,
+    /// Resolves when another attempt may get more. Set if neither the log nor the listeners will signal that.
+    pub pending: Option<BoxFuture<'static, ()>>,
+}
+
+impl Fetched {
+    pub fn bytes(&self) -> usize {
+        self.batches.iter().map(Bytes::len).sum()
+    }
+}
+
+impl SharePartition {
+    pub(super) fn new(
+        key: ShareKey,
+        epoch: LeaderEpoch,
+        log: Arc<dyn PartitionHandle>,
+        metrics: ShareMetrics,
+    ) -> SharePartition {
+        let now = Instant::now();
+        let state = State {
+            window: None,
+            is_unknown: false,
+            lease_until: now,
+            needs_lease: true,
+            used: now,
+            bytes_per_offset: 128,
+        };
+        SharePartition {
+            key,
+            epoch,
+            log,
+            listeners: Listeners::default(),
+            state: Mutex::new(state),
+            stored: watch::Sender::new(Some(0)),
+            write_needed: Notify::new(),
+            turn: tokio::sync::Mutex::default(),
+            metrics,
+        }
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    /// Changes the window, has that stored, and wakes the fetches that may get something now. `None` unless it is loaded.
+    pub fn change<T>(&self, config: &ShareConfig, change: impl FnOnce(&mut Window) -> T) -> Option<T> {
+        let mut state = self.state();
+        let window = state.window.as_mut()?;
+        let next = |window: &Window| window.next_offset(config).unwrap_or(Offset::MAX);
+        let (version, next_before) = (window.version(), next(window));
+        let result = change(window);
+        self.metrics.count(window.take_counts());
+        if window.version() != version {
+            self.write_needed.notify_one();
+        }
+        if next(window) < next_before {
+            self.listeners.wake();
+        }
+        Some(result)
+    }
+
+    /// Resolves when this version of the window is committed.
+    ///
+    /// # Errors
+    /// If the share-partition is closed before.
+    pub async fn until_stored(&self, version: u64) -> Result<(), ResponseError> {
+        let is_over = |stored: &Option<u64>| {
+            plant!(ShareAckBeforeCommit => return true);
+            stored.is_none_or(|it| it >= version)
+        };
+        let stored = self.stored.subscribe().wait_for(is_over).await.ok().and_then(|stored| *stored);
+        stored.map(drop).ok_or(ResponseError::NotLeaderOrFollower)
+    }
+
+    /// Acquires records, in batches of at most `max_bytes` together. Leaves the end of the log alone while it has fewer
+    /// than `min_bytes`. If the lease has ended, it is renewed only with `may_renew`.
+    ///
+    /// # Errors
+    /// If the group does not read this partition, or the log cannot be read.
+    pub async fn fetch(
+        &self,
+        demand: &mut Demand,
+        config: &ShareConfig,
+        (min_bytes, max_bytes): (usize, usize),
+        may_renew: bool,
+    ) -> Result<Fetched, ResponseError> {
+        let (_turn, mut fetched) = (timeout(TURN_LIMIT, self.turn.lock()).await, Fetched::default());
+        if self.state().is_unknown {
+            return Err(ResponseError::UnknownTopicOrPartition);
+        }
+        let mut first_batch_bytes = 0;
+        for _ in 0..READS_MAX {
+            let (offsets, is_first) = (self.log.offsets(), fetched.acquired.is_empty());
+            let end = readable_end(&offsets, config);
+            if demand.records <= 0 || !is_first && fetched.bytes() >= max_bytes {
+                return Ok(fetched);
+            }
+            // Clients need the offsets in order, although earlier ones may have been released meanwhile.
+            let is_later = |(from, _): &(Offset, usize)| {
+                fetched.acquired.last().is_none_or(|last| last.offsets.end <= *from)
+            };
+            let Some((from, bytes_per_offset)) = self.next_read(config, end).filter(is_later) else {
+                return Ok(fetched);
+            };
+            if !self.has_lease(may_renew) {
+                return Ok(Fetched { awaits_lease: true, ..fetched });
+            }
+            let useful = bytes_per_offset
+                .saturating_mul(demand.records.min(config.window) as usize)
+                .max(min_bytes)
+                .max(first_batch_bytes);
+            let (log, limit) = (self.log.clone(), useful.min(max_bytes.saturating_sub(fetched.bytes())));
+            let is_committed = config.reads_committed;
+            let mut read = async move {
+                match is_committed {
+                    true => log.read_committed(from, end, limit, false).await,
+                    false => log.read(from, end, limit, false).await,
+                }
+            }
+            .boxed();
+            // Other partitions and members do not wait for the tier.
+            let read = if from < offsets.local_start {
+                (&mut read).now_or_never().ok_or(read)
+            } else {
+                Ok(read.await)
+            };
+            let read = match read {
+                Err(download) => return Ok(Fetched { pending: Some(download.map(drop).boxed()), ..fetched }),
+                Ok(Ok(read)) if !read.is_empty() => read,
+                Ok(Ok(ReadBytes { rest: Rest::TooLarge(bytes), .. })) if is_first => {
+                    if bytes > max_bytes {
+                        return Ok(Fetched { oversized_batch: Some(bytes), ..fetched });
+                    }
+                    first_batch_bytes = bytes;
+                    continue;
+                }
+                // A deletion that is not committed yet is out of range, too.
+                Ok(
+                    Ok(_)
+                    | Err(ReadError::Repairing | ReadError::TierUnavailable | ReadError::OutOfRange { .. }),
+                ) => return Ok(fetched),
+                Ok(Err(_)) if !is_first => return Ok(fetched),
+                Ok(Err(e)) => return Err(e.respond(self.key.partition, Some(from))),
+            };
+            first_batch_bytes = 0;
+            let (batches, bytes) = split(&read);
+            let read_end = batches.last().map_or(from, |batch| batch.offsets.end);
+            if is_first && read.len() < min_bytes && read_end >= end {
+                return Ok(Fetched { withheld: read.len(), ..fetched });
+            }
+            let covered: i64 = batches.iter().map(|batch| batch.offsets.end - batch.offsets.start).sum();
+            self.state().bytes_per_offset = read.len().div_ceil(covered.max(1) as usize);
+            self.acquire(from, (batches, bytes), demand, config, &mut fetched);
+        }
+        Ok(Fetched { pending: Some(tokio::task::yield_now().boxed()), ..fetched })
+    }
+
+    /// Where to read, if there is something below `end` to deliver, and the size of a record.
+    fn next_read(&self, config: &ShareConfig, end: Offset) -> Option<(Offset, usize)> {
+        let start = self.log.committed_start();
+        let from = self.change(config, |window| {
+            window.advance(start);
+            window.next_offset(config)
+        });
+        let from = from.flatten().filter(|from| *from < end);
+        if from.is_none() && self.state().lease_until.elapsed() >= IDLE_RENEWAL {
+            self.renew_lease();
+        }
+        Some((from?, self.state().bytes_per_offset))
+    }
+
+    fn has_lease(&self, may_renew: bool) -> bool {
+        let has_lease = Instant::now() < self.state().lease_until;
+        if !has_lease && may_renew {
+            self.renew_lease();
+        }
+        has_lease
+    }
+
+    /// Renews the lease if it has ended and there are records to deliver. Returns whether a renewal is needed.
+    pub fn prepare(&self, config: &ShareConfig) -> bool {
+        let end = readable_end(&self.log.offsets(), config);
+        self.next_read(config, end).is_some() && !self.has_lease(true)
+    }
+
+    /// Resolves when this broker has the lease, or the share-partition is closed, as after a reset.
+    pub async fn until_leased(&self) {
+        let mut stored = self.stored.subscribe();
+        while !self.has_lease(true) && self.stored.borrow().is_some() {
+            // This partition has the sender.
+            let _ = stored.changed().await;
+        }
+    }
+
+    /// Requests a write of the state, after which the listeners are woken. If the state was reset or deleted meanwhile, it is loaded again.
+    pub fn renew_lease(&self) {
+        if !std::mem::replace(&mut self.state().needs_lease, true) {
+            self.write_needed.notify_one();
+        }
+    }
+
+    fn acquire(
+        &self,
+        from: Offset,
+        (batches, bytes): (Vec<Batch>, Vec<Bytes>),
+        demand: &mut Demand,
+        config: &ShareConfig,
+        fetched: &mut Fetched,
+    ) {
+        // The read may have taken long.
+        if !self.has_lease(true) {
+            return;
+        }
+        let acquired =
+            self.change(config, |window| window.acquire(from, &batches, demand, config, steady_ms()));
+        let acquired = acquired.unwrap_or_default();
+        let sent_end = fetched.acquired.last().map(|last| last.offsets.end);
+        for (batch, bytes) in batches.iter().zip(bytes) {
+            let next = acquired.get(acquired.partition_point(|it| it.offsets.end <= batch.offsets.start));
+            let is_sent = sent_end.is_some_and(|end| batch.offsets.start < end);
+            if !is_sent && next.is_some_and(|it| it.offsets.start < batch.offsets.end) {
+                fetched.batches.push(bytes);
+            }
+        }
+        fetched.acquired.extend(acquired);
+    }
+}
+
+/// The offset up to which the group may read, by its isolation level.
+fn readable_end(offsets: &Offsets, config: &ShareConfig) -> Offset {
+    if config.reads_committed { offsets.last_stable } else { offsets.high_watermark }
+}
+
+fn split(read: &ReadBytes) -> (Vec<Batch>, Vec<Bytes>) {
+    let all = read.pieces.iter().flat_map(|piece| {
+        Batches::new(piece, Crc::Skip)
+            .flatten()
+            .map(|(header, range)| (Batch::of(&header, &read.aborted), piece.slice(range)))
+    });
+    all.unzip()
+}

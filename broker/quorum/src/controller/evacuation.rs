@@ -1,0 +1,71 @@
+//! The active controller begins the moves of decommissions. They are planned on a thread that may block, so that heartbeats and
+//! elections do not wait for that.
+
+use std::sync::{Arc, Weak};
+
+use chronik_controller::{ControllerError, STUCK_MOVES_MS, current_evacuations, decommissioning, evacuate};
+use chronik_core::metadata::MetadataImage;
+use chronik_storage::clock::steady_ms;
+use kafka_protocol::error::ResponseError;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::HEARTBEAT;
+use crate::MetadataStore;
+
+/// When planning last started no move. It is repeated after a change of the metadata, or after a few seconds.
+struct Idle {
+    metadata_offset: u64,
+    planned_ms: i64,
+}
+
+impl Idle {
+    fn is_current(&self, image: &MetadataImage) -> bool {
+        self.metadata_offset == image.offset() && steady_ms() - self.planned_ms < STUCK_MOVES_MS
+    }
+}
+
+/// Runs until the store is dropped.
+pub(super) async fn run(metadata: Weak<MetadataStore>) {
+    let mut idle: Option<Idle> = None;
+    while let Some(metadata) = metadata.upgrade() {
+        let image = metadata.image_with_usage();
+        let is_due = metadata.leading_term().is_some()
+            && !decommissioning(&image).is_empty()
+            && !idle.as_ref().is_some_and(|idle| idle.is_current(&image));
+
+        if is_due {
+            let metadata_offset = image.offset();
+            match begin_moves(&metadata, image).await {
+                Ok(0) => {}
+                Ok(_) => continue,
+                Err(e) if e.code == ResponseError::NotController => {}
+                Err(e) => {
+                    tracing::warn!("the active controller cannot begin the moves of a decommission: {e}")
+                }
+            }
+            idle = Some(Idle { metadata_offset, planned_ms: steady_ms() });
+        }
+
+        drop(metadata);
+        sleep(HEARTBEAT).await;
+    }
+}
+
+/// Returns how many have begun.
+async fn begin_moves(metadata: &MetadataStore, image: Arc<MetadataImage>) -> Result<usize, ControllerError> {
+    let planned_on = image.clone();
+    // Planning is only cancelled when the broker stops.
+    let Ok(planned) = spawn_blocking(move || evacuate(&image)).await else { return Ok(0) };
+    let planned = planned?;
+    if planned.is_empty() {
+        return Ok(0);
+    }
+
+    let decide = |image: &MetadataImage| {
+        let records = current_evacuations(image, &planned_on, &planned);
+        let count = records.len();
+        Ok((records, count))
+    };
+    metadata.change(decide).await
+}

@@ -1,0 +1,36 @@
+//! The active controller ends a disruption lease that is not renewed.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use chronik_controller::LeaseTimer;
+use chronik_core::metadata::MetadataImage;
+use chronik_storage::clock::steady_ms;
+
+use crate::MetadataStore;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Runs until the store is dropped.
+pub async fn expire(metadata: Weak<MetadataStore>) {
+    let (mut timer, mut term) = (LeaseTimer::default(), None);
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let Some(metadata) = metadata.upgrade() else { return };
+        if term != metadata.leading_term() {
+            (timer, term) = (LeaseTimer::default(), metadata.leading_term());
+        }
+        if term.is_none() || timer.expire(&metadata.image(), steady_ms()).is_none() {
+            continue;
+        }
+        let decide = |image: &MetadataImage| {
+            let record = timer.expire(image, steady_ms());
+            let expired = record.as_ref().and(image.lease().cloned());
+            Ok((Vec::from_iter(record), expired))
+        };
+        // After an error, this controller or the next one tries again.
+        if let Ok(Some(lease)) = metadata.change(decide).await {
+            tracing::warn!("the disruption lease of the operation {:?} has expired", lease.operation_id);
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! Finds out which other brokers this one cannot reach, for its heartbeats.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use chronik_controller::Probes;
+use chronik_peer::{PeerRequest, Peers};
+use chronik_storage::clock::steady_ms;
+use futures::future::join_all;
+use tokio::time::sleep;
+
+use super::Controller;
+
+/// The pause between two rounds, and how long an answer may take.
+const PROBE: Duration = Duration::from_secs(1);
+
+/// Runs until the controller is dropped.
+pub async fn probe(controller: Weak<Controller>, peers: Arc<Peers>) {
+    let mut probes = Probes::default();
+    loop {
+        sleep(PROBE).await;
+        let Some((me, image)) = controller.upgrade().map(|it| (it.broker_id, it.metadata.image())) else {
+            return;
+        };
+        let others = image.brokers().values().filter(|other| other.is_active() && other.broker_id != me);
+        let pings = others.map(|other| {
+            let (broker, peers) = ((other.broker_id, other.broker_epoch), &peers);
+            async move { (broker, peers.call_within(PROBE, broker.0, PeerRequest::Ping).await.is_ok()) }
+        });
+        let results = BTreeMap::from_iter(join_all(pings.collect::<Vec<_>>()).await);
+        let unreachable = probes.round(&results, steady_ms());
+        let Some(controller) = controller.upgrade() else { return };
+        let before = controller.unreachable.send_replace(unreachable.clone());
+        for id in unreachable.difference(&before) {
+            tracing::warn!("broker {id} is not fenced, but this broker cannot reach it");
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! The metadata quorum: a Raft group whose log is the cluster's metadata (ADR 0001).
+//!
+//! Consensus is implemented by openraft. This module provides its log ([`log`], over a [`wal::MetaWal`]), its state machine
+//! ([`machine`], which holds the metadata image), its snapshots ([`snapshot`]), its network ([`network`]), and the decisions
+//! when to vote ([`election`], [`departing`]) and who votes ([`members`]). The rest of the broker uses [`MetadataStore`] only. A single
+//! broker runs the same code with a quorum of one.
+
+// `println!` and `eprintln!` panic when the output is closed.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+// openraft's error is large and its traits ask for it by value.
+#![allow(clippy::result_large_err)]
+
+pub mod controller;
+mod departing;
+mod disk;
+mod election;
+mod founding;
+mod inspection;
+mod joining;
+mod log;
+mod machine;
+mod majority;
+mod members;
+mod missing_snapshot;
+mod network;
+mod recovery;
+mod resignation;
+mod service;
+mod snapshot;
+mod state;
+mod store;
+mod waiting;
+mod wal;
+
+pub use disk::{DiskWal, DiskWalError};
+pub use founding::is_founder;
+pub use inspection::{Dirs, DiskReport, Disks, InspectError, Mismatch, StoppedDisk};
+pub use joining::{CurrentSeeds, JoinError, Seeds, join_cluster};
+pub use machine::Publisher;
+pub use recovery::{RecoveryError, RecoveryPlan};
+pub use state::{QuorumState, ReplicaLog};
+pub use store::{MetadataStore, QuorumError, QuorumOptions};
+pub use wal::{Done, MemoryWal, MetaEntry, MetaEntryKind, MetaWal, Replayed};
+
+/// Sizes of the metadata log. They are not settings: only the simulator lowers them, so that its short runs reach them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MetadataLimits {
+    pub file_bytes: u64,
+    /// See [`QuorumOptions::snapshot_every`].
+    pub snapshot_every: u64,
+}
+
+impl Default for MetadataLimits {
+    fn default() -> MetadataLimits {
+        MetadataLimits { file_bytes: disk::FILE_BYTES, snapshot_every: QuorumOptions::SNAPSHOT_EVERY }
+    }
+}
+
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;

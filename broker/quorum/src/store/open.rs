@@ -1,0 +1,358 @@
+//! Opens the store: recovers the log, starts openraft, and founds the cluster or catches up with it.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex as StdMutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use chronik_controller::{BrokerAnswer, BrokerRequest, ProducerIdBlock};
+use chronik_core::balance::Usage;
+use chronik_core::feature_level::FEATURE_LEVEL;
+use chronik_core::metadata::{LocalConfig, MetadataImage, MetadataRecord};
+use chronik_peer::message::raft::{
+    Membership, NodeId, Raft, Vote, Voter, broker_id as broker_id_of, node_id,
+};
+use chronik_peer::{PEER_LISTENER, Part, Peers};
+use chronik_protocol::ids::{BrokerId, DiskUuid, ProducerId};
+use openraft::{Config, SnapshotPolicy};
+use tokio::runtime::Handle;
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
+
+use super::{MetadataStore, QuorumError, QuorumOptions, RETRY};
+use crate::joining::check_seeds;
+use crate::log::LogStore;
+use crate::machine::{Machine, Shared};
+use crate::network::{Network, follow_newer_leaders};
+use crate::resignation::Resignation;
+use crate::snapshot::SnapshotDir;
+use crate::waiting::WaitLog;
+use crate::wal::{MemoryWal, MetaWal, Replayed};
+use crate::{election, members, missing_snapshot};
+
+/// If the only voter does not become leader within this time, the start fails.
+const LEAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// A follower that starts tells the others where it is as often as this, until it has caught up.
+const ANNOUNCE: Duration = Duration::from_millis(500);
+const ANNOUNCE_AGAIN: Duration = Duration::from_secs(5);
+/// A part of a snapshot must be answered within this time, and the last part when the snapshot is installed.
+/// Unit tests have small snapshots, and drop requests to isolate a member.
+const SNAPSHOT_LIMIT_MS: u64 = if cfg!(test) { 5_000 } else { 30_000 };
+const SNAPSHOT_PART_BYTES: u64 = 1 << 20;
+
+fn names(membership: &Membership) -> String {
+    let voters = membership.voter_ids().map(|id| broker_id_of(id).to_string());
+    voters.collect::<Vec<_>>().join(", ")
+}
+
+/// Checks that this broker with this disk is a member.
+fn check_member(membership: &Membership, options: &QuorumOptions) -> Result<(), QuorumError> {
+    let broker_id = options.local.broker_id;
+    let same = membership.nodes().find(|(id, _)| **id == node_id(broker_id, options.generation));
+    match same {
+        Some((_, voter)) if voter.disk_uuid != options.disk_uuid => {
+            Err(QuorumError::OtherDisk { broker_id, voter: voter.disk_uuid, found: options.disk_uuid })
+        }
+        // The log of a disk that is joining does not mention it at first.
+        None if options.generation == 0 => {
+            Err(QuorumError::NotAVoter { broker_id, voters: names(membership) })
+        }
+        _ => Ok(()),
+    }
+}
+
+fn failed(e: impl ToString) -> QuorumError {
+    QuorumError::Failed(e.to_string())
+}
+
+impl MetadataStore {
+    /// Opens the store with the replayed log, which is continued in `wal`. Returns when all entries are applied that were
+    /// committed when it was called. An only voter then leads; other brokers wait for a majority of the voters.
+    pub async fn open(
+        options: QuorumOptions,
+        wal: Arc<dyn MetaWal>,
+        replayed: &[Replayed],
+    ) -> Result<Arc<MetadataStore>, QuorumError> {
+        let dir = SnapshotDir::open(&options.snapshot_dir)?;
+        MetadataStore::start(options, dir, wal, replayed).await
+    }
+
+    /// A store without a disk, for tests of code that uses one.
+    pub async fn in_memory(
+        local: Arc<LocalConfig>,
+        cluster_id: &str,
+    ) -> Result<Arc<MetadataStore>, QuorumError> {
+        let options = QuorumOptions {
+            cluster_id: cluster_id.to_string(),
+            disk_uuid: DiskUuid::default(),
+            generation: 0,
+            local,
+            snapshot_dir: PathBuf::new(),
+            bootstrap: true,
+            expected_brokers: 1,
+            restore: None,
+            snapshot_every: QuorumOptions::SNAPSHOT_EVERY,
+            peers: None,
+            seeds: Vec::new(),
+        };
+        let wal = Arc::new(MemoryWal::default());
+        MetadataStore::start(options, SnapshotDir::in_memory(), wal, &[]).await
+    }
+
+    async fn start(
+        options: QuorumOptions,
+        dir: SnapshotDir,
+        wal: Arc<dyn MetaWal>,
+        replayed: &[Replayed],
+    ) -> Result<Arc<MetadataStore>, QuorumError> {
+        let me = node_id(options.local.broker_id, options.generation);
+        let mut log = LogStore::recover(wal.clone(), replayed)?;
+        let mut machine = Machine::open(dir.clone(), options.local.clone())?;
+        if let Some(purged) = log.purged().filter(|purged| Some(*purged) > machine.applied()) {
+            if let Some(peers) = &options.peers {
+                learn_addresses(peers, &machine.shared(), &log);
+            }
+            missing_snapshot::fetch(&options, &dir, &mut log, purged).await?;
+            machine = Machine::open(dir.clone(), options.local.clone())?;
+        }
+        log.purge_only(machine.saved());
+        let shared = machine.shared();
+
+        // After a crash, the log may still have entries that a snapshot has replaced.
+        let logged = log.membership().filter(|logged| logged.log_id() > machine.membership().log_id());
+        let membership = logged.as_ref().unwrap_or(machine.membership()).membership().clone();
+        let voters: Vec<NodeId> = membership.voter_ids().collect();
+        if !voters.is_empty() {
+            check_member(&membership, &options)?;
+        } else if !options.bootstrap {
+            return Err(QuorumError::LostLog { cluster_id: options.cluster_id });
+        }
+        let founds = voters.is_empty() && options.generation == 0;
+        let is_alone = founds || voters == [me];
+        if let Some(peers) = &options.peers {
+            learn_addresses(peers, &shared, &log);
+        } else if !is_alone {
+            return Err(QuorumError::NoPeerListener { voters: names(&membership) });
+        }
+        if let Some(peers) = options.peers.as_ref().filter(|_| is_alone && !founds) {
+            check_seeds(peers, &options.seeds).await?;
+            // The only voter needs nobody to be elected, so it must ask the others whether its disk is current.
+            let _ = timeout(ANNOUNCE, peers.announce(&[])).await;
+            if peers.is_restored() {
+                return Err(QuorumError::Excluded(peers.excluded().await));
+            }
+        }
+
+        let config = Config {
+            cluster_name: options.cluster_id.clone(),
+            heartbeat_interval: election::HEARTBEAT_MS,
+            election_timeout_min: election::LEASE_MS - 1,
+            election_timeout_max: election::LEASE_MS,
+            enable_elect: false,
+            install_snapshot_timeout: SNAPSHOT_LIMIT_MS,
+            snapshot_max_chunk_size: SNAPSHOT_PART_BYTES,
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_every.max(1)),
+            max_in_snapshot_log_to_keep: match options.peers {
+                Some(_) => options.snapshot_every / QuorumOptions::KEPT_DIVISOR,
+                None => 0,
+            },
+            ..Config::default()
+        };
+        let config = Arc::new(config.validate().map_err(failed)?);
+        let resignation = Arc::new(Resignation::default());
+        let (newer_leader, newer_leaders) = tokio::sync::watch::channel(Vote::default());
+        let network = Network {
+            peers: options.peers.clone(),
+            resignation: resignation.clone(),
+            newer_leader,
+            log: log.clone(),
+        };
+        let control = options.peers.as_ref().map_or_else(Handle::current, |peers| peers.control().clone());
+        // openraft spawns all its tasks on the runtime that creates it.
+        let raft = control.spawn(Raft::new(me, config, network, log.clone(), machine));
+        let raft = raft.await.map_err(failed)?.map_err(failed)?;
+        let store = Arc::new(MetadataStore {
+            shared,
+            raft,
+            me,
+            log,
+            peers: options.peers.clone(),
+            control,
+            deciding: Arc::default(),
+            snapshots: dir,
+            wal,
+            producer_ids: Mutex::new(ProducerIdBlock { first: ProducerId(0), count: 0 }),
+            refreshed: Mutex::default(),
+            snapshot_every: options.snapshot_every.max(1),
+            tasks: StdMutex::default(),
+            resignation,
+            last_sender: StdMutex::default(),
+            in_doubt: OnceLock::new(),
+            usage: Arc::new(Usage::of([])).into(),
+        });
+        if let Some(peers) = &options.peers {
+            store.spawn(follow_newer_leaders(store.raft.clone(), newer_leaders));
+            // From here on the other members are answered, so that they can elect a leader.
+            peers.services().register(Part::Metadata, &store);
+        }
+        let opened = match is_alone {
+            true => store.lead(&options, founds).await,
+            false => store.catch_up(&options.seeds).await,
+        };
+        let opened = match opened {
+            Ok(()) => store.finish_opening(&options).await,
+            Err(e) => Err(e),
+        };
+        match opened {
+            Ok(()) => Ok(store),
+            Err(e) => {
+                store.shutdown().await;
+                Err(e)
+            }
+        }
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn_on(task, &self.control);
+    }
+
+    /// Starts elections when they are needed.
+    fn watch_leader(&self) {
+        self.spawn(election::run(
+            self.raft.clone(),
+            self.me,
+            self.log.clone(),
+            self.peers.clone(),
+            self.resignation.clone(),
+        ));
+        self.spawn(election::report(self.raft.clone()));
+    }
+
+    /// The only voter does not have to wait for an election timeout. Founds the quorum first if it does not exist.
+    async fn lead(&self, options: &QuorumOptions, founds: bool) -> Result<(), QuorumError> {
+        if founds {
+            let voters = BTreeMap::from([(self.me, Voter { disk_uuid: options.disk_uuid })]);
+            self.raft.initialize(voters).await.map_err(failed)?;
+        } else if self.raft.metrics().borrow().current_leader != Some(self.me) {
+            self.raft.trigger().elect().await.map_err(failed)?;
+        }
+        let wait = self.raft.wait(Some(LEAD_TIMEOUT));
+        wait.current_leader(self.me, "the only voter leads").await.map_err(failed)?;
+        self.watch_leader();
+        // The first change of a term is made on all entries before it.
+        self.change(|_| Ok((Vec::new(), ()))).await.map_err(failed)?;
+        if self.image().cluster_id().is_empty() && options.bootstrap {
+            let cluster_id = &options.cluster_id;
+            let founding = |_: &MetadataImage| {
+                let cluster = MetadataRecord::Cluster { cluster_id: cluster_id.clone() };
+                let defaults = MetadataRecord::SafeDefaults { expected_brokers: options.expected_brokers };
+                let mut records =
+                    vec![cluster, MetadataRecord::FeatureLevel { level: FEATURE_LEVEL }, defaults];
+                records.extend(options.restore.clone().map(MetadataRecord::Restore));
+                Ok((records, ()))
+            };
+            self.change(founding).await.map_err(failed)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until there is an active controller, and this broker has all entries that were committed then.
+    async fn catch_up(&self, seeds: &[String]) -> Result<(), QuorumError> {
+        self.watch_leader();
+        self.request_with_retries(&BrokerRequest::CatchUp, seeds).await.map(drop)
+    }
+
+    /// Like [`MetadataStore::request`], for a broker that starts: waits for an active controller as long as it takes.
+    ///
+    /// # Errors
+    /// When the controller refuses the request, the quorum has failed, or the cluster has excluded this broker.
+    pub async fn request_with_retries(
+        &self,
+        request: &BrokerRequest,
+        seeds: &[String],
+    ) -> Result<BrokerAnswer, QuorumError> {
+        let asking = async {
+            let mut waiting = WaitLog::new();
+            loop {
+                let e = match self.ask_controller(request).await {
+                    Err(e) if e.is_for_next_controller() => e,
+                    answer => return answer,
+                };
+                if let Some(peers) = &self.peers {
+                    let why = format!("{e}{}", peers.connection_errors());
+                    if waiting.is_due(&why) {
+                        let voters = names(self.raft.metrics().borrow().membership_config.membership());
+                        tracing::info!("waiting for the metadata quorum (brokers {voters}): {why}");
+                    }
+                    // The others may know this broker by another address.
+                    let _ = timeout(ANNOUNCE, peers.announce(seeds)).await;
+                }
+                sleep(RETRY).await;
+            }
+        };
+        // A controller that restarts after its answer has forgotten the address of a broker that is not registered yet.
+        let announcing = async {
+            loop {
+                sleep(ANNOUNCE_AGAIN).await;
+                if let Some(peers) = &self.peers {
+                    let _ = timeout(ANNOUNCE, peers.announce(seeds)).await;
+                }
+            }
+        };
+        tokio::select! {
+            never = announcing => never,
+            answer = asking => answer.map_err(QuorumError::Refused),
+            why = self.failed() => Err(failed(why)),
+            why = self.excluded() => Err(QuorumError::Excluded(why)),
+        }
+    }
+
+    async fn finish_opening(self: &Arc<Self>, options: &QuorumOptions) -> Result<(), QuorumError> {
+        let found = self.image().cluster_id().to_string();
+        if found != options.cluster_id {
+            return Err(QuorumError::OtherCluster { found, expected: options.cluster_id.clone() });
+        }
+        if self.wal.is_short_of_files() {
+            // Each start uses a new file, so wait until files are released: a broker that is restarted again and again
+            // must not fill its disk.
+            let upto = self.applied_offset();
+            let is_released = || self.raft.metrics().borrow().purged.is_some_and(|id| id.index >= upto);
+            // Repeated, because openraft forgets a purge that it has postponed as a leader when it is deposed.
+            let released = async {
+                while self.wal.is_short_of_files() && !is_released() {
+                    self.maybe_snapshot().await;
+                    sleep(RETRY).await;
+                }
+            };
+            timeout(LEAD_TIMEOUT, released).await.map_err(|_| {
+                failed("the metadata log is short of files, and no snapshot has released one in time")
+            })?;
+        }
+        self.spawn(members::run(Arc::downgrade(self)));
+        Ok(())
+    }
+}
+
+/// Learns where the other brokers are from the log, even from entries that are not known to be committed yet: after a stop of
+/// the whole cluster, the voters have to find each other to know more.
+fn learn_addresses(peers: &Arc<Peers>, shared: &Shared, log: &LogStore) {
+    let learn = |peers: &Peers, id: BrokerId, listeners: &[chronik_core::metadata::Listener]| {
+        if let Some(listener) = listeners.iter().find(|l| l.name == PEER_LISTENER) {
+            peers.learn(id, &format!("{}:{}", listener.host, listener.port));
+        }
+    };
+    let weak = Arc::downgrade(peers);
+    let image = shared.subscribe(Box::new(move |image, changes| {
+        let Some(peers) = weak.upgrade() else { return };
+        let changed = changes.brokers_changed.iter().filter_map(|id| image.broker(*id));
+        changed.for_each(|broker| learn(&peers, broker.broker_id, &broker.listeners));
+    }));
+    image.brokers().values().for_each(|broker| learn(peers, broker.broker_id, &broker.listeners));
+    for record in log.records() {
+        if let MetadataRecord::RegisterBroker { broker_id, listeners, .. }
+        | MetadataRecord::BrokerRegistrationChange { broker_id, listeners, .. } = &record
+        {
+            learn(peers, *broker_id, listeners);
+        }
+    }
+}

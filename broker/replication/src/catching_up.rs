@@ -1,0 +1,158 @@
+//! Catches up the replicas of this broker that are not in sync: one request at a time for each leader, on connections
+//! of their own. So gigabytes delay neither the records of replicas that are in sync, nor heartbeats, and a leader that does not
+//! answer delays no other.
+//!
+//! Partitions that have too few replicas in sync come first, and at full speed, since producers wait for them. All others
+//! are written through the pacer, like the broker's background work, and keep to the [`Throttle`]s. Of several partitions,
+//! the leader completes those first that lack the least.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chronik_core::replication::{Answer, Fetch, Throttle, Window};
+use chronik_core::wal::pacing::Pressure;
+use chronik_peer::message::replication::CatchUpRequest;
+use chronik_peer::{PeerError, PeerRequest, PeerResponse};
+use chronik_protocol::ids::{BrokerId, TopicIdPartition};
+use chronik_storage::clock::steady_ms;
+use chronik_storage::partition::changed::ChangedPartitions;
+use chronik_storage::partition::replica::Appended;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::error::ReplicationError;
+use super::{Replication, lock};
+
+/// The partitions in one request. Doubled while the leader answers for all of them, since most have little to fetch.
+const PARTITIONS_MIN: usize = 50;
+/// The most partitions in one request.
+const PARTITIONS_MAX: usize = 2_000;
+/// How long to wait for the flush of what was fetched, which holds back everything else that is behind.
+const FLUSH_LIMIT: Duration = Duration::from_secs(10);
+/// With this pressure, the pacer's pause is as long as the work before it.
+const PRESSURE: Pressure = Pressure(1.0 / 3.0);
+/// How often a throttle that is used up is checked.
+const THROTTLED_PAUSE: Duration = Duration::from_millis(25);
+
+/// How much to ask of one leader at once, and when to write it.
+struct Limits {
+    partitions: usize,
+    window: Window,
+    /// The end of the pacer's pause. The next records are fetched during it, and written after it.
+    write_after: Instant,
+}
+
+/// Runs until it is aborted.
+pub async fn catch_up(replication: Arc<Replication>, leader: BrokerId) {
+    let behind = replication.logs.queues.behind(leader).queue(0).clone();
+    let mut limits =
+        Limits { partitions: PARTITIONS_MIN, window: Window::default(), write_after: Instant::now() };
+    loop {
+        behind.any().await;
+        replication.fetch_behind(leader, &behind, &mut limits).await;
+    }
+}
+
+impl Replication {
+    /// Fetches some records, and waits until they are flushed.
+    async fn fetch_behind(&self, leader: BrokerId, behind: &Arc<ChangedPartitions>, limits: &mut Limits) {
+        let image = self.metadata.image();
+        let throttles = {
+            let mut throttles = lock(&self.throttles);
+            throttles.refill(&image, steady_ms());
+            throttles.clone()
+        };
+        let lacking = |id| {
+            let (_, is_urgent) =
+                self.logs.get(id)?.is_behind().filter(|(its_leader, _)| *its_leader == leader)?;
+            let throttle = Throttle::of_follower(&image, id);
+            Some(((!is_urgent, !throttles.allows(throttle), throttle), id))
+        };
+        let mut waiting: Vec<_> = behind.take().into_iter().filter_map(lacking).collect();
+        waiting.sort_unstable();
+        let Some((first_rank, _)) = waiting.first().copied() else { return };
+        let (can_wait, is_used_up, throttle) = first_rank;
+        if is_used_up {
+            waiting.into_iter().for_each(|(_, id)| behind.add(id));
+            sleep(THROTTLED_PAUSE).await;
+            return;
+        }
+        let (mut fetches, mut asked) = (Vec::new(), HashSet::new());
+        for (rank, id) in waiting {
+            if rank != first_rank || fetches.len() == limits.partitions {
+                behind.add(id);
+            } else if let Some(fetch) =
+                self.logs.get(id).and_then(|partition| partition.next_fetch(leader, true))
+            {
+                fetches.push((id, fetch));
+                asked.insert(id);
+            }
+        }
+        if fetches.is_empty() {
+            return;
+        }
+        let answers = self.request_catch_up(leader, fetches, limits).await.unwrap_or_else(|why| {
+            // A lost connection is in the log already.
+            tracing::debug!("replicas cannot catch up with broker {leader}: {why}");
+            Vec::new()
+        });
+        if can_wait && limits.write_after > Instant::now() {
+            sleep_until(limits.write_after).await;
+        }
+        let started = Instant::now();
+        let (mut written, is_answered) = (Vec::new(), !answers.is_empty());
+        for (id, _, answer) in answers {
+            asked.remove(&id);
+            lock(&self.throttles).spend(throttle, answer.record_bytes());
+            let Some(partition) = self.logs.get(id) else { continue };
+            match partition.fetch_answered(answer) {
+                Ok(Appended::Records) => written.push(id),
+                Ok(Appended::NothingToWaitFor | Appended::Mismatch) => {}
+                Err(why) => {
+                    tracing::warn!(
+                        partition = partition.name(),
+                        "the partition cannot be replicated from broker {leader}: {why}"
+                    );
+                    behind.add_later(id);
+                }
+            }
+        }
+        limits.partitions = match asked.is_empty() {
+            true => (limits.partitions * 2).min(PARTITIONS_MAX),
+            false => PARTITIONS_MIN,
+        };
+        // The remaining partitions did not fit into the answer. Without any answer, they are retried after a pause.
+        asked.into_iter().for_each(|id| if is_answered { behind.add(id) } else { behind.add_later(id) });
+        let flushed = behind.until(|changed| written.iter().all(|id| changed.contains(id)));
+        let _ = timeout(FLUSH_LIMIT, flushed).await;
+        if can_wait && !written.is_empty() {
+            let worked = started.elapsed();
+            // It does not wait for the pauses of other work: a replica must catch up faster than its leader's log grows.
+            let pause = self.logs.disk.wal.pacer().pause_after(worked, PRESSURE).min(worked);
+            limits.write_after = Instant::now() + pause;
+        }
+    }
+
+    async fn request_catch_up(
+        &self,
+        leader: BrokerId,
+        fetches: Vec<(TopicIdPartition, Fetch)>,
+        limits: &mut Limits,
+    ) -> Result<Vec<(TopicIdPartition, u64, Answer)>, ReplicationError> {
+        let request = CatchUpRequest {
+            broker_epoch: self.own_epoch()?,
+            fetches,
+            bytes_max: self.asked_bytes(limits.window),
+        };
+        // After a failure, perhaps because the network has become too slow for it, the window is reset.
+        let (mut window, asked) = (std::mem::take(&mut limits.window), Instant::now());
+        let PeerResponse::Replicated(answers) =
+            self.peers.call(leader, PeerRequest::CatchUp(request)).await?
+        else {
+            return Err(PeerError::UnexpectedAnswer.into());
+        };
+        window.answered(answers.record_bytes(), asked.elapsed(), || self.round_trips.to(leader, &self.peers));
+        limits.window = window;
+        Ok(answers.answers)
+    }
+}

@@ -1,0 +1,232 @@
+//! Follows the partitions that one other broker leads, with a task for each replica fetcher.
+//! [`super::catching_up`] fetches those that are behind.
+//!
+//! Mostly, two requests are under way. The leader answers one as soon as it has records, and the next one reports what was flushed
+//! of earlier ones. So records keep coming while others are being flushed.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use chronik_core::feature_level::FETCHERS_LEVEL;
+use chronik_core::replication::Window;
+use chronik_peer::message::replication::{ReplicateRequest, ReplicateResponse};
+use chronik_peer::{PeerError, PeerRequest, PeerResponse};
+use chronik_protocol::ids::{BrokerId, ByPartition, LeaderEpoch, Offset, TopicIdPartition, Uuid};
+use chronik_storage::BoxFuture;
+use chronik_storage::partition::changed::ChangedPartitions;
+use chronik_storage::partition::replica::Appended;
+use chronik_storage::partition::replica::fetchers::{Fetcher, FetcherQueues};
+use futures::StreamExt;
+use futures::stream::FuturesOrdered;
+use tokio::time::{Instant, sleep};
+
+use super::Replication;
+use super::error::ReplicationError;
+
+/// The pause after a failed request.
+const RETRY: Duration = Duration::from_millis(100);
+/// How long an answer may take in addition to the time for which the leader waits for records.
+const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+/// The most requests under way. More than the leader keeps waiting, so that a flush can be reported at once.
+const REQUESTS_MAX: usize = 4;
+
+/// A response, and the time since its request was sent.
+type TimedResponse = (ReplicateResponse, Duration);
+
+#[derive(Default)]
+struct Session {
+    id: Uuid,
+    fetcher: Fetcher,
+    /// The number of the next request.
+    next: u64,
+    streams: ByPartition<Stream>,
+    answers: FuturesOrdered<BoxFuture<'static, Result<TimedResponse, ReplicationError>>>,
+    window: Window,
+    /// The records that are being flushed: size, partition, end.
+    unflushed: VecDeque<(usize, TopicIdPartition, Offset)>,
+    unflushed_bytes: usize,
+    /// The most that the partition of any of these records allows, if that is more than the window. The fetchers share it.
+    unflushed_bytes_max: usize,
+}
+
+/// A partition whose records the leader sends.
+struct Stream {
+    epoch: LeaderEpoch,
+    /// The request that asked for them; `None` if it has to be asked for again.
+    number: Option<u64>,
+}
+
+impl Session {
+    /// The first request is answered at once, and shows whether the leader accepts the session.
+    fn may_ask(&self) -> bool {
+        self.answers.len() < if self.next == 1 { 1 } else { REQUESTS_MAX }
+    }
+}
+
+/// Runs the fetcher with this index until it is aborted.
+pub async fn follow(replication: Arc<Replication>, leader: BrokerId, index: u8) {
+    let queues = replication.logs.queues.leader(leader);
+    loop {
+        queues.queue(index).any().await;
+        let fetcher = Fetcher { index, count: replication.fetchers() };
+        queues.set_count(fetcher.count);
+        let mut session = Session { id: Uuid::new_v4(), fetcher, ..Session::default() };
+        if let Err(why) = replication.keep_up(leader, &queues, &mut session).await {
+            // A lost connection is in the log already.
+            tracing::debug!("partitions of broker {leader} cannot be replicated: {why}");
+            sleep(RETRY).await;
+        }
+        // The next session asks for all of them again.
+        session.streams.into_keys().for_each(|id| queues.add(id));
+    }
+}
+
+impl Replication {
+    /// The number of fetchers for each leader. It only rises.
+    fn fetchers(&self) -> u8 {
+        let level = self.logs.queues.feature_level.load(Ordering::Relaxed);
+        if level >= FETCHERS_LEVEL { self.fetchers } else { 1 }
+    }
+
+    /// Returns when there is nothing to follow, or the partitions have to be divided among more fetchers.
+    async fn keep_up(
+        &self,
+        leader: BrokerId,
+        queues: &FetcherQueues,
+        session: &mut Session,
+    ) -> Result<(), ReplicationError> {
+        let changed = queues.queue(session.fetcher.index);
+        while session.fetcher.count == self.fetchers() {
+            let wants_more = session.answers.is_empty() && self.has_room(session);
+            if session.may_ask() && (wants_more || !changed.is_empty()) {
+                let request = self.request(leader, queues, session)?;
+                if !request.is_empty() || wants_more && !session.streams.is_empty() {
+                    session.next += 1;
+                    session.answers.push_back(self.ask(leader, request));
+                } else if session.streams.is_empty() && session.answers.is_empty() {
+                    return Ok(());
+                }
+            }
+            tokio::select! {
+                Some(answered) = session.answers.next() => {
+                    let (answers, took) = answered?;
+                    let round_trip = || self.round_trips.to(leader, &self.peers);
+                    session.window.answered(answers.record_bytes(), took, round_trip);
+                    self.append(answers, changed, session);
+                }
+                () = changed.any(), if session.may_ask() => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the leader may send more, although some is not flushed yet.
+    fn has_room(&self, session: &mut Session) -> bool {
+        let is_flushed = |(_, id, end): &mut (usize, TopicIdPartition, Offset)| {
+            self.logs.get(*id).is_none_or(|partition| partition.has_flushed(*end))
+        };
+        while let Some((bytes, ..)) = session.unflushed.pop_front_if(is_flushed) {
+            session.unflushed_bytes -= bytes;
+        }
+        if session.unflushed.is_empty() {
+            session.unflushed_bytes_max = 0;
+        }
+        let share = session.unflushed_bytes_max / usize::from(session.fetcher.count);
+        session.unflushed_bytes < session.window.bytes().max(share).min(self.window_bytes_max())
+    }
+
+    fn request(
+        &self,
+        leader: BrokerId,
+        queues: &FetcherQueues,
+        session: &mut Session,
+    ) -> Result<ReplicateRequest, ReplicationError> {
+        let (mut fetches, mut flushed, mut dropped) = (Vec::new(), Vec::new(), Vec::new());
+        let fetcher = session.fetcher;
+        for id in queues.queue(fetcher.index).take() {
+            let owner = Fetcher::of(id, fetcher.count);
+            if owner != fetcher {
+                // It was added while there was only one fetcher.
+                queues.queue(owner.index).add(id);
+                continue;
+            }
+            let next = self.logs.get(id).and_then(|partition| partition.next_fetch(leader, false));
+            let Some(fetch) = next else {
+                // It was deleted, is behind, or has another leader. Or it is added again when it is truncated.
+                if session.streams.remove(&id).is_some() {
+                    dropped.push(id);
+                }
+                continue;
+            };
+            let epoch = fetch.leader_epoch;
+            let stream = session.streams.get(&id).filter(|stream| stream.epoch == epoch);
+            if stream.is_some_and(|stream| stream.number.is_some()) {
+                flushed.push((id, fetch));
+            } else {
+                session.streams.insert(id, Stream { epoch, number: Some(session.next) });
+                fetches.push((id, fetch));
+            }
+        }
+        let broker_epoch = self.own_epoch()?;
+        let (number, has_room) = (session.next, self.has_room(session));
+        Ok(ReplicateRequest {
+            session: session.id,
+            number,
+            broker_epoch,
+            fetcher,
+            fetches,
+            flushed,
+            dropped,
+            has_room,
+            bytes_max: self.asked_bytes(session.window),
+        })
+    }
+
+    fn ask(
+        &self,
+        leader: BrokerId,
+        request: ReplicateRequest,
+    ) -> BoxFuture<'static, Result<TimedResponse, ReplicationError>> {
+        let (peers, limit) = (self.peers.clone(), self.poll + ANSWER_LIMIT);
+        Box::pin(async move {
+            let asked = Instant::now();
+            match peers.call_within(limit, leader, PeerRequest::Replicate(request)).await {
+                Ok(PeerResponse::Replicated(answers)) => Ok((answers, asked.elapsed())),
+                Ok(_) => Err(PeerError::UnexpectedAnswer.into()),
+                Err(e) => Err(e.into()),
+            }
+        })
+    }
+
+    fn append(&self, answers: ReplicateResponse, changed: &Arc<ChangedPartitions>, session: &mut Session) {
+        for (id, number, answer) in answers.answers {
+            // An answer with another number is outdated: the partition was requested again since.
+            let stream = session.streams.get_mut(&id).filter(|stream| stream.number == Some(number));
+            let (Some(stream), Some(partition)) = (stream, self.logs.get(id)) else { continue };
+            let (bytes, next) = (answer.record_bytes(), answer.next());
+            match partition.fetch_answered(answer) {
+                Ok(Appended::Records) => {
+                    session.unflushed.push_back((bytes, id, next.map_or(0, |next| next.from)));
+                    session.unflushed_bytes += bytes;
+                    session.unflushed_bytes_max =
+                        session.unflushed_bytes_max.max(partition.unflushed_bytes_max());
+                }
+                Ok(Appended::NothingToWaitFor) => {}
+                Ok(Appended::Mismatch) => {
+                    stream.number = None;
+                    changed.add(id);
+                }
+                Err(why) => {
+                    tracing::warn!(
+                        partition = partition.name(),
+                        "the partition cannot be replicated from its leader: {why}"
+                    );
+                    stream.number = None;
+                    changed.add_later(id);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,329 @@
+//! Answers the followers of partitions that this broker leads.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chronik_core::replication::{Answer, Fetch, FetchResult, Throttle, Window};
+use chronik_peer::message::replication::{CatchUpRequest, ReplicateRequest, ReplicateResponse};
+use chronik_protocol::ids::{BrokerEpoch, BrokerId, TopicIdPartition};
+use chronik_storage::clock::steady_ms;
+use chronik_storage::handle::PartitionHandle;
+use chronik_storage::partition::ReadError;
+use tokio::time::{Instant, timeout_at};
+
+use super::error::ReplicationError;
+use super::session::{Session, Stream, StreamState};
+use super::{Replication, lock};
+
+/// How long high watermarks wait for records to be sent with.
+const BOUNDS_DELAY: Duration = Duration::from_millis(5);
+/// The smallest share of an answer for one partition. Above that, the partitions share it evenly.
+const SHARE_BYTES_MIN: usize = 64 << 10;
+
+impl Replication {
+    /// Answers a follower, as soon as there are records for it.
+    ///
+    /// # Errors
+    /// The reason why it has to begin another session.
+    pub async fn answer(
+        &self,
+        follower: BrokerId,
+        request: ReplicateRequest,
+    ) -> Result<ReplicateResponse, ReplicationError> {
+        let (number, session) = (request.number, self.session(follower, &request)?);
+        let Session { changed, order, .. } = &*session;
+        order.earlier_arrived(number).await;
+        self.record_request(&session, request)?;
+        let mut until = Instant::now() + self.poll;
+        order.earlier_answered(number).await;
+
+        loop {
+            let mut answers = match order.has_room() {
+                true => self.find_records(&session).await?,
+                false => Vec::new(),
+            };
+            if !answers.is_empty() || order.is_due(number) || Instant::now() >= until {
+                self.add_bounds(&session, &mut answers)?;
+                return Ok(ReplicateResponse::new(answers));
+            }
+            if session.with(|wanted| !wanted.moved.is_empty())? {
+                until = until.min(Instant::now() + BOUNDS_DELAY);
+            }
+            let waited = changed.until(|changed| {
+                let has_records = order.has_room() && !changed.is_empty();
+                has_records || order.is_due(number) || order.has_ended()
+            });
+            // An error means that the time is up.
+            let _ = timeout_at(until, waited).await;
+        }
+    }
+
+    /// The session to which a request belongs. The first one begins it, and ends the last session of its fetcher, and those that
+    /// divide the partitions in another way.
+    fn session(
+        &self,
+        follower: BrokerId,
+        request: &ReplicateRequest,
+    ) -> Result<Arc<Session>, ReplicationError> {
+        let &ReplicateRequest { session: id, number, broker_epoch, fetcher, .. } = request;
+        let mut sessions = lock(&self.sessions);
+        if number == 0 && fetcher.is_valid() {
+            let is_replaced = |_: &_, last: &mut Arc<Session>| {
+                last.fetcher == fetcher || last.fetcher.count != fetcher.count
+            };
+            sessions
+                .extract_if((follower, 0)..=(follower, u8::MAX), is_replaced)
+                .for_each(|(_, last)| last.end());
+            let queues = self.logs.queues.follower(follower);
+            queues.set_count(fetcher.count);
+            let session = Session {
+                id,
+                follower: (follower, broker_epoch),
+                fetcher,
+                changed: queues.queue(fetcher.index).clone(),
+                order: Default::default(),
+                wanted: Default::default(),
+            };
+            sessions.insert((follower, fetcher.index), Arc::new(session));
+        }
+        let session = sessions.get(&(follower, fetcher.index)).filter(|session| session.id == id);
+        session.cloned().ok_or(ReplicationError::UnknownSession)
+    }
+
+    /// Notes what a follower wants, and what it has flushed.
+    fn record_request(&self, session: &Session, request: ReplicateRequest) -> Result<(), ReplicationError> {
+        let ReplicateRequest { number, broker_epoch, fetches, flushed, dropped, has_room, bytes_max, .. } =
+            request;
+        let Session { follower: (follower, _), changed, order, .. } = session;
+        let now_ms = steady_ms();
+        session.with(|wanted| {
+            (wanted.last_ms, wanted.answer_bytes) = (now_ms, Window::granted(bytes_max));
+            for partition in dropped {
+                wanted.streams.remove(&partition);
+            }
+            for (partition, next) in fetches {
+                let state = StreamState::New;
+                let stream = Stream { number, reported: next, next, state, sent_bounds: None };
+                wanted.streams.insert(partition, stream);
+                changed.add(partition);
+            }
+            for (partition, report) in &flushed {
+                if let Some(stream) = wanted.streams.get_mut(partition) {
+                    stream.reported = *report;
+                    // It could not follow the start of the log while its records were not flushed.
+                    if stream.sent_bounds.take_if(|(_, log_start)| *log_start > report.log_start).is_some() {
+                        changed.add(*partition);
+                    }
+                }
+            }
+            order.arrive(has_room);
+        })?;
+        changed.wake();
+        for (partition, report) in flushed {
+            if let Some(log) = self.logs.get(partition) {
+                log.fetched((*follower, broker_epoch), &report, now_ms);
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds what is new in the partitions that a follower wants.
+    async fn find_records(
+        &self,
+        session: &Session,
+    ) -> Result<Vec<(TopicIdPartition, u64, Answer)>, ReplicationError> {
+        let (changed, mut answers) = (&session.changed, Vec::new());
+        // Taken within the session, so that the next one finds its own changes.
+        let (taken, mut left) = session.with(|wanted| (changed.take(), wanted.answer_bytes))?;
+        let count = taken.len();
+        for (index, partition) in taken.into_iter().enumerate() {
+            if left == 0 {
+                changed.add(partition);
+                continue;
+            }
+            let open = session.with(|wanted| wanted.open(partition).map(|it| (it.number, it.next, it.state)));
+            let Some((number, to, state)) = open? else { continue };
+            // A partition with many records must not hold back all others.
+            let share = (left / (count - index)).max(SHARE_BYTES_MIN);
+            let is_new = state == StreamState::New;
+            let found = match self.find(session.follower, partition, &to, is_new, share).await {
+                Ok(Some(found)) => found,
+                // This broker may be about to learn that it leads. The partition is marked as changed then.
+                Ok(None) => continue,
+                Err(_) => {
+                    changed.add_later(partition);
+                    continue;
+                }
+            };
+            let answer = Answer { to, found };
+            let next = answer.next();
+            let is_sent = session.with(|wanted| {
+                let Some(stream) = wanted.open(partition).filter(|stream| stream.number == number) else {
+                    return false;
+                };
+                match (&answer.found, next) {
+                    (FetchResult::Records { high_watermark, log_start, .. }, Some(next)) => {
+                        (stream.next, stream.state) = (next, StreamState::Flowing);
+                        stream.sent_bounds = Some((*high_watermark, *log_start));
+                    }
+                    (FetchResult::Records { .. }, None) => {
+                        stream.state = StreamState::Flowing;
+                        wanted.moved.insert(partition);
+                        return false;
+                    }
+                    _ => stream.state = StreamState::Over,
+                }
+                true
+            })?;
+            if !is_sent {
+                continue;
+            }
+            left = left.saturating_sub(answer.record_bytes());
+            if next.is_some_and(|next| {
+                self.logs.get(partition).is_some_and(|log| log.has_records_from(next.from))
+            }) {
+                changed.add(partition);
+            }
+            answers.push((partition, number, answer));
+        }
+        Ok(answers)
+    }
+
+    /// What to answer a follower about a partition: the records that it lacks, about `bytes_max` of them, or where its log
+    /// differs. `None` if this broker does not lead the partition in the follower's epoch.
+    async fn find(
+        &self,
+        follower: (BrokerId, BrokerEpoch),
+        partition: TopicIdPartition,
+        to: &Fetch,
+        is_new: bool,
+        bytes_max: usize,
+    ) -> Result<Option<FetchResult>, ReadError> {
+        let Some(log) = self.logs.get(partition) else { return Ok(None) };
+        let from = match is_new {
+            true => match log.fetched(follower, to, steady_ms()) {
+                Some(Ok(from)) => from,
+                Some(Err(found)) => return Ok(Some(found)),
+                None => return Ok(None),
+            },
+            false => to.from.max(log.log_start()),
+        };
+        if !is_new && !log.has_records_from(from) {
+            // Only the high watermark or the start of the log has changed.
+            return Ok(log.found(to, Bytes::new()));
+        }
+        let read = log.read_for_follower(from, bytes_max).await;
+        if read.is_err() && log.bounds(to.leader_epoch).is_none() {
+            // Another broker leads by now, and this log may have been truncated.
+            return Ok(None);
+        }
+        let batches = read.inspect_err(|why| {
+            if !matches!(why, ReadError::Repairing) {
+                tracing::warn!(
+                    partition = log.name(),
+                    "cannot read records for the follower on broker {}: {why}",
+                    follower.0
+                );
+            }
+            if matches!(why, ReadError::Damaged(_)) {
+                log.yield_to(follower.0, from);
+            }
+        })?;
+        Ok(log.found(to, batches))
+    }
+
+    /// Adds high watermarks that the follower does not know yet, and completes the answer.
+    fn add_bounds(
+        &self,
+        session: &Session,
+        answers: &mut Vec<(TopicIdPartition, u64, Answer)>,
+    ) -> Result<(), ReplicationError> {
+        session.with(|wanted| {
+            for partition in std::mem::take(&mut wanted.moved) {
+                let Some(stream) = wanted.open(partition) else { continue };
+                let log = self.logs.get(partition);
+                let Some(found) = log.and_then(|log| log.bounds(stream.next.leader_epoch)) else { continue };
+                let FetchResult::Records { high_watermark, log_start, .. } = found else { continue };
+                let bounds = (high_watermark, log_start);
+                if stream.sent_bounds.replace(bounds) != Some(bounds) {
+                    answers.push((partition, stream.number, Answer { to: stream.next, found }));
+                }
+            }
+            session.order.answer();
+        })
+    }
+
+    /// Answers a follower that is behind, at once. Partitions that lack the least get their records first, since they can soon be
+    /// in sync, and the others may get no answer. Neither do those whose throttle is used up.
+    pub async fn answer_catch_up(
+        &self,
+        follower: BrokerId,
+        CatchUpRequest { broker_epoch, mut fetches, bytes_max }: CatchUpRequest,
+    ) -> ReplicateResponse {
+        let lacks = |(partition, to): &(TopicIdPartition, Fetch)| {
+            self.logs.get(*partition).map(|log| log.offsets().log_end - to.from)
+        };
+        fetches.sort_by_cached_key(lacks);
+        let image = self.metadata.image();
+        lock(&self.throttles).refill(&image, steady_ms());
+        let (mut answers, mut left) = (Vec::new(), Window::granted(bytes_max));
+        for (partition, to) in fetches {
+            if left == 0 {
+                break;
+            }
+            let throttle = Throttle::of_leader(&image, partition);
+            if !lock(&self.throttles).allows(throttle) {
+                continue;
+            }
+            if let Ok(Some(found)) = self.find((follower, broker_epoch), partition, &to, true, left).await {
+                let answer = Answer { to, found };
+                lock(&self.throttles).spend(throttle, answer.record_bytes());
+                left = left.saturating_sub(answer.record_bytes());
+                answers.push((partition, 0, answer));
+            }
+        }
+        ReplicateResponse::new(answers)
+    }
+
+    /// The partitions that a follower wants.
+    #[cfg(test)]
+    pub fn wanted_by(&self, follower: BrokerId) -> usize {
+        let sessions = lock(&self.sessions);
+        let of_follower = sessions.values().filter(|session| session.follower.0 == follower);
+        of_follower.map(|session| lock(&session.wanted).streams.len()).sum()
+    }
+
+    /// Repeats the last reports of followers, as of their last requests: these stand for all partitions of a session, since any
+    /// flush would have been reported. Fenced followers may be dead.
+    ///
+    /// A session outlives its connection. If its requests have ceased, the last one still says until when a member of the ISR was in
+    /// sync, but lets nobody join: the next record would wait for a follower that cannot fetch it.
+    pub fn count_idle_followers(&self) {
+        let (mut idle, image) = (Vec::new(), self.metadata.image());
+        let is_active = |(id, epoch): (BrokerId, BrokerEpoch)| {
+            image.broker(id).is_some_and(|broker| broker.is_active() && broker.broker_epoch == epoch)
+        };
+        let is_in_isr = |follower: BrokerId, id: TopicIdPartition| {
+            let partition = image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.partition));
+            partition.is_some_and(|partition| partition.isr.contains(&follower))
+        };
+        // A follower sends its next request when the last one is answered, which takes `poll` at most.
+        let silent_before_ms = steady_ms() - 2 * self.poll.as_millis() as i64;
+        let sessions: Vec<Arc<Session>> = lock(&self.sessions).values().cloned().collect();
+        for session in sessions.iter().filter(|session| is_active(session.follower)) {
+            let wanted = lock(&session.wanted);
+            let heard = (session.follower, wanted.last_ms);
+            let flowing = wanted.streams.iter().filter(|(_, stream)| stream.state == StreamState::Flowing);
+            idle.extend(flowing.map(|(partition, stream)| (*partition, stream.reported, heard)));
+        }
+        // Without the lock, since there may be many.
+        for (partition, fetch, (follower, last_ms)) in idle {
+            if (last_ms >= silent_before_ms || is_in_isr(follower.0, partition))
+                && let Some(log) = self.logs.get(partition)
+            {
+                log.fetched(follower, &fetch, last_ms);
+            }
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Reloads TLS when certificate files are renewed, or `ssl.*` settings are altered.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use chronik_common::metrics::Metrics;
+use chronik_config::altered_tls;
+use chronik_core::metadata::ConfigResource;
+use chronik_server::broker::Broker;
+use chronik_tls::Tls;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Watches the listeners for clients. Returns when they use the keys that are in the metadata now.
+pub async fn watch_listeners(broker: &Arc<Broker>) {
+    for (listener, tls) in &broker.config.tls.clients {
+        let (name, of_listener, of) = (listener.clone(), tls.clone(), broker.clone());
+        let reload = move || {
+            let image = of.metadata.image();
+            let dynamic = image.config(&ConfigResource::Broker(of.config.broker_id));
+            of_listener.reload_with(&dynamic.map(|all| altered_tls(all, &name)).unwrap_or_default())
+        };
+        // If this fails, it fails again in a second, and is logged then.
+        let _ = tokio::task::spawn_blocking(reload.clone()).await;
+        tokio::spawn(watch(listener.clone(), tls.clone(), broker.metrics.clone(), reload));
+    }
+}
+
+/// Reloads the files of one listener every second. Runs until dropped.
+pub async fn watch(
+    listener: String,
+    tls: Arc<Tls>,
+    metrics: Arc<Metrics>,
+    reload: impl Fn() -> anyhow::Result<bool> + Clone + Send + 'static,
+) {
+    let gauge = metrics.tls_expiry(&listener);
+    let (mut reloaded, mut logged): (Result<bool, String>, Option<String>) = (Ok(true), None);
+    loop {
+        let (own, expiry) = (tls.describe().unwrap_or_default(), tls.expiry());
+        if reloaded == Ok(true) {
+            tracing::info!("listener {listener} uses TLS with {own}");
+            let since_epoch = expiry.and_then(|at| at.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+            gauge.set(i64::try_from(since_epoch.as_secs()).unwrap_or(i64::MAX));
+        }
+        let problem = match reloaded {
+            Err(why) => Some(format!("keeps its certificates, because the new files cannot be used: {why}")),
+            Ok(_) => expiry
+                .filter(|at| *at < SystemTime::now())
+                .map(|_| format!("needs a new certificate: {own} has expired")),
+        };
+        if let Some(why) = problem.as_ref().filter(|_| problem != logged) {
+            tracing::warn!("listener {listener} {why}");
+        }
+        logged = problem;
+        tokio::time::sleep(INTERVAL).await;
+        let Ok(result) = tokio::task::spawn_blocking(reload.clone()).await else { return };
+        reloaded = result.map_err(|e| format!("{e:#}"));
+    }
+}
