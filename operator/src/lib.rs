@@ -1,6 +1,10 @@
 //! The inside of the Kubernetes operator, not a stable interface: reconciles `ChronikCluster`, `ChronikTopic`,
 //! `ChronikUser` and `ChronikLink` resources.
 
+// For readable functions: see CONTRIBUTING.md.
+#![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::fn_params_excessive_bools, clippy::match_bool))]
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::from_iter_instead_of_collect))]
+
 pub mod broker;
 pub mod certificates;
 pub mod cluster;
@@ -18,3 +22,10 @@ pub mod seccomp;
 pub mod topic;
 pub mod unwatched;
 pub mod user;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Locks a mutex, even if a thread has panicked while holding it.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -3,6 +3,9 @@
 
 // For the proof that the controllers' futures are `Send`.
 #![recursion_limit = "256"]
+// For readable functions: see CONTRIBUTING.md.
+#![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::fn_params_excessive_bools, clippy::match_bool))]
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::from_iter_instead_of_collect))]
 
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
@@ -77,7 +80,8 @@ struct RunArgs {
     #[arg(long, env = "CHRONIK_OPERATOR_NO_LEADER_ELECTION")]
     no_leader_election: bool,
     /// Interval in seconds at which objects are reconciled if nothing changes
-    #[arg(long, env = "CHRONIK_OPERATOR_RESYNC_SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, env = "CHRONIK_OPERATOR_RESYNC_SECONDS", default_value_t = 30)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
     resync_seconds: u64,
 }
 
@@ -160,13 +164,9 @@ async fn lead_and_reconcile(
         }
     }
     metrics.set_leader(true);
+
     let options = Options {
-        namespaces: args
-            .namespaces
-            .into_iter()
-            .map(|n| n.trim().to_string())
-            .filter(|n| !n.is_empty())
-            .collect(),
+        namespaces: trimmed(&args.namespaces),
         broker_image: args.broker_image,
         cluster_domain: args.cluster_domain,
         resync: Duration::from_secs(args.resync_seconds),
@@ -174,13 +174,8 @@ async fn lead_and_reconcile(
         operator_namespace: namespace,
         pods_use_ipv6: args.pod_ip.is_some_and(|address| address.is_ipv6()),
     };
-    let ctx = Arc::new(Context::new(client, options, metrics.clone()));
-    let mut controllers = JoinSet::new();
-    controllers.spawn(cluster::run(ctx.clone()));
-    controllers.spawn(dependent::run::<ChronikTopic>(ctx.clone()));
-    controllers.spawn(dependent::run::<ChronikUser>(ctx.clone()));
-    controllers.spawn(dependent::run::<ChronikLink>(ctx.clone()));
-    controllers.spawn(unwatched::run(ctx));
+    let mut controllers = start_controllers(Arc::new(Context::new(client, options, metrics.clone())));
+
     let lost = async {
         match &mut leader {
             Some(leader) => leader.keep().await,
@@ -193,12 +188,29 @@ async fn lead_and_reconcile(
         reason = lost => bail!("lost the leadership: {reason}"),
         ended = controllers.join_next() => Err(anyhow!("a controller ended unexpectedly: {ended:?}")),
     };
+
+    // The lease is only released when nothing is reconciled any more.
     controllers.shutdown().await;
     metrics.set_leader(false);
     if let Some(leader) = &mut leader {
         leader.release().await;
     }
     outcome
+}
+
+/// The names without surrounding spaces, and without the empty ones.
+fn trimmed(names: &[String]) -> Vec<String> {
+    names.iter().map(|name| name.trim().to_string()).filter(|name| !name.is_empty()).collect()
+}
+
+fn start_controllers(ctx: Arc<Context>) -> JoinSet<()> {
+    let mut controllers = JoinSet::new();
+    controllers.spawn(cluster::run(ctx.clone()));
+    controllers.spawn(dependent::run::<ChronikTopic>(ctx.clone()));
+    controllers.spawn(dependent::run::<ChronikUser>(ctx.clone()));
+    controllers.spawn(dependent::run::<ChronikLink>(ctx.clone()));
+    controllers.spawn(unwatched::run(ctx));
+    controllers
 }
 
 /// Waits until the Kubernetes API responds.

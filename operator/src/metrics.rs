@@ -1,6 +1,6 @@
 //! The operator's Prometheus metrics.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kube::ResourceExt;
@@ -56,7 +56,7 @@ impl Default for Metrics {
 
 impl Metrics {
     fn register(&self) {
-        let mut registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut registry = crate::lock(&self.registry);
         // Create all series with 0: `increase()` would miss the first deletion otherwise.
         for cause in Cause::ALL {
             drop(self.pods_deleted.get_or_create(&vec![("reason", cause.label())]));
@@ -89,9 +89,11 @@ impl Metrics {
     /// Publishes the state of these clusters, and forgets all others.
     pub fn clusters(&self, clusters: impl Iterator<Item = Arc<ChronikCluster>>) {
         // A scrape in between would miss a series, and its alert's `for` period would start again.
-        let _registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
+        let _registry = crate::lock(&self.registry);
         self.cluster_conditions.clear();
-        let (mut ready, mut not_ready) = (0, 0);
+
+        let mut ready = 0;
+        let mut not_ready = 0;
         for cluster in clusters {
             let all = cluster.status.as_ref().map(|status| status.conditions.as_slice()).unwrap_or_default();
             for condition in ["Ready", "Degraded"] {
@@ -111,6 +113,7 @@ impl Metrics {
                 not_ready += 1;
             }
         }
+
         self.clusters.get_or_create(&vec![("state", "ready")]).set(ready);
         self.clusters.get_or_create(&vec![("state", "not_ready")]).set(not_ready);
     }
@@ -143,7 +146,7 @@ impl Metrics {
     /// All metrics in the OpenMetrics text format.
     pub fn encode(&self) -> Result<String, std::fmt::Error> {
         let mut text = String::new();
-        let registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
+        let registry = crate::lock(&self.registry);
         prometheus_client::encoding::text::encode(&mut text, &registry)?;
         Ok(text)
     }

@@ -138,7 +138,7 @@ impl Admin {
 
     /// Whether several brokers can stop at once. An older version checks only the first: see [`SafetyCheck::with`].
     pub async fn pre_restart_with(&self, broker: i32, others: &[i32]) -> Result<SafetyCheck, AdminError> {
-        let others = Vec::from_iter(others.iter().map(i32::to_string)).join(",");
+        let others = others.iter().map(i32::to_string).collect::<Vec<_>>().join(",");
         self.get("pre_restart", &format!("/v1/brokers/{broker}/pre-restart?with={others}")).await
     }
 
@@ -198,6 +198,7 @@ impl Admin {
         self.call(call, Method::GET, path, String::new(), &[StatusCode::OK]).await
     }
 
+    /// Sends a request, parses the response, and counts the result in the metrics under the label `call`.
     async fn call<T: DeserializeOwned>(
         &self,
         call: &'static str,
@@ -207,28 +208,17 @@ impl Admin {
         expected: &[StatusCode],
     ) -> Result<T, AdminError> {
         let response = tokio::time::timeout(self.timeout, self.exchange(method, path, body)).await;
-        let response = response.map(|response| {
-            response.map_err(|e| match e {
-                HttpError::Connect(why) => AdminError::Connect(self.address, why),
-                other => AdminError::Http(self.address, other.to_string()),
-            })
-        });
-        let answer = response.unwrap_or(Err(AdminError::Timeout(self.address, self.timeout))).and_then(
-            |(status, bytes)| {
-                if !expected.contains(&status) {
-                    let json: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
-                    let text = json["error"]
-                        .as_str()
-                        .map_or(String::from_utf8_lossy(&bytes), Into::into)
-                        .trim()
-                        .to_string();
-                    let text = crate::context::truncate(text, ERROR_BYTES_MAX);
-                    return Err(AdminError::Refused { path: path.to_string(), status, text });
-                }
-                serde_json::from_slice(&bytes)
-                    .map_err(|source| AdminError::Malformed { path: path.to_string(), source })
-            },
-        );
+        let answer = match response {
+            Ok(Ok((status, bytes))) if expected.contains(&status) => serde_json::from_slice(&bytes)
+                .map_err(|source| AdminError::Malformed { path: path.to_string(), source }),
+            Ok(Ok((status, bytes))) => {
+                Err(AdminError::Refused { path: path.to_string(), status, text: error_text(&bytes) })
+            }
+            Ok(Err(HttpError::Connect(why))) => Err(AdminError::Connect(self.address, why)),
+            Ok(Err(other)) => Err(AdminError::Http(self.address, other.to_string())),
+            Err(_elapsed) => Err(AdminError::Timeout(self.address, self.timeout)),
+        };
+
         let result = match &answer {
             Ok(_) => "ok",
             Err(AdminError::Refused { .. } | AdminError::Malformed { .. }) => "refused",
@@ -255,6 +245,13 @@ impl Admin {
             .header(CONTENT_TYPE, if path == CONFIG_CHECK { "application/yaml" } else { "application/json" });
         http_client::send(request.body(body), self.response_bytes_max).await
     }
+}
+
+/// The field `error` of a JSON response, or else the whole body, shortened for a message.
+fn error_text(body: &[u8]) -> String {
+    let json: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+    let text = json["error"].as_str().map_or(String::from_utf8_lossy(body), Into::into);
+    crate::context::truncate(text.trim().to_string(), ERROR_BYTES_MAX)
 }
 
 #[cfg(test)]

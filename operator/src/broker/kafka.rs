@@ -165,9 +165,10 @@ impl Kafka {
         let address = address
             .ok_or_else(|| KafkaError::Unreachable("the cluster has no internal listener".to_string()))?;
         let id = cluster.status.as_ref().and_then(|status| status.cluster_id.as_deref());
-        let tls = match uses_own_listener(cluster) {
-            true => Some(Arc::new(OperatorTls::of(ctx, cluster).await.map_err(KafkaError::Unreachable)?)),
-            false => None,
+        let tls = if uses_own_listener(cluster) {
+            Some(Arc::new(OperatorTls::of(ctx, cluster).await.map_err(KafkaError::Unreachable)?))
+        } else {
+            None
         };
         Kafka::connect(&ctx.metrics, &address, id, tls).await
     }

@@ -8,9 +8,11 @@ pub fn same_value(name: &str, one: &str, other: &str) -> bool {
 }
 
 fn stored(name: &str, value: &str) -> String {
-    let check = topic_setting(name).map(|it| it.check).or_else(|| broker_setting(name).map(|it| it.check));
+    let check = topic_setting(name)
+        .map(|setting| setting.check)
+        .or_else(|| broker_setting(name).map(|setting| setting.check));
     // Newer brokers may have settings or values that this table lacks.
-    let guess = || Vec::from_iter(value.split(',').map(stored_item)).join(",");
+    let guess = || value.split(',').map(stored_item).collect::<Vec<_>>().join(",");
     check.and_then(|check| check.check(name, value).ok()).unwrap_or_else(guess)
 }
 

@@ -44,6 +44,7 @@ pub async fn fetch(
     if listeners(cluster).next().is_none() && !services.values().any(has_route) {
         return Ok(TlsRoutes::NotNeeded);
     }
+
     let mine = ListParams::default().labels(&format!("{CLUSTER_LABEL}={}", names.cluster));
     for version in VERSIONS {
         let kind = GroupVersionKind::gvk("gateway.networking.k8s.io", version, KIND);
@@ -63,6 +64,7 @@ pub async fn fetch(
             Err(e) => return Err(e),
         }
     }
+
     let why = "Kubernetes does not know the kind TLSRoute: install the CRDs of Gateway API 1.5 or newer";
     Ok(TlsRoutes::Unavailable(why.to_string()))
 }

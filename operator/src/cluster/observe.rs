@@ -72,6 +72,7 @@ impl Observed<'_> {
             let (id, member) = (member.id, Some(member.clone()));
             all.insert(id, Broker { id, member, leaving: true, retired: true, ..Broker::default() });
         }
+
         for (id, pool) in names::brokers(self.cluster) {
             let wanted = self.revision(pool, id).map(|revision| Wanted {
                 revision,
@@ -83,6 +84,7 @@ impl Observed<'_> {
         for (id, pool) in &self.members.retired {
             all.insert(*id, Broker { leaving: true, retired: true, ..self.broker(pool, *id) });
         }
+
         if let Some(admin) = self.admin() {
             join_all(all.values_mut().map(|broker| fetch_progress_and_safety(&admin, broker))).await;
         }
@@ -98,31 +100,44 @@ impl Observed<'_> {
         }
     }
 
+    /// What the planner needs to know about one broker, as far as the facts tell.
     fn broker(&self, pool: &Pool, id: i32) -> Broker {
         let Observed { names, facts, .. } = *self;
         let pod_name = names.pod(&pool.name, id);
         let answers = facts.answers.get(&id).cloned().unwrap_or_default();
+
+        // The annotations of the data claim record how far the broker has come in joining the cluster.
         let data = facts.claims.get(&names.data_claim(&pool.name, id));
         let is_marked =
             |annotation: &str| data.is_some_and(|claim| claim.annotations().contains_key(annotation));
+        let plans_used =
+            data.and_then(|claim| claim.annotations().get(NEEDS_SHARE)?.parse().ok()).unwrap_or(0);
+
         let lost = nodes::lost(names, facts, pool, id).map(|name| LostNode {
             name,
             since: nodes::lost_since(self.cluster, id).map_or_else(Timestamp::now, |time| time.0),
             why_no_other_node: nodes::why_no_other_node(names, facts, pool, id),
         });
+
         let pod = facts.pods.get(&pod_name).map(PodFacts::of);
         let node = pod.as_ref().and_then(|pod| facts.nodes.get(pod.node.as_ref()?));
-        let mut listeners = self.cluster.spec.listeners.iter();
+        let no_address = self
+            .cluster
+            .spec
+            .listeners
+            .iter()
+            .find_map(|listener| address::advertised(names, facts, listener, pool, id, node?).err());
+        let will_share_node =
+            facts.pods.get(&pod_name).is_some_and(|pod| nodes::has_obsolete_anti_affinity(names, pool, pod));
+        let claims =
+            names.claims(pool, id).iter().filter_map(|name| facts.claims.get(name)).map(claim).collect();
+
         Broker {
             id,
-            no_address: listeners
-                .find_map(|listener| address::advertised(names, facts, listener, pool, id, node?).err()),
+            no_address,
             is_node_down: node.is_some_and(|node| !nodes::is_ready(node)),
             displaced_by: nodes::displaced_by(self.cluster, names, facts, pool, id),
-            will_share_node: facts
-                .pods
-                .get(&pod_name)
-                .is_some_and(|pod| nodes::has_obsolete_anti_affinity(names, pool, pod)),
+            will_share_node,
             pod,
             pod_name,
             controller: facts.view().is_some_and(|view| view.controller_id == Some(id)),
@@ -134,18 +149,11 @@ impl Observed<'_> {
             joining: !is_marked(DISK_UUID) && facts.member(id).is_none(),
             has_disk: is_marked(DISK_UUID),
             needs_share: is_marked(NEEDS_SHARE),
-            plans_used: data
-                .and_then(|claim| claim.annotations().get(NEEDS_SHARE)?.parse().ok())
-                .unwrap_or(0),
+            plans_used,
             leaving: !self.members.wanted.contains(&id),
             may_vote: pool.has_role(Role::Controller),
             holds_partitions: pool.has_role(Role::Broker),
-            claims: names
-                .claims(pool, id)
-                .iter()
-                .filter_map(|name| facts.claims.get(name))
-                .map(claim)
-                .collect(),
+            claims,
             lost,
             ..Broker::default()
         }
@@ -241,13 +249,16 @@ impl Observed<'_> {
             return Ok(space);
         }
         let admin = self.admin().ok_or(NO_BROKER)?;
-        let mut next = Vec::from_iter(brokers.iter().rev().filter(|b| b.leaving && b.member.is_some()));
+
+        let mut next: Vec<&Broker> =
+            brokers.iter().rev().filter(|b| b.leaving && b.member.is_some()).collect();
         let has_begun = next.iter().any(|b| b.is_decommissioning());
         next.retain(|b| !b.is_decommissioning());
         if has_begun {
             next.truncate(1);
         }
-        let checks = Vec::from_iter(next.iter().map(|b| admin.progress(b.id, Maintenance::Decommission)));
+
+        let checks: Vec<_> = next.iter().map(|b| admin.progress(b.id, Maintenance::Decommission)).collect();
         for progress in join_all(checks).await {
             space.shortage = space.shortage.or(progress.map_err(|e| e.to_string())?.shortage);
         }

@@ -8,6 +8,7 @@ pub fn millis(quantity: &Quantity) -> Option<i128> {
     let text = quantity.0.trim();
     let digits = text.find(|c: char| !matches!(c, '0'..='9' | '.' | '+' | '-')).unwrap_or(text.len());
     let (number, suffix) = text.split_at(digits);
+
     let scale: i128 = match suffix {
         "m" => 1,
         "" => 1_000,
@@ -26,10 +27,12 @@ pub fn millis(quantity: &Quantity) -> Option<i128> {
         // An exponent such as `e3` or `E3`. `E` alone means exa.
         exponent => 10i128.checked_pow(exponent.get(1..)?.parse::<u32>().ok()?.checked_add(3)?)?,
     };
+
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let whole: i128 = whole.parse().ok()?;
     let mut total = whole.checked_mul(scale)?;
     if !fraction.is_empty() {
+        // Nine digits are as exact as Kubernetes is.
         let fraction = fraction.get(..fraction.len().min(9))?;
         let unit = 10i128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
         total = total.checked_add(fraction.parse::<i128>().ok()?.checked_mul(scale)? / unit)?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolumeClaim, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, Patch, PatchParams};
@@ -134,6 +134,7 @@ async fn reconcile_cluster(
     let security = secrets::maintain(ctx, &cluster, &names, &mut facts).await?;
     let outcome = Outcome { security, ..Outcome::default() };
     let mut reconciler = Reconciler { ctx, cluster, members, names, facts, read_at, outcome };
+
     // A new broker waits for its address. So this comes first: calls to other brokers may have to time out.
     reconciler.update_placement().await?;
     reconciler.label_existing().await;
@@ -141,6 +142,7 @@ async fn reconcile_cluster(
     reconciler.record_store().await?;
     reconciler.apply().retain_volumes().await?;
     reconciler.outcome.blocker = reconciler.check_preconditions().await?;
+
     if reconciler.outcome.blocker.is_none() {
         reconciler.apply_spec().await?;
     }
@@ -158,7 +160,8 @@ fn is_permanent(e: &kube::Error) -> bool {
 /// Reports in the conditions that the cluster cannot be reconciled: its earlier conditions may no longer be true.
 async fn report_failure(clusters: &Api<ChronikCluster>, cluster: &ChronikCluster, e: &kube::Error) {
     let mut conditions = cluster.status.clone().unwrap_or_default().conditions;
-    let (now, generation) = (Time(Timestamp::now()), cluster.metadata.generation);
+    let now = Time(Timestamp::now());
+    let generation = cluster.metadata.generation;
     let why = format!("the operator cannot reconcile this cluster: {}", apply::error_message(e));
     conditions::set(&mut conditions, &now, generation, "Ready", false, "ReconcileFailed", why.clone());
     conditions::set(&mut conditions, &now, generation, "Degraded", true, "ReconcileFailed", why);
@@ -253,36 +256,55 @@ impl Reconciler<'_> {
             let conflicts: Vec<&str> = self.facts.claim_conflicts.values().map(String::as_str).collect();
             return Ok(Some(Blocker { reason: VOLUME_CONFLICT, message: conflicts.join("; ") }));
         }
-        let mut problems = validate::problems(&self.cluster);
-        if PeerTls::wanted(&self.cluster, &self.facts).is_on() {
-            problems.extend(security::settings::problems(&self.cluster.spec));
-        }
-        let reused =
-            names::brokers(&self.cluster).into_keys().filter(|id| self.members.retired.contains_key(id));
-        problems.extend(reused.map(|id| format!("broker id {id} is still being removed from another pool")));
+
+        let problems = self.spec_problems();
         if !problems.is_empty() {
             return Ok(Some(Blocker { reason: "InvalidConfig", message: problems.join("; ") }));
         }
+
         if let Some(blocker) = self.outcome.security.blocker.take() {
             return Ok(Some(blocker));
         }
         if let Some(blocker) = self.guard_store().await {
             return Ok(Some(blocker));
         }
-        let blocked = |reason, message| Ok(Some(Blocker { reason, message }));
+
         if self.members.wanted.len() > 1
             && let Some(why) = validate::image_too_old(&self.cluster, &self.names, &self.facts, &self.image())
         {
-            return blocked("ImageTooOld", why);
+            return Ok(Some(Blocker { reason: "ImageTooOld", message: why }));
         }
-        let (id, adopted) = match identity::cluster_id(&self.cluster, &self.names, &self.facts) {
-            ClusterId::Known(id) => {
-                self.outcome.cluster_id = Some(id);
-                return Ok(None);
-            }
+
+        self.determine_cluster_id().await
+    }
+
+    fn spec_problems(&self) -> Vec<String> {
+        let mut problems = validate::problems(&self.cluster);
+        if PeerTls::wanted(&self.cluster, &self.facts).is_on() {
+            problems.extend(security::settings::problems(&self.cluster.spec));
+        }
+
+        let reused =
+            names::brokers(&self.cluster).into_keys().filter(|id| self.members.retired.contains_key(id));
+        problems.extend(reused.map(|id| format!("broker id {id} is still being removed from another pool")));
+        problems
+    }
+
+    /// Sets `outcome.cluster_id`, and records an id that is new or adopted. Returns why there can be none, if so.
+    async fn determine_cluster_id(&mut self) -> Result<Option<Blocker>, ReconcileError> {
+        let blocked = |reason, message| Ok(Some(Blocker { reason, message }));
+        let id = match identity::cluster_id(&self.cluster, &self.names, &self.facts) {
+            ClusterId::Known(id) => id,
             ClusterId::Unknown(why) => return blocked("ClusterIdUnknown", why),
             ClusterId::Wait(why) => return blocked("VolumePending", why),
-            ClusterId::Adopted(id) => (id, true),
+            ClusterId::Adopted(id) => {
+                // The nodes of adopted volumes may lack the capacity for resource requests that their brokers did not have before.
+                self.record_id(&id, None).await?;
+                let note =
+                    format!("reusing the volumes of an earlier cluster with the same name; cluster id {id}");
+                self.event(EventType::Normal, "Adopted", note).await;
+                id
+            }
             ClusterId::New => {
                 if self.cluster.spec.paused {
                     let why = "the cluster is paused and has never been started: set spec.paused to false";
@@ -291,19 +313,17 @@ impl Reconciler<'_> {
                 if let Some(why) = storage::missing_class(&self.cluster, &self.facts) {
                     return blocked("StorageClassMissing", why);
                 }
+
                 let random = || {
                     let mut bytes = [0; 16];
                     getrandom::fill(&mut bytes).map(|()| bytes)
                 };
-                (identity::new_id(random).map_err(ReconcileError::Random)?, false)
+                let id = identity::new_id(random).map_err(ReconcileError::Random)?;
+                self.record_id(&id, Some(build::default_resources())).await?;
+                id
             }
         };
-        self.record_id(&id, adopted).await?;
-        if adopted {
-            let note =
-                format!("reusing the volumes of an earlier cluster with the same name; cluster id {id}");
-            self.event(EventType::Normal, "Adopted", note).await;
-        }
+
         self.outcome.cluster_id = Some(id);
         Ok(None)
     }
@@ -320,10 +340,12 @@ impl Reconciler<'_> {
     }
 
     /// Records the cluster id in the status before a broker can start with it. The resourceVersion prevents a second id
-    /// from being recorded concurrently.
-    async fn record_id(&mut self, id: &str, adopted: bool) -> Result<(), ReconcileError> {
-        // The nodes of adopted volumes may lack the capacity for resource requests that their brokers did not have before.
-        let resources = (!adopted).then(build::default_resources);
+    /// from being recorded concurrently. `resources`: those of the brokers in pools that set none.
+    async fn record_id(
+        &mut self,
+        id: &str,
+        resources: Option<ResourceRequirements>,
+    ) -> Result<(), ReconcileError> {
         let patch = json!({
             "metadata": {
                 "uid": self.cluster.uid(),
@@ -343,24 +365,11 @@ impl Reconciler<'_> {
         old_listeners::keep_reachable(&mut objects, &self.cluster, &self.facts);
         let plan = storage::plan(&self.cluster, &self.names, &self.facts);
         self.outcome.cannot_grow.clone_from(&plan.refused);
-        self.outcome.config_verdict = self.check_config(&objects).await;
-        let (client, sets) = (&self.ctx.client, &objects.stateful_sets);
-        self.outcome.refused =
-            replacement::refusals(client, &self.cluster, &self.names, &self.facts, sets).await?;
-        self.outcome.template_withheld =
-            !self.outcome.refused.is_empty() && !sets.iter().all(|set| apply::has_template(&self.facts, set));
+        self.check_objects(&objects).await?;
+        let sets = &objects.stateful_sets;
         self.annotate_pods(template::missing_hashes(&self.cluster, &self.names, &self.facts, sets)).await?;
-        let (observed, image) = (self.observed(), self.image());
-        let (mut brokers, lease) = tokio::join!(
-            observed.brokers(&image, &objects.config_hash, &self.outcome.refused),
-            observed.lease()
-        );
-        for broker in &mut brokers {
-            // The broker only knows that it has no placement, not why.
-            if let Some(why) = self.outcome.unplaced.get(&broker.id) {
-                broker.waits_for = vec![why.clone()];
-            }
-        }
+
+        let (brokers, lease) = self.observe_brokers(&objects.config_hash).await;
         self.outcome.revision_unknown = brokers.iter().any(|b| b.wanted.is_none() && !b.retired);
         let decision = self.decide(&brokers, lease.clone()).await;
         if self.cluster.spec.paused {
@@ -370,17 +379,21 @@ impl Reconciler<'_> {
             self.outcome.lease = Actor::new(self.ctx, self.observed(), lease).lease_status();
             return Ok(());
         }
+
+        // Nodes must not be drained while somebody else disrupts a broker.
         let is_leased = matches!(lease, Lease::Taken(_));
         if !is_leased {
             self.outcome.released_pods = self.released_pods(&brokers, &decision);
         }
         let disruptable = self.is_disruptable(&brokers, &decision) && !is_leased;
         let objects = self.with_budget(objects, disruptable);
+
         self.outcome.applied = self.apply().all(&objects, &plan, self.withholds_config()).await;
         self.report_applied().await;
         if self.is_no_longer_refused(&brokers) {
             apply::retry_pods(&self.ctx.client, &self.names, &objects.stateful_sets).await?;
         }
+
         let mut actor = Actor::new(self.ctx, self.observed(), lease);
         let decision = actor.carry_out(decision, self.read_at).await;
         self.outcome.lease = actor.lease_status();
@@ -392,13 +405,43 @@ impl Reconciler<'_> {
         Ok(())
     }
 
+    /// Asks the brokers whether they would start with the new configuration, and Kubernetes whether it would create the new
+    /// pods.
+    async fn check_objects(&mut self, objects: &Objects) -> Result<(), ReconcileError> {
+        self.outcome.config_verdict = self.check_config(objects).await;
+
+        let sets = &objects.stateful_sets;
+        self.outcome.refused =
+            replacement::refusals(&self.ctx.client, &self.cluster, &self.names, &self.facts, sets).await?;
+        self.outcome.template_withheld =
+            !self.outcome.refused.is_empty() && !sets.iter().all(|set| apply::has_template(&self.facts, set));
+        Ok(())
+    }
+
+    /// The brokers and the disruption lease, as the planner needs them.
+    async fn observe_brokers(&self, config_hash: &str) -> (Vec<plan::Broker>, Lease) {
+        let observed = self.observed();
+        let image = self.image();
+        let (mut brokers, lease) =
+            tokio::join!(observed.brokers(&image, config_hash, &self.outcome.refused), observed.lease());
+
+        for broker in &mut brokers {
+            // The broker only knows that it has no placement, not why.
+            if let Some(why) = self.outcome.unplaced.get(&broker.id) {
+                broker.waits_for = vec![why.clone()];
+            }
+        }
+        (brokers, lease)
+    }
+
     /// Updates only the PodDisruptionBudget. Node drains continue while the spec is not applied, and an outdated budget
     /// would let them stop a broker that is needed.
     async fn update_budget(&mut self) {
         if self.facts.stateful_sets.is_empty() {
             return;
         }
-        let (image, mut applied) = (self.image(), apply::Outcome::default());
+        let image = self.image();
+        let mut applied = apply::Outcome::default();
         let brokers = self.observed().brokers(&image, "", &self.outcome.refused).await;
         self.outcome.released_pods = self.released_pods(&brokers, &Decision::Nothing);
         let budget =
@@ -482,7 +525,8 @@ impl Reconciler<'_> {
     }
 
     fn build(&self) -> Result<Objects, ReconcileError> {
-        let (cluster, image) = (restore::as_founded(&self.cluster, &self.names, &self.facts), self.image());
+        let cluster = restore::as_founded(&self.cluster, &self.names, &self.facts);
+        let image = self.image();
         Ok(build::objects(&build::Input { cluster: &cluster, ..self.input(&image, false) })?)
     }
 
@@ -500,10 +544,12 @@ impl Reconciler<'_> {
         if !outdated && self.facts.applied_config() == Some(objects.config.as_str()) {
             return ConfigVerdict::NotNeeded;
         }
+
         let config = match security::settings::without_files(&objects.config) {
             Ok(config) => config,
             Err(e) => return ConfigVerdict::Unknown(format!("{e:#}")),
         };
+
         let image = self.image();
         let mut verdict = ConfigVerdict::NotNeeded;
         for (pod, found) in &pods {
@@ -513,6 +559,7 @@ impl Reconciler<'_> {
             if found.image.as_ref() != Some(&image) || found.terminating || is_behind {
                 continue;
             }
+
             let Some(admin) = fetch::admin(&self.ctx.metrics, pod, &self.facts) else { continue };
             verdict = match admin.check_config(&config).await {
                 Ok(answer) if answer.valid => return ConfigVerdict::Valid,
@@ -608,6 +655,7 @@ impl Reconciler<'_> {
             live: &outcome.live,
             unplaced: &outcome.unplaced,
         });
+
         if self.cluster.status.as_ref() != Some(&status) {
             self.report_ready(&status).await;
             let patch = json!({
@@ -624,6 +672,12 @@ impl Reconciler<'_> {
                 Err(e) => return Err(e.into()),
             }
         }
+
+        Ok(self.requeue(&decision, &status))
+    }
+
+    fn requeue(&self, decision: &Decision, status: &ChronikClusterStatus) -> Requeue {
+        let outcome = &self.outcome;
         let settled = decision.operation().is_none_or(Operation::is_scheduled)
             && outcome.lease.is_none()
             && outcome.security.behind.is_empty()
@@ -631,11 +685,15 @@ impl Reconciler<'_> {
             && !outcome.applied.sets_changed
             && !outcome.revision_unknown
             && conditions::is_true(&status.conditions, "Ready");
+        if settled {
+            return Requeue::Resync(Probe::new(&self.ctx.metrics, &self.facts));
+        }
+
         // If a user has to fix something, polling every second is of no use: changes trigger a reconciliation anyway.
         let is_held = |operation: &Operation| {
             operation.is_blocked() || (!operation.has_begun() && !outcome.refused.is_empty())
         };
-        let idle = match &decision {
+        let idle = match decision {
             Decision::Nothing => true,
             Decision::Wait(operation) => is_held(operation),
             Decision::Delete(_) | Decision::Act(..) => false,
@@ -643,11 +701,7 @@ impl Reconciler<'_> {
         // Released pods have to be protected again as soon as a broker of another node fails.
         let stuck =
             conditions::is_true(&status.conditions, "Degraded") && idle && outcome.released_pods.is_empty();
-        Ok(match (settled, stuck) {
-            (true, _) => Requeue::Resync(Probe::new(&self.ctx.metrics, &self.facts)),
-            (false, true) => Requeue::After(POLL_INTERVAL * 5),
-            (false, false) => Requeue::After(POLL_INTERVAL),
-        })
+        Requeue::After(if stuck { POLL_INTERVAL * 5 } else { POLL_INTERVAL })
     }
 
     /// Reports by an Event that the condition Ready has another status or reason than before.

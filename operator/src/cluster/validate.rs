@@ -21,6 +21,7 @@ pub fn problems(cluster: &ChronikCluster) -> Vec<String> {
     }
     let profiles = spec.config.keys().filter(|name| name.starts_with("chronik.wal.profile."));
     problems.extend(profiles.map(|name| format!("{name} cannot be set in config: use walProfiles")));
+
     let mut ids = BTreeSet::new();
     for pool in &spec.pools {
         problems.extend(reserved_names(pool));
@@ -37,9 +38,19 @@ pub fn problems(cluster: &ChronikCluster) -> Vec<String> {
     if ids.len() > 1 && !names::has_peer_port(cluster) {
         problems.push(format!("the listener name peer and port {PEER_PORT} are reserved in a cluster with several brokers: change that listener first"));
     }
+
+    problems.extend(listener_problems(cluster, &ids));
+    problems
+}
+
+/// `ids`: those of all brokers.
+fn listener_problems(cluster: &ChronikCluster, ids: &BTreeSet<i32>) -> Vec<String> {
+    let spec = &cluster.spec;
+    let mut problems = Vec::new();
     if !spec.listeners.iter().any(|l| l.kind == ListenerType::Internal) {
         problems.push("at least one listener must be of type internal: the operator uses it".to_string());
     }
+
     let mut ports = BTreeSet::new();
     let mut listeners = BTreeSet::new();
     let mut node_ports = BTreeSet::new();
@@ -50,7 +61,8 @@ pub fn problems(cluster: &ChronikCluster) -> Vec<String> {
         if !ports.insert(listener.port) {
             problems.push(format!("two listeners share port {}", listener.port));
         }
-        problems.extend(templates(listener, &ids));
+        problems.extend(templates(listener, ids));
+
         let per_broker = ids.iter().filter_map(|id| address::fixed_node_port(cluster, listener, *id));
         for port in listener.bootstrap_node_port.into_iter().chain(per_broker) {
             if !node_ports.insert(port) {
@@ -106,6 +118,7 @@ fn invalid_sidecars(pool: &Pool, listeners: &[Listener]) -> Vec<String> {
         (OPERATOR_LISTENER, OPERATOR_PORT),
     ];
     taken.extend(listeners.iter().map(|listener| (listener.name.as_str(), listener.port)));
+
     let mut problems = Vec::new();
     for sidecar in pool.pod_template.iter().flat_map(|custom| &custom.sidecars) {
         let mut report =
@@ -116,9 +129,11 @@ fn invalid_sidecars(pool: &Pool, listeners: &[Listener]) -> Vec<String> {
         if sidecar.restart_policy.as_deref().is_some_and(|policy| policy != "Always") {
             report("restartPolicy can only be Always");
         }
+
         for port in sidecar.ports.iter().flatten() {
             let name = port.name.as_deref().unwrap_or_default();
-            if taken.iter().any(|own| own.0 == name || own.1 == port.container_port) {
+            if taken.iter().any(|(own_name, own_port)| *own_name == name || *own_port == port.container_port)
+            {
                 report(&format!("the number or the name of port {} is the broker's", port.container_port));
             }
         }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
@@ -21,8 +21,10 @@ use tokio::task::JoinSet;
 
 use crate::context::{Context, scoped};
 use crate::crd::ChronikCluster;
+use crate::lock;
 
 use super::names::CLUSTER_LABEL;
+use super::probe::Probe;
 use super::reconcile::{ReconcileError, Requeue, reconcile};
 
 /// A reconciliation that takes longer is aborted and retried.
@@ -108,10 +110,11 @@ fn of_cluster<K: Resource + Clone + Debug + DeserializeOwned>(
 }
 
 async fn reconcile_object(cluster: Arc<ChronikCluster>, state: Arc<State>) -> Result<Action, ReconcileError> {
-    let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
+    let namespace = cluster.namespace().unwrap_or_default();
+    let name = cluster.name_any();
     let began = Instant::now();
-    let probes = || state.probes.lock().unwrap_or_else(PoisonError::into_inner);
-    probes().remove(&key(&cluster));
+    lock(&state.probes).remove(&key(&cluster));
+
     let outcome = tokio::time::timeout(RECONCILE_TIMEOUT, reconcile(&state.ctx, &namespace, &name)).await;
     let outcome = outcome.unwrap_or(Err(ReconcileError::Timeout(RECONCILE_TIMEOUT)));
     let result = match &outcome {
@@ -120,26 +123,35 @@ async fn reconcile_object(cluster: Arc<ChronikCluster>, state: Arc<State>) -> Re
         Err(_) => "error",
     };
     state.ctx.metrics.reconciled("cluster", result, began.elapsed());
+
     let requeue = outcome?;
-    state.failures.lock().unwrap_or_else(PoisonError::into_inner).remove(&key(&cluster));
+    lock(&state.failures).remove(&key(&cluster));
     Ok(match requeue {
         Requeue::After(time) => Action::requeue(time),
         Requeue::Resync(probe) => {
-            let (changed, object, resync) =
-                (state.changed.clone(), ObjectRef::from_obj(&*cluster), state.ctx.options.resync);
-            let mut task = JoinSet::new();
-            task.spawn(async move {
-                // A cluster that is deleted is not reconciled again.
-                if tokio::time::timeout(resync, probe.until_change()).await.is_ok() {
-                    let _ = changed.unbounded_send(object);
-                }
-            });
-            probes().retain(|_, task| task.try_join_next().is_none());
-            probes().insert(key(&cluster), task);
-            Action::requeue(resync)
+            start_probe(&state, &cluster, probe);
+            Action::requeue(state.ctx.options.resync)
         }
         Requeue::Never => Action::await_change(),
     })
+}
+
+/// Watches the brokers of a settled cluster until its next resync, and triggers a reconciliation if they change.
+fn start_probe(state: &State, cluster: &ChronikCluster, probe: Probe) {
+    let changed = state.changed.clone();
+    let object = ObjectRef::from_obj(cluster);
+    let resync = state.ctx.options.resync;
+    let mut task = JoinSet::new();
+    task.spawn(async move {
+        // A cluster that is deleted is not reconciled again.
+        if tokio::time::timeout(resync, probe.until_change()).await.is_ok() {
+            let _ = changed.unbounded_send(object);
+        }
+    });
+
+    // Probes that have ended are forgotten here, also those of deleted clusters.
+    lock(&state.probes).retain(|_, task| task.try_join_next().is_none());
+    lock(&state.probes).insert(key(cluster), task);
 }
 
 fn key(cluster: &ChronikCluster) -> String {
@@ -149,7 +161,7 @@ fn key(cluster: &ChronikCluster) -> String {
 fn on_error(cluster: Arc<ChronikCluster>, error: &ReconcileError, state: Arc<State>) -> Action {
     let key = key(&cluster);
     tracing::warn!(cluster = key, "cannot reconcile a ChronikCluster: {error}");
-    let mut failures = state.failures.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut failures = lock(&state.failures);
     let count = failures.entry(key).or_insert(0);
     *count = count.saturating_add(1);
     Action::requeue(backoff(*count))

@@ -70,7 +70,7 @@ pub fn read<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, Strin
 pub fn text(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
-        Value::Array(items) => Vec::from_iter(items.iter().map(text)).join(","),
+        Value::Array(items) => items.iter().map(text).collect::<Vec<_>>().join(","),
         other => other.to_string(),
     }
 }

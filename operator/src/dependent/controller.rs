@@ -1,7 +1,7 @@
 //! Runs the reconciliations of one kind of object.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
@@ -81,7 +81,7 @@ struct Permits(Mutex<BTreeMap<String, Arc<Semaphore>>>);
 impl Permits {
     fn of(&self, object: &impl Dependent) -> Arc<Semaphore> {
         let key = format!("{}/{}", object.namespace().unwrap_or_default(), object.cluster());
-        let mut clusters = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clusters = crate::lock(&self.0);
         // Remove semaphores that are not in use. They are created again when needed.
         clusters.retain(|_, permits| Arc::strong_count(permits) > 1);
         clusters.entry(key).or_insert_with(|| Arc::new(Semaphore::new(PER_CLUSTER))).clone()

@@ -46,10 +46,11 @@ impl<K: Dependent> Scope<K> {
 
     /// See [`conflicting_object`]. The cache may be outdated, which is not acceptable if the object `deletes` something.
     pub async fn conflict(&self, object: &K, deletes: bool) -> Result<Option<String>, ReconcileError> {
-        Ok(match deletes {
-            true => conflicting_object(object, &self.api(object).list(&Default::default()).await?.items),
-            false => conflicting_object(object, self.store.state().iter().map(|other| &**other)),
-        })
+        if deletes {
+            Ok(conflicting_object(object, &self.api(object).list(&Default::default()).await?.items))
+        } else {
+            Ok(conflicting_object(object, self.store.state().iter().map(|other| &**other)))
+        }
     }
 
     /// Whether the namespace or the CRD of the object is being deleted. If that cannot be read, assume that they are not:
@@ -66,8 +67,17 @@ impl<K: Dependent> Scope<K> {
         is_deleted(crd, "CRD").then_some(ParentDeletion::Crd)
     }
 
-    /// Adds or removes the finalizer. Fails if the object has changed since it was read.
-    pub async fn set_finalizer(&self, object: &mut K, wanted: bool) -> Result<(), ReconcileError> {
+    /// Fails if the object has changed since it was read.
+    pub async fn add_finalizer(&self, object: &mut K) -> Result<(), ReconcileError> {
+        self.set_finalizer(object, true).await
+    }
+
+    /// Fails if the object has changed since it was read, but not if it is gone.
+    pub async fn remove_finalizer(&self, object: &mut K) -> Result<(), ReconcileError> {
+        self.set_finalizer(object, false).await
+    }
+
+    async fn set_finalizer(&self, object: &mut K, wanted: bool) -> Result<(), ReconcileError> {
         let mut finalizers: Vec<String> = object.finalizers().to_vec();
         finalizers.retain(|f| f != K::FINALIZER);
         if wanted {

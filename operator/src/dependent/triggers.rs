@@ -32,23 +32,29 @@ pub fn queue<K: Dependent>(
     namespace: Option<&str>,
     writer: Writer<K>,
 ) -> BoxStream<'static, Result<ObjectRef<K>, Infallible>> {
-    let (config, store) = (watcher::Config::default, writer.as_reader());
+    let config = watcher::Config::default;
+    let store = writer.as_reader();
     let own = reflector(writer, watcher(scoped(client, namespace), config())).default_backoff();
-    let others = watcher(scoped(client, namespace), config()).default_backoff();
+    let clusters = watcher(scoped(client, namespace), config()).default_backoff();
 
-    let (mut known, in_store) = (Fingerprints::default(), store.clone());
+    // When an object is deleted, another one for the same topic or user may take over.
+    let mut known = Fingerprints::default();
+    let in_store = store.clone();
     let own = own.map(move |event| match relevant_change(event, &mut known, own_fingerprint) {
         Some(Change::Updated(object)) => vec![ObjectRef::from_obj(&object)],
         Some(Change::Deleted(object)) => objects_where(&in_store, |other| declare_same(&object, other)),
         None => Vec::new(),
     });
-    let (mut known, in_store) = (Fingerprints::default(), store.clone());
-    let others = others.map(move |event| match relevant_change(event, &mut known, cluster_fingerprint) {
+
+    let mut known = Fingerprints::default();
+    let in_store = store.clone();
+    let clusters = clusters.map(move |event| match relevant_change(event, &mut known, cluster_fingerprint) {
         Some(Change::Updated(cluster) | Change::Deleted(cluster)) => {
             objects_where(&in_store, |object| refers_to(object, &cluster))
         }
         None => Vec::new(),
     });
+
     // Only the metadata of labelled Secrets is transferred, and none is kept.
     let secrets = K::HAS_SECRET.then(|| {
         let api = scoped::<PartialObjectMeta<Secret>>(client, namespace);
@@ -61,7 +67,8 @@ pub fn queue<K: Dependent>(
             Vec::new()
         }
     });
-    stream::select(stream::select(own, others), secrets).flat_map(stream::iter).map(Ok).boxed()
+
+    stream::select(stream::select(own, clusters), secrets).flat_map(stream::iter).map(Ok).boxed()
 }
 
 fn objects_where<K: Dependent>(store: &Store<K>, condition: impl Fn(&K) -> bool) -> Vec<ObjectRef<K>> {

@@ -37,16 +37,22 @@ impl<'a> Access<'a> {
         self.set_policy(self.policy(source).await?).await?;
         // Brokers may use an old file until the link is defined without it.
         let Some(properties) = &source.properties else { return Ok(None) };
+
         let has_volume = |pod: &&Pod| {
-            pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(|it| it.name == LINKS_VOLUME)
+            pod.spec
+                .iter()
+                .flat_map(|spec| spec.volumes.iter().flatten())
+                .any(|volume| volume.name == LINKS_VOLUME)
         };
         if let Some(pod) = pods.iter().find(|pod| !has_volume(pod)) {
-            let (pod, cluster) = (pod.name_any(), &self.names.cluster);
+            let pod = pod.name_any();
+            let cluster = &self.names.cluster;
             let why = format!(
                 "the pod {pod} is from an older operator, and cannot get the source's Secret. Run `kubectl chronik restart {cluster}`"
             );
             return Err(Verdict::new(Reason::RestartNeeded, why).into());
         }
+
         if self.set_file(Some(ByteString(properties.clone()))).await? {
             self.trigger_reload(pods).await?;
         }
@@ -89,39 +95,37 @@ impl<'a> Access<'a> {
     /// Sets or removes this link's file in the shared Secret, and returns whether it has changed. The other keys belong to
     /// other links.
     async fn set_file(&self, content: Option<ByteString>) -> Result<bool, Failure> {
-        let (api, name, key) = (self.api::<Secret>(), self.names.link_sources(), self.key());
+        let api = self.api::<Secret>();
+        let name = self.names.link_sources();
+        let key = self.key();
         let stored = api.get_opt(&name).await?;
         if stored.as_ref().and_then(|secret| secret.data.as_ref()?.get(&key)) == content.as_ref() {
             return Ok(false);
         }
+
         let metadata = self.names.metadata(name.clone());
-        match stored {
-            None => {
-                let secret =
-                    Secret { metadata, data: content.map(|file| [(key, file)].into()), ..Secret::default() };
-                api.create(&Default::default(), &secret).await?
-            }
-            Some(secret)
-                if self
-                    .names
-                    .selector()
-                    .iter()
-                    .any(|(label, value)| secret.labels().get(label) != Some(value)) =>
-            {
-                // The operator has written nothing there, so a deletion has nothing to wait for.
-                if content.is_none() {
-                    return Ok(false);
-                }
-                let why = format!(
-                    "the Secret {name} was not made by the operator, which needs that name. Rename it"
-                );
-                return Err(Verdict::new(Reason::SecretTaken, why).into());
-            }
-            Some(_) => {
-                let patch = json!({"metadata": {"ownerReferences": metadata.owner_references}, "data": {key: content}});
-                api.patch(&name, &merge_params(), &Patch::Merge(patch)).await?
-            }
+        let Some(stored) = stored else {
+            let secret =
+                Secret { metadata, data: content.map(|file| [(key, file)].into()), ..Secret::default() };
+            api.create(&Default::default(), &secret).await?;
+            return Ok(true);
         };
+
+        let is_ours =
+            self.names.selector().iter().all(|(label, value)| stored.labels().get(label) == Some(value));
+        if !is_ours {
+            // The operator has written nothing there, so a deletion has nothing to wait for.
+            if content.is_none() {
+                return Ok(false);
+            }
+            let why =
+                format!("the Secret {name} was not made by the operator, which needs that name. Rename it");
+            return Err(Verdict::new(Reason::SecretTaken, why).into());
+        }
+
+        let patch =
+            json!({"metadata": {"ownerReferences": metadata.owner_references}, "data": {key: content}});
+        api.patch(&name, &merge_params(), &Patch::Merge(patch)).await?;
         Ok(true)
     }
 

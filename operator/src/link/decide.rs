@@ -52,13 +52,13 @@ pub fn is_promoted(link: &LinkStatus) -> bool {
 
 /// A new link that is promoted by force would leave empty topics that look complete.
 pub fn check_creation(spec: &ChronikLinkSpec, link: Option<&LinkStatus>) -> Result<(), Verdict> {
-    match link.is_none() && spec.promotion.as_ref().is_some_and(|promotion| promotion.force) {
-        true => Err(Verdict::new(
+    if link.is_none() && spec.promotion.as_ref().is_some_and(|promotion| promotion.force) {
+        return Err(Verdict::new(
             Reason::Refused,
             "the cluster does not have this link, so there is nothing to promote by force. Remove spec.promotion to create it",
-        )),
-        false => Ok(()),
+        ));
     }
+    Ok(())
 }
 
 /// The change that needs no source: a forced promotion, or a pause.
@@ -72,12 +72,13 @@ pub fn stop(spec: &ChronikLinkSpec, link: &LinkStatus) -> Option<Change> {
 pub fn changes(object: &ChronikLink, link: &LinkStatus) -> Vec<Change> {
     let spec = &object.spec;
     if spec.paused {
-        return Vec::from_iter(link.state.is_active().then(|| whole("pause")));
+        return if link.state.is_active() { vec![whole("pause")] } else { Vec::new() };
     }
+
     let promotion = spec.promotion.as_ref();
     let is_whole = promotion.is_some_and(|promotion| promotion.topics.is_none());
     let is_new_spec =
-        object.status.as_ref().is_none_or(|it| it.observed_generation != object.metadata.generation);
+        object.status.as_ref().is_none_or(|status| status.observed_generation != object.metadata.generation);
     let resume = match link.state {
         State::Paused => Some(whole("resume")),
         State::Promoting if !is_whole => Some(whole("resume")),
@@ -88,6 +89,7 @@ pub fn changes(object: &ChronikLink, link: &LinkStatus) -> Vec<Change> {
             _ => false,
         }),
     };
+
     // Until the brokers have read the source, the link's list of topics is incomplete.
     let promote = promotion.filter(|_| link.is_current).and_then(|promotion| promote(promotion, link));
     resume.into_iter().chain(promote).collect()
@@ -95,9 +97,10 @@ pub fn changes(object: &ChronikLink, link: &LinkStatus) -> Vec<Change> {
 
 pub fn removal(spec: &ChronikLinkSpec, link: &LinkStatus) -> Removal {
     let with_topics = spec.deletion_policy == TopicDeletionPolicy::Delete;
-    match with_topics || link.topics.iter().all(|topic| topic.state == State::Promoted) {
-        true => Removal::Delete { with_topics },
-        false => Removal::Pause,
+    if with_topics || link.topics.iter().all(|topic| topic.state == State::Promoted) {
+        Removal::Delete { with_topics }
+    } else {
+        Removal::Pause
     }
 }
 
@@ -127,16 +130,16 @@ pub fn give_up_removal(object: &ChronikLink, cause: Verdict, now: Timestamp) -> 
 
 /// Topics that are listed together are promoted together, so a mistyped name stops all of them.
 pub fn check_promotion(spec: &ChronikLinkSpec, link: &LinkStatus) -> Result<(), Verdict> {
-    let known = BTreeSet::from_iter(link.topics.iter().map(|topic| &topic.name));
+    let known: BTreeSet<&String> = link.topics.iter().map(|topic| &topic.name).collect();
     let listed = spec.promotion.iter().flat_map(|promotion| promotion.topics.iter().flatten());
     let unknown = some_of(listed.filter(|name| !known.contains(name)).map(String::as_str));
-    match unknown.is_empty() || !link.is_current {
-        true => Ok(()),
-        false => Err(Verdict::new(
-            Reason::Refused,
-            format!("the link has no topic {unknown}. Correct spec.promotion.topics"),
-        )),
+    if unknown.is_empty() || !link.is_current {
+        return Ok(());
     }
+    Err(Verdict::new(
+        Reason::Refused,
+        format!("the link has no topic {unknown}. Correct spec.promotion.topics"),
+    ))
 }
 
 fn promote(promotion: &Promotion, link: &LinkStatus) -> Option<Change> {
@@ -163,8 +166,12 @@ fn some_topics(
     wanted: impl Fn(&TopicStatus) -> bool,
 ) -> Option<Change> {
     // The dot is the only special character that the name of a topic can have.
-    let names =
-        Vec::from_iter(link.topics.iter().filter(|it| wanted(it)).map(|it| it.name.replace('.', "\\.")));
+    let names: Vec<String> = link
+        .topics
+        .iter()
+        .filter(|topic| wanted(topic))
+        .map(|topic| topic.name.replace('.', "\\."))
+        .collect();
     (!names.is_empty())
         .then(|| Change { verb, selection: Selection { topics: Some(names.join("|")), force: false } })
 }

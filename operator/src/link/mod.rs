@@ -91,9 +91,10 @@ impl Dependent for ChronikLink {
 
     async fn reconcile(mut self, scope: &Scope) -> Result<Option<Verdict>, ReconcileError> {
         let mut link = None;
-        let result = match is_being_deleted(&self) {
-            true => remove(scope, &mut self).await.map(|()| None),
-            false => sync(scope, &mut self, &mut link).await.map(Some),
+        let result = if is_being_deleted(&self) {
+            remove(scope, &mut self).await.map(|()| None)
+        } else {
+            sync(scope, &mut self, &mut link).await.map(Some)
         };
         let verdict = match result {
             Ok(None) => return Ok(None),
@@ -140,19 +141,22 @@ async fn contact(scope: &Scope, cluster: &ChronikCluster, name: &str) -> Result<
     Err(failure)
 }
 
-/// Leaves the latest state in `link`, also after a failure.
+/// Creates or changes the link at the brokers, so that it matches the spec. Leaves the latest state in `link`, also after a
+/// failure.
 async fn sync(
     scope: &Scope,
     object: &mut ChronikLink,
     link: &mut Option<LinkStatus>,
 ) -> Result<Verdict, Failure> {
     let cluster = scope.cluster(object).await?;
-    let (cluster, name) = (usable(object, cluster.as_ref())?, object.name_any());
+    let cluster = usable(object, cluster.as_ref())?;
+    let name = object.name_any();
     let Contact { links, link: found, pods } = contact(scope, cluster, &name).await?;
     *link = found;
     if !has_finalizer(object) {
-        scope.set_finalizer(object, true).await?;
+        scope.add_finalizer(object).await?;
     }
+
     // These come first, because a failover must not depend on the source or its Secret.
     if let Some(Change { verb, selection }) = link.as_ref().and_then(|link| decide::stop(&object.spec, link))
     {
@@ -161,11 +165,13 @@ async fn sync(
     if let Some(link) = link.as_ref().filter(|link| decide::is_promoted(link)) {
         return Ok(status::verdict(link));
     }
+
+    // The brokers get access to the source before the link is defined with it.
     decide::check_creation(&object.spec, link.as_ref())?;
     let access = Access::new(&scope.ctx, cluster, object);
     let source = source::resolve(&scope.ctx.client, object, cluster).await?;
-    let wanted =
-        decide::definition(&object.spec, source.address.clone(), access.grant(&source, &pods).await?);
+    let properties_path = access.grant(&source, &pods).await?;
+    let wanted = decide::definition(&object.spec, source.address.clone(), properties_path);
     let link = match link {
         Some(link) if link.spec == wanted => link,
         _ => match links.put(&name, &wanted).await {
@@ -176,6 +182,7 @@ async fn sync(
             Err(error) => return Err(error.into()),
         },
     };
+
     decide::check_promotion(&object.spec, link)?;
     for Change { verb, selection } in decide::changes(object, link) {
         *link = links.change(&name, verb, &selection).await?;
@@ -201,7 +208,7 @@ async fn remove(scope: &Scope, object: &mut ChronikLink) -> Result<(), Failure> 
         }
         Access::new(&scope.ctx, cluster, object).revoke().await?;
     }
-    Ok(scope.set_finalizer(object, false).await?)
+    Ok(scope.remove_finalizer(object).await?)
 }
 
 async fn remove_from_brokers(

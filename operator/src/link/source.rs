@@ -7,6 +7,7 @@ use kube::{Api, Client, ResourceExt};
 use super::Failure;
 use crate::certificates::{CA_CERTIFICATE, listener_trust, read, text};
 use crate::crd::cluster::Listener;
+use crate::crd::link::LinkSource;
 use crate::crd::{ChronikCluster, ChronikLink};
 use crate::dependent::{Reason, Verdict};
 use crate::properties;
@@ -26,49 +27,35 @@ pub struct Source {
     pub cluster: Option<(ChronikCluster, Listener)>,
 }
 
+/// Reads the Secrets and the cluster that the source of a link refers to.
 pub async fn resolve(
     client: &Client,
     object: &ChronikLink,
     target: &ChronikCluster,
 ) -> Result<Source, Failure> {
     let spec = &object.spec.source;
-    let secret = async |name: &String| -> Result<Secret, Failure> {
-        let missing = || {
-            Verdict::new(Reason::SecretMissing, format!("the Secret {name} does not exist in this namespace"))
-        };
-        Ok(read(client, target, name).await?.ok_or_else(missing)?)
-    };
     let mut source = Source {
         address: spec.bootstrap_servers.clone().unwrap_or_default(),
         properties: None,
         cluster: None,
     };
+
+    // `None` without TLS, and empty for the system's authorities.
     let mut trust = spec.tls.as_ref().map(|_| String::new());
     if let Some(name) = spec.tls.as_ref().and_then(|tls| tls.ca_secret_name.as_ref()) {
-        trust = Some(authorities(&secret(name).await?)?);
+        trust = Some(authorities(&required_secret(client, target, name).await?)?);
     }
+
+    // For a ChronikCluster, its listener determines the address and the authorities.
     if let Some(reference) = &spec.cluster_ref {
-        let missing = |what: &str| {
-            Verdict::new(
-                Reason::SourceMissing,
-                format!("the source, ChronikCluster {}, {what}", reference.name),
-            )
-        };
+        let missing = |what: &str| source_missing(&reference.name, what);
         let clusters: Api<ChronikCluster> =
             Api::namespaced(client.clone(), &object.namespace().unwrap_or_default());
         let cluster = clusters.get_opt(&reference.name).await?.ok_or_else(|| {
             missing("does not exist in this namespace. If it is lost, set spec.promotion.force")
         })?;
-        let listener = (cluster.spec.listeners.iter())
-            .find(|listener| spec.listener.as_ref().is_none_or(|name| *name == listener.name))
-            .ok_or_else(|| {
-                missing(&format!("has no listener {}", spec.listener.as_deref().unwrap_or_default()))
-            })?
-            .clone();
-        let addresses = cluster.status.iter().flat_map(|status| &status.listeners);
-        source.address =
-            (addresses.filter(|of| of.name == listener.name).find_map(|of| of.bootstrap.clone()))
-                .ok_or_else(|| missing("has no address yet"))?;
+        let (listener, address) = listener_with_address(spec, &cluster).map_err(|what| missing(&what))?;
+        source.address = address;
         if listener.tls.is_some() {
             trust = Some(
                 listener_trust(client, &cluster, &listener)
@@ -78,12 +65,37 @@ pub async fn resolve(
         }
         source.cluster = Some((cluster, listener));
     }
+
     let credentials = match &spec.secret_name {
-        Some(name) => Some(secret(name).await?),
+        Some(name) => Some(required_secret(client, target, name).await?),
         None => None,
     };
     source.properties = client_properties(credentials.as_ref(), trust.as_deref())?;
     Ok(source)
+}
+
+/// A Secret in the namespace of the cluster `target`.
+async fn required_secret(client: &Client, target: &ChronikCluster, name: &str) -> Result<Secret, Failure> {
+    let missing =
+        || Verdict::new(Reason::SecretMissing, format!("the Secret {name} does not exist in this namespace"));
+    Ok(read(client, target, name).await?.ok_or_else(missing)?)
+}
+
+fn source_missing(cluster: &str, what: &str) -> Verdict {
+    Verdict::new(Reason::SourceMissing, format!("the source, ChronikCluster {cluster}, {what}"))
+}
+
+/// The listener that the spec names, or else the first one, and its bootstrap address. The error says what the cluster lacks.
+fn listener_with_address(spec: &LinkSource, cluster: &ChronikCluster) -> Result<(Listener, String), String> {
+    let is_chosen = |listener: &&Listener| spec.listener.as_ref().is_none_or(|name| *name == listener.name);
+    let Some(listener) = cluster.spec.listeners.iter().find(is_chosen) else {
+        return Err(format!("has no listener {}", spec.listener.as_deref().unwrap_or_default()));
+    };
+
+    let reported = cluster.status.iter().flat_map(|status| &status.listeners);
+    let address =
+        reported.filter(|status| status.name == listener.name).find_map(|status| status.bootstrap.clone());
+    Ok((listener.clone(), address.ok_or("has no address yet")?))
 }
 
 /// While Strimzi replaces an authority, it keeps the old one in `ca-DATE.crt`.
@@ -94,16 +106,18 @@ pub(super) fn authorities(secret: &Secret) -> Result<String, Verdict> {
         .flatten()
         .map(|(key, _)| key)
         .filter(|key| key.starts_with("ca") && key.ends_with(".crt"));
-    let all = Vec::from_iter(keys.filter_map(|key| text(secret, key))).join("\n");
-    match all.is_empty() {
-        true => Err(Verdict::new(
+    let all = keys.filter_map(|key| text(secret, key)).collect::<Vec<_>>().join("\n");
+    if all.is_empty() {
+        return Err(Verdict::new(
             Reason::SecretMissing,
             format!("the Secret {} has no key {CA_CERTIFICATE}", secret.name_any()),
-        )),
-        false => Ok(all),
+        ));
     }
+    Ok(all)
 }
 
+/// The content of the file with which the brokers connect to the source; `None` for plaintext without a login.
+///
 /// `trust`: `None` without TLS, and empty for the system's authorities. The `ca.crt` of `credentials` is not trusted: in Strimzi's
 /// Secrets it is the authority of the clients.
 pub(super) fn client_properties(
@@ -115,15 +129,11 @@ pub(super) fn client_properties(
     if let Some(trust) = trust.filter(|trust| !trust.is_empty()) {
         settings.extend([("ssl.truststore.type", "PEM"), ("ssl.truststore.certificates", trust)]);
     }
+
     if let Some(given) = credentials.and_then(|secret| secret.data.as_ref()?.get("client.properties")) {
-        if String::from_utf8_lossy(&given.0).contains("ssl.truststore.") {
-            settings.clear();
-        }
-        // The last value of a key counts, and the empty line ends a continued one, so the given text cannot override this.
-        settings.push((CREDENTIALS_DIR_KEY, CREDENTIALS_DIR));
-        let added = format!("\n\n{}", properties::file(&settings));
-        return Ok(Some([&given.0, added.as_bytes()].concat()));
+        return Ok(Some(complete_given_file(&given.0, settings)));
     }
+
     let certificate =
         CERTIFICATE_KEYS.iter().find_map(|[certificate, key]| value(certificate).zip(value(key)));
     if let Some((chain, key)) = certificate {
@@ -133,6 +143,7 @@ pub(super) fn client_properties(
             ("ssl.keystore.key", key),
         ]);
     }
+
     // A file that was made into a Secret usually ends with a line break.
     let line = |key: &str| value(key).map(|text| text.trim_end_matches(['\r', '\n']));
     let login =
@@ -144,19 +155,36 @@ pub(super) fn client_properties(
             ("sasl.jaas.config", jaas),
         ]);
     }
-    let protocol = match (jaas.is_some(), trust.is_some() || certificate.is_some(), credentials) {
-        (false, _, Some(secret)) if certificate.is_none() => {
-            let why = format!(
-                "the Secret {} has no credentials. It needs client.properties, sasl.jaas.config, username and password, or tls.crt and tls.key",
-                secret.name_any()
-            );
-            return Err(Verdict::new(Reason::SecretMissing, why));
-        }
-        (false, false, _) => return Ok(None),
-        (false, true, _) => "SSL",
-        (true, false, _) => "SASL_PLAINTEXT",
-        (true, true, _) => "SASL_SSL",
+
+    if let Some(secret) = credentials
+        && jaas.is_none()
+        && certificate.is_none()
+    {
+        let why = format!(
+            "the Secret {} has no credentials. It needs client.properties, sasl.jaas.config, username and password, or tls.crt and tls.key",
+            secret.name_any()
+        );
+        return Err(Verdict::new(Reason::SecretMissing, why));
+    }
+
+    let uses_tls = trust.is_some() || certificate.is_some();
+    let protocol = match (jaas, uses_tls) {
+        (None, false) => return Ok(None),
+        (None, true) => "SSL",
+        (Some(_), false) => "SASL_PLAINTEXT",
+        (Some(_), true) => "SASL_SSL",
     };
     settings.push(("security.protocol", protocol));
     Ok(Some(properties::file(&settings).into_bytes()))
+}
+
+/// The user's own `client.properties`, with the settings of the `truststore` unless it has its own.
+fn complete_given_file(given: &[u8], truststore: Vec<(&str, &str)>) -> Vec<u8> {
+    let has_truststore = String::from_utf8_lossy(given).contains("ssl.truststore.");
+    let mut settings = if has_truststore { Vec::new() } else { truststore };
+
+    // The last value of a key counts, and the empty line ends a continued one, so the given text cannot override this.
+    settings.push((CREDENTIALS_DIR_KEY, CREDENTIALS_DIR));
+    let added = format!("\n\n{}", properties::file(&settings));
+    [given, added.as_bytes()].concat()
 }

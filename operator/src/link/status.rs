@@ -17,8 +17,9 @@ const TEXT_BYTES_MAX: usize = 800;
 pub fn verdict(link: &LinkStatus) -> Verdict {
     let count = |state: State| link.topics.iter().filter(|topic| topic.state == state).count();
     let topics = |count: usize| plural(count.try_into().unwrap_or(i32::MAX), "topic");
-    let problems = Vec::from_iter(link.all_problems().take(3)).join(" ");
-    let warnings = Vec::from_iter(link.warnings().take(3)).join(" ");
+    let problems = link.all_problems().take(3).collect::<Vec<_>>().join(" ");
+    let warnings = link.warnings().take(3).collect::<Vec<_>>().join(" ");
+
     let (reason, message) = match link.state {
         State::Promoted => {
             (Reason::Promoted, format!("{} can be written to. {warnings}", topics(count(State::Promoted))))
@@ -26,7 +27,7 @@ pub fn verdict(link: &LinkStatus) -> Verdict {
         State::Paused => (Reason::Paused, "spec.paused is set".to_string()),
         _ if !problems.is_empty() => (Reason::LinkFailing, problems),
         state if state == State::Promoting || count(State::Promoting) > 0 => {
-            let causes = Vec::from_iter(link.waiting_for.iter().take(3).map(String::as_str));
+            let causes: Vec<&str> = link.waiting_for.iter().take(3).map(String::as_str).collect();
             (Reason::Promoting, format!("the promotion is waiting. {}", causes.join(" ")))
         }
         _ if !link.is_current => (Reason::Applying, "the brokers are reading the source".to_string()),
@@ -48,8 +49,10 @@ pub fn status(
         lag: None,
         ..object.status.clone().unwrap_or_default()
     };
+
     if let Some(link) = link {
-        let mut topics = Vec::from_iter(&link.topics);
+        // Topics with problems and warnings come first, so that they are listed even if others are cut off.
+        let mut topics: Vec<&TopicStatus> = link.topics.iter().collect();
         topics.sort_by_key(|topic| {
             (topic.problem.is_none(), topic.warning.is_none(), topic.state, &topic.name)
         });
@@ -60,6 +63,7 @@ pub fn status(
         status.topics = topics.into_iter().take(TOPICS_MAX).map(topic).collect();
         status.notes = link.notes.iter().take(NOTES_MAX).map(|note| short(note)).collect();
     }
+
     conditions::set(
         &mut status.conditions,
         now,

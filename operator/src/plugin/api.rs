@@ -167,9 +167,17 @@ impl ClusterHandle {
     }
 
     /// Applies a JSON patch, which leaves fields alone that this version does not know.
-    pub async fn patch(&self, operations: Value, dry_run: bool) -> Result<ChronikCluster> {
+    pub async fn patch(&self, operations: Value) -> Result<ChronikCluster> {
+        self.patch_with(operations, manager()).await
+    }
+
+    /// Asks whether the API server would accept a JSON patch, and changes nothing.
+    pub async fn dry_run(&self, operations: Value) -> Result<ChronikCluster> {
+        self.patch_with(operations, PatchParams { dry_run: true, ..manager() }).await
+    }
+
+    async fn patch_with(&self, operations: Value, params: PatchParams) -> Result<ChronikCluster> {
         let patch = Patch::<()>::Json(serde_json::from_value(operations)?);
-        let params = PatchParams { dry_run, ..manager() };
         self.api().patch(&self.cluster.name_any(), &params, &patch).await.map_err(explain)
     }
 

@@ -49,6 +49,7 @@ impl Disk<'_> {
         let others: Vec<(String, &String)> =
             others.map(|(id, report)| (format!("{}-{id}", self.name()), report)).collect();
         let files: Vec<&str> = others.iter().map(|(name, _)| name.as_str()).collect();
+
         let run = async {
             // One ConfigMap for each report, since a ConfigMap holds only 1 MiB.
             for (name, report) in &others {
@@ -61,6 +62,7 @@ impl Disk<'_> {
             self.output().await
         };
         let printed = run.await;
+
         // A pod that stays would keep the claims from being deleted.
         let mut removed = self.remove::<Pod>(&self.name()).await;
         for name in files {
@@ -81,7 +83,8 @@ impl Disk<'_> {
 
     /// The metadata lacks the cluster's labels: with them, Services and the operator would mistake the pod for a broker.
     fn metadata(&self, name: &str) -> Value {
-        json!({"name": name, "ownerReferences": Vec::from_iter(self.found.cluster.owner_ref(&()))})
+        let owners = self.found.cluster.owner_ref(&()).into_iter().collect::<Vec<_>>();
+        json!({"name": name, "ownerReferences": owners})
     }
 
     /// The pod has the broker's scheduling and security settings, so that it may use the same nodes and files.
@@ -90,6 +93,7 @@ impl Disk<'_> {
         let template = template.context("the StatefulSet has no pod template")?;
         let broker = template.containers.iter().find(|container| container.name == CONTAINER);
         let broker = broker.context("the StatefulSet has no broker container")?;
+
         let on_disk =
             broker.volume_mounts.iter().flatten().filter(|mount| [DATA, WAL].contains(&&*mount.name));
         let (mut mounts, mut volumes): (Vec<Value>, Vec<Value>) = on_disk
@@ -98,15 +102,19 @@ impl Disk<'_> {
                 (json!(mount), json!({"name": mount.name, "persistentVolumeClaim": claim}))
             })
             .unzip();
+
+        // The reports of the other disks become files in one directory.
         let sources: Vec<Value> = reports.iter().map(|name| json!({"configMap": {"name": name}})).collect();
         if !sources.is_empty() {
             mounts.push(json!({"name": "reports", "mountPath": REPORTS_DIR, "readOnly": true}));
             volumes.push(json!({"name": "reports", "projected": {"sources": sources}}));
         }
+
         let mut line: Vec<String> = ["chronik", "quorum", command, DATA_DIR].map(str::to_string).to_vec();
         line.extend(reports.iter().map(|name| format!("{REPORTS_DIR}/{name}")));
         line.push(format!("--wal-dir={}", wal_dir(self.pool)));
         line.extend(options.iter().map(ToString::to_string));
+
         Ok(json!({
             "metadata": self.metadata(&self.name()),
             "spec": {
@@ -134,7 +142,9 @@ impl Disk<'_> {
     }
 
     async fn output(&self) -> Result<Printed> {
-        let (pods, name, begun) = (self.found.api::<Pod>(), self.name(), tokio::time::Instant::now());
+        let pods = self.found.api::<Pod>();
+        let name = self.name();
+        let begun = tokio::time::Instant::now();
         loop {
             let status = pods.get(&name).await.map_err(explain)?.status.unwrap_or_default();
             match status.phase.as_deref() {

@@ -113,7 +113,7 @@ fn connection_options(cluster: &ChronikCluster, pod: &PodFacts) -> Vec<String> {
 /// Keeps the operator from turning balancing on again, and from replacing the moves of a scale-up.
 async fn stop_operator(found: &ClusterHandle) -> Result<()> {
     if let Some(patch) = stop_patch(&found.cluster) {
-        found.patch(patch, false).await?;
+        found.patch(patch).await?;
         print_to_stderr(
             "Changed spec.balance from Auto to Advise. If Helm or Git manages the cluster, change it there too.",
         );

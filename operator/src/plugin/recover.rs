@@ -77,6 +77,7 @@ pub fn to_inspect<'a>(cluster: &'a ChronikCluster, lost: &[i32]) -> Result<Vec<&
     if let Some(id) = lost.iter().find(|id| all.iter().all(|broker| broker.id != **id)) {
         bail!("the cluster has no broker {id}, only: {}", list(all.iter().map(|broker| broker.id)));
     }
+
     let is_resumed = cluster.annotations().contains_key(RECOVERING);
     if let Some(controller) = all.iter().find(|b| b.quorum.as_deref() == Some("controller") && !is_resumed) {
         bail!(
@@ -84,11 +85,13 @@ pub fn to_inspect<'a>(cluster: &'a ChronikCluster, lost: &[i32]) -> Result<Vec<&
             controller.id
         );
     }
+
     let mut conditions = cluster.status.iter().flat_map(|status| &status.conditions);
     if let Some(blocked) = conditions.find(|one| one.type_ == "Ready" && NOT_APPLIED.contains(&&*one.reason))
     {
         bail!("the operator would not start the brokers again; correct this first: {}", blocked.message);
     }
+
     let reachable: Vec<&BrokerStatus> = all.iter().filter(|broker| broker.node_lost_at.is_none()).collect();
     if let Some(broker) = reachable.iter().find(|broker| broker.phase == "Unreachable") {
         let how = crate::cluster::unready_node_advice(broker.node.as_deref().unwrap_or("NODE"));
@@ -101,43 +104,14 @@ pub fn to_inspect<'a>(cluster: &'a ChronikCluster, lost: &[i32]) -> Result<Vec<&
     Ok(reachable)
 }
 
+/// Stops the brokers, reads their disks, shows the plan and, if it is accepted, rewrites the newest disk.
 async fn recover(found: &ClusterHandle, brokers: &[&BrokerStatus], args: &Args) -> Result<()> {
     let names = Names::of(&found.cluster, "");
     let sets = tokio::time::timeout(STOP_LIMIT, stop(found, &names, brokers)).await.map_err(|_| {
         anyhow!("the brokers have not stopped: check that the operator runs, and has this plugin's version")
     })??;
-    let (mut survivors, mut reports, mut lost) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
-    for BrokerStatus { id, pod, disk_uuid, .. } in brokers {
-        let claim =
-            found.api::<PersistentVolumeClaim>().get_opt(&format!("{DATA}-{pod}")).await.map_err(explain)?;
-        if claim.and_then(|claim| claim.spec?.volume_name).is_none() {
-            continue;
-        }
-        let mut pools = found.cluster.spec.pools.iter().zip(&sets);
-        let (pool, set) = pools
-            .find(|(pool, _)| names.broker_of(pool, pod).is_some())
-            .context("a broker's pool is no longer in the spec")?;
-        let disk = Disk { found, broker: *id, pod: pod.clone(), pool, set };
-        print(&format!("Reading the disk of broker {id}.\n"))?;
-        match (disk.run("inspect", &BTreeMap::new(), &["--json"]).await?, args.lost.contains(id)) {
-            (Ok(_), true) => bail!("the disk of broker {id} can be read: leave it out of --lost"),
-            // The broker has never started. Its volume might have been restored from a backup.
-            (Err(why), false) if disk_uuid.is_none() && UNUSED.iter().any(|words| why.contains(words)) => (),
-            (Err(why), false) => {
-                bail!("cannot read the disk of broker {id}: {why}\nTo discard that disk, add --lost {id}")
-            }
-            (Err(_), true) => (),
-            (Ok(printed), false) => {
-                // The output of a pod also has its warnings.
-                let report = printed.lines().rfind(|line| line.starts_with("[{")).unwrap_or_default();
-                let read: Vec<Report> = serde_json::from_str(report).with_context(|| printed.clone())?;
-                lost.extend(read.into_iter().flat_map(|report| report.brokers));
-                reports.insert(*id, report.to_string());
-                survivors.push(disk);
-            }
-        }
-    }
-    lost.retain(|id| !reports.contains_key(id));
+    let Inspection { survivors, reports, lost } = inspect(found, &names, &sets, brokers, &args.lost).await?;
+
     let lost_options: Vec<String> = lost.iter().map(|id| format!("--lost={id}")).collect();
     let mut options: Vec<&str> = lost_options.iter().map(String::as_str).collect();
     let (newest, printed) = plan(&survivors, &reports, &options).await?;
@@ -145,15 +119,18 @@ async fn recover(found: &ClusterHandle, brokers: &[&BrokerStatus], args: &Args) 
         return print("The surviving disks are a majority of the voters. No recovery is needed.\n");
     };
     print(&format!("\n{plan}"))?;
+
     ensure!(
         args.yes || is_accepted(&found.cluster.name_any()).await?,
         "the recovery was not confirmed; nothing was written"
     );
+    // The answer may have taken long, and the plan is only right for the nodes that were lost when it was made.
     let now = found.read_again().await.map_err(explain)?;
     ensure!(
         on_lost_nodes(&now) == on_lost_nodes(&found.cluster),
         "a node has come back or was lost meanwhile; nothing was written"
     );
+
     options.push("--execute");
     newest
         .run("recover", &reports, &options)
@@ -167,6 +144,65 @@ async fn recover(found: &ClusterHandle, brokers: &[&BrokerStatus], args: &Args) 
         newest.broker,
         list(lost)
     ))
+}
+
+/// What the disks of the stopped brokers have shown.
+#[derive(Default)]
+struct Inspection<'a> {
+    /// The disks that can be read.
+    survivors: Vec<Disk<'a>>,
+    /// The report on each of them, by broker id.
+    reports: BTreeMap<i32, String>,
+    /// The registered brokers without such a disk.
+    lost: BTreeSet<i32>,
+}
+
+/// Reads the disks of these brokers. `sets`: the StatefulSet of each pool. `declared_lost`: the brokers of `--lost`.
+async fn inspect<'a>(
+    found: &'a ClusterHandle,
+    names: &Names,
+    sets: &'a [StatefulSet],
+    brokers: &[&BrokerStatus],
+    declared_lost: &[i32],
+) -> Result<Inspection<'a>> {
+    let mut inspection = Inspection::default();
+    for BrokerStatus { id, pod, disk_uuid, .. } in brokers {
+        let claim =
+            found.api::<PersistentVolumeClaim>().get_opt(&format!("{DATA}-{pod}")).await.map_err(explain)?;
+        if claim.and_then(|claim| claim.spec?.volume_name).is_none() {
+            continue;
+        }
+
+        let mut pools = found.cluster.spec.pools.iter().zip(sets);
+        let (pool, set) = pools
+            .find(|(pool, _)| names.broker_of(pool, pod).is_some())
+            .context("a broker's pool is no longer in the spec")?;
+        let disk = Disk { found, broker: *id, pod: pod.clone(), pool, set };
+        print(&format!("Reading the disk of broker {id}.\n"))?;
+
+        // A disk is only given up if it is unreadable and the user says so, too.
+        let is_declared_lost = declared_lost.contains(id);
+        let printed = match disk.run("inspect", &BTreeMap::new(), &["--json"]).await? {
+            Ok(_) if is_declared_lost => bail!("the disk of broker {id} can be read: leave it out of --lost"),
+            Ok(printed) => printed,
+            Err(_) if is_declared_lost => continue,
+            // The broker has never started. Its volume might have been restored from a backup.
+            Err(why) if disk_uuid.is_none() && UNUSED.iter().any(|words| why.contains(words)) => continue,
+            Err(why) => {
+                bail!("cannot read the disk of broker {id}: {why}\nTo discard that disk, add --lost {id}")
+            }
+        };
+
+        // The output of a pod also has its warnings.
+        let report = printed.lines().rfind(|line| line.starts_with("[{")).unwrap_or_default();
+        let read: Vec<Report> = serde_json::from_str(report).with_context(|| printed.clone())?;
+        inspection.lost.extend(read.into_iter().flat_map(|report| report.brokers));
+        inspection.reports.insert(*id, report.to_string());
+        inspection.survivors.push(disk);
+    }
+
+    inspection.lost.retain(|id| !inspection.reports.contains_key(id));
+    Ok(inspection)
 }
 
 fn on_lost_nodes(cluster: &ChronikCluster) -> Vec<i32> {
@@ -193,7 +229,8 @@ async fn plan<'a>(
 
 /// Returns the StatefulSet of each pool when these brokers have no pods.
 async fn stop(found: &ClusterHandle, names: &Names, brokers: &[&BrokerStatus]) -> Result<Vec<StatefulSet>> {
-    let (sets, pods) = (found.api::<StatefulSet>(), found.api::<Pod>());
+    let sets = found.api::<StatefulSet>();
+    let pods = found.api::<Pod>();
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let status = found.read_again().await.map_err(explain)?.status.unwrap_or_default();
@@ -201,13 +238,16 @@ async fn stop(found: &ClusterHandle, names: &Names, brokers: &[&BrokerStatus]) -
         if !status.conditions.iter().any(|one| one.type_ == "Paused" && one.reason == "Recovering") {
             continue;
         }
-        let (mut stopped, mut is_running) = (Vec::new(), false);
+
+        let mut stopped = Vec::new();
         for pool in &found.cluster.spec.pools {
             let patch = Patch::Merge(json!({"spec": {"replicas": 0}}));
             stopped.push(
                 sets.patch(&names.stateful_set(&pool.name), &manager(), &patch).await.map_err(explain)?,
             );
         }
+
+        let mut is_running = false;
         for broker in brokers {
             is_running |= pods.get_opt(&broker.pod).await.map_err(explain)?.is_some();
         }

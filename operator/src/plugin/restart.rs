@@ -35,8 +35,7 @@ pub struct Args {
 
 pub async fn run(args: &Args) -> Result<()> {
     let found = args.target.find().await?;
-    let requested =
-        found.patch(request(&found.cluster, &args.brokers, args.force, found.now)?, false).await?;
+    let requested = found.patch(request(&found.cluster, &args.brokers, args.force, found.now)?).await?;
     let whom = if args.brokers.is_empty() {
         "all brokers".to_string()
     } else {

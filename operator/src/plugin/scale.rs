@@ -44,7 +44,7 @@ pub async fn run(args: &Args) -> Result<()> {
         return print(&format!("The pool has replicas: {} already. Nothing to do.\n", args.replicas));
     };
     print(&plan.text)?;
-    found.patch(plan.patch.clone(), true).await.context("the dry run failed, and nothing was changed")?;
+    found.dry_run(plan.patch.clone()).await.context("the dry run failed, and nothing was changed")?;
     print("\nThe API server accepts the change in a dry run.\n")?;
     ensure!(
         !plan.blocked,
@@ -54,13 +54,13 @@ pub async fn run(args: &Args) -> Result<()> {
         return print("Nothing was changed. To carry the plan out, add --execute.\n");
     }
     found
-        .patch(plan.patch, false)
+        .patch(plan.patch)
         .await
         .context("cannot scale; if the spec has changed meanwhile, run this again")?;
     print("Requested. `kubectl chronik status` shows the progress.\n")
 }
 
-/// `None` if nothing would change.
+/// What scaling a pool to this number of replicas would do, and the patch for it. `None` if nothing would change.
 pub fn plan(
     cluster: &ChronikCluster,
     topics: &[ChronikTopic],
@@ -75,12 +75,14 @@ pub fn plan(
     if replicas == pool.replicas {
         return Ok(None);
     }
+
     let shrinks = replicas < pool.replicas;
     // How many brokers will have a role. `None` if this pool lacks the role.
     let after = |role| {
         let before: i32 = pools.iter().filter(|each| each.has_role(role)).map(|each| each.replicas).sum();
         pool.has_role(role).then_some(before + replicas - pool.replicas)
     };
+
     let mut text = format!(
         "Pool {} of cluster {}: {} -> {replicas} brokers\n\n",
         pool.name,
@@ -88,6 +90,7 @@ pub fn plan(
         pool.replicas
     );
     text += &(changes(cluster, pool, replicas) + "\n");
+
     let mut blocked = false;
     if let Some(brokers) = after(Role::Broker) {
         text += &format!("Brokers that will share the partitions: {brokers}\n");
@@ -99,23 +102,43 @@ pub fn plan(
         }
     }
     if let Some(candidates) = after(Role::Controller) {
-        let brokers = cluster.status.iter().flat_map(|status| &status.brokers);
-        let voters =
-            brokers.filter(|broker| matches!(broker.quorum.as_deref(), Some("controller" | "voter")));
-        let voters = Some(list(voters.map(|broker| broker.id))).filter(|ids| !ids.is_empty());
-        text +=
-            &format!("Brokers that will be able to vote: {candidates} (voters now: {})\n", or_dash(voters));
-        if candidates < 3 {
-            text += "  with fewer than 3, the metadata quorum stops when one voter fails\n";
-        }
+        text += &describe_voters(cluster, candidates);
     }
-    if shrinks {
+    text += &notes(cluster, pool, replicas);
+
+    // The plan, and the position of the pool, are only right for the spec that was read.
+    let patch = json!([
+        {"op": "test", "path": "/metadata/generation", "value": cluster.metadata.generation},
+        {"op": "add", "path": format!("/spec/pools/{index}/replicas"), "value": replicas},
+    ]);
+    Ok(Some(Plan { text, blocked, patch }))
+}
+
+/// `candidates`: how many brokers will be able to vote.
+fn describe_voters(cluster: &ChronikCluster, candidates: i32) -> String {
+    let brokers = cluster.status.iter().flat_map(|status| &status.brokers);
+    let voters = brokers.filter(|broker| matches!(broker.quorum.as_deref(), Some("controller" | "voter")));
+    let voters = Some(list(voters.map(|broker| broker.id))).filter(|ids| !ids.is_empty());
+
+    let mut text =
+        format!("Brokers that will be able to vote: {candidates} (voters now: {})\n", or_dash(voters));
+    if candidates < 3 {
+        text += "  with fewer than 3, the metadata quorum stops when one voter fails\n";
+    }
+    text
+}
+
+/// What the change needs, and what may delay or undo it.
+fn notes(cluster: &ChronikCluster, pool: &Pool, replicas: i32) -> String {
+    let mut text = String::new();
+    if replicas < pool.replicas {
         text += "The replicas and the vote of each leaving broker move to other brokers before its claims are deleted.\n";
     } else if let Some(limit) = pool.brokers_per_node {
         text += &format!("Each new broker needs a node with fewer than {limit} brokers of this pool.\n");
     } else if !pool.shares_nodes() {
         text += "Each new broker needs a node without a broker of this cluster.\n";
     }
+
     if cluster.spec.paused {
         text += &format!("Note: {}.\n", show::PAUSED);
     }
@@ -127,12 +150,7 @@ pub fn plan(
     if let Some(operation) = cluster.status.as_ref().and_then(|status| status.operation.as_ref()) {
         text += &format!("In progress: {}", show::operation(operation, None));
     }
-    // The plan, and the position of the pool, are only right for the spec that was read.
-    let patch = json!([
-        {"op": "test", "path": "/metadata/generation", "value": cluster.metadata.generation},
-        {"op": "add", "path": format!("/spec/pools/{index}/replicas"), "value": replicas},
-    ]);
-    Ok(Some(Plan { text, blocked, patch }))
+    text
 }
 
 /// The table of the brokers that join or leave.

@@ -30,8 +30,10 @@ pub fn outdated(cluster: &ChronikCluster) -> Option<String> {
     Some(format!("{what}; if that lasts, check that the operator runs and watches this namespace"))
 }
 
+/// A summary, the listeners, a table of the brokers, and what the cluster waits for.
 pub fn status(cluster: &ChronikCluster, now: Timestamp) -> String {
     let Some(status) = reported(cluster) else { return NO_STATUS.to_string() };
+
     let mut text =
         format!("Cluster {}: {} brokers ready", cluster.name_any(), or_dash(status.ready.as_ref()));
     // Each broker counts the under-replicated partitions of the whole cluster.
@@ -46,6 +48,7 @@ pub fn status(cluster: &ChronikCluster, now: Timestamp) -> String {
             listener.bootstrap.as_deref().unwrap_or("no address yet")
         );
     }
+
     let rows = status.brokers.iter().map(|broker| {
         [
             broker.id.to_string(),

@@ -1,5 +1,7 @@
 //! Carries out the actions that were decided, and reports each of them by an Event.
 
+use std::collections::BTreeMap;
+
 use chronik_client::Resource as KafkaResource;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -10,7 +12,7 @@ use super::decide::{Action, Decision, Observed, rejected};
 use super::facts::{Difference, topic_name};
 use super::fetch::Observation;
 use super::status::status;
-use crate::broker::kafka::KafkaError;
+use crate::broker::kafka::{Kafka, KafkaError};
 use crate::crd::topic::{AdoptionPolicy, ChronikTopicStatus};
 use crate::crd::{ChronikTopic, conditions};
 use crate::dependent::{Reason, ReconcileError, Verdict, plural};
@@ -40,7 +42,7 @@ impl Work {
     }
 }
 
-/// Carries out a decision.
+/// Carries out the actions of a decision, in their order. A refusal does not stop the others; unreachable brokers do.
 pub async fn carry_out(
     scope: &Scope,
     work: &mut Work,
@@ -49,13 +51,13 @@ pub async fn carry_out(
     let mut refused: Option<Verdict> = None;
     for action in &decision.actions {
         match action {
-            Action::AddFinalizer => scope.set_finalizer(&mut work.object, true).await?,
-            Action::RemoveFinalizer => scope.set_finalizer(&mut work.object, false).await?,
+            Action::AddFinalizer => scope.add_finalizer(&mut work.object).await?,
+            Action::RemoveFinalizer => scope.remove_finalizer(&mut work.object).await?,
             Action::AllowDeletion { why } => {
                 if let Some(why) = why {
                     scope.record_event(&work.object, EventType::Normal, "TopicKept", why).await;
                 }
-                scope.set_finalizer(&mut work.object, false).await?;
+                scope.remove_finalizer(&mut work.object).await?;
                 return Ok(Outcome::Released);
             }
             action => {
@@ -99,97 +101,142 @@ async fn change_topic(scope: &Scope, work: &mut Work, action: &Action) -> Result
     let object = &mut work.object;
     let name = topic_name(object);
     let kafka = work.observation.kafka()?;
-    let (kind, reason, note) = match action {
+
+    let event = match action {
         Action::Create { partitions, replicas, settings, vanished } => {
-            let created = match kafka.create(&name, *partitions, *replicas, settings.clone()).await {
-                Err(error) if error.is_topic_exists() => {
-                    // Another client was faster, or the brokers' metadata was outdated: decide again.
-                    clear_creation_mark(object);
-                    return Ok(());
-                }
-                other => other?,
-            };
-            set_topic_id(object, created.id.clone());
-            let details = format!(
-                "with {} and {}, id {}",
-                plural(created.partitions, "partition"),
-                plural(created.replicas.current, "replica"),
-                created.id
-            );
-            match vanished {
-                None => (EventType::Normal, "TopicCreated", format!("created the topic {name} {details}")),
-                Some(id) => (
-                    EventType::Warning,
-                    "TopicRecreated",
-                    format!(
-                        "the topic {name} with the id {id} no longer existed; recreated it without records, {details}"
-                    ),
-                ),
-            }
+            create(kafka, object, *partitions, *replicas, settings, vanished.as_deref()).await?
         }
-        Action::Adopt { id, previous } => {
-            set_topic_id(object, id.clone());
-            let note = match previous {
-                None => format!("this object now manages the existing topic {name} with the id {id}"),
-                Some(old) => format!(
-                    "another client has deleted and recreated the topic {name} (old id {old}, new id {id}); this \
-                     object now manages the new one"
-                ),
-            };
-            (EventType::Normal, "TopicAdopted", note)
-        }
-        Action::Alter { changes, drift } => {
-            let set = |d: &Difference| (d.setting.clone(), d.wanted.clone());
-            let wanted: Vec<_> = changes.iter().map(set).collect();
-            kafka.alter(&KafkaResource::Topic(name.clone()), &wanted).await?;
-            let list = changes.iter().map(describe).collect::<Vec<_>>().join("; ");
-            match drift {
-                true => (
-                    EventType::Warning,
-                    "DriftCorrected",
-                    format!("restored after a change by another client: {list}"),
-                ),
-                false => (EventType::Normal, "SettingsChanged", list),
-            }
-        }
+        Action::Adopt { id, previous } => Some(adopt(object, id, previous.as_deref())),
+        Action::Alter { changes, drift } => Some(alter(kafka, &name, changes, *drift).await?),
         Action::Grow { from, to, drift } => {
             kafka.grow(&name, *to).await?;
             let note = format!("grew the topic {name} from {from} to {}", plural(*to, "partition"));
-            (if *drift { EventType::Warning } else { EventType::Normal }, "TopicGrown", note)
+            Some(if *drift { Event::warning("TopicGrown", note) } else { Event::normal("TopicGrown", note) })
         }
-        Action::Resize { to, drift } => {
-            let moved = kafka.resize(&name, *to).await?;
-            if moved == 0 {
-                return Ok(());
-            }
-            let note = format!(
-                "changing {} of the topic {name} to {}",
-                plural(moved, "partition"),
-                plural(*to, "replica")
-            );
-            match drift {
-                true => (
-                    EventType::Warning,
-                    "DriftCorrected",
-                    format!("{note}, after a change by another client"),
-                ),
-                false => (EventType::Normal, "ReplicasChanging", note),
-            }
-        }
+        Action::Resize { to, drift } => resize(kafka, &name, *to, *drift).await?,
         Action::Delete { id } => {
-            if !kafka.delete(id).await? {
-                return Ok(());
-            }
-            (
-                EventType::Normal,
-                "TopicDeleted",
-                format!("deleted the topic {name} with the id {id} and its records"),
-            )
+            let is_deleted = kafka.delete(id).await?;
+            let note = format!("deleted the topic {name} with the id {id} and its records");
+            is_deleted.then(|| Event::normal("TopicDeleted", note))
         }
-        Action::AddFinalizer | Action::RemoveFinalizer | Action::AllowDeletion { .. } => return Ok(()),
+        Action::AddFinalizer | Action::RemoveFinalizer | Action::AllowDeletion { .. } => None,
     };
-    scope.record_event(object, kind, reason, &note).await;
+
+    if let Some(Event { kind, reason, note }) = event {
+        scope.record_event(object, kind, reason, &note).await;
+    }
     Ok(())
+}
+
+/// How an action that has changed something is reported.
+struct Event {
+    kind: EventType,
+    reason: &'static str,
+    note: String,
+}
+
+impl Event {
+    fn normal(reason: &'static str, note: String) -> Event {
+        Event { kind: EventType::Normal, reason, note }
+    }
+
+    fn warning(reason: &'static str, note: String) -> Event {
+        Event { kind: EventType::Warning, reason, note }
+    }
+}
+
+/// Creates the topic, and records its id. `vanished`: the id of the topic that the object has managed before.
+async fn create(
+    kafka: &mut Kafka,
+    object: &mut ChronikTopic,
+    partitions: i32,
+    replicas: Option<i32>,
+    settings: &BTreeMap<String, String>,
+    vanished: Option<&str>,
+) -> Result<Option<Event>, KafkaError> {
+    let name = topic_name(object);
+    let created = match kafka.create(&name, partitions, replicas, settings.clone()).await {
+        Err(error) if error.is_topic_exists() => {
+            // Another client was faster, or the brokers' metadata was outdated: decide again.
+            clear_creation_mark(object);
+            return Ok(None);
+        }
+        other => other?,
+    };
+    set_topic_id(object, created.id.clone());
+
+    let details = format!(
+        "with {} and {}, id {}",
+        plural(created.partitions, "partition"),
+        plural(created.replicas.current, "replica"),
+        created.id
+    );
+    Ok(Some(match vanished {
+        None => Event::normal("TopicCreated", format!("created the topic {name} {details}")),
+        Some(id) => Event::warning(
+            "TopicRecreated",
+            format!(
+                "the topic {name} with the id {id} no longer existed; recreated it without records, {details}"
+            ),
+        ),
+    }))
+}
+
+/// Records the id of an existing topic. `previous`: the id of the topic that it replaces.
+fn adopt(object: &mut ChronikTopic, id: &str, previous: Option<&str>) -> Event {
+    let name = topic_name(object);
+    set_topic_id(object, id.to_string());
+
+    let note = match previous {
+        None => format!("this object now manages the existing topic {name} with the id {id}"),
+        Some(old) => format!(
+            "another client has deleted and recreated the topic {name} (old id {old}, new id {id}); this \
+                     object now manages the new one"
+        ),
+    };
+    Event::normal("TopicAdopted", note)
+}
+
+async fn alter(
+    kafka: &mut Kafka,
+    name: &str,
+    changes: &[Difference],
+    drift: bool,
+) -> Result<Event, KafkaError> {
+    let wanted: Vec<_> =
+        changes.iter().map(|change| (change.setting.clone(), change.wanted.clone())).collect();
+    kafka.alter(&KafkaResource::Topic(name.to_string()), &wanted).await?;
+
+    let list = changes.iter().map(describe).collect::<Vec<_>>().join("; ");
+    Ok(if drift {
+        Event::warning("DriftCorrected", format!("restored after a change by another client: {list}"))
+    } else {
+        Event::normal("SettingsChanged", list)
+    })
+}
+
+/// Begins the moves to another number of replicas. There is nothing to report if no partition needs one.
+async fn resize(
+    kafka: &mut Kafka,
+    name: &str,
+    replicas: i32,
+    drift: bool,
+) -> Result<Option<Event>, KafkaError> {
+    let moved = kafka.resize(name, replicas).await?;
+    if moved == 0 {
+        return Ok(None);
+    }
+
+    let note = format!(
+        "changing {} of the topic {name} to {}",
+        plural(moved, "partition"),
+        plural(replicas, "replica")
+    );
+    Ok(Some(if drift {
+        Event::warning("DriftCorrected", format!("{note}, after a change by another client"))
+    } else {
+        Event::normal("ReplicasChanging", note)
+    }))
 }
 
 fn set_topic_id(object: &mut ChronikTopic, id: String) {

@@ -170,6 +170,7 @@ fn adopt_topic(object: &ChronikTopic, cluster: &ClusterView, topic: &Topic) -> D
     if topic.internal {
         return exists("it is an internal topic of the brokers".to_string());
     }
+
     let unequal = all_differences(object, topic);
     // If the response to the creation got lost, this object has created the topic.
     let created_here = was_creating(object) && unequal.is_empty();
@@ -182,6 +183,7 @@ fn adopt_topic(object: &ChronikTopic, cluster: &ClusterView, topic: &Topic) -> D
         }
         AdoptionPolicy::IfEqual | AdoptionPolicy::Always => {}
     }
+
     let wait = unknown_profile(object, cluster);
     let wait = wait
         .or_else(|| cluster.paused.then(|| paused(object, &format!("the topic {name} has to be adopted"))));
@@ -194,6 +196,7 @@ fn adopt_topic(object: &ChronikTopic, cluster: &ClusterView, topic: &Topic) -> D
             observed: Some(Observed { id: None, ..observe(topic) }),
         };
     }
+
     let adopt = Action::Adopt { id: topic.id.clone(), previous: owned_id(object).cloned() };
     update_topic(object, cluster, topic, vec![adopt])
 }
@@ -207,37 +210,22 @@ fn update_topic(
 ) -> Decision {
     let unknown_profile = unknown_profile(object, cluster);
     let differences = differences(object, topic);
-    let (missing, surplus) =
-        (topic.partitions < object.spec.partitions, topic.partitions > object.spec.partitions);
+    let lacks_partitions = topic.partitions < object.spec.partitions;
     let drifted = actions.is_empty() && drifts(object);
     let mut observed = Observed { id: Some(topic.id.clone()), ..observe(topic) };
     if drifted {
         observed.drift = all_differences(object, topic);
     }
 
-    let mut changes = Vec::new();
+    // A setting that the replicas of the topic do not allow yet is held back.
     let held = differences.iter().find(|d| replicas::is_premature(object, topic, d));
+    let mut changes = Vec::new();
     if !cluster.paused {
-        let due = differences.iter().filter(|d| Some(*d) != held).cloned();
-        let (profile, others): (Vec<_>, Vec<_>) = due.partition(|d| d.setting == PROFILE_SETTING);
-        let (minimum, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|d| d.setting == MIN_IN_SYNC);
-        let (protection, others): (Vec<_>, Vec<_>) =
-            others.into_iter().partition(|d| d.setting == DELETION_PROTECTION);
-        let (racks, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|d| d.setting == LEADER_RACKS);
-        // Replicas are only removed once a lower `min.insync.replicas` is in effect.
-        let factor = replicas::next_factor(object, topic).filter(|_| minimum.is_empty());
-        // In separate requests, so that a rejected setting blocks none of these fields. An unknown profile is not sent.
-        let profile = if unknown_profile.is_some() { Vec::new() } else { profile };
-        for changed in [protection, profile, minimum, racks, others] {
-            if !changed.is_empty() {
-                changes.push(Action::Alter { changes: changed, drift: drifted });
-            }
-        }
-        changes.extend(factor.map(|to| Action::Resize { to, drift: drifted }));
-        if missing {
-            let (from, to) = (topic.partitions, object.spec.partitions);
-            changes.push(Action::Grow { from, to, drift: drifted });
-        }
+        // An unknown profile is not sent.
+        let is_sent = |d: &&Difference| {
+            Some(*d) != held && !(d.setting == PROFILE_SETTING && unknown_profile.is_some())
+        };
+        changes = changes_for(object, topic, differences.iter().filter(is_sent).cloned().collect(), drifted);
     }
     let changing = !changes.is_empty();
     actions.extend(changes);
@@ -247,12 +235,12 @@ fn update_topic(
     } else if let Some(unknown) = unknown_profile {
         unknown
     } else if cluster.paused
-        && (missing || !differences.is_empty() || replicas::difference(object, topic).is_some())
+        && (lacks_partitions || !differences.is_empty() || replicas::difference(object, topic).is_some())
     {
         paused(object, &all_differences(object, topic).join("; "))
     } else if let Some(waiting) = replicas::waiting(object, topic, held) {
         waiting
-    } else if surplus {
+    } else if topic.partitions > object.spec.partitions {
         Verdict::new(
             Reason::TooManyPartitions,
             format!(
@@ -268,57 +256,73 @@ fn update_topic(
     Decision { actions, verdict, observed: Some(observed) }
 }
 
+/// The actions that change these settings, and then the numbers of replicas and partitions.
+fn changes_for(
+    object: &ChronikTopic,
+    topic: &Topic,
+    mut settings: Vec<Difference>,
+    drift: bool,
+) -> Vec<Action> {
+    // Replicas are only removed once a lower `min.insync.replicas` is in effect.
+    let changes_minimum = settings.iter().any(|d| d.setting == MIN_IN_SYNC);
+    let factor = replicas::next_factor(object, topic).filter(|_| !changes_minimum);
+
+    // Settings with a field of their own get separate requests, so that a rejected setting blocks none of them.
+    let mut actions = Vec::new();
+    for setting in [DELETION_PROTECTION, PROFILE_SETTING, MIN_IN_SYNC, LEADER_RACKS] {
+        let changes: Vec<Difference> = settings.extract_if(.., |d| d.setting == setting).collect();
+        if !changes.is_empty() {
+            actions.push(Action::Alter { changes, drift });
+        }
+    }
+    if !settings.is_empty() {
+        actions.push(Action::Alter { changes: settings, drift });
+    }
+
+    if let Some(to) = factor {
+        actions.push(Action::Resize { to, drift });
+    }
+    if topic.partitions < object.spec.partitions {
+        actions.push(Action::Grow { from: topic.partitions, to: object.spec.partitions, drift });
+    }
+    actions
+}
+
 /// Decides for an object that is being deleted.
 fn decide_deletion(object: &ChronikTopic, facts: &Facts) -> Decision {
-    let name = topic_name(object);
     if !has_finalizer(object) {
         // Kubernetes deletes the object by itself.
         return Decision::wait(Reason::Synced, "this object is being deleted, the topic is kept");
     }
-    let allow = |why: Option<String>| Decision {
-        actions: vec![Action::AllowDeletion { why }],
-        verdict: Verdict::new(Reason::Applying, "this object is being deleted"),
-        observed: None,
-    };
-    let keep_topic = |why: &str| allow(Some(format!("the topic {name} is not deleted: {why}")));
+
+    // The topic is only deleted if that is asked for, and if it is certain that it belongs to this object.
+    let keep = |why: &str| keep_topic(object, why);
     if object.spec.deletion_policy == TopicDeletionPolicy::Retain {
-        return keep_topic("deletionPolicy is Retain");
+        return keep("deletionPolicy is Retain");
     }
     if facts.parent_deletion == Some(ParentDeletion::Namespace) {
-        return keep_topic("the namespace is being deleted");
+        return keep("the namespace is being deleted");
     }
     let Some(own) = owned_id(object) else {
-        return match was_creating(object) {
-            true => keep_topic("it may exist, but it is not certain that this object has created it"),
-            false => allow(None),
-        };
+        if was_creating(object) {
+            return keep("it may exist, but it is not certain that this object has created it");
+        }
+        return allow_deletion(None);
     };
     if let Some(other) = &facts.conflicting_object {
-        return keep_topic(&format!("it is managed by the ChronikTopic {other}"));
+        return keep(&format!("it is managed by the ChronikTopic {other}"));
     }
     let cluster = match &facts.cluster {
-        ClusterFacts::Missing => return keep_topic("its cluster does not exist any more"),
-        ClusterFacts::BeingDeleted => return keep_topic("its cluster is being deleted"),
+        ClusterFacts::Missing => return keep("its cluster does not exist any more"),
+        ClusterFacts::BeingDeleted => return keep("its cluster is being deleted"),
         ClusterFacts::Found(cluster) => cluster,
     };
-    let wait = |reason: Reason, why: &str| {
-        if facts.parent_deletion == Some(ParentDeletion::Crd) {
-            return keep_topic(&format!(
-                "the CRD of ChronikTopic is being deleted, and the topic cannot be: {why}"
-            ));
-        }
-        let message = format!(
-            "the topic {name} cannot be deleted yet: {why}. To delete this object and keep the topic, set \
-             deletionPolicy to Retain"
-        );
-        Decision::wait(reason, message)
-    };
+
+    let wait = |reason: Reason, why: &str| delay_deletion(object, facts, reason, why);
     match &facts.topic {
-        TopicFacts::Missing => allow(None),
-        TopicFacts::Found(topic) if topic.id != *own => {
-            keep_topic("another topic with its name has replaced it")
-        }
-        TopicFacts::Found(topic) if topic.internal => keep_topic("it is an internal topic of the brokers"),
+        TopicFacts::Missing => allow_deletion(None),
+        TopicFacts::Found(topic) if topic.id != *own => keep("another topic with its name has replaced it"),
+        TopicFacts::Found(topic) if topic.internal => keep("it is an internal topic of the brokers"),
         TopicFacts::Found(_) if cluster.paused => {
             wait(Reason::ClusterPaused, &format!("the cluster {} is paused", object.spec.cluster_ref.name))
         }
@@ -326,20 +330,60 @@ fn decide_deletion(object: &ChronikTopic, facts: &Facts) -> Decision {
             Reason::DeletionProtected,
             "it is protected against deletion. To delete it with its records, set deletionProtection to false",
         ),
-        TopicFacts::Found(topic) => {
-            let (setting, found) = (DELETION_PROTECTION.to_string(), Some("true".to_string()));
-            let changes = vec![Difference { setting, found, wanted: None }];
-            let unprotect = is_protected(topic).then_some(Action::Alter { changes, drift: false });
-            Decision {
-                actions: unprotect.into_iter().chain([Action::Delete { id: topic.id.clone() }]).collect(),
-                verdict: Verdict::new(Reason::Applying, format!("the topic {name} is being deleted")),
-                observed: None,
-            }
-        }
+        TopicFacts::Found(topic) => delete_topic(object, topic),
         TopicFacts::Unknown => wait(Reason::ClusterNotReady, "the brokers were not queried"),
         TopicFacts::Unreachable(why) => wait(Reason::BrokerUnreachable, why),
         TopicFacts::Refused(why) => wait(Reason::Refused, why),
     }
+}
+
+/// Lets the object go. `why`: the reason to report, if its topic stays.
+fn allow_deletion(why: Option<String>) -> Decision {
+    Decision {
+        actions: vec![Action::AllowDeletion { why }],
+        verdict: Verdict::new(Reason::Applying, "this object is being deleted"),
+        observed: None,
+    }
+}
+
+fn keep_topic(object: &ChronikTopic, why: &str) -> Decision {
+    let name = topic_name(object);
+    allow_deletion(Some(format!("the topic {name} is not deleted: {why}")))
+}
+
+/// Keeps the object until its topic can be deleted, unless that would block the deletion of the CRD.
+fn delay_deletion(object: &ChronikTopic, facts: &Facts, reason: Reason, why: &str) -> Decision {
+    if facts.parent_deletion == Some(ParentDeletion::Crd) {
+        return keep_topic(
+            object,
+            &format!("the CRD of ChronikTopic is being deleted, and the topic cannot be: {why}"),
+        );
+    }
+
+    let name = topic_name(object);
+    let message = format!(
+        "the topic {name} cannot be deleted yet: {why}. To delete this object and keep the topic, set \
+             deletionPolicy to Retain"
+    );
+    Decision::wait(reason, message)
+}
+
+/// Deletes a topic. If it is still protected at the brokers, the spec has turned that off, so the protection is removed first.
+fn delete_topic(object: &ChronikTopic, topic: &Topic) -> Decision {
+    let mut actions = Vec::new();
+    if is_protected(topic) {
+        let unprotect = Difference {
+            setting: DELETION_PROTECTION.to_string(),
+            found: Some("true".to_string()),
+            wanted: None,
+        };
+        actions.push(Action::Alter { changes: vec![unprotect], drift: false });
+    }
+    actions.push(Action::Delete { id: topic.id.clone() });
+
+    let name = topic_name(object);
+    let verdict = Verdict::new(Reason::Applying, format!("the topic {name} is being deleted"));
+    Decision { actions, verdict, observed: None }
 }
 
 /// The id of the topic that the object manages, if any.
@@ -404,11 +448,12 @@ fn unknown_profile(object: &ChronikTopic, cluster: &ClusterView) -> Option<Verdi
 fn unknown_leader_racks(object: &ChronikTopic, cluster: &ClusterView, topic: &Topic) -> Option<Verdict> {
     let known = cluster.racks.as_ref()?;
     let racks = topic.setting(LEADER_RACKS)?.split(',');
-    let unknown = Vec::from_iter(racks.filter(|rack| !rack.is_empty() && !known.contains(*rack)));
+    let unknown: Vec<&str> = racks.filter(|rack| !rack.is_empty() && !known.contains(*rack)).collect();
     if unknown.is_empty() {
         return None;
     }
-    let known = match Vec::from_iter(known.iter().map(String::as_str)).join(", ") {
+
+    let known = match known.iter().map(String::as_str).collect::<Vec<_>>().join(", ") {
         none if none.is_empty() => "its brokers have no racks".to_string(),
         racks => format!("its racks are {racks}"),
     };

@@ -42,10 +42,11 @@ fn needs_brokers(object: &ChronikTopic, facts: &Facts) -> bool {
     if facts.conflicting_object.is_some() || facts.parent_deletion == Some(ParentDeletion::Namespace) {
         return false;
     }
-    match is_being_deleted(object) {
+    if is_being_deleted(object) {
         // Try even if the cluster is not ready, because this object cannot be deleted before its topic.
-        true => has_finalizer(object) && wants_finalizer(object) && owned_id(object).is_some(),
-        false => cluster.ready.is_ok(),
+        has_finalizer(object) && wants_finalizer(object) && owned_id(object).is_some()
+    } else {
+        cluster.ready.is_ok()
     }
 }
 

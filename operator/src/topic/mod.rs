@@ -52,6 +52,7 @@ impl Dependent for ChronikTopic {
     }
 }
 
+/// Decides and acts until nothing is left to do, and then updates the status. `None` if the object may be deleted now.
 async fn reconcile(scope: &Scope, object: ChronikTopic) -> Result<Option<Verdict>, ReconcileError> {
     let observation = fetch::observe(scope, &object).await?;
     let mut work = Work::new(object, observation);
@@ -69,6 +70,8 @@ async fn reconcile(scope: &Scope, object: ChronikTopic) -> Result<Option<Verdict
             Outcome::Done => {}
             Outcome::Failed(verdict) => failed = Some(verdict),
         }
+
+        // The topic is read again, unless the brokers have just been unreachable.
         if failed.as_ref().is_none_or(|verdict| !verdict.reason.is_unobserved()) {
             work.observation.refresh(&work.object).await;
             decision = decide(&work.object, &work.observation.facts);
@@ -76,6 +79,7 @@ async fn reconcile(scope: &Scope, object: ChronikTopic) -> Result<Option<Verdict
             decision.observed = None;
         }
     }
+
     if is_being_deleted(&work.object) && !has_finalizer(&work.object) {
         return Ok(None);
     }

@@ -31,7 +31,8 @@ pub fn status(
     status.observed_generation = generation;
     status.topic_name = Some(topic_name(object));
 
-    let (ready, reason) = (verdict.is_ready(), verdict.reason.name());
+    let ready = verdict.is_ready();
+    let reason = verdict.reason.name();
     let old = status.conditions.iter().find(|c| c.type_ == "Synced");
     let has_current = old.is_some_and(|c| c.observed_generation == generation);
     conditions::set(&mut status.conditions, now, generation, "Ready", ready, reason, &verdict.message);

@@ -2,6 +2,7 @@
 
 use anyhow::Context as _;
 use chronik_core::security::acl::{Acl, PatternType, WILDCARD};
+use chronik_core::security::quota::Kind;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::PostParams;
 use kube::runtime::events::EventType;
@@ -37,76 +38,96 @@ impl From<anyhow::Error> for Failure {
     }
 }
 
-/// Keeps the object and the observed Secret up to date.
+/// Carries out the actions in their order, until one fails. Keeps the object and the observed Secret up to date.
 pub async fn carry_out(
     scope: &Scope,
     object: &mut ChronikUser,
     observation: &mut Observation,
     actions: &[Action],
 ) -> Result<(), Failure> {
-    let user = object.managed_name();
     for action in actions {
-        let kafka = observation.kafka.as_mut().map_err(|verdict| Failure::Reported(verdict.clone()));
-        let mut is_drift = was_synced(object);
-        let (reason, note) = match action {
-            Action::AddFinalizer => {
-                scope.set_finalizer(object, true).await.map_err(Failure::Retried)?;
-                continue;
-            }
+        match action {
+            Action::AddFinalizer => scope.add_finalizer(object).await.map_err(Failure::Retried)?,
             Action::AllowDeletion { kept } => {
                 if let Some(why) = kept {
+                    let user = object.managed_name();
                     let note = format!("the user {user} is not removed from the brokers: {why}");
                     scope.record_event(object, EventType::Warning, "UserKept", &note).await;
                 }
-                scope.set_finalizer(object, false).await.map_err(Failure::Retried)?;
-                continue;
+                scope.remove_finalizer(object).await.map_err(Failure::Retried)?;
             }
-            Action::AddAcls(acls) => {
-                kafka?.create_acls(acls).await?;
-                ("AclsAdded", format!("added: {}", describe(acls)))
-            }
-            Action::RemoveAcls(acls) => {
-                kafka?.delete_acls(acls).await?;
-                ("AclsRemoved", format!("removed: {}", describe(acls)))
-            }
-            Action::AlterQuotas(changes) => {
-                kafka?.alter_quotas(&user, changes).await?;
-                let each = changes.iter().map(|(kind, value)| match value {
-                    Some(value) => format!("set {} to {value}", kind.key()),
-                    None => format!("removed {}", kind.key()),
-                });
-                ("QuotasChanged", each.collect::<Vec<_>>().join("; "))
-            }
-            Action::WriteSecret(cause) => {
-                write_secret(scope, object, &mut observation.facts).await?;
-                is_drift = false;
-                ("SecretWritten", format!("the Secret {} has {}", object.name_any(), content(*cause)))
-            }
-            Action::SetPassword(mechanism) => {
-                let stored = secret_facts(&mut observation.facts)?.stored.as_ref();
-                let found =
-                    stored.and_then(|stored| Some((text(stored, secret::PASSWORD)?, secret::salt(stored))));
-                let (password, salt) = found.context("the Secret was stored without its password")?;
-                kafka?.set_password(&user, *mechanism, password, salt).await?;
-                let (status, revision) =
-                    (object.status.get_or_insert_default(), stored.map(secret::revision));
-                is_drift &= status.password_revision == revision;
-                status.password_revision = revision;
-                ("PasswordSet", format!("set the password of {user} for {}", mechanism.name()))
-            }
-            Action::DeletePassword(mechanism) => {
-                kafka?.delete_password(&user, *mechanism).await?;
-                ("PasswordDeleted", format!("deleted the password of {user} for {}", mechanism.name()))
-            }
-        };
-        if is_drift {
-            let note = format!("after a change by another client, {note}");
-            scope.record_event(object, EventType::Warning, "DriftCorrected", &note).await;
-        } else {
-            scope.record_event(object, EventType::Normal, reason, &note).await;
+            _ => change_user(scope, object, observation, action).await?,
         }
     }
     Ok(())
+}
+
+/// Carries out one action at the brokers or on the Secret, and reports it by an Event.
+async fn change_user(
+    scope: &Scope,
+    object: &mut ChronikUser,
+    observation: &mut Observation,
+    action: &Action,
+) -> Result<(), Failure> {
+    let user = object.managed_name();
+    let kafka = observation.kafka.as_mut().map_err(|verdict| Failure::Reported(verdict.clone()));
+    // If the user has matched this spec before, another client must have changed it.
+    let mut is_drift = was_synced(object);
+
+    let (reason, note) = match action {
+        Action::AddAcls(acls) => {
+            kafka?.create_acls(acls).await?;
+            ("AclsAdded", format!("added: {}", describe(acls)))
+        }
+        Action::RemoveAcls(acls) => {
+            kafka?.delete_acls(acls).await?;
+            ("AclsRemoved", format!("removed: {}", describe(acls)))
+        }
+        Action::AlterQuotas(changes) => {
+            kafka?.alter_quotas(&user, changes).await?;
+            ("QuotasChanged", describe_quotas(changes))
+        }
+        Action::WriteSecret(cause) => {
+            write_secret(scope, object, &mut observation.facts).await?;
+            is_drift = false;
+            ("SecretWritten", format!("the Secret {} has {}", object.name_any(), content(*cause)))
+        }
+        Action::SetPassword(mechanism) => {
+            let stored = secret_facts(&mut observation.facts)?.stored.as_ref();
+            let found =
+                stored.and_then(|stored| Some((text(stored, secret::PASSWORD)?, secret::salt(stored))));
+            let (password, salt) = found.context("the Secret was stored without its password")?;
+            kafka?.set_password(&user, *mechanism, password, salt).await?;
+
+            // A new password in the Secret is no drift.
+            let status = object.status.get_or_insert_default();
+            let revision = stored.map(secret::revision);
+            is_drift &= status.password_revision == revision;
+            status.password_revision = revision;
+            ("PasswordSet", format!("set the password of {user} for {}", mechanism.name()))
+        }
+        Action::DeletePassword(mechanism) => {
+            kafka?.delete_password(&user, *mechanism).await?;
+            ("PasswordDeleted", format!("deleted the password of {user} for {}", mechanism.name()))
+        }
+        Action::AddFinalizer | Action::AllowDeletion { .. } => return Ok(()),
+    };
+
+    if is_drift {
+        let note = format!("after a change by another client, {note}");
+        scope.record_event(object, EventType::Warning, "DriftCorrected", &note).await;
+    } else {
+        scope.record_event(object, EventType::Normal, reason, &note).await;
+    }
+    Ok(())
+}
+
+fn describe_quotas(changes: &[(Kind, Option<f64>)]) -> String {
+    let each = changes.iter().map(|(kind, value)| match value {
+        Some(value) => format!("set {} to {value}", kind.key()),
+        None => format!("removed {}", kind.key()),
+    });
+    each.collect::<Vec<_>>().join("; ")
 }
 
 fn secret_facts(facts: &mut Facts) -> anyhow::Result<&mut SecretFacts> {
@@ -114,9 +135,11 @@ fn secret_facts(facts: &mut Facts) -> anyhow::Result<&mut SecretFacts> {
 }
 
 async fn write_secret(scope: &Scope, object: &ChronikUser, facts: &mut Facts) -> Result<(), Failure> {
-    let (now, name) = (facts.now, object.name_any());
+    let now = facts.now;
+    let name = object.name_any();
     let found = secret_facts(facts)?;
     let next = secret::next(object, found, now).context("cannot generate the credential")?;
+
     let api: Api<Secret> = Api::namespaced(scope.ctx.client.clone(), &object.namespace().unwrap_or_default());
     let params = PostParams { field_manager: Some(FIELD_MANAGER.to_string()), ..PostParams::default() };
     let written = match found.stored {

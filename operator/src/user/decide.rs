@@ -45,12 +45,11 @@ pub struct Decision {
 
 /// Decides what to do for an object, and what its status should say.
 pub fn decide(object: &ChronikUser, facts: &Facts) -> Decision {
-    let decision = match is_being_deleted(object) {
-        true => deletion(object, facts).map(|actions| Decision {
-            actions,
-            verdict: Verdict::new(Reason::Applying, "this object is being deleted"),
-        }),
-        false => update(object, facts),
+    let decision = if is_being_deleted(object) {
+        let verdict = Verdict::new(Reason::Applying, "this object is being deleted");
+        deletion(object, facts).map(|actions| Decision { actions, verdict })
+    } else {
+        update(object, facts)
     };
     decision.unwrap_or_else(|verdict| Decision { actions: Vec::new(), verdict })
 }
@@ -62,7 +61,7 @@ fn update(object: &ChronikUser, facts: &Facts) -> Result<Decision, Verdict> {
 
     // ACLs and quotas are in place before a new user can log in. A problem of one part does not hold up the others: rights
     // can be taken away although a Secret is missing.
-    let quotas = Ok(Vec::from_iter(quotas(&wanted::quotas(object), account)));
+    let quotas = Ok(quotas(&wanted::quotas(object), account).into_iter().collect());
     let parts = [acls(object, account), quotas, credentials(object, facts, account)];
     let problem = parts.iter().rev().find_map(|part| part.clone().err());
     let mut actions: Vec<Action> = parts.into_iter().flatten().flatten().collect();
@@ -129,7 +128,9 @@ fn credentials(object: &ChronikUser, facts: &Facts, account: &Account) -> Result
         );
         return Err(Verdict::new(Reason::SecretTaken, why));
     }
-    let mut actions = Vec::from_iter(secret::difference(object, found, facts.now).map(Action::WriteSecret));
+
+    let mut actions: Vec<Action> =
+        secret::difference(object, found, facts.now).map(Action::WriteSecret).into_iter().collect();
     if let Some(mechanism) = wanted::mechanism(object) {
         let sent = object.status.as_ref().and_then(|status| status.password_revision.clone());
         let is_sent = actions.is_empty() && sent == found.stored.as_ref().map(secret::revision);
@@ -142,14 +143,16 @@ fn credentials(object: &ChronikUser, facts: &Facts, account: &Account) -> Result
     Ok(actions)
 }
 
-/// Kubernetes deletes the Secret with its owner.
+/// The actions for an object that is being deleted. Kubernetes deletes the Secret with its owner.
 fn deletion(object: &ChronikUser, facts: &Facts) -> Result<Vec<Action>, Verdict> {
     if !has_finalizer(object) {
         return Ok(Vec::new());
     }
+    // An object that does not manage its user must not remove it.
     if check_name(object, facts).is_err() {
         return Ok(vec![Action::AllowDeletion { kept: None }]);
     }
+
     let keep = |why: &str| Ok(vec![Action::AllowDeletion { kept: Some(why.to_string()) }]);
     let account = match &facts.cluster {
         _ if facts.parent_deletion == Some(ParentDeletion::Namespace) => {
@@ -160,8 +163,10 @@ fn deletion(object: &ChronikUser, facts: &Facts) -> Result<Vec<Action>, Verdict>
         ClusterFacts::Found(cluster) if cluster.paused => Err(paused(object)),
         ClusterFacts::Found(_) => facts.account.clone(),
     };
+
     match account {
         Ok(account) => {
+            // The passwords go first, so that nobody logs in while the rules that deny are being removed.
             let passwords = account.passwords.iter().copied().filter(|_| wanted::mechanism(object).is_some());
             let mut actions: Vec<Action> = passwords.map(Action::DeletePassword).collect();
             actions.extend(some(account.acls.iter().flatten().cloned()).map(Action::RemoveAcls));
@@ -169,6 +174,7 @@ fn deletion(object: &ChronikUser, facts: &Facts) -> Result<Vec<Action>, Verdict>
             actions.push(Action::AllowDeletion { kept: None });
             Ok(actions)
         }
+        // The finalizer must not block the deletion of the CRD.
         Err(verdict) if facts.parent_deletion.is_some() => keep(&verdict.message),
         Err(Verdict { reason, message }) => {
             let why = format!(
@@ -188,5 +194,5 @@ fn paused(object: &ChronikUser) -> Verdict {
 
 /// The items, if there are any.
 fn some<T>(items: impl Iterator<Item = T>) -> Option<Vec<T>> {
-    Some(Vec::from_iter(items)).filter(|items| !items.is_empty())
+    Some(items.collect::<Vec<T>>()).filter(|items| !items.is_empty())
 }

@@ -34,6 +34,7 @@ pub async fn observe(scope: &Scope, object: &ChronikUser) -> Result<Observation,
         account: Err(not_queried),
         secret: None,
     };
+
     // Without the first condition, each user of a cluster that is down would run into a timeout.
     let is_needed = matches!(&facts.cluster, ClusterFacts::Found(view) if view.ready.is_ok() || deletes)
         && facts.conflicting_object.is_none()
@@ -51,6 +52,7 @@ pub async fn observe(scope: &Scope, object: &ChronikUser) -> Result<Observation,
     Ok(Observation { facts, kafka })
 }
 
+/// Reads the Secret `name`, and what it is made from. The inner error says what is missing for it.
 async fn secret_facts(
     client: &Client,
     name: &str,
@@ -61,33 +63,14 @@ async fn secret_facts(
         Ok(listener) => listener,
         Err(verdict) => return Ok(Err(verdict)),
     };
-    let missing = |why: String| Verdict::new(Reason::SecretMissing, why);
-    let of_cluster = |what: String| {
-        missing(format!("{what}. If this lasts, see the conditions of the cluster {}", cluster.name_any()))
-    };
     let Some(trust) = listener_trust(client, cluster, listener).await? else {
-        return Ok(Err(of_cluster(format!("the listener {} has no certificate yet", listener.name))));
+        return Ok(Err(missing_in_cluster(
+            cluster,
+            &format!("the listener {} has no certificate yet", listener.name),
+        )));
     };
-    let source = if by.kind == CredentialType::Tls {
-        let validity_days = cluster.spec.certificates.unwrap_or_default().validity_days;
-        let name = Purpose::Clients.secret(&cluster.name_any());
-        match clients_authority(client, cluster).await? {
-            Some(authority) => Ok(Source::Authority { authority, validity_days }),
-            None => Err(of_cluster(format!("the Secret {name} has no certificate authority yet"))),
-        }
-    } else if let Some(SecretKeyRef { name, key }) = &by.password_from {
-        match read(client, cluster, name).await?.as_ref().map(|secret| text(secret, key)) {
-            Some(Some(password)) => Ok(Source::GivenPassword(password.to_string())),
-            Some(None) => Err(missing(format!(
-                "the Secret {name} has no text in the key {key}. Put the password there, in UTF-8"
-            ))),
-            None => Err(missing(format!(
-                "the Secret {name} does not exist in this namespace. Create it with the password in the key {key}"
-            ))),
-        }
-    } else {
-        Ok(Source::RandomPassword)
-    };
+    let source = credential_source(client, by, cluster).await?;
+
     let stored = read(client, cluster, name).await?;
     let mut addresses = cluster.status.iter().flat_map(|status| &status.listeners);
     Ok(source.map(|source| SecretFacts {
@@ -97,4 +80,43 @@ async fn secret_facts(
         bootstrap: addresses.find(|of| of.name == listener.name).and_then(|of| of.bootstrap.clone()),
         trust: Some(trust).filter(|trust| !trust.is_empty()),
     }))
+}
+
+/// Where the credential comes from. The inner error says what is missing for it.
+async fn credential_source(
+    client: &Client,
+    by: &UserAuthentication,
+    cluster: &ChronikCluster,
+) -> Result<Result<Source, Verdict>, ReconcileError> {
+    if by.kind == CredentialType::Tls {
+        let validity_days = cluster.spec.certificates.unwrap_or_default().validity_days;
+        let name = Purpose::Clients.secret(&cluster.name_any());
+        return Ok(match clients_authority(client, cluster).await? {
+            Some(authority) => Ok(Source::Authority { authority, validity_days }),
+            None => Err(missing_in_cluster(
+                cluster,
+                &format!("the Secret {name} has no certificate authority yet"),
+            )),
+        });
+    }
+
+    let Some(SecretKeyRef { name, key }) = &by.password_from else { return Ok(Ok(Source::RandomPassword)) };
+    let missing = |why: String| Verdict::new(Reason::SecretMissing, why);
+    let Some(secret) = read(client, cluster, name).await? else {
+        return Ok(Err(missing(format!(
+            "the Secret {name} does not exist in this namespace. Create it with the password in the key {key}"
+        ))));
+    };
+    Ok(match text(&secret, key) {
+        Some(password) => Ok(Source::GivenPassword(password.to_string())),
+        None => Err(missing(format!(
+            "the Secret {name} has no text in the key {key}. Put the password there, in UTF-8"
+        ))),
+    })
+}
+
+/// The verdict if something is missing that the reconciliation of the cluster provides.
+fn missing_in_cluster(cluster: &ChronikCluster, what: &str) -> Verdict {
+    let why = format!("{what}. If this lasts, see the conditions of the cluster {}", cluster.name_any());
+    Verdict::new(Reason::SecretMissing, why)
 }

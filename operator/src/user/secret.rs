@@ -1,5 +1,7 @@
 //! The Secret of a user: whose it is, when its credential is replaced, and what it contains.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Result, anyhow};
 use chronik_core::security::users::ScramMechanism;
 use k8s_openapi::ByteString;
@@ -120,9 +122,10 @@ fn reusable_credential(
         Source::RandomPassword => value(PASSWORD).map(Credential::Password),
         Source::Authority { authority, .. } => {
             let issued = Issued { certificate: value(CERTIFICATE)?, key: value(KEY)? };
-            match authority.is_due(&issued.certificate, &wanted::name(object), now) {
-                true => Err(Cause::CertificateDue),
-                false => Ok(Credential::Certificate(issued)),
+            if authority.is_due(&issued.certificate, &wanted::name(object), now) {
+                Err(Cause::CertificateDue)
+            } else {
+                Ok(Credential::Certificate(issued))
             }
         }
     }
@@ -150,6 +153,7 @@ fn with_credential(object: &ChronikUser, facts: &SecretFacts, credential: &Crede
     if secret.owner_references().is_empty() {
         secret.owner_references_mut().extend(object.controller_owner_ref(&()));
     }
+
     metadata::add(&mut secret.metadata, &object.spec.secret_metadata);
     secret.labels_mut().insert(CLUSTER_LABEL.into(), object.cluster().into());
     secret.labels_mut().insert("app.kubernetes.io/managed-by".into(), FIELD_MANAGER.into());
@@ -158,10 +162,23 @@ fn with_credential(object: &ChronikUser, facts: &SecretFacts, credential: &Crede
         secret.annotations_mut().insert(RENEW.into(), request.clone());
     }
 
-    let (name, jaas);
-    let mut settings = Vec::from_iter(bootstrap(facts).map(|servers| (BOOTSTRAP, servers)));
+    secret.data = Some(content(object, facts, credential));
+    secret
+}
+
+/// The keys of the Secret: each value on its own, and all of them as a file `client.properties`.
+fn content(
+    object: &ChronikUser,
+    facts: &SecretFacts,
+    credential: &Credential,
+) -> BTreeMap<String, ByteString> {
+    // `settings` become the file, and `data` the separate keys.
+    let mut settings = Vec::new();
+    settings.extend(bootstrap(facts).map(|servers| (BOOTSTRAP, servers)));
     settings.push(("security.protocol", facts.protocol));
     let mut data = settings.clone();
+
+    let (name, jaas);
     match credential {
         Credential::Password(password) => {
             name = wanted::name(object);
@@ -185,8 +202,8 @@ fn with_credential(object: &ChronikUser, facts: &SecretFacts, credential: &Crede
         settings.extend([("ssl.truststore.type", "PEM"), ("ssl.truststore.certificates", trust)]);
         data.push((CA_CERTIFICATE, trust));
     }
+
     let file = properties::file(&settings);
     data.push(("client.properties", &file));
-    secret.data = Some(data.into_iter().map(|(key, value)| (key.into(), ByteString(value.into()))).collect());
-    secret
+    data.into_iter().map(|(key, value)| (key.into(), ByteString(value.into()))).collect()
 }

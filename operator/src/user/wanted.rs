@@ -60,6 +60,7 @@ pub fn acls(object: &ChronikUser) -> Result<BTreeSet<Acl>, Verdict> {
             );
             return Err(Verdict::new(Reason::InvalidRule, why));
         }
+
         acls.extend(rule.operations.iter().map(|listed| Acl {
             resource_type: match rule.resource.kind {
                 RuleResourceType::Topic => ResourceType::Topic,

@@ -65,12 +65,14 @@ impl<'a> Actor<'a> {
     }
 
     async fn step(&mut self, decision: &Decision, read_at: Instant) -> Result<()> {
+        // A renewal with another number means that somebody else may have disrupted a broker since the state was read.
         if decision.needs_lease() && self.lease != Lease::NotNeeded {
             let before = self.lease.clone();
             self.acquire_lease().await?;
             ensure!(self.lease == before, "the disruption lease had expired: reading the state again");
         }
         ensure!(read_at.elapsed() <= FACTS_AGE_MAX, "the observed state is too old: reading it again");
+
         match decision {
             Decision::Delete(delete) => self.delete(delete).await?,
             Decision::Act(action, operation) => {
@@ -85,6 +87,7 @@ impl<'a> Actor<'a> {
         Ok(())
     }
 
+    /// Makes the calls to Kubernetes or the brokers that an action consists of.
     async fn act(&mut self, action: &Action, broker: i32) -> Result<()> {
         match action {
             Action::AcquireLease => self.acquire_lease().await?,
@@ -101,16 +104,7 @@ impl<'a> Actor<'a> {
             }
             Action::FinishJoining { claims, .. } => self.annotate(claims, json!({NEEDS_SHARE: null})).await?,
             Action::DeleteClaims(claims) => self.delete_claims(claims).await?,
-            Action::ReplaceDisk { claims, pod } => {
-                if claims.len() > 1 {
-                    let uids: Vec<&str> = claims.iter().map(|claim| claim.uid.as_str()).collect();
-                    self.annotate(claims, json!({LOST_WITH: uids.join(",")})).await?;
-                }
-                self.delete_claims(claims).await?;
-                if let Some((name, uid)) = pod {
-                    apply::delete(&self.pods(), name, uid).await?;
-                }
-            }
+            Action::ReplaceDisk { claims, pod } => self.replace_disk(claims, pod.as_ref()).await?,
             Action::Unregister => self.observed.kafka().await?.unregister(broker).await?,
             Action::RaiseFeatureLevel(level) => {
                 self.observed.kafka().await?.raise_feature_level(*level).await?
@@ -121,6 +115,21 @@ impl<'a> Actor<'a> {
                 self.annotate(claims, json!({NEEDS_SHARE: plans_used.to_string()})).await?;
             }
             Action::SetVoter(votes) => self.observed.kafka().await?.set_voter(broker, *votes).await?,
+        }
+        Ok(())
+    }
+
+    /// Deletes the claims of a lost node, and then the pod that waits for them, given by name and UID.
+    async fn replace_disk(&self, claims: &[Claim], pod: Option<&(String, String)>) -> Result<()> {
+        // If the operator stops between two deletions, this tells it that the remaining claims have to go, too.
+        if claims.len() > 1 {
+            let uids: Vec<&str> = claims.iter().map(|claim| claim.uid.as_str()).collect();
+            self.annotate(claims, json!({LOST_WITH: uids.join(",")})).await?;
+        }
+        self.delete_claims(claims).await?;
+
+        if let Some((name, uid)) = pod {
+            apply::delete(&self.pods(), name, uid).await?;
         }
         Ok(())
     }

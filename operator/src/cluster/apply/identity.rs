@@ -29,6 +29,8 @@ pub fn cluster_id(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Clu
     if let Some(id) = cluster.status.as_ref().and_then(|status| status.cluster_id.clone()) {
         return ClusterId::Known(id);
     }
+
+    // The claims that an earlier cluster with this name has kept say which id it had.
     let mut ids = BTreeSet::new();
     for (broker, pool) in names::brokers(cluster) {
         for name in names.claims(pool, broker) {
@@ -41,17 +43,17 @@ pub fn cluster_id(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Clu
                     "PersistentVolumeClaim {name} of a deleted cluster with this name is about to be deleted"
                 ));
             }
-            match claim.annotations().get(CLUSTER_ID) {
-                Some(id) => ids.insert(id.clone()),
-                None => {
-                    return ClusterId::Unknown(format!(
-                        "PersistentVolumeClaim {name} already exists, but it is not known which cluster's records it \
+
+            let Some(id) = claim.annotations().get(CLUSTER_ID) else {
+                return ClusterId::Unknown(format!(
+                    "PersistentVolumeClaim {name} already exists, but it is not known which cluster's records it \
                          holds: delete it, or set its annotation {CLUSTER_ID} to the id of that cluster"
-                    ));
-                }
+                ));
             };
+            ids.insert(id.clone());
         }
     }
+
     let mut ids = ids.into_iter();
     match (ids.next(), ids.next()) {
         (None, _) => ClusterId::New,

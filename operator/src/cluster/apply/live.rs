@@ -55,57 +55,97 @@ impl Outcome {
     }
 }
 
+/// The cluster-wide defaults that are set at the brokers, by name.
+type Current<'a> = BTreeMap<&'a str, &'a str>;
+
+impl Step {
+    fn set(name: &str, value: &str) -> Step {
+        Step { removes: false, changes: vec![(name.to_string(), Some(value.to_string()))] }
+    }
+
+    fn remove(name: &str) -> Step {
+        Step { removes: true, changes: vec![(name.to_string(), None)] }
+    }
+}
+
 /// The steps from the current to the wanted settings. Profiles are created before a setting refers to them, and removed
 /// only after nothing refers to them.
 pub fn steps(wanted: &Live, found: &[ConfigEntry], has_safe_defaults: bool) -> Vec<Step> {
-    let set = found.iter().filter(|entry| entry.source == ConfigSource::ClusterDefault);
-    let set: BTreeMap<&str, &str> =
-        set.map(|entry| (entry.name.as_str(), entry.value.as_deref().unwrap_or_default())).collect();
-    let differs = |name: &str, value: &str| set.get(name).is_none_or(|is| !same_value(name, is, value));
+    let current: Current<'_> = found
+        .iter()
+        .filter(|entry| entry.source == ConfigSource::ClusterDefault)
+        .map(|entry| (entry.name.as_str(), entry.value.as_deref().unwrap_or_default()))
+        .collect();
+
+    let mut steps = profile_changes(wanted, &current);
+    steps.extend(setting_changes(wanted, &current));
+    steps.extend(setting_removals(wanted, &current, has_safe_defaults));
+    steps.extend(profile_removals(wanted, &current));
+    steps.retain(|step| !step.changes.is_empty());
+    steps
+}
+
+fn differs(current: &Current<'_>, name: &str, value: &str) -> bool {
+    current.get(name).is_none_or(|found| !same_value(name, found, value))
+}
+
+/// One step for each profile of the spec, so that its fields change together.
+fn profile_changes(wanted: &Live, current: &Current<'_>) -> Vec<Step> {
     let mut steps = Vec::new();
-    let mut step = |removes, changes: Vec<(String, Option<String>)>| {
-        if !changes.is_empty() {
-            steps.push(Step { removes, changes });
-        }
-    };
     for (name, fields) in &wanted.profiles {
-        let setting = |field: &str| format!("{PROFILE_SETTING}.{name}.{field}");
-        let mut changes: Vec<(String, Option<String>)> = Vec::new();
+        let mut changes = Vec::new();
         for (field, value) in fields {
-            if differs(&setting(field), value) {
-                changes.push((setting(field), Some(value.clone())));
+            let setting = format!("{PROFILE_SETTING}.{name}.{field}");
+            if differs(current, &setting, value) {
+                changes.push((setting, Some(value.clone())));
             }
         }
+
         // Fields of this profile that are set, but no longer in the spec.
-        let known = set.keys().filter_map(|key| Some((profile_field(key)?, *key)));
-        let removed = known.filter(|((of, field), _)| of == name && !fields.contains_key(field));
-        changes.extend(removed.map(|(_, key)| (key.to_string(), None)));
-        step(false, changes);
+        for key in current.keys() {
+            if profile_field(key)
+                .is_some_and(|(profile, field)| profile == name && !fields.contains_key(&field))
+            {
+                changes.push((key.to_string(), None));
+            }
+        }
+        steps.push(Step { removes: false, changes });
     }
-    let mut settings: Vec<_> = wanted.settings.iter().filter(|(name, value)| differs(name, value)).collect();
+    steps
+}
+
+/// One step for each setting, so that a rejected one holds up no other. The default profile comes first.
+fn setting_changes(wanted: &Live, current: &Current<'_>) -> Vec<Step> {
+    let mut settings: Vec<_> =
+        wanted.settings.iter().filter(|(name, value)| differs(current, name, value)).collect();
     settings.sort_by_key(|(name, _)| name.as_str() != PROFILE_SETTING);
-    for (name, value) in settings {
-        step(false, vec![(name.clone(), Some(value.clone()))]);
-    }
-    let plain = set.keys().filter(|key| profile_field(key).is_none());
-    for name in plain.filter(|key| !wanted.keeps(key)) {
-        match *name {
-            MIN_IN_SYNC if has_safe_defaults => step(true, vec![(name.to_string(), None)]),
+    settings.into_iter().map(|(name, value)| Step::set(name, value)).collect()
+}
+
+fn setting_removals(wanted: &Live, current: &Current<'_>, has_safe_defaults: bool) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for name in current.keys().filter(|key| profile_field(key).is_none() && !wanted.keeps(key)) {
+        if *name != MIN_IN_SYNC || has_safe_defaults {
+            steps.push(Step::remove(name));
+        } else if differs(current, name, "1") {
             // An older cluster always has `min.insync.replicas` set, as in Kafka, so it is reset to its default instead of removed.
-            MIN_IN_SYNC if differs(name, "1") => step(false, vec![(name.to_string(), Some("1".to_string()))]),
-            MIN_IN_SYNC => (),
-            _ => step(true, vec![(name.to_string(), None)]),
+            steps.push(Step::set(name, "1"));
         }
     }
-    let profiles: BTreeSet<&str> = set.keys().filter_map(|key| Some(profile_field(key)?.0)).collect();
+    steps
+}
+
+fn profile_removals(wanted: &Live, current: &Current<'_>) -> Vec<Step> {
+    let profiles: BTreeSet<&str> = current.keys().filter_map(|key| Some(profile_field(key)?.0)).collect();
+    let mut steps = Vec::new();
     for name in profiles.into_iter().filter(|name| !wanted.profiles.contains_key(*name)) {
-        match built_in(name) {
+        if built_in(name).is_some() {
             // Removing the changed fields restores the built-in definition.
-            Some(_) => {
-                let fields = set.keys().filter(|key| profile_field(key).is_some_and(|(of, _)| of == name));
-                step(true, fields.map(|key| (key.to_string(), None)).collect());
-            }
-            None => step(true, vec![(format!("{PROFILE_SETTING}.{name}"), None)]),
+            let fields =
+                current.keys().filter(|key| profile_field(key).is_some_and(|(profile, _)| profile == name));
+            steps.push(Step { removes: true, changes: fields.map(|key| (key.to_string(), None)).collect() });
+        } else {
+            steps.push(Step::remove(&format!("{PROFILE_SETTING}.{name}")));
         }
     }
     steps
@@ -124,7 +164,10 @@ pub async fn apply(
     let result = async {
         let mut kafka = Kafka::connect(&ctx.metrics, &address, Some(cluster_id), tls).await?;
         let found = kafka.settings(&Resource::ClusterDefault).await?;
-        let (mut settings, mut removals, mut altered) = (Vec::new(), Vec::new(), Vec::new());
+
+        let mut settings = Vec::new();
+        let mut removals = Vec::new();
+        let mut altered = Vec::new();
         for step in steps(wanted, &found, facts.view().is_some_and(|view| view.safe_defaults)) {
             match kafka.alter(&Resource::ClusterDefault, &step.changes).await {
                 Ok(()) => altered.extend(step.changes.iter().map(describe)),
@@ -133,6 +176,7 @@ pub async fn apply(
                 Err(e) => return Err(e),
             }
         }
+
         Ok(if settings.is_empty() && removals.is_empty() {
             Outcome::Applied { altered }
         } else {
@@ -158,12 +202,14 @@ pub fn bootstrap_servers(
 ) -> Option<(String, Option<Arc<OperatorTls>>)> {
     let tls = if uses_operator_listener(cluster, facts) { Some(facts.tls.clone()?) } else { None };
     let listener = cluster.spec.listeners.iter().find(|l| l.kind == ListenerType::Internal)?;
+
     let brokers = crate::cluster::names::brokers(cluster);
     let brokers = brokers.into_iter().filter(|(id, _)| facts.responds(*id));
     let pods = brokers.filter_map(|(id, pool)| facts.pods.get(&names.pod(&pool.name, id)));
     let ready = pods.filter(|pod| PodFacts::of(pod).ready);
     let addresses = ready.filter_map(|pod| {
         // A pod that waits for its restart may still have another port.
+
         let own = PodFacts::of(pod).listeners.into_iter().find(|(name, _)| *name == listener.name);
         let port = match tls {
             Some(_) => PodFacts::of(pod).peer_tls.is_on().then_some(OPERATOR_PORT)?,
@@ -171,6 +217,7 @@ pub fn bootstrap_servers(
         };
         Some(host_port(pod.status.as_ref()?.pod_ip.as_ref()?, port))
     });
+
     let addresses: Vec<String> = addresses.collect();
     (!addresses.is_empty()).then(|| (addresses.join(","), tls))
 }

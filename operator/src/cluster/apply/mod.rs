@@ -220,12 +220,15 @@ impl Apply<'_> {
         true
     }
 
+    /// Writes an object, unless it is already as wanted.
     async fn create_or_patch<K>(&self, api: &Api<K>, desired: &K) -> Result<Change, Failure>
     where
         K: Resource + Clone + Debug + Serialize + DeserializeOwned,
     {
         let serialization = |e: serde_json::Error| Failure::Refused(e.to_string());
         let mut value = serde_json::to_value(desired).map_err(serialization)?;
+
+        // The hash of what was last applied tells a change of the spec from a change by another client.
         let hash = format!("{:016x}", crate::context::fnv(value.to_string().as_bytes()));
         if let Some(metadata) = value.get_mut("metadata").and_then(Value::as_object_mut) {
             let annotations = metadata.entry("annotations").or_insert_with(|| json!({}));
@@ -233,6 +236,7 @@ impl Apply<'_> {
                 annotations.insert(APPLIED.to_string(), Value::String(hash.clone()));
             }
         }
+
         let name = desired.name_any();
         let live = api.get_opt(&name).await?;
         let same_intent = live.as_ref().is_some_and(|live| live.annotations().get(APPLIED) == Some(&hash));
@@ -242,6 +246,7 @@ impl Apply<'_> {
                 return Ok(Change::None);
             }
         }
+
         let manager = PatchParams::apply(FIELD_MANAGER).force();
         let applied = api.patch(&name, &manager, &Patch::Apply(&value)).await?;
         Ok(match live {
@@ -411,15 +416,17 @@ impl Apply<'_> {
     async fn apply_stateful_set(&self, outcome: &mut Outcome, desired: &StatefulSet, plan: &Plan) {
         let name = desired.name_any();
         let live = self.facts.stateful_sets.get(&name);
-        // If Kubernetes has just refused to grow a claim, the new templates would not match it.
-        let growth_refused = plan.grow.iter().any(|g| {
-            outcome.refused.iter().any(|why| why.starts_with(&format!("PersistentVolumeClaim {} ", g.claim)))
-        });
-        let step = plan.recreate.get(&name).map(|step| if growth_refused { &Recreate::Keep } else { step });
+        let step = plan
+            .recreate
+            .get(&name)
+            .map(|step| if is_growth_refused(outcome, plan) { &Recreate::Keep } else { step });
+
         let mut desired = desired.clone();
         if let Some(live) = live {
             metadata::keep_in_templates(&mut desired, live);
         }
+
+        // The rest of the StatefulSet is still applied while it has to keep its old templates.
         if let (Some(step), Some(live), Some(spec)) = (step, live, desired.spec.as_mut()) {
             spec.volume_claim_templates =
                 live.spec.as_ref().and_then(|spec| spec.volume_claim_templates.clone());
@@ -433,22 +440,32 @@ impl Apply<'_> {
                         .waiting
                         .push(format!("StatefulSet {name} has to release its PersistentVolumeClaims first"));
                 }
-                Recreate::Delete { uid } => {
-                    let params = DeleteParams::orphan().preconditions(uid_precondition(Some(uid.clone())));
-                    let api = api::<StatefulSet>(self.client, self.names);
-                    match api.delete(&name, &params).await {
-                        Ok(_) => {
-                            outcome.deleted.push(format!("StatefulSet {name}, keeping its pods and volumes"));
-                            outcome.sets_changed = true;
-                        }
-                        Err(e) => outcome.refused.push(format!("StatefulSet {name}: {}", error_message(&e))),
-                    }
-                    return;
-                }
+                // The next reconciliation creates it again.
+                Recreate::Delete { uid } => return self.delete_keeping_pods(outcome, &name, uid).await,
             }
         }
+
         outcome.sets_changed |= self.apply_object(outcome, &desired).await;
     }
+
+    async fn delete_keeping_pods(&self, outcome: &mut Outcome, name: &str, uid: &str) {
+        let params = DeleteParams::orphan().preconditions(uid_precondition(Some(uid.to_string())));
+        match api::<StatefulSet>(self.client, self.names).delete(name, &params).await {
+            Ok(_) => {
+                outcome.deleted.push(format!("StatefulSet {name}, keeping its pods and volumes"));
+                outcome.sets_changed = true;
+            }
+            Err(e) => outcome.refused.push(format!("StatefulSet {name}: {}", error_message(&e))),
+        }
+    }
+}
+
+/// Whether Kubernetes has just refused to grow a claim. New volumeClaimTemplates would not match it.
+fn is_growth_refused(outcome: &Outcome, plan: &Plan) -> bool {
+    plan.grow.iter().any(|grow| {
+        let label = format!("PersistentVolumeClaim {} ", grow.claim);
+        outcome.refused.iter().any(|why| why.starts_with(&label))
+    })
 }
 
 /// Changes an annotation of the StatefulSets, so that their controller tries at once to create missing pods. After a

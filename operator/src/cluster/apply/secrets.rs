@@ -55,6 +55,7 @@ pub async fn maintain(
     if !is_in_use && (cluster.spec.paused || !cluster.spec.is_secured()) {
         return Ok(Outcome::default());
     }
+
     let mut secrets = Secrets {
         ctx,
         cluster,
@@ -70,25 +71,32 @@ pub async fn maintain(
         // The reconciliation continues even if Kubernetes refuses a Secret: new pods still need their addresses.
         Err(e) => secrets.problems.push(format!("{e:#}")),
     }
+
+    // The operator calls the brokers with a certificate from the same Secret.
     let files = content(mounted.as_ref());
     match mounted.as_ref().map(OperatorTls::new).transpose() {
         Ok(tls) => facts.tls = tls.map(Arc::new),
         Err(why) => secrets.problems.push(why),
     }
+
+    // A revision only counts as loaded when all brokers have it, because the next step of a key waits for that.
     let mut behind = BTreeSet::new();
     if facts.tls.is_some() && secrets.status.loaded_revision != files::revision(&files) {
         behind = secrets.deliver(facts, &files).await?;
         secrets.status.loaded_revision = files::revision(&files).filter(|_| behind.is_empty());
     }
+
     let Secrets { mut status, problems, .. } = secrets;
     if let Some(step) = status.key_replacement.as_mut().filter(|_| problems.is_empty() && !behind.is_empty())
     {
-        *step += &format!("; waiting for {}", Vec::from_iter(behind.iter().map(String::as_str)).join(", "));
+        let pods: Vec<&str> = behind.iter().map(String::as_str).collect();
+        *step += &format!("; waiting for {}", pods.join(", "));
     }
     let own = files.iter().filter(|(file, _)| file.ends_with(".pem"));
     status.certificates_expire_at = own.filter_map(|(_, text)| certificates::expiry(text)).min().map(Time);
     status.peer_tls = PeerTls::present(facts).min().unwrap_or(PeerTls::Required).name().to_string();
     status.uses_operator_listener = uses_operator_listener(cluster, facts);
+
     let blocker =
         (!problems.is_empty()).then(|| Blocker { reason: "SecretUnusable", message: problems.join("; ") });
     Ok(Outcome { status: Some(status), blocker, behind })
@@ -111,11 +119,21 @@ struct Stored {
     keys: Keys,
 }
 
+/// What a Secret holds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SecretKind {
+    /// The keys of a certificate authority, which cannot be generated again.
+    Authority,
+    /// Files that are derived from those keys, or copied from the user's Secrets.
+    Derived,
+}
+
 impl Secrets<'_> {
     /// Returns the brokers' Secret. It is written last, so that they never use a key that is not stored and published.
     async fn update(&mut self, facts: &Facts, mounted: Option<&Secret>, is_in_use: bool) -> Result<Secret> {
         let Secrets { cluster, names, now, .. } = *self;
         let before = &content(mounted);
+
         // Read both authorities before either changes. Otherwise, if one is unusable, a request would be applied to the
         // other again and again.
         let mut of_cluster = self.authority(Purpose::Cluster, before, is_in_use).await?;
@@ -123,29 +141,25 @@ impl Secrets<'_> {
         let steps =
             [self.advance(&mut of_cluster, before).await?, self.advance(&mut of_clients, before).await?];
         let (cluster_keys, clients_keys) = (&of_cluster.keys, &of_clients.keys);
-        // A request's annotation is only removed once its step has been taken.
-        let requests = [(RENEW, RENEWED), (REPLACE_KEYS, KEY_TRUSTED)].into_iter();
-        let served = Vec::from_iter(
-            requests.filter(|(request, step)| self.is_requested(request) && steps.contains(&Some(*step))),
-        );
-        if !served.is_empty() {
-            let clusters: Api<ChronikCluster> = fetch::api(&self.ctx.client, names);
-            let removal = serde_json::Value::from_iter(served.into_iter().map(|(request, _)| (request, ())));
-            apply::annotate(&clusters, &names.cluster, &cluster.uid().unwrap_or_default(), removal).await?;
-        }
+        self.clear_served_requests(&steps).await?;
         self.status.key_replacement =
             cluster_keys.next_step(self.step_input()).or(clients_keys.next_step(self.step_input()));
-        let (name, trust) =
-            (trust_secret(&names.cluster), [(CA_CERTIFICATE.into(), cluster_keys.trust())].into());
-        self.write(&name, self.read(&name).await?.as_ref(), &trust, false).await?;
+
+        let name = trust_secret(&names.cluster);
+        let trust = Files::from([(CA_CERTIFICATE.into(), cluster_keys.trust())]);
+        self.write(&name, self.read(&name).await?.as_ref(), &trust, SecretKind::Derived).await?;
+
         let given = self.provided_files(before).await;
         let files = files::Input { cluster, names, facts, cluster_keys, clients_keys, before, now }
             .complete(given)?;
         let name = brokers_secret(&names.cluster);
-        let written = self.write(&name, mounted, &files, false).await?;
-        let changed = Vec::from_iter(
-            files.iter().filter(|(file, text)| before.get(*file) != Some(text)).map(|(file, _)| &**file),
-        );
+        let written = self.write(&name, mounted, &files, SecretKind::Derived).await?;
+
+        let changed: Vec<&str> = files
+            .iter()
+            .filter(|(file, text)| before.get(*file) != Some(text))
+            .map(|(file, _)| file.as_str())
+            .collect();
         if !changed.is_empty() {
             self.event("CertificatesUpdated", format!("updated in Secret {name}: {}", changed.join(", ")))
                 .await;
@@ -153,9 +167,30 @@ impl Secrets<'_> {
         Ok(written)
     }
 
+    /// Removes the annotations that have requested one of these steps. A request stays until its step has been taken.
+    async fn clear_served_requests(&self, steps: &[Option<&'static str>]) -> Result<()> {
+        let mut removals = serde_json::Map::new();
+        for (request, step) in [(RENEW, RENEWED), (REPLACE_KEYS, KEY_TRUSTED)] {
+            if self.is_requested(request) && steps.contains(&Some(step)) {
+                removals.insert(request.to_string(), serde_json::Value::Null);
+            }
+        }
+
+        if !removals.is_empty() {
+            let clusters: Api<ChronikCluster> = fetch::api(&self.ctx.client, self.names);
+            let uid = self.cluster.uid().unwrap_or_default();
+            apply::annotate(&clusters, &self.names.cluster, &uid, removals.into()).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads the keys of a certificate authority. One that is in use is only replaced on request: clients would not trust
+    /// the new one.
     async fn authority(&self, purpose: Purpose, mounted: &Files, is_in_use: bool) -> Result<Stored> {
         let name = purpose.secret(&self.names.cluster);
-        let (found, trusted) = (self.read(&name).await?, mounted.get(&purpose.file()));
+        let found = self.read(&name).await?;
+        let trusted = mounted.get(&purpose.file());
+
         let keys = match &found {
             Some(secret) => {
                 self.check_owner(secret)?;
@@ -180,7 +215,14 @@ impl Secrets<'_> {
         let is_loaded = mounted.get(&purpose.file()) == Some(&keys.trust())
             && self.status.loaded_revision == files::revision(mounted);
         let step = keys.advance(StepInput { is_loaded, ..self.step_input() })?;
-        self.write(&purpose.secret(&self.names.cluster), secret.as_ref(), &keys.files(), true).await?;
+
+        self.write(
+            &purpose.secret(&self.names.cluster),
+            secret.as_ref(),
+            &keys.files(),
+            SecretKind::Authority,
+        )
+        .await?;
         if let Some((reason, note)) = step {
             self.event(reason, format!("the {} certificate authority {note}", purpose.name())).await;
         }
@@ -199,6 +241,7 @@ impl Secrets<'_> {
             {
                 let Some(name) = name else { continue };
                 let trust_file = (role == Role::Server).then(|| certificates::provided_trust_file(listener));
+
                 match self.read(name).await.and_then(|found| Ok((checked(found.as_ref(), role)?, found))) {
                     Ok((text, found)) => {
                         let trust =
@@ -208,6 +251,7 @@ impl Secrets<'_> {
                     }
                     Err(e) => {
                         self.problems.push(format!("listener {} cannot use Secret {name}: {e:#}; create or correct it, or name another one", listener.name));
+                        // The brokers keep the last copy that worked.
                         let kept = |file: String| before.get(&file).cloned().map(|text| (file, text));
                         files.extend([file].into_iter().chain(trust_file).filter_map(kept));
                     }
@@ -222,17 +266,20 @@ impl Secrets<'_> {
     async fn deliver(&self, facts: &Facts, files: &Files) -> Result<BTreeSet<String>, kube::Error> {
         let wanted = files.get(ADMIN).and_then(|text| certificates::der(text));
         let has_files = |pod: PodFacts| pod.peer_tls.is_on() && pod.node.is_some() && !pod.terminating;
-        let pods = Vec::from_iter(facts.pods.values().filter(|pod| has_files(PodFacts::of(pod))));
+        let pods: Vec<&Pod> = facts.pods.values().filter(|pod| has_files(PodFacts::of(pod))).collect();
         let served = join_all(
             pods.iter().map(|pod| async { fetch::admin(&self.ctx.metrics, pod, facts)?.certificate().await }),
         )
         .await;
+
         let revision = files::revision(files).unwrap_or_default();
-        let (api, mut behind) = (fetch::api::<Pod>(&self.ctx.client, self.names), BTreeSet::new());
+        let api = fetch::api::<Pod>(&self.ctx.client, self.names);
+        let mut behind = BTreeSet::new();
         for (pod, served) in pods.iter().zip(served) {
             if served == wanted {
                 continue;
             }
+
             // A container may be down for a long time, so its pod is annotated only once per revision.
             let period = if PodFacts::of(pod).not_running.is_some() {
                 0
@@ -262,13 +309,15 @@ impl Secrets<'_> {
         name: &str,
         found: Option<&Secret>,
         files: &Files,
-        is_authority: bool,
+        kind: SecretKind,
     ) -> Result<Secret> {
         let metadata = self.names.metadata(name.to_string());
         let mut secret =
             found.cloned().unwrap_or_else(|| Secret { metadata: metadata.clone(), ..Secret::default() });
         self.check_owner(&secret)?;
+
         // A certificate authority is kept as long as the volumes, so that clients also trust the cluster that adopts them.
+        let is_authority = kind == SecretKind::Authority;
         let is_owned = !is_authority || self.cluster.spec.deletion_policy == DeletionPolicy::Delete;
         secret.metadata.owner_references = metadata.owner_references.filter(|_| is_owned);
         metadata::add(&mut secret.metadata, &self.cluster.spec.secret_metadata);
@@ -278,6 +327,7 @@ impl Secrets<'_> {
         secret.data = Some(
             files.iter().map(|(file, text)| (file.clone(), ByteString(text.clone().into_bytes()))).collect(),
         );
+
         let written = match found {
             Some(found) if *found == secret => Ok(secret),
             Some(_) => self.api.replace(name, &PostParams::default(), &secret).await,

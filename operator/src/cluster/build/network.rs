@@ -20,29 +20,29 @@ pub fn build(input: &Input<'_>) -> Option<NetworkPolicy> {
     if !spec.network_policy.enabled {
         return None;
     }
+
     let selector = LabelSelector { match_labels: Some(input.names.selector()), ..LabelSelector::default() };
     let brokers = NetworkPolicyPeer { pod_selector: Some(selector.clone()), ..NetworkPolicyPeer::default() };
-    let operator = NetworkPolicyPeer {
-        namespace_selector: Some(labelled([(
-            "kubernetes.io/metadata.name",
-            &*input.options.operator_namespace,
-        )])),
-        ..NetworkPolicyPeer::default()
-    };
-    let metrics = spec.network_policy.metrics_from.iter().map(|(k, v)| (k.as_str(), v.as_str()));
-    let metrics =
-        NetworkPolicyPeer { namespace_selector: Some(labelled(metrics)), ..NetworkPolicyPeer::default() };
+    let operator = in_namespaces([("kubernetes.io/metadata.name", &*input.options.operator_namespace)]);
+    let metrics = in_namespaces(
+        spec.network_policy.metrics_from.iter().map(|(name, value)| (name.as_str(), value.as_str())),
+    );
+
     let mut rules: Vec<NetworkPolicyIngressRule> = Vec::new();
     for listener in &spec.listeners {
         let mut from = listener.network_policy_peers.clone();
+        // A listener that is restricted to some clients stays open to the operator and the brokers.
         if !from.is_empty() {
             from.extend([operator.clone(), brokers.clone()]);
         }
         rules.push(rule(listener.port, from));
     }
     // Tools in a broker's pod use the operator's listener, too.
-    rules
-        .extend(input.peer_tls.is_on().then(|| rule(OPERATOR_PORT, vec![operator.clone(), brokers.clone()])));
+    if input.peer_tls.is_on() {
+        rules.push(rule(OPERATOR_PORT, vec![operator.clone(), brokers.clone()]));
+    }
+
+    // Sidecars, such as exporters of metrics, are open to the same peers as the admin port.
     let mut monitoring = rule(i32::from(ADMIN_PORT), vec![operator, metrics, brokers.clone()]);
     let open = monitoring.ports.get_or_insert_default();
     for declared in sidecars::ports(spec) {
@@ -53,6 +53,7 @@ pub fn build(input: &Input<'_>) -> Option<NetworkPolicy> {
     }
     rules.push(monitoring);
     rules.push(rule(PEER_PORT, vec![brokers]));
+
     Some(NetworkPolicy {
         metadata: input.names.metadata(input.names.brokers()),
         spec: Some(NetworkPolicySpec {
@@ -78,12 +79,13 @@ fn policy_port(port: i32, protocol: &str) -> NetworkPolicyPort {
     }
 }
 
-/// Selects by these labels. Without labels, selects everything.
-fn labelled<'a>(labels: impl IntoIterator<Item = (&'a str, &'a str)>) -> LabelSelector {
+/// All pods in the namespaces with these labels. Without labels, those of every namespace.
+fn in_namespaces<'a>(labels: impl IntoIterator<Item = (&'a str, &'a str)>) -> NetworkPolicyPeer {
     let labels: BTreeMap<String, String> =
         labels.into_iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
-    LabelSelector {
+    let namespaces = LabelSelector {
         match_labels: Some(labels).filter(|labels| !labels.is_empty()),
         ..LabelSelector::default()
-    }
+    };
+    NetworkPolicyPeer { namespace_selector: Some(namespaces), ..NetworkPolicyPeer::default() }
 }

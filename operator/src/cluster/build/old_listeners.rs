@@ -1,6 +1,7 @@
 //! Keeps brokers reachable that still have the listeners of an earlier spec, until it is their turn to restart.
 
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::networking::v1::NetworkPolicyIngressRule;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 
@@ -11,44 +12,63 @@ use crate::crd::ChronikCluster;
 
 /// Keeps the Services that select only brokers with old listeners unchanged, and the old ports open in the NetworkPolicy.
 pub fn keep_reachable(objects: &mut Objects, cluster: &ChronikCluster, facts: &Facts) {
-    let serving = facts
-        .pods
-        .values()
-        .map(|pod| (pod.labels(), PodFacts::of(pod)))
-        .filter(|(_, pod)| pod.ready && !pod.terminating);
-    let (new, old): (Vec<_>, Vec<_>) = serving.partition(|(_, pod)| listeners_match(cluster, pod));
+    let serving = facts.pods.values().filter(|pod| {
+        let pod = PodFacts::of(pod);
+        pod.ready && !pod.terminating
+    });
+    let (new, old): (Vec<&Pod>, Vec<&Pod>) =
+        serving.partition(|pod| listeners_match(cluster, &PodFacts::of(pod)));
+
+    keep_services(objects, facts, &old, &new);
+    keep_ports_open(objects, cluster, facts, &old);
+}
+
+/// `old` and `new`: the serving pods with the listeners of an earlier spec, and with those of this one.
+fn keep_services(objects: &mut Objects, facts: &Facts, old: &[&Pod], new: &[&Pod]) {
     let kind = |service: &Service| service.spec.as_ref()?.type_.clone().filter(|kind| kind != "ClusterIP");
     for (name, live) in &facts.services {
-        let selector = || live.spec.iter().flat_map(|spec| spec.selector.iter().flatten());
-        let [leads_to_old, leads_to_new] = [&old, &new].map(|pods| {
-            pods.iter().any(|(labels, _)| selector().all(|(key, value)| labels.get(key) == Some(value)))
-        });
         let is_kept = match objects.services.iter().find(|wanted| wanted.name_any() == *name) {
             // If the type changes, the Service must be updated, because the restart waits for the new address.
             Some(wanted) => {
-                !leads_to_new
+                !selects_any(live, new)
                     && kind(wanted) == kind(live)
                     && ports(live).any(|port| ports(wanted).all(|other| other != port))
             }
             None => true,
         };
-        if leads_to_old && is_kept {
+        if selects_any(live, old) && is_kept {
             objects.kept_services.push(name.clone());
         }
     }
-    let is_old = |port: &IntOrString| {
-        old.iter().flat_map(|(_, pod)| &pod.listeners).any(|(_, old)| *port == IntOrString::Int(*old))
-            && cluster.spec.listeners.iter().all(|listener| *port != IntOrString::Int(listener.port))
-    };
-    let live = facts.network_policy.iter().filter_map(|policy| policy.spec.clone()?.ingress).flatten();
-    if let Some(rules) =
+}
+
+fn selects_any(service: &Service, pods: &[&Pod]) -> bool {
+    let selector = || service.spec.iter().flat_map(|spec| spec.selector.iter().flatten());
+    pods.iter().any(|pod| selector().all(|(key, value)| pod.labels().get(key) == Some(value)))
+}
+
+/// Copies the rules for ports that only the `old` pods listen on from the existing NetworkPolicy.
+fn keep_ports_open(objects: &mut Objects, cluster: &ChronikCluster, facts: &Facts, old: &[&Pod]) {
+    let Some(rules) =
         objects.network_policy.as_mut().and_then(|policy| policy.spec.as_mut()?.ingress.as_mut())
-    {
-        // Further ports of a rule are those of sidecars.
-        rules.extend(
-            live.filter(|rule| rule.ports.iter().flatten().take(1).flat_map(|port| &port.port).any(is_old)),
-        );
-    }
+    else {
+        return;
+    };
+
+    let old_ports: Vec<IntOrString> = old
+        .iter()
+        .flat_map(|pod| PodFacts::of(pod).listeners)
+        .map(|(_, port)| port)
+        .filter(|port| cluster.spec.listeners.iter().all(|listener| listener.port != *port))
+        .map(IntOrString::Int)
+        .collect();
+    let live = facts.network_policy.iter().filter_map(|policy| policy.spec.clone()?.ingress).flatten();
+    rules.extend(live.filter(|rule| first_port(rule).is_some_and(|port| old_ports.contains(port))));
+}
+
+/// Further ports of a rule are those of sidecars.
+fn first_port(rule: &NetworkPolicyIngressRule) -> Option<&IntOrString> {
+    rule.ports.as_ref()?.first()?.port.as_ref()
 }
 
 fn ports(service: &Service) -> impl Iterator<Item = i32> {

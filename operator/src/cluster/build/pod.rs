@@ -32,35 +32,28 @@ const USER: i64 = 10001;
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 const TLS_VOLUME: &str = "chronik-certificates";
 const ISSUER_TOKEN_VOLUME: &str = "chronik-issuer-token";
+// The admin server already responds during log recovery, however long that takes.
+const LIVENESS: ProbeDefaults =
+    ProbeDefaults { path: "/livez", period_seconds: 10, timeout_seconds: 5, failures: 6 };
+const READINESS: ProbeDefaults =
+    ProbeDefaults { path: "/readyz?wait", period_seconds: 1, timeout_seconds: 2, failures: 3 };
 
+/// What a probe requests, and its timing unless the pool sets another one.
+struct ProbeDefaults {
+    path: &'static str,
+    period_seconds: i32,
+    timeout_seconds: i32,
+    failures: i32,
+}
+
+/// The pod template of a pool.
 pub fn template(input: &Input<'_>, pool: &Pool, config_hash: &str) -> PodTemplateSpec {
     let spec = &input.cluster.spec;
-    // Users cannot set the operator's own labels and annotations: the operator finds its pods by them, and the brokers
-    // trust them.
-    let custom = |(name, value): (&String, &String)| {
-        (!name.starts_with("chronik.io/")).then(|| (name.clone(), value.clone()))
-    };
-    let mut labels: BTreeMap<String, String> = pool.pod_labels.iter().filter_map(custom).collect();
-    labels.extend(input.names.pool_labels(&pool.name));
-    let mut annotations: BTreeMap<String, String> = pool.pod_annotations.iter().filter_map(custom).collect();
-    annotations.insert(CONFIG_HASH.to_string(), config_hash.to_string());
-    annotations
-        .insert(SPEC_HASH.to_string(), template::spec_hash(input.cluster, pool, input.image, config_hash));
-    annotations.insert(ACCOUNT_HASH.to_string(), template::account_hash(&spec.service_account_annotations));
-    annotations.insert(TEMPLATE_VERSION.to_string(), template::VERSION.to_string());
-    annotations
-        .extend(input.peer_tls.is_on().then(|| (PEER_TLS.to_string(), input.peer_tls.name().to_string())));
     let custom = pool.pod_template.clone().unwrap_or_default();
-    if !custom.sidecars.is_empty() {
-        annotations.entry(DEFAULT_CONTAINER.to_string()).or_insert_with(|| CONTAINER.to_string());
-    }
     let selector = &pool.node_selector;
+
     PodTemplateSpec {
-        metadata: Some(ObjectMeta {
-            labels: Some(labels),
-            annotations: Some(annotations),
-            ..ObjectMeta::default()
-        }),
+        metadata: Some(metadata(input, pool, &custom, config_hash)),
         spec: Some(PodSpec {
             service_account_name: Some(input.names.brokers()),
             automount_service_account_token: Some(false),
@@ -79,6 +72,36 @@ pub fn template(input: &Input<'_>, pool: &Pool, config_hash: &str) -> PodTemplat
             ..PodSpec::default()
         }),
     }
+}
+
+fn metadata(input: &Input<'_>, pool: &Pool, custom: &PodTemplate, config_hash: &str) -> ObjectMeta {
+    // Users cannot set the operator's own labels and annotations: the operator finds its pods by them, and the brokers
+    // trust them.
+    let unless_reserved = |(name, value): (&String, &String)| {
+        (!name.starts_with("chronik.io/")).then(|| (name.clone(), value.clone()))
+    };
+    let mut labels: BTreeMap<String, String> = pool.pod_labels.iter().filter_map(unless_reserved).collect();
+    labels.extend(input.names.pool_labels(&pool.name));
+
+    // By these, the operator tells which pods are outdated, and why.
+    let mut annotations: BTreeMap<String, String> =
+        pool.pod_annotations.iter().filter_map(unless_reserved).collect();
+    annotations.insert(CONFIG_HASH.to_string(), config_hash.to_string());
+    annotations
+        .insert(SPEC_HASH.to_string(), template::spec_hash(input.cluster, pool, input.image, config_hash));
+    annotations.insert(
+        ACCOUNT_HASH.to_string(),
+        template::account_hash(&input.cluster.spec.service_account_annotations),
+    );
+    annotations.insert(TEMPLATE_VERSION.to_string(), template::VERSION.to_string());
+    if input.peer_tls.is_on() {
+        annotations.insert(PEER_TLS.to_string(), input.peer_tls.name().to_string());
+    }
+
+    if !custom.sidecars.is_empty() {
+        annotations.entry(DEFAULT_CONTAINER.to_string()).or_insert_with(|| CONTAINER.to_string());
+    }
+    ObjectMeta { labels: Some(labels), annotations: Some(annotations), ..ObjectMeta::default() }
 }
 
 /// The resources of new clusters. Without requests, brokers would be the first pods that a node evicts. There are no limits,
@@ -114,37 +137,9 @@ fn pod_security(input: &Input<'_>, custom: &PodTemplate) -> PodSecurityContext {
     context
 }
 
+/// The broker's own container.
 fn container(input: &Input<'_>, pool: &Pool, custom: &PodTemplate) -> Container {
     let spec = &input.cluster.spec;
-    let port = |name: &str, port: i32| ContainerPort {
-        name: Some(name.to_string()),
-        container_port: port,
-        protocol: Some("TCP".to_string()),
-        ..ContainerPort::default()
-    };
-    let mut ports: Vec<ContainerPort> = spec.listeners.iter().map(|l| port(&l.name, l.port)).collect();
-    ports.extend(input.peer_tls.is_on().then(|| port(OPERATOR_LISTENER, OPERATOR_PORT)));
-    ports.push(port(ADMIN_PORT_NAME, i32::from(ADMIN_PORT)));
-    // The peer port has no name, since the named ports are those of the listeners.
-    ports.extend(has_peer_port(input.cluster).then(|| ContainerPort { name: None, ..port("", PEER_PORT) }));
-    let mount = |name: &str, path: &str, read_only: bool| VolumeMount {
-        name: name.to_string(),
-        mount_path: path.to_string(),
-        read_only: Some(true).filter(|_| read_only),
-        ..VolumeMount::default()
-    };
-    let mut mounts = vec![mount(DATA, "/var/lib/chronik", false)];
-    mounts.extend(pool.storage.wal_volume.as_ref().map(|_| mount(WAL, "/var/lib/chronik-wal", false)));
-    mounts.extend([
-        mount("config", CONFIG_DIR, true),
-        mount("admin", "/etc/chronik/admin", true),
-        mount("placement", "/etc/chronik/placement", true),
-        mount(LINKS_VOLUME, LINKS_DIR, true),
-    ]);
-    mounts.extend(input.peer_tls.is_on().then(|| mount(TLS_VOLUME, TLS_DIR, true)));
-    mounts.extend(needs_issuer_token(input).then(|| mount(ISSUER_TOKEN_VOLUME, ISSUER_TOKEN_DIR, true)));
-    mounts.extend(tier::mounts(spec).map(|it| mount(it.volume, it.dir, true)));
-    mounts.extend(custom.volume_mounts.clone());
     let command = ["chronik", "broker", "--config", &format!("{CONFIG_DIR}/{CONFIG_FILE}")];
     Container {
         name: CONTAINER.to_string(),
@@ -152,19 +147,70 @@ fn container(input: &Input<'_>, pool: &Pool, custom: &PodTemplate) -> Container 
         image_pull_policy: spec.image_pull_policy.map(|policy| policy.name().to_string()),
         command: Some(command.map(str::to_string).to_vec()),
         env: Some(environment(input, pool).into_iter().chain(custom.env.clone()).collect()),
-        ports: Some(ports),
+        ports: Some(ports(input)),
         resources: pool
             .resources
             .clone()
             .or_else(|| input.cluster.status.as_ref()?.default_resources.clone()),
-        volume_mounts: Some(mounts),
-        // The admin server already responds during log recovery, however long that takes.
-        liveness_probe: Some(probe(input, "/livez", [10, 5, 6], custom.liveness_probe.as_ref())),
-        readiness_probe: Some(probe(input, "/readyz?wait", [1, 2, 3], custom.readiness_probe.as_ref())),
+        volume_mounts: Some(mounts(input, pool, custom)),
+        liveness_probe: Some(probe(input, &LIVENESS, custom.liveness_probe.as_ref())),
+        readiness_probe: Some(probe(input, &READINESS, custom.readiness_probe.as_ref())),
         security_context: Some(container_security(custom.container_security_context.as_ref())),
         termination_message_policy: Some("FallbackToLogsOnError".to_string()),
         ..Container::default()
     }
+}
+
+fn ports(input: &Input<'_>) -> Vec<ContainerPort> {
+    let port = |name: &str, port: i32| ContainerPort {
+        name: Some(name.to_string()),
+        container_port: port,
+        protocol: Some("TCP".to_string()),
+        ..ContainerPort::default()
+    };
+
+    let mut ports: Vec<ContainerPort> =
+        input.cluster.spec.listeners.iter().map(|listener| port(&listener.name, listener.port)).collect();
+    if input.peer_tls.is_on() {
+        ports.push(port(OPERATOR_LISTENER, OPERATOR_PORT));
+    }
+    ports.push(port(ADMIN_PORT_NAME, i32::from(ADMIN_PORT)));
+    if has_peer_port(input.cluster) {
+        // The peer port has no name, since the named ports are those of the listeners.
+        ports.push(ContainerPort { name: None, ..port("", PEER_PORT) });
+    }
+    ports
+}
+
+fn mounts(input: &Input<'_>, pool: &Pool, custom: &PodTemplate) -> Vec<VolumeMount> {
+    let writable = |name: &str, path: &str| VolumeMount {
+        name: name.to_string(),
+        mount_path: path.to_string(),
+        ..VolumeMount::default()
+    };
+    let read_only = |name: &str, path: &str| VolumeMount { read_only: Some(true), ..writable(name, path) };
+
+    let mut mounts = vec![writable(DATA, "/var/lib/chronik")];
+    if pool.storage.wal_volume.is_some() {
+        mounts.push(writable(WAL, "/var/lib/chronik-wal"));
+    }
+
+    mounts.extend([
+        read_only("config", CONFIG_DIR),
+        read_only("admin", "/etc/chronik/admin"),
+        read_only("placement", "/etc/chronik/placement"),
+        read_only(LINKS_VOLUME, LINKS_DIR),
+    ]);
+    if input.peer_tls.is_on() {
+        mounts.push(read_only(TLS_VOLUME, TLS_DIR));
+    }
+    if needs_issuer_token(input) {
+        mounts.push(read_only(ISSUER_TOKEN_VOLUME, ISSUER_TOKEN_DIR));
+    }
+    mounts.extend(tier::mounts(&input.cluster.spec).map(|mount| read_only(mount.volume, mount.dir)));
+
+    mounts.extend(custom.volume_mounts.clone());
+    mounts
 }
 
 /// A restricted security context, with the fields that the user has overridden.
@@ -187,6 +233,7 @@ fn environment(input: &Input<'_>, pool: &Pool) -> Vec<EnvVar> {
         // With the node's name, a broker can restart there while no operator writes its placement.
         variable("CHRONIK_PLACEMENT_NODE", "spec.nodeName"),
     ];
+
     let mut set = |name: &str, value: String| {
         variables.push(EnvVar { name: name.to_string(), value: Some(value), ..EnvVar::default() })
     };
@@ -197,12 +244,14 @@ fn environment(input: &Input<'_>, pool: &Pool) -> Vec<EnvVar> {
         // Backups record this name, by which a restore finds them. Older brokers would refuse it in `broker.yaml`.
         set("CHRONIK_RESTORE_NAME", format!("{}/{}", input.names.namespace, input.names.cluster));
     }
+
     if has_peer_port(input.cluster) {
         let host = input.names.pod_host(&pool.name, "$(CHRONIK_BROKER_ID)");
         let any_host = if input.listens_on_ipv6 { "" } else { "0.0.0.0" };
         set("CHRONIK_PEER_LISTENER", format!("{any_host}:{PEER_PORT}"));
         set("CHRONIK_PEER_ADVERTISED", format!("{host}:{PEER_PORT}"));
     }
+
     // In the ConfigMap, these would change for a container that restarts in an old pod.
     if input.peer_tls.is_on() {
         set("CHRONIK_PEER_TLS", input.peer_tls.name().to_string());
@@ -224,25 +273,20 @@ fn variable(name: &str, path: &str) -> EnvVar {
     EnvVar { name: name.to_string(), value_from: Some(source), ..EnvVar::default() }
 }
 
-fn probe(
-    input: &Input<'_>,
-    path: &str,
-    [period, timeout, failures]: [i32; 3],
-    custom: Option<&ProbeTiming>,
-) -> Probe {
+fn probe(input: &Input<'_>, defaults: &ProbeDefaults, custom: Option<&ProbeTiming>) -> Probe {
     let custom = custom.cloned().unwrap_or_default();
     Probe {
         http_get: Some(HTTPGetAction {
-            path: Some(path.to_string()),
+            path: Some(defaults.path.to_string()),
             port: IntOrString::String(ADMIN_PORT_NAME.to_string()),
             scheme: input.peer_tls.is_on().then(|| "HTTPS".to_string()),
             ..HTTPGetAction::default()
         }),
         // Kubernetes does not store a 0.
         initial_delay_seconds: custom.initial_delay_seconds.filter(|delay| *delay > 0),
-        period_seconds: custom.period_seconds.or(Some(period)),
-        timeout_seconds: custom.timeout_seconds.or(Some(timeout)),
-        failure_threshold: custom.failure_threshold.or(Some(failures)),
+        period_seconds: custom.period_seconds.or(Some(defaults.period_seconds)),
+        timeout_seconds: custom.timeout_seconds.or(Some(defaults.timeout_seconds)),
+        failure_threshold: custom.failure_threshold.or(Some(defaults.failures)),
         ..Probe::default()
     }
 }
@@ -254,79 +298,88 @@ fn field(path: &str) -> ObjectFieldSelector {
 /// All volumes except those of the PersistentVolumeClaims, which the StatefulSet controller adds. None is an `emptyDir`:
 /// `kubectl drain` refuses to delete pods with one.
 fn volumes(input: &Input<'_>) -> Vec<Volume> {
-    let volume = |name: &str| Volume { name: name.to_string(), ..Volume::default() };
+    let token = SecretVolumeSource { items: Some(vec![key(TOKEN_KEY)]), ..secret(input.names.token()) };
+    let mut volumes = vec![
+        config_volume(input),
+        Volume { secret: Some(token), ..volume("admin") },
+        placement_volume(),
+        // Always there, so that the first link restarts no broker.
+        optional_secret_volume(LINKS_VOLUME, input.names.link_sources()),
+    ];
+
+    if input.peer_tls.is_on() {
+        volumes.push(Volume {
+            secret: Some(secret(brokers_secret(&input.names.cluster))),
+            ..volume(TLS_VOLUME)
+        });
+    }
+    if needs_issuer_token(input) {
+        volumes.push(issuer_token_volume());
+    }
+    // Optional, so that brokers serve their local records without it, and report what is missing.
+    for mount in tier::mounts(&input.cluster.spec) {
+        volumes.push(optional_secret_volume(mount.volume, mount.secret.to_string()));
+    }
+    volumes
+}
+
+/// A volume that still lacks its source.
+fn volume(name: &str) -> Volume {
+    Volume { name: name.to_string(), ..Volume::default() }
+}
+
+fn secret(name: String) -> SecretVolumeSource {
+    SecretVolumeSource { secret_name: Some(name), ..SecretVolumeSource::default() }
+}
+
+/// The pod starts even if the Secret does not exist.
+fn optional_secret_volume(name: &str, secret_name: String) -> Volume {
+    Volume {
+        secret: Some(SecretVolumeSource { optional: Some(true), ..secret(secret_name) }),
+        ..volume(name)
+    }
+}
+
+fn config_volume(input: &Input<'_>) -> Volume {
+    Volume {
+        config_map: Some(ConfigMapVolumeSource {
+            name: input.names.config(),
+            items: Some(vec![key(CONFIG_FILE)]),
+            ..ConfigMapVolumeSource::default()
+        }),
+        ..volume("config")
+    }
+}
+
+/// The annotations that the operator writes once the pod has a node, as files.
+fn placement_volume() -> Volume {
     let placement = [ADVERTISED, RACK, BOOTSTRAP, EXPECTED_BROKERS].map(|annotation| DownwardAPIVolumeFile {
         path: annotation.trim_start_matches("chronik.io/").to_string(),
         field_ref: Some(field(&format!("metadata.annotations['{annotation}']"))),
         ..DownwardAPIVolumeFile::default()
     });
-    let mut volumes = vec![
-        Volume {
-            config_map: Some(ConfigMapVolumeSource {
-                name: input.names.config(),
-                items: Some(vec![key(CONFIG_FILE)]),
-                ..ConfigMapVolumeSource::default()
-            }),
-            ..volume("config")
-        },
-        Volume {
-            secret: Some(SecretVolumeSource {
-                secret_name: Some(input.names.token()),
-                items: Some(vec![key(TOKEN_KEY)]),
-                ..SecretVolumeSource::default()
-            }),
-            ..volume("admin")
-        },
-        Volume {
-            downward_api: Some(DownwardAPIVolumeSource {
-                items: Some(placement.to_vec()),
-                ..DownwardAPIVolumeSource::default()
-            }),
-            ..volume("placement")
-        },
-        // Always there, so that the first link restarts no broker.
-        Volume {
-            secret: Some(SecretVolumeSource {
-                secret_name: Some(input.names.link_sources()),
-                optional: Some(true),
-                ..SecretVolumeSource::default()
-            }),
-            ..volume(LINKS_VOLUME)
-        },
-    ];
-    if input.peer_tls.is_on() {
-        let secret_name = Some(brokers_secret(&input.names.cluster));
-        volumes.push(Volume {
-            secret: Some(SecretVolumeSource { secret_name, ..SecretVolumeSource::default() }),
-            ..volume(TLS_VOLUME)
-        });
-    }
-    if needs_issuer_token(input) {
-        let token = ServiceAccountTokenProjection {
-            path: TOKEN_KEY.to_string(),
-            expiration_seconds: Some(3600),
-            audience: None,
-        };
-        let sources =
-            vec![VolumeProjection { service_account_token: Some(token), ..VolumeProjection::default() }];
-        volumes.push(Volume {
-            projected: Some(ProjectedVolumeSource {
-                sources: Some(sources),
-                ..ProjectedVolumeSource::default()
-            }),
-            ..volume(ISSUER_TOKEN_VOLUME)
-        });
-    }
-    // Optional, so that brokers serve their local records without it, and report what is missing.
-    volumes.extend(tier::mounts(&input.cluster.spec).map(|mount| Volume {
-        secret: Some(SecretVolumeSource {
-            secret_name: Some(mount.secret.to_string()),
-            optional: Some(true),
-            ..SecretVolumeSource::default()
+    Volume {
+        downward_api: Some(DownwardAPIVolumeSource {
+            items: Some(placement.to_vec()),
+            ..DownwardAPIVolumeSource::default()
         }),
-        ..volume(mount.volume)
-    }));
-    volumes
+        ..volume("placement")
+    }
+}
+
+/// The token of the ServiceAccount, with which the brokers fetch the keys of an OAuth issuer.
+fn issuer_token_volume() -> Volume {
+    let token = ServiceAccountTokenProjection {
+        path: TOKEN_KEY.to_string(),
+        expiration_seconds: Some(3600),
+        audience: None,
+    };
+    let sources =
+        vec![VolumeProjection { service_account_token: Some(token), ..VolumeProjection::default() }];
+    Volume {
+        projected: Some(ProjectedVolumeSource { sources: Some(sources), ..ProjectedVolumeSource::default() }),
+        ..volume(ISSUER_TOKEN_VOLUME)
+    }
 }
 
 fn needs_issuer_token(input: &Input<'_>) -> bool {

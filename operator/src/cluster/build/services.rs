@@ -104,9 +104,9 @@ fn outside_broker(input: &Input<'_>, listener: &Listener, broker: i32, pod: &str
 
 pub fn broker_annotations(listener: &Listener, broker: i32) -> BTreeMap<String, String> {
     let mut annotations = listener.broker_annotations.clone();
-    annotations
-        .values_mut()
-        .for_each(|value| *value = value.replace(address::BROKER_ID, &broker.to_string()));
+    for value in annotations.values_mut() {
+        *value = value.replace(address::BROKER_ID, &broker.to_string());
+    }
     annotations
 }
 

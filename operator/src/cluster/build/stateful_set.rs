@@ -22,11 +22,13 @@ pub fn build(input: &Input<'_>, pool: &Pool, config_hash: &str) -> StatefulSet {
     let names = input.names;
     let mut metadata = names.metadata(names.stateful_set(&pool.name));
     metadata.labels = Some(names.pool_labels(&pool.name));
+
     let when_deleted = match input.cluster.spec.deletion_policy {
         DeletionPolicy::Retain => "Retain",
         DeletionPolicy::Delete => "Delete",
     };
     let claims = storage::volumes(pool).map(|(name, volume)| claim(input, pool, name, volume)).collect();
+
     StatefulSet {
         metadata,
         spec: Some(StatefulSetSpec {

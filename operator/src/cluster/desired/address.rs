@@ -41,6 +41,8 @@ pub fn advertised(
             )
         })?,
     };
+
+    // A template takes precedence, since a proxy may offer the broker on any port.
     let port = match (templated_port(listener, broker), listener.kind) {
         (Some(port), _) => port,
         (None, ListenerType::Nodeport) => {
@@ -51,6 +53,7 @@ pub fn advertised(
         }
         (None, _) => listener.port,
     };
+
     Ok(host_port(&host, port))
 }
 
@@ -66,6 +69,7 @@ pub fn bootstrap(
         let pod = facts.pods.get(&names.pod(&pool.name, id))?;
         Some((id, pool, facts.nodes.get(&PodFacts::of(pod).node?)?))
     });
+
     let addresses: BTreeSet<String> = match listener.kind {
         ListenerType::Internal => [host_port(&names.service_host(&names.bootstrap()), listener.port)].into(),
         ListenerType::Loadbalancer => [host_port(&load_balancer(facts, &service)?, listener.port)].into(),
@@ -84,7 +88,8 @@ pub fn bootstrap(
             .filter_map(|(id, pool, node)| advertised(names, facts, listener, pool, id, node).ok())
             .collect(),
     };
-    Some(Vec::from_iter(addresses).join(",")).filter(|addresses| !addresses.is_empty())
+
+    Some(addresses.into_iter().collect::<Vec<_>>().join(",")).filter(|addresses| !addresses.is_empty())
 }
 
 /// The node port that the spec gives a broker. It depends on the broker's id, so that it stays the same when other pools change.

@@ -44,7 +44,7 @@ fn replace(entries: &mut Entries, old_keys: Option<&str>, wanted: &BTreeMap<Stri
     all.extend(wanted.clone());
     // Kubernetes does not store an empty map, so it would look like a change.
     *entries = Some(all).filter(|all| !all.is_empty());
-    Vec::from_iter(wanted.keys().map(String::as_str)).join(",")
+    wanted.keys().map(String::as_str).collect::<Vec<_>>().join(",")
 }
 
 /// Keeps Argo CD from deleting an object, unless somebody has chosen other options for it.
@@ -68,22 +68,32 @@ pub fn claim_patches(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> 
         let volume = super::storage::volumes(pool).find(|(name, _)| *name == template)?.1;
         Some(&volume.claim_metadata)
     };
-    let ours = facts.claims.iter().filter(|(name, claim)| is_ours(claim) || is_in_use(facts, name));
-    let patches = ours.filter_map(|(name, claim)| {
+
+    let mut patches = Vec::new();
+    for (name, claim) in &facts.claims {
+        // A claim that a broker serves from belongs to this cluster, whatever its metadata says.
+        let in_use = is_in_use(facts, name);
+        if !in_use && !is_ours(claim) {
+            continue;
+        }
+
         let mut wanted = claim.metadata.clone();
         if owner(claim) != Some(&names.cluster) {
             wanted.annotations.get_or_insert_default().insert(ADOPTED_BY.to_string(), names.cluster.clone());
         }
-        if let Some(id) = cluster_id.filter(|_| is_in_use(facts, name)) {
+        if in_use && let Some(id) = cluster_id {
             wanted.annotations.get_or_insert_default().insert(CLUSTER_ID.to_string(), id.clone());
         }
         if let Some(extra) = of_spec(name) {
             add(&mut wanted, extra);
         }
         protect(&mut wanted);
-        Some((name.clone(), patch(&claim.metadata, &wanted)?))
-    });
-    patches.collect()
+
+        if let Some(patch) = patch(&claim.metadata, &wanted) {
+            patches.push((name.clone(), patch));
+        }
+    }
+    patches
 }
 
 /// The merge patch that the Secret with the admin token needs, if the operator has created it.

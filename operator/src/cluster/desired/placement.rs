@@ -80,6 +80,7 @@ pub fn changes(
         let Some(pod) = facts.pods.get(&names.pod(&pool.name, broker)) else { continue };
         let found = PodFacts::of(pod);
         let Some(node) = found.node.as_ref().filter(|_| !found.terminating) else { continue };
+
         // Only a listener that the spec lacks counts here. A pod may lack a new listener for long, for example while its
         // Secret is missing.
         if own_listeners(cluster, &found).count() < found.listeners.len() {
@@ -88,6 +89,7 @@ pub fn changes(
             }
             continue;
         }
+
         let wanted = match facts.nodes.get(node) {
             Some(node) => annotations(cluster, names, facts, broker, pool, node, &found),
             None => Err(format!("node {node} does not exist")),
@@ -99,6 +101,7 @@ pub fn changes(
                 continue;
             }
         };
+
         let differs = |name: &str, value: &String| pod.annotations().get(name) != Some(value);
         let annotations: BTreeMap<_, _> =
             wanted.into_iter().filter(|(name, value)| differs(name, value)).collect();
@@ -142,6 +145,7 @@ fn annotations(
         let host = names.pod_host(&pool.name, broker);
         addresses.push(format!("{}://{host}:{OPERATOR_PORT}", OPERATOR_LISTENER.to_uppercase()));
     }
+
     let label = cluster.spec.rack_label.as_deref().unwrap_or("topology.kubernetes.io/zone");
     let rack = node.labels().get(label).cloned().unwrap_or_default();
     let bootstrap = bootstrap(cluster, names, facts, pool, broker)?;
@@ -165,18 +169,22 @@ fn bootstrap(
     if recorded_disk(names, facts, pool, broker).is_some() {
         return Ok("forbidden".to_string());
     }
+
     let brokers = names::brokers(cluster);
     let first = brokers.get_key_value(&names::first_broker(cluster)).or(brokers.first_key_value());
     let founder = first.map_or(broker, |(id, _)| *id);
+
     // Claims that a user has made for old volumes have no recorded disk.
     let is_restored = |pool: &Pool, id: i32| {
         let claim = facts.claims.get(&names.data_claim(&pool.name, id));
         claim.is_some_and(|claim| !claim.labels().contains_key(CLUSTER_LABEL))
     };
+
+    // The seeds are the brokers that have started before, and so know the cluster.
     let others = brokers.iter().filter(|(id, _)| **id != broker);
     let seeds = others
         .filter(|(id, pool)| recorded_disk(names, facts, pool, **id).is_some() || is_restored(pool, **id));
-    let mut seeds = Vec::from_iter(seeds);
+    let mut seeds: Vec<_> = seeds.collect();
     if seeds.len() > SEEDS_MAX {
         // The first ones may all have been on the same lost node.
         seeds.sort_by_cached_key(|(id, pool)| {
@@ -188,11 +196,15 @@ fn bootstrap(
         .take(SEEDS_MAX)
         .map(|(id, pool)| format!("{}:{PEER_PORT}", names.pod_host(&pool.name, id)))
         .collect();
-    match (seeds.is_empty(), broker == founder) {
-        (false, _) => Ok(format!("join {}", seeds.join(","))),
-        (true, true) => Ok("allowed".to_string()),
-        (true, false) if is_restored(pool, broker) => Ok("forbidden".to_string()),
-        (true, false) => Err(format!("broker {founder} has to start first, to bootstrap the cluster")),
+
+    if !seeds.is_empty() {
+        Ok(format!("join {}", seeds.join(",")))
+    } else if broker == founder {
+        Ok("allowed".to_string())
+    } else if is_restored(pool, broker) {
+        Ok("forbidden".to_string())
+    } else {
+        Err(format!("broker {founder} has to start first, to bootstrap the cluster"))
     }
 }
 

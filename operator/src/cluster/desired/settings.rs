@@ -116,11 +116,13 @@ pub fn static_settings(spec: &ChronikClusterSpec, cluster_id: &str) -> BTreeMap<
         let listeners = spec.listeners.iter().map(|l| write(&l.name.to_uppercase(), l));
         listeners.collect::<Vec<_>>().join(",")
     };
+
     let mut settings: BTreeMap<String, String> =
         spec.config.iter().filter(|(name, _)| !is_live(name)).map(|(n, v)| (n.clone(), v.clone())).collect();
     // Half of the grace period is for writing the write-ahead log to segments, the rest for everything else.
     let grace = spec.pools.iter().map(|p| p.termination_grace_period_seconds).min().unwrap_or(120);
     settings.entry(SHUTDOWN.into()).or_insert_with(|| grace.saturating_mul(500).to_string());
+
     let mut derive = |name: &str, value: String| settings.insert(name.to_string(), value);
     derive("chronik.cluster.id", cluster_id.to_string());
     derive("listeners", join_listeners(&|name, l| format!("{name}://0.0.0.0:{}", l.port)));
@@ -128,6 +130,7 @@ pub fn static_settings(spec: &ChronikClusterSpec, cluster_id: &str) -> BTreeMap<
     if let Some(internal) = spec.listeners.iter().find(|l| l.kind == ListenerType::Internal) {
         derive("inter.broker.listener.name", internal.name.to_uppercase());
     }
+
     derive("chronik.data.dir", DATA_DIR.into());
     // The environment of each pod overrides this. Pods of older operators lack that variable.
     if spec.pools.first().is_some_and(|pool| pool.storage.wal_volume.is_some()) {
@@ -137,7 +140,9 @@ pub fn static_settings(spec: &ChronikClusterSpec, cluster_id: &str) -> BTreeMap<
     derive("chronik.admin.listen", format!("0.0.0.0:{}", crate::broker::admin::ADMIN_PORT));
     derive("chronik.admin.token.file", TOKEN_FILE.into());
     derive("chronik.placement.dir", "/etc/chronik/placement".into());
-    tier::static_settings(spec).into_iter().for_each(|(name, value)| _ = derive(name, value));
+    for (name, value) in tier::static_settings(spec) {
+        derive(name, value);
+    }
     settings
 }
 

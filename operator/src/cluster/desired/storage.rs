@@ -56,45 +56,52 @@ pub fn volumes(pool: &Pool) -> impl Iterator<Item = (&'static str, &Volume)> {
     std::iter::once((DATA, &pool.storage.volume)).chain(wal)
 }
 
+/// Compares the claims and the volumeClaimTemplates of each pool with the sizes in the spec.
 pub fn plan(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Plan {
     let mut plan = Plan::default();
     for pool in &cluster.spec.pools {
-        let set_name = names.stateful_set(&pool.name);
-        let mut can_grow = true;
-        let mut replace = Vec::new();
-        let volumes = Vec::from_iter(volumes(pool));
-        for id in names::broker_ids(pool) {
-            for (template, volume) in &volumes {
-                let name = format!("{template}-{}", names.pod(&pool.name, id));
-                let Some(claim) = facts.claims.get(&name) else { continue };
-                if is_unused(names, facts, pool, id, claim) {
-                    replace.extend((request(claim).and_then(millis) != millis(&volume.size)).then_some(name));
-                    continue;
+        plan_pool(&mut plan, names, facts, pool);
+    }
+    plan
+}
+
+fn plan_pool(plan: &mut Plan, names: &Names, facts: &Facts, pool: &Pool) {
+    let mut can_grow = true;
+    let mut replace = Vec::new();
+    for id in names::broker_ids(pool) {
+        for (template, volume) in volumes(pool) {
+            let name = format!("{template}-{}", names.pod(&pool.name, id));
+            let Some(claim) = facts.claims.get(&name) else { continue };
+            if is_unused(names, facts, pool, id, claim) {
+                if request(claim).and_then(millis) != millis(&volume.size) {
+                    replace.push(name);
                 }
-                match growth(facts, claim, volume) {
-                    Ok(None) => (),
-                    Ok(Some(grow)) => plan.grow.push(grow),
-                    Err(why) => {
-                        can_grow = false;
-                        plan.refused.push(why);
-                    }
+                continue;
+            }
+
+            match growth(facts, claim, volume) {
+                Ok(None) => (),
+                Ok(Some(grow)) => plan.grow.push(grow),
+                Err(why) => {
+                    can_grow = false;
+                    plan.refused.push(why);
                 }
             }
         }
-        if let Some(set) = facts.stateful_sets.get(&set_name)
-            && volumes.iter().any(|(template, volume)| {
-                // Compare the values, not the text: Kubernetes stores 1024Gi as 1Ti.
-                template_size(set, template).and_then(millis) != millis(&volume.size)
-            })
-        {
-            let step = if can_grow { recreate(facts, set) } else { Recreate::Keep };
-            plan.recreate.insert(set_name, step);
-        } else if facts.stateful_sets.contains_key(&set_name) {
-            // Only once the templates have the new size would deleted claims be recreated with it.
-            plan.replace.append(&mut replace);
-        }
     }
-    plan
+
+    let set_name = names.stateful_set(&pool.name);
+    let Some(set) = facts.stateful_sets.get(&set_name) else { return };
+    // Compare the values, not the text: Kubernetes stores 1024Gi as 1Ti.
+    let has_other_size = volumes(pool)
+        .any(|(template, volume)| template_size(set, template).and_then(millis) != millis(&volume.size));
+    if has_other_size {
+        let step = if can_grow { recreate(facts, set) } else { Recreate::Keep };
+        plan.recreate.insert(set_name, step);
+    } else {
+        // Only once the templates have the new size would deleted claims be recreated with it.
+        plan.replace.append(&mut replace);
+    }
 }
 
 /// Whether the StatefulSet has created a claim that never had a volume, and is not being restored from a backup.
@@ -207,31 +214,40 @@ pub fn surplus<'a>(
     for pool in &cluster.spec.pools {
         let set_name = names.stateful_set(&pool.name);
         let Some(set) = facts.stateful_sets.get(&set_name) else { continue };
+        // While the StatefulSet has another number of replicas, it would create the claims again.
         let owned = set.owner_references().iter().any(|owner| Some(&owner.uid) == cluster.uid().as_ref());
         if !owned || set.spec.as_ref().and_then(|spec| spec.replicas) != Some(pool.replicas) {
             continue;
         }
-        let broker = |claim: &PersistentVolumeClaim| {
-            let name = claim.name_any();
-            let rest =
-                [DATA, WAL].iter().find_map(|template| name.strip_prefix(&format!("{template}-{set_name}-")));
-            rest.and_then(|id| id.parse::<i32>().ok())
-        };
-        let is_unknown = |id: i32| {
-            let data = facts.claims.get(&names.data_claim(&pool.name, id));
-            facts.view().is_some()
-                && facts.member(id).is_none()
-                && data.is_none_or(|claim| !claim.annotations().contains_key(DISK_UUID))
-        };
-        surplus.extend(facts.claims.values().filter(|claim| {
-            broker(claim).is_some_and(|id| names::broker_ids(pool).all(|known| known != id) && is_unknown(id))
-                && !claim.annotations().contains_key(RETIRED)
+
+        for (name, claim) in facts.claims.values().map(|claim| (claim.name_any(), claim)) {
+            let Some(id) = broker_of_claim(&name, &set_name) else { continue };
+            let is_in_pool = names::broker_ids(pool).any(|known| known == id);
+            let is_deletable = !claim.annotations().contains_key(RETIRED)
                 && claim.labels().get(CLUSTER_LABEL) == Some(&names.cluster)
                 && claim.metadata.deletion_timestamp.is_none()
-                && claim.creation_timestamp().map(|at| at.0) >= set.creation_timestamp().map(|at| at.0)
-        }));
+                && claim.creation_timestamp().map(|at| at.0) >= set.creation_timestamp().map(|at| at.0);
+            if !is_in_pool && has_never_run(names, facts, pool, id) && is_deletable {
+                surplus.push(claim);
+            }
+        }
     }
     surplus
+}
+
+/// The broker id in the name of a claim, if it is one of this StatefulSet.
+fn broker_of_claim(claim: &str, set_name: &str) -> Option<i32> {
+    let id =
+        [DATA, WAL].iter().find_map(|template| claim.strip_prefix(&format!("{template}-{set_name}-")))?;
+    id.parse().ok()
+}
+
+/// Whether it is certain that a broker has neither registered nor reported a disk.
+fn has_never_run(names: &Names, facts: &Facts, pool: &Pool, id: i32) -> bool {
+    let data = facts.claims.get(&names.data_claim(&pool.name, id));
+    facts.view().is_some()
+        && facts.member(id).is_none()
+        && data.is_none_or(|claim| !claim.annotations().contains_key(DISK_UUID))
 }
 
 fn growth(facts: &Facts, claim: &PersistentVolumeClaim, volume: &Volume) -> Result<Option<Grow>, String> {

@@ -34,7 +34,9 @@ pub fn spec_hash(cluster: &ChronikCluster, pool: &Pool, image: &str, config_hash
         "logLevel": spec.log_level,
         "tier": spec.tier.as_ref().map(|tier| [&tier.secret_name, &tier.ca_secret_name]),
     });
-    chosen.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !value.is_null()));
+    if let Some(fields) = chosen.as_object_mut() {
+        fields.retain(|_, value| !value.is_null());
+    }
     chosen.sort_all_objects();
     format!("{:016x}", crate::context::fnv(chosen.to_string().as_bytes()))
 }
@@ -130,6 +132,7 @@ fn has_same_choices(live: &StatefulSet, wanted: &StatefulSet) -> bool {
         "tolerations",
         "topologySpreadConstraints",
     ];
+
     let [live, wanted]: [Value; 2] = [live, wanted].map(|set| {
         let mut template = set.spec.clone().unwrap_or_default().template;
         let annotations = template.metadata.get_or_insert_default().annotations.get_or_insert_default();
@@ -138,11 +141,15 @@ fn has_same_choices(live: &StatefulSet, wanted: &StatefulSet) -> bool {
         });
         json!(template)
     });
-    let (has, wants) = (&live["spec"]["containers"][0], &wanted["spec"]["containers"][0]);
+
+    let has = &live["spec"]["containers"][0];
+    let wants = &wanted["spec"]["containers"][0];
     let same_resources = |kind: &str| {
-        let (has, wants) = (&has["resources"][kind], &wants["resources"][kind]);
+        let has = &has["resources"][kind];
+        let wants = &wants["resources"][kind];
         same_quantities(has, wants) && same_quantities(wants, has)
     };
+
     live["metadata"] == wanted["metadata"]
         && OF_POD.iter().all(|field| live["spec"][field] == wanted["spec"][field])
         && has["image"] == wants["image"]

@@ -78,8 +78,9 @@ pub fn is_configured(spec: &ChronikClusterSpec, facts: &Facts) -> bool {
 
 /// Whether the tier works, with a reason and a message. `None` if no broker reports on it.
 pub fn health(facts: &Facts) -> Option<(bool, (&'static str, String))> {
-    let reports =
-        || facts.answers.iter().filter_map(|(id, it)| Some((id, it.identity.as_ref()?.tier.as_ref()?)));
+    let reports = || {
+        facts.answers.iter().filter_map(|(id, answers)| Some((id, answers.identity.as_ref()?.tier.as_ref()?)))
+    };
     reports().next()?;
     let failing =
         reports().find_map(|(id, tier)| Some(("Failing", format!("broker {id} {}", tier.error.as_ref()?))));

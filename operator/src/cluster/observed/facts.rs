@@ -262,28 +262,29 @@ fn not_running(pod: &Pod) -> Option<NotRunning> {
             _ => NotRunning::Waiting(why),
         });
     }
-    let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or_default();
-    let Some(container) = broker_container(pod) else {
-        // If the node terminated the pod (evicted, out of resources), only the pod status gives a reason.
-        let status = pod.status.as_ref();
-        let text = |of: Option<&String>| of.cloned().unwrap_or_default();
-        let why = reason_and_message(
-            &text(status.and_then(|s| s.reason.as_ref())),
-            &text(status.and_then(|s| s.message.as_ref())),
-        );
-        return Some(match phase {
-            "Failed" => NotRunning::Failing(why),
-            _ if pod.spec.as_ref().is_some_and(|s| s.node_name.is_some()) => {
-                NotRunning::Waiting("the node has not started the pod yet".to_string())
-            }
-            _ => NotRunning::Waiting("the pod has not been scheduled yet".to_string()),
-        });
-    };
+
+    let Some(container) = broker_container(pod) else { return Some(why_no_container(pod)) };
     Some(match container_not_running(container)? {
         // The broker starts after its sidecars.
         waiting @ NotRunning::Waiting(_) => unready_sidecar(pod).unwrap_or(waiting),
         why => why,
     })
+}
+
+/// Why the status of a pod says nothing about the broker's container.
+fn why_no_container(pod: &Pod) -> NotRunning {
+    if let Some(status) = &pod.status
+        && status.phase.as_deref() == Some("Failed")
+    {
+        // If the node terminated the pod (evicted, out of resources), only the pod status gives a reason.
+        let reason = status.reason.as_deref().unwrap_or_default();
+        let message = status.message.as_deref().unwrap_or_default();
+        NotRunning::Failing(reason_and_message(reason, message))
+    } else if pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some()) {
+        NotRunning::Waiting("the node has not started the pod yet".to_string())
+    } else {
+        NotRunning::Waiting("the pod has not been scheduled yet".to_string())
+    }
 }
 
 fn container_not_running(container: &ContainerStatus) -> Option<NotRunning> {
@@ -294,6 +295,7 @@ fn container_not_running(container: &ContainerStatus) -> Option<NotRunning> {
     if let Some(ended) = &state.terminated {
         return Some(NotRunning::Failing(termination_message(ended.exit_code, ended.message.as_deref())));
     }
+
     let waiting = state.waiting.as_ref();
     let reason = waiting.and_then(|w| w.reason.as_deref()).unwrap_or_default();
     let message = waiting.and_then(|w| w.message.as_deref()).unwrap_or_default();
@@ -306,6 +308,7 @@ fn container_not_running(container: &ContainerStatus) -> Option<NotRunning> {
         | "ImageInspectError"
         | "RegistryUnavailable" => NotRunning::Image(why),
         "CrashLoopBackOff" => {
+            // The reason only says that it waits for its restart. The cause is in the message of its last run.
             let last = container.last_state.as_ref().and_then(|s| s.terminated.as_ref());
             NotRunning::Failing(last.map_or(why, |l| termination_message(l.exit_code, l.message.as_deref())))
         }

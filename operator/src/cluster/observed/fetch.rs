@@ -40,8 +40,7 @@ pub async fn objects(ctx: &Context, cluster: &ChronikCluster, names: &Names) -> 
         async { api::<Secret>(client, names).get_opt(&names.token()).await },
         all::<StorageClass>(client),
     )?;
-    // Unrelated pods may carry this cluster's labels.
-    let is_broker = |pod: &str| cluster.spec.pools.iter().any(|pool| names.broker_of(pool, pod).is_some());
+
     let mut facts = Facts {
         stateful_sets,
         claims,
@@ -53,30 +52,42 @@ pub async fn objects(ctx: &Context, cluster: &ChronikCluster, names: &Names) -> 
         token_metadata: secret.map(|secret| secret.metadata),
         ..Facts::default()
     };
+
+    // Unrelated pods may carry this cluster's labels.
     let uid = cluster.uid().unwrap_or_default();
+    let is_broker = |pod: &str| cluster.spec.pools.iter().any(|pool| names.broker_of(pool, pod).is_some());
     let ours = |name: &String, pod: &Pod| is_broker(name) && !facts.is_left_over(&uid, pod);
     facts.pods = pods.into_iter().filter(|(name, pod)| ours(name, pod)).collect();
     facts.claim_conflicts = foreign_claims::remove(cluster, names, &mut facts);
+
     facts.nodes = nodes(client, facts.pods.values()).await?;
     facts.service_account = api::<ServiceAccount>(client, names).get_opt(&names.brokers()).await?;
     facts.tls_routes = gateway::fetch(client, cluster, names, &facts.services).await?;
-    let is_stranded = |(broker, pool): (i32, &Pool)| {
-        let is_bound = |claim: &String| facts.claims.get(claim).and_then(nodes::volume_name).is_some();
-        let is_suspect = |pod: PodFacts| match &pod.node {
-            Some(node) => facts.nodes.get(node).is_none_or(nodes::is_shut_down),
-            None => matches!(pod.not_running, Some(NotRunning::Unschedulable(_))),
-        };
-        let pod = facts.pods.get(&names.pod(&pool.name, broker)).map(PodFacts::of);
-        (pod.is_some_and(is_suspect) || nodes::lost_since(cluster, broker).is_some())
-            && names.claims(pool, broker).iter().any(is_bound)
-    };
-    if names::brokers(cluster).into_iter().any(is_stranded)
+
+    // Listing all nodes and volumes is expensive, and only needed to tell whether the node of a broker is lost.
+    if names::brokers(cluster)
+        .into_iter()
+        .any(|(broker, pool)| may_be_stranded(cluster, names, &facts, pool, broker))
         && let (Some(nodes), Some(volumes)) =
             tokio::try_join!(all::<Node>(client), all::<PersistentVolume>(client))?
     {
-        (facts.nodes, facts.volumes) = (nodes, volumes);
+        facts.nodes = nodes;
+        facts.volumes = volumes;
     }
     Ok(facts)
+}
+
+/// Whether a broker has a volume, and may be unable to run where that volume is.
+fn may_be_stranded(cluster: &ChronikCluster, names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> bool {
+    let is_bound = |claim: &String| facts.claims.get(claim).and_then(nodes::volume_name).is_some();
+    let is_suspect = |pod: PodFacts| match &pod.node {
+        Some(node) => facts.nodes.get(node).is_none_or(nodes::is_shut_down),
+        None => matches!(pod.not_running, Some(NotRunning::Unschedulable(_))),
+    };
+
+    let pod = facts.pods.get(&names.pod(&pool.name, broker)).map(PodFacts::of);
+    (pod.is_some_and(is_suspect) || nodes::lost_since(cluster, broker).is_some())
+        && names.claims(pool, broker).iter().any(is_bound)
 }
 
 pub fn api<K>(client: &Client, names: &Names) -> Api<K>

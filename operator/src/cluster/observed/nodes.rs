@@ -100,12 +100,14 @@ pub fn displaced_by(
     if !matches!(pod(pool, broker).and_then(|pod| pod.not_running), Some(NotRunning::Unschedulable(_))) {
         return Vec::new();
     }
+
     let reaches = |node: &Node, claim: &String| {
         let volume = facts.claims.get(claim).and_then(|claim| facts.volumes.get(volume_name(claim)?));
         volume.is_some_and(|volume| affinity(volume).is_none_or(|selector| selects(selector, node)))
     };
     let fits =
         |node: &Node| accepts(node, pool) && names.claims(pool, broker).iter().all(|c| reaches(node, c));
+
     let mut occupants = BTreeMap::<String, Vec<i32>>::new();
     for (id, other) in names::brokers(cluster) {
         let competes = pool.brokers_per_node.is_none() || other.name == pool.name;
@@ -113,17 +115,22 @@ pub fn displaced_by(
             occupants.entry(node).or_default().push(id);
         }
     }
+
     // The highest id is the one that has come last, and that leaves first.
-    let last_on = |node: &String| {
-        let ids = occupants.get(node)?;
-        ids.last().copied().filter(|_| limit_per_node(pool).is_none_or(|limit| ids.len() >= limit))
-    };
-    let fitting = facts.nodes.iter().filter(|(_, node)| fits(node));
-    let others: Option<Vec<i32>> = fitting.map(|(name, _)| last_on(name)).collect();
+    let mut others = Vec::new();
+    for (name, _) in facts.nodes.iter().filter(|(_, node)| fits(node)) {
+        let ids = occupants.get(name).map_or(&[][..], Vec::as_slice);
+        let is_full = limit_per_node(pool).is_none_or(|limit| ids.len() >= limit);
+        match ids.last() {
+            Some(last) if is_full => others.push(*last),
+            // This node has room, so something else keeps the pod from being scheduled.
+            _ => return Vec::new(),
+        }
+    }
+
     // Brokers that share nodes without a limit compete for CPU and memory, but so does every other pod.
-    let is_certain =
-        |others: &Vec<i32>| others.len() == 1 || !pool.shares_nodes() || pool.brokers_per_node.is_some();
-    others.filter(is_certain).unwrap_or_default()
+    let is_certain = others.len() == 1 || !pool.shares_nodes() || pool.brokers_per_node.is_some();
+    if is_certain { others } else { Vec::new() }
 }
 
 fn limit_per_node(pool: &Pool) -> Option<usize> {
@@ -178,6 +185,7 @@ fn has_volumes(facts: &Facts, node: &Node, claims: &[&PersistentVolumeClaim]) ->
     });
     let mut free: Vec<(i128, &String)> = free.collect();
     free.sort();
+
     let mut needed = claims.iter().filter_map(|claim| {
         let spec = claim.spec.as_ref()?;
         let class = spec.storage_class_name.as_ref()?;
@@ -188,6 +196,8 @@ fn has_volumes(facts: &Facts, node: &Node, claims: &[&PersistentVolumeClaim]) ->
             .is_none_or(|class| class.provisioner == "kubernetes.io/no-provisioner");
         is_static.then_some((millis(spec.resources.as_ref()?.requests.as_ref()?.get("storage")?)?, class))
     });
+
+    // Each claim takes the smallest volume that fits, so that the larger ones are left for the others.
     needed.all(|(size, class)| {
         let smallest = free.iter().position(|(capacity, of)| *capacity >= size && *of == class);
         smallest.map(|index| free.remove(index)).is_some()

@@ -63,6 +63,8 @@ fn pod(set: &StatefulSet, live: &StatefulSet, name: &str) -> Pod {
         controller: Some(true),
         block_owner_deletion: None,
     };
+
+    // The controller adds a volume for each of the volumeClaimTemplates.
     let volume = |template: &PersistentVolumeClaim| {
         let claim_name = claim_name(template, name);
         Volume {
@@ -74,6 +76,7 @@ fn pod(set: &StatefulSet, live: &StatefulSet, name: &str) -> Pod {
     let pod = spec.template.spec.unwrap_or_default();
     let claims = spec.volume_claim_templates.iter().flatten().map(volume);
     let volumes: Vec<Volume> = pod.volumes.iter().flatten().cloned().chain(claims).collect();
+
     Pod {
         metadata: ObjectMeta {
             name: Some(name.to_string()),

@@ -21,7 +21,9 @@ pub fn decide(input: &Input<'_>) -> Decision {
         let claims: Vec<Claim> = broker.claims.iter().filter(|claim| !claim.deleting).cloned().collect();
         (!claims.is_empty()).then(|| match check(input, broker, lost) {
             Ok(()) => replace(input, broker, claims),
-            Err((step, why)) => input.wait(OperationKind::ReplaceDisk, broker.id, step, why),
+            Err(Obstacle { step, waits_for }) => {
+                input.wait(OperationKind::ReplaceDisk, broker.id, step, waits_for)
+            }
         })
     });
     decisions.min_by_key(|decision| !decision.is_step()).unwrap_or(Decision::Nothing)
@@ -33,7 +35,8 @@ fn interrupted(broker: &Broker) -> Option<Vec<Claim>> {
     let left = existing()
         .filter(|claim| claim.lost_with.iter().any(|uid| existing().all(|other| other.uid != *uid)));
     let is_down = broker.pod.as_ref().is_none_or(|pod| pod.not_running.is_some());
-    Some(Vec::from_iter(left.cloned())).filter(|left| !left.is_empty() && is_down)
+    let left: Vec<Claim> = left.cloned().collect();
+    (!left.is_empty() && is_down).then_some(left)
 }
 
 fn replace(input: &Input<'_>, broker: &Broker, claims: Vec<Claim>) -> Decision {
@@ -41,56 +44,91 @@ fn replace(input: &Input<'_>, broker: &Broker, claims: Vec<Claim>) -> Decision {
     input.act(OperationKind::ReplaceDisk, broker.id, Step::Starting, Action::ReplaceDisk { claims, pod })
 }
 
-/// Checks that the volumes can be replaced now. The error is the step, and what it waits for.
-fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (Step, Vec<String>)> {
-    let wait = |step: Step, why: &str| Err((step, vec![format!("node {} is lost; {why}", lost.name)]));
+/// Why the volumes cannot be replaced now.
+struct Obstacle {
+    step: Step,
+    waits_for: Vec<String>,
+}
+
+impl LostNode {
+    /// Fails with an obstacle that goes away by itself.
+    fn pending(&self, why: &str) -> Result<(), Obstacle> {
+        Err(self.obstacle(Step::Pending, why))
+    }
+
+    /// Fails with an obstacle that a user has to remove.
+    fn blocked(&self, why: &str) -> Result<(), Obstacle> {
+        Err(self.obstacle(Step::Blocked, why))
+    }
+
+    fn obstacle(&self, step: Step, why: &str) -> Obstacle {
+        Obstacle { step, waits_for: vec![format!("node {} is lost; {why}", self.name)] }
+    }
+}
+
+/// Checks that the volumes can be replaced now.
+fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), Obstacle> {
     let policy = input.on_node_lost;
     if !policy.replace {
-        return wait(Step::Blocked, "bring it back, or set onNodeLost.replace to true");
+        return lost.blocked("bring it back, or set onNodeLost.replace to true");
     }
     let is_alone = input.brokers.iter().all(|other| other.id == broker.id || other.joining);
     if is_alone && !policy.allow_unreplicated_loss {
-        return wait(
-            Step::Blocked,
+        return lost.blocked(
             "no other broker has its records: bring the node back, or accept their loss with onNodeLost.allowUnreplicatedLoss",
         );
     }
+    if !is_alone && has_lost_majority(input) {
+        return lost.blocked(NO_MAJORITY);
+    }
+
+    // A recovery or a person has removed it from the cluster, which never accepts its old disk again.
+    let is_unregistered = input.has_quorum && broker.has_disk && broker.member.is_none();
+    match policy.after.parse::<SignedDuration>().and_then(|after| lost.since.checked_add(after)) {
+        Ok(due) if due <= input.now || is_unregistered => (),
+        Ok(due) => return lost.pending(&format!(
+            "it has until {due:.0} to come back, before the broker's volumes are replaced (onNodeLost.after)"
+        )),
+        Err(e) => return lost.blocked(&format!("onNodeLost.after is invalid: {e}")),
+    }
+
+    // The broker must be able to start elsewhere.
+    if let Some(pod) = broker.pod.as_ref().filter(|pod| pod.node.is_some()) {
+        return lost.pending(&format!("Kubernetes has not removed pod {} from it yet", pod.name));
+    }
+    if let Some(why) = lost.why_no_other_node.as_ref().or(broker.refused.as_ref()) {
+        return lost.blocked(why);
+    }
+    check_other_brokers(input, lost)?;
+
+    // The others need not be asked if there are none, or if the broker is not a member of their cluster.
+    if is_alone || is_unregistered || (broker.joining && input.feature_level.is_some()) {
+        return Ok(());
+    }
+    check_records_survive(input, broker, lost)
+}
+
+/// Whether at least half of the voters are on lost nodes.
+fn has_lost_majority(input: &Input<'_>) -> bool {
     // A survivor that has restarted without a majority cannot say who votes.
     let votes =
         |b: &&Broker| if input.feature_level.is_some() { b.is_voter() } else { b.may_vote && b.has_disk };
     let voters = || input.brokers.iter().filter(votes);
     let lost_voters = voters().filter(|voter| voter.lost.is_some()).count();
-    if !is_alone && lost_voters > 0 && lost_voters * 2 >= voters().count() {
-        return wait(Step::Blocked, NO_MAJORITY);
-    }
-    // A recovery or a person has removed it from the cluster, which never accepts its old disk again.
-    let is_unregistered = input.has_quorum && broker.has_disk && broker.member.is_none();
-    match policy.after.parse::<SignedDuration>().and_then(|after| lost.since.checked_add(after)) {
-        Ok(due) if due <= input.now || is_unregistered => (),
-        Ok(due) => {
-            return wait(
-                Step::Pending,
-                &format!(
-                    "it has until {due:.0} to come back, before the broker's volumes are replaced (onNodeLost.after)"
-                ),
-            );
-        }
-        Err(e) => return wait(Step::Blocked, &format!("onNodeLost.after is invalid: {e}")),
-    }
-    if let Some(pod) = broker.pod.as_ref().filter(|pod| pod.node.is_some()) {
-        return wait(Step::Pending, &format!("Kubernetes has not removed pod {} from it yet", pod.name));
-    }
-    if let Some(why) = lost.why_no_other_node.as_ref().or(broker.refused.as_ref()) {
-        return wait(Step::Blocked, why);
-    }
+    lost_voters > 0 && lost_voters * 2 >= voters().count()
+}
+
+/// Disks are replaced one at a time, and not while another broker is starting or catching up.
+fn check_other_brokers(input: &Input<'_>, lost: &LostNode) -> Result<(), Obstacle> {
     // Until the replaced broker has started, the room that it will take on another node still looks free.
     let is_replaced = |other: &&Broker| {
         let are_deleted = !other.claims.is_empty() && other.claims.iter().all(|claim| claim.deleting);
         other.lost.is_some() && !other.leaving && are_deleted
     };
     if let Some(other) = input.brokers.iter().find(is_replaced) {
-        return wait(Step::Pending, &format!("broker {} gets its new volumes first", other.id));
+        return lost.pending(&format!("broker {} gets its new volumes first", other.id));
     }
+
     let is_busy = |other: &&Broker| {
         let is_ours = input.last.is_some_and(|last| last.broker_id == other.id && last.has_begun());
         let is_awaited =
@@ -98,27 +136,27 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), (Ste
         is_awaited && (is_ours || !other.has_disk)
     };
     if let Some(other) = input.brokers.iter().filter(is_busy).find_map(|other| unsettled(input, other)) {
-        return Err((Step::Pending, other.waits_for));
+        return Err(Obstacle { step: Step::Pending, waits_for: other.waits_for });
     }
-    if is_alone || is_unregistered || (broker.joining && input.feature_level.is_some()) {
-        return Ok(());
-    }
+    Ok(())
+}
+
+/// The other brokers must confirm that no records are lost with this disk.
+fn check_records_survive(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), Obstacle> {
     if input.feature_level.is_none() {
-        return wait(Step::Blocked, NO_MAJORITY);
+        return lost.blocked(NO_MAJORITY);
     }
+
     match &broker.disk_loss {
         Some(Ok(answer)) => match objections(answer) {
             None => Ok(()),
-            Some(reasons) => wait(
-                Step::Blocked,
-                &format!(
+Some(reasons) => lost.blocked(&format!(
                     "the broker's disk cannot be replaced safely ({}): bring the node back, start the other brokers, or see which records would be lost with `chronik cluster give-up --broker {}`",
                     reasons.join("; "),
                     broker.id
-                ),
-            ),
-        },
-        Some(Err(why)) => wait(Step::Pending, why),
-        None => wait(Step::Pending, "no broker can check whether others have its records"),
-    }
+)),
+},
+Some(Err(why)) => lost.pending(why),
+None => lost.pending("no broker can check whether others have its records"),
+}
 }

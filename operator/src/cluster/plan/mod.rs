@@ -150,11 +150,14 @@ impl Decision {
     }
 }
 
+/// The next step of the most urgent operation, or else the most important reason to wait.
 pub fn decide(input: &Input<'_>) -> Decision {
+    // Repairs and forced restarts come first: they have to work without a quorum.
     let roll = roll::decide(input);
     if roll.is_step() && !roll.needs_lease() {
         return roll;
     }
+
     let mut up = scale::up(input);
     if let (Decision::Wait(up), Decision::Wait(roll)) = (&mut up, &roll) {
         // New brokers may be waiting for the blocked restart.
@@ -164,6 +167,8 @@ pub fn decide(input: &Input<'_>) -> Decision {
             roll.blocked_by.join("; ")
         ));
     }
+
+    // Of those with the same rank, the first one is chosen.
     let candidates = [
         scale::evict_joining(input),
         roll::undrain(input, &roll),

@@ -34,9 +34,48 @@ pub struct Delete {
     pub operation: Operation,
 }
 
+/// The next step of a rolling restart.
 pub fn decide(input: &Input<'_>) -> Decision {
     let candidates: Vec<Candidate<'_>> =
         input.brokers.iter().filter_map(|broker| candidate(input, broker)).collect();
+    if let Some(broken) = broken_candidate(input, &candidates) {
+        return broken.replace(input, Urgency::Normal, &[]);
+    }
+
+    // The brokers that need no restart, or have had it.
+    let others: Vec<&Broker> =
+        input.brokers.iter().filter(|b| candidates.iter().all(|c| c.broker.id != b.id)).collect();
+    let restarted = wait_for_last_restart(input, &others);
+    let Some(next) = next_candidate(input, &candidates) else {
+        return restarted.unwrap_or(Decision::Nothing);
+    };
+
+    // A forced restart of several brokers still takes them one by one.
+    let is_restarting = |b: &&Broker| is_selected(input, b.id) && !b.joining && unsettled(input, b).is_some();
+    if next.forced(input) && !(next.pod.ready && others.iter().any(is_restarting)) {
+        return next.replace(input, Urgency::Forced, &[]);
+    }
+
+    // A new broker without a node may be waiting for this very restart.
+    let is_new = |id: i32| input.brokers.iter().any(|b| b.id == id && b.joining && b.waits_for_node());
+    if let Some(restarted) = restarted.filter(|wait| !wait.operation().is_some_and(|of| is_new(of.broker_id)))
+    {
+        return restarted;
+    }
+
+    let kind = next.cause.operation_type();
+    let id = next.broker.id;
+    if let Some(begin) = next.next_window(input) {
+        return input.wait(kind, id, Step::Scheduled, vec![format!("the maintenance window at {begin}")]);
+    }
+    match obstacle_among_others(input, next, &others) {
+        Some(waits_for) => input.wait(kind, id, Step::PreRestart, waits_for),
+        None => next.restart(input),
+    }
+}
+
+/// An outdated pod whose broker is not running, and that can be replaced at once.
+fn broken_candidate<'c, 'a>(input: &Input<'_>, candidates: &'c [Candidate<'a>]) -> Option<&'c Candidate<'a>> {
     // A crashed broker restarts by itself. Its pod is not replaced while pods of the new template are failing, too.
     let fails =
         |pod: &PodFacts| matches!(pod.not_running, Some(NotRunning::Failing(_) | NotRunning::Image(_)));
@@ -47,62 +86,54 @@ pub fn decide(input: &Input<'_>) -> Decision {
             && matches!(c.pod.not_running, Some(NotRunning::Failing(_)))
             && requested(input, c.broker.id, c.pod).is_none()
     };
-    if let Some(broken) = candidates.iter().find(|candidate| candidate.broken && !is_spared(candidate)) {
-        return broken.replace(input, false, &[]);
-    }
-    let others = || input.brokers.iter().filter(|b| candidates.iter().all(|c| c.broker.id != b.id));
-    let restarted = input.last.filter(|last| last.has_begun() && !last.is_scaling()).and_then(|last| {
-        let broker = unsettled(input, others().find(|b| b.id == last.broker_id && !b.retired)?)?;
-        Some(input.wait(last.kind, broker.id, broker.step, broker.waits_for))
-    });
-    let next = candidates.iter().min_by_key(|c| {
+
+    candidates.iter().find(|candidate| candidate.broken && !is_spared(candidate))
+}
+
+/// The wait for the broker that was restarted last, until it is ready and has caught up.
+fn wait_for_last_restart(input: &Input<'_>, others: &[&Broker]) -> Option<Decision> {
+    let last = input.last.filter(|last| last.has_begun() && !last.is_scaling())?;
+    let broker = others.iter().find(|b| b.id == last.broker_id && !b.retired)?;
+    let broker = unsettled(input, broker)?;
+    Some(input.wait(last.kind, broker.id, broker.step, broker.waits_for))
+}
+
+/// Forced restarts come first, then pods that are not ready, a drain that has begun, and restarts that need not wait for
+/// a window. The active controller comes last, so that it changes only once.
+fn next_candidate<'c, 'a>(input: &Input<'_>, candidates: &'c [Candidate<'a>]) -> Option<&'c Candidate<'a>> {
+    candidates.iter().min_by_key(|c| {
         let is_due = c.next_window(input).is_none();
         let is_ready = c.pod.ready && c.pod.unready_sidecar.is_none();
         (!c.forced(input), is_ready, !c.broker.is_draining(), !is_due, c.broker.controller, c.broker.id)
-    });
-    let Some(next) = next else { return restarted.unwrap_or(Decision::Nothing) };
-    // A forced restart of several brokers still takes them one by one.
-    let is_restarting = |b: &Broker| is_selected(input, b.id) && !b.joining && unsettled(input, b).is_some();
-    if next.forced(input) && !(next.pod.ready && others().any(is_restarting)) {
-        return next.replace(input, true, &[]);
-    }
-    // A new broker without a node may be waiting for this very restart.
-    let is_new = |id: i32| input.brokers.iter().any(|b| b.id == id && b.joining && b.waits_for_node());
-    if let Some(restarted) = restarted.filter(|wait| !wait.operation().is_some_and(|of| is_new(of.broker_id)))
-    {
-        return restarted;
-    }
-    let (kind, id) = (next.cause.operation_type(), next.broker.id);
-    if let Some(begin) = next.next_window(input) {
-        return input.wait(kind, id, Step::Scheduled, vec![format!("the maintenance window at {begin}")]);
-    }
+    })
+}
+
+/// What the restart of `next` has to wait for at the other brokers.
+fn obstacle_among_others(input: &Input<'_>, next: &Candidate<'_>, others: &[&Broker]) -> Option<Vec<String>> {
     // A new broker may be waiting for this very restart.
-    if let Some(broker) = others().filter(|b| !b.joining).find_map(|b| unsettled(input, b)) {
-        return input.wait(kind, id, Step::PreRestart, broker.waits_for);
+    if let Some(broker) = others.iter().filter(|b| !b.joining).find_map(|b| unsettled(input, b)) {
+        return Some(broker.waits_for);
     }
+
     // If a bad sidecar reached every pod, the bootstrap Services would lead nowhere.
     let sidecar = |b: &Broker| {
         Some(format!("pod {}: {}", b.pod_name, b.pod.as_ref()?.unready_sidecar.as_ref()?.message()))
     };
-    if let Some(why) = others().filter(|b| b.is_ready()).find_map(sidecar) {
-        return input.wait(kind, id, Step::PreRestart, vec![why]);
+    if let Some(why) = others.iter().copied().filter(|b| b.is_ready()).find_map(sidecar) {
+        return Some(vec![why]);
     }
+
     if let Some(pending) = input.brokers.iter().find(|b| b.waits_for_node() && !next.broker.will_share_node) {
+        let id = next.broker.id;
         let why = format!(
             "pod {} has no node yet, and could take the node of broker {id}: add a node, or lower replicas until the restart is done",
             pending.pod_name
         );
-        return input.wait(kind, id, Step::PreRestart, vec![why]);
+        return Some(vec![why]);
     }
-    if let Some(leaving) = input.brokers.iter().find(|b| b.is_decommissioning() && next.pod.ready) {
-        return input.wait(
-            kind,
-            id,
-            Step::PreRestart,
-            vec![format!("broker {} is being removed", leaving.id)],
-        );
-    }
-    next.restart(input)
+
+    let leaving = input.brokers.iter().find(|b| b.is_decommissioning() && next.pod.ready)?;
+    Some(vec![format!("broker {} is being removed", leaving.id)])
 }
 
 /// Ends the drain of a running broker, unless the decision about restarts needs it.
@@ -132,6 +163,13 @@ struct Candidate<'a> {
     broken: bool,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Urgency {
+    Normal,
+    /// `restart.force` overrides the safety checks.
+    Forced,
+}
+
 fn candidate<'a>(input: &Input<'_>, broker: &'a Broker) -> Option<Candidate<'a>> {
     let pod = broker.pod.as_ref().filter(|pod| !pod.terminating)?;
     let outdated = broker.wanted.as_ref().and_then(|wanted| outdated(pod, wanted));
@@ -141,6 +179,7 @@ fn candidate<'a>(input: &Input<'_>, broker: &'a Broker) -> Option<Candidate<'a>>
         (None, Some(why)) => (Cause::Requested, why),
         (None, None) => return None,
     };
+
     let not_running = match &pod.not_running {
         Some(not_running) => Some(not_running.message().to_string()),
         None if !pod.placed && !pod.ready => Some("it has no advertised address".to_string()),
@@ -153,6 +192,7 @@ fn candidate<'a>(input: &Input<'_>, broker: &'a Broker) -> Option<Candidate<'a>>
         None if broker.joining && !pod.ready => Some("it has not joined the cluster".to_string()),
         None => None,
     };
+
     Some(match not_running {
         Some(message) => {
             Candidate { broker, pod, cause: Cause::Broken, why: format!("{why}; {message}"), broken: true }
@@ -200,12 +240,14 @@ impl Candidate<'_> {
 
     /// Drains the broker, and then deletes its pod.
     fn restart(&self, input: &Input<'_>) -> Decision {
-        let (kind, id) = (self.cause.operation_type(), self.broker.id);
+        let kind = self.cause.operation_type();
+        let id = self.broker.id;
         let step = if self.broker.is_draining() { Step::Draining } else { Step::PreRestart };
         let replace = match self.check_restart(input) {
-            Ok(unavoidable) => self.replace(input, false, &unavoidable),
+            Ok(unavoidable) => self.replace(input, Urgency::Normal, &unavoidable),
             Err(blocked_by) => return input.wait(kind, id, step, blocked_by),
         };
+
         if input.lease == Lease::NotNeeded || !self.pod.ready || matches!(replace, Decision::Wait(_)) {
             return replace;
         }
@@ -224,6 +266,7 @@ impl Candidate<'_> {
     /// Checks whether this broker can be restarted now. `Ok`: the partitions that unavoidably go offline. `Err`: what
     /// it has to wait for.
     fn check_restart(&self, input: &Input<'_>) -> Result<Vec<String>, Vec<String>> {
+        // The verdict is that of a broker with the wanted image, so it only counts if the image stays the same.
         let wanted = self.broker.wanted.as_ref();
         let config_changes = wanted.is_some_and(|wanted| {
             self.pod.image.as_ref() == Some(&wanted.image)
@@ -236,9 +279,11 @@ impl Candidate<'_> {
             }
             _ => (),
         }
+
         if let Some(why) = self.broker.no_address.as_ref().filter(|_| self.pod.ready) {
             return Err(vec![why.clone()]);
         }
+
         let answer = match &self.broker.pre_restart {
             Some(Ok(answer)) => answer,
             Some(Err(why)) => return Err(vec![why.clone()]),
@@ -250,6 +295,7 @@ impl Candidate<'_> {
         if let Some(reasons) = objections(answer) {
             return Err(reasons);
         }
+
         let unavoidable = list_partitions(&answer.unavoidable, answer.unavoidable_count);
         if !unavoidable.is_empty() && input.unavoidable == Unavoidable::Wait {
             let why = "rollout.unavoidable is Wait, and a restart makes partitions unavailable: request it with \
@@ -260,12 +306,15 @@ impl Candidate<'_> {
     }
 
     /// Deletes the pod, unless there would be no new one or no records for it.
-    fn replace(&self, input: &Input<'_>, forced: bool, unavoidable: &[String]) -> Decision {
-        let (kind, id) = (self.cause.operation_type(), self.broker.id);
+    fn replace(&self, input: &Input<'_>, urgency: Urgency, unavoidable: &[String]) -> Decision {
+        let kind = self.cause.operation_type();
+        let id = self.broker.id;
+        let forced = urgency == Urgency::Forced;
         let at_risk = self.broker.at_risk.as_ref().filter(|_| !forced);
         if let Some(why) = self.broker.refused.as_ref().or(at_risk) {
             return input.wait(kind, id, Step::PreRestart, vec![why.clone()]);
         }
+
         let stopping = vec![format!("pod {} is terminating", self.pod.name)];
         Decision::Delete(Delete {
             pod: self.pod.name.clone(),

@@ -65,7 +65,9 @@ pub fn why_not_all_in_service(input: &Input<'_>) -> Option<Vec<String>> {
         .or(drained.map(|b| vec![format!("broker {} is being restarted", b.id)]))
 }
 
+/// The next step of a scale-down.
 pub fn down(input: &Input<'_>) -> Decision {
+    // The number of replicas was raised again before this broker had left.
     if let Some(staying) = input.brokers.iter().find(|b| b.is_decommissioning() && !b.leaving) {
         return input.act(
             OperationKind::ScaleUp,
@@ -74,6 +76,7 @@ pub fn down(input: &Input<'_>) -> Decision {
             Action::Undo(Maintenance::Decommission),
         );
     }
+
     // A StatefulSet removes its highest ordinal first.
     let leaving = || input.brokers.iter().rev().filter(|b| b.leaving);
     let Some(last) = leaving().next() else { return Decision::Nothing };
@@ -89,6 +92,8 @@ pub fn down(input: &Input<'_>) -> Decision {
             vec!["no broker responds to the operator".to_string()],
         );
     }
+
+    // All leaving brokers are emptied first. A broker that is already retired is removed as soon as it is empty.
     let is_empty = |b: &Broker| b.member.is_none() || (b.is_decommissioning() && pending(b).is_none());
     if let Some(retired) = leaving().find(|b| b.retired && is_empty(b)) {
         return remove(input, retired);
@@ -102,17 +107,22 @@ pub fn down(input: &Input<'_>) -> Decision {
         let wait = || input.wait(OperationKind::ScaleDown, moving.id, Step::Decommissioning, why);
         return leaving().find_map(|broker| evict(input, broker)).unwrap_or_else(wait);
     }
-    match (why_not_all_in_service(input).filter(|_| last.is_ready()), last.claims.first()) {
-        (Some(why), _) => input.wait(OperationKind::ScaleDown, last.id, Step::Pending, why),
-        (None, Some(claim)) => {
-            input.act(OperationKind::ScaleDown, last.id, Step::Stopping, Action::Retire(claim.clone()))
+
+    retire(input, last)
+}
+
+/// Stops a broker without replicas, by marking its data claim.
+fn retire(input: &Input<'_>, broker: &Broker) -> Decision {
+    let wait = |why: Vec<String>| input.wait(OperationKind::ScaleDown, broker.id, Step::Pending, why);
+    if let Some(why) = why_not_all_in_service(input).filter(|_| broker.is_ready()) {
+        return wait(why);
+    }
+
+    match broker.claims.first() {
+        Some(claim) => {
+            input.act(OperationKind::ScaleDown, broker.id, Step::Stopping, Action::Retire(claim.clone()))
         }
-        (None, None) => input.wait(
-            OperationKind::ScaleDown,
-            last.id,
-            Step::Pending,
-            vec![format!("pod {} has no PersistentVolumeClaim yet", last.pod_name)],
-        ),
+        None => wait(vec![format!("pod {} has no PersistentVolumeClaim yet", broker.pod_name)]),
     }
 }
 
@@ -175,40 +185,47 @@ fn takes_replicas(broker: &Broker) -> bool {
     !broker.leaving && broker.holds_partitions && broker.member.as_ref().is_none_or(|member| !member.cordoned)
 }
 
+/// Begins to move the replicas off a broker, if the brokers that stay are enough, in service, and have the space.
 fn decommission(input: &Input<'_>, broker: &Broker) -> Decision {
     let wait = |step: Step, why: String| input.wait(OperationKind::ScaleDown, broker.id, step, vec![why]);
     let staying = input.brokers.iter().filter(|b| takes_replicas(b)).count();
-    match (&input.widest_topic, why_not_all_in_service(input)) {
-        (Some(Ok(Some((topic, factor)))), _) if *factor > staying => wait(
-            Step::Blocked,
-            format!(
-                "topic {topic} has {factor} replicas, but only {staying} of the brokers would be left and not cordoned: lower its replication factor, or raise replicas of the pool again"
-            ),
-        ),
-        (_, Some(mut why)) => {
-            let is_dead = |b: &&Broker| !b.leaving && b.is_fenced() && !input.is_displaced(b);
-            why.extend(input.brokers.iter().find(is_dead).map(|dead| {
-                format!(
+    if let Some(Ok(Some((topic, factor)))) = &input.widest_topic
+        && *factor > staying
+    {
+        let why = format!(
+            "topic {topic} has {factor} replicas, but only {staying} of the brokers would be left and not cordoned: lower its replication factor, or raise replicas of the pool again"
+        );
+        return wait(Step::Blocked, why);
+    }
+
+    if let Some(mut why) = why_not_all_in_service(input) {
+        let is_dead = |b: &&Broker| !b.leaving && b.is_fenced() && !input.is_displaced(b);
+        if let Some(dead) = input.brokers.iter().find(is_dead) {
+            why.push(format!(
                     "scaling down removes the highest ids, not broker {}, which is down: it has to run first, on another node if its own is lost",
                     dead.id
-                )
-            }));
-            input.wait(OperationKind::ScaleDown, broker.id, Step::Pending, why)
+));
         }
-        (Some(Ok(_)), None) => match space::shortage(input, broker) {
-            Some(why) => Decision::refused(
-                &input.operation(OperationKind::ScaleDown, broker.id, Step::Blocked, Vec::new()),
-                why,
-            ),
-            None => input.act(
-                OperationKind::ScaleDown,
-                broker.id,
-                Step::Decommissioning,
-                Action::Begin(Maintenance::Decommission),
-            ),
-        },
-        (Some(Err(why)), None) => wait(Step::Pending, why.clone()),
-        (None, None) => wait(Step::Pending, "the topics have not been read yet".to_string()),
+        return input.wait(OperationKind::ScaleDown, broker.id, Step::Pending, why);
+    }
+
+    match &input.widest_topic {
+        Some(Ok(_)) => (),
+        Some(Err(why)) => return wait(Step::Pending, why.clone()),
+        None => return wait(Step::Pending, "the topics have not been read yet".to_string()),
+    }
+
+    match space::shortage(input, broker) {
+        Some(why) => Decision::refused(
+            &input.operation(OperationKind::ScaleDown, broker.id, Step::Blocked, Vec::new()),
+            why,
+        ),
+        None => input.act(
+            OperationKind::ScaleDown,
+            broker.id,
+            Step::Decommissioning,
+            Action::Begin(Maintenance::Decommission),
+        ),
     }
 }
 

@@ -68,12 +68,14 @@ pub struct Unsettled {
     pub waits_for: Vec<String>,
 }
 
+/// What a broker lacks to be in service; `None` if it is.
 pub fn unsettled(input: &Input<'_>, broker: &Broker) -> Option<Unsettled> {
     let found = |step, waits_for| Some(Unsettled { id: broker.id, step, waits_for });
     let name = &broker.pod_name;
     if broker.retired {
         return found(Step::Removing, vec![format!("broker {} is being removed", broker.id)]);
     }
+
     let Some(pod) = &broker.pod else {
         return found(Step::Starting, vec![format!("pod {name} does not exist yet")]);
     };
@@ -95,21 +97,20 @@ pub fn unsettled(input: &Input<'_>, broker: &Broker) -> Option<Unsettled> {
             vec![format!("the other brokers have lost contact with broker {}", broker.id)],
         );
     }
+
     // Only a broker that was restarted by the operator has to catch up. Others may lag behind for other reasons.
     if input.last.is_none_or(|last| last.broker_id != broker.id || !last.has_begun() || last.is_scaling()) {
         return None;
     }
-    match &broker.post_restart {
-        Some(Ok(answer)) if answer.caught_up => None,
+    let waits_for = match &broker.post_restart {
+        Some(Ok(answer)) if answer.caught_up => return None,
         Some(Ok(answer)) => {
             let mut waits_for = vec![format!("broker {} is catching up: {:.1} %", broker.id, answer.percent)];
             waits_for.extend(answer.waiting_for.iter().take(LISTED_MAX).cloned());
-            found(Step::CatchingUp, waits_for)
+            waits_for
         }
-        Some(Err(why)) => found(Step::CatchingUp, vec![why.clone()]),
-        None => found(
-            Step::CatchingUp,
-            vec![format!("broker {} does not report whether it has caught up", broker.id)],
-        ),
-    }
+        Some(Err(why)) => vec![why.clone()],
+        None => vec![format!("broker {} does not report whether it has caught up", broker.id)],
+    };
+    found(Step::CatchingUp, waits_for)
 }

@@ -59,12 +59,15 @@ impl Input<'_> {
         files.insert("operator.properties".into(), properties);
         files.insert(trust, self.cluster_keys.trust());
         files.insert(Purpose::Clients.file(), self.clients_keys.trust());
+
+        // A broker shows the same certificate when it connects to a peer and when it accepts one.
         let own = [self.any_pod(), "localhost".into(), "127.0.0.1".into()];
         files.insert(PEER.into(), self.certificate(self.before.get(PEER), "broker", Usage::Peer(&own))?);
         files.insert(
             OPERATOR_FILE.into(),
             self.certificate(self.before.get(OPERATOR_FILE), OPERATOR_NAME, Usage::Client)?,
         );
+
         for listener in &self.cluster.spec.listeners {
             let file = listener_file(listener);
             // With an expired certificate, a broker would not start, not even for its other listeners.
@@ -77,9 +80,12 @@ impl Input<'_> {
                 files.insert(file, text);
             }
         }
+
         for (file, text) in self.before.iter().filter(|(file, _)| self.may_be_in_use(file)) {
             files.entry(file.clone()).or_insert_with(|| text.clone());
         }
+
+        // The admin port gets a new certificate whenever any other file changes: it shows which files a broker has loaded.
         let admin = self.before.get(ADMIN).filter(|_| files == *self.before);
         files.insert(ADMIN.into(), self.certificate(admin, "admin", Usage::Server(&own))?);
         Ok(files)
@@ -126,7 +132,8 @@ impl Input<'_> {
     /// All hosts by which clients reach a listener.
     fn hosts(&self, listener: &Listener) -> Vec<String> {
         let Input { cluster, names, facts, .. } = *self;
-        let mut hosts = BTreeSet::from_iter(listener.tls.iter().flat_map(|tls| tls.extra_names.clone()));
+        let mut hosts: BTreeSet<String> =
+            listener.tls.iter().flat_map(|tls| tls.extra_names.clone()).collect();
         let service = if listener.kind == ListenerType::Internal {
             hosts.insert(self.any_pod());
             names.bootstrap()
@@ -135,7 +142,9 @@ impl Input<'_> {
         };
         let short = format!("{service}.{}", names.namespace);
         hosts.extend([names.service_host(&service), format!("{short}.svc"), short, service]);
-        let mut addresses = Vec::from_iter(address::bootstrap(cluster, names, facts, listener));
+
+        let mut addresses: Vec<String> =
+            address::bootstrap(cluster, names, facts, listener).into_iter().collect();
         let prefix = format!("{}://", listener.name.to_uppercase());
         for (id, pool) in names::brokers(cluster) {
             let Some(pod) = facts.pods.get(&names.pod(&pool.name, id)) else { continue };
@@ -147,6 +156,7 @@ impl Input<'_> {
             let present = pod.annotations().get(ADVERTISED).into_iter().flat_map(|all| all.split(','));
             addresses.extend(present.filter_map(|one| one.strip_prefix(&prefix)).map(str::to_string));
         }
+
         let addresses =
             addresses.iter().flat_map(|list| list.split(',')).filter_map(|one| one.rsplit_once(':'));
         hosts.extend(addresses.map(|(host, _)| host.trim_matches(['[', ']']).to_string()));

@@ -76,6 +76,7 @@ impl Keys {
     pub fn advance(&mut self, at: StepInput) -> Result<Option<(&'static str, &'static str)>> {
         let is_replacing = self.next.is_some() || !self.old.is_empty();
         let is_step_due = at.is_loaded && self.step_at(at.overlap).is_some_and(|time| time <= at.now);
+
         let event = if self.signer.is_none() && !is_replacing {
             self.signer = Some(Authority::new(at.now)?);
             ("AuthorityCreated", "was created")
@@ -88,9 +89,11 @@ impl Keys {
             *signer = signer.renewed(at.now)?;
             (RENEWED, "was renewed with the same key; the certificates that it has signed are reissued")
         } else if at.is_paused {
+            // The overlap begins again after the pause.
             self.loaded_at = None;
             return Ok(None);
         } else if !is_step_due {
+            // The overlap begins when all brokers have the files of this step.
             self.loaded_at = self.loaded_at.or((is_replacing && at.is_loaded).then_some(at.now));
             return Ok(None);
         } else if let Some(next) = self.next.take() {
@@ -100,6 +103,7 @@ impl Keys {
             self.old.clear();
             ("KeyDropped", "has dropped its old key, which is no longer trusted")
         };
+
         self.loaded_at = None;
         Ok(Some(event))
     }

@@ -9,7 +9,7 @@ use crate::broker::kafka::{OPERATOR_LISTENER, OPERATOR_PORT};
 use crate::certificates::{Authority, OPERATOR_USER, Purpose, Usage};
 use crate::cluster::names::{ISSUER_TOKEN_DIR, PEER_PORT, TLS_DIR, TOKEN_KEY};
 use crate::crd::ChronikClusterSpec;
-use crate::crd::cluster::AuthenticationType;
+use crate::crd::cluster::{AuthenticationType, Listener};
 
 const KEYSTORE: &str = "ssl.keystore.location";
 const TRUSTSTORE: &str = "ssl.truststore.location";
@@ -28,6 +28,7 @@ pub fn add(settings: &mut BTreeMap<String, String>, spec: &ChronikClusterSpec) {
     let own = OPERATOR_LISTENER.to_uppercase();
     *settings.entry("listeners".into()).or_default() += &format!(",{own}://0.0.0.0:{OPERATOR_PORT}");
     *settings.entry("listener.security.protocol.map".into()).or_default() += &format!(",{own}:SSL");
+
     if let Some(authorization) = &spec.authorization {
         let users = [&[format!("User:{OPERATOR_USER}")], &authorization.super_users[..]].concat();
         settings.insert(
@@ -36,47 +37,70 @@ pub fn add(settings: &mut BTreeMap<String, String>, spec: &ChronikClusterSpec) {
         );
         settings.insert("super.users".into(), users.join(";"));
     }
-    let path = |file: &str| format!("{TLS_DIR}/{file}");
+
+    add_own_listeners(settings);
+    for listener in &spec.listeners {
+        add_listener(settings, listener);
+    }
+}
+
+/// Where the brokers find a file of their Secret.
+fn path(file: &str) -> String {
+    format!("{TLS_DIR}/{file}")
+}
+
+/// TLS for the admin port, between the brokers, and for the operator.
+fn add_own_listeners(settings: &mut BTreeMap<String, String>) {
     let mut set = |listener: &str, key: &str, value: &str| {
         settings.insert(format!("listener.name.{listener}.{key}"), value.to_string());
     };
+
     set("admin", KEYSTORE, &path(ADMIN));
     for listener in ["peer", OPERATOR_LISTENER] {
         set(listener, KEYSTORE, &path(PEER));
         set(listener, TRUSTSTORE, &path(&Purpose::Cluster.file()));
     }
+
+    // Only the operator's certificate maps to its user.
     set(OPERATOR_LISTENER, "ssl.client.auth", "required");
     set(
         OPERATOR_LISTENER,
         "ssl.principal.mapping.rules",
         &format!("RULE:^CN={OPERATOR_NAME}$/{OPERATOR_USER}/"),
     );
-    for listener in &spec.listeners {
-        let mut set = |key: &str, value: &str| set(&listener.name, key, value);
-        if listener.tls.is_some() {
-            set(KEYSTORE, &path(&listener_file(listener)));
-        }
-        let Some(authentication) = &listener.authentication else { continue };
-        if let Some(mechanism) = listener.mechanism() {
-            set("sasl.enabled.mechanisms", mechanism);
-        } else {
-            set("ssl.client.auth", "required");
-            let given = authentication.issuer_secret().map(|_| issuer_file(listener));
-            set(TRUSTSTORE, &path(&given.unwrap_or_else(|| Purpose::Clients.file())));
-        }
-        let Some(oauth) = &authentication.oauth else { continue };
-        set("sasl.oauthbearer.jwks.endpoint.url", &oauth.jwks_url);
-        if oauth.service_account_token {
-            set("chronik.oauthbearer.jwks.token.file", &format!("{ISSUER_TOKEN_DIR}/{TOKEN_KEY}"));
-        }
-        set("sasl.oauthbearer.expected.issuer", &oauth.issuer);
-        set("sasl.oauthbearer.expected.audience", &oauth.audience);
-        set("sasl.oauthbearer.sub.claim.name", oauth.user_claim.as_deref().unwrap_or("sub"));
-        set(
-            "sasl.jaas.config",
-            &format!("{OAUTH_MODULE} required {TRUSTSTORE}=\"{}\";", path(&issuer_file(listener))),
-        );
+}
+
+/// TLS and authentication for a listener of the spec.
+fn add_listener(settings: &mut BTreeMap<String, String>, listener: &Listener) {
+    let mut set = |key: &str, value: &str| {
+        settings.insert(format!("listener.name.{}.{key}", listener.name), value.to_string());
+    };
+    if listener.tls.is_some() {
+        set(KEYSTORE, &path(&listener_file(listener)));
     }
+
+    let Some(authentication) = &listener.authentication else { return };
+    if let Some(mechanism) = listener.mechanism() {
+        set("sasl.enabled.mechanisms", mechanism);
+    } else {
+        // Without SASL, clients authenticate by their certificates.
+        set("ssl.client.auth", "required");
+        let given = authentication.issuer_secret().map(|_| issuer_file(listener));
+        set(TRUSTSTORE, &path(&given.unwrap_or_else(|| Purpose::Clients.file())));
+    }
+
+    let Some(oauth) = &authentication.oauth else { return };
+    set("sasl.oauthbearer.jwks.endpoint.url", &oauth.jwks_url);
+    if oauth.service_account_token {
+        set("chronik.oauthbearer.jwks.token.file", &format!("{ISSUER_TOKEN_DIR}/{TOKEN_KEY}"));
+    }
+    set("sasl.oauthbearer.expected.issuer", &oauth.issuer);
+    set("sasl.oauthbearer.expected.audience", &oauth.audience);
+    set("sasl.oauthbearer.sub.claim.name", oauth.user_claim.as_deref().unwrap_or("sub"));
+    set(
+        "sasl.jaas.config",
+        &format!("{OAUTH_MODULE} required {TRUSTSTORE}=\"{}\";", path(&issuer_file(listener))),
+    );
 }
 
 /// A `broker.yaml` for a running broker to check, which may not have the files yet. A throwaway certificate replaces all of them.
@@ -101,20 +125,13 @@ pub fn without_files(config: &str) -> anyhow::Result<String> {
 
 /// What a spec must not have while its cluster is secured.
 pub fn problems(spec: &ChronikClusterSpec) -> Vec<String> {
-    let is_owned = |key: &&String| {
-        let key = key.trim().to_lowercase();
-        let of_listener = key.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.'));
-        let key = of_listener.map_or(&*key, |(_, key)| key);
-        key == "super.users"
-            || (key.split('.').any(|part| matches!(part, "ssl" | "sasl" | "oauthbearer"))
-                && !TUNABLE.contains(&key))
-    };
-    let owned = spec.config.keys().filter(is_owned);
-    let mut problems = Vec::from_iter(owned.map(|key| {
-        format!(
+    let mut problems = Vec::new();
+    for key in spec.config.keys().filter(|key| is_derived(key)) {
+        problems.push(format!(
             "remove {key} from spec.config: in a secured cluster, the operator derives it from spec.listeners and spec.authorization"
-        )
-    }));
+));
+    }
+
     for listener in &spec.listeners {
         let name = &listener.name;
         if ["peer", OPERATOR_LISTENER].contains(&&**name)
@@ -134,4 +151,14 @@ pub fn problems(spec: &ChronikClusterSpec) -> Vec<String> {
         }
     }
     problems
+}
+
+/// Whether a key of `spec.config` is a security setting that the operator derives, for all listeners or for one.
+fn is_derived(key: &str) -> bool {
+    let key = key.trim().to_lowercase();
+    let of_listener = key.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.'));
+    let key = of_listener.map_or(&*key, |(_, key)| key);
+    key == "super.users"
+        || (key.split('.').any(|part| matches!(part, "ssl" | "sasl" | "oauthbearer"))
+            && !TUNABLE.contains(&key))
 }

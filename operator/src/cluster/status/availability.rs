@@ -13,7 +13,8 @@ pub fn condition(input: &Input<'_>) -> (bool, Why) {
         return (false, ("NoBroker", "no broker responds to the operator".to_string()));
     };
 
-    let (mut serving, mut first_down) = (Vec::new(), None);
+    let mut serving = Vec::new();
+    let mut first_down = None;
     for (id, pool) in names::brokers(input.cluster) {
         match serving_pod(input, id, &input.names.pod(&pool.name, id)) {
             Ok(pod) => serving.push(pod),

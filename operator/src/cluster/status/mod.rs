@@ -58,6 +58,7 @@ pub const POD_REFUSED: &str = "PodRefused";
 /// Reason and message of a condition.
 type Why = (&'static str, String);
 
+/// The new status. Conditions that have not changed keep their transition times.
 pub fn status(input: &Input<'_>) -> ChronikClusterStatus {
     let old = input.cluster.status.clone().unwrap_or_default();
     let brokers: Vec<BrokerStatus> =
@@ -66,6 +67,9 @@ pub fn status(input: &Input<'_>) -> ChronikClusterStatus {
     let engines: BTreeSet<&str> = brokers.iter().filter_map(|b| b.wal_engine.as_deref()).collect();
     let is_active =
         |pool: &&Pool| pool.replicas > 0 || input.members.retired.values().any(|of| of.name == pool.name);
+    let active_pools =
+        input.cluster.spec.pools.iter().filter(is_active).map(|pool| pool.name.clone()).collect();
+
     let mut status = ChronikClusterStatus {
         observed_generation: input.cluster.metadata.generation,
         cluster_id: input.cluster_id.map(str::to_string).or(old.cluster_id),
@@ -79,61 +83,69 @@ pub fn status(input: &Input<'_>) -> ChronikClusterStatus {
         lease: input.lease.cloned(),
         first_broker_id: old.first_broker_id.or(input.cluster_id.map(|_| names::first_broker(input.cluster))),
         default_resources: old.default_resources,
-        active_pools: input
-            .cluster
-            .spec
-            .pools
-            .iter()
-            .filter(is_active)
-            .map(|pool| pool.name.clone())
-            .collect(),
+        active_pools,
         conditions: old.conditions,
         brokers,
     };
-    let problems = problems(input, &status.brokers);
-    let (available, why_available) = availability::condition(input);
-    let redundant = redundancy::condition(input);
+    set_conditions(input, &mut status);
+    status
+}
 
+fn set_conditions(input: &Input<'_>, status: &mut ChronikClusterStatus) {
+    let spec = &input.cluster.spec;
+    let problems = problems(input, &status.brokers);
+    let wal_engine = wal_engine(input, &status.brokers, &status.conditions);
     let mut set = |kind: &str, is: bool, (reason, message): (&str, String)| {
         let generation = input.cluster.metadata.generation;
         conditions::set(&mut status.conditions, &input.now, generation, kind, is, reason, message);
     };
-    match problems.iter().find(|problem| problem.unready) {
-        None if status.operation.is_some() => set(
-            "Ready",
-            true,
-            ("Ready", "all brokers are ready; a change waits for the maintenance window".to_string()),
-        ),
-        None => set("Ready", true, ("Ready", "all brokers are ready and match the spec".to_string())),
-        Some(problem) => set("Ready", false, (problem.reason, problem.message.clone())),
-    }
-    set("Available", available, why_available);
+
+    let (ready, why) = ready(input, &problems);
+    set("Ready", ready, why);
+    let (available, why) = availability::condition(input);
+    set("Available", available, why);
     let (progressing, (reason, message)) = progressing(input);
     set("Progressing", progressing, (&reason, message));
     let (degraded, why) = degraded(&problems);
     set("Degraded", degraded, why);
     let (applied, why) = config_applied(input);
     set("ConfigApplied", applied, why);
-    set("Paused", input.cluster.spec.paused, paused(input));
-    if let Some((is, why)) = redundant {
+    set("Paused", spec.paused, paused(input));
+
+    // These stay as they are while the brokers do not report on them.
+    if let Some((is, why)) = redundancy::condition(input) {
         set("Redundant", is, why);
     }
-    if let Some((is, why)) = restore::outcome(&input.cluster.spec, input.facts) {
+    if let Some((is, why)) = restore::outcome(spec, input.facts) {
         set(restore::CONDITION, is, why);
     }
-    if !tier::is_configured(&input.cluster.spec, input.facts) {
-        status.conditions.retain(|condition| condition.type_ != tier::CONDITION);
-    } else if let Some((is, why)) = tier::health(input.facts) {
+    let has_tier = tier::is_configured(spec, input.facts);
+    if has_tier && let Some((is, why)) = tier::health(input.facts) {
         set(tier::CONDITION, is, why);
     }
-    if !restore::is_requested(&input.cluster.spec) {
+    if let Some((is, why)) = wal_engine {
+        set("WalEngine", is, why);
+    }
+
+    // The conditions of features that are not in use are removed.
+    if !has_tier {
+        status.conditions.retain(|condition| condition.type_ != tier::CONDITION);
+    }
+    if !restore::is_requested(spec) {
         status.conditions.retain(|condition| condition.type_ != restore::CONDITION);
     }
-    if let Some((as_wanted, why)) = wal_engine(input, &status.brokers, &status.conditions) {
-        let generation = input.cluster.metadata.generation;
-        conditions::set(&mut status.conditions, &input.now, generation, "WalEngine", as_wanted, why.0, why.1);
+}
+
+fn ready(input: &Input<'_>, problems: &[Problem]) -> (bool, Why) {
+    if let Some(problem) = problems.iter().find(|problem| problem.unready) {
+        return (false, (problem.reason, problem.message.clone()));
     }
-    status
+
+    let message = match input.decision.operation() {
+        Some(_) => "all brokers are ready; a change waits for the maintenance window",
+        None => "all brokers are ready and match the spec",
+    };
+    (true, ("Ready", message.to_string()))
 }
 
 /// The status of one broker. Its disk is the recorded one, even if it reports another one now.
@@ -142,17 +154,22 @@ fn broker(input: &Input<'_>, pool: &Pool, id: i32) -> BrokerStatus {
     let pod = input.facts.pods.get(&pod_name).map(PodFacts::of);
     let answers = input.facts.answers.get(&id);
     let identity = answers.and_then(|a| a.identity.as_ref());
+
     let lost = nodes::lost(input.names, input.facts, pool, id);
     let (phase, message) = match &lost {
         Some(node) => ("Unreachable", Some(format!("node {node} is lost"))),
         None => phase(input, id, pod.as_ref(), answers),
     };
-    let (member, has_quorum) = (input.facts.member(id), input.facts.has_quorum());
+
+    // Without a quorum, the metadata is outdated: its controller and its count of replicas are not reported.
+    let member = input.facts.member(id);
+    let has_quorum = input.facts.has_quorum();
     let quorum = member.map(|member| match input.facts.view().and_then(|view| view.controller_id) {
         Some(controller) if controller == id && has_quorum && input.facts.responds(id) => "controller",
         _ if member.voter => "voter",
         _ => "observer",
     });
+
     BrokerStatus {
         id,
         rack: member.and_then(|member| member.rack.clone()),
@@ -175,6 +192,7 @@ fn broker(input: &Input<'_>, pool: &Pool, id: i32) -> BrokerStatus {
     }
 }
 
+/// The phase of a broker whose node is not lost, and the reason for it.
 fn phase(
     input: &Input<'_>,
     id: i32,
@@ -188,6 +206,7 @@ fn phase(
     if pod.terminating {
         return ("Stopping", None);
     }
+
     match &pod.not_running {
         Some(NotRunning::Unschedulable(why)) => ("Pending", Some(why.clone())),
         Some(NotRunning::Waiting(why)) => ("Pending", Some(why.clone())),
@@ -231,6 +250,7 @@ fn degraded(problems: &[Problem]) -> (bool, Why) {
     (true, (reason, found.map(|problem| problem.message.as_str()).collect::<Vec<_>>().join("; ")))
 }
 
+/// The condition ConfigApplied: whether the brokers have the live settings of the spec.
 fn config_applied(input: &Input<'_>) -> (bool, Why) {
     let awaits_level = super::desired::settings::awaits_level(&input.cluster.spec, input.facts);
     match input.live {

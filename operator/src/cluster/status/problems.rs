@@ -1,6 +1,6 @@
 //! Finds the problems of a cluster, each with its cause and the next step.
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::{GROWING, Input, POD_REFUSED, Why};
@@ -15,7 +15,7 @@ use crate::cluster::observed::facts::{NotRunning, PodFacts, SharedNode, sidecar_
 use crate::cluster::observed::foreign_claims::VOLUME_CONFLICT;
 use crate::cluster::observed::{nodes, replacement};
 use crate::cluster::plan::{ConfigVerdict, why_not_stop};
-use crate::crd::cluster::{BrokerStatus, OperationKind};
+use crate::crd::cluster::{BrokerStatus, OperationKind, Pool};
 
 /// How long a volume may grow until this counts as a problem.
 const GROWTH_MAX: SignedDuration = SignedDuration::from_mins(5);
@@ -52,7 +52,37 @@ impl Problem {
 
 /// All problems, the most severe one first.
 pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
-    let mut problems: Vec<Problem> = Vec::new();
+    let mut problems = spec_problems(input);
+    if let Some(operation) = input.decision.operation().filter(|operation| operation.is_blocked()) {
+        let reason = if operation.is_scaling() { "ScaleDownBlocked" } else { "NodeLost" };
+        problems.push(Problem::severe(reason, describe(operation)));
+    }
+    problems.extend(input.facts.shared_nodes.iter().filter_map(|node| blocked_drain(input, node, brokers)));
+    for (id, pool) in names::brokers(input.cluster) {
+        problems.extend(pod_problems(input, pool, id));
+    }
+    if !input.applied.refused.is_empty() {
+        let mut why = format!("cannot apply {}", input.applied.refused.join("; "));
+        if why.contains("loadBalancerClass") {
+            why.push_str("; delete these Services to get new load balancers");
+        }
+        problems.push(Problem::severe("ApplyRefused", why));
+    }
+
+    problems.extend(latent_problems(input));
+
+    let routes = &input.facts.tls_routes;
+    let refusal = routes.refusal(input.cluster, input.names);
+    problems.extend(refusal.map(|(reason, why)| Problem::severe(reason, why)));
+    problems.extend(in_progress(input, brokers));
+    let pending = routes.pending(input.cluster, input.names);
+    problems.extend(pending.map(|why| Problem::transient("RoutePending", why)));
+    problems
+}
+
+/// Why the spec, or a part of it, is not applied.
+fn spec_problems(input: &Input<'_>) -> Vec<Problem> {
+    let mut problems = Vec::new();
     if let Some(Blocker { reason, message }) = input.blocker {
         problems.push(match *reason {
             "InvalidConfig"
@@ -65,6 +95,7 @@ pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
             _ => Problem::transient(reason, message),
         });
     }
+
     if let ConfigVerdict::Invalid(errors) = input.config_verdict {
         let effect = "the brokers keep their current configuration";
         problems.push(Problem::severe("InvalidConfig", format!("{}; {effect}", errors.join("; "))));
@@ -74,57 +105,53 @@ pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
     {
         problems.push(Problem::severe("InvalidConfig", settings.join("; ")));
     }
-    if let Some(operation) = input.decision.operation().filter(|operation| operation.is_blocked()) {
-        let reason = if operation.is_scaling() { "ScaleDownBlocked" } else { "NodeLost" };
-        problems.push(Problem::severe(reason, describe(operation)));
+    problems
+}
+
+/// Why the pod of a broker is missing, does not run or is not ready, or could not be replaced.
+fn pod_problems(input: &Input<'_>, pool: &Pool, id: i32) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    if nodes::lost(input.names, input.facts, pool, id).is_some() && input.decision.operation().is_some() {
+        // The operation's message is more useful than the scheduler's.
+        return problems;
     }
-    problems.extend(input.facts.shared_nodes.iter().filter_map(|node| blocked_drain(input, node, brokers)));
-    for (id, pool) in names::brokers(input.cluster) {
-        if nodes::lost(input.names, input.facts, pool, id).is_some() && input.decision.operation().is_some() {
-            // The operation's message is more useful than the scheduler's.
-            continue;
-        }
-        let name = input.names.pod(&pool.name, id);
-        let pod = input.facts.pods.get(&name).map(PodFacts::of);
-        problems.extend(pod.as_ref().and_then(|pod| why_not_running(input, id, pod)));
-        problems.extend(input.facts.pods.get(&name).and_then(|pod| unready_sidecar(input, pod)));
-        if let Some(why) = input.refused.get(&id) {
-            let effect = match pod {
-                Some(_) => "is kept as it is, because Kubernetes would not create the next one",
-                None => "is not created by Kubernetes",
-            };
-            let message = format!("pod {name} {effect}: {why}{}", replacement::next_step(why));
-            // A running pod that matches the spec serves as long as nothing stops it.
-            let unready = pod.is_none() || input.template_withheld;
-            problems.push(Problem { reason: POD_REFUSED, message, unready, needs_action: true });
-        }
+
+    let name = input.names.pod(&pool.name, id);
+    let pod = input.facts.pods.get(&name).map(PodFacts::of);
+    problems.extend(pod.as_ref().and_then(|pod| why_not_running(input, id, pod)));
+    problems.extend(input.facts.pods.get(&name).and_then(|pod| unready_sidecar(input, pod)));
+
+    if let Some(why) = input.refused.get(&id) {
+        let effect = match pod {
+            Some(_) => "is kept as it is, because Kubernetes would not create the next one",
+            None => "is not created by Kubernetes",
+        };
+        let message = format!("pod {name} {effect}: {why}{}", replacement::next_step(why));
+        // A running pod that matches the spec serves as long as nothing stops it.
+        let unready = pod.is_none() || input.template_withheld;
+        problems.push(Problem { reason: POD_REFUSED, message, unready, needs_action: true });
     }
-    if !input.applied.refused.is_empty() {
-        let mut why = format!("cannot apply {}", input.applied.refused.join("; "));
-        if why.contains("loadBalancerClass") {
-            why.push_str("; delete these Services to get new load balancers");
-        }
-        problems.push(Problem::severe("ApplyRefused", why));
-    }
+    problems
+}
+
+/// What a user has to look at although the brokers may be ready.
+fn latent_problems(input: &Input<'_>) -> Vec<Problem> {
+    let mut problems = Vec::new();
     problems.extend(producers_rejected(input).map(|why| Problem::latent("ProducersRejected", why)));
     problems.extend(record_losses(input));
+
     let spec = &input.cluster.spec;
     problems.extend(guard::unreadable(spec, input.facts).map(|why| Problem::latent("TierMissing", why)));
     if let Some((_, (restore::IGNORED, why))) = restore::outcome(spec, input.facts) {
         problems.push(Problem::latent(restore::IGNORED, why));
     }
+
     problems.extend(not_grown(input).map(|why| Problem::latent("VolumeCannotGrow", why)));
     if let live::Outcome::Refused { removals, .. } = input.live
         && !removals.is_empty()
     {
         problems.push(Problem::latent("ProfileInUse", removals.join("; ")));
     }
-    let routes = &input.facts.tls_routes;
-    let refusal = routes.refusal(input.cluster, input.names);
-    problems.extend(refusal.map(|(reason, why)| Problem::severe(reason, why)));
-    problems.extend(in_progress(input, brokers));
-    let pending = routes.pending(input.cluster, input.names);
-    problems.extend(pending.map(|why| Problem::transient("RoutePending", why)));
     problems
 }
 
@@ -219,16 +246,19 @@ fn in_progress(input: &Input<'_>, brokers: &[BrokerStatus]) -> Option<Problem> {
         };
         return Some(Problem::transient(reason, describe(operation)));
     }
+
     if !input.applied.waiting.is_empty() {
         let why = format!("waiting to apply {}", input.applied.waiting.join("; "));
         return Some(Problem::transient("Applying", why));
     }
+
     if let Some(broker) = brokers.iter().find(|b| b.phase != "Ready") {
         let why = broker.message.as_deref().map(|why| format!(": {why}")).unwrap_or_default();
         let what = format!("broker {} is {}{why}", broker.id, broker.phase.to_lowercase());
         let reason = if broker.phase == "Unreachable" { "BrokerUnreachable" } else { "Starting" };
         return Some(Problem::transient(reason, what));
     }
+
     if input.revision_unknown || input.applied.sets_changed {
         let why = "waiting for the StatefulSet controller to report which pods are outdated";
         return Some(Problem::transient("Rolling", why));
@@ -237,6 +267,7 @@ fn in_progress(input: &Input<'_>, brokers: &[BrokerStatus]) -> Option<Problem> {
         let why = format!("the new configuration could not be checked: {why}");
         return Some(Problem::transient("Rolling", why));
     }
+
     match input.live {
         live::Outcome::NotAttempted if !input.cluster.spec.paused => Some(Problem::transient(
             "Starting",
@@ -263,6 +294,7 @@ fn why_not_running(input: &Input<'_>, id: i32, pod: &PodFacts) -> Option<Problem
         let next_step = nodes::unready_node_advice(pod.node.as_ref()?);
         return Some(Problem::severe("NodeNotReady", format!("{name}: {why}; {next_step}")));
     }
+
     let not_running = pod.not_running.as_ref().filter(|_| !pod.terminating)?;
     let volume = || {
         let (reason, why) = why_volume_pending(input, id)?;
@@ -271,6 +303,7 @@ fn why_not_running(input: &Input<'_>, id: i32, pod: &PodFacts) -> Option<Problem
             _ => Problem::transient(reason, why),
         })
     };
+
     match not_running {
         NotRunning::Image(why) => Some(Problem::severe("ImagePull", format!("{name}: {why}"))),
         NotRunning::Failing(why) => Some(Problem::severe("BrokerFailing", format!("{name}: {why}"))),
@@ -278,10 +311,8 @@ fn why_not_running(input: &Input<'_>, id: i32, pod: &PodFacts) -> Option<Problem
         NotRunning::Unschedulable(why) => Some(volume().unwrap_or_else(|| {
             // The scheduler's words for volumes that are only bound once their pod has a node.
             let no_volume = ["persistent volumes to bind", "enough free storage"];
-            let reason = match no_volume.iter().any(|words| why.contains(words)) {
-                true => "VolumePending",
-                false => "Unschedulable",
-            };
+            let lacks_volume = no_volume.iter().any(|words| why.contains(words));
+            let reason = if lacks_volume { "VolumePending" } else { "Unschedulable" };
             Problem::severe(reason, format!("{name}: {why}{}", scheduling_advice(input, id, why)))
         })),
         NotRunning::Waiting(_) => volume(),
@@ -354,44 +385,39 @@ pub fn why_node_down(input: &Input<'_>, pod: &PodFacts) -> Option<String> {
 /// itself.
 fn why_volume_pending(input: &Input<'_>, id: i32) -> Option<Why> {
     let pool = names::brokers(input.cluster).remove(&id)?;
-    for name in input.names.claims(pool, id) {
-        let Some(claim) = input.facts.claims.get(&name) else { continue };
-        let phase = claim.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or("Pending");
-        if phase == "Bound" {
-            continue;
-        }
-        let class = claim.spec.as_ref().and_then(|s| s.storage_class_name.as_deref());
-        let classes = input.facts.storage_classes.as_ref();
-        match (class, classes) {
-            (Some(class), Some(classes)) if !class.is_empty() => match classes.get(class) {
-                None => {
-                    let message =
-                        format!("PersistentVolumeClaim {name}: StorageClass {class} does not exist");
-                    return Some(("StorageClassMissing", message));
-                }
-                Some(found) if found.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer") => {
-                    let node = kube::ResourceExt::annotations(claim)
-                        .get("volume.kubernetes.io/selected-node")
-                        .filter(|node| !node.is_empty());
-                    if let Some(node) = node {
-                        let message =
-                            format!("PersistentVolumeClaim {name} is waiting for a volume on node {node}");
-                        return Some(("VolumePending", message));
-                    }
-                }
-                Some(_) => {
-                    return Some((
-                        "VolumePending",
-                        format!("PersistentVolumeClaim {name} is not bound to a volume yet"),
-                    ));
-                }
-            },
-            (None, Some(classes)) if !classes.values().any(is_default) => {
-                let message = format!("PersistentVolumeClaim {name}: there is no default StorageClass");
-                return Some(("StorageClassMissing", message));
-            }
-            _ => (),
-        }
+    input
+        .names
+        .claims(pool, id)
+        .iter()
+        .find_map(|name| why_claim_pending(input, name, input.facts.claims.get(name)?))
+}
+
+fn why_claim_pending(input: &Input<'_>, name: &str, claim: &PersistentVolumeClaim) -> Option<Why> {
+    if claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound") {
+        return None;
     }
-    None
+
+    let classes = input.facts.storage_classes.as_ref()?;
+    let class = match claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref()) {
+        // The empty name asks for a volume without a class.
+        Some("") => return None,
+        Some(class) => class,
+        None if classes.values().any(is_default) => return None,
+        None => {
+            let message = format!("PersistentVolumeClaim {name}: there is no default StorageClass");
+            return Some(("StorageClassMissing", message));
+        }
+    };
+    let Some(class) = classes.get(class) else {
+        let message = format!("PersistentVolumeClaim {name}: StorageClass {class} does not exist");
+        return Some(("StorageClassMissing", message));
+    };
+
+    if class.volume_binding_mode.as_deref() != Some("WaitForFirstConsumer") {
+        return Some(("VolumePending", format!("PersistentVolumeClaim {name} is not bound to a volume yet")));
+    }
+    let node = kube::ResourceExt::annotations(claim)
+        .get("volume.kubernetes.io/selected-node")
+        .filter(|node| !node.is_empty())?;
+    Some(("VolumePending", format!("PersistentVolumeClaim {name} is waiting for a volume on node {node}")))
 }

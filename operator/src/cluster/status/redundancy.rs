@@ -21,9 +21,11 @@ pub fn condition(input: &Input<'_>) -> Option<(bool, Why)> {
         let why = (BROKER_DOWN, "no broker responds to the operator".to_string());
         return conditions::is_true(conditions, "Redundant").then_some((false, why));
     };
+
     if let Some(why) = risk_of_one_broker(cluster, cluster.topics_at_risk.as_ref()?) {
         return Some((false, why));
     }
+
     let nodes = &input.facts.shared_nodes;
     let shared = nodes.iter().find_map(|node| Some((node, what_depends_on(cluster, node)?)));
     let node_count = brokers_by_node(input.cluster, input.names, input.facts).len();
@@ -138,7 +140,8 @@ fn risk_of_one_broker(cluster: &Cluster, topics: &[String]) -> Option<Why> {
 /// What the loss of this node would stop, as far as that is known.
 fn what_depends_on(cluster: &Cluster, node: &SharedNode) -> Option<String> {
     let voters = || cluster.brokers.iter().filter(|broker| broker.voter);
-    let (own, all) = (voters().filter(|voter| node.brokers.contains(&voter.id)).count(), voters().count());
+    let own = voters().filter(|voter| node.brokers.contains(&voter.id)).count();
+    let all = voters().count();
     if own * 2 >= all {
         return Some(format!("the metadata quorum ({own} of {all} voters)"));
     }

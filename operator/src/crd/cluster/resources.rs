@@ -46,7 +46,9 @@ pub fn read<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ResourceRequire
     for name in AMOUNTS {
         if let Some(Value::Object(amounts)) = resources.get_mut(name) {
             amounts.retain(|_, amount| !amount.is_null());
-            amounts.values_mut().for_each(|amount| *amount = settings::text(amount).into());
+            for amount in amounts.values_mut() {
+                *amount = settings::text(amount).into();
+            }
         }
     }
     serde_json::from_value(resources).map_err(D::Error::custom)

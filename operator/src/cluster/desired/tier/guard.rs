@@ -22,7 +22,7 @@ pub const STORE_OF_CLAIM: &str = "chronik.io/tier";
 fn store(settings: &BTreeMap<String, String>) -> Option<String> {
     settings.get(URL)?;
     let parts = [URL, ENDPOINT, AZURE_ACCOUNT].into_iter().filter_map(|name| settings.get(name));
-    Some(Vec::from_iter(parts.map(|part| part.trim_end_matches('/'))).join(","))
+    Some(parts.map(|part| part.trim_end_matches('/')).collect::<Vec<_>>().join(","))
 }
 
 /// The brokers' claims that have data, and are not about to be deleted.

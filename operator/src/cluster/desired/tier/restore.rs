@@ -40,12 +40,14 @@ pub fn as_founded(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Chr
 pub fn outcome(spec: &ChronikClusterSpec, facts: &Facts) -> Option<(bool, (&'static str, String))> {
     let view = facts.view().filter(|_| is_requested(spec))?;
     let ancestors = view.restored_from.as_ref()?;
+
     let has_source = spec.restore_from.as_ref().is_none_or(|id| match spec.restore_choice {
         Some(RestoreChoice::Exact) => ancestors.first() == Some(id),
         _ => ancestors.contains(id),
     });
     let at = spec.restore_at.as_ref().and_then(|text| text.parse::<Timestamp>().ok());
     let has_time = at.is_none_or(|at| view.restored_at_ms == Some(at.as_millisecond()));
+
     let origin = match ancestors.first() {
         Some(id) => format!("this cluster was restored from cluster {id}"),
         None => "this cluster was not restored".to_string(),
@@ -59,6 +61,7 @@ pub fn outcome(spec: &ChronikClusterSpec, facts: &Facts) -> Option<(bool, (&'sta
         }
         (true, true) => return Some((true, ("Restored", origin))),
     };
+
     let why = format!(
         "{field} has no effect, because the volumes already have data: {origin}. Remove {field}, or restore into a \
          cluster with another name or with new volumes"

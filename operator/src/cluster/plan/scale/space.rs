@@ -62,12 +62,15 @@ fn shortage_of_all(input: &Input<'_>, loads: &[BrokerBalance]) -> Option<String>
     let leaving = input.brokers.iter().filter(|b| b.leaving && !b.is_fenced()).filter_map(|b| load_of(b.id));
     let (ids, sizes): (Vec<String>, Vec<u64>) =
         leaving.map(|load| (load.id.to_string(), load.now.disk_bytes)).unzip();
-    let (needed, mut free) = (sizes.iter().sum::<u64>(), 0);
+    let needed: u64 = sizes.iter().sum();
+
+    let mut free = 0;
     for broker in input.brokers.iter().filter(|b| takes_replicas(b)) {
         let load = load_of(broker.id)?;
         let disk = Disk { capacity_bytes: load.capacity_bytes?, used_bytes: load.now.disk_bytes };
         free += disk.share(DISK_LIMIT_PERCENT).saturating_sub(disk.used_bytes);
     }
+
     (needed > free).then(|| {
         format!(
             "the leaving brokers ({}) have {} of replicas, but only {} fit on the others within {DISK_LIMIT_PERCENT}% of their disks: \
