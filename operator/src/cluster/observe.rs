@@ -242,7 +242,8 @@ impl Observed<'_> {
         }
     }
 
-    /// Whether the replicas of the leaving brokers fit on the others. Once a decommission has begun, only the next one is checked.
+    /// Whether the replicas of the leaving brokers fit on the others. Once a decommission has begun, only the next one
+    /// is checked.
     pub async fn space(&self, brokers: &[Broker]) -> Result<Space, String> {
         let mut space = Space::default();
         if !self.knows_sizes() {

@@ -298,7 +298,8 @@ impl Reconciler<'_> {
             ClusterId::Unknown(why) => return blocked("ClusterIdUnknown", why),
             ClusterId::Wait(why) => return blocked("VolumePending", why),
             ClusterId::Adopted(id) => {
-                // The nodes of adopted volumes may lack the capacity for resource requests that their brokers did not have before.
+                // The nodes of adopted volumes may lack the capacity for resource requests that their brokers did not
+                // have before.
                 self.record_id(&id, None).await?;
                 let note =
                     format!("reusing the volumes of an earlier cluster with the same name; cluster id {id}");
@@ -574,8 +575,8 @@ impl Reconciler<'_> {
     }
 
     /// Whether to leave ConfigMap and StatefulSets as they are: if the new configuration is invalid or, while a broker
-    /// serves, if it could not be checked, or Kubernetes would not create a pod of a changed template. Otherwise a broker that restarts by
-    /// itself, or whose node is drained, would not come back.
+    /// serves, if it could not be checked, or Kubernetes would not create a pod of a changed template. Otherwise a
+    /// broker that restarts by itself, or whose node is drained, would not come back.
     fn withholds_config(&self) -> bool {
         if self.outcome.template_withheld && self.has_ready_broker() {
             return true;

@@ -36,7 +36,10 @@ pub fn problems(cluster: &ChronikCluster) -> Vec<String> {
         }
     }
     if ids.len() > 1 && !names::has_peer_port(cluster) {
-        problems.push(format!("the listener name peer and port {PEER_PORT} are reserved in a cluster with several brokers: change that listener first"));
+        problems.push(format!(
+            "the listener name peer and port {PEER_PORT} are reserved in a cluster with several brokers: \
+             change that listener first"
+        ));
     }
 
     problems.extend(listener_problems(cluster, &ids));
@@ -104,7 +107,8 @@ fn second_limit_per_node(pool: &Pool) -> Option<String> {
         .any(|one| one.topology_key == HOSTNAME_LABEL && one.when_unsatisfiable == "DoNotSchedule");
     (has_own && pool.brokers_per_node.is_some()).then(|| {
         format!(
-            "pool {} has brokersPerNode and a topologySpreadConstraint for {HOSTNAME_LABEL} with DoNotSchedule: remove one of them",
+            "pool {} has brokersPerNode and a topologySpreadConstraint for {HOSTNAME_LABEL} with \
+             DoNotSchedule: remove one of them",
             pool.name
         )
     })
@@ -189,7 +193,12 @@ fn templates(listener: &Listener, ids: &BTreeSet<i32>) -> Option<String> {
     let is_fixed = |template: &String| !template.contains('{');
     let same_host = listener.host_template.as_ref().is_some_and(is_fixed);
     let same_port = listener.port_template.as_ref().map_or(listener.kind != ListenerType::Nodeport, is_fixed);
-    (ids.len() > 1 && same_host && same_port).then(|| format!("listener {name} gives all brokers the same address: use {{brokerId}} in hostTemplate or portTemplate"))
+    (ids.len() > 1 && same_host && same_port).then(|| {
+        format!(
+            "listener {name} gives all brokers the same address: use {{brokerId}} in hostTemplate or \
+             portTemplate"
+        )
+    })
 }
 
 #[cfg(test)]

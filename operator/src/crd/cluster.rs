@@ -46,11 +46,28 @@ use super::{ExtraMetadata, settings};
     derive = "PartialEq",
     derive = "Default",
     validation = Rule::new("self.metadata.name.size() <= 32 && self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')")
-        .message("the cluster name becomes part of DNS names: at most 32 lowercase letters, digits and '-', starting with a letter"),
-    validation = Rule::new("!has(oldSelf.status) || !has(oldSelf.status.clusterId) || self.spec.pools.all(p, oldSelf.spec.pools.all(o, o.name != p.name || ((has(p.storage.storageClassName) ? p.storage.storageClassName : '') == (has(o.storage.storageClassName) ? o.storage.storageClassName : '') && (!has(p.storage.walVolume) || !has(o.storage.walVolume) || (has(p.storage.walVolume.storageClassName) ? p.storage.walVolume.storageClassName : '') == (has(o.storage.walVolume.storageClassName) ? o.storage.walVolume.storageClassName : '')))))")
+        .message("the cluster name becomes part of DNS names: at most 32 lowercase letters, digits and '-', \
+                  starting with a letter"),
+    validation = Rule::new(
+        "!has(oldSelf.status) || !has(oldSelf.status.clusterId) \
+         || self.spec.pools.all(p, \
+           oldSelf.spec.pools.all(o, \
+             o.name != p.name \
+               || ((has(p.storage.storageClassName) ? p.storage.storageClassName : '') \
+                   == (has(o.storage.storageClassName) ? o.storage.storageClassName : '') \
+                 && (!has(p.storage.walVolume) || !has(o.storage.walVolume) \
+                   || (has(p.storage.walVolume.storageClassName) \
+                       ? p.storage.walVolume.storageClassName : '') \
+                     == (has(o.storage.walVolume.storageClassName) \
+                       ? o.storage.walVolume.storageClassName : '')))))")
         .message("storageClassName cannot change once the cluster has volumes"),
-    validation = Rule::new("oldSelf.spec.pools.all(o, self.spec.pools.exists(p, p.name == o.name) || (o.replicas == 0 && has(oldSelf.status) && has(oldSelf.status.activePools) && !(o.name in oldSelf.status.activePools)))")
-        .message("a pool cannot be renamed or removed while it has brokers: set its replicas to 0, and wait until it has left status.activePools"),
+    validation = Rule::new(
+        "oldSelf.spec.pools.all(o, \
+         self.spec.pools.exists(p, p.name == o.name) \
+           || (o.replicas == 0 && has(oldSelf.status) && has(oldSelf.status.activePools) \
+             && !(o.name in oldSelf.status.activePools)))")
+        .message("a pool cannot be renamed or removed while it has brokers: set its replicas to 0, \
+                  and wait until it has left status.activePools"),
     validation = pool::no_shrinking("storage", "size"),
     validation = pool::no_shrinking("storage.walVolume", "walSize"),
     printcolumn = r#"{"name":"Ready","type":"string","jsonPath":".status.ready"}"#,
@@ -63,22 +80,35 @@ use super::{ExtraMetadata, settings};
     printcolumn = r#"{"name":"Waiting For","type":"string","jsonPath":".status.operation.blockedBy[0]"}"#
 )]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("!has(self.defaultWalProfile) || self.defaultWalProfile in ['low', 'medium', 'high', 'ultra'] || (has(self.walProfiles) && self.defaultWalProfile in self.walProfiles)")
+#[x_kube(validation = Rule::new(
+    "!has(self.defaultWalProfile) || self.defaultWalProfile in ['low', 'medium', 'high', 'ultra'] \
+     || (has(self.walProfiles) && self.defaultWalProfile in self.walProfiles)")
     .message("defaultWalProfile must be low, medium, high, ultra or one of walProfiles"))]
-#[x_kube(validation = Rule::new("!(has(self.authorization) || self.listeners.exists(l, dyn(l).?tls.orValue(false) != false || has(l.authentication))) || self.listeners.all(l, !(l.name in ['peer', 'operator']) && !(l.port in [9645, 9646]))")
+#[x_kube(validation = Rule::new(
+    "!(has(self.authorization) \
+       || self.listeners.exists(l, dyn(l).?tls.orValue(false) != false || has(l.authentication))) \
+     || self.listeners.all(l, !(l.name in ['peer', 'operator']) && !(l.port in [9645, 9646]))")
     .message("the listener names peer and operator and the ports 9645 and 9646 are reserved in a secured cluster"))]
-#[x_kube(validation = Rule::new("!has(self.ipFamilies) || self.ipFamilies.size() < 2 || (has(self.ipFamilyPolicy) && self.ipFamilyPolicy != 'SingleStack')")
+#[x_kube(validation = Rule::new(
+    "!has(self.ipFamilies) || self.ipFamilies.size() < 2 \
+     || (has(self.ipFamilyPolicy) && self.ipFamilyPolicy != 'SingleStack')")
     .message("two ipFamilies need the ipFamilyPolicy PreferDualStack or RequireDualStack"))]
 #[x_kube(validation = Rule::new("!has(self.replicas) || self.pools.size() == 1")
     .message("this cluster has several pools: set replicas of one of them, or use `kubectl chronik scale --pool`"))]
 #[x_kube(validation = Rule::new("!has(self.replicas) || oldSelf.hasValue()").optional_old_self(true)
     .message("set replicas in a pool: spec.replicas is only for `kubectl scale`"))]
 #[x_kube(validation = Rule::new(settings::lacks(&settings::DERIVED)).field_path(".config")
-    .message("a setting that the operator derives from other fields (ids, listeners, directories, WAL engine and profiles, admin server) cannot be set in config"))]
-#[x_kube(validation = Rule::new(format!("({}) && (!has(dyn(self).config) || dyn(self).config[?'authorizer.class.name'].orValue('') == '')", settings::lacks(&["chronik.peer.tls"]))).field_path(".config")
+    .message("a setting that the operator derives from other fields (ids, listeners, directories, \
+              WAL engine and profiles, admin server) cannot be set in config"))]
+#[x_kube(validation = Rule::new(format!(
+    "({}) && (!has(dyn(self).config) || dyn(self).config[?'authorizer.class.name'].orValue('') == '')",
+    settings::lacks(&["chronik.peer.tls"]))).field_path(".config")
     .message("authorizer.class.name and chronik.peer.tls cannot be set in config: use authorization, and tls of a listener"))]
-#[x_kube(validation = Rule::new("!(has(self.restoreFrom) || has(self.restoreChoice)) || has(self.tier)").message("a restore needs tier, with the store of the old cluster"))]
-#[x_kube(validation = Rule::new("has(self.restoreFrom) || (has(self.restoreChoice) ? self.restoreChoice == 'Newest' : !has(self.restoreAt))").message("restoreAt needs restoreFrom or restoreChoice: Newest, and restoreChoice: Exact needs restoreFrom"))]
+#[x_kube(validation = Rule::new("!(has(self.restoreFrom) || has(self.restoreChoice)) || has(self.tier)")
+    .message("a restore needs tier, with the store of the old cluster"))]
+#[x_kube(validation = Rule::new(
+    "has(self.restoreFrom) || (has(self.restoreChoice) ? self.restoreChoice == 'Newest' : !has(self.restoreAt))")
+    .message("restoreAt needs restoreFrom or restoreChoice: Newest, and restoreChoice: Exact needs restoreFrom"))]
 #[x_kube(validation = Rule::new(settings::lacks(&["chronik.balance"])).field_path(".config")
     .message("chronik.balance cannot be set in config: use balance"))]
 pub struct ChronikClusterSpec {
@@ -96,9 +126,14 @@ pub struct ChronikClusterSpec {
     /// Groups of brokers with the same configuration.
     #[schemars(length(min = 1, max = 8))]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]))]
-    #[x_kube(validation = Rule::new("['broker', 'controller'].all(r, self.exists(p, p.replicas > 0 && (!has(p.roles) || r in p.roles)))")
+    #[x_kube(validation = Rule::new(
+        "['broker', 'controller'].all(r, self.exists(p, p.replicas > 0 && (!has(p.roles) || r in p.roles)))")
         .message("a cluster needs at least one replica with the role broker, and one with the role controller"))]
-    #[x_kube(validation = Rule::new("self.all(p, self.all(q, p.name == q.name || q.firstBrokerId < p.firstBrokerId || (q.firstBrokerId > p.firstBrokerId && q.firstBrokerId >= p.firstBrokerId + p.replicas)))")
+    #[x_kube(validation = Rule::new(
+        "self.all(p, \
+         self.all(q, \
+           p.name == q.name || q.firstBrokerId < p.firstBrokerId \
+             || (q.firstBrokerId > p.firstBrokerId && q.firstBrokerId >= p.firstBrokerId + p.replicas)))")
         .message("the broker ids of two pools overlap: give each pool a firstBrokerId with room to grow, such as 0, 100, 200"))]
     pub pools: Vec<Pool>,
     /// Written by `kubectl scale`. The operator moves the number into the only pool, and removes this field. Manifests set

@@ -28,7 +28,8 @@ use super::topic::{ClusterRef, TopicDeletionPolicy};
     printcolumn = r#"{"name":"Lag-Seconds","type":"integer","jsonPath":".status.lag.seconds"}"#,
     printcolumn = r#"{"name":"Ready","type":"string","jsonPath":".status.conditions[?(@.type==\"Ready\")].status"}"#,
     printcolumn = r#"{"name":"Status","type":"string","jsonPath":".status.conditions[?(@.type==\"Ready\")].reason"}"#,
-    printcolumn = r#"{"name":"Message","type":"string","priority":1,"jsonPath":".status.conditions[?(@.type==\"Ready\")].message"}"#,
+    printcolumn = r#"{"name":"Message","type":"string","priority":1,
+                      "jsonPath":".status.conditions[?(@.type==\"Ready\")].message"}"#,
     printcolumn = r#"{"name":"Age","type":"date","jsonPath":".metadata.creationTimestamp"}"#
 )]
 #[serde(rename_all = "camelCase")]
@@ -90,9 +91,11 @@ pub struct ChronikLinkSpec {
 /// The cluster to copy from.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("has(self.bootstrapServers) != has(self.clusterRef)").message("set either bootstrapServers or clusterRef"))]
+#[x_kube(validation = Rule::new("has(self.bootstrapServers) != has(self.clusterRef)")
+    .message("set either bootstrapServers or clusterRef"))]
 #[x_kube(validation = Rule::new("!has(self.listener) || has(self.clusterRef)").message("listener needs clusterRef"))]
-#[x_kube(validation = Rule::new("!has(self.tls) || !has(self.clusterRef)").message("tls cannot be set with clusterRef: the listener determines it"))]
+#[x_kube(validation = Rule::new("!has(self.tls) || !has(self.clusterRef)")
+    .message("tls cannot be set with clusterRef: the listener determines it"))]
 pub struct LinkSource {
     /// Brokers of the source, as `host:port`, separated by commas.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -33,8 +33,8 @@ pub const DERIVED: [&str; 20] = [
 
 /// A CEL expression for an object with the field `config`: it has none of these settings.
 ///
-/// CEL's type checker hides a map whose values have no type. `dyn` reaches it, but only by key: the API server refuses a loop over
-/// it, because it cannot estimate the cost.
+/// CEL's type checker hides a map whose values have no type. `dyn` reaches it, but only by key: the API server refuses
+/// a loop over it, because it cannot estimate the cost.
 pub fn lacks(names: &[&str]) -> String {
     format!("!has(dyn(self).config) || ['{}'].all(k, !dyn(self).config[?k].hasValue())", names.join("', '"))
 }

@@ -23,7 +23,8 @@ use super::settings;
     status = "ChronikTopicStatus",
     derive = "PartialEq",
     derive = "Default",
-    validation = Rule::new("has(self.spec.topicName) || self.metadata.name.size() <= 249").message("the topic name must have at most 249 characters"),
+    validation = Rule::new("has(self.spec.topicName) || self.metadata.name.size() <= 249")
+        .message("the topic name must have at most 249 characters"),
     printcolumn = r#"{"name":"Cluster","type":"string","jsonPath":".spec.clusterRef.name"}"#,
     printcolumn = r#"{"name":"Topic","type":"string","jsonPath":".status.topicName"}"#,
     printcolumn = r#"{"name":"Partitions","type":"integer","jsonPath":".status.partitions"}"#,
@@ -31,11 +32,13 @@ use super::settings;
     printcolumn = r#"{"name":"Profile","type":"string","jsonPath":".status.walProfile"}"#,
     printcolumn = r#"{"name":"Ready","type":"string","jsonPath":".status.conditions[?(@.type==\"Ready\")].status"}"#,
     printcolumn = r#"{"name":"Status","type":"string","jsonPath":".status.conditions[?(@.type==\"Ready\")].reason"}"#,
-    printcolumn = r#"{"name":"Message","type":"string","priority":1,"jsonPath":".status.conditions[?(@.type==\"Ready\")].message"}"#,
+    printcolumn = r#"{"name":"Message","type":"string","priority":1,
+                      "jsonPath":".status.conditions[?(@.type==\"Ready\")].message"}"#,
     printcolumn = r#"{"name":"Age","type":"date","jsonPath":".metadata.creationTimestamp"}"#
 )]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("has(self.topicName) == has(oldSelf.topicName) && (!has(self.topicName) || self.topicName == oldSelf.topicName)")
+#[x_kube(validation = Rule::new(
+    "has(self.topicName) == has(oldSelf.topicName) && (!has(self.topicName) || self.topicName == oldSelf.topicName)")
     .message("topicName cannot change"))]
 #[x_kube(validation = Rule::new("self.clusterRef.name == oldSelf.clusterRef.name").message("clusterRef cannot change"))]
 #[x_kube(validation = Rule::new("!has(self.minInSyncReplicas) || !has(self.replicas) || self.minInSyncReplicas <= self.replicas")

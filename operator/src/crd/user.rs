@@ -21,25 +21,41 @@ use super::topic::ClusterRef;
     doc = "A user of a ChronikCluster.",
     status = "ChronikUserStatus",
     derive = "PartialEq",
-    validation = Rule::new("!has(self.spec.authentication) || self.spec.authentication.type != 'tls' || (has(self.spec.userName) ? self.spec.userName.size() : self.metadata.name.size()) <= 64").message("the name in a certificate must have at most 64 characters: set a shorter userName"),
-    validation = Rule::new("!has(self.spec.authentication) || !has(self.spec.authentication.passwordFrom) || self.spec.authentication.passwordFrom.name != self.metadata.name").message("passwordFrom must name another Secret than the one that the operator writes, which has the name of this object"),
-    validation = Rule::new("!has(self.spec.authentication) || !self.metadata.name.startsWith(self.spec.clusterRef.name + '-') || !self.metadata.name.matches('-(trust|certificates|cluster-ca|clients-ca|admin-token)$')").message("such names are reserved for the Secrets of clusters: choose another one, and set userName"),
+    validation = Rule::new(
+        "!has(self.spec.authentication) || self.spec.authentication.type != 'tls' \
+         || (has(self.spec.userName) ? self.spec.userName.size() : self.metadata.name.size()) <= 64")
+        .message("the name in a certificate must have at most 64 characters: set a shorter userName"),
+    validation = Rule::new(
+        "!has(self.spec.authentication) || !has(self.spec.authentication.passwordFrom) \
+         || self.spec.authentication.passwordFrom.name != self.metadata.name")
+        .message("passwordFrom must name another Secret than the one that the operator writes, \
+                  which has the name of this object"),
+    validation = Rule::new(
+        "!has(self.spec.authentication) || !self.metadata.name.startsWith(self.spec.clusterRef.name + '-') \
+         || !self.metadata.name.matches('-(trust|certificates|cluster-ca|clients-ca|admin-token)$')")
+        .message("such names are reserved for the Secrets of clusters: choose another one, and set userName"),
     printcolumn = r#"{"name":"Cluster","type":"string","jsonPath":".spec.clusterRef.name"}"#,
     printcolumn = r#"{"name":"Principal","type":"string","jsonPath":".status.principal"}"#,
     printcolumn = r#"{"name":"Authentication","type":"string","jsonPath":".spec.authentication.type"}"#,
     printcolumn = r#"{"name":"Ready","type":"string","jsonPath":".status.conditions[?(@.type==\"Ready\")].status"}"#,
     printcolumn = r#"{"name":"Status","type":"string","jsonPath":".status.conditions[?(@.type==\"Ready\")].reason"}"#,
     printcolumn = r#"{"name":"Expires","type":"string","priority":1,"jsonPath":".status.certificateExpiresAt"}"#,
-    printcolumn = r#"{"name":"Message","type":"string","priority":1,"jsonPath":".status.conditions[?(@.type==\"Ready\")].message"}"#,
+    printcolumn = r#"{"name":"Message","type":"string","priority":1,
+                      "jsonPath":".status.conditions[?(@.type==\"Ready\")].message"}"#,
     printcolumn = r#"{"name":"Age","type":"date","jsonPath":".metadata.creationTimestamp"}"#
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("self.clusterRef.name == oldSelf.clusterRef.name").message("clusterRef cannot change"))]
-#[x_kube(validation = Rule::new("has(self.userName) == has(oldSelf.userName) && (!has(self.userName) || self.userName == oldSelf.userName)")
+#[x_kube(validation = Rule::new(
+    "has(self.userName) == has(oldSelf.userName) && (!has(self.userName) || self.userName == oldSelf.userName)")
     .message("userName cannot change"))]
-#[x_kube(validation = Rule::new("has(self.authentication) == has(oldSelf.authentication) && (!has(self.authentication) || (self.authentication.type == 'tls') == (oldSelf.authentication.type == 'tls'))")
+#[x_kube(validation = Rule::new(
+    "has(self.authentication) == has(oldSelf.authentication) \
+     && (!has(self.authentication) || (self.authentication.type == 'tls') == (oldSelf.authentication.type == 'tls'))")
     .message("authentication cannot change between a password, a certificate and none: create another ChronikUser"))]
-#[x_kube(validation = Rule::new("!has(self.authentication) || !has(self.userName) || (self.userName.matches('^[-A-Za-z0-9._@]+$') && self.userName != 'ANONYMOUS')")
+#[x_kube(validation = Rule::new(
+    "!has(self.authentication) || !has(self.userName) \
+     || (self.userName.matches('^[-A-Za-z0-9._@]+$') && self.userName != 'ANONYMOUS')")
     .message("with authentication, userName must consist of letters, digits and - . _ @, and cannot be ANONYMOUS"))]
 #[x_kube(validation = Rule::new("has(self.authentication) || !has(self.secretMetadata)")
     .message("secretMetadata needs authentication: without it, the user has no Secret"))]
@@ -50,7 +66,8 @@ pub struct ChronikUserSpec {
     /// Immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 512))]
-    #[x_kube(validation = Rule::new("self != '*' && !self.startsWith('User:')").message("userName must be the name of one user, without User:"))]
+    #[x_kube(validation = Rule::new("self != '*' && !self.startsWith('User:')")
+        .message("userName must be the name of one user, without User:"))]
     pub user_name: Option<String>,
     /// The credentials that the operator puts into a Secret with the name of this object. Leave it out for a user with a
     /// token, or with a certificate from another certificate authority.
@@ -70,7 +87,8 @@ pub struct ChronikUserSpec {
 
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("self.type != 'tls' || !has(self.passwordFrom)").message("passwordFrom cannot be set for type tls"))]
+#[x_kube(validation = Rule::new("self.type != 'tls' || !has(self.passwordFrom)")
+    .message("passwordFrom cannot be set for type tls"))]
 pub struct UserAuthentication {
     /// A password (`scram-sha-512`, `scram-sha-256`) or a certificate (`tls`).
     #[serde(rename = "type")]
@@ -104,11 +122,15 @@ pub struct SecretKeyRef {
 
 /// Allows or denies operations on a resource.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[x_kube(validation = Rule::new("self.resource.type != 'topic' || self.operations.all(o, !(o in ['ClusterAction', 'IdempotentWrite']))")
+#[x_kube(validation = Rule::new(
+    "self.resource.type != 'topic' || self.operations.all(o, !(o in ['ClusterAction', 'IdempotentWrite']))")
     .message("ClusterAction and IdempotentWrite are operations of the cluster, not of a topic"))]
-#[x_kube(validation = Rule::new("self.resource.type != 'group' || self.operations.all(o, o in ['All', 'Read', 'Delete', 'Describe', 'DescribeConfigs', 'AlterConfigs'])")
+#[x_kube(validation = Rule::new(
+    "self.resource.type != 'group' \
+     || self.operations.all(o, o in ['All', 'Read', 'Delete', 'Describe', 'DescribeConfigs', 'AlterConfigs'])")
     .message("a group has only the operations Read, Delete, Describe, DescribeConfigs, AlterConfigs and All"))]
-#[x_kube(validation = Rule::new("self.resource.type != 'transactionalId' || self.operations.all(o, o in ['All', 'Write', 'Describe'])")
+#[x_kube(validation = Rule::new(
+    "self.resource.type != 'transactionalId' || self.operations.all(o, o in ['All', 'Write', 'Describe'])")
     .message("a transactionalId has only the operations Write, Describe and All"))]
 #[x_kube(validation = Rule::new("self.resource.type != 'cluster' || self.operations.all(o, !(o in ['Read', 'Write']))")
     .message("the cluster has no operations Read and Write: for all topics, use a topic with the name *"))]
@@ -122,7 +144,8 @@ pub struct AccessRule {
     /// The client's IP address, or a network such as `10.0.0.0/8`. Default: `*`, which is any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 49))]
-    #[x_kube(validation = Rule::new("self.matches('^([*]|[0-9A-Fa-f.:/]+)$')").message("host must be *, an IP address or a network: host names never match"))]
+    #[x_kube(validation = Rule::new("self.matches('^([*]|[0-9A-Fa-f.:/]+)$')")
+        .message("host must be *, an IP address or a network: host names never match"))]
     pub host: Option<String>,
 }
 
@@ -138,7 +161,8 @@ pub enum RuleType {
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("self.type == 'cluster' ? !has(self.name) && self.patternType == 'literal' : has(self.name)")
     .message("the cluster has neither name nor prefix, and all other resources need a name"))]
-#[x_kube(validation = Rule::new("!has(self.name) || !self.name.endsWith('*') || (self.name == '*' && self.patternType == 'literal')")
+#[x_kube(validation = Rule::new(
+    "!has(self.name) || !self.name.endsWith('*') || (self.name == '*' && self.patternType == 'literal')")
     .message("a name is not a pattern: use patternType prefix without *, or only * for all"))]
 pub struct RuleResource {
     #[serde(rename = "type")]

@@ -68,7 +68,12 @@ async fn wait_until_served<K: Dependent>(api: Api<K>) {
     let mut is_logged = false;
     while let Err(error) = api.list_metadata(&ListParams::default().limit(1)).await {
         if !std::mem::replace(&mut is_logged, true) {
-            warn!(%error, "{}s are not managed until the CRD {} is installed and the operator may list them", K::NOUN, K::crd_name());
+            warn!(
+                %error,
+                "{}s are not managed until the CRD {} is installed and the operator may list them",
+                K::NOUN,
+                K::crd_name()
+            );
         }
         tokio::time::sleep(SHORT_DELAY).await;
     }

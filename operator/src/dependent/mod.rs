@@ -1,4 +1,5 @@
-//! What `ChronikTopic`, `ChronikUser` and `ChronikLink` share: each declares something in a cluster, and is reconciled through its brokers.
+//! What `ChronikTopic`, `ChronikUser` and `ChronikLink` share: each declares something in a cluster, and is reconciled
+//! through its brokers.
 
 mod controller;
 mod facts;

@@ -1,4 +1,5 @@
-//! What the brokers need to reach a source: a file with its client properties, and a rule that admits them past its NetworkPolicy.
+//! What the brokers need to reach a source: a file with its client properties, and a rule that admits them past its
+//! NetworkPolicy.
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Pod, Secret};
@@ -48,7 +49,8 @@ impl<'a> Access<'a> {
             let pod = pod.name_any();
             let cluster = &self.names.cluster;
             let why = format!(
-                "the pod {pod} is from an older operator, and cannot get the source's Secret. Run `kubectl chronik restart {cluster}`"
+                "the pod {pod} is from an older operator, and cannot get the source's Secret. \
+                 Run `kubectl chronik restart {cluster}`"
             );
             return Err(Verdict::new(Reason::RestartNeeded, why).into());
         }

@@ -104,7 +104,8 @@ pub fn removal(spec: &ChronikLinkSpec, link: &LinkStatus) -> Removal {
     }
 }
 
-/// For an object that is being deleted, whose link could not be paused or deleted. Returns the warning with which the object goes.
+/// For an object that is being deleted, whose link could not be paused or deleted. Returns the warning with which the
+/// object goes.
 ///
 /// # Errors
 /// Why it waits, and how to end that.

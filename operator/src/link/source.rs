@@ -118,8 +118,8 @@ pub(super) fn authorities(secret: &Secret) -> Result<String, Verdict> {
 
 /// The content of the file with which the brokers connect to the source; `None` for plaintext without a login.
 ///
-/// `trust`: `None` without TLS, and empty for the system's authorities. The `ca.crt` of `credentials` is not trusted: in Strimzi's
-/// Secrets it is the authority of the clients.
+/// `trust`: `None` without TLS, and empty for the system's authorities. The `ca.crt` of `credentials` is not trusted:
+/// in Strimzi's Secrets it is the authority of the clients.
 pub(super) fn client_properties(
     credentials: Option<&Secret>,
     trust: Option<&str>,
@@ -161,7 +161,8 @@ pub(super) fn client_properties(
         && certificate.is_none()
     {
         let why = format!(
-            "the Secret {} has no credentials. It needs client.properties, sasl.jaas.config, username and password, or tls.crt and tls.key",
+            "the Secret {} has no credentials. It needs client.properties, sasl.jaas.config, \
+             username and password, or tls.crt and tls.key",
             secret.name_any()
         );
         return Err(Verdict::new(Reason::SecretMissing, why));

@@ -43,7 +43,8 @@ pub enum Command {
     Scale(scale::Args),
     /// Show each broker's disk and traffic and the moves that balance them, start these with --execute, or --stop all moves
     Rebalance(rebalance::Args),
-    /// Recover the metadata quorum after most voters are lost permanently: stop the brokers, show the data loss, and ask for confirmation
+    /// Recover the metadata quorum after most voters are lost permanently: stop the brokers, show the data loss, and
+    /// ask for confirmation
     Recover(recover::Args),
 }
 

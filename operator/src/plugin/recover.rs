@@ -1,6 +1,7 @@
 //! `recover`: the steps of docs/operate/recovery.md, for a cluster that has lost most of its voters.
 //!
-//! It writes only the newest surviving disk. Afterwards, the operator gives the lost brokers new volumes, as after any loss of a node.
+//! It writes only the newest surviving disk. Afterwards, the operator gives the lost brokers new volumes, as after any
+//! loss of a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal as _;

@@ -48,7 +48,8 @@ pub async fn run(args: &Args) -> Result<()> {
     print("\nThe API server accepts the change in a dry run.\n")?;
     ensure!(
         !plan.blocked,
-        "too few brokers would be left, and nothing was changed: first lower the replica counts and settings that are listed above"
+        "too few brokers would be left, and nothing was changed: \
+         first lower the replica counts and settings that are listed above"
     );
     if !args.execute {
         return print("Nothing was changed. To carry the plan out, add --execute.\n");

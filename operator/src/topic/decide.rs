@@ -417,7 +417,8 @@ pub fn rejected(object: &ChronikTopic, action: &Action, refusal: &Refusal) -> Ve
         (Some(ResponseError::InvalidReplicationFactor), _) => (
             Reason::TooFewBrokers,
             format!(
-                "This is retried. Unless brokers are still starting, add brokers to the cluster {cluster}, or set a lower spec.replicas"
+                "This is retried. Unless brokers are still starting, add brokers to the cluster {cluster}, \
+                 or set a lower spec.replicas"
             ),
         ),
         (

@@ -122,7 +122,8 @@ fn credentials(object: &ChronikUser, facts: &Facts, account: &Account) -> Result
     let found = found.as_ref().map_err(Verdict::clone)?;
     if found.stored.as_ref().is_some_and(|stored| !secret::is_own(object, stored)) {
         let why = format!(
-            "the Secret {} already exists, and does not belong to this ChronikUser. Delete it, or create this object under another name with userName: {}",
+            "the Secret {} already exists, and does not belong to this ChronikUser. Delete it, \
+             or create this object under another name with userName: {}",
             object.name_any(),
             wanted::name(object)
         );

@@ -51,7 +51,8 @@ impl<'a> Actor<'a> {
         }
     }
 
-    /// Returns the decision for the status. If a step fails, that is a wait with the error; the next reconciliation decides again.
+    /// Returns the decision for the status. If a step fails, that is a wait with the error; the next reconciliation
+    /// decides again.
     pub async fn carry_out(&mut self, mut decision: Decision, read_at: Instant) -> Decision {
         if let Some(operation) = decision.operation().filter(|_| decision.is_step()) {
             let Err(e) = self.step(&decision, read_at).await else { return decision };

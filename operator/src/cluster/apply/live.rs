@@ -128,7 +128,8 @@ fn setting_removals(wanted: &Live, current: &Current<'_>, has_safe_defaults: boo
         if *name != MIN_IN_SYNC || has_safe_defaults {
             steps.push(Step::remove(name));
         } else if differs(current, name, "1") {
-            // An older cluster always has `min.insync.replicas` set, as in Kafka, so it is reset to its default instead of removed.
+            // An older cluster always has `min.insync.replicas` set, as in Kafka, so it is reset to its default instead
+            // of removed.
             steps.push(Step::set(name, "1"));
         }
     }

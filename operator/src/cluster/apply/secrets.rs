@@ -200,7 +200,8 @@ impl Secrets<'_> {
             None if is_in_use => {
                 ensure!(
                     self.is_requested(REPLACE_KEYS),
-                    "Secret {name} is missing, so no certificate is renewed: restore it, or get new keys by annotating the cluster with {REPLACE_KEYS}=true"
+                    "Secret {name} is missing, so no certificate is renewed: restore it, \
+                     or get new keys by annotating the cluster with {REPLACE_KEYS}=true"
                 );
                 Keys { old: trusted.cloned().unwrap_or_default(), ..Keys::default() }
             }
@@ -250,7 +251,11 @@ impl Secrets<'_> {
                         files.extend(trust_file.map(|file| (file, trust.unwrap_or_default().to_string())));
                     }
                     Err(e) => {
-                        self.problems.push(format!("listener {} cannot use Secret {name}: {e:#}; create or correct it, or name another one", listener.name));
+                        self.problems.push(format!(
+                            "listener {} cannot use Secret {name}: {e:#}; create or correct it, \
+                             or name another one",
+                            listener.name
+                        ));
                         // The brokers keep the last copy that worked.
                         let kept = |file: String| before.get(&file).cloned().map(|text| (file, text));
                         files.extend([file].into_iter().chain(trust_file).filter_map(kept));

@@ -11,8 +11,8 @@ use crate::crd::cluster::Pool;
 /// More nodes than any Kubernetes cluster has.
 const NODES_NEVER_REACHED: i32 = 1_000_000;
 
-/// The pool's affinity, and a rule against two brokers on one node, whose failure would stop both. As a preference, it counts each
-/// broker on a node, and so spreads them evenly.
+/// The pool's affinity, and a rule against two brokers on one node, whose failure would stop both. As a preference, it
+/// counts each broker on a node, and so spreads them evenly.
 pub fn affinity(names: &Names, pool: &Pool) -> Affinity {
     let term = PodAffinityTerm {
         label_selector: Some(LabelSelector {

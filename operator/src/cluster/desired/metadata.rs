@@ -37,7 +37,8 @@ pub fn add(metadata: &mut ObjectMeta, wanted: &ExtraMetadata) {
     }
 }
 
-/// Replaces the entries with the old keys by the wanted ones, and returns the new keys. Both lists of keys are separated by commas.
+/// Replaces the entries with the old keys by the wanted ones, and returns the new keys. Both lists of keys are
+/// separated by commas.
 fn replace(entries: &mut Entries, old_keys: Option<&str>, wanted: &BTreeMap<String, String>) -> String {
     let mut all = entries.take().unwrap_or_default();
     all.retain(|key, _| old_keys.is_none_or(|old| old.split(',').all(|old| old != key)));
@@ -120,7 +121,8 @@ fn patch(found: &ObjectMeta, wanted: &ObjectMeta) -> Option<Value> {
         .then(|| json!({"metadata": {"uid": found.uid, "labels": labels, "annotations": annotations}}))
 }
 
-/// Kubernetes refuses any change of volumeClaimTemplates, so they keep their labels and annotations. The claims are patched instead.
+/// Kubernetes refuses any change of volumeClaimTemplates, so they keep their labels and annotations. The claims are
+/// patched instead.
 pub fn keep_in_templates(desired: &mut StatefulSet, live: &StatefulSet) {
     let live = live.spec.iter().flat_map(|spec| spec.volume_claim_templates.iter().flatten());
     let desired = desired.spec.iter_mut().flat_map(|spec| spec.volume_claim_templates.iter_mut().flatten());

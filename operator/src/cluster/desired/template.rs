@@ -23,7 +23,8 @@ pub const VERSION: &str = "5";
 /// Set by `kubectl rollout restart`.
 const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 
-/// The hash of everything that a user has chosen for the pods of a pool. Unset fields do not count, so that new ones can be added.
+/// The hash of everything that a user has chosen for the pods of a pool. Unset fields do not count, so that new ones
+/// can be added.
 pub fn spec_hash(cluster: &ChronikCluster, pool: &Pool, image: &str, config_hash: &str) -> String {
     let spec = &cluster.spec;
     let mut chosen = json!({

@@ -87,7 +87,10 @@ pub fn health(facts: &Facts) -> Option<(bool, (&'static str, String))> {
     let behind = reports().find(|(_, tier)| tier.is_behind).map(|(id, _)| {
         (
             "UploadsBehind",
-            format!("broker {id} reports that records have waited far longer than the upload interval to be uploaded to the tier"),
+            format!(
+                "broker {id} reports that records have waited far longer than the upload interval to be \
+                 uploaded to the tier"
+            ),
         )
     });
     Some(match failing.or(behind) {

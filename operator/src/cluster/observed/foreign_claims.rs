@@ -1,7 +1,7 @@
 //! Finds the PersistentVolumeClaims that have the names of this cluster's claims, but hold the records of another cluster.
 //!
-//! A StatefulSet mounts claims by their names, and the cluster `kafka` with the pool `eu-main` needs the same names as `kafka-eu` with
-//! the pool `main`.
+//! A StatefulSet mounts claims by their names, and the cluster `kafka` with the pool `eu-main` needs the same names as
+//! `kafka-eu` with the pool `main`.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +52,8 @@ fn conflict(cluster: &ChronikCluster, claim: &PersistentVolumeClaim) -> Option<S
     let own_id = cluster.status.as_ref()?.cluster_id.as_ref()?;
     let other_id = claim.annotations().get(CLUSTER_ID).filter(|id| *id != own_id)?;
     Some(format!(
-        "belongs to an earlier cluster with the id {other_id}: delete the claim if its records are no longer needed, or use other broker ids"
+        "belongs to an earlier cluster with the id {other_id}: delete the claim if its records are no \
+         longer needed, or use other broker ids"
     ))
 }
 

@@ -23,7 +23,8 @@ pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// What a user can do about a node that is not ready.
 pub fn unready_node_advice(node: &str) -> String {
     format!(
-        "start the node again or, if it is shut down permanently, delete its Node object or run: kubectl taint node {node} {OUT_OF_SERVICE}=nodeshutdown:NoExecute"
+        "start the node again or, if it is shut down permanently, delete its Node object or run: \
+         kubectl taint node {node} {OUT_OF_SERVICE}=nodeshutdown:NoExecute"
     )
 }
 
@@ -166,7 +167,8 @@ pub fn why_no_other_node(names: &Names, facts: &Facts, pool: &Pool, broker: i32)
     }
     let claims: Vec<&PersistentVolumeClaim> =
         names.claims(pool, broker).iter().filter_map(|name| facts.claims.get(name)).collect();
-    let why = "no node that can run the broker has a free PersistentVolume of the required StorageClass and size: add such a volume";
+    let why = "no node that can run the broker has a free PersistentVolume of the required StorageClass and \
+               size: add such a volume";
     (!nodes.iter().any(|node| has_volumes(facts, node, &claims))).then(|| why.to_string())
 }
 

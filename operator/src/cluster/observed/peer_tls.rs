@@ -1,5 +1,5 @@
-//! Takes a running cluster to TLS between its brokers and back, one rolling restart for each stage. The stage is read from the pods
-//! and their templates, so the operator has nothing to remember.
+//! Takes a running cluster to TLS between its brokers and back, one rolling restart for each stage. The stage is read
+//! from the pods and their templates, so the operator has nothing to remember.
 
 use kube::api::ObjectMeta;
 

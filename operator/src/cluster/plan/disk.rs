@@ -150,13 +150,14 @@ fn check_records_survive(input: &Input<'_>, broker: &Broker, lost: &LostNode) ->
     match &broker.disk_loss {
         Some(Ok(answer)) => match objections(answer) {
             None => Ok(()),
-Some(reasons) => lost.blocked(&format!(
-                    "the broker's disk cannot be replaced safely ({}): bring the node back, start the other brokers, or see which records would be lost with `chronik cluster give-up --broker {}`",
-                    reasons.join("; "),
-                    broker.id
-)),
-},
-Some(Err(why)) => lost.pending(why),
-None => lost.pending("no broker can check whether others have its records"),
-}
+            Some(reasons) => lost.blocked(&format!(
+                "the broker's disk cannot be replaced safely ({}): bring the node back, start the other \
+                 brokers, or see which records would be lost with `chronik cluster give-up --broker {}`",
+                reasons.join("; "),
+                broker.id
+            )),
+        },
+        Some(Err(why)) => lost.pending(why),
+        None => lost.pending("no broker can check whether others have its records"),
+    }
 }

@@ -6,8 +6,8 @@ use crate::broker::admin::SafetyCheck;
 use crate::cluster::observed::facts::{Answer, SharedNode};
 use crate::crd::cluster::Unavoidable;
 
-/// Whether one broker may be evicted: all are in service, each would get a new pod with its records, the operator itself would restart
-/// each, and no operation is in progress or about to begin.
+/// Whether one broker may be evicted: all are in service, each would get a new pod with its records, the operator
+/// itself would restart each, and no operation is in progress or about to begin.
 pub fn disruptable(brokers: &[Broker], decision: &Decision, unavoidable: Unavoidable) -> bool {
     let is_safe = |broker: &Broker| {
         serves(broker) && comes_back(broker) && why_not_stop(&broker.pre_restart, unavoidable).is_none()

@@ -1,8 +1,9 @@
 //! The planner: a pure function from the facts to the next step, or the reason to wait.
 //!
-//! Each kind of operation has a file (`roll`, `scale`, `disk`, `voters`), which checks for itself that no other one is in its way.
-//! `waiting` and `window` tell why an operation has to wait. Its progress is read from the brokers' metadata and the annotations
-//! of the claims, so the operator may be killed after any step. `eviction` decides on the disruption budget.
+//! Each kind of operation has a file (`roll`, `scale`, `disk`, `voters`), which checks for itself that no other one is
+//! in its way. `waiting` and `window` tell why an operation has to wait. Its progress is read from the brokers'
+//! metadata and the annotations of the claims, so the operator may be killed after any step. `eviction` decides on the
+//! disruption budget.
 
 mod disk;
 mod eviction;

@@ -126,7 +126,8 @@ fn obstacle_among_others(input: &Input<'_>, next: &Candidate<'_>, others: &[&Bro
     if let Some(pending) = input.brokers.iter().find(|b| b.waits_for_node() && !next.broker.will_share_node) {
         let id = next.broker.id;
         let why = format!(
-            "pod {} has no node yet, and could take the node of broker {id}: add a node, or lower replicas until the restart is done",
+            "pod {} has no node yet, and could take the node of broker {id}: add a node, \
+             or lower replicas until the restart is done",
             pending.pod_name
         );
         return Some(vec![why]);

@@ -1,7 +1,8 @@
 //! Adds and removes brokers.
 //!
-//! New brokers join by themselves, and then get their `share` of the partitions. If the others have the `space`, leaving brokers
-//! are decommissioned together, so that no replica moves twice. Then each in turn is stopped and unregistered, and its claims are deleted.
+//! New brokers join by themselves, and then get their `share` of the partitions. If the others have the `space`,
+//! leaving brokers are decommissioned together, so that no replica moves twice. Then each in turn is stopped and
+//! unregistered, and its claims are deleted.
 
 mod share;
 mod space;
@@ -81,7 +82,8 @@ pub fn down(input: &Input<'_>) -> Decision {
     let leaving = || input.brokers.iter().rev().filter(|b| b.leaving);
     let Some(last) = leaving().next() else { return Decision::Nothing };
     if input.brokers.iter().all(|b| b.joining) {
-        let why = "the cluster has not been bootstrapped yet: its first broker has to start. If it cannot start, delete the cluster and its claims, and apply it again";
+        let why = "the cluster has not been bootstrapped yet: its first broker has to start. \
+                   If it cannot start, delete the cluster and its claims, and apply it again";
         return input.wait(OperationKind::ScaleDown, last.id, Step::Blocked, vec![why.to_string()]);
     }
     if input.feature_level.is_none() {
@@ -193,7 +195,8 @@ fn decommission(input: &Input<'_>, broker: &Broker) -> Decision {
         && *factor > staying
     {
         let why = format!(
-            "topic {topic} has {factor} replicas, but only {staying} of the brokers would be left and not cordoned: lower its replication factor, or raise replicas of the pool again"
+            "topic {topic} has {factor} replicas, but only {staying} of the brokers would be left and not \
+             cordoned: lower its replication factor, or raise replicas of the pool again"
         );
         return wait(Step::Blocked, why);
     }
@@ -202,9 +205,10 @@ fn decommission(input: &Input<'_>, broker: &Broker) -> Decision {
         let is_dead = |b: &&Broker| !b.leaving && b.is_fenced() && !input.is_displaced(b);
         if let Some(dead) = input.brokers.iter().find(is_dead) {
             why.push(format!(
-                    "scaling down removes the highest ids, not broker {}, which is down: it has to run first, on another node if its own is lost",
-                    dead.id
-));
+                "scaling down removes the highest ids, not broker {}, which is down: \
+                 it has to run first, on another node if its own is lost",
+                dead.id
+            ));
         }
         return input.wait(OperationKind::ScaleDown, broker.id, Step::Pending, why);
     }

@@ -128,8 +128,9 @@ pub fn problems(spec: &ChronikClusterSpec) -> Vec<String> {
     let mut problems = Vec::new();
     for key in spec.config.keys().filter(|key| is_derived(key)) {
         problems.push(format!(
-            "remove {key} from spec.config: in a secured cluster, the operator derives it from spec.listeners and spec.authorization"
-));
+            "remove {key} from spec.config: in a secured cluster, \
+             the operator derives it from spec.listeners and spec.authorization"
+        ));
     }
 
     for listener in &spec.listeners {

@@ -41,8 +41,9 @@ pub fn condition(input: &Input<'_>) -> Option<(bool, Why)> {
         (Some((node, what)), None) => (
             "SharedNode",
             format!(
-                "{}; its loss would stop {what}. Each replica and each voter needs a node of its own, and there are {node_count}: \
-                 add nodes if those are too few, and run `chronik cluster rebalance --execute`",
+                "{}; its loss would stop {what}. Each replica and each voter needs a node of its own, \
+                 and there are {node_count}: add nodes if those are too few, \
+                 and run `chronik cluster rebalance --execute`",
                 describe_node(node)
             ),
         ),

@@ -15,16 +15,27 @@ use crate::crd::settings;
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("self.type == 'nodeport' || (!has(self.bootstrapNodePort) && !has(self.firstNodePort))")
     .message("bootstrapNodePort and firstNodePort can only be set for listeners of type nodeport"))]
-#[x_kube(validation = Rule::new("self.type != 'internal' || (!has(self.hostTemplate) && !has(self.portTemplate) && !has(self.brokerAnnotations))")
+#[x_kube(validation = Rule::new(
+    "self.type != 'internal' || (!has(self.hostTemplate) && !has(self.portTemplate) && !has(self.brokerAnnotations))")
     .message("hostTemplate, portTemplate and brokerAnnotations cannot be set for listeners of type internal"))]
-#[x_kube(validation = Rule::new("self.type == 'loadbalancer' || (!has(self.loadBalancerClass) && !has(self.loadBalancerSourceRanges))")
+#[x_kube(validation = Rule::new(
+    "self.type == 'loadbalancer' || (!has(self.loadBalancerClass) && !has(self.loadBalancerSourceRanges))")
     .message("loadBalancerClass and loadBalancerSourceRanges can only be set for listeners of type loadbalancer"))]
-#[x_kube(validation = Rule::new("dyn(self).?tls.orValue(false) != false || !has(self.authentication) || !(self.authentication.type in ['tls', 'oauth'])")
+#[x_kube(validation = Rule::new(
+    "dyn(self).?tls.orValue(false) != false || !has(self.authentication) \
+     || !(self.authentication.type in ['tls', 'oauth'])")
     .message("authentication of type tls or oauth needs encryption: add `tls: true` to the listener"))]
-#[x_kube(validation = Rule::new("!(self.type in ['ingress', 'route', 'tlsroute']) || (dyn(self).?tls.orValue(false) != false && has(self.bootstrapHost) && has(self.hostTemplate) && self.hostTemplate.contains('{brokerId}') && !self.hostTemplate.contains('{nodeAddress}'))")
-    .message("a listener of type ingress, route or tlsroute needs tls, bootstrapHost, and a hostTemplate with {brokerId} and without {nodeAddress}"))]
-#[x_kube(validation = Rule::new("self.type == 'ingress' || (!has(self.ingressClassName) && (self.type in ['route', 'tlsroute'] || !has(self.bootstrapHost)))")
-    .message("ingressClassName can only be set for listeners of type ingress, and bootstrapHost for ingress, route and tlsroute"))]
+#[x_kube(validation = Rule::new(
+    "!(self.type in ['ingress', 'route', 'tlsroute']) \
+     || (dyn(self).?tls.orValue(false) != false && has(self.bootstrapHost) && has(self.hostTemplate) \
+       && self.hostTemplate.contains('{brokerId}') && !self.hostTemplate.contains('{nodeAddress}'))")
+    .message("a listener of type ingress, route or tlsroute needs tls, bootstrapHost, \
+              and a hostTemplate with {brokerId} and without {nodeAddress}"))]
+#[x_kube(validation = Rule::new(
+    "self.type == 'ingress' \
+     || (!has(self.ingressClassName) && (self.type in ['route', 'tlsroute'] || !has(self.bootstrapHost)))")
+    .message("ingressClassName can only be set for listeners of type ingress, and bootstrapHost for ingress, \
+              route and tlsroute"))]
 #[x_kube(validation = Rule::new("(self.type == 'tlsroute') == has(self.parentRefs)")
     .message("parentRefs must be set for listeners of type tlsroute, and only for them"))]
 pub struct Listener {

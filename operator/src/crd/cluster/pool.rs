@@ -25,7 +25,9 @@ use crate::crd::ExtraMetadata;
     .message("walVolume cannot be added or removed"))]
 #[x_kube(validation = Rule::new("!has(self.resources) || !has(self.resources.claims)")
     .message("resources.claims is not supported"))]
-#[x_kube(validation = Rule::new("['broker', 'controller'].all(r, (!has(self.roles) || r in self.roles) == (!has(oldSelf.roles) || r in oldSelf.roles))")
+#[x_kube(validation = Rule::new(
+    "['broker', 'controller'].all(r, \
+     (!has(self.roles) || r in self.roles) == (!has(oldSelf.roles) || r in oldSelf.roles))")
     .message("the roles of a pool cannot change: add another pool, and scale this one to 0"))]
 #[x_kube(validation = Rule::new("!has(self.brokersPerNode) || !has(self.antiAffinity) || self.antiAffinity == 'Preferred'")
     .message("brokersPerNode lets brokers share nodes: remove antiAffinity"))]
@@ -234,8 +236,8 @@ pub struct Volume {
     pub claim_metadata: ExtraMetadata,
 }
 
-/// The rule that the volume at this path of a pool gets no smaller than the field `minimum` of `status.minimumSizes`. It reads the
-/// status, so it belongs to the whole object.
+/// The rule that the volume at this path of a pool gets no smaller than the field `minimum` of `status.minimumSizes`.
+/// It reads the status, so it belongs to the whole object.
 pub fn no_shrinking(volume: &str, minimum: &str) -> Rule {
     let at_least = |other: String| format!("quantity(p.{volume}.size).compareTo(quantity({other})) >= 0");
     let (as_before, as_volumes) = (at_least(format!("o.{volume}.size")), at_least(format!("m.{minimum}")));

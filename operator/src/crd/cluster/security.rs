@@ -53,8 +53,10 @@ impl ListenerTls {
 
 /// How the clients of a listener authenticate.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[x_kube(validation = Rule::new("(self.type == 'oauth') == has(self.oauth)").message("oauth must be set for type oauth, and only for it"))]
-#[x_kube(validation = Rule::new("self.type == 'tls' || !has(self.caSecretName)").message("caSecretName can only be set for type tls"))]
+#[x_kube(validation = Rule::new("(self.type == 'oauth') == has(self.oauth)")
+    .message("oauth must be set for type oauth, and only for it"))]
+#[x_kube(validation = Rule::new("self.type == 'tls' || !has(self.caSecretName)")
+    .message("caSecretName can only be set for type tls"))]
 #[serde(rename_all = "camelCase")]
 pub struct Authentication {
     /// By a password (`scram-sha-512`, `scram-sha-256`), a certificate (`tls`), or a token (`oauth`).

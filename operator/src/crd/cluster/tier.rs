@@ -8,8 +8,10 @@ use serde::{Deserialize, Serialize};
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("has(self.secretName) != has(self.identity)").message("set either secretName or identity"))]
-#[x_kube(validation = Rule::new("self.url.startsWith('az://') == has(self.azureAccount)").message("azureAccount must be set for az://, and only for it"))]
-#[x_kube(validation = Rule::new("self.url.startsWith('s3://') || !(has(self.region) || has(self.pathStyle))").message("region and pathStyle can only be set for s3://"))]
+#[x_kube(validation = Rule::new("self.url.startsWith('az://') == has(self.azureAccount)")
+    .message("azureAccount must be set for az://, and only for it"))]
+#[x_kube(validation = Rule::new("self.url.startsWith('s3://') || !(has(self.region) || has(self.pathStyle))")
+    .message("region and pathStyle can only be set for s3://"))]
 pub struct Tier {
     /// `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. Several clusters may use the same URL. While the
     /// store has records, the operator does not apply another `url`, `endpoint` or `azureAccount`, or the removal of the tier.

@@ -91,7 +91,8 @@ impl Share<'_> {
         self.input.wait(OperationKind::ScaleUp, self.id, Step::Rebalancing, waits_for)
     }
 
-    /// Waits without the lease, for a limited time. It counts from the beginning of this wait, since earlier steps may have taken hours.
+    /// Waits without the lease, for a limited time. It counts from the beginning of this wait, since earlier steps may
+    /// have taken hours.
     fn wait_or_finish(&self, problem: &str, why: String) -> Decision {
         let Share { input, id } = *self;
         let waiting =

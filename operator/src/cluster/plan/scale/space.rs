@@ -1,7 +1,7 @@
 //! Holds a scale-down back while the replicas of the leaving brokers do not fit on the others.
 //!
-//! Each check makes the active controller collect all sizes and plan. So a refusal is repeated from the status, and checked again only
-//! once a minute.
+//! Each check makes the active controller collect all sizes and plan. So a refusal is repeated from the status, and
+//! checked again only once a minute.
 
 use chronik_core::balance::{BrokerBalance, DISK_LIMIT_PERCENT, Disk};
 use chronik_core::units::readable;
@@ -11,7 +11,8 @@ use crate::broker::admin::Maintenance;
 use crate::cluster::plan::{Action, Broker, Decision, Input, Lease};
 use crate::crd::cluster::{Operation, Step};
 
-/// A refusal is checked in this many seconds at the beginning of each minute. A blocked cluster is reconciled more often than that.
+/// A refusal is checked in this many seconds at the beginning of each minute. A blocked cluster is reconciled more
+/// often than that.
 const CHECK_SECONDS: i64 = 10;
 /// The second reason of a refused operation, by which it is recognized.
 const ADVICE: &str =
@@ -73,8 +74,8 @@ fn shortage_of_all(input: &Input<'_>, loads: &[BrokerBalance]) -> Option<String>
 
     (needed > free).then(|| {
         format!(
-            "the leaving brokers ({}) have {} of replicas, but only {} fit on the others within {DISK_LIMIT_PERCENT}% of their disks: \
-             add a broker, or lower the retention",
+            "the leaving brokers ({}) have {} of replicas, but only {} fit on the others within \
+             {DISK_LIMIT_PERCENT}% of their disks: add a broker, or lower the retention",
             ids.join(", "),
             readable(needed),
             readable(free)
