@@ -156,6 +156,8 @@ impl Leader {
 
     async fn take_or_renew(&mut self) -> Result<(), AttemptError> {
         let lease = self.api.get_opt(&self.name).await?;
+
+        // The age of a lease is measured on this clock, since that of its holder may differ.
         let version = lease.as_ref().and_then(|l| l.metadata.resource_version.clone());
         let observed = match self.observed.take() {
             Some(observed) if observed.version == version => observed,
@@ -163,6 +165,7 @@ impl Leader {
         };
         let unchanged_for = observed.since.elapsed();
         self.observed = Some(observed);
+
         match (next_step(lease.as_ref(), &self.identity, unchanged_for), lease) {
             (Step::Wait(holder), _) => Err(AttemptError::Held(holder)),
             (Step::Write, Some(mut lease)) => {

@@ -53,6 +53,7 @@ fn install(source: &Path, target: &Path) -> Result<bool> {
         std::fs::metadata(source).with_context(|| format!("cannot read {}", source.display()))?.len();
     anyhow::ensure!(length <= PROFILE_BYTES_MAX, "{} is too large for a seccomp profile", source.display());
     let profile = std::fs::read(source).with_context(|| format!("cannot read {}", source.display()))?;
+
     // With an invalid profile, containers that refer to it could not start.
     let parsed: serde_json::Value =
         serde_json::from_slice(&profile).with_context(|| format!("{} is not JSON", source.display()))?;
@@ -61,11 +62,13 @@ fn install(source: &Path, target: &Path) -> Result<bool> {
         "{} is not a seccomp profile: it has no defaultAction",
         source.display()
     );
+
     if std::fs::read(target).is_ok_and(|installed| installed == profile) {
         return Ok(false);
     }
     let directory = target.parent().context("the target has no directory")?;
     std::fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
+
     // Write to a temporary file and rename it: a container that is being started must not see an incomplete profile.
     let partial = directory.join(".chronik-seccomp.partial");
     let write = || -> std::io::Result<()> {

@@ -143,7 +143,8 @@ impl Topic {
 /// or of the first internal listener.
 pub fn bootstrap(cluster: &ChronikCluster, cluster_domain: &str) -> Option<String> {
     let listener = cluster.spec.listeners.iter().find(|l| l.kind == ListenerType::Internal)?;
-    let (name, namespace) = (cluster.name_any(), cluster.namespace()?);
+    let name = cluster.name_any();
+    let namespace = cluster.namespace()?;
     let port = if uses_own_listener(cluster) { OPERATOR_PORT } else { listener.port };
     Some(format!("{name}-bootstrap.{namespace}.svc.{cluster_domain}:{port}"))
 }
@@ -189,6 +190,7 @@ impl Kafka {
             Ok((client, found))
         };
         let (client, found) = call(metrics, "connect", CONNECT_TIMEOUT, work).await?;
+
         match (cluster_id, found) {
             (Some(wanted), Some(found)) if wanted != found => Err(KafkaError::Unreachable(format!(
                 "{address} belongs to the cluster with the id {found}, not {wanted}"
@@ -214,6 +216,7 @@ impl Kafka {
         let Some((placed, topic)) = call(&self.metrics, "metadata", READ_TIMEOUT, work).await? else {
             return Ok(None);
         };
+
         let settings = match self.settings(&Resource::Topic(name.to_string())).await {
             // The topic was deleted between the two requests.
             Err(error) if error.is_no_topic() => return Ok(None),

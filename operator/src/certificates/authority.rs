@@ -100,7 +100,10 @@ impl Authority {
             Usage::Server(_) => vec![ServerAuth],
             Usage::Peer(_) => vec![ServerAuth, ClientAuth],
         };
-        let (own_key, key) = (KeyPair::from_pem(&self.0.key)?, KeyPair::generate()?);
+
+        // The issuer is rebuilt from its key, which determines its name.
+        let own_key = KeyPair::from_pem(&self.0.key)?;
+        let key = KeyPair::generate()?;
         let issuer = Issuer::new(own_parameters(&own_key, now)?, own_key);
         Ok(Issued { certificate: wanted.signed_by(&key, &issuer)?.pem(), key: key.serialize_pem() })
     }
@@ -132,6 +135,7 @@ fn own_parameters(key: &KeyPair, now: Timestamp) -> Result<CertificateParams> {
     Ok(own)
 }
 
+/// What all certificates have. The serial number is positive, unique by its random bytes, and ends with `mark`.
 fn parameters(
     name: &str,
     hosts: &[String],
@@ -142,6 +146,7 @@ fn parameters(
     let mut random = [0; 10];
     getrandom::fill(&mut random).map_err(|e| anyhow!("cannot generate random numbers: {e}"))?;
     let now = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(now.as_second().try_into()?);
+
     let mut parameters = CertificateParams::new(hosts)?;
     parameters.distinguished_name.push(DnType::CommonName, name);
     parameters.serial_number = Some(SerialNumber::from_slice(&[&[1], &random[..], &mark].concat()));

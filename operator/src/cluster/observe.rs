@@ -69,7 +69,8 @@ impl Observed<'_> {
         let mut all = BTreeMap::new();
         // A stopped broker without claims only has to be decommissioned and unregistered.
         for member in self.facts.view().iter().flat_map(|view| &view.brokers).filter(|member| member.fenced) {
-            let (id, member) = (member.id, Some(member.clone()));
+            let id = member.id;
+            let member = Some(member.clone());
             all.insert(id, Broker { id, member, leaving: true, retired: true, ..Broker::default() });
         }
 
@@ -121,10 +122,8 @@ impl Observed<'_> {
 
         let pod = facts.pods.get(&pod_name).map(PodFacts::of);
         let node = pod.as_ref().and_then(|pod| facts.nodes.get(pod.node.as_ref()?));
-        let no_address = self
-            .cluster
-            .spec
-            .listeners
+        let listeners = &self.cluster.spec.listeners;
+        let no_address = listeners
             .iter()
             .find_map(|listener| address::advertised(names, facts, listener, pool, id, node?).err());
         let will_share_node =

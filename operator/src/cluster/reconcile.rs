@@ -473,7 +473,8 @@ impl Reconciler<'_> {
     }
 
     async fn decide(&self, brokers: &[plan::Broker], lease: Lease) -> Decision {
-        let (observed, spec) = (self.observed(), &self.cluster.spec);
+        let observed = self.observed();
+        let spec = &self.cluster.spec;
         let mut input = plan::Input {
             widest_topic: observed.widest_topic(brokers).await,
             spread: observed.spread(brokers).await,

@@ -186,7 +186,8 @@ fn is_quantity(text: &str) -> bool {
 
 /// Why the templates of a listener do not give each broker a valid address of its own.
 fn templates(listener: &Listener, ids: &BTreeSet<i32>) -> Option<String> {
-    let (name, last) = (&listener.name, *ids.last()?);
+    let name = &listener.name;
+    let last = *ids.last()?;
     if let Some(port) = address::templated_port(listener, last).filter(|port| *port > 65535) {
         return Some(format!("portTemplate of listener {name} gives broker {last} port {port}, above 65535"));
     }

@@ -113,6 +113,7 @@ async fn reconcile<K: Dependent>(
     let Ok(_permit) = permits.acquire_owned().await else {
         return Ok(Requeue::requeue(SHORT_DELAY));
     };
+
     let started = Instant::now();
     let result = tokio::time::timeout(RECONCILE_TIMEOUT, reconcile_current(&scope, &*object)).await;
     let result = result.unwrap_or(Err(ReconcileError::Timeout(RECONCILE_TIMEOUT)));
@@ -122,11 +123,13 @@ async fn reconcile<K: Dependent>(
         Err(_) => "error",
     };
     scope.ctx.metrics.reconciled(K::NOUN, label, started.elapsed());
+
     match result {
         Ok(Some(verdict)) => Ok(Requeue::requeue(requeue_delay(verdict.reason, scope.ctx.options.resync))),
         Ok(None) => Ok(Requeue::await_change()),
         Err(error) => {
-            let (namespace, name) = (object.namespace().unwrap_or_default(), object.name_any());
+            let namespace = object.namespace().unwrap_or_default();
+            let name = object.name_any();
             warn!(namespace, name, %error, "cannot reconcile a {}", K::NOUN);
             Err(error)
         }

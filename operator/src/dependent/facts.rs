@@ -76,7 +76,8 @@ impl ClusterView {
 }
 
 fn racks(cluster: &ChronikCluster) -> Option<BTreeSet<String>> {
-    let (known, mut racks) = (&cluster.status.as_ref()?.brokers, BTreeSet::new());
+    let known = &cluster.status.as_ref()?.brokers;
+    let mut racks = BTreeSet::new();
     for (id, _) in names::brokers(cluster).into_iter().filter(|(_, pool)| pool.has_role(Role::Broker)) {
         let registered = known.iter().find(|broker| broker.id == id && broker.quorum.is_some())?;
         racks.extend(registered.rack.clone());

@@ -72,7 +72,8 @@ impl<'a> Access<'a> {
     }
 
     pub async fn trigger_reload(&self, pods: &[Pod]) -> Result<Verdict, kube::Error> {
-        let (api, mark) = (self.api::<Pod>(), json!({RELOAD: Timestamp::now().to_string()}));
+        let api = self.api::<Pod>();
+        let mark = json!({RELOAD: Timestamp::now().to_string()});
         for pod in pods {
             annotate(&api, &pod.name_any(), &pod.uid().unwrap_or_default(), mark.clone()).await?;
         }
@@ -160,7 +161,8 @@ impl<'a> Access<'a> {
     }
 
     async fn set_policy(&self, wanted: Option<Value>) -> Result<(), Failure> {
-        let (api, name) = (self.api::<NetworkPolicy>(), self.policy_name());
+        let api = self.api::<NetworkPolicy>();
+        let name = self.policy_name();
         let is_own =
             api.get_opt(&name).await?.map(|stored| stored.annotations().get(LINK) == Some(&self.link));
         match (wanted, is_own) {

@@ -216,7 +216,8 @@ async fn remove_from_brokers(
     object: &ChronikLink,
     cluster: &ChronikCluster,
 ) -> Result<(), Failure> {
-    let (cluster, name) = (usable(object, Some(cluster))?, object.name_any());
+    let cluster = usable(object, Some(cluster))?;
+    let name = object.name_any();
     let Contact { links, link, .. } = contact(scope, cluster, &name).await?;
     match link.map(|link| decide::removal(&object.spec, &link)) {
         Some(Removal::Delete { with_topics }) => links.delete(&name, with_topics).await?,

@@ -89,6 +89,8 @@ impl Target {
         let client = Client::try_from(config).context(unreachable.clone())?;
         let now =
             server_time(&client).await.map_err(|error| anyhow!("{unreachable}: {}", error.root_cause()))?;
+
+        // If the name is missing or wrong, `choose` takes the only cluster, or says which ones there are.
         let clusters = Api::default_namespaced(client.clone());
         let named = match &self.cluster {
             Some(name) => clusters.get(name).await.map(Some).or_else(|error| match error {
@@ -104,6 +106,7 @@ impl Target {
                 choose(all.items, self.cluster.as_deref(), client.default_namespace())?
             }
         };
+
         if let Some(why) = show::outdated(&cluster) {
             print_to_stderr(&format!("Warning: {why}"));
         }

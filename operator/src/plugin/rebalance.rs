@@ -74,6 +74,7 @@ pub fn exec_arguments(cluster: &ChronikCluster, pods: &[Pod], args: &Args) -> Re
         .map(PodFacts::of)
         .filter(|pod| pod.ready && !pod.terminating && !pod.listeners.is_empty());
     let pod = usable.min_by_key(is_unreachable).context("no broker is ready: see `kubectl chronik why`")?;
+
     let mut arguments = vec![
         "exec".to_string(),
         pod.name.clone(),
@@ -82,6 +83,7 @@ pub fn exec_arguments(cluster: &ChronikCluster, pods: &[Pod], args: &Args) -> Re
     ];
     arguments.extend(["--", "chronik", "cluster", "rebalance"].map(str::to_string));
     arguments.extend(connection_options(cluster, &pod));
+
     let flags = [
         ("--execute", args.execute),
         ("--include-manual", args.include_manual),
@@ -118,6 +120,8 @@ async fn stop_operator(found: &ClusterHandle) -> Result<()> {
             "Changed spec.balance from Auto to Advise. If Helm or Git manages the cluster, change it there too.",
         );
     }
+
+    // Without this annotation, the operator takes a new broker to have its share of the partitions.
     let claims = found.api::<PersistentVolumeClaim>();
     let mut new = claims.list(&own_objects(found)).await.map_err(explain)?.items;
     new.retain(|claim| claim.annotations().contains_key(NEEDS_SHARE));
@@ -128,10 +132,12 @@ async fn stop_operator(found: &ClusterHandle) -> Result<()> {
     if !new.is_empty() {
         print_to_stderr("The scale-up moves no more replicas to the new brokers.");
     }
+
     let operation = found.cluster.status.as_ref().and_then(|status| status.operation.as_ref());
     if operation.is_some_and(|operation| operation.kind == OperationKind::ScaleDown) {
         print_to_stderr("Warning: the scale-down continues until you raise replicas of the pool again");
     }
+
     // A reconciliation that has begun before these changes would undo what comes next.
     tokio::time::timeout(OPERATOR_LIMIT, until_noticed(found)).await.unwrap_or_else(|_| {
         print_to_stderr(

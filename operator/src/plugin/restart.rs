@@ -42,6 +42,7 @@ pub async fn run(args: &Args) -> Result<()> {
         format!("broker {}", list(&args.brokers))
     };
     print(&format!("Requested a {}restart of {whom}.\n", if args.force { "forced " } else { "" }))?;
+
     let operation = found.cluster.status.as_ref().and_then(|status| status.operation.as_ref());
     if operation.is_some_and(|operation| operation.kind == OperationKind::Restart) {
         print_to_stderr("Warning: this replaces an earlier request that was not finished");
@@ -49,6 +50,7 @@ pub async fn run(args: &Args) -> Result<()> {
     if requested.spec.paused {
         print_to_stderr(&format!("Warning: {}", show::PAUSED));
     }
+
     if !args.wait {
         return Ok(());
     }

@@ -88,7 +88,8 @@ async fn announce_creation(
     work: &mut Work,
     decision: &Decision,
 ) -> Result<(), ReconcileError> {
-    let (verdict, observed) = (&decision.verdict, decision.observed.as_ref());
+    let verdict = &decision.verdict;
+    let observed = decision.observed.as_ref();
     if work.object.spec.adoption_policy == AdoptionPolicy::Never {
         return update_status(scope, work, verdict, observed).await;
     }
@@ -247,7 +248,8 @@ fn set_topic_id(object: &mut ChronikTopic, id: String) {
 fn clear_creation_mark(object: &mut ChronikTopic) {
     let status = object.status.get_or_insert_default();
     let now = Time(Timestamp::now());
-    let (reason, generation) = (Reason::TopicExists.name(), object.metadata.generation);
+    let reason = Reason::TopicExists.name();
+    let generation = object.metadata.generation;
     conditions::set(&mut status.conditions, &now, generation, "Synced", false, reason, "");
 }
 

@@ -398,13 +398,15 @@ fn observe(topic: &Topic) -> Observed {
         partitions_left: moving.partitions,
         bytes_left: moving.bytes.and_then(|bytes| bytes.try_into().ok()),
     });
-    let (partitions, replicas) = (Some(topic.partitions), Some(topic.replicas.current));
+    let partitions = Some(topic.partitions);
+    let replicas = Some(topic.replicas.current);
     Observed { id: None, partitions, replicas, reassignment, wal_profile, drift: Vec::new() }
 }
 
 /// How partitions, replicas and settings differ from the spec.
 fn all_differences(object: &ChronikTopic, topic: &Topic) -> Vec<String> {
-    let (found, wanted) = (topic.partitions, object.spec.partitions);
+    let found = topic.partitions;
+    let wanted = object.spec.partitions;
     let partitions = (found != wanted).then(|| format!("partitions: {found} instead of {wanted}"));
     let settings = differences(object, topic).into_iter().map(|d| d.to_string());
     partitions.into_iter().chain(replicas::difference(object, topic)).chain(settings).collect()

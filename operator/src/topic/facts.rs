@@ -114,9 +114,11 @@ pub fn differences(object: &ChronikTopic, topic: &Topic) -> Vec<Difference> {
         }
         _ => wanted.contains_key(name) || (object.spec.config.is_some() && !THROTTLES.contains(&name)),
     };
+
     let is_same = |name: &str| {
         own.get(name).zip(wanted.get(name)).is_some_and(|(own, wanted)| same_value(name, own, wanted))
     };
+
     let differ = |name: &&String| managed(name) && !is_same(name);
     let difference = |name: &String| Difference {
         setting: name.clone(),

@@ -58,7 +58,7 @@ async fn reconcile(scope: &Scope, object: ChronikTopic) -> Result<Option<Verdict
     let mut work = Work::new(object, observation);
 
     let mut decision = decide(&work.object, &work.observation.facts);
-    let mut drift =
+    let drift =
         decision.observed.as_mut().map(|observed| std::mem::take(&mut observed.drift)).unwrap_or_default();
     let mut failed = None;
     for _ in 0..ROUNDS {
@@ -86,7 +86,7 @@ async fn reconcile(scope: &Scope, object: ChronikTopic) -> Result<Option<Verdict
 
     // Report the drift that was found at first, even if it has been corrected since.
     if let Some(observed) = &mut decision.observed {
-        std::mem::swap(&mut observed.drift, &mut drift);
+        observed.drift = drift;
     } else if !drift.is_empty() {
         work.object.status.get_or_insert_default().drift = drift;
     }

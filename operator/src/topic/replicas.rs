@@ -44,7 +44,8 @@ pub fn is_premature(object: &ChronikTopic, topic: &Topic, change: &Difference) -
 /// What the topic waits for when there is nothing to do. `held` is a change that [`is_premature`].
 pub fn waiting(object: &ChronikTopic, topic: &Topic, held: Option<&Difference>) -> Option<Verdict> {
     if let Some((wanted, moving)) = object.spec.replicas.zip(topic.replicas.moving.as_ref()) {
-        let (wanted, left) = (plural(wanted, "replica"), describe_remaining(moving));
+        let wanted = plural(wanted, "replica");
+        let left = describe_remaining(moving);
         if unmet(object, topic).is_some() {
             let why = format!("the change to {wanted} begins after other moves of this topic: {left}");
             return Some(Verdict::new(Reason::Reassigning, why));

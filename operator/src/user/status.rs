@@ -22,7 +22,9 @@ pub fn status(object: &ChronikUser, facts: &Facts, verdict: &Verdict) -> Chronik
         status.secret_name = own.map(ResourceExt::name_any);
         status.certificate_expires_at = own.and_then(|own| expiry(text(own, CERTIFICATE)?)).map(Time);
     }
-    let (now, ready, reason) = (Time(facts.now), verdict.is_ready(), verdict.reason.name());
+    let now = Time(facts.now);
+    let ready = verdict.is_ready();
+    let reason = verdict.reason.name();
     conditions::set(&mut status.conditions, &now, generation, "Ready", ready, reason, &verdict.message);
     status
 }

@@ -42,17 +42,18 @@ pub fn listener<'a>(by: &UserAuthentication, cluster: &'a ChronikCluster) -> Res
         listener.authentication.as_ref().is_some_and(|has| has.kind == kind && has.ca_secret_name.is_none())
             && by.listener.as_ref().is_none_or(|name| *name == listener.name)
     };
-    cluster.spec.listeners.iter().filter(fits).min_by_key(|listener| listener.tls.is_none()).ok_or_else(
-        || {
-            let named = by.listener.as_ref().map(|name| format!(" {name}")).unwrap_or_default();
-            let why = format!(
-                "the cluster {} has no listener{named} with authentication of type {written}. \
-                 Add one to its spec.listeners",
-                cluster.name_any()
-            );
-            Verdict::new(Reason::NoListener, why)
-        },
-    )
+
+    // One with TLS is preferred.
+    let best = cluster.spec.listeners.iter().filter(fits).min_by_key(|listener| listener.tls.is_none());
+    best.ok_or_else(|| {
+        let named = by.listener.as_ref().map(|name| format!(" {name}")).unwrap_or_default();
+        let why = format!(
+            "the cluster {} has no listener{named} with authentication of type {written}. \
+             Add one to its spec.listeners",
+            cluster.name_any()
+        );
+        Verdict::new(Reason::NoListener, why)
+    })
 }
 
 /// Converts all rules or none: without an invalid rule that denies, the others would allow too much.

@@ -90,7 +90,8 @@ impl Kafka {
     /// Sums up the partitions of a topic.
     pub(super) async fn replicas(&mut self, topic: &str, placed: &[Placed]) -> Replicas {
         let count = |counts: fn(&Placed) -> bool| number(placed.iter().filter(|p| counts(p)).count());
-        let (partitions, resizing) = (count(|p| p.is_moving), count(is_resizing));
+        let partitions = count(|p| p.is_moving);
+        let resizing = count(is_resizing);
         let mut moving = None;
         if partitions > 0 {
             let bytes = self.moving_of(Some(topic)).await.ok().map(|(_, bytes)| bytes);

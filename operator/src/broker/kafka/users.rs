@@ -38,6 +38,7 @@ impl Kafka {
         let acls = if_served(call(metrics, "describe_acls", READ_TIMEOUT, client.acls(&filter)).await)?;
         let quotas =
             if_served(call(metrics, "describe_quotas", READ_TIMEOUT, client.quotas_of(&entity)).await)?;
+
         let own = all.into_iter().flatten().filter(|(name, ..)| name == user);
         Ok(Account {
             passwords: own.map(|(_, mechanism, _)| mechanism).collect(),
@@ -60,6 +61,7 @@ impl Kafka {
         };
         let mut salted = vec![0; bytes];
         pbkdf2::derive(algorithm, ITERATIONS, &salt, password.as_bytes(), &mut salted);
+
         let password = SaltedPassword { mechanism, iterations: ITERATIONS.get(), salt, salted };
         call(&self.metrics, "alter_users", CHANGE_TIMEOUT, self.client.set_password(user, password)).await
     }

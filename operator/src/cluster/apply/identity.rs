@@ -47,7 +47,7 @@ pub fn cluster_id(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Clu
             let Some(id) = claim.annotations().get(CLUSTER_ID) else {
                 return ClusterId::Unknown(format!(
                     "PersistentVolumeClaim {name} already exists, but it is not known which cluster's records it \
-                         holds: delete it, or set its annotation {CLUSTER_ID} to the id of that cluster"
+                     holds: delete it, or set its annotation {CLUSTER_ID} to the id of that cluster"
                 ));
             };
             ids.insert(id.clone());

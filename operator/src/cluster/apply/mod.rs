@@ -193,7 +193,8 @@ impl Apply<'_> {
             + Serialize
             + DeserializeOwned,
     {
-        let (api, kind) = (api::<K>(self.client, self.names), K::kind(&()));
+        let api = api::<K>(self.client, self.names);
+        let kind = K::kind(&());
         self.apply_with(outcome, &api, &kind, desired).await
     }
 

@@ -85,7 +85,8 @@ impl Apply<'_> {
     async fn delete_tls_route(&self, outcome: &mut Outcome, name: &str) {
         let TlsRoutes::Found { resource, by_name } = &self.facts.tls_routes else { return };
         let Some(route) = by_name.get(name).filter(|route| self.owns(*route)) else { return };
-        let (label, uid) = (format!("{} {name}", gateway::KIND), route.uid().unwrap_or_default());
+        let label = format!("{} {name}", gateway::KIND);
+        let uid = route.uid().unwrap_or_default();
         let routes = gateway::api(self.client, self.names, resource);
         match delete(&routes, name, &uid).await {
             Ok(is_deleted) => outcome.deleted.extend(is_deleted.then_some(label)),

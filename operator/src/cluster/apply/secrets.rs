@@ -140,7 +140,8 @@ impl Secrets<'_> {
         let mut of_clients = self.authority(Purpose::Clients, before, is_in_use).await?;
         let steps =
             [self.advance(&mut of_cluster, before).await?, self.advance(&mut of_clients, before).await?];
-        let (cluster_keys, clients_keys) = (&of_cluster.keys, &of_clients.keys);
+        let cluster_keys = &of_cluster.keys;
+        let clients_keys = &of_clients.keys;
         self.clear_served_requests(&steps).await?;
         self.status.key_replacement =
             cluster_keys.next_step(self.step_input()).or(clients_keys.next_step(self.step_input()));

@@ -18,6 +18,7 @@ pub fn build(input: &Input<'_>) -> Option<PodDisruptionBudget> {
         operator: "NotIn".to_string(),
         values: Some(input.released_pods.to_vec()),
     });
+
     input.cluster.spec.disruption_budget.enabled.then(|| PodDisruptionBudget {
         metadata: input.names.metadata(input.names.brokers()),
         spec: Some(PodDisruptionBudgetSpec {

@@ -26,6 +26,7 @@ pub struct RouteSpec {
     tls: Value,
 }
 
+/// An Ingress for each host of the listeners of type `ingress`. It passes TLS through to the Service of the same name.
 pub fn ingresses(input: &Input<'_>) -> Vec<Ingress> {
     let ingress = |(listener, mut metadata, host): (&Listener, ObjectMeta, String)| {
         // Kubernetes has no field for this. For other Ingress controllers, users set annotations on the listener.
@@ -33,6 +34,7 @@ pub fn ingresses(input: &Input<'_>) -> Vec<Ingress> {
             .annotations
             .get_or_insert_default()
             .insert("nginx.ingress.kubernetes.io/ssl-passthrough".into(), "true".into());
+
         let port = Some(ServiceBackendPort { name: Some(listener.name.clone()), number: None });
         let service = Some(IngressServiceBackend { name: metadata.name.clone().unwrap_or_default(), port });
         let path = HTTPIngressPath {
@@ -40,6 +42,7 @@ pub fn ingresses(input: &Input<'_>) -> Vec<Ingress> {
             path: Some("/".into()),
             path_type: "Prefix".into(),
         };
+
         let spec = IngressSpec {
             ingress_class_name: listener.ingress_class_name.clone(),
             tls: Some(vec![IngressTLS { hosts: Some(vec![host.clone()]), secret_name: None }]),

@@ -27,7 +27,8 @@ type Entries = Option<BTreeMap<String, String>>;
 /// Sets the labels and annotations of the spec, and removes those of an earlier spec. Those that others have set are kept.
 pub fn add(metadata: &mut ObjectMeta, wanted: &ExtraMetadata) {
     let mut listed = |list| metadata.annotations.as_mut().and_then(|all| all.remove(list));
-    let (old_labels, old_annotations) = (listed(ADDED_LABELS), listed(ADDED_ANNOTATIONS));
+    let old_labels = listed(ADDED_LABELS);
+    let old_annotations = listed(ADDED_ANNOTATIONS);
     let labels = replace(&mut metadata.labels, old_labels.as_deref(), &wanted.labels);
     let annotations = replace(&mut metadata.annotations, old_annotations.as_deref(), &wanted.annotations);
     for (list, keys) in [(ADDED_LABELS, labels), (ADDED_ANNOTATIONS, annotations)] {

@@ -159,6 +159,8 @@ fn annotations(
 
 /// What a broker does with an empty disk. One broker may bootstrap the cluster. The others wait until its disk is recorded,
 /// so that it never gets this permission again once they have joined.
+///
+/// Returns the value of the annotation: `allowed`, `join` with the seeds, or `forbidden`. The error says what to wait for.
 fn bootstrap(
     cluster: &ChronikCluster,
     names: &Names,

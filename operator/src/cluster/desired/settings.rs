@@ -197,12 +197,15 @@ pub fn live(spec: &ChronikClusterSpec, facts: &Facts) -> Live {
     if spec.tier.as_ref().is_some_and(|tier| tier.all_topics) {
         settings.insert(ALL_TOPICS.into(), true.to_string());
     }
+
+    // Settings that some broker may not be able to use yet are left out.
     let awaits_level = awaits_level(spec, facts);
     if let Some(mode) = spec.balance.filter(|_| !awaits_level) {
         settings.insert(balance::MODE.into(), balance_mode(mode).into());
     }
     let awaits_store = tier::awaits_store(spec, facts) || is_outdated_broker_stopping(facts);
     let awaits_store = awaits_store && settings.remove(ALL_TOPICS).is_some();
+
     let ancestors = facts.view().and_then(|view| view.restored_from.as_ref());
     let is_restored = restore::is_requested(spec) && ancestors.is_none_or(|ids| !ids.is_empty());
     let profiles = spec
@@ -231,6 +234,8 @@ fn is_outdated_broker_stopping(facts: &Facts) -> bool {
     facts.pods.values().map(PodFacts::of).any(|pod| pod.terminating && pod.config_hash != hash)
 }
 
+/// The fields to set for a profile: for a built-in one those that differ from its definition, for others all, with the
+/// defaults of `high`.
 fn profile_fields(
     name: &str,
     profile: &WalProfile,
@@ -238,12 +243,15 @@ fn profile_fields(
 ) -> BTreeMap<&'static str, String> {
     let built_in = built_in(name);
     let mut base = built_in.or_else(|| self::built_in("high")).copied();
+
+    // Older brokers define `high` with another policy.
     if let Some([policy, ..]) = &mut base
         && (name == "high" || built_in.is_none())
         && feature_level.is_some_and(|level| level < ADAPTIVE_HIGH_LEVEL)
     {
         *policy = "pipelined";
     }
+
     let mut fields = BTreeMap::new();
     for (n, field) in PROFILE_FIELDS.into_iter().enumerate() {
         let default = base.and_then(|values| values.get(n).copied());

@@ -65,6 +65,7 @@ pub fn plan(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Plan {
     plan
 }
 
+/// Grows the claims that have a volume, and replaces those that still wait for one of another size.
 fn plan_pool(plan: &mut Plan, names: &Names, facts: &Facts, pool: &Pool) {
     let mut can_grow = true;
     let mut replace = Vec::new();
@@ -187,7 +188,9 @@ pub fn growing(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Vec<St
         .flat_map(|(broker, pool)| names.claims(pool, broker).into_iter().zip(volumes(pool)));
     let growing = names.filter_map(|(name, (_, volume))| {
         let claim = facts.claims.get(&name)?;
-        let (requested, has, status) = (request(claim)?, capacity(claim)?, claim.status.as_ref()?);
+        let requested = request(claim)?;
+        let has = capacity(claim)?;
+        let status = claim.status.as_ref()?;
         if millis(has)? >= millis(requested)?.min(millis(&volume.size)?) {
             return None;
         }

@@ -82,6 +82,7 @@ pub fn health(facts: &Facts) -> Option<(bool, (&'static str, String))> {
         facts.answers.iter().filter_map(|(id, answers)| Some((id, answers.identity.as_ref()?.tier.as_ref()?)))
     };
     reports().next()?;
+
     let failing =
         reports().find_map(|(id, tier)| Some(("Failing", format!("broker {id} {}", tier.error.as_ref()?))));
     let behind = reports().find(|(_, tier)| tier.is_behind).map(|(id, _)| {

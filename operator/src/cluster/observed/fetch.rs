@@ -65,9 +65,8 @@ pub async fn objects(ctx: &Context, cluster: &ChronikCluster, names: &Names) -> 
     facts.tls_routes = gateway::fetch(client, cluster, names, &facts.services).await?;
 
     // Listing all nodes and volumes is expensive, and only needed to tell whether the node of a broker is lost.
-    if names::brokers(cluster)
-        .into_iter()
-        .any(|(broker, pool)| may_be_stranded(cluster, names, &facts, pool, broker))
+    let brokers = names::brokers(cluster);
+    if brokers.into_iter().any(|(broker, pool)| may_be_stranded(cluster, names, &facts, pool, broker))
         && let (Some(nodes), Some(volumes)) =
             tokio::try_join!(all::<Node>(client), all::<PersistentVolume>(client))?
     {
@@ -224,7 +223,8 @@ fn without_later_steps(mut readiness: Readiness) -> Readiness {
 
 async fn ask_broker(admin: &Admin, broker: i32) -> Answers {
     let (readiness, identity) = tokio::join!(admin.readiness(), admin.identity());
-    let (readiness, identity) = (readiness.map(without_later_steps), identity.ok());
+    let readiness = readiness.map(without_later_steps);
+    let identity = identity.ok();
     if identity.is_none() {
         // The broker does not serve `/v1` until it has started: further calls would fail, too.
         return Answers { readiness: readiness.ok(), ..Answers::default() };

@@ -24,7 +24,10 @@ pub fn resolve(cluster: &mut ChronikCluster, names: &Names, facts: &Facts) -> Me
     let mut members = Members { wanted: names::brokers(cluster).into_keys().collect(), ..Members::default() };
     let cluster_id = cluster.status.as_ref().and_then(|status| status.cluster_id.as_ref());
     for pool in &mut cluster.spec.pools {
-        let (mut end, mut limit) = (pool.first_broker_id.saturating_add(pool.replicas), i32::MAX);
+        // The pool runs the ids below `end`, which is raised for brokers that have yet to leave, but none from the first
+        // retired one on.
+        let mut end = pool.first_broker_id.saturating_add(pool.replicas);
+        let mut first_retired = i32::MAX;
         for (name, claim) in &facts.claims {
             let Some(pod) = name.strip_prefix(&format!("{DATA}-")) else { continue };
             let Some(id) = names.broker_of(pool, pod) else { continue };
@@ -33,15 +36,16 @@ pub fn resolve(cluster: &mut ChronikCluster, names: &Names, facts: &Facts) -> Me
             let is_ours =
                 cluster_id.is_some() && annotations.get(CLUSTER_ID).is_none_or(|of| Some(of) == cluster_id);
             let may_have_joined = facts.pods.get(pod).is_some_and(|pod| PodFacts::of(pod).placed);
+
             if is_ours && annotations.contains_key(RETIRED) {
                 // If the spec wants this id again, the new broker has to wait for new volumes.
-                limit = limit.min(id);
+                first_retired = first_retired.min(id);
                 members.retired.insert(id, pool.clone());
             } else if is_ours && (may_have_joined || annotations.contains_key(DISK_UUID)) {
                 end = end.max(id.saturating_add(1));
             }
         }
-        pool.replicas = end.min(limit) - pool.first_broker_id;
+        pool.replicas = end.min(first_retired) - pool.first_broker_id;
     }
     members
 }

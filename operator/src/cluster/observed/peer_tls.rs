@@ -53,15 +53,21 @@ impl PeerTls {
 
     /// The stage for the next pods.
     pub fn wanted(cluster: &ChronikCluster, facts: &Facts) -> PeerTls {
-        let (is_secured, brokers) = (cluster.spec.is_secured(), names::brokers(cluster).len());
+        let is_secured = cluster.spec.is_secured();
+        let brokers = names::brokers(cluster).len();
+
+        // A single broker has no peers to stay compatible with, and goes to the last stage at once.
         let range = PeerTls::present(facts).min().zip(PeerTls::present(facts).max());
         let Some((least, most)) = range.filter(|_| brokers > 1 || facts.pods.len() > 1) else {
             return if is_secured { Required } else { Disabled };
         };
+
         // A failing pod does not count: returning to the previous stage may be what fixes it.
         let is_starting =
             |pod: PodFacts| !pod.ready && !matches!(pod.not_running, Some(NotRunning::Failing(_)));
         let is_rolling = facts.pods.len() < brokers || facts.pods.values().map(PodFacts::of).any(is_starting);
+
+        // One stage up from the lowest, or one down from the highest, so that any two pods can talk to each other.
         match (is_secured, least, most) {
             (true, Disabled, _) => Allowed,
             _ if least == most && is_rolling => least,

@@ -75,7 +75,8 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), Obst
     let is_alone = input.brokers.iter().all(|other| other.id == broker.id || other.joining);
     if is_alone && !policy.allow_unreplicated_loss {
         return lost.blocked(
-            "no other broker has its records: bring the node back, or accept their loss with onNodeLost.allowUnreplicatedLoss",
+            "no other broker has its records: bring the node back, or accept their loss with \
+             onNodeLost.allowUnreplicatedLoss",
         );
     }
     if !is_alone && has_lost_majority(input) {
@@ -86,9 +87,13 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), Obst
     let is_unregistered = input.has_quorum && broker.has_disk && broker.member.is_none();
     match policy.after.parse::<SignedDuration>().and_then(|after| lost.since.checked_add(after)) {
         Ok(due) if due <= input.now || is_unregistered => (),
-        Ok(due) => return lost.pending(&format!(
-            "it has until {due:.0} to come back, before the broker's volumes are replaced (onNodeLost.after)"
-        )),
+        Ok(due) => {
+            let why = format!(
+                "it has until {due:.0} to come back, before the broker's volumes are replaced \
+                 (onNodeLost.after)"
+            );
+            return lost.pending(&why);
+        }
         Err(e) => return lost.blocked(&format!("onNodeLost.after is invalid: {e}")),
     }
 

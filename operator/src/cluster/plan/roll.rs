@@ -58,7 +58,8 @@ pub fn decide(input: &Input<'_>) -> Decision {
 
     // A new broker without a node may be waiting for this very restart.
     let is_new = |id: i32| input.brokers.iter().any(|b| b.id == id && b.joining && b.waits_for_node());
-    if let Some(restarted) = restarted.filter(|wait| !wait.operation().is_some_and(|of| is_new(of.broker_id)))
+    if let Some(restarted) = restarted
+        && !restarted.operation().is_some_and(|operation| is_new(operation.broker_id))
     {
         return restarted;
     }
@@ -220,7 +221,8 @@ fn outdated(pod: &PodFacts, wanted: &Wanted) -> Option<(Cause, String)> {
 /// would be older than it.
 fn requested(input: &Input<'_>, broker: i32, pod: &PodFacts) -> Option<String> {
     let restart = input.restart?;
-    let (created, at) = (pod.created?.as_second(), restart.requested_at.0.as_second());
+    let created = pod.created?.as_second();
+    let at = restart.requested_at.0.as_second();
     let due = is_selected(input, broker) && created < at && at <= input.now.as_second();
     due.then(|| format!("a restart was requested at {}", restart.requested_at.0))
 }
@@ -267,7 +269,7 @@ impl Candidate<'_> {
     /// Checks whether this broker can be restarted now. `Ok`: the partitions that unavoidably go offline. `Err`: what
     /// it has to wait for.
     fn check_restart(&self, input: &Input<'_>) -> Result<Vec<String>, Vec<String>> {
-        // The verdict is that of a broker with the wanted image, so it only counts if the image stays the same.
+        // A broker can only check a configuration for its own version, so the verdict does not hold up a new image.
         let wanted = self.broker.wanted.as_ref();
         let config_changes = wanted.is_some_and(|wanted| {
             self.pod.image.as_ref() == Some(&wanted.image)

@@ -131,7 +131,8 @@ fn retire(input: &Input<'_>, broker: &Broker) -> Decision {
 /// What a user can do about a leaving broker that is not running.
 fn stopped_broker_advice(input: &Input<'_>, broker: &Broker) -> String {
     let running = input.brokers.iter().find(|b| b.is_ready() && !b.is_fenced());
-    let (id, pod) = (broker.id, running.map_or("POD", |b| &b.pod_name));
+    let id = broker.id;
+    let pod = running.map_or("POD", |b| &b.pod_name);
     format!(
         "broker {id} is not running: if no other broker has its records, start it, or see which records would be lost with \
          `kubectl exec {pod} -- chronik cluster give-up --broker {id}`"

@@ -54,7 +54,9 @@ impl Input<'_> {
         let trust = Purpose::Cluster.file();
         // For tools in a broker's pod.
         let properties = format!(
-            "security.protocol=SSL\nssl.keystore.location={TLS_DIR}/{OPERATOR_FILE}\nssl.truststore.location={TLS_DIR}/{trust}\n"
+            "security.protocol=SSL\n\
+             ssl.keystore.location={TLS_DIR}/{OPERATOR_FILE}\n\
+             ssl.truststore.location={TLS_DIR}/{trust}\n"
         );
         files.insert("operator.properties".into(), properties);
         files.insert(trust, self.cluster_keys.trust());

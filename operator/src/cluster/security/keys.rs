@@ -49,7 +49,8 @@ impl Keys {
             };
             files.get(certificate).map(load).transpose()
         };
-        let (signer, next) = (authority(SIGNER)?, authority(NEXT)?);
+        let signer = authority(SIGNER)?;
+        let next = authority(NEXT)?;
         ensure!(signer.is_some() || next.is_some(), "it has no {CA_CERTIFICATE}");
         let loaded_at = files.get(LOADED_AT).and_then(|time| time.parse().ok());
         Ok(Keys { signer, next, old: files.get(OLD).cloned().unwrap_or_default(), loaded_at })

@@ -109,7 +109,8 @@ pub fn without_files(config: &str) -> anyhow::Result<String> {
         return Ok(config.to_string());
     }
     let mut settings: BTreeMap<String, String> = serde_yaml::from_str(config)?;
-    let (now, usage) = (Timestamp::now(), Usage::Server(&[]));
+    let now = Timestamp::now();
+    let usage = Usage::Server(&[]);
     let authority = Authority::new(now)?;
     let issued = authority.issue("check", usage, 1, now)?;
     let trust = authority.own().certificate.replace('\n', " ");

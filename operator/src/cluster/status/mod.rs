@@ -91,6 +91,7 @@ pub fn status(input: &Input<'_>) -> ChronikClusterStatus {
     status
 }
 
+/// Updates all conditions. `status` already has the brokers.
 fn set_conditions(input: &Input<'_>, status: &mut ChronikClusterStatus) {
     let spec = &input.cluster.spec;
     let problems = problems(input, &status.brokers);
@@ -161,7 +162,7 @@ fn broker(input: &Input<'_>, pool: &Pool, id: i32) -> BrokerStatus {
         None => phase(input, id, pod.as_ref(), answers),
     };
 
-    // Without a quorum, the metadata is outdated: its controller and its count of replicas are not reported.
+    // Without a quorum the metadata is outdated, so neither a controller nor under-replicated partitions are reported.
     let member = input.facts.member(id);
     let has_quorum = input.facts.has_quorum();
     let quorum = member.map(|member| match input.facts.view().and_then(|view| view.controller_id) {

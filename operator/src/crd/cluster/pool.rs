@@ -240,7 +240,8 @@ pub struct Volume {
 /// It reads the status, so it belongs to the whole object.
 pub fn no_shrinking(volume: &str, minimum: &str) -> Rule {
     let at_least = |other: String| format!("quantity(p.{volume}.size).compareTo(quantity({other})) >= 0");
-    let (as_before, as_volumes) = (at_least(format!("o.{volume}.size")), at_least(format!("m.{minimum}")));
+    let as_before = at_least(format!("o.{volume}.size"));
+    let as_volumes = at_least(format!("m.{minimum}"));
     Rule::new(format!(
         "self.spec.pools.all(p, !has(p.{volume}) || !isQuantity(p.{volume}.size) || \
          oldSelf.spec.pools.all(o, o.name != p.name || !has(o.{volume}) || {as_before}) || \
