@@ -32,7 +32,7 @@ pub fn millis(quantity: &Quantity) -> Option<i128> {
     let whole: i128 = whole.parse().ok()?;
     let mut total = whole.checked_mul(scale)?;
     if !fraction.is_empty() {
-        // Nine digits are as exact as Kubernetes is.
+        // Further digits are ignored, so that a long fraction does not overflow.
         let fraction = fraction.get(..fraction.len().min(9))?;
         let unit = 10i128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
         total = total.checked_add(fraction.parse::<i128>().ok()?.checked_mul(scale)? / unit)?;

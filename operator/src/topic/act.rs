@@ -192,7 +192,7 @@ fn adopt(object: &mut ChronikTopic, id: &str, previous: Option<&str>) -> Event {
         None => format!("this object now manages the existing topic {name} with the id {id}"),
         Some(old) => format!(
             "another client has deleted and recreated the topic {name} (old id {old}, new id {id}); this \
-                     object now manages the new one"
+             object now manages the new one"
         ),
     };
     Event::normal("TopicAdopted", note)

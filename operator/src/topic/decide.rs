@@ -363,7 +363,7 @@ fn delay_deletion(object: &ChronikTopic, facts: &Facts, reason: Reason, why: &st
     let name = topic_name(object);
     let message = format!(
         "the topic {name} cannot be deleted yet: {why}. To delete this object and keep the topic, set \
-             deletionPolicy to Retain"
+         deletionPolicy to Retain"
     );
     Decision::wait(reason, message)
 }

@@ -210,7 +210,6 @@ pub fn bootstrap_servers(
     let ready = pods.filter(|pod| PodFacts::of(pod).ready);
     let addresses = ready.filter_map(|pod| {
         // A pod that waits for its restart may still have another port.
-
         let own = PodFacts::of(pod).listeners.into_iter().find(|(name, _)| *name == listener.name);
         let port = match tls {
             Some(_) => PodFacts::of(pod).peer_tls.is_on().then_some(OPERATOR_PORT)?,

@@ -113,7 +113,7 @@ fn set_conditions(input: &Input<'_>, status: &mut ChronikClusterStatus) {
     set("ConfigApplied", applied, why);
     set("Paused", spec.paused, paused(input));
 
-    // These stay as they are while the brokers do not report on them.
+    // Each of these stays as it is if nothing new is known about it.
     if let Some((is, why)) = redundancy::condition(input) {
         set("Redundant", is, why);
     }
