@@ -1,7 +1,7 @@
 //! The program's allocator, and how much freed memory it may keep.
 //!
-//! mimalloc keeps freed memory in two ways, which save page faults. With many threads, each can double a broker's memory, so both end
-//! while memory is short:
+//! mimalloc keeps freed memory in two ways, which save page faults. With many threads, each can double a broker's
+//! memory, so both end while memory is short:
 //!
 //! - It returns unused pages to the kernel only after a delay.
 //! - Each thread has its own pages for each size of block, which stay resident however few of their blocks are in use.
@@ -38,8 +38,8 @@ const PURGE_DELAY: c_int = 15;
 /// With mimalloc's default of one second, a quarter of the pages that a backlog is read into have to be faulted in again.
 const USUAL_PURGE_DELAY_MS: c_long = 10_000;
 
-// SAFETY: these are the signatures in `mimalloc.h`. The functions take no pointers. Other threads may still see the old value of an
-// option, which only changes when they return memory.
+// SAFETY: these are the signatures in `mimalloc.h`. The functions take no pointers. Other threads may still see the old
+// value of an option, which only changes when they return memory.
 unsafe extern "C" {
     safe fn mi_option_get(option: c_int) -> c_long;
     safe fn mi_option_set(option: c_int, value: c_long);
@@ -49,8 +49,8 @@ unsafe extern "C" {
     safe fn mi_malloc_aligned(size: usize, alignment: usize) -> *mut u8;
 }
 
-/// mimalloc, except that a block of medium size gets its own page while memory is short. The rest of that page is never touched, so it
-/// takes no memory.
+/// mimalloc, except that a block of medium size gets its own page while memory is short. The rest of that page is never
+/// touched, so it takes no memory.
 struct Allocator;
 
 #[inline(always)]
@@ -58,8 +58,8 @@ fn needs_own_page(size: usize) -> bool {
     size > SMALL_BLOCK_BYTES && size < OWN_PAGE_BYTES && IS_SHORT.load(Ordering::Relaxed)
 }
 
-// SAFETY: every block comes from mimalloc, and is at least as large as requested. mimalloc finds a block's size by its address, so
-// the layouts that it gets later may be smaller.
+// SAFETY: every block comes from mimalloc, and is at least as large as requested. mimalloc finds a block's size by its
+// address, so the layouts that it gets later may be smaller.
 unsafe impl GlobalAlloc for Allocator {
     #[inline(always)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {

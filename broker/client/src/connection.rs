@@ -228,8 +228,8 @@ impl Connection {
         self.call_now(versions, request).await
     }
 
-    /// Like [`Connection::call_in`], for a caller that limits its memory. `admit` gets the size of the response, which is received only
-    /// after it has returned. That wait has no timeout.
+    /// Like [`Connection::call_in`], for a caller that limits its memory. `admit` gets the size of the response, which
+    /// is received only after it has returned. That wait has no timeout.
     ///
     /// # Errors
     /// As [`Connection::call`].

@@ -92,7 +92,8 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// Whether the restart of a broker explains the error, so that a later attempt may succeed. The request may have had its effect.
+    /// Whether the restart of a broker explains the error, so that a later attempt may succeed. The request may have
+    /// had its effect.
     pub fn is_transient(&self) -> bool {
         use ResponseError::*;
         match self {

@@ -235,7 +235,8 @@ impl Client {
     /// Commits offsets for a group without members.
     ///
     /// # Errors
-    /// [`ClientError`], with Kafka's error name if the server rejects the request, e.g. `UNKNOWN_MEMBER_ID` if the group has members.
+    /// [`ClientError`], with Kafka's error name if the server rejects the request, e.g. `UNKNOWN_MEMBER_ID` if the
+    /// group has members.
     pub async fn commit(&mut self, id: &str, offsets: &[CommittedOffset]) -> Result<(), ClientError> {
         let mut topics: Vec<OffsetCommitRequestTopic> = Vec::new();
         for at in offsets {

@@ -117,8 +117,8 @@ impl Placement {
         Ok(selected.into_iter().zip(targets).map(|(p, (_, replicas))| (p, replicas)).collect())
     }
 
-    /// Spreads all replicas and preferred leaders evenly. The topics in `least_factors` get at least that many replicas, as far as
-    /// there are brokers for them.
+    /// Spreads all replicas and preferred leaders evenly. The topics in `least_factors` get at least that many
+    /// replicas, as far as there are brokers for them.
     pub fn spread(&self, least_factors: &[(&str, usize)]) -> Plan<'_> {
         self.spread_in(self.layout(), least_factors)
     }
@@ -148,7 +148,8 @@ fn why_too_large(layout: &Layout<'_>, p: &Placed, bytes: u64, target: &[BrokerId
     let mut disks = added.filter_map(|id| Some((id, layout.disk(id)?)));
     let (id, disk) = disks.find(|(_, disk)| !disk.fits(0, DISK_LIMIT_PERCENT))?;
     Some(format!(
-        "{}-{} ({}) would fill broker {id}, the best one for it, to {} of {}, which is above {DISK_LIMIT_PERCENT}%. Add a broker, or lower the retention",
+        "{}-{} ({}) would fill broker {id}, the best one for it, to {} of {}, which is above \
+         {DISK_LIMIT_PERCENT}%. Add a broker, or lower the retention",
         p.topic,
         p.partition,
         readable(bytes),
@@ -173,8 +174,8 @@ impl Client {
         Ok(Placement { hosts, stopped, partitions: self.placed(None).await? })
     }
 
-    /// The partitions of these topics, or of all for `None`. A broker gets the reassignments from the controller, and answers once
-    /// its own metadata is as new. So neither this read nor later ones miss an earlier change.
+    /// The partitions of these topics, or of all for `None`. A broker gets the reassignments from the controller, and
+    /// answers once its own metadata is as new. So neither this read nor later ones miss an earlier change.
     ///
     /// # Errors
     /// [`ClientError`], also if one of the topics does not exist.

@@ -180,8 +180,8 @@ impl Client {
         Ok(self.fetch_isolated((topic, partition), offset, bytes_max, wait_ms, false).await?.fetched)
     }
 
-    /// Like [`Client::fetch`]. With `read_committed`, it ends before the first open transaction, and names the aborted ones, whose
-    /// records the caller has to skip.
+    /// Like [`Client::fetch`]. With `read_committed`, it ends before the first open transaction, and names the aborted
+    /// ones, whose records the caller has to skip.
     ///
     /// # Errors
     /// As [`Client::fetch`].

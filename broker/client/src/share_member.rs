@@ -296,8 +296,8 @@ impl ShareMember {
     }
 }
 
-/// Encodes version 2, which the codec lacks, with the acquire mode `record_limit`. Records beyond the limit would have to be released,
-/// which counts against their deliveries.
+/// Encodes version 2, which the codec lacks, with the acquire mode `record_limit`. Records beyond the limit would have
+/// to be released, which counts against their deliveries.
 fn encode_strict(request: &ShareFetchRequest, frame: &mut BytesMut) -> Result<(), String> {
     /// Two empty arrays, and no tags. The new fields come before them.
     const END_BYTES: usize = 3;

@@ -28,7 +28,8 @@ impl From<reqwest::Error> for HttpError {
     }
 }
 
-/// A client for third-party servers. Uses the proxy of the environment, and follows redirects. Without `tls`, it trusts no server.
+/// A client for third-party servers. Uses the proxy of the environment, and follows redirects. Without `tls`, it trusts
+/// no server.
 pub fn external(tls: Option<&Tls>) -> ClientBuilder {
     let trusting_nobody =
         || ClientConfig::builder().with_root_certificates(RootCertStore::empty()).with_no_client_auth();

@@ -1,5 +1,5 @@
-//! Consumers that follow a load with a fixed rate, one for each leader. They measure the end-to-end latency: from the time at which
-//! a record was due until it has arrived here.
+//! Consumers that follow a load with a fixed rate, one for each leader. They measure the end-to-end latency: from the
+//! time at which a record was due until it has arrived here.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -327,7 +327,8 @@ impl BenchArgs {
         }
         let good = report.verification.as_ref().is_none_or(Verification::is_good);
         *verification_failed = read.is_err() || !good;
-        // Print the measurements even if reading back has failed. A failed read and missing records take precedence over an output error.
+        // Print the measurements even if reading back has failed. A failed read and missing records take precedence
+        // over an output error.
         let published = self.load.publish(&report);
         read?;
         ensure!(good, "acknowledged records are missing or wrong in topic {}", plan.topic);

@@ -78,7 +78,8 @@ enum Command {
     AddVoter(MemberArgs),
     /// Remove a broker from the voters of the metadata quorum
     RemoveVoter(MemberArgs),
-    /// Raise the cluster's feature level to the highest that this version supports; older versions cannot run the cluster afterwards
+    /// Raise the cluster's feature level to the highest that this version supports; older versions cannot run the
+    /// cluster afterwards
     Upgrade {
         /// Only check that all brokers support the new feature level
         #[arg(long)]

@@ -1,8 +1,8 @@
 //! The command line tools, with one module for each command. `install` has the commands for completions and manual pages,
 //! `kafka_flags` the flags of Kafka's tools and kcat, and `kafka_tools` stands in for those tools themselves.
 //!
-//! Each command consists of its options as a clap `Args`, and a function `run`, which creates its own small runtime if it needs one.
-//! `run` returns the error of a closed pipe like any other, and `main` then ends the program quietly.
+//! Each command consists of its options as a clap `Args`, and a function `run`, which creates its own small runtime if
+//! it needs one. `run` returns the error of a closed pipe like any other, and `main` then ends the program quietly.
 
 mod aborted;
 pub mod acls;

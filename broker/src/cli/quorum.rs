@@ -31,7 +31,8 @@ enum QuorumCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Show what is lost if the cluster continues with these disks only; with --execute, make the first disk's broker the only voter
+    /// Show what is lost if the cluster continues with these disks only; with --execute, make the first disk's broker
+    /// the only voter
     Recover {
         #[command(flatten)]
         disks: DiskArgs,

@@ -1,4 +1,5 @@
-//! What a truststore vouches for: an authority for the certificates that it has signed, and any other certificate only for itself.
+//! What a truststore vouches for: an authority for the certificates that it has signed, and any other certificate only
+//! for itself.
 
 use std::sync::Arc;
 
@@ -32,7 +33,8 @@ impl<V: ?Sized> Trust<V> {
             all.add(certificate.clone())
                 .with_context(|| format!("cannot trust {}", describe(certificate)))?;
         }
-        // Only a client falls back on the system's authorities. For a server, that would let in everybody with a public certificate.
+        // Only a client falls back on the system's authorities. For a server, that would let in everybody with a public
+        // certificate.
         if trusted.is_empty() && role == Role::Client {
             trusted = rustls_native_certs::load_native_certs().certs;
             all.add_parsable_certificates(trusted.iter().cloned());

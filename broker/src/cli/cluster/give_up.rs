@@ -23,7 +23,8 @@ const INTERNAL_TOPIC_LOSSES: [(&str, &str); 3] = [
     ),
     (
         TRANSACTIONS_TOPIC,
-        "Some open transactions will never end, and block read_committed consumers. Use `kafka-transactions find-hanging` and `abort` afterwards.",
+        "Some open transactions will never end, and block read_committed consumers. Use `kafka-transactions \
+         find-hanging` and `abort` afterwards.",
     ),
 ];
 

@@ -90,7 +90,8 @@ pub async fn upgrade(client: &mut Client, dry_run: bool, out: &mut impl Write) -
     if !unclean.is_empty() {
         writeln!(
             out,
-            "At this level, {UNCLEAN_ELECTION}=true has an effect. These topics may lose acknowledged records to stay available: {}",
+            "At this level, {UNCLEAN_ELECTION}=true has an effect. These topics may lose acknowledged \
+             records to stay available: {}",
             unclean.join(", ")
         )?;
     }

@@ -22,7 +22,8 @@ pub const ROWS_MAX: usize = 20;
 
 #[derive(Debug, Args)]
 pub struct MoveOptions {
-    /// Limit reassignments to this many bytes per second and broker, such as 50MiB; stays set as chronik.reassignment.bytes.per.second
+    /// Limit reassignments to this many bytes per second and broker, such as 50MiB; stays set as
+    /// chronik.reassignment.bytes.per.second
     #[arg(long, value_name = "RATE", value_parser = units::rate)]
     pub throttle: Option<u64>,
     /// Only show the planned reassignments
@@ -224,7 +225,8 @@ pub async fn replicate(
     advise(client, &survey.placement, factor, out).await
 }
 
-/// Warns of settings that suit a single broker, but not a cluster. This is only advice, so brokers that do not respond are skipped.
+/// Warns of settings that suit a single broker, but not a cluster. This is only advice, so brokers that do not respond
+/// are skipped.
 async fn advise(client: &mut Client, current: &Placement, factor: usize, out: &mut impl Write) -> Result<()> {
     const SEEDS: &str = "controller.quorum.bootstrap.servers";
     client.set_retry_limit(Duration::ZERO);
@@ -237,7 +239,8 @@ async fn advise(client: &mut Client, current: &Placement, factor: usize, out: &m
         if lacks(SEEDS).await && lacks("chronik.placement.dir").await {
             writeln!(
                 out,
-                "Add the other brokers to {SEEDS} of broker {id}: otherwise, it would create a second cluster if it started with an empty disk."
+                "Add the other brokers to {SEEDS} of broker {id}: otherwise, it would create a second \
+                 cluster if it started with an empty disk."
             )?;
         }
         for (name, usual) in [("default.replication.factor", factor), ("min.insync.replicas", factor - 1)] {
@@ -251,7 +254,8 @@ async fn advise(client: &mut Client, current: &Placement, factor: usize, out: &m
     Ok(())
 }
 
-/// Prints the command that executes the plan which this one has shown. It has all its arguments, since any of them may decide on the plan.
+/// Prints the command that executes the plan which this one has shown. It has all its arguments, since any of them may
+/// decide on the plan.
 pub fn print_execute_hint(out: &mut impl Write) -> Result<()> {
     let arguments = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
     let words: Vec<String> = arguments.filter(|argument| argument != "--dry-run").map(shell_word).collect();
@@ -284,7 +288,8 @@ pub async fn spread_by_counts(
     if let Some((id, used, capacity)) = survey.overfilled(&plan) {
         let (used, capacity) = (readable(used), readable(capacity));
         bail!(
-            "a plan by counts would give broker {id} at least {used}, and it has space for {capacity}. Use the controller's plan: see --admin and --token-file"
+            "a plan by counts would give broker {id} at least {used}, and it has space for {capacity}. Use \
+             the controller's plan: see --admin and --token-file"
         );
     }
     if execute {

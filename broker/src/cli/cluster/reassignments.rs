@@ -95,8 +95,8 @@ pub async fn cancel(
     Ok(())
 }
 
-/// All topics, without the replicas that reassignments are still copying: those do not make a partition under-replicated. They stay if the
-/// reassignments cannot be listed at once, as without a controller.
+/// All topics, without the replicas that reassignments are still copying: those do not make a partition
+/// under-replicated. They stay if the reassignments cannot be listed at once, as without a controller.
 pub async fn topics_without_copies(client: &mut Client) -> Result<Vec<Topic>, ClientError> {
     let mut topics = client.cluster(None).await?.topics;
     if topics.iter().flat_map(|topic| &topic.partitions).all(|p| p.isr.len() >= p.replicas.len()) {

@@ -169,7 +169,8 @@ fn is_finished(plan: &BalancePlan) -> bool {
     !plan.is_blocked && plan.moves.is_empty() && plan.moving == 0
 }
 
-/// Starts the moves of a plan, and waits for them. Without moves, it waits for those in progress, which may be of an interrupted run.
+/// Starts the moves of a plan, and waits for them. Without moves, it waits for those in progress, which may be of an
+/// interrupted run.
 async fn execute_one(
     client: &mut Client,
     plan: &BalancePlan,

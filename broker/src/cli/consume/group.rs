@@ -89,7 +89,8 @@ impl GroupConsumer {
         let committed = reader.client.committed(&self.options.id).await?;
         let mut cursors = Vec::new();
         for &partition in partitions {
-            // Only a fetch can tell whether a committed offset is out of range: a new leader's high watermark may still be below it.
+            // Only a fetch can tell whether a committed offset is out of range: a new leader's high watermark may still
+            // be below it.
             let known = committed.iter().find(|at| at.topic == reader.topic && at.partition == partition);
             let next = match known {
                 Some(known) => known.offset,

@@ -1,8 +1,9 @@
 //! Finds where the last records of a partition begin.
 //!
-//! Not every offset has a record to print: there are markers, aborted records, and the gaps of compaction. So the records are counted,
-//! in windows from the end backwards. A window grows while it lacks records, and shrinks if it is both wider than needed and too
-//! large for one fetch. The work thus depends on what follows the first of these records, and not on what precedes it.
+//! Not every offset has a record to print: there are markers, aborted records, and the gaps of compaction. So the
+//! records are counted, in windows from the end backwards. A window grows while it lacks records, and shrinks if it is
+//! both wider than needed and too large for one fetch. The work thus depends on what follows the first of these
+//! records, and not on what precedes it.
 
 use std::ops::Range;
 

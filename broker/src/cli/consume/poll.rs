@@ -42,8 +42,8 @@ impl Cursor {
         self.end.is_some_and(|end| self.next >= end)
     }
 
-    /// Goes back if the leader lacks records that have been read, as after an unclean election. Otherwise the new records at their
-    /// offsets would be skipped. Returns whether it has gone back.
+    /// Goes back if the leader lacks records that have been read, as after an unclean election. Otherwise the new
+    /// records at their offsets would be skipped. Returns whether it has gone back.
     async fn rewind_if_truncated(&mut self, reader: &mut Reader<'_>) -> Result<bool> {
         let Some(leader_epoch) = self.leader_epoch else { return Ok(false) };
         let epoch_end = reader.client.epoch_end(reader.topic, self.partition, leader_epoch).await?;
@@ -104,7 +104,8 @@ impl<P: Printer> Poller<P> {
         }
     }
 
-    /// Like Kafka's consumer, it then reads the other partitions while one is unavailable, and resets offsets that are out of range.
+    /// Like Kafka's consumer, it then reads the other partitions while one is unavailable, and resets offsets that are
+    /// out of range.
     pub fn with_recovery(self, reset: OffsetReset) -> Self {
         Poller { recovery: Some(reset), ..self }
     }

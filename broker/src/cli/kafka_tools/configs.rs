@@ -1,5 +1,5 @@
-//! `kafka-configs`: reads which entity is meant. `settings` serves topics, brokers and groups, and `clients` users, client ids and
-//! addresses.
+//! `kafka-configs`: reads which entity is meant. `settings` serves topics, brokers and groups, and `clients` users,
+//! client ids and addresses.
 
 mod clients;
 mod settings;

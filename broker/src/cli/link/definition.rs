@@ -12,7 +12,8 @@ pub struct Definition {
     /// Brokers of the cluster to copy from; separate several with commas
     #[arg(long, value_name = "HOST:PORT", value_parser = crate::cli::with_ports)]
     source: Option<String>,
-    /// Client properties file for the source, with security.protocol, ssl.* and sasl.* keys; must exist at this path on every broker
+    /// Client properties file for the source, with security.protocol, ssl.* and sasl.* keys; must exist at this path on
+    /// every broker
     #[arg(long, value_name = "FILE", value_parser = |path: &str| anyhow::Ok(PathBuf::from(path)))]
     source_config: Option<PathBuf>,
     /// The topics to copy, as a regular expression for the whole name; '.*' for all

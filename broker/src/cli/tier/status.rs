@@ -80,7 +80,8 @@ pub async fn of_cluster(admin: &mut AdminServer, json: bool, out: &mut impl Writ
     if let Some(until_ms) = status.cleanup_paused_until_ms {
         writeln!(
             out,
-            "Retention and compaction spare the restored records until {}, unless a disk runs short. `chronik tier resume-cleanup` ends this.",
+            "Retention and compaction spare the restored records until {}, unless a disk runs short. \
+             `chronik tier resume-cleanup` ends this.",
             time::show(until_ms)
         )?;
     }

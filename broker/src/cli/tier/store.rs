@@ -50,7 +50,8 @@ impl StoreOptions {
 pub struct BackupOptions {
     /// Id of the cluster, as `chronik tier clusters` shows it
     cluster: String,
-    /// Use the backup that chronik.restore.at selects for this time, such as 2026-11-23T15:04:05Z or '2h ago' [default: the newest]
+    /// Use the backup that chronik.restore.at selects for this time, such as 2026-11-23T15:04:05Z or '2h ago' [default:
+    /// the newest]
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     at: Option<i64>,
     #[command(flatten)]
