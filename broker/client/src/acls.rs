@@ -55,8 +55,11 @@ impl Client {
                 .with_permission_type(acl.permission as i8)
         });
         let request = CreateAclsRequest::default().with_creations(creations.collect());
+
         let response = self
-            .call(Target::Controller, &request, |r| first_error(r.results.iter().map(|it| it.error_code)))
+            .call(Target::Controller, &request, |r| {
+                first_error(r.results.iter().map(|result| result.error_code))
+            })
             .await?;
         for (result, acl) in response.results.iter().zip(acls) {
             let what = || format!("create an ACL for {} on {}", acl.principal, acl.name);
@@ -72,26 +75,31 @@ impl Client {
     pub async fn delete_acls(&mut self, filters: &[Filter]) -> Result<Vec<Acl>, ClientError> {
         let request = DeleteAclsRequest::default().with_filters(filters.iter().map(encoded).collect());
         let what = || "delete ACLs".to_owned();
+
+        // If the request has to be repeated, only this list tells what the first attempt has deleted.
         let mut before = Vec::new();
         if self.has_retries() {
             for filter in filters {
                 before.extend(unless_refused(self.acls(filter).await)?.unwrap_or_default());
             }
         }
+
         let (response, was_repeated) = self
             .change(Target::Controller, &request, |r| {
-                first_error(r.filter_results.iter().map(|it| it.error_code))
+                first_error(r.filter_results.iter().map(|result| result.error_code))
             })
             .await?;
+
         let mut deleted = Vec::new();
         for result in response.filter_results {
             check(result.error_code, result.error_message.as_deref(), what)?;
-            for a in result.matching_acls {
-                check(a.error_code, a.error_message.as_deref(), what)?;
-                let codes = [a.resource_type, a.pattern_type, a.operation, a.permission_type];
-                deleted.push(decoded(codes, [&a.resource_name, &a.principal, &a.host])?);
+            for acl in result.matching_acls {
+                check(acl.error_code, acl.error_message.as_deref(), what)?;
+                let codes = [acl.resource_type, acl.pattern_type, acl.operation, acl.permission_type];
+                deleted.push(decoded(codes, [&acl.resource_name, &acl.principal, &acl.host])?);
             }
         }
+
         if was_repeated {
             // The response lacks those that an earlier attempt has deleted.
             deleted.extend(before);

@@ -214,12 +214,17 @@ impl Client {
             .with_configs(configs.collect());
         let request =
             CreateTopicsRequest::default().with_topics(vec![new_topic]).with_timeout_ms(ADMIN_TIMEOUT_MS);
+
         let is_new = self.topic_before(&topic.name).await?.is_none();
         let (response, was_repeated) = self
-            .change(Target::Controller, &request, |r| first_error(r.topics.iter().map(|it| it.error_code)))
+            .change(Target::Controller, &request, |r| {
+                first_error(r.topics.iter().map(|result| result.error_code))
+            })
             .await?;
         let what = || format!("create topic {}", topic.name);
         let result = first(response.topics, what)?;
+
+        // A repeated request finds the topic that its own first attempt has created.
         if is_new
             && was_repeated
             && result.error_code == ResponseError::TopicAlreadyExists.code()
@@ -234,6 +239,7 @@ impl Client {
                 return Ok((partitions, replicas));
             }
         }
+
         check(result.error_code, result.error_message.as_deref(), what)?;
         Ok((result.num_partitions, result.replication_factor))
     }
@@ -285,12 +291,17 @@ impl Client {
             .with_assignments(None);
         let request =
             CreatePartitionsRequest::default().with_topics(vec![topic]).with_timeout_ms(ADMIN_TIMEOUT_MS);
+
         let before = self.topic_before(name).await?.map(|topic| topic.partitions.len() as i32);
         let (response, was_repeated) = self
-            .change(Target::Controller, &request, |r| first_error(r.results.iter().map(|it| it.error_code)))
+            .change(Target::Controller, &request, |r| {
+                first_error(r.results.iter().map(|result| result.error_code))
+            })
             .await?;
         let what = || format!("increase topic {name} to {count} partitions");
         let result = first(response.results, what)?;
+
+        // A repeated request is refused if its own first attempt has added the partitions.
         if was_repeated
             && result.error_code == ResponseError::InvalidPartitions.code()
             && before.is_some_and(|before| before < count)
@@ -322,9 +333,11 @@ impl Client {
             .with_resource_name(name)
             .with_configs(changes.collect());
         let request = IncrementalAlterConfigsRequest::default().with_resources(vec![altered]);
+
         let target = resource.broker().map_or(Target::Controller, Target::BrokerOrAny);
-        let response =
-            self.call(target, &request, |r| first_error(r.responses.iter().map(|it| it.error_code))).await?;
+        let response = self
+            .call(target, &request, |r| first_error(r.responses.iter().map(|result| result.error_code)))
+            .await?;
         let what = || format!("alter the settings of {resource}");
         let result = first(response.responses, what)?;
         Ok(check(result.error_code, result.error_message.as_deref(), what)?)
@@ -337,6 +350,7 @@ pub(super) fn log_dirs_in(
 ) -> Result<Vec<LogDir>, ClientError> {
     let what = || format!("describe the log directories of broker {broker}");
     check(response.error_code, None, what)?;
+
     let dirs = response.results.into_iter().map(|dir| {
         check(dir.error_code, None, what)?;
         let mut partitions = Vec::new();
@@ -349,6 +363,7 @@ pub(super) fn log_dirs_in(
             partitions.extend(sizes);
         }
         partitions.sort();
+
         Ok(LogDir {
             path: dir.log_dir.to_string(),
             total_bytes: u64::try_from(dir.total_bytes).ok(),
@@ -368,7 +383,7 @@ fn deletion_by_id(id: uuid::Uuid) -> DeleteTopicsRequest {
 }
 
 fn deletion_code(response: &DeleteTopicsResponse) -> i16 {
-    first_error(response.responses.iter().map(|it| it.error_code))
+    first_error(response.responses.iter().map(|result| result.error_code))
 }
 
 fn check_deletion(response: DeleteTopicsResponse, what: &str) -> Result<(), ClientError> {

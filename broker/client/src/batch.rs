@@ -368,6 +368,8 @@ impl Batches {
         if found != expected {
             return Err(BatchError::Crc { offset, expected, found });
         }
+
+        // The fields are read in the order in which the header has them.
         let attributes = head.get_i16();
         let last_offset_delta = head.get_i32();
         let next_offset = offset
@@ -379,6 +381,7 @@ impl Batches {
         let producer = Producer { id: head.get_i64(), epoch: head.get_i16() };
         let base_sequence = head.get_i32();
         let count = head.get_i32();
+
         let payload = bytes.slice(header::BYTES..);
         Ok(Batch {
             base_offset: offset,

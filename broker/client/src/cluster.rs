@@ -289,20 +289,12 @@ impl Client {
             self.preferred.clone_from(&address);
             return self.connection_to(&address).await;
         }
+
         let mut result = Err(ClientError::Connect {
             address: "the bootstrap servers".to_owned(),
             source: std::io::Error::other("no address was given"),
         });
-        let mut known: Vec<String> = self.bootstrap.clone();
-        known.extend(self.brokers.values().map(|broker| broker.address.clone()));
-        if self.has_retries() {
-            // The servers take turns, since one that has lost contact with the others accepts connections and then closes them.
-            let mut seen = HashSet::new();
-            known.retain(|address| seen.insert(address.clone()));
-            let last = known.iter().position(|address| *address == self.preferred);
-            known.rotate_left(last.map_or(0, |at| at + 1));
-        }
-        for address in known {
+        for address in self.addresses_to_try() {
             match Connection::connect_with(&address, self.timeout, &*self.transport).await {
                 Ok(connection) => {
                     self.connections.insert(address.clone(), connection);
@@ -315,6 +307,21 @@ impl Client {
             }
         }
         result
+    }
+
+    /// The bootstrap servers and the known brokers, in the order in which to connect to them.
+    fn addresses_to_try(&self) -> Vec<String> {
+        let mut known: Vec<String> = self.bootstrap.clone();
+        known.extend(self.brokers.values().map(|broker| broker.address.clone()));
+
+        if self.has_retries() {
+            // The servers take turns, since one that has lost contact with the others accepts connections and then closes them.
+            let mut seen = HashSet::new();
+            known.retain(|address| seen.insert(address.clone()));
+            let last = known.iter().position(|address| *address == self.preferred);
+            known.rotate_left(last.map_or(0, |at| at + 1));
+        }
+        known
     }
 
     async fn connection_to(&mut self, address: &str) -> Result<&mut Connection, ClientError> {
@@ -366,7 +373,8 @@ pub fn address(host: &str, port: i32) -> String {
 fn read(response: MetadataResponse) -> Result<Cluster, ClientError> {
     check(response.error_code, None, || "get the cluster's metadata".to_owned())?;
     let brokers = response.brokers.into_iter().map(|broker| {
-        let (id, address) = (broker.node_id.0, address(&broker.host, broker.port));
+        let id = broker.node_id.0;
+        let address = address(&broker.host, broker.port);
         (id, Broker { id, address, rack: broker.rack.map(|rack| rack.to_string()) })
     });
     Ok(Cluster {

@@ -75,6 +75,14 @@ fn details(config: DescribeConfigsResourceResult) -> ConfigDetails {
     }
 }
 
+/// How much to ask about each setting.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Detail {
+    Values,
+    /// Also its synonyms, and its documentation if the server has that.
+    Full,
+}
+
 impl Client {
     /// All settings of a resource.
     ///
@@ -84,7 +92,7 @@ impl Client {
         &mut self,
         resource: &dyn Configurable,
     ) -> Result<Vec<ConfigEntry>, ClientError> {
-        Ok(self.describe(resource, &[], false).await?.iter().map(entry).collect())
+        Ok(self.describe(resource, &[], Detail::Values).await?.iter().map(entry).collect())
     }
 
     /// The settings of a resource with these names, or all settings if there are none.
@@ -96,7 +104,7 @@ impl Client {
         resource: &dyn Configurable,
         names: &[String],
     ) -> Result<Vec<ConfigDetails>, ClientError> {
-        Ok(self.describe(resource, names, true).await?.into_iter().map(details).collect())
+        Ok(self.describe(resource, names, Detail::Full).await?.into_iter().map(details).collect())
     }
 
     /// The value of a setting on one broker; `None` if it has no such setting.
@@ -104,7 +112,7 @@ impl Client {
     /// # Errors
     /// [`ClientError`], with Kafka's error name if the server rejects the request.
     pub async fn broker_setting(&mut self, id: i32, name: &str) -> Result<Option<String>, ClientError> {
-        let found = self.describe(&Resource::Broker(id), &[name.to_owned()], false).await?;
+        let found = self.describe(&Resource::Broker(id), &[name.to_owned()], Detail::Values).await?;
         Ok(found.first().and_then(|found| entry(found).value))
     }
 
@@ -114,7 +122,7 @@ impl Client {
         topics: &[String],
         names: &[&'static str],
     ) -> Result<Vec<(String, Vec<ConfigEntry>)>, ClientError> {
-        let keys = Vec::from_iter(names.iter().copied().map(StrBytes::from_static_str));
+        let keys: Vec<_> = names.iter().copied().map(StrBytes::from_static_str).collect();
         let mut found = Vec::new();
         for some in topics.chunks(TOPICS_PER_REQUEST) {
             let mut request = DescribeConfigsRequest::default();
@@ -126,6 +134,7 @@ impl Client {
                     .with_configuration_keys(Some(keys.clone()));
                 request.resources.push(resource);
             }
+
             let response = self.call(Target::Any, &request, |_| 0).await?;
             for result in response.results.iter().filter(|result| result.error_code == 0) {
                 found.push((result.resource_name.to_string(), result.configs.iter().map(entry).collect()));
@@ -143,7 +152,7 @@ impl Client {
         &mut self,
         resource: &dyn Configurable,
         names: &[String],
-        with_details: bool,
+        detail: Detail,
     ) -> Result<Vec<DescribeConfigsResourceResult>, ClientError> {
         let (kind, name) = resource.wire();
         let keys = names.iter().map(|name| StrBytes::from_string(name.clone())).collect();
@@ -151,19 +160,25 @@ impl Client {
             .with_resource_type(kind)
             .with_resource_name(name)
             .with_configuration_keys(Some(keys).filter(|_| !names.is_empty()));
+
+        let with_details = detail == Detail::Full;
         let offered = self.offered(ApiKey::DescribeConfigs).await?;
         let documented = offered.is_some_and(|versions| versions.max >= DOCUMENTED_FROM);
         let request = DescribeConfigsRequest::default()
             .with_resources(vec![requested])
             .with_include_synonyms(with_details)
             .with_include_documentation(with_details && documented);
+
+        // A client that survives restarts waits for a registered broker, since another one would refuse the request.
         let target = match resource.broker() {
             Some(id) if self.has_retries() && self.is_registered(id).await? => Target::Broker(id),
             Some(id) => Target::BrokerOrAny(id),
             None => Target::Any,
         };
-        let response =
-            self.call(target, &request, |r| first_error(r.results.iter().map(|it| it.error_code))).await?;
+        let response = self
+            .call(target, &request, |r| first_error(r.results.iter().map(|result| result.error_code)))
+            .await?;
+
         let what = || format!("describe the settings of {resource}");
         let result = first(response.results, what)?;
         check(result.error_code, result.error_message.as_deref(), what)?;

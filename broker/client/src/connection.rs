@@ -162,6 +162,7 @@ impl Connection {
             .map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
         let stream = transport.open(address, stream).await.map_err(failed)?;
+
         let mut connection = Self {
             address: address.to_owned(),
             stream,
@@ -321,12 +322,15 @@ impl Connection {
             return Err(ClientError::Unsupported { address: self.address.clone(), api: format!("{api:?}") });
         };
         let version = versions.max;
+
         self.correlation = self.correlation.wrapping_add(1);
         let header = RequestHeader::default()
             .with_request_api_key(R::KEY)
             .with_request_api_version(version)
             .with_correlation_id(self.correlation)
             .with_client_id(Some(StrBytes::from_static_str(CLIENT_ID)));
+
+        // The frame begins with its length, which is filled in when it is known.
         let mut frame = BytesMut::new();
         frame.put_i32(0);
         encode(&header, &mut frame, R::header_version(version))

@@ -7,15 +7,16 @@ use kafka_protocol::messages::offset_commit_request::{
 };
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use kafka_protocol::messages::{
-    ApiKey, ConsumerGroupDescribeRequest, DeleteGroupsRequest, DescribeGroupsRequest, GroupId,
-    ListGroupsRequest, OffsetCommitRequest, OffsetFetchRequest,
+    ApiKey, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DeleteGroupsRequest,
+    DescribeGroupsRequest, DescribeGroupsResponse, GroupId, ListGroupsRequest, OffsetCommitRequest,
+    OffsetCommitResponse, OffsetFetchRequest, OffsetFetchResponse,
 };
 use kafka_protocol::protocol::StrBytes;
 
 use super::admin::first;
 use super::cluster::{Client, Target, topic_name};
 use super::error::{ClientError, check};
-use super::retry::unless_refused;
+use super::retry::{first_error, unless_refused};
 
 /// `GROUP_ID_NOT_FOUND`, and `UNSUPPORTED_VERSION` if the new protocol is disabled.
 pub(super) const OF_ANOTHER_TYPE: [i16; 2] = [69, 35];
@@ -129,6 +130,7 @@ impl Client {
     /// # Errors
     /// [`ClientError`], with Kafka's error name if the server rejects the request.
     pub async fn describe_group(&mut self, id: &str) -> Result<Group, ClientError> {
+        // Each type of group has a request of its own. The classic one comes last, since it answers for any id.
         if self.offered(ApiKey::ConsumerGroupDescribe).await?.is_some_and(|offered| offered.max >= 1)
             && let Some(group) = self.describe_consumer_group(id).await?
         {
@@ -139,14 +141,17 @@ impl Client {
         {
             return Ok(group);
         }
+        self.describe_classic_group(id).await
+    }
+
+    async fn describe_classic_group(&mut self, id: &str) -> Result<Group, ClientError> {
         let request = DescribeGroupsRequest::default().with_groups(vec![group_id(id)]);
-        let code = |r: &<DescribeGroupsRequest as kafka_protocol::protocol::Request>::Response| {
-            r.groups.first().map_or(0, |group| group.error_code)
-        };
+        let code = |r: &DescribeGroupsResponse| r.groups.first().map_or(0, |group| group.error_code);
         let response = self.call(Target::Group(id), &request, code).await?;
         let what = || format!("describe group {id}");
         let group = first(response.groups, what)?;
         check(group.error_code, None, what)?;
+
         let members = group.members.into_iter().map(|member| GroupMember {
             id: member.member_id.to_string(),
             instance_id: member.group_instance_id.map(|id| id.to_string()),
@@ -169,16 +174,16 @@ impl Client {
     /// Describes a group of the new protocol; `None` if it is not one.
     async fn describe_consumer_group(&mut self, id: &str) -> Result<Option<Group>, ClientError> {
         let request = ConsumerGroupDescribeRequest::default().with_group_ids(vec![group_id(id)]);
-        let code = |r: &<ConsumerGroupDescribeRequest as kafka_protocol::protocol::Request>::Response| {
-            r.groups.first().map_or(0, |group| group.error_code)
-        };
+        let code = |r: &ConsumerGroupDescribeResponse| r.groups.first().map_or(0, |group| group.error_code);
         let response = self.call(Target::Group(id), &request, code).await?;
+
         let what = || format!("describe group {id}");
         let group = first(response.groups, what)?;
         if OF_ANOTHER_TYPE.contains(&group.error_code) {
             return Ok(None);
         }
         check(group.error_code, group.error_message.as_deref(), what)?;
+
         let members = group.members.into_iter().map(|member| GroupMember {
             id: member.member_id.to_string(),
             instance_id: member.instance_id.map(|id| id.to_string()),
@@ -208,13 +213,12 @@ impl Client {
     pub async fn committed(&mut self, id: &str) -> Result<Vec<CommittedOffset>, ClientError> {
         let group = OffsetFetchRequestGroup::default().with_group_id(group_id(id)).with_topics(None);
         let request = OffsetFetchRequest::default().with_groups(vec![group]);
-        let code = |r: &<OffsetFetchRequest as kafka_protocol::protocol::Request>::Response| {
-            r.groups.first().map_or(0, |group| group.error_code)
-        };
+        let code = |r: &OffsetFetchResponse| r.groups.first().map_or(0, |group| group.error_code);
         let response = self.call(Target::Group(id), &request, code).await?;
         let what = || format!("fetch the offsets of group {id}");
         let group = first(response.groups, what)?;
         check(group.error_code, None, what)?;
+
         let mut offsets = Vec::new();
         for topic in group.topics {
             for partition in topic.partitions {
@@ -253,15 +257,18 @@ impl Client {
                 ),
             }
         }
+
+        // The generation -1 marks a commit from outside of the group.
         let request = OffsetCommitRequest::default()
             .with_group_id(group_id(id))
             .with_generation_id_or_member_epoch(-1)
             .with_topics(topics);
-        let code = |r: &<OffsetCommitRequest as kafka_protocol::protocol::Request>::Response| {
-            let mut codes = r.topics.iter().flat_map(|t| &t.partitions).map(|p| p.error_code);
-            codes.find(|code| *code != 0).unwrap_or(0)
+        let code = |response: &OffsetCommitResponse| {
+            let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+            first_error(partitions.map(|partition| partition.error_code))
         };
         let response = self.call(Target::Group(id), &request, code).await?;
+
         for topic in &response.topics {
             for partition in &topic.partitions {
                 check(partition.error_code, None, || {

@@ -9,6 +9,10 @@
 //! All that this crate exports is stable, also the types that are defined in `chronik-core` and `chronik-protocol`. Programs need
 //! neither of those crates.
 
+// For readable functions: see CONTRIBUTING.md.
+#![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::fn_params_excessive_bools, clippy::match_bool))]
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::from_iter_instead_of_collect))]
+
 mod acls;
 mod admin;
 mod batch;

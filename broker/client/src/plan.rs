@@ -71,9 +71,12 @@ impl Placement {
 
     /// Why [`Placement::resized`] has failed, if there are enough brokers for `factor` replicas.
     pub fn rack_shortage(&self, factor: usize) -> Option<String> {
-        let stopped = Vec::from_iter(self.stopped.iter().map(i32::to_string)).join(", ");
+        let stopped = self.stopped.iter().map(i32::to_string).collect::<Vec<_>>().join(", ");
         (self.usable() >= factor).then(|| {
-            format!("replicas would share a rack or a node because brokers are not running ({stopped}). Start them, or decommission and unregister them")
+            format!(
+                "replicas would share a rack or a node because brokers are not running ({stopped}). \
+                 Start them, or decommission and unregister them"
+            )
         })
     }
 
@@ -98,13 +101,15 @@ impl Placement {
         is_selected: impl Fn(&Placed) -> bool,
         size: impl Fn(&Placed) -> u64,
     ) -> Result<Plan<'a>, Shortage<'a>> {
-        let selected =
-            self.partitions.iter().filter(|p| is_selected(p) && (p.is_moving || p.replicas.len() != factor));
-        let (mut selected, mut targets) = (Vec::from_iter(selected), Vec::new());
+        let needs_resizing = |p: &&Placed| is_selected(p) && (p.is_moving || p.replicas.len() != factor);
+        let mut selected: Vec<&Placed> = self.partitions.iter().filter(needs_resizing).collect();
         // The largest are the hardest to fit.
         selected.sort_by_cached_key(|p| Reverse(size(p)));
+
+        let mut targets = Vec::new();
         for &p in &selected {
-            let (topic, bytes) = (p.topic.as_str(), size(p));
+            let topic = p.topic.as_str();
+            let bytes = size(p);
             let Some(target) = layout.resize_sized((topic, &p.replicas[..]), factor, bytes) else {
                 return Err(Shortage { partition: p, why: self.rack_shortage(factor) });
             };
@@ -113,6 +118,7 @@ impl Placement {
             }
             targets.push((topic, target));
         }
+
         layout.spread_leaders(&mut targets);
         Ok(selected.into_iter().zip(targets).map(|(p, (_, replicas))| (p, replicas)).collect())
     }
@@ -128,7 +134,8 @@ impl Placement {
         mut layout: Layout<'a>,
         least_factors: &[(&str, usize)],
     ) -> Plan<'a> {
-        let (mut targets, usable) = (Vec::new(), self.usable());
+        let mut targets = Vec::new();
+        let usable = self.usable();
         for p in &self.partitions {
             let least = least_factors.iter().find(|(topic, _)| *topic == p.topic);
             let factor = least.map_or(0, |(_, factor)| usable.min(*factor)).max(p.replicas.len());
@@ -164,7 +171,8 @@ impl Client {
     /// # Errors
     /// [`ClientError`], also if a broker that is not fenced does not answer.
     pub async fn placement(&mut self) -> Result<Placement, ClientError> {
-        let (mut hosts, mut stopped) = (BTreeMap::new(), Vec::new());
+        let mut hosts = BTreeMap::new();
+        let mut stopped = Vec::new();
         for (broker, fenced) in self.members().await?.brokers {
             let takes_replicas =
                 !fenced && self.broker_setting(broker.id, CORDONED).await?.is_none_or(|dirs| dirs.is_empty());
@@ -185,6 +193,7 @@ impl Client {
         let topics = self.cluster(topics).await?.topics;
         let moving = before.into_iter().chain(self.reassignments().await?);
         let moving: HashMap<_, _> = moving.map(|one| ((one.topic.clone(), one.partition), one)).collect();
+
         let mut partitions = Vec::new();
         for topic in topics {
             for p in topic.partitions {

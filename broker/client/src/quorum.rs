@@ -91,13 +91,16 @@ impl Client {
         let request = DescribeQuorumRequest::default().with_topics(vec![log]);
         let code = |r: &DescribeQuorumResponse| {
             let partitions = r.topics.iter().flat_map(|topic| &topic.partitions);
-            first_error([r.error_code].into_iter().chain(partitions.map(|it| it.error_code)))
+            first_error([r.error_code].into_iter().chain(partitions.map(|partition| partition.error_code)))
         };
         let response = self.call(Target::Any, &request, code).await?;
+
         let what = || "describe the metadata quorum".to_owned();
         check(response.error_code, response.error_message.as_deref(), what)?;
         let partition = first(first(response.topics, what)?.partitions, what)?;
         check(partition.error_code, partition.error_message.as_deref(), what)?;
+
+        // A replica's lag is measured from the end of the leader's log.
         let leader = partition.leader_id;
         let all = || partition.current_voters.iter().chain(&partition.observers);
         let end = all().find(|replica| replica.replica_id == leader).map(|replica| replica.log_end_offset);
@@ -108,6 +111,7 @@ impl Client {
             lag: end.filter(|_| replica.log_end_offset >= 0).map(|end| (end - replica.log_end_offset).max(0)),
             address: response.nodes.iter().find(|node| node.node_id == replica.replica_id).and_then(listener),
         };
+
         let voters = partition.current_voters.iter().map(|voter| replica(voter, true));
         let observers = partition.observers.iter().map(|observer| replica(observer, false));
         let replicas = voters.chain(observers).collect();
@@ -133,7 +137,9 @@ impl Client {
     /// # Errors
     /// [`ClientError`], with Kafka's error name if the server rejects the request, e.g. `DUPLICATE_VOTER`.
     pub async fn set_voter(&mut self, member: &QuorumReplica, votes: bool) -> Result<(), ClientError> {
-        let (id, directory) = (member.id, member.directory);
+        let id = member.id;
+        let directory = member.directory;
+
         let (verb, code, message, was_repeated) = if votes {
             let request = AddRaftVoterRequest::default()
                 .with_cluster_id(None)
@@ -149,6 +155,8 @@ impl Client {
                 self.change(Target::Controller, &request, |r| r.error_code).await?;
             ("remove", response.error_code, response.error_message, was_repeated)
         };
+
+        // A repeated request is refused if its own first attempt has made the change.
         let done = if votes { ResponseError::DuplicateVoter } else { ResponseError::VoterNotFound };
         if was_repeated && code == done.code() {
             return Ok(());

@@ -29,10 +29,13 @@ impl Client {
                 .with_match(encoded(name))
         });
         let request = DescribeClientQuotasRequest::default().with_components(components.collect());
+
         // Other brokers may not have the latest changes yet.
         let response = self.call(Target::Controller, &request, |r| r.error_code).await?;
         let what = || "list quotas".to_owned();
         check(response.error_code, response.error_message.as_deref(), what)?;
+
+        // A newer server may have kinds of entities or quotas that this client cannot represent.
         let unknown = |why| Refusal {
             what: what(),
             code: ResponseError::UnsupportedVersion.code(),
@@ -79,8 +82,11 @@ impl Client {
         });
         let entry = EntryData::default().with_entity(parts.collect()).with_ops(ops.collect());
         let request = AlterClientQuotasRequest::default().with_entries(vec![entry]);
+
         let response = self
-            .call(Target::Controller, &request, |r| first_error(r.entries.iter().map(|it| it.error_code)))
+            .call(Target::Controller, &request, |r| {
+                first_error(r.entries.iter().map(|entry| entry.error_code))
+            })
             .await?;
         for result in response.entries {
             check(result.error_code, result.error_message.as_deref(), || {

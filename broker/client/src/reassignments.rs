@@ -82,11 +82,13 @@ impl Client {
                 .with_partitions(partitions.collect())
         });
         let request = request.with_topics(topics.collect());
+
         let code = |r: &AlterPartitionReassignmentsResponse| {
             let partitions = r.responses.iter().flat_map(|topic| &topic.partitions);
-            first_error([r.error_code].into_iter().chain(partitions.map(|it| it.error_code)))
+            first_error([r.error_code].into_iter().chain(partitions.map(|result| result.error_code)))
         };
         let response = self.call(Target::Controller, &request, code).await?;
+
         check(response.error_code, response.error_message.as_deref(), || "reassign partitions".to_owned())?;
         for topic in response.responses {
             for result in topic.partitions {

@@ -110,6 +110,13 @@ const PRODUCE_TIMEOUT_MS: i32 = 30_000;
 /// How long to retry the request for a producer id.
 const PRODUCER_ID_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Kafka's isolation levels, with their numbers in requests.
+#[derive(Clone, Copy)]
+enum Isolation {
+    ReadUncommitted = 0,
+    ReadCommitted = 1,
+}
+
 impl Client {
     /// Produces one batch. Returns the offset of its first record, or `None` with [`Acks::None`].
     ///
@@ -134,6 +141,7 @@ impl Client {
     ) -> Result<Option<i64>, ClientError> {
         // The leader recognizes a repetition by the producer id, which is negative if there is none.
         let is_idempotent = batch.get(header::PRODUCER_ID).is_some_and(|first| first.cast_signed() >= 0);
+
         let data = PartitionProduceData::default().with_index(partition).with_records(Some(batch));
         let data = TopicProduceData::default().with_name(topic_name(topic)).with_partition_data(vec![data]);
         let request = ProduceRequest::default()
@@ -141,20 +149,28 @@ impl Client {
             .with_acks(acks.wire())
             .with_timeout_ms(PRODUCE_TIMEOUT_MS)
             .with_topic_data(vec![data]);
+
         let leader = Target::Leader(topic, partition);
         if acks == Acks::None {
             self.reach(leader).await?.send(&request).await?;
             return Ok(None);
         }
+
+        // Only a batch that the leader would recognize may be sent again.
         let code = |r: &ProduceResponse| {
             first_error(
-                r.responses.iter().flat_map(|topic| &topic.partition_responses).map(|it| it.error_code),
+                r.responses
+                    .iter()
+                    .flat_map(|topic| &topic.partition_responses)
+                    .map(|result| result.error_code),
             )
         };
-        let response = match is_idempotent {
-            true => self.call(leader, &request, code).await?,
-            false => self.reach(leader).await?.call(&request).await?,
+        let response = if is_idempotent {
+            self.call(leader, &request, code).await?
+        } else {
+            self.reach(leader).await?.call(&request).await?
         };
+
         let what = || format!("produce to {topic}-{partition}");
         let result = first(first(response.responses, what)?.partition_responses, what)?;
         if result.error_code != 0 {
@@ -198,7 +214,7 @@ impl Client {
             .with_isolation_level(read_committed.into());
         let code = |r: &FetchResponse| {
             let partitions = r.responses.iter().flat_map(|topic| &topic.partitions);
-            first_error([r.error_code].into_iter().chain(partitions.map(|it| it.error_code)))
+            first_error([r.error_code].into_iter().chain(partitions.map(|result| result.error_code)))
         };
         let response = self.call(Target::Leader(topic, partition), &request, code).await?;
         fetched(response, || format!("fetch {topic}-{partition} from offset {offset}"))
@@ -214,7 +230,7 @@ impl Client {
         partition: i32,
         position: Position,
     ) -> Result<i64, ClientError> {
-        self.look_up((topic, partition), position, false).await
+        self.look_up((topic, partition), position, Isolation::ReadUncommitted).await
     }
 
     /// The last stable offset of a partition: the start of its first open transaction, or else [`Position::Latest`].
@@ -222,7 +238,7 @@ impl Client {
     /// # Errors
     /// As [`Client::list_offset`].
     pub async fn stable_offset(&mut self, topic: &str, partition: i32) -> Result<i64, ClientError> {
-        self.look_up((topic, partition), Position::Latest, true).await
+        self.look_up((topic, partition), Position::Latest, Isolation::ReadCommitted).await
     }
 
     /// The offset at which a leader epoch ends in the current leader's log, or -1 if the leader does not know the epoch. Records
@@ -258,23 +274,25 @@ impl Client {
         &mut self,
         (topic, partition): (&str, i32),
         position: Position,
-        read_committed: bool,
+        isolation: Isolation,
     ) -> Result<i64, ClientError> {
         let timestamp = match position {
             Position::Earliest => -2,
             Position::Latest => -1,
             Position::Time(timestamp) => timestamp,
         };
+
         let requested =
             ListOffsetsPartition::default().with_partition_index(partition).with_timestamp(timestamp);
         let requested =
             ListOffsetsTopic::default().with_name(topic_name(topic)).with_partitions(vec![requested]);
         let request = ListOffsetsRequest::default()
             .with_replica_id(BrokerId(-1))
-            .with_isolation_level(read_committed.into())
+            .with_isolation_level(isolation as i8)
             .with_topics(vec![requested]);
+
         let code = |r: &ListOffsetsResponse| {
-            first_error(r.topics.iter().flat_map(|topic| &topic.partitions).map(|it| it.error_code))
+            first_error(r.topics.iter().flat_map(|topic| &topic.partitions).map(|result| result.error_code))
         };
         let response = self.call(Target::Leader(topic, partition), &request, code).await?;
         let what = || format!("find the {position:?} offset of {topic}-{partition}");
@@ -308,8 +326,9 @@ impl Client {
         let request =
             DeleteRecordsRequest::default().with_timeout_ms(PRODUCE_TIMEOUT_MS).with_topics(vec![requested]);
         let code = |r: &DeleteRecordsResponse| {
-            first_error(r.topics.iter().flat_map(|topic| &topic.partitions).map(|it| it.error_code))
+            first_error(r.topics.iter().flat_map(|topic| &topic.partitions).map(|result| result.error_code))
         };
+
         let response = self.call(Target::Leader(topic, partition), &request, code).await?;
         let what = || format!("delete the records of {topic}-{partition} before offset {before}");
         let result = first(first(response.topics, what)?.partitions, what)?;

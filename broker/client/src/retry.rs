@@ -141,6 +141,7 @@ impl Client {
             Target::Group(_) | Target::Transaction(_) => self.coordinator_retry(),
             _ => self.retry(),
         };
+
         let mut sent = 0;
         loop {
             let result = match self.connection(target).await {
@@ -150,6 +151,7 @@ impl Client {
                 }
                 Err(error) => Err(error),
             };
+
             let mut outcome = result.as_ref().map(&code);
             if let Target::Leader(topic, partition) = target
                 && !matches!(outcome, Ok(0))
@@ -160,6 +162,7 @@ impl Client {
                     outcome = Ok(ResponseError::NotLeaderOrFollower.code());
                 }
             }
+
             if !retry.after_outcome(outcome).await {
                 return Ok((result?, sent > 1));
             }

@@ -36,11 +36,12 @@ impl Client {
             return Ok(None);
         }
         check(group.error_code, group.error_message.as_deref(), what)?;
+
         let members = group.members.into_iter().map(|member| {
             let topics = member.assignment.topic_partitions.iter();
-            let mut assigned = Vec::from_iter(
-                topics.flat_map(|it| it.partitions.iter().map(|index| (it.topic_name.to_string(), *index))),
-            );
+            let mut assigned: Vec<_> = topics
+                .flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_name.to_string(), *index)))
+                .collect();
             assigned.sort();
             GroupMember {
                 id: member.member_id.to_string(),
@@ -89,7 +90,8 @@ impl Client {
             )
             .await?;
         check(code, None, || format!("fetch the offsets of group {id}"))?;
-        offsets.retain(|it| it.start.offset >= 0);
+
+        offsets.retain(|offset| offset.start.offset >= 0);
         offsets.sort();
         Ok(offsets)
     }
@@ -103,7 +105,8 @@ impl Client {
         id: &str,
         offsets: &[CommittedOffset],
     ) -> Result<(), ClientError> {
-        let mut offsets = Vec::from_iter(offsets);
+        // Sorted, so that the partitions of each topic are adjacent.
+        let mut offsets: Vec<&CommittedOffset> = offsets.iter().collect();
         offsets.sort();
         let topics = offsets.chunk_by(|a, b| a.topic == b.topic).map(|of_topic| {
             let partition = |at: &&CommittedOffset| {
@@ -118,11 +121,13 @@ impl Client {
         let request = AlterShareGroupOffsetsRequest::default()
             .with_group_id(group_id(id))
             .with_topics(topics.collect());
+
         let response =
             self.call(Target::Group(id), &request, |r: &AlterShareGroupOffsetsResponse| r.error_code).await?;
         check(response.error_code, response.error_message.as_deref(), || {
             format!("set the offsets of group {id}")
         })?;
+
         for topic in &response.responses {
             for p in &topic.partitions {
                 check(p.error_code, None, || {
@@ -136,18 +141,28 @@ impl Client {
 
 /// The first group of a DescribeShareGroupOffsets response in version 1, which the codec lacks, and its first error code.
 fn decode_offsets(body: &mut Bytes) -> Option<(Vec<ShareOffset>, i16)> {
-    let (mut offsets, mut code) = (Vec::new(), 0);
+    let mut offsets = Vec::new();
+    let mut code = 0;
     let mut error = |body: &mut Bytes| {
-        let (own, _message) = (body.try_get_i16().ok()?, string(body)?);
+        let own = body.try_get_i16().ok()?;
+        let _message = string(body)?;
         code = if code == 0 { own } else { code };
         skip_tags(body)
     };
-    let _before = (body.try_get_i32().ok()?, varint(body)?, string(body)?);
+
+    let _throttle_time_ms = body.try_get_i32().ok()?;
+    let _group_count = varint(body)?;
+    let _group_id = string(body)?;
+
+    // The length of a compact array is stored plus one.
     for _ in 1..varint(body)? {
-        let (topic, _id) = (string(body)?, body.try_get_u128().ok()?);
+        let topic = string(body)?;
+        let _id = body.try_get_u128().ok()?;
         for _ in 1..varint(body)? {
-            let (partition, offset) = (body.try_get_i32().ok()?, body.try_get_i64().ok()?);
-            let (_epoch, lag) = (body.try_get_i32().ok()?, body.try_get_i64().ok()?);
+            let partition = body.try_get_i32().ok()?;
+            let offset = body.try_get_i64().ok()?;
+            let _epoch = body.try_get_i32().ok()?;
+            let lag = body.try_get_i64().ok()?;
             offsets.push(ShareOffset {
                 start: CommittedOffset { topic: topic.clone(), partition, offset },
                 lag: (lag >= 0).then_some(lag),
@@ -173,10 +188,12 @@ fn string(body: &mut Bytes) -> Option<String> {
 }
 
 fn skip_tags(body: &mut Bytes) -> Option<()> {
-    (0..varint(body)?).try_for_each(|_| {
-        let (_tag, size) = (varint(body)?, varint(body)?);
-        take(body, size).map(drop)
-    })
+    for _ in 0..varint(body)? {
+        let _tag = varint(body)?;
+        let size = varint(body)?;
+        take(body, size)?;
+    }
+    Some(())
 }
 
 fn take(body: &mut Bytes, length: usize) -> Option<Bytes> {

@@ -10,6 +10,7 @@ use kafka_protocol::messages::share_acknowledge_request::{
     AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch,
 };
 use kafka_protocol::messages::share_fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::share_fetch_response::PartitionData;
 use kafka_protocol::messages::{
     ShareAcknowledgeRequest, ShareFetchRequest, ShareFetchResponse, ShareGroupHeartbeatRequest,
     ShareGroupHeartbeatResponse,
@@ -66,6 +67,24 @@ impl Acquired {
             }
         }
         Ok(records)
+    }
+
+    /// What a response of `leader` has acquired in one partition, if anything.
+    fn in_response(data: PartitionData, leader: i32) -> Option<Acquired> {
+        let ranges: Vec<_> = data
+            .acquired_records
+            .iter()
+            .map(|range| (range.first_offset..=range.last_offset, range.delivery_count))
+            .collect();
+        if ranges.is_empty() {
+            return None;
+        }
+        Some(Acquired {
+            partition: data.partition_index,
+            ranges,
+            batches: data.records.unwrap_or_default(),
+            leader,
+        })
     }
 }
 
@@ -135,32 +154,17 @@ impl ShareMember {
         max_records: i32,
         wait: Duration,
     ) -> Result<Vec<Acquired>, ClientError> {
-        self.turn += 1;
-        let Some((&leader, partitions)) =
-            self.partitions.iter().cycle().nth(self.turn % self.partitions.len().max(1))
-        else {
+        let Some(leader) = self.next_leader() else {
             sleep(wait).await;
             return Ok(Vec::new());
         };
-        let partitions =
-            partitions.iter().map(|index| FetchPartition::default().with_partition_index(*index));
+
+        // The session and the time of the next heartbeat are put back only on success. So if the fetch fails, the next one
+        // looks up the leaders again, and opens a new session.
         let epoch = self.sessions.remove(&leader).unwrap_or(0);
-        let request = ShareFetchRequest::default()
-            .with_group_id(Some(group_id(&self.group)))
-            .with_member_id(Some(self.id.clone()))
-            .with_share_session_epoch(epoch)
-            .with_max_wait_ms(
-                i32::try_from(wait.as_millis() / self.partitions.len() as u128).unwrap_or(i32::MAX),
-            )
-            .with_min_bytes(1)
-            .with_max_bytes(FETCH_BYTES)
-            .with_max_records(max_records)
-            .with_batch_size(max_records)
-            .with_topics(vec![
-                FetchTopic::default().with_topic_id(self.topic_id).with_partitions(partitions.collect()),
-            ]);
-        // If the fetch fails, the next one looks up the leaders again, and opens a new session.
+        let request = self.fetch_request(leader, epoch, max_records, wait);
         let due = std::mem::replace(&mut self.heartbeat_due, Instant::now());
+
         let read = |body: &mut Bytes| ShareFetchResponse::decode(body, 1).ok();
         let response = client
             .broker(leader)
@@ -168,34 +172,53 @@ impl ShareMember {
             .call_newer::<ShareFetchRequest, _>(2, |frame| encode_strict(&request, frame), read)
             .await?;
         let what = || format!("read {} in share group {}", self.topic, self.group);
-        let is_retriable = |code| ResponseError::try_from_code(code).is_some_and(|e| e.is_retriable());
         if is_retriable(response.error_code) {
             return Ok(Vec::new());
         }
         check(response.error_code, response.error_message.as_deref(), what)?;
-        let (mut acquired, mut is_complete) = (Vec::new(), true);
+
+        let mut acquired = Vec::new();
+        let mut is_complete = true;
         for data in response.responses.into_iter().flat_map(|topic| topic.partitions) {
             is_complete &= data.error_code == 0;
             if !is_retriable(data.error_code) {
                 check(data.error_code, data.error_message.as_deref(), what)?;
             }
-            let ranges = Vec::from_iter(
-                data.acquired_records.iter().map(|it| (it.first_offset..=it.last_offset, it.delivery_count)),
-            );
-            if !ranges.is_empty() {
-                acquired.push(Acquired {
-                    partition: data.partition_index,
-                    ranges,
-                    batches: data.records.unwrap_or_default(),
-                    leader,
-                });
-            }
+            acquired.extend(Acquired::in_response(data, leader));
         }
+
+        // Records are acknowledged in the session that has acquired them, so it is kept even if other partitions have failed.
         if is_complete || !acquired.is_empty() {
             self.sessions.insert(leader, epoch.checked_add(1).unwrap_or(1));
             self.heartbeat_due = due;
         }
         Ok(acquired)
+    }
+
+    /// The leader whose turn it is. `None` if no partition is assigned.
+    fn next_leader(&mut self) -> Option<i32> {
+        self.turn += 1;
+        self.partitions.keys().nth(self.turn % self.partitions.len().max(1)).copied()
+    }
+
+    /// Asks `leader` for its assigned partitions. Each leader gets an equal part of `wait`.
+    fn fetch_request(&self, leader: i32, epoch: i32, max_records: i32, wait: Duration) -> ShareFetchRequest {
+        let partitions = self.partitions[&leader]
+            .iter()
+            .map(|index| FetchPartition::default().with_partition_index(*index));
+        let topic = FetchTopic::default().with_topic_id(self.topic_id).with_partitions(partitions.collect());
+        let wait_ms = i32::try_from(wait.as_millis() / self.partitions.len() as u128).unwrap_or(i32::MAX);
+
+        ShareFetchRequest::default()
+            .with_group_id(Some(group_id(&self.group)))
+            .with_member_id(Some(self.id.clone()))
+            .with_share_session_epoch(epoch)
+            .with_max_wait_ms(wait_ms)
+            .with_min_bytes(1)
+            .with_max_bytes(FETCH_BYTES)
+            .with_max_records(max_records)
+            .with_batch_size(max_records)
+            .with_topics(vec![topic])
     }
 
     /// Acknowledges all offsets of `acquired`, and waits until that is stored.
@@ -219,6 +242,8 @@ impl ShareMember {
             .with_partition_index(acquired.partition)
             .with_acknowledgement_batches(batches.collect());
         let topic = AcknowledgeTopic::default().with_topic_id(self.topic_id).with_partitions(vec![partition]);
+
+        // As in a fetch, the session is put back only on success.
         let epoch = self.sessions.remove(&acquired.leader).unwrap_or(0);
         let response = client
             .broker(acquired.leader)
@@ -228,8 +253,11 @@ impl ShareMember {
         let what = || format!("acknowledge records of {}-{}", self.topic, acquired.partition);
         check(response.error_code, response.error_message.as_deref(), what)?;
         self.sessions.insert(acquired.leader, epoch.checked_add(1).unwrap_or(1));
-        let mut results = response.responses.iter().flat_map(|topic| &topic.partitions);
-        Ok(results.try_for_each(|it| check(it.error_code, it.error_message.as_deref(), what))?)
+
+        for result in response.responses.iter().flat_map(|topic| &topic.partitions) {
+            check(result.error_code, result.error_message.as_deref(), what)?;
+        }
+        Ok(())
     }
 
     /// Releases the records that it holds, and leaves the group.
@@ -249,35 +277,41 @@ impl ShareMember {
         request.with_member_id(Some(self.id.clone())).with_share_session_epoch(epoch)
     }
 
+    /// Sends a heartbeat, and takes over the assignment in its response.
     async fn heartbeat(&mut self, client: &mut Client) -> Result<(), ClientError> {
         let mut response = self.call_coordinator(client, self.epoch).await?;
-        if [ResponseError::UnknownMemberId, ResponseError::FencedMemberEpoch]
-            .iter()
-            .any(|e| e.code() == response.error_code)
-        {
+        let error = ResponseError::try_from_code(response.error_code);
+        if matches!(error, Some(ResponseError::UnknownMemberId | ResponseError::FencedMemberEpoch)) {
+            // The group has removed this member. With epoch 0, it joins again.
             response = self.call_coordinator(client, 0).await?;
         }
         check(response.error_code, response.error_message.as_deref(), || {
             format!("join share group {}", self.group)
         })?;
         self.epoch = response.member_epoch;
-        let assigned = Vec::from_iter(
-            response.assignment.into_iter().flat_map(|it| it.topic_partitions).flat_map(|it| it.partitions),
-        );
-        let (topic, mut partitions) = (client.topic(&self.topic).await?, BTreeMap::<i32, Vec<i32>>::new());
-        let led = topic
-            .partitions
-            .iter()
-            .filter(|p| assigned.contains(&p.index))
-            .filter_map(|p| Some((p.leader?, p.index)));
-        led.for_each(|(leader, index)| partitions.entry(leader).or_default().push(index));
+
+        let assigned_topics =
+            response.assignment.into_iter().flat_map(|assignment| assignment.topic_partitions);
+        let assigned: Vec<i32> = assigned_topics.flat_map(|topic| topic.partitions).collect();
+        let topic = client.topic(&self.topic).await?;
+        let mut by_leader = BTreeMap::<i32, Vec<i32>>::new();
+        for partition in topic.partitions.iter().filter(|partition| assigned.contains(&partition.index)) {
+            if let Some(leader) = partition.leader {
+                by_leader.entry(leader).or_default().push(partition.index);
+            }
+        }
+
         // A new session is the simplest way to forget partitions.
-        self.sessions.retain(|leader, _| partitions.get(leader) == self.partitions.get(leader));
-        if !assigned.is_empty() && partitions.values().map(Vec::len).sum::<usize>() == assigned.len() {
+        self.sessions.retain(|leader, _| by_leader.get(leader) == self.partitions.get(leader));
+
+        // While there are no partitions, or some have no leader, each fetch begins with another heartbeat.
+        let all_have_leaders = by_leader.values().map(Vec::len).sum::<usize>() == assigned.len();
+        if !assigned.is_empty() && all_have_leaders {
             self.heartbeat_due =
                 Instant::now() + Duration::from_millis(response.heartbeat_interval_ms.unsigned_abs().into());
         }
-        (self.topic_id, self.partitions) = (topic.id, partitions);
+        self.topic_id = topic.id;
+        self.partitions = by_leader;
         Ok(())
     }
 
@@ -304,10 +338,16 @@ fn encode_strict(request: &ShareFetchRequest, frame: &mut BytesMut) -> Result<()
     let mut head = BytesMut::new();
     encode(&request.clone().with_topics(Vec::new()), &mut head, 1)?;
     let at = frame.len() + head.len() - END_BYTES;
+
     encode(request, frame, 1)?;
     let rest = frame.split_off(at);
-    let (acquire_mode, renews) = (1, 0);
+    let acquire_mode = 1;
+    let renews = 0;
     frame.extend_from_slice(&[acquire_mode, renews]);
     frame.extend_from_slice(&rest);
     Ok(())
+}
+
+fn is_retriable(code: i16) -> bool {
+    ResponseError::try_from_code(code).is_some_and(|error| error.is_retriable())
 }

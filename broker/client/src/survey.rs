@@ -103,7 +103,8 @@ impl Survey {
     fn disks(&self) -> BTreeMap<BrokerId, Disk> {
         let empty =
             self.free_bytes.iter().map(|(id, free)| (*id, Disk { capacity_bytes: *free, used_bytes: 0 }));
-        let mut disks = BTreeMap::from_iter(empty);
+        let mut disks: BTreeMap<BrokerId, Disk> = empty.collect();
+
         let mut add = |topic: &str, id: i32, stored: u64, coming: u64| {
             let Some(disk) = disks.get_mut(&BrokerId(id)) else { return };
             disk.capacity_bytes = disk.capacity_bytes.saturating_add(stored);
@@ -111,6 +112,7 @@ impl Survey {
                 disk.used_bytes = disk.used_bytes.saturating_add(stored).saturating_add(coming);
             }
         };
+
         for ((topic, _), replicas) in &self.sizes.replicas {
             for (id, bytes) in replicas {
                 add(topic, *id, *bytes, 0);
@@ -125,7 +127,8 @@ impl Survey {
     }
 
     fn note_broker(&mut self, id: BrokerId, settings: &[ConfigEntry]) {
-        let (node, reserve) = (value(settings, NODE), value(settings, RESERVE).parse::<u64>().unwrap_or(0));
+        let node = value(settings, NODE);
+        let reserve = value(settings, RESERVE).parse::<u64>().unwrap_or(0);
         if !node.is_empty() {
             self.nodes.insert(id, node.to_owned());
         }
@@ -156,15 +159,19 @@ impl Client {
     pub async fn survey(&mut self) -> Result<Survey, ClientError> {
         let mut survey = Survey::from(self.placement().await?);
         survey.sizes = self.sizes().await?;
+
         let Placement { hosts, stopped, partitions } = &survey.placement;
-        let running = Vec::from_iter(hosts.keys().copied().filter(|id| !stopped.contains(&id.0)));
-        let mut topics = Vec::from_iter(partitions.iter().map(|p| p.topic.clone()));
+        let running: Vec<_> = hosts.keys().copied().filter(|id| !stopped.contains(&id.0)).collect();
+        let mut topics: Vec<_> = partitions.iter().map(|p| p.topic.clone()).collect();
         topics.dedup();
+
         let names = [NODE, RESERVE].map(str::to_owned);
         for id in running {
             let found = self.config_details(&Resource::Broker(id.0), &names).await?;
-            survey.note_broker(id, &Vec::from_iter(found.into_iter().map(|details| details.entry)));
+            let settings: Vec<_> = found.into_iter().map(|details| details.entry).collect();
+            survey.note_broker(id, &settings);
         }
+
         let names = [LEADER_RACKS, tier::ENABLE, NO_UPLOADS, CLEANUP];
         for (topic, settings) in self.topic_settings(&topics, &names).await? {
             survey.note_topic(topic, &settings);

@@ -73,12 +73,14 @@ impl Client {
         let what = || format!("describe transactional id {id}");
         let state = first(response.transaction_states, what)?;
         check(state.error_code, None, what)?;
+
         let partitions = state.topics.into_iter().flat_map(|topic| {
             let name = topic.topic.to_string();
             topic.partitions.into_iter().map(move |index| (name.clone(), index))
         });
         let mut partitions: Vec<(String, i32)> = partitions.collect();
         partitions.sort();
+
         Ok(Transaction {
             id: state.transactional_id.to_string(),
             state: state.transaction_state.to_string(),

@@ -70,7 +70,9 @@ impl Client {
 
     async fn alter_user(&mut self, request: AlterUserScramCredentialsRequest) -> Result<(), ClientError> {
         let (response, was_repeated) = self
-            .change(Target::Controller, &request, |r| first_error(r.results.iter().map(|it| it.error_code)))
+            .change(Target::Controller, &request, |r| {
+                first_error(r.results.iter().map(|result| result.error_code))
+            })
             .await?;
         for result in response.results {
             // An earlier attempt has deleted the password.

@@ -36,21 +36,25 @@ pub async fn serve<Opening, Stream>(
     Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let connection = move |stream, from, _| {
-        let (opening, routes) = (open(stream), TowerToHyperService::new(router.clone()));
+        let opening = open(stream);
+        let routes = TowerToHyperService::new(router.clone());
         async move {
             let Some(stream) = opening.await else { return };
             let service = service_fn(move |mut request: Request<Incoming>| {
                 request.extensions_mut().insert(ConnectInfo(from));
                 routes.call(request)
             });
+
             let mut http = http1::Builder::new();
             http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIME);
             http.keep_alive(false).max_buf_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX);
+
             // Errors are caused by clients that stall or do not speak HTTP; there is no need to log them.
             let _ =
                 tokio::time::timeout(CONNECTION_TIME, http.serve_connection(TokioIo::new(stream), service))
                     .await;
         }
     };
+
     accept(name, listener, CONNECTIONS_MAX, connection).await;
 }

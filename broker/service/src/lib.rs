@@ -1,5 +1,9 @@
 //! The inside of Chronik's programs, not a stable interface: what the broker and the operator share.
 
+// For readable functions: see CONTRIBUTING.md.
+#![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::fn_params_excessive_bools, clippy::match_bool))]
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::from_iter_instead_of_collect))]
+
 pub mod http;
 pub mod http_client;
 pub mod listener;

@@ -49,6 +49,7 @@ pub async fn accept<Serving: Future<Output = ()> + Send + 'static>(
     // The oldest first.
     let mut open: Vec<Open> = Vec::new();
     let mut warned_at: Option<Instant> = None;
+
     loop {
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -58,8 +59,11 @@ pub async fn accept<Serving: Future<Output = ()> + Send + 'static>(
                 continue;
             }
         };
+
+        // Connections that have ended give up their places.
         while tasks.try_join_next().is_some() {}
         open.retain(|one| !one.task.is_finished());
+
         if tasks.len() >= max {
             if warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
                 warned_at = Some(Instant::now());
@@ -67,11 +71,14 @@ pub async fn accept<Serving: Future<Output = ()> + Send + 'static>(
                     "{name} is at its limit of {max} connections, and closes an older connection for each new one"
                 );
             }
+
+            // If all places are kept, the new connection is the one that is closed.
             let Some(surplus) = surplus(&open) else { continue };
             surplus.task.abort();
             // Only then is a file descriptor free.
             tasks.join_next().await;
         }
+
         let place = Place::default();
         let task = tasks.spawn(serve(stream, from, place.clone()));
         open.push(Open { from: from.ip().to_canonical(), place, task });
@@ -84,7 +91,9 @@ pub async fn accept<Serving: Future<Output = ()> + Send + 'static>(
 fn surplus(open: &[Open]) -> Option<&Open> {
     let candidates = || open.iter().filter(|one| !one.place.is_kept());
     let mut counts: HashMap<IpAddr, usize> = HashMap::new();
-    candidates().for_each(|one| *counts.entry(one.from).or_default() += 1);
+    for one in candidates() {
+        *counts.entry(one.from).or_default() += 1;
+    }
     let most = counts.values().max();
     candidates().find(|one| counts.get(&one.from) == most)
 }

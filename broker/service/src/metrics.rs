@@ -11,9 +11,10 @@ const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// The response to a request with these headers. `text` is in OpenMetrics, which parsers of Prometheus' text format reject.
 pub fn response(request: &HeaderMap, text: String) -> Response {
     let mut accepted = request.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
-    let (format, text) = match accepted.any(|types| types.contains("application/openmetrics-text")) {
-        true => (OPEN_METRICS, text),
-        false => (PROMETHEUS_TEXT, to_prometheus_text(&text)),
+    let (format, text) = if accepted.any(|types| types.contains("application/openmetrics-text")) {
+        (OPEN_METRICS, text)
+    } else {
+        (PROMETHEUS_TEXT, to_prometheus_text(&text))
     };
     ([(header::CONTENT_TYPE, format), (header::VARY, "Accept")], text).into_response()
 }

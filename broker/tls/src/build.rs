@@ -19,7 +19,8 @@ use crate::settings::{CIPHER_SUITES, PROTOCOLS, Settings};
 use crate::trust::Trust;
 use crate::verify::{ClientVerifier, ServerVerifier, rejection};
 
-const NO_IDENTITY: &str = "set ssl.keystore.location to a file with certificate and key, or ssl.certificate.location and ssl.key.location";
+const NO_IDENTITY: &str = "set ssl.keystore.location to a file with certificate and key, \
+                           or ssl.certificate.location and ssl.key.location";
 
 /// The configurations for one version of the files.
 pub struct Loaded {
@@ -36,44 +37,66 @@ impl Loaded {
         let versions = [("TLSv1.3".to_owned(), &TLS13), ("TLSv1.2".to_owned(), &TLS12)];
         let versions: Vec<&'static SupportedProtocolVersion> = selected(settings, PROTOCOLS, &versions)?;
         let identity = identity(&material, &provider)?;
-        let no_suite = || format!("no usable cipher suite: {CIPHER_SUITES} has none for {PROTOCOLS}");
-        let (mut server, mut client) = (None, None);
-        if role != Role::Client {
-            let mut config = ServerConfig::builder_with_provider(provider.clone())
-                .with_protocol_versions(&versions)
-                .with_context(no_suite)?
-                .with_client_cert_verifier(client_verifier(settings, role, &material, &provider)?)
-                .with_cert_resolver(
-                    identity.clone().with_context(|| format!("there is no certificate; {NO_IDENTITY}"))?,
-                );
-            // A resumed session would outlive the client's certificate.
-            config.session_storage = Arc::new(NoServerSessionStorage {});
-            config.send_tls13_tickets = 0;
-            server = Some(Arc::new(config));
-        }
-        if role != Role::Server {
-            let trust = Trust::new(&material, role, |roots| {
-                WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).build()
-            })?;
-            let builder = ClientConfig::builder_with_provider(provider)
-                .with_protocol_versions(&versions)
-                .with_context(no_suite)?
-                .dangerous()
-                .with_custom_certificate_verifier(Arc::new(ServerVerifier {
-                    trust,
-                    checks_host: settings.checks_host(),
-                }));
-            let mut config = match identity {
-                Some(identity) => builder.with_client_cert_resolver(identity),
-                None => builder.with_no_client_auth(),
-            };
-            config.resumption = Resumption::disabled();
-            client = Some(Arc::new(config));
-        }
+
+        let builder = Builder { settings, role, material: &material, provider, versions, identity };
+        let server = if role == Role::Client { None } else { Some(builder.server()?) };
+        let client = if role == Role::Server { None } else { Some(builder.client()?) };
         Ok(Loaded { sources, material, server, client })
     }
 }
 
+/// What the configurations of the server and of the client are both made from.
+struct Builder<'a> {
+    settings: &'a Settings,
+    role: Role,
+    material: &'a Material,
+    provider: Arc<CryptoProvider>,
+    versions: Vec<&'static SupportedProtocolVersion>,
+    identity: Option<Arc<SingleCertAndKey>>,
+}
+
+impl Builder<'_> {
+    fn server(&self) -> Result<Arc<ServerConfig>> {
+        let builder = ServerConfig::builder_with_provider(self.provider.clone())
+            .with_protocol_versions(&self.versions)
+            .with_context(no_usable_suite)?;
+        let verifier = client_verifier(self.settings, self.role, self.material, &self.provider)?;
+        let identity =
+            self.identity.clone().with_context(|| format!("there is no certificate; {NO_IDENTITY}"))?;
+        let mut config = builder.with_client_cert_verifier(verifier).with_cert_resolver(identity);
+
+        // A resumed session would outlive the client's certificate.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok(Arc::new(config))
+    }
+
+    fn client(&self) -> Result<Arc<ClientConfig>> {
+        let trust = Trust::new(self.material, self.role, |roots| {
+            WebPkiServerVerifier::builder_with_provider(roots, self.provider.clone()).build()
+        })?;
+        let verifier = ServerVerifier { trust, checks_host: self.settings.checks_host() };
+
+        // To rustls, every verifier but its own is "dangerous".
+        let builder = ClientConfig::builder_with_provider(self.provider.clone())
+            .with_protocol_versions(&self.versions)
+            .with_context(no_usable_suite)?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
+        let mut config = match self.identity.clone() {
+            Some(identity) => builder.with_client_cert_resolver(identity),
+            None => builder.with_no_client_auth(),
+        };
+        config.resumption = Resumption::disabled();
+        Ok(Arc::new(config))
+    }
+}
+
+fn no_usable_suite() -> String {
+    format!("no usable cipher suite: {CIPHER_SUITES} has none for {PROTOCOLS}")
+}
+
+/// The own certificate chain with its private key, if they are configured.
 fn identity(material: &Material, provider: &CryptoProvider) -> Result<Option<Arc<SingleCertAndKey>>> {
     let (own, key) = match (material.chain.first(), &material.key) {
         (Some(own), Some(key)) => (own, key),
@@ -81,10 +104,12 @@ fn identity(material: &Material, provider: &CryptoProvider) -> Result<Option<Arc
         (None, Some(_)) => bail!("there is a private key, but no certificate; {NO_IDENTITY}"),
         (Some(own), None) => bail!("there is no private key for {}; {NO_IDENTITY}", describe(own)),
     };
+
     if let Some(valid) = validity(own) {
         ensure!(SystemTime::now() <= valid.end, "{} has expired", describe(own));
         ensure!(SystemTime::now() >= valid.start, "{} is not valid yet", describe(own));
     }
+
     let pair =
         CertifiedKey::from_der(material.chain.clone(), key.clone_key(), provider).map_err(|e| match e {
             Error::InconsistentKeys(_) => {
@@ -112,6 +137,7 @@ fn client_verifier(
         "none" => return Ok(WebPkiClientVerifier::no_client_auth()),
         _ => bail!("{name}={value}: must be one of none, requested, required"),
     };
+
     let trust = Trust::new(material, role, |roots| {
         WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build()
     })?;
@@ -121,7 +147,7 @@ fn client_verifier(
 fn provider(settings: &Settings) -> Result<CryptoProvider> {
     let named =
         |suite: &SupportedCipherSuite| (format!("{:?}", suite.suite()).replace("TLS13_", "TLS_"), *suite);
-    let suites = Vec::from_iter(aws_lc_rs::DEFAULT_CIPHER_SUITES.iter().map(named));
+    let suites: Vec<_> = aws_lc_rs::DEFAULT_CIPHER_SUITES.iter().map(named).collect();
     Ok(CryptoProvider {
         cipher_suites: selected(settings, CIPHER_SUITES, &suites)?,
         ..aws_lc_rs::default_provider()

@@ -37,27 +37,33 @@ pub(crate) fn issuer_der(certificate: &[u8]) -> Option<Vec<u8>> {
 /// Whether a certificate may sign others (RFC 5280, 4.2.1.3 and 4.2.1.9). Version 1 has no extensions that could say so, and
 /// counts if it is self-issued. Only the fields that matter are decoded: old authorities break the rules for others.
 pub fn is_authority(certificate: &[u8]) -> bool {
+    may_sign_certificates(certificate).unwrap_or(false)
+}
+
+/// `None` if a field that is needed is missing or cannot be decoded.
+fn may_sign_certificates(certificate: &[u8]) -> Option<bool> {
+    const VERSION_TAG: u32 = 0;
+    const EXTENSIONS_TAG: u32 = 3;
     let is_tagged = |field: &AnyRef<'_>, number| {
         field.tag() == Tag::ContextSpecific { constructed: true, number: TagNumber(number) }
     };
-    let read = || {
-        let fields: Vec<AnyRef<'_>> =
-            Vec::<AnyRef<'_>>::from_der(certificate).ok()?.first()?.decode_as().ok()?;
-        if !is_tagged(fields.first()?, 0) {
-            let (issuer, subject) = (fields.get(2)?, fields.get(4)?);
-            return Some(issuer == subject);
-        }
-        let extensions =
-            Extensions::from_der(fields.iter().find(|field| is_tagged(field, 3))?.value()).ok()?;
-        let value =
-            |oid| extensions.iter().find(|one| one.extn_id == oid).map(|one| one.extn_value.as_bytes());
-        let may_sign = match value(KeyUsage::OID) {
-            Some(usage) => KeyUsage::from_der(usage).ok()?.key_cert_sign(),
-            None => true,
-        };
-        Some(may_sign && BasicConstraints::from_der(value(BasicConstraints::OID)?).ok()?.ca)
+    let fields: Vec<AnyRef<'_>> = Vec::<AnyRef<'_>>::from_der(certificate).ok()?.first()?.decode_as().ok()?;
+
+    // Version 1 is the default, which is left out.
+    if !is_tagged(fields.first()?, VERSION_TAG) {
+        let issuer = fields.get(2)?;
+        let subject = fields.get(4)?;
+        return Some(issuer == subject);
+    }
+
+    let extensions = fields.iter().find(|field| is_tagged(field, EXTENSIONS_TAG))?;
+    let extensions = Extensions::from_der(extensions.value()).ok()?;
+    let value = |oid| extensions.iter().find(|one| one.extn_id == oid).map(|one| one.extn_value.as_bytes());
+    let usage_allows_it = match value(KeyUsage::OID) {
+        Some(usage) => KeyUsage::from_der(usage).ok()?.key_cert_sign(),
+        None => true,
     };
-    read().unwrap_or(false)
+    Some(usage_allows_it && BasicConstraints::from_der(value(BasicConstraints::OID)?).ok()?.ca)
 }
 
 /// Names a certificate in a message. Anybody may have written it, so its texts are cut and quoted.
@@ -86,7 +92,8 @@ pub fn subject(certificate: &[u8]) -> io::Result<String> {
 }
 
 fn attribute(attribute: &AttributeTypeAndValue) -> io::Result<String> {
-    let (oid, bytes) = (attribute.oid.to_string(), attribute.value.value());
+    let oid = attribute.oid.to_string();
+    let bytes = attribute.value.value();
     let keyword = KEYWORDS.iter().find(|(known, _)| *known == oid).map(|(_, keyword)| *keyword);
     let text = match attribute.value.tag() {
         Tag::Utf8String | Tag::PrintableString | Tag::Ia5String | Tag::TeletexString => {
@@ -94,6 +101,8 @@ fn attribute(attribute: &AttributeTypeAndValue) -> io::Result<String> {
         }
         _ => None,
     };
+
+    // An attribute without a keyword, or one that is not text, is written in hexadecimal.
     let mut written = format!("{}=", keyword.unwrap_or(&oid));
     let Some(text) = keyword.and(text) else {
         written.push('#');
@@ -102,6 +111,8 @@ fn attribute(attribute: &AttributeTypeAndValue) -> io::Result<String> {
         );
         return Ok(written);
     };
+
+    // Blanks are escaped only at the beginning and at the end.
     let blanks = [' ', '\r'];
     let inner = text.len() - text.trim_start_matches(blanks).len()..text.trim_end_matches(blanks).len();
     for (at, c) in text.char_indices() {

@@ -21,11 +21,15 @@ pub fn add(content: &mut Content, bytes: &[u8], of_store: Password<'_>, of_key: 
     if of_store.value.is_some_and(|password| sha1(password, &[HASH_PREFIX, body]).as_ref() != hash) {
         return Err(of_store.mismatch("the store"));
     }
+
     let mut reader = Reader(body);
     reader.take(MAGIC.len())?;
     ensure!(reader.number(4)? == VERSION, DAMAGED);
+
     for _ in 0..reader.number(4)? {
-        let (kind, _alias, _created) = (reader.number(4)?, reader.sized(2)?, reader.take(8)?);
+        let kind = reader.number(4)?;
+        let _alias = reader.sized(2)?;
+        let _created = reader.take(8)?;
         match kind {
             TRUSTED_ENTRY => content.add_trusted(reader.certificate()?),
             KEY_ENTRY => {
@@ -50,18 +54,26 @@ fn decrypt(der: &[u8], password: &str) -> Option<Vec<u8>> {
     let protected = Vec::<AnyRef<'_>>::from_der(der).ok()?.get(1)?.value();
     let (salt, rest) = protected.split_first_chunk::<SHA1_OUTPUT_LEN>()?;
     let (encrypted, hash) = rest.split_last_chunk::<SHA1_OUTPUT_LEN>()?;
-    let (mut key, mut mask) = (Vec::new(), sha1(password, &[salt]));
+
+    let mut key = Vec::new();
+    let mut mask = sha1(password, &[salt]);
     for chunk in encrypted.chunks(SHA1_OUTPUT_LEN) {
         key.extend(chunk.iter().zip(mask.as_ref()).map(|(byte, mask)| byte ^ mask));
         mask = sha1(password, &[mask.as_ref()]);
     }
+
+    // With a wrong password, the hash does not match.
     (sha1(password, &[&key]).as_ref() == hash).then_some(key)
 }
 
 fn sha1(password: &str, parts: &[&[u8]]) -> Digest {
     let mut hash = digest::Context::new(&SHA1_FOR_LEGACY_USE_ONLY);
-    password.encode_utf16().for_each(|unit| hash.update(&unit.to_be_bytes()));
-    parts.iter().for_each(|part| hash.update(part));
+    for unit in password.encode_utf16() {
+        hash.update(&unit.to_be_bytes());
+    }
+    for part in parts {
+        hash.update(part);
+    }
     hash.finish()
 }
 

@@ -1,6 +1,10 @@
 //! The inside of Chronik's programs, not a stable interface: TLS with Kafka's `ssl.*` settings, for servers and clients.
 //! Certificates can be renewed: new connections get the new ones, and open connections stay as they are.
 
+// For readable functions: see CONTRIBUTING.md.
+#![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::fn_params_excessive_bools, clippy::match_bool))]
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::from_iter_instead_of_collect))]
+
 mod build;
 mod certificate;
 mod jks;

@@ -8,16 +8,18 @@ use rustls::pki_types::PrivateKeyDer;
 use crate::material::{Content, Password, Purpose};
 
 pub const BEGIN: &str = "-----BEGIN ";
-const OLD_ENCRYPTION: &str = "the key's encryption is not supported; convert it with `openssl pkcs8 -topk8 -v2 aes256 -in FILE -out KEY.pem`";
+const OLD_ENCRYPTION: &str = "the key's encryption is not supported; \
+                              convert it with `openssl pkcs8 -topk8 -v2 aes256 -in FILE -out KEY.pem`";
 
 pub fn add(content: &mut Content, text: &str, password: Password<'_>) -> Result<()> {
     for block in text.split(BEGIN).skip(1) {
         let parts = block.split_once("-----END ").and_then(|(block, _)| block.split_once("-----"));
         let (label, body) = parts.context("a PEM block has no END line")?;
         let decode = || {
-            let der = BASE64_STANDARD.decode(String::from_iter(body.split_whitespace()));
+            let der = BASE64_STANDARD.decode(body.split_whitespace().collect::<String>());
             der.ok().context("a PEM block is not valid base64")
         };
+
         match label {
             "CERTIFICATE" => content.certificates.push(decode()?.into()),
             _ if content.purpose == Purpose::Trust => (),

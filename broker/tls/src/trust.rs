@@ -28,11 +28,13 @@ impl<V: ?Sized> Trust<V> {
         role: Role,
         verifier: impl Fn(Arc<RootCertStore>) -> Result<Arc<V>, VerifierBuilderError>,
     ) -> Result<Trust<V>> {
-        let (mut all, mut trusted) = (RootCertStore::empty(), material.trusted.clone());
+        let mut all = RootCertStore::empty();
+        let mut trusted = material.trusted.clone();
         for certificate in &trusted {
             all.add(certificate.clone())
                 .with_context(|| format!("cannot trust {}", describe(certificate)))?;
         }
+
         // Only a client falls back on the system's authorities. For a server, that would let in everybody with a public
         // certificate.
         if trusted.is_empty() && role == Role::Client {
@@ -44,6 +46,7 @@ impl<V: ?Sized> Trust<V> {
             );
         }
         ensure!(!all.is_empty(), "no authority is trusted; set ssl.truststore.location");
+
         let (signing, pinned): (Vec<_>, Vec<_>) = trusted.into_iter().partition(|one| is_authority(one));
         let mut authorities = RootCertStore::empty();
         authorities.add_parsable_certificates(signing);

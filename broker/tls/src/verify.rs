@@ -181,9 +181,13 @@ impl ServerCertVerifier for ServerVerifier {
                 result => result.map(drop),
             }
         });
-        let checked = checked.and_then(|()| match self.checks_host {
-            true => verify_server_name(&ParsedCertificate::try_from(own)?, host),
-            false => Ok(()),
+
+        let checked = checked.and_then(|()| {
+            if self.checks_host {
+                verify_server_name(&ParsedCertificate::try_from(own)?, host)
+            } else {
+                Ok(())
+            }
         });
         checked.map(|()| ServerCertVerified::assertion()).inspect_err(|_| note_rejected(own))
     }

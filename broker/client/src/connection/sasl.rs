@@ -28,35 +28,40 @@ impl Connection {
             address: self.address.clone(),
             source: std::io::Error::other(why),
         })?;
-        let handshake =
-            SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str(login.mechanism()));
-        let response = self.call_now(SaslHandshakeRequest::SUPPORTED, &handshake).await?;
-        let offered: Vec<&str> = response.mechanisms.iter().map(StrBytes::as_str).collect();
-        let hint = match response.error_code == ResponseError::IllegalSaslState.code() {
-            true => "this listener has no SASL; check security.protocol".to_owned(),
-            false => format!("set sasl.mechanism to one of {}", offered.join(", ")),
-        };
-        check(response.error_code, Some(&hint), || what.clone())?;
+        self.agree_on_mechanism(login.mechanism(), &what).await?;
+
+        // The mechanism decides how many messages it takes.
         loop {
-            let response = self
-                .call_now(
-                    SaslAuthenticateRequest::SUPPORTED,
-                    &SaslAuthenticateRequest::default().with_auth_bytes(message.into()),
-                )
-                .await?;
+            let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
+            let response = self.call_now(SaslAuthenticateRequest::SUPPORTED, &request).await?;
             check(response.error_code, response.error_message.as_deref(), || what.clone())?;
+
             message = match login.step(&String::from_utf8_lossy(&response.auth_bytes)) {
                 Ok(Some(next)) => next,
                 Ok(None) => {
                     return Ok(Duration::from_millis(response.session_lifetime_ms.try_into().unwrap_or(0)));
                 }
-                Err(what) => {
+                Err(why) => {
                     return Err(ClientError::Malformed {
                         address: self.address.clone(),
-                        what: what.to_owned(),
+                        what: why.to_owned(),
                     });
                 }
             };
         }
+    }
+
+    /// Sends the handshake. Its response has no error message, so a refusal gets a hint on what to configure.
+    async fn agree_on_mechanism(&mut self, mechanism: &'static str, what: &str) -> Result<(), ClientError> {
+        let handshake = SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str(mechanism));
+        let response = self.call_now(SaslHandshakeRequest::SUPPORTED, &handshake).await?;
+
+        let offered: Vec<&str> = response.mechanisms.iter().map(StrBytes::as_str).collect();
+        let hint = if response.error_code == ResponseError::IllegalSaslState.code() {
+            "this listener has no SASL; check security.protocol".to_owned()
+        } else {
+            format!("set sasl.mechanism to one of {}", offered.join(", "))
+        };
+        Ok(check(response.error_code, Some(&hint), || what.to_owned())?)
     }
 }
