@@ -119,12 +119,13 @@ impl Rules {
         let Some(kind) = kind.filter(|_| self.producer || self.consumer) else {
             return Ok(self.operation.clone());
         };
-        Ok(match (kind, self.producer, self.consumer) {
-            (ResourceType::Topic, true, true) => vec![Read, Write, Create, Describe],
-            (ResourceType::Topic, true, false) => vec![Write, Create, Describe],
-            (ResourceType::Topic, false, _) => vec![Read, Describe],
-            (ResourceType::Group, _, true) => vec![Read],
-            (ResourceType::TransactionalId, true, _) => vec![Write, Describe],
+
+        Ok(match kind {
+            ResourceType::Topic if self.producer && self.consumer => vec![Read, Write, Create, Describe],
+            ResourceType::Topic if self.producer => vec![Write, Create, Describe],
+            ResourceType::Topic => vec![Read, Describe],
+            ResourceType::Group if self.consumer => vec![Read],
+            ResourceType::TransactionalId if self.producer => vec![Write, Describe],
             _ => bail!(
                 "the shortcut (--producer or --consumer) has no operations on a {kind:?}; use --operation in a separate command"
             ),
@@ -143,6 +144,7 @@ impl Rules {
                 Some(_) => pattern,
                 None => PatternFilter::Any,
             };
+
             for operation in each_or_any(&self.operations_on(resource_type)?) {
                 for principal in each_or_any(&self.user) {
                     filters.extend(each_or_any(&self.host).into_iter().map(|host| Filter {
@@ -182,16 +184,19 @@ fn rule(filter: Filter) -> Result<Acl> {
     let (Some(operation), Some(permission)) = (filter.operation, filter.permission) else {
         bail!("name the operations with --operation, --producer or --consumer")
     };
+
     let known = resource_type.operations();
     ensure!(
         operation == Operation::All || known.contains(&operation),
         "a {resource_type:?} has no operation {operation:?}, only {known:?}"
     );
+
     let is_wildcard = name == WILDCARD && pattern_type == PatternType::Literal;
     ensure!(
         is_wildcard || !name.ends_with(WILDCARD),
         "{name:?} is not a pattern; use --prefixed without *, or only * for all"
     );
+
     let host = filter.host.unwrap_or_else(|| WILDCARD.to_owned());
     ensure!(
         Hosts::parse(&host).is_some(),
@@ -224,7 +229,7 @@ async fn execute(args: &AclsArgs) -> Result<BTreeSet<Acl>> {
         Command::Add(rules) => {
             let acls = rules.acls()?;
             args.server.connect_with_retries().await?.create_acls(&acls).await?;
-            let acls = BTreeSet::from_iter(acls);
+            let acls = acls.into_iter().collect::<BTreeSet<_>>();
             note(format!("Added {}.", count(acls.len(), "ACL")));
             Ok(acls)
         }
@@ -233,11 +238,14 @@ async fn execute(args: &AclsArgs) -> Result<BTreeSet<Acl>> {
                 !rules.user.is_empty() || !rules.resources().is_empty(),
                 "name a user or a resource whose ACLs are to be removed"
             );
-            let (filters, mut client) = (rules.exact_filters()?, args.server.connect_with_retries().await?);
+
+            let filters = rules.exact_filters()?;
+            let mut client = args.server.connect_with_retries().await?;
             if *dry_run {
                 return select(&filters, &mut client).await;
             }
-            let removed = BTreeSet::from_iter(client.delete_acls(&filters).await?);
+
+            let removed: BTreeSet<Acl> = client.delete_acls(&filters).await?.into_iter().collect();
             note(match removed.len() {
                 0 => {
                     "Removed nothing. To remove prefixed ACLs, add --prefixed; to remove denials, add --deny."
@@ -263,8 +271,10 @@ fn table(acls: BTreeSet<Acl>, json: bool) -> Table<7> {
     fn row_of(acl: &Acl) -> impl Ord {
         (&acl.principal, acl.resource_type, &acl.name, acl.pattern_type, &acl.host, acl.permission)
     }
-    let mut acls = Vec::from_iter(acls);
+
+    let mut acls: Vec<Acl> = acls.into_iter().collect();
     acls.sort_by(|a, b| row_of(a).cmp(&row_of(b)));
+
     let rows = acls.chunk_by(|a, b| row_of(a) == row_of(b)).map(|rules| {
         let operations: Vec<String> = rules.iter().map(|acl| format!("{:?}", acl.operation)).collect();
         let operations = if json { json!(operations) } else { json!(operations.join(",")) };

@@ -116,8 +116,10 @@ async fn execute(mut client: Client, server: &Server, command: Command, out: &mu
         Command::Cordon(args) => maintenance::run(client, Operation::Cordon, &args, out).await,
         Command::Decommission(args) => maintenance::run(client, Operation::Decommission, &args, out).await,
         Command::Unregister(args) => members::unregister(&mut client, &args, out).await,
-        Command::AddVoter(args) => members::set_voter(&mut client, &args, true, out).await,
-        Command::RemoveVoter(args) => members::set_voter(&mut client, &args, false, out).await,
+        Command::AddVoter(args) => members::set_voter(&mut client, &args, members::Role::Voter, out).await,
+        Command::RemoveVoter(args) => {
+            members::set_voter(&mut client, &args, members::Role::Observer, out).await
+        }
         Command::Upgrade { dry_run } => members::upgrade(&mut client, dry_run, out).await,
     }
 }

@@ -99,17 +99,20 @@ pub fn run(args: ConfigsArgs) -> Result<()> {
     runtime()?.block_on(async {
         let mut client = args.server.connect_with_retries().await?;
         let mut out = std::io::stdout().lock();
+
         match args.command {
             Command::Describe { of, names, all, json } => {
                 let resource = of.resource();
                 let mut settings = client.config_details(&resource, &names).await?;
-                if let Some(name) = names.iter().find(|name| !settings.iter().any(|s| s.entry.name == **name))
-                {
+                let is_missing =
+                    |name: &&String| !settings.iter().any(|setting| setting.entry.name == **name);
+                if let Some(name) = names.iter().find(is_missing) {
                     bail!("{resource} has no setting {name}");
                 }
                 if names.is_empty() {
                     settings = selected(&resource, settings, all);
                 }
+
                 if json {
                     let settings: Value = settings.iter().map(as_json).collect();
                     return Ok(writeln!(out, "{settings:#}")?);

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use self::poll::{Cursor, Poller, Printer};
 use self::reader::Reader;
-use super::{Server, count, find_topic, note, runtime, time};
+use super::{Server, count, find_topic, note, offset_at_time, runtime, time};
 
 /// Options of `chronik consume`.
 #[derive(Debug, Args)]
@@ -152,10 +152,8 @@ impl<W: Write> Printer for FormatPrinter<W> {
 /// # Errors
 /// With a message for the user. Errors of the server have Kafka's names.
 pub fn run(args: ConsumeArgs) -> Result<()> {
-    let format = args.format.unwrap_or(match std::io::stdout().is_terminal() {
-        true => Format::Line,
-        false => Format::Value,
-    });
+    let format =
+        args.format.unwrap_or(if std::io::stdout().is_terminal() { Format::Line } else { Format::Value });
     let out = &mut BufWriter::new(std::io::stdout().lock());
     let shown = runtime()?.block_on(consume(&args, format, out))?;
     if std::io::stderr().is_terminal() {
@@ -210,6 +208,7 @@ async fn cursors(reader: &mut Reader<'_>, topic: &Topic, selection: &Selection) 
         count(topic.partitions.len(), "partition"),
         selection.partition.unwrap_or_default()
     );
+
     let mut cursors = Vec::with_capacity(indices.len());
     for partition in indices {
         let bounds = reader.bounds(partition).await?;
@@ -218,11 +217,7 @@ async fn cursors(reader: &mut Reader<'_>, topic: &Topic, selection: &Selection) 
             Start::Latest => bounds.end,
             Start::BeforeEnd(records) => last::start(reader, partition, bounds.clone(), records).await?,
             Start::Time(time) => {
-                match reader.client.list_offset(&topic.name, partition, Position::Time(time)).await? {
-                    found if found >= 0 => found,
-                    // There is no record at or after this time.
-                    _ => bounds.end,
-                }
+                offset_at_time(reader.client, &topic.name, partition, time).await?.unwrap_or(bounds.end)
             }
             Start::Offset(offset) => {
                 // An offset in an open transaction is valid, too.
@@ -236,6 +231,8 @@ async fn cursors(reader: &mut Reader<'_>, topic: &Topic, selection: &Selection) 
                 offset
             }
         };
+
+        // A consumer that does not wait stops at the end that the partition has now.
         let cursor = Cursor::new(partition, next, (!selection.waits).then_some(bounds.end));
         if !cursor.is_done() {
             cursors.push(cursor);
@@ -263,39 +260,44 @@ fn show(out: &mut impl Write, format: Format, partition: i32, record: &Record) -
             out.write_all(record.value.as_deref().unwrap_or_default())?;
             out.write_all(b"\n")
         }
-        Format::Line => {
-            write!(out, "{partition}:{}  {}  ", record.offset, time::show(record.timestamp))?;
-            if let Some(key) = &record.key {
-                write!(out, "{} = ", text(key))?;
-            }
-            write!(out, "{}", record.value.as_ref().map_or("(null)".to_owned(), text))?;
-            for (name, value) in &record.headers {
-                let value = value.as_ref().map_or("(null)".to_owned(), text);
-                write!(out, "  [{}: {value}]", text(name))?;
-            }
-            writeln!(out)
-        }
-        Format::Json => {
-            let headers = record.headers.iter();
-            let headers = headers.map(|(name, value)| json!([plain(name), value.as_ref().map(plain)]));
-            let line = json!({
-                "partition": partition,
-                "offset": record.offset,
-                "timestamp": record.timestamp,
-                "key": record.key.as_ref().map(plain),
-                "value": record.value.as_ref().map(plain),
-                "headers": headers.collect::<Value>(),
-            });
-            // JSON allows a few control characters that a terminal would obey.
-            for part in line.to_string().split_inclusive(char::is_control) {
-                out.write_all(part.trim_end_matches(char::is_control).as_bytes())?;
-                if let Some(control) = part.chars().next_back().filter(|letter| letter.is_control()) {
-                    write!(out, "\\u{:04x}", u32::from(control))?;
-                }
-            }
-            writeln!(out)
+        Format::Line => show_line(out, partition, record),
+        Format::Json => show_json(out, partition, record),
+    }
+}
+
+fn show_line(out: &mut impl Write, partition: i32, record: &Record) -> std::io::Result<()> {
+    write!(out, "{partition}:{}  {}  ", record.offset, time::show(record.timestamp))?;
+    if let Some(key) = &record.key {
+        write!(out, "{} = ", text(key))?;
+    }
+    write!(out, "{}", record.value.as_ref().map_or("(null)".to_owned(), text))?;
+
+    for (name, value) in &record.headers {
+        let value = value.as_ref().map_or("(null)".to_owned(), text);
+        write!(out, "  [{}: {value}]", text(name))?;
+    }
+    writeln!(out)
+}
+
+fn show_json(out: &mut impl Write, partition: i32, record: &Record) -> std::io::Result<()> {
+    let headers = record.headers.iter().map(|(name, value)| json!([plain(name), value.as_ref().map(plain)]));
+    let line = json!({
+        "partition": partition,
+        "offset": record.offset,
+        "timestamp": record.timestamp,
+        "key": record.key.as_ref().map(plain),
+        "value": record.value.as_ref().map(plain),
+        "headers": headers.collect::<Value>(),
+    });
+
+    // JSON allows a few control characters that a terminal would obey.
+    for part in line.to_string().split_inclusive(char::is_control) {
+        out.write_all(part.trim_end_matches(char::is_control).as_bytes())?;
+        if let Some(control) = part.chars().next_back().filter(|letter| letter.is_control()) {
+            write!(out, "\\u{:04x}", u32::from(control))?;
         }
     }
+    writeln!(out)
 }
 
 /// Converts bytes to text. Only invalid UTF-8 is escaped, as `\xff`.
@@ -314,10 +316,7 @@ fn plain(bytes: &Bytes) -> String {
 fn text(bytes: &Bytes) -> String {
     let mut out = String::with_capacity(bytes.len());
     for letter in plain(bytes).chars() {
-        match letter.is_control() {
-            true => out.extend(letter.escape_default()),
-            false => out.push(letter),
-        }
+        if letter.is_control() { out.extend(letter.escape_default()) } else { out.push(letter) }
     }
     out
 }

@@ -131,6 +131,7 @@ impl Cluster {
         if let Some(more) = more {
             bail!("{} has the data of {more} brokers: use --brokers {more}", self.dir.display());
         }
+
         let mut members = Vec::new();
         for id in 1..=self.brokers {
             let config = self.config(id)?;
@@ -149,14 +150,7 @@ impl Cluster {
             result = self.supervise(&mut members) => result,
             () = signals.any() => Ok(()),
         };
-        members.iter().for_each(Member::terminate);
-        while !members.iter_mut().all(Member::has_ended) {
-            tokio::select! {
-                () = tokio::time::sleep(TICK) => {}
-                // A second signal kills the brokers.
-                () = signals.any() => members.iter_mut().for_each(Member::kill),
-            }
-        }
+        stop(&mut members, &mut signals).await;
         result
     }
 
@@ -165,22 +159,21 @@ impl Cluster {
         for member in &mut *members {
             member.start(&self.settings(member.id)?)?;
         }
-        let (started, mut announced, mut warned) = (Instant::now(), false, false);
+
+        let started = Instant::now();
+        let mut announced = false;
+        let mut warned = false;
         loop {
             for member in &mut *members {
                 match member.watch().await? {
                     Some(Change::Failed(why)) if !announced => bail!(why),
                     Some(Change::Failed(why)) => note(why),
-                    Some(Change::Ended(how)) => {
-                        let (id, dir) = (member.id, self.dir.display());
-                        note(format_args!(
-                            "broker {id} has ended ({how}); to start it again: chronik dev-cluster restart {id} --data-dir {dir}"
-                        ));
-                    }
+                    Some(Change::Ended(how)) => self.note_ended(member.id, &how),
                     Some(Change::StartRequested) => member.start(&self.settings(member.id)?)?,
                     None => {}
                 }
             }
+
             if !announced && members.iter().all(Member::is_ready) && self.has_voters(members).await {
                 let servers: Vec<&str> = members.iter().map(|member| member.advertised.as_str()).collect();
                 writeln!(std::io::stdout(), "bootstrap.servers={}", servers.join(","))?;
@@ -188,17 +181,29 @@ impl Cluster {
                 announced = true;
             }
             if !announced && !warned && started.elapsed() > SLOW_START_AFTER {
-                let slow =
-                    members.iter().filter(|member| !member.is_ready()).map(|member| member.id.to_string());
-                let slow = match slow.collect::<Vec<_>>().join(", ") {
-                    slow if slow.is_empty() => "the brokers to elect a controller".to_owned(),
-                    slow => format!("broker {slow}"),
-                };
-                note(format_args!("still waiting for {slow}; see {}/broker-*/log", self.dir.display()));
+                self.note_slow_start(members);
                 warned = true;
             }
             tokio::time::sleep(TICK).await;
         }
+    }
+
+    fn note_ended(&self, id: u16, how: &str) {
+        let dir = self.dir.display();
+        note(format_args!(
+            "broker {id} has ended ({how}); to start it again: chronik dev-cluster restart {id} --data-dir {dir}"
+        ));
+    }
+
+    fn note_slow_start(&self, members: &[Member]) {
+        let slow: Vec<String> =
+            members.iter().filter(|member| !member.is_ready()).map(|member| member.id.to_string()).collect();
+        let awaited = if slow.is_empty() {
+            "the brokers to elect a controller".to_owned()
+        } else {
+            format!("broker {}", slow.join(", "))
+        };
+        note(format_args!("still waiting for {awaited}; see {}/broker-*/log", self.dir.display()));
     }
 
     /// Whether the metadata quorum has three voters, so that it survives the loss of one. With fewer brokers, one is enough.
@@ -217,6 +222,7 @@ impl Cluster {
     }
 
     fn own_settings(&self, broker: u16) -> Result<Vec<(&'static str, String)>> {
+        // Each kind of listener has a range of ports, which begins `above` that of `--listen`.
         let port = |broker: u16, above: u16| {
             let port = self.listen.port.checked_add(above + broker - 1).filter(|_| self.listen.port > 0);
             port.with_context(|| {
@@ -228,12 +234,14 @@ impl Cluster {
         };
         let clients = HostPort { host: self.listen.host.clone(), port: port(broker, 0)? };
         let peer = |broker| Ok(format!("127.0.0.1:{}", port(broker, PEER_PORTS)?));
+
         let mut settings = vec![
             ("broker.id", broker.to_string()),
             ("listeners", format!("PLAINTEXT://{clients}")),
             ("chronik.admin.listen", format!("127.0.0.1:{}", port(broker, ADMIN_PORTS)?)),
             ("chronik.data.dir", self.data_dir_of(broker).display().to_string()),
         ];
+
         if self.brokers > 1 {
             settings.push(("chronik.peer.listener", peer(broker)?));
             // Without seeds, a broker with an empty disk founds a cluster. All others join.
@@ -295,12 +303,32 @@ fn check_ports(broker: u16, config: &Config) -> Result<()> {
     Ok(())
 }
 
+/// Asks the brokers to shut down, and waits until they have ended. Another signal kills them.
+async fn stop(members: &mut [Member], signals: &mut Signals) {
+    for member in &*members {
+        member.terminate();
+    }
+
+    while !members.iter_mut().all(Member::has_ended) {
+        tokio::select! {
+            () = tokio::time::sleep(TICK) => {}
+            () = signals.any() => {
+                for member in &mut *members {
+                    member.kill();
+                }
+            }
+        }
+    }
+}
+
 /// Sends a restart request to the command that runs the brokers, and waits until the broker is ready.
 fn restart(data_dir: &Path, broker: u16) -> Result<()> {
     let dir = member_dir(data_dir, broker);
     ensure!(dir.is_dir(), "there is no broker {broker} in {}", data_dir.display());
     let request = dir.join(RESTART);
     std::fs::write(&request, "").with_context(|| format!("cannot write to {}", dir.display()))?;
+
+    // The supervisor answers through the same file: it removes it on success, or writes the reason of a failure into it.
     loop {
         match std::fs::read_to_string(&request) {
             Err(_) => return Ok(writeln!(std::io::stdout(), "Broker {broker} is ready.")?),
@@ -310,6 +338,8 @@ fn restart(data_dir: &Path, broker: u16) -> Result<()> {
             }
             Ok(_) => {}
         }
+
+        // A running supervisor holds the lock of the directory.
         if !matches!(identity::lock(data_dir), Err(IdentityError::Locked(_))) {
             let _ = std::fs::remove_file(&request);
             bail!(

@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::retry::{Optional, SHORT_RETRY_LIMIT};
-use super::{Server, Table, count, find_topic, note, runtime, table, time};
+use super::{Server, Table, count, find_topic, note, offset_at_time, runtime, table, time};
 
 /// List, describe and delete consumer groups and share groups, and reset their offsets
 #[derive(Debug, Args)]
@@ -153,10 +153,7 @@ async fn describe(client: &mut Client, id: &str, json: bool, out: &mut impl Writ
     let group = client.describe_group(id).await?;
     ensure!(group.state != "Dead", "there is no group {id}");
     let rows = progress(client, &group).await?;
-    match json {
-        true => Ok(writeln!(out, "{:#}", as_json(&group, &rows))?),
-        false => show(&group, &rows, out),
-    }
+    if json { Ok(writeln!(out, "{:#}", as_json(&group, &rows))?) } else { show(&group, &rows, out) }
 }
 
 /// How far a group has read, by topic and partition.
@@ -170,6 +167,7 @@ pub(super) async fn progress(client: &mut Client, group: &Group) -> Result<BTree
             rows.entry(at.clone()).or_default().member = Some(number);
         }
     }
+
     let mut optional = Optional::within(SHORT_RETRY_LIMIT);
     for ((topic, partition), row) in &mut rows {
         // Fails if the topic was deleted, or the partition is offline.
@@ -177,6 +175,8 @@ pub(super) async fn progress(client: &mut Client, group: &Group) -> Result<BTree
             .get(client, async |client| client.list_offset(topic, *partition, Position::Latest).await)
             .await;
     }
+
+    // Without a committed offset, the start of the log tells how much there is to read at most.
     for ((topic, partition), row) in &mut rows {
         if row.offset.is_none() && row.end.is_some() && !is_share_group(group) {
             row.start = client.list_offset(topic, *partition, Position::Earliest).await.ok();
@@ -187,9 +187,10 @@ pub(super) async fn progress(client: &mut Client, group: &Group) -> Result<BTree
 
 /// A group's offsets, and the lags if it is a share group.
 async fn offsets_of(client: &mut Client, group: &Group) -> Result<Vec<(CommittedOffset, Option<i64>)>> {
-    Ok(match is_share_group(group) {
-        true => client.share_offsets(&group.id).await?.into_iter().map(|it| (it.start, it.lag)).collect(),
-        false => client.committed(&group.id).await?.into_iter().map(|at| (at, None)).collect(),
+    Ok(if is_share_group(group) {
+        client.share_offsets(&group.id).await?.into_iter().map(|share| (share.start, share.lag)).collect()
+    } else {
+        client.committed(&group.id).await?.into_iter().map(|at| (at, None)).collect()
     })
 }
 
@@ -223,9 +224,9 @@ fn as_json(group: &Group, rows: &BTreeMap<(String, i32), Row>) -> Value {
             "target": progress.map(|progress| assignment(&progress.target)),
         })
     });
+
     let partitions = rows.iter().map(|((topic, partition), row)| {
-        let member =
-            row.member.and_then(|number| group.members.get(number)).filter(|_| !is_share_group(group));
+        let member = owner(group, row);
         json!({
             "topic": topic,
             "partition": partition,
@@ -236,6 +237,7 @@ fn as_json(group: &Group, rows: &BTreeMap<(String, i32), Row>) -> Value {
             "member": member.map(|member| &member.id),
         })
     });
+
     json!({
         "group": group.id,
         "type": kind(group),
@@ -253,6 +255,11 @@ fn kind(group: &Group) -> &str {
     if group.epochs.is_some() { &group.protocol_type } else { "classic" }
 }
 
+/// The member that has a partition to itself. In a share group, a partition may have many members.
+fn owner<'a>(group: &'a Group, row: &Row) -> Option<&'a GroupMember> {
+    row.member.and_then(|number| group.members.get(number)).filter(|_| !is_share_group(group))
+}
+
 fn show(group: &Group, rows: &BTreeMap<(String, i32), Row>, out: &mut impl Write) -> Result<()> {
     writeln!(out, "Group     {}", group.id)?;
     writeln!(out, "Type      {}", kind(group))?;
@@ -268,24 +275,39 @@ fn show(group: &Group, rows: &BTreeMap<(String, i32), Row>, out: &mut impl Write
         writeln!(out, "Epoch     {group}{behind}")?;
     }
     writeln!(out, "Members   {}", group.members.len())?;
+
     show_reconciliation(group, out)?;
     if is_share_group(group) && has_members {
-        let header = ["MEMBER", "CLIENT", "HOST", "PARTITIONS"].map(str::to_owned).to_vec();
-        let row = |it: &GroupMember| {
-            vec![name(it), or_dash(it.client_id.clone()), it.host.clone(), partitions(&it.assigned)]
-        };
         writeln!(out)?;
-        table(out, [header].into_iter().chain(group.members.iter().map(row)).collect())?;
+        show_share_members(group, out)?;
     }
+
     if rows.is_empty() {
         return Ok(writeln!(out, "\nNo committed offsets, and no assigned partitions.")?);
     }
     writeln!(out)?;
+    show_partitions(group, rows, out)
+}
+
+fn show_share_members(group: &Group, out: &mut impl Write) -> Result<()> {
+    let mut shown = vec![["MEMBER", "CLIENT", "HOST", "PARTITIONS"].map(str::to_owned).to_vec()];
+    for member in &group.members {
+        shown.push(vec![
+            name(member),
+            or_dash(member.client_id.clone()),
+            member.host.clone(),
+            partitions(&member.assigned),
+        ]);
+    }
+    table(out, shown)
+}
+
+/// Prints the offsets and the member of each partition, and then the members without a partition.
+fn show_partitions(group: &Group, rows: &BTreeMap<(String, i32), Row>, out: &mut impl Write) -> Result<()> {
     let header = ["TOPIC", "PARTITION", "OFFSET", "END", "LAG", "MEMBER", "HOST"];
     let mut shown = vec![header.map(str::to_owned).to_vec()];
     for ((topic, partition), row) in rows {
-        let member =
-            row.member.and_then(|number| group.members.get(number)).filter(|_| !is_share_group(group));
+        let member = owner(group, row);
         shown.push(vec![
             topic.clone(),
             partition.to_string(),
@@ -296,16 +318,19 @@ fn show(group: &Group, rows: &BTreeMap<(String, i32), Row>, out: &mut impl Write
             member.map_or("-".to_owned(), |member| member.host.clone()),
         ]);
     }
+
     if is_share_group(group) {
-        // A partition may have many members.
-        shown.iter_mut().for_each(|row| row.truncate(5));
+        // A partition may have many members, so the columns MEMBER and HOST are left out.
+        for row in &mut shown {
+            row.truncate(5);
+        }
         return table(out, shown);
     }
-    let idle = group.members.iter().filter(|member| member.assigned.is_empty());
-    shown.extend(idle.map(|member| {
+
+    for idle in group.members.iter().filter(|member| member.assigned.is_empty()) {
         let none = || "-".to_owned();
-        vec![none(), none(), none(), none(), none(), name(member), member.host.clone()]
-    }));
+        shown.push(vec![none(), none(), none(), none(), none(), name(idle), idle.host.clone()]);
+    }
     table(out, shown)
 }
 
@@ -368,11 +393,13 @@ async fn reset(client: &mut Client, args: ResetArgs, out: &mut impl Write) -> Re
     let active = format!("group {group} has {}; stop them first", count(members, "active member"));
     if !args.dry_run {
         ensure!(members == 0, "{active}");
-        match args.share || is_share_group(&described) {
-            true => client.set_share_offsets(group, &offsets).await?,
-            false => client.commit(group, &offsets).await?,
+        if args.share || is_share_group(&described) {
+            client.set_share_offsets(group, &offsets).await?;
+        } else {
+            client.commit(group, &offsets).await?;
         }
     }
+
     Table::new(["TOPIC", "PARTITION", "BEFORE", "NOW"], rows).list(args.json, "", out)?;
     if args.dry_run && !args.json {
         writeln!(out, "\nNo offsets were changed (--dry-run).")?;
@@ -395,6 +422,7 @@ pub(super) async fn plan_reset(
         .into_iter()
         .map(|(at, _)| ((at.topic, at.partition), at.offset))
         .collect();
+
     let mut partitions: Vec<(String, i32)> = Vec::new();
     for list in topics {
         for (topic, partition) in selections(list)? {
@@ -445,19 +473,17 @@ async fn target(
     known: Option<i64>,
     to: &ResetTarget,
 ) -> Result<i64> {
-    let (topic, partition) = (at.0.as_str(), at.1);
+    let topic = at.0.as_str();
+    let partition = at.1;
     let first = client.list_offset(topic, partition, Position::Earliest).await?;
     let end = client.list_offset(topic, partition, Position::Latest).await?;
+
     let offset = if to.to_earliest {
         first
     } else if let Some(offset) = to.to_offset {
         offset
     } else if let Some(time) = to.to_time.or(to.by_duration) {
-        match client.list_offset(topic, partition, Position::Time(time)).await? {
-            found if found >= 0 => found,
-            // There is no record at or after this time.
-            _ => end,
-        }
+        offset_at_time(client, topic, partition, time).await?.unwrap_or(end)
     } else if let Some(by) = to.shift_by {
         let Some(known) = known else {
             bail!("{topic}-{partition} has no committed offset that can be shifted")

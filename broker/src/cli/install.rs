@@ -24,9 +24,15 @@ pub fn completions(mut program: Command, shell: Shell) -> Result<()> {
 pub fn manual(program: Command, dir: Option<PathBuf>) -> Result<()> {
     let dir = match dir {
         Some(dir) => dir,
-        None => beside(&std::env::current_exe().context("cannot find the running program")?)
-            .context("cannot choose a directory for the manual pages, because the program is not in a directory named bin; run `chronik man DIR`")?,
+        None => {
+            let running = std::env::current_exe().context("cannot find the running program")?;
+            beside(&running).context(
+                "cannot choose a directory for the manual pages, because the program is not in a directory named bin; \
+                 run `chronik man DIR`",
+)?
+        }
     };
+
     let written = std::fs::create_dir_all(&dir).and_then(|()| clap_mangen::generate_to(program, &dir));
     written.with_context(|| format!("cannot write to {}", dir.display()))?;
     Ok(writeln!(std::io::stdout(), "Wrote the manual pages to {}. To read them: man chronik", dir.display())?)

@@ -26,7 +26,8 @@ const RECORD_TIP: &str = "`--format line` and `--format json` show keys, headers
 const GROUP_TIP: &str =
     "this command reads without a group; `chronik groups describe` shows what a group has read";
 const INPUT_TIP: &str = "`--key-separator TEXT` separates keys, and `--null-marker TEXT` stands for null";
-const ENTITY_TIP: &str = "select the entity with `--topic NAME`, `--broker ID`, `--loggers ID`, `--client-metrics NAME` or `--cluster`";
+const ENTITY_TIP: &str = "select the entity with `--topic NAME`, `--broker ID`, `--loggers ID`, \
+                          `--client-metrics NAME` or `--cluster`";
 
 /// Flags that fail with a tip: the command, the flag with its value if it takes one, and the tip.
 const TIPS: [(&str, &str, &str); 33] = [
@@ -90,10 +91,11 @@ pub fn with_kafka_flags(mut program: Command) -> Command {
 /// Rewrites `--config FILE` to `--command-config FILE` in the arguments of the commands that also have
 /// `--config NAME=VALUE`. clap cannot choose an option by its value.
 pub fn with_command_config(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
-    let mut arguments = Vec::from_iter(arguments);
+    let mut arguments: Vec<OsString> = arguments.collect();
     if !arguments.get(1).is_some_and(|command| command == "topics" || command == "configs") {
         return arguments;
     }
+
     let is_file =
         |value: &str| !value.contains('=') && (value.ends_with(".properties") || Path::new(value).exists());
     for at in 2..arguments.len() {

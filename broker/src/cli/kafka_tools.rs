@@ -65,7 +65,7 @@ impl CommandLine {
     /// Kafka's tools also take long options with one dash, as in `-topic`.
     fn new(tool: &'static str, arguments: impl Iterator<Item = OsString>) -> CommandLine {
         let with_two_dashes = |argument: OsString| match argument.as_encoded_bytes() {
-            [b'-', b'a'..=b'z', b'a'..=b'z', ..] => OsString::from_iter(["-".into(), argument]),
+            [b'-', b'a'..=b'z', b'a'..=b'z', ..] => ["-".into(), argument].into_iter().collect(),
             _ => argument,
         };
         CommandLine { tool, arguments: arguments.map(with_two_dashes).collect() }

@@ -143,12 +143,36 @@ impl LinkClient {
         self.admin.get(&format!("/v1/links/{}", self.target.name)).await
     }
 
+    /// Fails if the link exists with other options. With the same ones, creating it again does no harm.
+    async fn check_name_is_free(&mut self, spec: &LinkSpec) -> Result<()> {
+        let name = &self.target.name;
+        let all = self.admin.get::<Vec<LinkStatus>>("/v1/links").await?;
+        let is_taken = all.iter().any(|other| other.name == *name && other.spec != *spec);
+        ensure!(
+            !is_taken,
+            "link {name} already exists with other options; use `chronik link alter {name}` to change it"
+        );
+        Ok(())
+    }
+
+    async fn delete(&mut self, query: &str) -> Result<()> {
+        // Fails if there is no such link.
+        self.status().await?;
+
+        let is_not_found = |failure: &Failure| failure.status == StatusCode::NOT_FOUND;
+        match self.call::<Value>(Method::DELETE, query, &()).await {
+            // It was there a moment ago, so this is the refusal of a repetition.
+            Err(error) if error.downcast_ref().is_some_and(is_not_found) => Ok(()),
+            result => result.map(drop),
+        }
+    }
+
     async fn define(&mut self, spec: &LinkSpec, is_dry_run: bool, out: &mut impl Write) -> Result<()> {
         if is_dry_run {
             return show::preview(&self.call::<Preview>(Method::POST, "/preview", spec).await?, out);
         }
-        let (mut status, deadline) =
-            (self.call::<LinkStatus>(Method::PUT, "", spec).await?, Instant::now() + FIRST_STATUS_TIMEOUT);
+        let mut status = self.call::<LinkStatus>(Method::PUT, "", spec).await?;
+        let deadline = Instant::now() + FIRST_STATUS_TIMEOUT;
         while !is_settled(&status) && Instant::now() < deadline {
             sleep(Duration::from_millis(100)).await;
             status = self.status().await?;
@@ -179,13 +203,9 @@ pub fn run(args: LinkArgs) -> Result<()> {
 async fn execute(command: Command, out: &mut impl Write) -> Result<()> {
     match command {
         Command::Create { definition, link } => {
-            let (spec, mut link) = (definition.apply(LinkSpec::default())?, LinkClient::of(link).await?);
-            let (name, all) = (&link.target.name, link.admin.get::<Vec<LinkStatus>>("/v1/links").await?);
-            let is_taken = all.iter().any(|other| other.name == *name && other.spec != spec);
-            ensure!(
-                !is_taken,
-                "link {name} already exists with other options; use `chronik link alter {name}` to change it"
-            );
+            let spec = definition.apply(LinkSpec::default())?;
+            let mut link = LinkClient::of(link).await?;
+            link.check_name_is_free(&spec).await?;
             link.define(&spec, definition.dry_run, out).await
         }
         Command::Alter { definition, link } => {
@@ -196,27 +216,23 @@ async fn execute(command: Command, out: &mut impl Write) -> Result<()> {
         Command::List { json, cluster } => {
             show::list(&cluster.connect().await?.get::<Vec<LinkStatus>>("/v1/links").await?, json, out)
         }
-        Command::Status { json, link } => match LinkClient::of(link).await?.status().await? {
-            status if json => Ok(writeln!(out, "{:#}", json!(status))?),
-            status => show::status(&status, out),
-        },
+        Command::Status { json, link } => {
+            let status = LinkClient::of(link).await?.status().await?;
+            if json { Ok(writeln!(out, "{:#}", json!(status))?) } else { show::status(&status, out) }
+        }
+
         Command::Pause(scope) => change_state(scope, "/pause", out).await,
         Command::Resume(scope) => change_state(scope, "/resume", out).await,
         Command::Retry(scope) => change_state(scope, "/retry", out).await,
         Command::Dismiss(scope) => change_state(scope, "/dismiss", out).await,
         Command::Cancel(scope) => change_state(scope, "/cancel", out).await,
+
         Command::Promote { some, options, link } => {
             promote::run(LinkClient::of(link).await?, some.topics, &options, out).await
         }
         Command::Delete { delete_topics, link } => {
             let mut link = LinkClient::of(link).await?;
-            link.status().await?;
-            match link.call::<Value>(Method::DELETE, &format!("?topics={delete_topics}"), &()).await {
-                // It was there a moment ago, so this is the refusal of a repetition.
-                Err(e)
-                    if e.downcast_ref::<Failure>().is_some_and(|it| it.status == StatusCode::NOT_FOUND) => {}
-                result => drop(result?),
-            }
+            link.delete(&format!("?topics={delete_topics}")).await?;
             Ok(writeln!(out, "Deleted link {}.", link.target.name)?)
         }
     }

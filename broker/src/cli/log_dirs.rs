@@ -35,6 +35,7 @@ pub fn run(args: LogDirsArgs) -> Result<()> {
         let topics: Vec<&str> = args.topic.iter().map(String::as_str).collect();
         // Fails if one of the topics does not exist.
         let cluster = client.cluster((!topics.is_empty()).then_some(&topics)).await?;
+
         let mut out = std::io::stdout().lock();
         let mut listed = Vec::new();
         for id in cluster.brokers.keys() {
@@ -45,14 +46,17 @@ pub fn run(args: LogDirsArgs) -> Result<()> {
                 }
                 dirs => dirs?,
             };
+
             for mut dir in dirs {
                 dir.partitions.retain(|p| topics.is_empty() || topics.contains(&p.topic.as_str()));
-                match args.json {
-                    true => listed.push(as_json(*id, &dir)),
-                    false => show(*id, &dir, args.bytes, &mut out)?,
+                if args.json {
+                    listed.push(as_json(*id, &dir));
+                } else {
+                    show(*id, &dir, args.bytes, &mut out)?;
                 }
             }
         }
+
         if args.json {
             writeln!(out, "{:#}", Value::from(listed))?;
         }

@@ -32,7 +32,7 @@ pub mod wal;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use chronik_client::{Client, ClientError, Topic};
+use chronik_client::{Client, ClientError, Position, Topic};
 pub use chronik_config::ClientConfig;
 use chronik_config::time;
 use chronik_controller::check_topic_name;
@@ -118,6 +118,17 @@ pub fn runtime() -> Result<tokio::runtime::Runtime> {
 pub async fn find_topic(client: &mut Client, name: &str) -> Result<Topic> {
     check_topic_name(name).map_err(|error| anyhow::anyhow!(error.message))?;
     Ok(client.topic(name).await?)
+}
+
+/// The offset of the first record at or after a time. `None` if all records are older.
+async fn offset_at_time(
+    client: &mut Client,
+    topic: &str,
+    partition: i32,
+    time_ms: i64,
+) -> Result<Option<i64>, ClientError> {
+    let offset = client.list_offset(topic, partition, Position::Time(time_ms)).await?;
+    Ok((offset >= 0).then_some(offset))
 }
 
 /// Whether the server returned this error code.

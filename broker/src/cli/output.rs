@@ -24,10 +24,12 @@ impl<const COLUMNS: usize> Table<COLUMNS> {
     /// # Errors
     /// When the output is closed.
     pub fn list(&self, json: bool, empty: &str, out: &mut impl Write) -> Result<()> {
-        match json {
-            true => Ok(writeln!(out, "{:#}", self.json())?),
-            false if self.rows.is_empty() => Ok(writeln!(out, "{empty}")?),
-            false => self.print(out),
+        if json {
+            Ok(writeln!(out, "{:#}", self.json())?)
+        } else if self.rows.is_empty() {
+            Ok(writeln!(out, "{empty}")?)
+        } else {
+            self.print(out)
         }
     }
 

@@ -261,6 +261,7 @@ impl Sender<'_> {
                 "Each line becomes a record. To send a document of several lines as one, use --whole with `chronik produce`.",
             );
         }
+
         let separator = self.args.key_separator.as_deref().filter(|text| !text.is_empty());
         let (key, value) = match separator {
             None => (None, line),
@@ -274,19 +275,21 @@ impl Sender<'_> {
                 }
             },
         };
+
+        // A key or a value that equals the marker is null.
         let marker = self.args.null_marker.as_deref().map(str::as_bytes);
         let given = |text: &Bytes| marker != Some(text.as_ref());
-        let (key, value) = (key.filter(given), Some(value).filter(given));
-        let partition = match (self.args.partition, &key) {
-            (Some(partition), _) => partition as usize,
-            (None, Some(key)) => partition_of(key, self.open.len()),
-            (None, None) => self.turn % self.open.len(),
-        };
+        let key = key.filter(given);
+        let value = Some(value).filter(given);
+
+        let partition = self.partition_for(key.as_ref());
+
         let bytes = key.as_ref().map_or(0, Bytes::len) + value.as_ref().map_or(0, Bytes::len);
         // A large record does not share its batch, since it could make the batch too large.
         if self.open.get(partition).is_some_and(|open| open.bytes + bytes > BATCH_BYTES) {
             self.flush(partition).await?;
         }
+
         let Some(open) = self.open.get_mut(partition) else { bail!("no partition {partition}") };
         open.entries.push(Entry { line: number, timestamp: now_ms(), key, value });
         open.bytes += bytes + RECORD_BYTES;
@@ -294,6 +297,15 @@ impl Sender<'_> {
             self.flush(partition).await?;
         }
         Ok(())
+    }
+
+    /// The selected partition, or that of the key. Records without a key go to the partitions in turn, a batch at a time.
+    fn partition_for(&self, key: Option<&Bytes>) -> usize {
+        match (self.args.partition, key) {
+            (Some(partition), _) => partition as usize,
+            (None, Some(key)) => partition_of(key, self.open.len()),
+            (None, None) => self.turn % self.open.len(),
+        }
     }
 
     async fn flush_all(&mut self) -> Result<()> {
@@ -310,10 +322,13 @@ impl Sender<'_> {
             return Ok(());
         }
         self.turn += 1;
+
+        // A stack: a batch that is rejected is halved until the record is found, with the first half on top.
         let mut batches = vec![entries.as_slice()];
         while let Some(batch) = batches.pop() {
             let ProduceOptions { topic, acks, .. } = self.args;
             let records = self.batch(batch, self.sequences[partition])?;
+
             match self.client.produce(topic, partition as i32, *acks, records).await {
                 Ok(_) => {
                     self.sent += batch.len() as u64;
@@ -346,7 +361,8 @@ impl Sender<'_> {
             batch = batch.producer(producer, sequence);
         }
         for Entry { timestamp, key, value, .. } in entries {
-            let (key, value) = (key.as_deref(), value.as_deref());
+            let key = key.as_deref();
+            let value = value.as_deref();
             batch.push(NewRecord { timestamp: *timestamp, key, value, headers: &headers });
         }
         batch.build_compressed(self.args.compression).context("cannot compress the records")

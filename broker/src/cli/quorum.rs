@@ -14,6 +14,8 @@ use super::{DeferredErrorWriter, Table, count, runtime};
 
 const HAVE_MAJORITY: &str =
     "These disks are a majority of the voters: start their brokers. No recovery is needed.";
+const LACK_MAJORITY: &str = "These disks are not a majority of the voters. \
+                             If no other voter can be brought back, see `chronik quorum recover`.";
 
 #[derive(Args)]
 pub struct QuorumArgs {
@@ -64,7 +66,8 @@ impl DiskArgs {
         let dir = |given: &Option<PathBuf>, name| {
             given.clone().filter(|_| data == self.disk).unwrap_or(data.join(name))
         };
-        let (metadata, wal) = (dir(&self.metadata_dir, "metadata"), dir(&self.wal_dir, "wal"));
+        let metadata = dir(&self.metadata_dir, "metadata");
+        let wal = dir(&self.wal_dir, "wal");
         StoppedDisk::read(Dirs { data: data.to_path_buf(), metadata, wal })
             .with_context(|| data.display().to_string())
     }
@@ -92,7 +95,8 @@ pub fn run(args: QuorumArgs) -> Result<()> {
     match args.command {
         QuorumCommand::Inspect { disks, json } => inspect(&disks, json, &mut out),
         QuorumCommand::Recover { disks, lost, execute } => {
-            recover(&disks, &Vec::from_iter(lost.into_iter().map(BrokerId)), execute, &mut out)
+            let lost: Vec<BrokerId> = lost.into_iter().map(BrokerId).collect();
+            recover(&disks, &lost, execute, &mut out)
         }
     }?;
     Ok(out.finish()?)
@@ -103,6 +107,7 @@ fn inspect(args: &DiskArgs, json: bool, out: &mut impl Write) -> Result<()> {
     if json {
         return Ok(writeln!(out, "{}", serde_json::to_string(&reports)?)?);
     }
+
     let row = |disk: &DiskReport| {
         let last = format!("{} of term {}", disk.last_entry.index, disk.last_entry.leader_id.term);
         [
@@ -120,6 +125,7 @@ fn inspect(args: &DiskArgs, json: bool, out: &mut impl Write) -> Result<()> {
         reports.iter().map(row),
     )
     .print(out)?;
+
     let disks = Disks::compare(&reports)?;
     writeln!(
         out,
@@ -130,8 +136,7 @@ fn inspect(args: &DiskArgs, json: bool, out: &mut impl Write) -> Result<()> {
     for id in disks.restored() {
         writeln!(out, "The disk of broker {id} is from before its last start, as in a backup.")?;
     }
-    let next = "These disks are not a majority of the voters. If no other voter can be brought back, see `chronik quorum recover`.";
-    Ok(writeln!(out, "{}", if disks.have_majority() { HAVE_MAJORITY } else { next })?)
+    Ok(writeln!(out, "{}", if disks.have_majority() { HAVE_MAJORITY } else { LACK_MAJORITY })?)
 }
 
 fn missing(disks: &Disks<'_>) -> String {
@@ -140,6 +145,8 @@ fn missing(disks: &Disks<'_>) -> String {
     if missing.is_empty() { "none".to_owned() } else { missing.join(",") }
 }
 
+/// Makes the broker of the first disk the only voter, after the loss of a majority. Without `execute`, only prints what
+/// that costs.
 fn recover(args: &DiskArgs, lost: &[BrokerId], execute: bool, out: &mut impl Write) -> Result<()> {
     ensure!(
         args.disk.is_dir(),
@@ -152,32 +159,17 @@ fn recover(args: &DiskArgs, lost: &[BrokerId], execute: bool, out: &mut impl Wri
     if disks.have_majority() {
         return Ok(writeln!(out, "{HAVE_MAJORITY}")?);
     }
+
     let plan = RecoveryPlan::new(&disk, &disks, lost)?;
-    let DiskReport { broker_id, cluster_id, last_entry, .. } = &disk.report;
-    writeln!(out, "Broker {broker_id} becomes the only voter of cluster {cluster_id}.")?;
-    writeln!(out, "Brokers that are removed, and whose disks can never return: {}.", missing(&disks))?;
-    let (index, topics) = (last_entry.index, count(disk.image.topic_count(), "topic"));
-    writeln!(
-        out,
-        "The metadata is kept up to entry {index}, with {topics}. If the lost voters continued without"
-    )?;
-    writeln!(
-        out,
-        "these disks, their later changes and records are lost, too, and cannot be listed here.\n"
-    )?;
-    if plan.outcome.image.tier().owner.is_some() {
-        writeln!(
-            out,
-            "If the tier has a newer backup, tiered topics continue from that backup, and lose less than is listed.\n"
-        )?;
-    }
-    print_partitions(&plan.outcome, out)?;
+    print_consequences(&disk, &disks, &plan.outcome, out)?;
     if !execute {
         return Ok(writeln!(
             out,
             "\nNothing was written. To accept this, repeat the command with --execute."
         )?);
     }
+
+    let broker_id = disk.report.broker_id;
     let backup = runtime()?.block_on(plan.execute())?;
     writeln!(out, "\nRecovered. The previous metadata is saved in {}.", backup.display())?;
     Ok(writeln!(
@@ -186,12 +178,45 @@ fn recover(args: &DiskArgs, lost: &[BrokerId], execute: bool, out: &mut impl Wri
     )?)
 }
 
+fn print_consequences(
+    disk: &StoppedDisk,
+    disks: &Disks<'_>,
+    outcome: &Recovery,
+    out: &mut impl Write,
+) -> Result<()> {
+    let DiskReport { broker_id, cluster_id, last_entry, .. } = &disk.report;
+    writeln!(out, "Broker {broker_id} becomes the only voter of cluster {cluster_id}.")?;
+    writeln!(out, "Brokers that are removed, and whose disks can never return: {}.", missing(disks))?;
+
+    let index = last_entry.index;
+    let topics = count(disk.image.topic_count(), "topic");
+    writeln!(
+        out,
+        "The metadata is kept up to entry {index}, with {topics}. If the lost voters continued without"
+    )?;
+    writeln!(
+        out,
+        "these disks, their later changes and records are lost, too, and cannot be listed here.\n"
+    )?;
+    if outcome.image.tier().owner.is_some() {
+        writeln!(
+            out,
+            "If the tier has a newer backup, tiered topics continue from that backup, and lose less than is listed.\n"
+        )?;
+    }
+
+    print_partitions(outcome, out)
+}
+
+/// Prints the partitions that may lose records, and how many cannot be written until brokers are replaced.
 fn print_partitions(recovery: &Recovery, out: &mut impl Write) -> Result<()> {
-    let (mut rows, mut waiting) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut waiting = 0;
     for topic in recovery.image.topics() {
         for (partition, p) in (0..).zip(&topic.partitions) {
             let surviving = p.replicas.iter().filter(|id| recovery.image.broker(**id).is_some());
             waiting += usize::from(surviving.count() < topic.min_in_sync(p));
+
             let id = TopicIdPartition { topic_id: topic.id, partition };
             let Some(found) = recovery.partitions.get(&id) else { continue };
             let loss = match found.survival {
@@ -207,6 +232,7 @@ fn print_partitions(recovery: &Recovery, out: &mut impl Write) -> Result<()> {
             rows.push([json!(*topic.name), json!(partition), json!(found.eligible), json!(loss)]);
         }
     }
+
     let all = recovery.partitions.len();
     writeln!(out, "Partitions with a surviving replica that was in sync: {} of {all}.", all - rows.len())?;
     writeln!(out, "Partitions below min.insync.replicas until brokers are replaced: {waiting}.")?;

@@ -108,7 +108,8 @@ fn kind(key: &str) -> Result<Kind> {
 
 fn limit(text: &str) -> Result<(Kind, f64)> {
     let (key, value) = key_value(text).map_err(|why| anyhow!(why))?;
-    let (kind, value) = (kind(&key)?, value.trim_end_matches("/s"));
+    let kind = kind(&key)?;
+    let value = value.trim_end_matches("/s");
     let limit = match kind {
         Kind::ProducerByteRate | Kind::ConsumerByteRate => rate(value).map_err(|why| anyhow!(why))? as f64,
         Kind::RequestPercentage => value.trim_end_matches('%').parse().context("expected a percentage")?,
@@ -130,23 +131,24 @@ pub fn run(args: QuotasArgs) -> Result<()> {
                 table(&quotas, json).list(json, "No quotas.", &mut out)
             }
             Command::Set { whose, limits } => {
-                ensure!(
-                    [&whose.user, &whose.client_id]
-                        .into_iter()
-                        .flatten()
-                        .all(|name| name.trim_start_matches("User:") != "*"),
-                    "quotas have no wildcards; use --default-user or --default-client-id"
-                );
-                let (entity, mut client) = (whose.entity()?, args.server.connect_with_retries().await?);
+                let is_wildcard = |name: &String| name.trim_start_matches("User:") == "*";
+                let has_wildcard = whose.user.iter().chain(&whose.client_id).any(is_wildcard);
+                ensure!(!has_wildcard, "quotas have no wildcards; use --default-user or --default-client-id");
+
+                let entity = whose.entity()?;
+                let mut client = args.server.connect_with_retries().await?;
                 let changes: Vec<_> = limits.iter().map(|(kind, limit)| (*kind, Some(*limit))).collect();
                 client.alter_quotas(&entity, &changes).await?;
                 table(&[(entity, limits.into_iter().collect())].into(), false).print(&mut out)
             }
             Command::Remove { whose, kinds } => {
-                let (entity, mut client) = (whose.entity()?, args.server.connect_with_retries().await?);
+                let entity = whose.entity()?;
+                let mut client = args.server.connect_with_retries().await?;
                 let mut found = client.quotas_of(&entity).await?;
                 found.retain(|kind, _| kinds.is_empty() || kinds.contains(kind));
                 ensure!(!found.is_empty(), "{entity} has no such quota; see `chronik quotas list`");
+
+                // A quota without a value is removed.
                 let (changes, keys): (Vec<_>, Vec<_>) =
                     found.into_keys().map(|kind| ((kind, None), kind.key())).unzip();
                 client.alter_quotas(&entity, &changes).await?;

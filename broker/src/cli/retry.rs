@@ -13,6 +13,10 @@ pub const RETRY_LIMIT: Duration = Duration::from_secs(30);
 pub const SHORT_RETRY_LIMIT: Duration = Duration::from_secs(5);
 /// Enough to ask other bootstrap servers. A cluster that has never answered is more likely misconfigured than restarting.
 const FIRST_ANSWER_LIMIT: Duration = Duration::from_millis(300);
+/// The usual pause between two attempts.
+pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// After this time, the user learns what a tool waits for.
+const LONG_WAIT: Duration = Duration::from_secs(3);
 
 /// Makes a new client survive restarts.
 pub async fn enable(client: &mut Client) -> Result<(), ClientError> {
@@ -27,6 +31,35 @@ pub async fn enable(client: &mut Client) -> Result<(), ClientError> {
 /// Tells the user why nothing happens.
 pub fn note_wait(why: &dyn Display) {
     note(format_args!("Still trying: {why}"));
+}
+
+/// Pauses between the attempts of one operation, until its time limit has passed.
+pub struct RetryTimer {
+    began: Instant,
+    limit: Duration,
+    pause: Duration,
+    is_noted: bool,
+}
+
+impl RetryTimer {
+    pub fn start(limit: Duration, pause: Duration) -> RetryTimer {
+        RetryTimer { began: Instant::now(), limit, pause, is_noted: false }
+    }
+
+    /// Waits for the next attempt, or returns the error when the time is over. A long wait is explained to the user, once.
+    pub async fn pause_after<E: Display>(&mut self, error: E) -> Result<(), E> {
+        let waited = self.began.elapsed();
+        if waited >= self.limit {
+            return Err(error);
+        }
+
+        if waited >= LONG_WAIT && !self.is_noted {
+            self.is_noted = true;
+            note_wait(&error);
+        }
+        tokio::time::sleep(self.pause).await;
+        Ok(())
+    }
 }
 
 /// Requests whose results a command can do without. They share one limit, or each offline partition would add to the wait.
@@ -44,7 +77,8 @@ impl Optional {
         client: &mut Client,
         request: impl AsyncFnOnce(&mut Client) -> Result<T, ClientError>,
     ) -> Option<T> {
-        let (usual, began) = (client.set_retry_limit(self.left), Instant::now());
+        let usual = client.set_retry_limit(self.left);
+        let began = Instant::now();
         let result = request(&mut *client).await;
         client.set_retry_limit(usual);
         if result.is_err() {

@@ -118,7 +118,8 @@ fn as_json(path: &Path) -> Result<Value> {
     let mut batches = Vec::new();
     let summary = walk(path, &mut |at, header, batch| {
         let producer = header.has_producer().then(|| {
-            let (id, epoch) = (header.producer_id.0, header.producer_epoch.0);
+            let id = header.producer_id.0;
+            let epoch = header.producer_epoch.0;
             json!({ "id": id, "epoch": epoch, "sequence": header.base_sequence })
         });
         batches.push(json!({
@@ -137,6 +138,7 @@ fn as_json(path: &Path) -> Result<Value> {
         }));
         Ok(())
     })?;
+
     Ok(json!({
         "file": path.display().to_string(),
         "records": summary.records,
@@ -152,41 +154,10 @@ fn codec(header: &BatchHeader) -> String {
 
 fn inspect(path: &Path, out: &mut dyn Write) -> Result<()> {
     writeln!(out, "{}", path.display())?;
-    let summary = walk(path, &mut |at, header, batch| {
-        write!(
-            out,
-            "  byte {at}: offsets {} to {}, {}, {} bytes, leader epoch {}, compression {}, latest timestamp {}",
-            header.base_offset,
-            header.last_offset(),
-            count(header.record_count, "record"),
-            batch.len(),
-            header.leader_epoch.0,
-            codec(header),
-            header.max_timestamp,
-        )?;
-        if header.has_producer() {
-            write!(
-                out,
-                ", producer {} epoch {} from sequence {}",
-                header.producer_id, header.producer_epoch.0, header.base_sequence
-            )?;
-        }
-        if header.is_transactional() && !header.is_control() {
-            write!(out, ", in a transaction")?;
-        }
-        if let Some(horizon) = header.delete_horizon_ms() {
-            let what = if header.is_control() { "the marker" } else { "tombstones" };
-            write!(out, ", {what} can be removed after {horizon}")?;
-        }
-        match EndMarker::of(header, batch) {
-            Some(marker) => write!(out, ", {}", describe(&marker))?,
-            None if header.is_control() => write!(out, ", control")?,
-            None => {}
-        }
-        writeln!(out)?;
-        Ok(())
-    })?;
-    let (batches, records) = (count(summary.batches, "batch"), count(summary.records, "record"));
+    let summary = walk(path, &mut |at, header, batch| print_batch(at, header, batch, out))?;
+
+    let batches = count(summary.batches, "batch");
+    let records = count(summary.records, "record");
     writeln!(out, "  {batches}, {records}, {} bytes", summary.bytes)?;
     if let Some(damage) = summary.damage {
         writeln!(out, "  no intact batch at {damage}")?;
@@ -194,41 +165,52 @@ fn inspect(path: &Path, out: &mut dyn Write) -> Result<()> {
     Ok(())
 }
 
+/// Prints one line about the batch that begins at byte `at`.
+fn print_batch(at: u64, header: &BatchHeader, batch: &Bytes, out: &mut dyn Write) -> Result<()> {
+    write!(
+        out,
+        "  byte {at}: offsets {} to {}, {}, {} bytes, leader epoch {}, compression {}, latest timestamp {}",
+        header.base_offset,
+        header.last_offset(),
+        count(header.record_count, "record"),
+        batch.len(),
+        header.leader_epoch.0,
+        codec(header),
+        header.max_timestamp,
+    )?;
+
+    if header.has_producer() {
+        write!(
+            out,
+            ", producer {} epoch {} from sequence {}",
+            header.producer_id, header.producer_epoch.0, header.base_sequence
+        )?;
+    }
+    if header.is_transactional() && !header.is_control() {
+        write!(out, ", in a transaction")?;
+    }
+    if let Some(horizon) = header.delete_horizon_ms() {
+        let what = if header.is_control() { "the marker" } else { "tombstones" };
+        write!(out, ", {what} can be removed after {horizon}")?;
+    }
+    match EndMarker::of(header, batch) {
+        Some(marker) => write!(out, ", {}", describe(&marker))?,
+        None if header.is_control() => write!(out, ", control")?,
+        None => {}
+    }
+    Ok(writeln!(out)?)
+}
+
 /// Verifies files in the same way as the broker's scrub, with the same messages.
 fn verify(paths: &[PathBuf], out: &mut dyn Write) -> Result<()> {
     let mut damaged = 0;
     each(paths, &mut |path| {
-        let bytes = std::fs::metadata(path).with_context(|| format!("cannot read {}", path.display()))?.len();
-        let extent =
-            Extent { base_offset: base_offset_of(path), bytes, end_offset: i64::MAX, is_dense: false };
-        let (mut records, mut undecodable) = (0, None);
-        let verified = segments::verify_file(path, &extent, &mut |header, batch| {
-            records += u64::from(header.record_count.unsigned_abs());
-            if let Err(e) = records_of(header, batch) {
-                undecodable.get_or_insert(e);
-            }
-            Ok::<_, io::Error>(())
-        })?;
-        for stretch in &verified.damaged {
-            writeln!(out, "damaged  {}: {stretch}", path.display())?;
-        }
-        if let Some(e) = &undecodable {
-            writeln!(out, "damaged  {}: {e:#}", path.display())?;
-        }
-        if !verified.damaged.is_empty() || undecodable.is_some() {
+        if verify_file(path, out)? == Condition::Damaged {
             damaged += 1;
-            return Ok(());
-        }
-        writeln!(out, "intact   {}: {}", path.display(), count(records, "record"))?;
-        if !index::matches(path, &verified.entries) {
-            writeln!(
-                out,
-                "index    {}: does not match the segment; a broker will rebuild it",
-                path.display()
-            )?;
         }
         Ok(())
     })?;
+
     ensure!(
         damaged == 0,
         "{} damaged. At the end of the newest file of a partition, this can also be data that a broker \
@@ -238,6 +220,45 @@ fn verify(paths: &[PathBuf], out: &mut dyn Write) -> Result<()> {
     Ok(())
 }
 
+#[derive(PartialEq, Eq)]
+enum Condition {
+    Intact,
+    Damaged,
+}
+
+/// Checks the batches of one file and its index, and prints the result.
+fn verify_file(path: &Path, out: &mut dyn Write) -> Result<Condition> {
+    let bytes = std::fs::metadata(path).with_context(|| format!("cannot read {}", path.display()))?.len();
+    // Without the checkpoint, it is unknown where the segment should end, and whether it may have gaps.
+    let extent = Extent { base_offset: base_offset_of(path), bytes, end_offset: i64::MAX, is_dense: false };
+
+    let mut records = 0;
+    let mut undecodable = None;
+    let verified = segments::verify_file(path, &extent, &mut |header, batch| {
+        records += u64::from(header.record_count.unsigned_abs());
+        if let Err(e) = records_of(header, batch) {
+            undecodable.get_or_insert(e);
+        }
+        Ok::<_, io::Error>(())
+    })?;
+
+    for stretch in &verified.damaged {
+        writeln!(out, "damaged  {}: {stretch}", path.display())?;
+    }
+    if let Some(e) = &undecodable {
+        writeln!(out, "damaged  {}: {e:#}", path.display())?;
+    }
+    if !verified.damaged.is_empty() || undecodable.is_some() {
+        return Ok(Condition::Damaged);
+    }
+
+    writeln!(out, "intact   {}: {}", path.display(), count(records, "record"))?;
+    if !index::matches(path, &verified.entries) {
+        writeln!(out, "index    {}: does not match the segment; a broker will rebuild it", path.display())?;
+    }
+    Ok(Condition::Intact)
+}
+
 /// The base offset in the name of a file.
 fn base_offset_of(path: &Path) -> Offset {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
@@ -245,46 +266,48 @@ fn base_offset_of(path: &Path) -> Offset {
 }
 
 fn dump(path: &Path, out: &mut dyn Write) -> Result<()> {
-    let summary = walk(path, &mut |_, header, batch| {
-        if let Some(marker) = EndMarker::of(header, batch) {
-            let EndMarker { producer_id, producer_epoch, .. } = marker;
-            writeln!(
-                out,
-                "{}\t{}\t{} of producer {producer_id} epoch {producer_epoch}",
-                header.base_offset,
-                header.max_timestamp,
-                describe(&marker),
-            )?;
-            return Ok(());
-        }
-        let records = records_of(header, batch)?;
-        for record in RecordIter::decompressed(header, &records) {
-            let record = record?;
-            let shown = |bytes: Option<&[u8]>| {
-                bytes.map_or_else(|| "null".to_string(), |b| format!("{:?}", String::from_utf8_lossy(b)))
-            };
-            write!(
-                out,
-                "{}\t{}\t{}\t{}",
-                record.offset,
-                record.timestamp,
-                shown(record.key),
-                shown(record.value)
-            )?;
-            for (name, value) in record.headers {
-                write!(out, "\t{}={}", String::from_utf8_lossy(name), shown(value))?;
-            }
-            writeln!(out)?;
-        }
-        Ok(())
-    })?;
-    match summary.damage {
-        None => Ok(()),
-        Some(damage) => {
-            writeln!(out, "no intact batch at {damage}")?;
-            Ok(())
-        }
+    let summary = walk(path, &mut |_, header, batch| dump_batch(header, batch, out))?;
+    if let Some(damage) = summary.damage {
+        writeln!(out, "no intact batch at {damage}")?;
     }
+    Ok(())
+}
+
+/// Prints a line for each record, or one for a transaction marker. Tabs separate the fields.
+fn dump_batch(header: &BatchHeader, batch: &Bytes, out: &mut dyn Write) -> Result<()> {
+    if let Some(marker) = EndMarker::of(header, batch) {
+        let EndMarker { producer_id, producer_epoch, .. } = marker;
+        writeln!(
+            out,
+            "{}\t{}\t{} of producer {producer_id} epoch {producer_epoch}",
+            header.base_offset,
+            header.max_timestamp,
+            describe(&marker)
+        )?;
+        return Ok(());
+    }
+
+    let shown = |bytes: Option<&[u8]>| match bytes {
+        Some(bytes) => format!("{:?}", String::from_utf8_lossy(bytes)),
+        None => "null".to_string(),
+    };
+    let records = records_of(header, batch)?;
+    for record in RecordIter::decompressed(header, &records) {
+        let record = record?;
+        write!(
+            out,
+            "{}\t{}\t{}\t{}",
+            record.offset,
+            record.timestamp,
+            shown(record.key),
+            shown(record.value)
+        )?;
+        for (name, value) in record.headers {
+            write!(out, "\t{}={}", String::from_utf8_lossy(name), shown(value))?;
+        }
+        writeln!(out)?;
+    }
+    Ok(())
 }
 
 fn describe(marker: &EndMarker) -> String {

@@ -109,6 +109,7 @@ async fn resume_cleanup(admin: &mut AdminServer, out: &mut impl Write) -> Result
     Ok(writeln!(out, "Retention and compaction {state}.")?)
 }
 
+/// Brings back a deleted topic from the tier. `topic` is its former name or its id, and `name` an optional new name.
 async fn undelete(
     admin: &mut AdminServer,
     topic: &str,
@@ -127,16 +128,16 @@ async fn undelete(
             several.len()
         ),
     };
+
     let request =
         UndeleteRequest { id: deleted.id.clone(), name: name.unwrap_or_else(|| deleted.name.clone()) };
-    match admin
-        .call::<UndeleteRequest>(Method::POST, "/v1/tier/undelete", serde_json::to_vec(&request)?)
-        .await
-    {
+    let body = serde_json::to_vec(&request)?;
+    match admin.call::<UndeleteRequest>(Method::POST, "/v1/tier/undelete", body).await {
         // This is the refusal of a repetition.
         Err(error) if error.is::<Failure>() && is_undeleted(admin, &request).await => {}
         result => drop(result?),
     }
+
     let partitions = count(deleted.partitions, "partition");
     Ok(writeln!(
         out,

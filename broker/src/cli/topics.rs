@@ -5,7 +5,7 @@ mod delete_records;
 use std::io::Write;
 
 use anyhow::{Result, bail};
-use chronik_client::{Client, ConfigSource, NewTopic, Position, Resource, Topic};
+use chronik_client::{Client, ConfigEntry, ConfigSource, NewTopic, Position, Resource, Topic};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -132,40 +132,35 @@ pub(super) const NO_SUCH_TOPIC: i16 = 3;
 /// Kafka's `TOPIC_ALREADY_EXISTS`.
 pub(super) const TOPIC_EXISTS: i16 = 36;
 
+/// How much a listing shows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Show {
+    /// Only what users have made: no internal topics, and no settings with default values.
+    Own,
+    All,
+}
+
 async fn execute(client: &mut Client, command: Command, out: &mut impl Write) -> Result<()> {
     match command {
-        Command::List { internal, json } => list(client, internal, json, out).await,
+        Command::List { internal, json } => {
+            let show = if internal { Show::All } else { Show::Own };
+            list(client, show, json, out).await
+        }
         Command::Create { topic, partitions, replication_factor, config, if_not_exists } => {
             let topic = NewTopic { name: topic.into(), partitions, replication_factor, configs: config };
-            let name = &topic.name;
-            let (partitions, replicas) = match client.create_topic(&topic).await {
-                Err(error) if if_not_exists && is_refused(&error, TOPIC_EXISTS) => {
-                    return Ok(writeln!(out, "{name} exists already.")?);
-                }
-                created => created?,
-            };
-            let (partitions, replicas) = (count(partitions, "partition"), count(replicas, "replica"));
-            Ok(writeln!(out, "Created {name} with {partitions} and {replicas}.")?)
+            create(client, &topic, if_not_exists, out).await
         }
         Command::Describe { topic, all, json } => {
-            describe(client, &String::from(topic), all, json, out).await
+            let show = if all { Show::All } else { Show::Own };
+            describe(client, &String::from(topic), show, json, out).await
         }
         Command::Alter { topic, partitions, config, reset, replication_factor, moves } => {
             if partitions.is_none() && replication_factor.is_none() && config.is_empty() && reset.is_empty() {
                 bail!("nothing to alter: use --partitions, --replication-factor, --config or --reset");
             }
+
             let topic = String::from(topic);
-            let set = config.into_iter().map(|(name, value)| (name, Some(value)));
-            let changes: Vec<_> = set.chain(reset.into_iter().map(|name| (name, None))).collect();
-            if !changes.is_empty() {
-                client.alter_configs(&Resource::Topic(topic.clone()), &changes).await?;
-            }
-            for (name, value) in &changes {
-                match value {
-                    Some(value) => writeln!(out, "Set {name} to {value} on {topic}.")?,
-                    None => writeln!(out, "Reset {name} on {topic}.")?,
-                }
-            }
+            alter_settings(client, &topic, config, reset, out).await?;
             if let Some(partitions) = partitions {
                 client.create_partitions(&topic, partitions).await?;
                 writeln!(out, "{topic} now has {}.", count(partitions, "partition"))?;
@@ -176,25 +171,68 @@ async fn execute(client: &mut Client, command: Command, out: &mut impl Write) ->
             Ok(())
         }
         Command::DeleteRecords(args) => delete_records::run(client, args, out).await,
-        Command::Delete { topic, if_exists } => {
-            let topic = String::from(topic);
-            match client.delete_topic(&topic).await {
-                Err(error) if if_exists && is_refused(&error, NO_SUCH_TOPIC) => {
-                    Ok(writeln!(out, "There is no topic {topic}.")?)
-                }
-                deleted => {
-                    deleted?;
-                    Ok(writeln!(out, "Deleted {topic}.")?)
-                }
-            }
-        }
+        Command::Delete { topic, if_exists } => delete(client, &String::from(topic), if_exists, out).await,
     }
 }
 
-async fn list(client: &mut Client, internal: bool, json: bool, out: &mut impl Write) -> Result<()> {
+async fn create(
+    client: &mut Client,
+    topic: &NewTopic,
+    if_not_exists: bool,
+    out: &mut impl Write,
+) -> Result<()> {
+    let name = &topic.name;
+    let (partitions, replicas) = match client.create_topic(topic).await {
+        Err(error) if if_not_exists && is_refused(&error, TOPIC_EXISTS) => {
+            return Ok(writeln!(out, "{name} exists already.")?);
+        }
+        created => created?,
+    };
+
+    let partitions = count(partitions, "partition");
+    let replicas = count(replicas, "replica");
+    Ok(writeln!(out, "Created {name} with {partitions} and {replicas}.")?)
+}
+
+/// Sets and resets settings in one request, so that all changes are applied or none.
+async fn alter_settings(
+    client: &mut Client,
+    topic: &str,
+    set: Vec<(String, String)>,
+    reset: Vec<String>,
+    out: &mut impl Write,
+) -> Result<()> {
+    let set = set.into_iter().map(|(name, value)| (name, Some(value)));
+    let changes: Vec<_> = set.chain(reset.into_iter().map(|name| (name, None))).collect();
+    if changes.is_empty() {
+        return Ok(());
+    }
+
+    client.alter_configs(&Resource::Topic(topic.to_owned()), &changes).await?;
+    for (name, value) in &changes {
+        match value {
+            Some(value) => writeln!(out, "Set {name} to {value} on {topic}.")?,
+            None => writeln!(out, "Reset {name} on {topic}.")?,
+        }
+    }
+    Ok(())
+}
+
+async fn delete(client: &mut Client, topic: &str, if_exists: bool, out: &mut impl Write) -> Result<()> {
+    match client.delete_topic(topic).await {
+        Ok(()) => Ok(writeln!(out, "Deleted {topic}.")?),
+        Err(error) if if_exists && is_refused(&error, NO_SUCH_TOPIC) => {
+            Ok(writeln!(out, "There is no topic {topic}.")?)
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn list(client: &mut Client, show: Show, json: bool, out: &mut impl Write) -> Result<()> {
     let mut topics = topics_without_copies(client).await?;
-    topics.retain(|topic| internal || !topic.internal);
+    topics.retain(|topic| show == Show::All || !topic.internal);
     topics.sort_by(|one, other| one.name.cmp(&other.name));
+
     let rows = topics.iter().map(|topic| {
         let replicas = topic.partitions.iter().map(|p| p.replicas.len()).max().unwrap_or(0);
         [topic.name.clone().into(), topic.partitions.len().into(), replicas.into(), health(topic).into()]
@@ -216,19 +254,47 @@ fn health(topic: &Topic) -> String {
 async fn describe(
     client: &mut Client,
     name: &str,
-    all: bool,
+    show: Show,
     json: bool,
     out: &mut impl Write,
 ) -> Result<()> {
     let topic = find_topic(client, name).await?;
+    let partitions = partition_table(client, name, &topic, json).await?;
+    let mut settings = client.describe_configs(&Resource::Topic(name.to_owned())).await?;
+    settings.retain(|entry| show == Show::All || entry.source == ConfigSource::Topic);
+    settings.sort_by(|one, other| one.name.cmp(&other.name));
+
+    if json {
+        return Ok(writeln!(out, "{:#}", as_json(&topic, &partitions, &settings))?);
+    }
+
+    writeln!(out, "Topic       {}", topic.name)?;
+    writeln!(out, "Id          {}", topic.id)?;
+    writeln!(out, "Partitions  {}\n", topic.partitions.len())?;
+    partitions.print(out)?;
+    writeln!(out)?;
+
+    let rows = settings.into_iter().map(|entry| {
+        let value = entry.value.unwrap_or_else(|| "(secret)".to_owned());
+        [entry.name.into(), value.into(), source(entry.source).into()]
+    });
+    let settings = Table::new(["SETTING", "VALUE", "SOURCE"], rows);
+    settings.list(false, "No settings are changed. Use --all to see the defaults.", out)
+}
+
+/// The replicas and offsets of each partition.
+async fn partition_table(client: &mut Client, name: &str, topic: &Topic, json: bool) -> Result<Table<7>> {
     let no_leader = if json { Value::Null } else { "none".into() };
     let mut rows = Vec::new();
     for partition in &topic.partitions {
-        let (mut start, mut end) = (None, None);
+        // Only a leader tells the offsets.
+        let mut start = None;
+        let mut end = None;
         if partition.leader.is_some() {
             start = Some(client.list_offset(name, partition.index, Position::Earliest).await?);
             end = Some(client.list_offset(name, partition.index, Position::Latest).await?);
         }
+
         rows.push([
             partition.index.into(),
             partition.leader.map_or_else(|| no_leader.clone(), Value::from),
@@ -239,34 +305,19 @@ async fn describe(
             end.into(),
         ]);
     }
-    let partitions =
-        Table::new(["PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN SYNC", "START", "END"], rows);
-    let mut settings = client.describe_configs(&Resource::Topic(name.to_owned())).await?;
-    settings.retain(|entry| all || entry.source == ConfigSource::Topic);
-    settings.sort_by(|one, other| one.name.cmp(&other.name));
-    if json {
-        let settings = settings.into_iter().map(
-            |entry| json!({ "setting": entry.name, "value": entry.value, "source": source(entry.source) }),
-        );
-        let topic = json!({
-            "topic": topic.name,
-            "id": topic.id.to_string(),
-            "partitions": partitions.json(),
-            "settings": settings.collect::<Value>(),
-        });
-        return Ok(writeln!(out, "{topic:#}")?);
-    }
-    writeln!(out, "Topic       {}", topic.name)?;
-    writeln!(out, "Id          {}", topic.id)?;
-    writeln!(out, "Partitions  {}\n", topic.partitions.len())?;
-    partitions.print(out)?;
-    writeln!(out)?;
-    let rows = settings.into_iter().map(|entry| {
-        let value = entry.value.unwrap_or_else(|| "(secret)".to_owned());
-        [entry.name.into(), value.into(), source(entry.source).into()]
-    });
-    let settings = Table::new(["SETTING", "VALUE", "SOURCE"], rows);
-    settings.list(false, "No settings are changed. Use --all to see the defaults.", out)
+    Ok(Table::new(["PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN SYNC", "START", "END"], rows))
+}
+
+fn as_json(topic: &Topic, partitions: &Table<7>, settings: &[ConfigEntry]) -> Value {
+    let settings = settings
+        .iter()
+        .map(|entry| json!({ "setting": entry.name, "value": entry.value, "source": source(entry.source) }));
+    json!({
+        "topic": topic.name,
+        "id": topic.id.to_string(),
+        "partitions": partitions.json(),
+        "settings": settings.collect::<Value>(),
+    })
 }
 
 pub(super) fn source(source: ConfigSource) -> String {

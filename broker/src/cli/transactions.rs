@@ -53,9 +53,10 @@ pub fn run(args: TransactionsArgs) -> Result<()> {
             Command::List { state, json } => list(&mut client, state.as_deref(), json, &mut out).await,
             Command::Describe { id, json } => {
                 let transaction = client.describe_transaction(&id).await?;
-                match json {
-                    true => Ok(writeln!(out, "{:#}", as_json(&transaction))?),
-                    false => show(&transaction, now_ms(), &mut out),
+                if json {
+                    Ok(writeln!(out, "{:#}", as_json(&transaction))?)
+                } else {
+                    show(&transaction, now_ms(), &mut out)
                 }
             }
         }

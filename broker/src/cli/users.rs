@@ -67,55 +67,75 @@ fn mechanism(name: &str) -> Result<ScramMechanism, &'static str> {
 pub fn run(args: UsersArgs) -> Result<()> {
     let mechanisms = args.mechanism.map_or(ScramMechanism::ALL.to_vec(), |one| vec![one]);
     let mut out = io::stdout().lock();
+
     runtime()?.block_on(async {
         match args.command {
-            Command::List { json } => {
-                let mut users = args.server.connect_with_retries().await?.users().await?;
-                users.retain(|(_, mechanism, _)| mechanisms.contains(mechanism));
-                let rows = users.into_iter().map(|(user, mechanism, iterations)| {
-                    [user.into(), mechanism.name().into(), iterations.into()]
-                });
-                Table::new(["USER", "MECHANISM", "ITERATIONS"], rows).list(json, "No users.", &mut out)
-            }
+            Command::List { json } => list(&args.server, &mechanisms, json, &mut out).await,
             Command::Set { name, password_file, iterations, data_dir } => {
                 let password = read_password(password_file.as_deref())?;
                 let salted = mechanisms.into_iter().map(|mechanism| salt(mechanism, &password, iterations));
                 if let Some(dir) = data_dir {
-                    let changes = salted.map(|new| Change {
-                        user: name.clone(),
-                        mechanism: Some(new.mechanism),
-                        credential: Some(scram::credential(
-                            new.mechanism,
-                            &new.salted,
-                            &new.salt,
-                            iterations,
-                        )),
-                    });
-                    new_users::add(&dir, &changes.collect::<Vec<_>>())?;
-                    return Ok(writeln!(
-                        out,
-                        "The broker in {} sets the password of {name} when it starts.",
-                        dir.display()
-                    )?);
+                    return set_in_data_dir(&dir, &name, salted, iterations, &mut out);
                 }
+
                 let mut client = args.server.connect_with_retries().await?;
                 for new in salted {
                     client.set_password(&name, new).await?;
                 }
                 Ok(writeln!(out, "Set the password of {name}.")?)
             }
-            Command::Delete { name } => {
-                let mut client = args.server.connect_with_retries().await?;
-                let mut found = client.users().await?;
-                found.retain(|(user, mechanism, _)| *user == name && mechanisms.contains(mechanism));
-                ensure!(!found.is_empty(), "there is no such user; see `chronik users list`");
-                for (_, mechanism, _) in found {
-                    client.delete_password(&name, mechanism).await?;
-                }
-                Ok(writeln!(out, "Deleted the password of {name}.")?)
-            }
+            Command::Delete { name } => delete(&args.server, &name, &mechanisms, &mut out).await,
         }
     })
+}
+
+async fn list(
+    server: &Server,
+    mechanisms: &[ScramMechanism],
+    json: bool,
+    out: &mut impl Write,
+) -> Result<()> {
+    let mut users = server.connect_with_retries().await?.users().await?;
+    users.retain(|(_, mechanism, _)| mechanisms.contains(mechanism));
+
+    let rows = users
+        .into_iter()
+        .map(|(user, mechanism, iterations)| [user.into(), mechanism.name().into(), iterations.into()]);
+    Table::new(["USER", "MECHANISM", "ITERATIONS"], rows).list(json, "No users.", out)
+}
+
+/// Leaves the passwords for the broker's next start. This works even if nobody can log in.
+fn set_in_data_dir(
+    dir: &Path,
+    name: &str,
+    passwords: impl Iterator<Item = SaltedPassword>,
+    iterations: u32,
+    out: &mut impl Write,
+) -> Result<()> {
+    let changes = passwords.map(|new| Change {
+        user: name.to_owned(),
+        mechanism: Some(new.mechanism),
+        credential: Some(scram::credential(new.mechanism, &new.salted, &new.salt, iterations)),
+    });
+    new_users::add(dir, &changes.collect::<Vec<_>>())?;
+    Ok(writeln!(out, "The broker in {} sets the password of {name} when it starts.", dir.display())?)
+}
+
+async fn delete(
+    server: &Server,
+    name: &str,
+    mechanisms: &[ScramMechanism],
+    out: &mut impl Write,
+) -> Result<()> {
+    let mut client = server.connect_with_retries().await?;
+    let mut found = client.users().await?;
+    found.retain(|(user, mechanism, _)| user == name && mechanisms.contains(mechanism));
+    ensure!(!found.is_empty(), "there is no such user; see `chronik users list`");
+
+    for (_, mechanism, _) in found {
+        client.delete_password(name, mechanism).await?;
+    }
+    Ok(writeln!(out, "Deleted the password of {name}.")?)
 }
 
 pub(super) fn salt(mechanism: ScramMechanism, password: &str, iterations: u32) -> SaltedPassword {
@@ -136,6 +156,8 @@ fn read_password(file: Option<&Path>) -> Result<String> {
         }
         None => io::read_to_string(io::stdin())?,
     };
+
+    // Editors add a line break, and some a byte order mark.
     let password = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
     ensure!(!password.is_empty() && !password.contains('\n'), "the password must be one line, and not empty");
     Ok(password.to_owned())
@@ -149,10 +171,13 @@ fn prompt(question: &str) -> Result<String> {
     hidden.local_modes.remove(LocalModes::ECHO | LocalModes::ISIG);
     hidden.special_codes[SpecialCodeIndex::VEOL] = before.special_codes[SpecialCodeIndex::VINTR];
     tcsetattr(io::stdin(), OptionalActions::Now, &hidden)?;
+
+    // An error is returned only after the terminal is restored.
     let mut line = [0; 4096];
     let read = write!(io::stderr(), "{question}").and_then(|()| io::stdin().read(&mut line));
     tcsetattr(io::stdin(), OptionalActions::Now, &before)?;
     writeln!(io::stderr())?;
+
     match &line[..read?] {
         [text @ .., b'\n'] => Ok(str::from_utf8(text)?.to_owned()),
         _ => bail!("cancelled"),

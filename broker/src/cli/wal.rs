@@ -69,7 +69,10 @@ pub fn run(args: WalArgs) -> Result<()> {
     let out = &mut writer;
     match args.command {
         WalCommand::Probe { dir } => measure(&dir, out),
-        WalCommand::Inspect { dir, groups, json } => inspect(&dir, groups, json, out),
+        WalCommand::Inspect { dir, groups, json } => {
+            let detail = if groups { Detail::Groups } else { Detail::Files };
+            if json { inspect_as_json(&dir, detail, out) } else { inspect(&dir, detail, out) }
+        }
         WalCommand::Fenced { data_dir, accept_loss, json } => fenced(&data_dir, &accept_loss, json, out),
         WalCommand::Verify { dir, data_dir } => verify(&dir, data_dir.as_deref(), out),
     }?;
@@ -82,6 +85,7 @@ fn measure(dir: &Path, out: &mut impl Write) -> Result<()> {
     if engines[0].0 != Engine::Pwrite {
         engines.push((Engine::Pwrite, "for comparison".to_string()));
     }
+
     for (engine, why) in engines {
         writeln!(out, "engine {engine} ({why})")?;
         let times = probe::flush_times(dir, engine).with_context(place)?;
@@ -90,11 +94,14 @@ fn measure(dir: &Path, out: &mut impl Write) -> Result<()> {
             "  one 4 KiB block, flushed:  O_DSYNC {} us, fdatasync {} us",
             times.dsync_us, times.fdatasync_us
         )?;
+
         let rates = probe::depth_rates(dir, engine, times.best()).with_context(place)?;
         for rate in &rates {
-            let (in_flight, rate) = (rate.in_flight, rate.groups_per_second);
+            let in_flight = rate.in_flight;
+            let rate = rate.groups_per_second;
             writeln!(out, "  48 KiB groups, {in_flight} in flight: {rate} per second")?;
         }
+
         let depth = times.speed().in_flight();
         writeln!(out, "  a broker would use {} with {depth} in flight", times.best())?;
     }
@@ -125,107 +132,164 @@ fn walk(dir: &Path, checkpoint: Option<WalPosition>, sink: &mut dyn FnMut(Event<
     Ok(recover(&mut media, wal, checkpoint, PlantedBugs::default(), sink)?)
 }
 
-fn inspect(dir: &Path, groups: bool, json: bool, out: &mut impl Write) -> Result<()> {
-    let mut found: Vec<Value> = Vec::new();
-    let (mut group_count, mut entries) = (0u64, 0u64);
+/// How much `chronik wal inspect` lists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Detail {
+    Files,
+    /// Also every commit group with its entries.
+    Groups,
+}
+
+/// Groups and damage are printed while the log is read, since there can be too many to keep. The files follow.
+fn inspect(dir: &Path, detail: Detail, out: &mut impl Write) -> Result<()> {
+    let mut group_count = 0u64;
+    let mut entry_count = 0u64;
+    // The callback cannot fail. `run` reports an error of the output at the end.
     let recovered = walk(dir, None, &mut |event| match event {
         Event::Group(group) => {
             group_count += 1;
-            entries += group.items.len() as u64;
-            let (header, lines) = (&group.header, group.items.iter().map(line));
-            if groups && json {
-                let (position, bytes) = (header.position.0, header.group_len);
-                found.push(
-                    json!({ "position": position, "bytes": bytes, "entries": lines.collect::<Value>() }),
+            entry_count += group.items.len() as u64;
+            if detail == Detail::Groups {
+                let header = &group.header;
+                let _ = writeln!(
+                    out,
+                    "{:>14}  {} bytes, durable to {}",
+                    header.position, header.group_len, header.durable
                 );
-            } else if groups {
-                let (position, durable) = (header.position, header.durable);
-                let _ = writeln!(out, "{position:>14}  {} bytes, durable to {durable}", header.group_len);
-                lines.for_each(|line| drop(writeln!(out, "{:>14}  {line}", "")));
+                for item in group.items.iter() {
+                    let _ = writeln!(out, "{:>14}  {}", "", line(item));
+                }
             }
         }
-        Event::Hole(hole) if !json => {
+        Event::Hole(hole) => {
             let _ = writeln!(out, "{:>14}  DAMAGED up to {} ({})", hole.start, hole.end, hole.row);
         }
-        Event::Hole(_) => {}
     })?;
+
     let wal = wal_of(dir)?;
-    if json {
-        let files = recovered.files.iter().map(|file| {
-            json!({
-                "file": files::file_name(file.slot),
-                "generation": file.generation,
-                "from": file.base.0,
-                "to": file.end.0,
-            })
-        });
-        let damaged = recovered
-            .holes
-            .iter()
-            .map(|hole| json!({ "from": hole.start.0, "to": hole.end.0, "reason": hole.row.to_string() }));
-        let log = json!({
-            "wal": wal.to_string(),
-            "end": recovered.end.0,
-            "files": files.collect::<Value>(),
-            "blank_files": recovered.blank.iter().map(|slot| files::file_name(*slot)).collect::<Value>(),
-            "damaged": damaged.collect::<Value>(),
-            "group_count": group_count,
-            "entry_count": entries,
-            "groups": groups.then_some(found),
-        });
-        return Ok(writeln!(out, "{log:#}")?);
-    }
     writeln!(out, "write-ahead log {wal}")?;
+    print_files(&recovered, out)?;
+    let groups = count(group_count, "group");
+    let entries = count(entry_count, "entry");
+    Ok(writeln!(out, "{groups} with {entries}; the log ends at position {}", recovered.end)?)
+}
+
+fn print_files(recovered: &Recovered, out: &mut impl Write) -> Result<()> {
     writeln!(out, "{:<12} {:>10} {:>16} {:>16} {:>12}", "file", "generation", "from", "to", "bytes")?;
     for file in &recovered.files {
-        let (name, generation) = (files::file_name(file.slot), file.generation);
-        let (from, to, bytes) = (file.base.0, file.end.0, file.end.0 - file.base.0);
-        writeln!(out, "{name:<12} {generation:>10} {from:>16} {to:>16} {bytes:>12}")?;
+        let name = files::file_name(file.slot);
+        let generation = file.generation;
+        let from = file.base.0;
+        let to = file.end.0;
+        writeln!(out, "{name:<12} {generation:>10} {from:>16} {to:>16} {:>12}", to - from)?;
     }
     for slot in &recovered.blank {
         writeln!(out, "{:<12} {:>10}", files::file_name(*slot), "blank")?;
     }
-    let (groups, entries) = (count(group_count, "group"), count(entries, "entry"));
-    Ok(writeln!(out, "{groups} with {entries}; the log ends at position {}", recovered.end)?)
+    Ok(())
 }
 
+fn inspect_as_json(dir: &Path, detail: Detail, out: &mut impl Write) -> Result<()> {
+    let mut groups: Vec<Value> = Vec::new();
+    let mut group_count = 0u64;
+    let mut entry_count = 0u64;
+    let recovered = walk(dir, None, &mut |event| {
+        let Event::Group(group) = event else { return };
+        group_count += 1;
+        entry_count += group.items.len() as u64;
+        if detail == Detail::Groups {
+            let header = &group.header;
+            let entries: Value = group.items.iter().map(line).collect();
+            groups.push(
+                json!({ "position": header.position.0, "bytes": header.group_len, "entries": entries }),
+            );
+        }
+    })?;
+    let wal = wal_of(dir)?;
+
+    let files = recovered.files.iter().map(|file| {
+        json!({
+            "file": files::file_name(file.slot),
+            "generation": file.generation,
+            "from": file.base.0,
+            "to": file.end.0,
+        })
+    });
+    let damaged = recovered
+        .holes
+        .iter()
+        .map(|hole| json!({ "from": hole.start.0, "to": hole.end.0, "reason": hole.row.to_string() }));
+
+    let log = json!({
+        "wal": wal.to_string(),
+        "end": recovered.end.0,
+        "files": files.collect::<Value>(),
+        "blank_files": recovered.blank.iter().map(|slot| files::file_name(*slot)).collect::<Value>(),
+        "damaged": damaged.collect::<Value>(),
+        "group_count": group_count,
+        "entry_count": entry_count,
+        "groups": (detail == Detail::Groups).then_some(groups),
+    });
+    Ok(writeln!(out, "{log:#}")?)
+}
+
+/// A partition that its broker does not serve, because records were lost.
+struct Fenced {
+    id: String,
+    reason: String,
+    is_loss_accepted: bool,
+}
+
+/// Lists the fenced partitions of a stopped broker, and lifts the fence of those in `accept_loss`.
 fn fenced(data_dir: &Path, accept_loss: &[String], json: bool, out: &mut impl Write) -> Result<()> {
     if !data_dir.is_dir() {
         bail!("{}: no such directory", data_dir.display());
     }
+    // A running broker would overwrite the checkpoint.
     let _lock = identity::lock(data_dir)?;
     let Some(mut checkpoint) = checkpoints::read(data_dir)? else {
         bail!("{}: there is no checkpoint; start and stop the broker once to write one", data_dir.display());
     };
+
     let mut fenced = Vec::new();
     for (id, state) in &mut checkpoint.partitions {
-        let Some(why) = state.fenced.clone() else { continue };
-        let accepted = accept_loss.iter().any(|name| name == "all" || *name == id.to_string());
-        if accepted {
+        let Some(reason) = state.fenced.clone() else { continue };
+        let id = id.to_string();
+        let is_loss_accepted = accept_loss.iter().any(|name| name == "all" || *name == id);
+        if is_loss_accepted {
             state.accept_loss();
         }
-        fenced.push((id.to_string(), accepted, why));
+        fenced.push(Fenced { id, reason, is_loss_accepted });
     }
-    let accepted = fenced.iter().any(|(_, accepted, _)| *accepted);
-    if accepted {
+
+    let has_changed = fenced.iter().any(|partition| partition.is_loss_accepted);
+    if has_changed {
         // The newest feature level is safe here: the checkpoint contains only what the cluster's level has allowed.
         durable::replace(data_dir, CHECKPOINT_FILE, &checkpoint.encode(FEATURE_LEVEL))?;
     }
-    if json {
-        let partitions = fenced
-            .iter()
-            .map(|(id, accepted, why)| json!({ "partition": id, "accepted": accepted, "reason": why }));
-        writeln!(out, "{:#}", partitions.collect::<Value>())?;
-    } else if fenced.is_empty() {
-        writeln!(out, "no partition is fenced")?;
-    } else {
-        for (id, accepted, why) in &fenced {
-            let accepted = if *accepted { "will be served again; accepted loss: " } else { "" };
-            writeln!(out, "{id}: {accepted}{why}")?;
-        }
-    }
-    if !accepted && !accept_loss.is_empty() {
+
+    print_fenced(&fenced, json, out)?;
+    if !has_changed && !accept_loss.is_empty() {
         bail!("none of the selected partitions is fenced");
+    }
+    Ok(())
+}
+
+fn print_fenced(fenced: &[Fenced], json: bool, out: &mut impl Write) -> Result<()> {
+    if json {
+        let mut partitions = Vec::new();
+        for Fenced { id, reason, is_loss_accepted } in fenced {
+            partitions.push(json!({ "partition": id, "accepted": is_loss_accepted, "reason": reason }));
+        }
+        return Ok(writeln!(out, "{:#}", Value::from(partitions))?);
+    }
+
+    if fenced.is_empty() {
+        writeln!(out, "no partition is fenced")?;
+    }
+    for Fenced { id, reason, is_loss_accepted } in fenced {
+        let accepted = if *is_loss_accepted { "will be served again; accepted loss: " } else { "" };
+        writeln!(out, "{id}: {accepted}{reason}")?;
     }
     Ok(())
 }
@@ -236,11 +300,14 @@ fn line(item: &Item) -> String {
     format!("{kind:?} {tp} offsets {first}..={last} ({records}, {body_len} bytes, epoch {leader_epoch})")
 }
 
+/// Reads the log as a broker's recovery would, and fails if acknowledged records are damaged.
 fn verify(dir: &Path, data_dir: Option<&Path>, out: &mut impl Write) -> Result<()> {
     let data_dir = data_dir.or_else(|| dir.parent());
     let checkpoint =
         data_dir.map(checkpoints::read).transpose()?.flatten().map(|checkpoint| checkpoint.position);
     let recovered = walk(dir, checkpoint, &mut |_| {})?;
+
+    // Each row is a case of recovery's decision table, and is listed with how often it applied.
     let mut rows: BTreeMap<String, u64> = BTreeMap::new();
     for (row, _) in &recovered.rows {
         *rows.entry(row.to_string()).or_default() += 1;
@@ -253,6 +320,7 @@ fn verify(dir: &Path, data_dir: Option<&Path>, out: &mut impl Write) -> Result<(
     for (row, count) in rows {
         writeln!(out, "  {row:<20} {count:>10}")?;
     }
+
     for hole in &recovered.holes {
         writeln!(out, "damaged: positions {} to {} ({})", hole.start, hole.end, hole.row)?;
         for item in hole.named.iter().flatten() {

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
@@ -15,15 +15,14 @@ use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::error::Elapsed;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use crate::cli::retry::{RETRY_LIMIT, note_wait};
+use crate::cli::retry::{RETRY_LIMIT, RetryTimer};
 use crate::cli::{ClientConfig, Server};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// After this time, the user learns what a request waits for.
-const LONG_WAIT: Duration = Duration::from_secs(3);
+/// The pause before a request is sent to the next admin server.
+const FAILOVER_PAUSE: Duration = Duration::from_millis(200);
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 /// How to reach an admin server.
@@ -105,43 +104,27 @@ impl AdminOptions {
     ) -> Result<Endpoint> {
         let token = self.token_file.as_deref().map(read_token).transpose().map_err(anyhow::Error::msg)?;
         let config = self.client_config.clone().unwrap_or_default();
-        let check = async |url: String| {
-            let (scheme, address) =
-                url.trim_end_matches('/').split_once("://").unwrap_or(("http", url.trim_end_matches('/')));
-            let tls = config.tls(!scheme.eq_ignore_ascii_case("http")).map_err(anyhow::Error::msg)?;
-            let server = Endpoint {
-                address: address.to_owned(),
-                token: token.clone(),
-                scheme: if tls.is_some() { "https" } else { "http" },
-                // The server closes idle connections, and a change must not be sent on one that it is closing.
-                http: http_client::internal(tls.as_deref()).pool_max_idle_per_host(0).build()?,
-            };
-            // A loopback address may belong to another cluster on this machine.
-            let found: Value = server.call(Method::GET, "/v1/identity", Vec::new()).await?;
-            ensure!(
-                found["clusterId"].as_str() == cluster.id.as_deref(),
-                "the admin server at {} belongs to another cluster",
-                server.address
-            );
-            if let Some(id) = only {
-                ensure!(found["brokerId"] == id, "{} is not the admin server of broker {id}", server.address);
-            }
+        let open = async |url: String| -> Result<Endpoint> {
+            let server = Endpoint::new(&url, &config, token.clone())?;
+            server.check_identity(cluster, only).await?;
             Ok(server)
         };
+
         if let Some(address) = &self.admin {
-            return check(address.clone()).await;
+            return open(address.clone()).await;
         }
-        let mut last =
+
+        let mut last_error =
             only.map_or_else(|| anyhow!("no broker is running"), |id| anyhow!("broker {id} is not running"));
-        let brokers =
-            Vec::from_iter(cluster.brokers.values().filter(|broker| only.is_none_or(|id| id == broker.id)));
+        let brokers: Vec<_> =
+            cluster.brokers.values().filter(|broker| only.is_none_or(|id| id == broker.id)).collect();
         for broker in brokers.iter().cycle().skip(turn).take(brokers.len()) {
-            match async { check(admin_address(client, broker).await?).await }.await {
+            match async { open(admin_address(client, broker).await?).await }.await {
                 Ok(server) => return Ok(server),
-                Err(e) => last = e,
+                Err(error) => last_error = error,
             }
         }
-        Err(last.context("no broker's admin server can be used (see --admin and --token-file)"))
+        Err(last_error.context("no broker's admin server can be used (see --admin and --token-file)"))
     }
 }
 
@@ -189,6 +172,7 @@ impl AdminServer {
         }
     }
 
+    /// Sends a request to one admin server after the other, as long as `may_repeat` allows that for the error.
     async fn repeat<T: DeserializeOwned>(
         &mut self,
         may_repeat: fn(&anyhow::Error) -> bool,
@@ -196,20 +180,18 @@ impl AdminServer {
         path: &str,
         body: Vec<u8>,
     ) -> Result<T> {
-        let (mut first_failure, mut is_noted, mut turn) = (None, false, 0);
+        let mut timer = None;
+        let mut turn = 0;
         loop {
             let error = match self.endpoint.call(method.clone(), path, body.clone()).await {
                 Err(error) if may_repeat(&error) => error,
                 result => return result,
             };
-            let waited = first_failure.get_or_insert_with(Instant::now).elapsed();
-            if waited >= RETRY_LIMIT {
-                return Err(error);
-            }
-            if waited >= LONG_WAIT && !std::mem::replace(&mut is_noted, true) {
-                note_wait(&error);
-            }
-            sleep(RETRY_PAUSE).await;
+
+            // The time limit counts from the first failure.
+            let timer = timer.get_or_insert_with(|| RetryTimer::start(RETRY_LIMIT, FAILOVER_PAUSE));
+            timer.pause_after(error).await?;
+
             // The brokers take turns, since one may answer although it is cut off from the controller.
             turn += 1;
             if let Ok(other) = self.options.find(&mut self.client, self.only, turn).await {
@@ -227,10 +209,42 @@ fn was_not_sent(error: &anyhow::Error) -> bool {
 fn is_transient(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref::<HttpError>(), Some(HttpError::Connect(_) | HttpError::Failed(_)))
         || error.is::<Elapsed>()
-        || error.downcast_ref::<Failure>().is_some_and(|it| it.status == StatusCode::SERVICE_UNAVAILABLE)
+        || error
+            .downcast_ref::<Failure>()
+            .is_some_and(|failure| failure.status == StatusCode::SERVICE_UNAVAILABLE)
 }
 
 impl Endpoint {
+    /// A `url` without a scheme means plain HTTP.
+    fn new(url: &str, config: &ClientConfig, token: Option<Vec<u8>>) -> Result<Endpoint> {
+        let url = url.trim_end_matches('/');
+        let (scheme, address) = url.split_once("://").unwrap_or(("http", url));
+        let tls = config.tls(!scheme.eq_ignore_ascii_case("http")).map_err(anyhow::Error::msg)?;
+
+        Ok(Endpoint {
+            address: address.to_owned(),
+            token,
+            scheme: if tls.is_some() { "https" } else { "http" },
+            // The server closes idle connections, and a change must not be sent on one that it is closing.
+            http: http_client::internal(tls.as_deref()).pool_max_idle_per_host(0).build()?,
+        })
+    }
+
+    /// Fails unless the server is that of `cluster`, and of `broker` if one is given. A loopback address may belong to another
+    /// cluster on this machine.
+    async fn check_identity(&self, cluster: &Cluster, broker: Option<i32>) -> Result<()> {
+        let found: Value = self.call(Method::GET, "/v1/identity", Vec::new()).await?;
+        ensure!(
+            found["clusterId"].as_str() == cluster.id.as_deref(),
+            "the admin server at {} belongs to another cluster",
+            self.address
+        );
+        if let Some(id) = broker {
+            ensure!(found["brokerId"] == id, "{} is not the admin server of broker {id}", self.address);
+        }
+        Ok(())
+    }
+
     async fn call<T: DeserializeOwned>(&self, method: Method, path: &str, body: Vec<u8>) -> Result<T> {
         let address = &self.address;
         let exchanged = async { timeout(CALL_TIMEOUT, self.exchange(method, path, body)).await? };

@@ -1,14 +1,15 @@
 //! `chronik cluster give-up`: brings offline partitions online without the records on their lost brokers.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 
 use anyhow::{Result, ensure};
-use chronik_client::{Client, Partition};
+use chronik_client::{Broker, Client, Partition};
 use chronik_core::internal_topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
 use chronik_runtime::admin::{GiveUpRequest, GiveUpResponse, PartitionName};
 use clap::{ArgGroup, Args};
 
-use super::admin::AdminOptions;
+use super::admin::{AdminOptions, AdminServer};
 use crate::cli::{Table, find_topic};
 
 /// The maximum number of partitions in one request, since the size of its body is limited.
@@ -55,6 +56,7 @@ impl GiveUpArgs {
     }
 }
 
+/// Lists what the selected offline partitions would lose, and gives them up if the user accepts that.
 pub async fn run(mut client: Client, args: &GiveUpArgs, out: &mut impl Write) -> Result<()> {
     let cluster = client.cluster(None).await?;
     let topics = match &args.topic {
@@ -67,44 +69,68 @@ pub async fn run(mut client: Client, args: &GiveUpArgs, out: &mut impl Write) ->
         !offline.is_empty(),
         "none of the selected partitions is offline, so there is nothing to give up"
     );
-    let rows = offline.iter().map(|(topic, p)| {
-        let lost = match p.replicas.iter().any(|id| cluster.brokers.contains_key(id)) {
-            true => "the records that the running replica lacks",
-            false => "all records that are not in a tier; their offsets are used again",
-        };
-        [topic.as_str().into(), p.index.into(), p.replicas.as_slice().into(), lost.into()]
-    });
-    Table::new(["TOPIC", "PARTITION", "REPLICAS", "LOSES"], rows).print(out)?;
-    for (_, consequence) in
-        INTERNAL_TOPIC_LOSSES.iter().filter(|(name, _)| offline.iter().any(|(topic, _)| topic == name))
-    {
-        writeln!(out, "\n{consequence}")?;
-    }
+
+    print_losses(&offline, &cluster.brokers, out)?;
     if !args.accept_loss {
         return Ok(writeln!(
             out,
             "\nNothing was changed. If the disks are lost permanently, add --accept-loss."
         )?);
     }
+
     let mut server = args.admin.connect(client).await?;
     let mut refused = 0;
     writeln!(out)?;
     for some in offline.chunks(PARTITIONS_MAX) {
-        let name = |(topic, p): &(&String, &Partition)| PartitionName {
-            topic: (*topic).clone(),
-            partition: p.index,
-        };
-        let request = GiveUpRequest { partitions: some.iter().map(name).collect(), broker: args.broker };
-        let body = serde_json::to_vec(&request)?;
-        // A repetition could find a partition offline again, and give up more records.
-        let response: GiveUpResponse = server.post_once("/v1/partitions/give-up", body).await?;
-        for (name, why) in request.partitions.iter().zip(response.errors) {
-            if let Some(why) = why {
-                refused += 1;
-                writeln!(out, "Cannot give up {}-{}: {why}", name.topic, name.partition)?;
-            }
-        }
+        refused += give_up(&mut server, some, args, out).await?;
     }
     ensure!(refused == 0, "{refused} of {} partitions could not be given up", offline.len());
     Ok(writeln!(out, "The listed partitions have a leader again.")?)
+}
+
+fn print_losses(
+    offline: &[(&String, &Partition)],
+    running: &BTreeMap<i32, Broker>,
+    out: &mut impl Write,
+) -> Result<()> {
+    let rows = offline.iter().map(|(topic, p)| {
+        let lost = if p.replicas.iter().any(|id| running.contains_key(id)) {
+            "the records that the running replica lacks"
+        } else {
+            "all records that are not in a tier; their offsets are used again"
+        };
+        [topic.as_str().into(), p.index.into(), p.replicas.as_slice().into(), lost.into()]
+    });
+    Table::new(["TOPIC", "PARTITION", "REPLICAS", "LOSES"], rows).print(out)?;
+
+    for (internal_topic, consequence) in INTERNAL_TOPIC_LOSSES {
+        if offline.iter().any(|(topic, _)| *topic == internal_topic) {
+            writeln!(out, "\n{consequence}")?;
+        }
+    }
+    Ok(())
+}
+
+/// Gives up partitions in one request. Prints those that the controller refuses, and returns their number.
+async fn give_up(
+    server: &mut AdminServer,
+    partitions: &[(&String, &Partition)],
+    args: &GiveUpArgs,
+    out: &mut impl Write,
+) -> Result<usize> {
+    let names =
+        partitions.iter().map(|(topic, p)| PartitionName { topic: (*topic).clone(), partition: p.index });
+    let request = GiveUpRequest { partitions: names.collect(), broker: args.broker };
+    let body = serde_json::to_vec(&request)?;
+    // A repetition could find a partition offline again, and give up more records.
+    let response: GiveUpResponse = server.post_once("/v1/partitions/give-up", body).await?;
+
+    let mut refused = 0;
+    for (name, why) in request.partitions.iter().zip(response.errors) {
+        if let Some(why) = why {
+            refused += 1;
+            writeln!(out, "Cannot give up {}-{}: {why}", name.topic, name.partition)?;
+        }
+    }
+    Ok(refused)
 }

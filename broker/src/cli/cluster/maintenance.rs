@@ -72,7 +72,8 @@ pub async fn run(
 
 impl Job<'_> {
     fn preview(&self, progress: &Progress, out: &mut impl Write) -> Result<()> {
-        let (id, name) = (self.args.broker, self.operation.name());
+        let id = self.args.broker;
+        let name = self.operation.name();
         if self.args.undo {
             return Ok(writeln!(out, "Dry run: the {name} of broker {id} would be undone.")?);
         }
@@ -94,13 +95,15 @@ impl Job<'_> {
     }
 
     async fn execute(&mut self, out: &mut impl Write) -> Result<()> {
-        let (id, name) = (self.args.broker, self.operation.name());
+        let id = self.args.broker;
+        let name = self.operation.name();
         let method = if self.args.undo { Method::DELETE } else { Method::PUT };
         let path = format!("{}?lease={}", self.path, self.lease);
         let mut progress: Progress = self.server.call(method, &path, Vec::new()).await?;
         if self.args.undo {
             return Ok(writeln!(out, "The {name} of broker {id} is undone.")?);
         }
+
         if !progress.done {
             writeln!(out, "The {name} of broker {id} has begun: {}.", remaining_work(&progress))?;
             if self.args.no_wait {
@@ -108,6 +111,7 @@ impl Job<'_> {
             }
             progress = self.wait(out).await?;
         }
+
         print_unavoidable(&progress, out)?;
         let next = match self.operation {
             Operation::Drain => {
@@ -120,12 +124,14 @@ impl Job<'_> {
     }
 
     async fn wait(&mut self, out: &mut impl Write) -> Result<Progress> {
-        let (mut meter, mut renewed) = (Meter::new(), Instant::now());
+        let mut meter = Meter::new();
+        let mut renewed = Instant::now();
         loop {
             meter.pause().await;
             if renewed.elapsed() >= RENEW_EVERY && self.renew().await.is_ok() {
                 renewed = Instant::now();
             }
+
             match self.server.get::<Progress>(&self.path).await {
                 Ok(progress) if progress.done => return Ok(progress),
                 Ok(progress) if !progress.requested => {
@@ -137,8 +143,8 @@ impl Job<'_> {
                         .first()
                         .map(|p| format!("{}-{}: {}", p.topic, p.partition, p.reason));
                     // A lack of space on the other brokers is among the reasons.
-                    let cause = Vec::from_iter(first.into_iter().chain(progress.reasons)).join("; ");
-                    meter.report(progress.pending_count, progress.bytes_left, &cause, out)?;
+                    let causes: Vec<String> = first.into_iter().chain(progress.reasons).collect();
+                    meter.report(progress.pending_count, progress.bytes_left, &causes.join("; "), out)?;
                 }
                 Err(e) => meter.tolerate(e)?,
             }

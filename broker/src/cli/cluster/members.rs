@@ -28,6 +28,7 @@ pub async fn unregister(client: &mut Client, args: &MemberArgs, out: &mut impl W
         .find(|(broker, _)| broker.id == id)
         .with_context(|| format!("there is no broker {id}"))?;
     ensure!(*fenced, "broker {id} is running. Run `chronik cluster decommission {id}`, then stop it");
+
     let topics = client.cluster(None).await?.topics;
     let replicas =
         topics.iter().flat_map(|topic| &topic.partitions).filter(|p| p.replicas.contains(&id)).count();
@@ -37,6 +38,7 @@ pub async fn unregister(client: &mut Client, args: &MemberArgs, out: &mut impl W
         client.unregister_broker(id).await?;
         writeln!(out, "Broker {id} is unregistered. Its disks cannot be used again.")?;
     }
+
     if replicas > 0 {
         let replicas = count(replicas, "replica");
         writeln!(
@@ -47,21 +49,33 @@ pub async fn unregister(client: &mut Client, args: &MemberArgs, out: &mut impl W
     Ok(())
 }
 
+/// What a broker is in the metadata quorum.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    Voter,
+    Observer,
+}
+
 pub async fn set_voter(
     client: &mut Client,
     args: &MemberArgs,
-    votes: bool,
+    role: Role,
     out: &mut impl Write,
 ) -> Result<()> {
-    let (id, quorum) = (args.broker, client.quorum().await?);
+    let id = args.broker;
+    let votes = role == Role::Voter;
+    let quorum = client.quorum().await?;
     let member = quorum
         .replicas
         .iter()
         .find(|member| member.id == id)
         .with_context(|| format!("there is no broker {id}"))?;
+
     if member.votes != votes && !args.dry_run {
         client.set_voter(member, votes).await?;
     }
+
+    // `quorum` is from before the change.
     let voters = quorum.replicas.iter().filter(|other| if other.id == id { votes } else { other.votes });
     let mut voters: Vec<i32> = voters.map(|voter| voter.id).collect();
     voters.sort_unstable();
@@ -80,12 +94,14 @@ pub async fn upgrade(client: &mut Client, dry_run: bool, out: &mut impl Write) -
     raised.with_context(|| {
         format!("all brokers must be running a version with feature level {FEATURE_LEVEL}")
     })?;
-    match dry_run {
-        true => writeln!(out, "Dry run: all brokers support feature level {FEATURE_LEVEL}.")?,
-        false => writeln!(
+
+    if dry_run {
+        writeln!(out, "Dry run: all brokers support feature level {FEATURE_LEVEL}.")?
+    } else {
+        writeln!(
             out,
             "The cluster has feature level {FEATURE_LEVEL}. Older versions cannot run it any more."
-        )?,
+        )?
     }
     if !unclean.is_empty() {
         writeln!(
@@ -104,10 +120,8 @@ async fn with_unclean_elections(client: &mut Client) -> Result<Vec<String>> {
     for topic in client.cluster(None).await?.topics {
         let resource = Resource::Topic(topic.name.clone());
         let settings = client.config_details(&resource, &[UNCLEAN_ELECTION.to_owned()]).await?;
-        if settings
-            .iter()
-            .any(|it| it.entry.value.as_deref().is_some_and(|it| it.eq_ignore_ascii_case("true")))
-        {
+        let mut values = settings.iter().filter_map(|setting| setting.entry.value.as_deref());
+        if values.any(|value| value.eq_ignore_ascii_case("true")) {
             found.push(topic.name);
         }
     }

@@ -46,11 +46,12 @@ fn resized(survey: &Survey, factor: usize, is_selected: impl Fn(&Placed) -> bool
 
 /// Prints the largest moves, and each broker's numbers of replicas and leaderships before and after the plan.
 fn show(survey: &Survey, plan: &Plan<'_>, out: &mut impl Write) -> Result<()> {
-    let (current, sizes) = (&survey.placement, &survey.sizes);
+    let sizes = &survey.sizes;
     let sized =
         plan.iter().map(|(p, target)| (sizes.to_copy(&p.topic, p.partition, &added(p, target)), p, target));
-    let mut sized = Vec::from_iter(sized);
+    let mut sized: Vec<_> = sized.collect();
     sized.sort_by_key(|(bytes, p, _)| (Reverse(*bytes), p.is_internal));
+
     let rows = sized.iter().take(ROWS_MAX).map(|(bytes, p, target)| {
         [
             format!("{}-{}", p.topic, p.partition).into(),
@@ -61,18 +62,28 @@ fn show(survey: &Survey, plan: &Plan<'_>, out: &mut impl Write) -> Result<()> {
     });
     Table::new(["PARTITION", "FROM", "TO", "TO COPY"], rows).print(out)?;
     print_rest(plan.len(), out)?;
+
+    print_brokers(&survey.placement, plan, out)?;
+    let bytes = readable(sized.iter().map(|(bytes, ..)| bytes).sum());
+    Ok(writeln!(out, "\n{} to change, {bytes} to copy.", count(plan.len(), "partition"))?)
+}
+
+/// Prints each broker's numbers of replicas and leaderships, as `BEFORE -> AFTER`.
+fn print_brokers(current: &Placement, plan: &Plan<'_>, out: &mut impl Write) -> Result<()> {
+    // `counts` tells whether a partition with these replicas counts for the broker.
     let change = |counts: &dyn Fn(&[BrokerId]) -> bool| {
         let before = current.partitions.iter().filter(|p| counts(&p.replicas)).count();
         let lost = plan.iter().filter(|(p, _)| counts(&p.replicas)).count();
-        format!("{before} -> {}", before - lost + plan.iter().filter(|(_, target)| counts(target)).count())
+        let gained = plan.iter().filter(|(_, target)| counts(target)).count();
+        format!("{before} -> {}", before - lost + gained)
     };
+
     let rows = current.hosts.iter().map(|(id, host)| {
-        let (replicas, leads) = (change(&|ids| ids.contains(id)), change(&|ids| ids.first() == Some(id)));
+        let replicas = change(&|ids| ids.contains(id));
+        let leads = change(&|ids| ids.first() == Some(id));
         [id.0.into(), host.rack.clone().into(), replicas.into(), leads.into()]
     });
-    Table::new(["BROKER", "RACK", "REPLICAS", "LEADS"], rows).print(out)?;
-    let bytes = readable(sized.iter().map(|(bytes, ..)| bytes).sum());
-    Ok(writeln!(out, "\n{} to change, {bytes} to copy.", count(plan.len(), "partition"))?)
+    Table::new(["BROKER", "RACK", "REPLICAS", "LEADS"], rows).print(out)
 }
 
 /// Shows a plan, and executes it unless this is a dry run.
@@ -110,24 +121,37 @@ pub async fn start(
 ) -> Result<()> {
     // The request then names each topic once.
     moves.sort_by(|one, other| one.topic.cmp(&other.topic));
+
     // All groups and transactions depend on the internal topics, which must not wait behind large ones.
-    let (internal, others): (Vec<Move>, Vec<Move>) =
+    let (internal, mut others): (Vec<Move>, Vec<Move>) =
         moves.into_iter().partition(|one| INTERNAL_TOPICS.contains(&one.topic.as_str()));
     let planned_on =
         if internal.is_empty() || others.is_empty() { None } else { Some(assignments(client).await?) };
-    for (mut moves, is_internal) in [(internal, true), (others, false)] {
-        if let Some(before) = planned_on.as_ref().filter(|_| !is_internal) {
-            drop_outdated(&mut moves, before, &assignments(client).await?);
-        }
-        if moves.is_empty() {
-            continue;
-        }
-        let which = if is_internal { " of internal topics" } else { "" };
-        client.reassign_planned(&moves).await?;
-        writeln!(out, "Moving {}{which}.", count(moves.len(), "partition"))?;
-        if !options.no_wait {
-            await_moves(client, &moves, out).await?;
-        }
+    start_together(client, &internal, " of internal topics", options, out).await?;
+
+    // While the internal topics moved, something else may have changed the other partitions.
+    if let Some(before) = &planned_on {
+        drop_outdated(&mut others, before, &assignments(client).await?);
+    }
+    start_together(client, &others, "", options, out).await
+}
+
+/// Starts moves with one request. `which` describes the partitions in the message.
+async fn start_together(
+    client: &mut Client,
+    moves: &[Move],
+    which: &str,
+    options: &MoveOptions,
+    out: &mut impl Write,
+) -> Result<()> {
+    if moves.is_empty() {
+        return Ok(());
+    }
+
+    client.reassign_planned(moves).await?;
+    writeln!(out, "Moving {}{which}.", count(moves.len(), "partition"))?;
+    if !options.no_wait {
+        await_moves(client, moves, out).await?;
     }
     Ok(())
 }
@@ -145,7 +169,7 @@ fn drop_outdated(moves: &mut Vec<Move>, before: &Assignments, now: &Assignments)
 
 async fn assignments(client: &mut Client) -> Result<Assignments> {
     let placed = client.placed(None).await?.into_iter();
-    Ok(placed.map(|p| ((p.topic, p.partition), BTreeSet::from_iter(numbers(&p.replicas)))).collect())
+    Ok(placed.map(|p| ((p.topic, p.partition), numbers(&p.replicas).into_iter().collect())).collect())
 }
 
 /// Ends a command that has started moves.
@@ -161,10 +185,11 @@ pub async fn finish(client: &mut Client, options: &MoveOptions, out: &mut impl W
 /// Waits until these moves have ended, and checks that they were not cancelled.
 pub async fn await_moves(client: &mut Client, moves: &[Move], out: &mut impl Write) -> Result<()> {
     // The controller may reorder the replicas afterwards, for leader racks or for balancing.
-    let brokers = |one: &Move| BTreeSet::from_iter(one.replicas.iter().flatten().copied());
+    let brokers = |one: &Move| one.replicas.iter().flatten().copied().collect::<BTreeSet<_>>();
     let targets: HashMap<_, _> =
         moves.iter().map(|one| ((one.topic.clone(), one.partition), brokers(one))).collect();
     wait(client, |one| targets.contains_key(&(one.topic.clone(), one.partition)), out).await?;
+
     for (key @ (topic, partition), brokers) in &assignments(client).await? {
         let has_arrived = targets.get(key).is_none_or(|target| target == brokers);
         ensure!(
@@ -218,9 +243,10 @@ pub async fn replicate(
 ) -> Result<()> {
     let survey = client.survey().await?;
     let plan = resized(&survey, factor, |p| p.replicas.len() <= factor)?;
-    match plan.is_empty() {
-        true => writeln!(out, "All topics have at least {}.", count(factor, "replica"))?,
-        false => apply(&survey, client, &plan, options, out).await?,
+    if plan.is_empty() {
+        writeln!(out, "All topics have at least {}.", count(factor, "replica"))?
+    } else {
+        apply(&survey, client, &plan, options, out).await?
     }
     advise(client, &survey.placement, factor, out).await
 }
@@ -230,6 +256,7 @@ pub async fn replicate(
 async fn advise(client: &mut Client, current: &Placement, factor: usize, out: &mut impl Write) -> Result<()> {
     const SEEDS: &str = "controller.quorum.bootstrap.servers";
     client.set_retry_limit(Duration::ZERO);
+
     let mut reported = HashSet::new();
     for id in current.hosts.keys().map(|id| id.0).filter(|id| factor > 1 && !current.stopped.contains(id)) {
         let mut lacks = async |name: &str| {
@@ -243,6 +270,7 @@ async fn advise(client: &mut Client, current: &Placement, factor: usize, out: &m
                  cluster if it started with an empty disk."
             )?;
         }
+
         for (name, usual) in [("default.replication.factor", factor), ("min.insync.replicas", factor - 1)] {
             let is_one =
                 client.broker_setting(id, name).await.is_ok_and(|value| value.as_deref() == Some("1"));
@@ -264,9 +292,10 @@ pub fn print_execute_hint(out: &mut impl Write) -> Result<()> {
 
 fn shell_word(argument: String) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_=:,./@+".contains(c);
-    match !argument.is_empty() && argument.chars().all(is_plain) {
-        true => argument,
-        false => format!("'{}'", argument.replace('\'', r"'\''")),
+    if !argument.is_empty() && argument.chars().all(is_plain) {
+        argument
+    } else {
+        format!("'{}'", argument.replace('\'', r"'\''"))
     }
 }
 
@@ -281,17 +310,20 @@ pub async fn spread_by_counts(
     if let Some(id) = survey.placement.stopped.first() {
         bail!("broker {id} is not running. Start it, or decommission and unregister it");
     }
+
     let plan = survey.spread();
     if plan.is_empty() {
         return Ok(writeln!(out, "Replicas and leaders are evenly spread.")?);
     }
     if let Some((id, used, capacity)) = survey.overfilled(&plan) {
-        let (used, capacity) = (readable(used), readable(capacity));
+        let used = readable(used);
+        let capacity = readable(capacity);
         bail!(
             "a plan by counts would give broker {id} at least {used}, and it has space for {capacity}. Use \
              the controller's plan: see --admin and --token-file"
         );
     }
+
     if execute {
         return apply(&survey, client, &plan, options, out).await;
     }

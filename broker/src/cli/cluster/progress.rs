@@ -35,9 +35,10 @@ impl Meter {
     /// Ignores a failed poll, unless the last response is older than [`NO_RESPONSE_TIMEOUT`].
     pub fn tolerate(&self, error: anyhow::Error) -> Result<()> {
         let answered = self.samples.back().map_or(Duration::ZERO, |(at, _)| *at);
-        match self.started.elapsed() - answered < NO_RESPONSE_TIMEOUT {
-            true => Ok(()),
-            false => Err(error.context("cannot read the progress; the operation continues in the cluster")),
+        if self.started.elapsed() - answered < NO_RESPONSE_TIMEOUT {
+            Ok(())
+        } else {
+            Err(error.context("cannot read the progress; the operation continues in the cluster"))
         }
     }
 

@@ -34,6 +34,7 @@ pub struct ReassignmentsArgs {
 pub async fn run(client: &mut Client, args: &ReassignmentsArgs, out: &mut impl Write) -> Result<()> {
     let is_selected = |one: &Reassignment| args.topic.as_ref().is_none_or(|topic| *topic == one.topic);
     let moving = client.left_to_copy(&is_selected).await?;
+
     let rows = moving.iter().cloned().map(|(one, bytes)| {
         let left = if args.json { Value::from(bytes) } else { readable(bytes).into() };
         [
@@ -47,11 +48,13 @@ pub async fn run(client: &mut Client, args: &ReassignmentsArgs, out: &mut impl W
     });
     let table = Table::new(["TOPIC", "PARTITION", "REPLICAS", "ADDING", "REMOVING", "TO COPY"], rows);
     table.list(args.json, "No replicas are being moved.", out)?;
+
     if moving.is_empty() {
         return Ok(());
     }
     if args.cancel {
-        cancel(client, &Vec::from_iter(moving.into_iter().map(|(one, _)| one)), args.dry_run, out).await?;
+        let reassignments: Vec<Reassignment> = moving.into_iter().map(|(one, _)| one).collect();
+        cancel(client, &reassignments, args.dry_run, out).await?;
     }
     if args.wait {
         wait(client, is_selected, out).await?;
@@ -70,18 +73,22 @@ pub async fn cancel(
     if is_dry_run {
         return Ok(writeln!(out, "Dry run: {counted} would be cancelled.")?);
     }
+
+    // A move without replicas cancels the partition's reassignment.
     let undo =
         |one: &Reassignment| Move { topic: one.topic.clone(), partition: one.partition, replicas: None };
-    match client.reassign(&Vec::from_iter(moving.iter().map(undo))).await {
+    let cancellations: Vec<Move> = moving.iter().map(undo).collect();
+    match client.reassign(&cancellations).await {
         Err(e) if is_refused(&e, ResponseError::NoReassignmentInProgress.code()) => {
             writeln!(out, "Some reassignments had already ended. The others are cancelled.")?;
         }
         Err(e) => return Err(e.into()),
         Ok(()) => writeln!(out, "Cancelled {counted}.")?,
     }
+
     // The controller does not overrule an administrator, so it no longer adds these replicas, not even to internal topics.
     let growing = moving.iter().filter(|one| one.adding.len() > one.removing.len());
-    let topics = BTreeSet::from_iter(growing.map(|one| &one.topic));
+    let topics: BTreeSet<_> = growing.map(|one| &one.topic).collect();
     if let Some(first) = topics.first() {
         let named = match topics.len() - 1 {
             0 => first.to_string(),

@@ -126,12 +126,15 @@ async fn execute(
     loop {
         tokio::select! {
             executed = execute_one(client, &plan, options, out) => executed?,
-            causes = new_stalls(&mut admin, plan.stalled) => bail!("stopped waiting; run the command again to continue. {causes}"),
+            causes = new_stalls(&mut admin, plan.stalled) => {
+                bail!("stopped waiting; run the command again to continue. {causes}")
+            }
         }
         if options.no_wait {
             return finish(client, options, out).await;
         }
 
+        // A plan that was cut short does not count against the limit, as long as it adds replicas.
         let announces_more = plan.is_partial && plan.moves.iter().any(PlannedMove::adds_replicas);
         plans_left -= usize::from(!announces_more);
         plan = admin.get(args.path()).await?;
@@ -207,6 +210,7 @@ fn print_sentences(sentences: &[String], out: &mut impl Write) -> Result<()> {
 /// Prints the most urgent moves, each broker's load now and afterwards, and what stays unbalanced.
 fn show(plan: &BalancePlan, out: &mut impl Write) -> Result<()> {
     ensure!(!plan.is_blocked, "no plan can be made now. {}", plan.obstacles.join(" "));
+
     if !plan.moves.is_empty() {
         let rows = plan.moves.iter().take(ROWS_MAX).map(|one| {
             [
@@ -220,13 +224,24 @@ fn show(plan: &BalancePlan, out: &mut impl Write) -> Result<()> {
         Table::new(["PARTITION", "FROM", "TO", "TO COPY", "GOAL"], rows).print(out)?;
         print_rest(plan.move_count, out)?;
     }
+
     let names = ["BROKER", "RACK", "CAPACITY", "DISK", "LEADER TRAFFIC", "WRITES", "REPLICAS", "LEADS"];
     Table::new(names, plan.brokers.iter().map(broker_row)).print(out)?;
     writeln!(out)?;
+
+    print_totals(plan, out)?;
+    print_sentences(&plan.obstacles, out)?;
+    print_sentences(&plan.notes, out)
+}
+
+/// Prints how much the plan moves, how long that takes, and whether another plan has to follow.
+fn print_totals(plan: &BalancePlan, out: &mut impl Write) -> Result<()> {
     if let progressing @ 1.. = plan.moving.saturating_sub(plan.stalled) {
         writeln!(out, "The plan counts {} in progress as complete.", count(progressing, "reassignment"))?;
     }
-    let (partitions, bytes) = (count(plan.move_count, "partition"), readable(plan.bytes_to_copy));
+
+    let partitions = count(plan.move_count, "partition");
+    let bytes = readable(plan.bytes_to_copy);
     match (plan.move_count, plan.seconds) {
         (0, _) if plan.is_partial => writeln!(out, "Nothing can move before those have ended.")?,
         (0, _) => writeln!(out, "Nothing to move.")?,
@@ -235,19 +250,20 @@ fn show(plan: &BalancePlan, out: &mut impl Write) -> Result<()> {
             writeln!(out, "{partitions} to change, {bytes} to copy, in at least {}.", duration(seconds))?
         }
     }
+
     if plan.is_partial {
         writeln!(
             out,
             "More have to move. `--execute` continues with a further plan, unless it does not wait."
         )?;
     }
-    print_sentences(&plan.obstacles, out)?;
-    print_sentences(&plan.notes, out)
+    Ok(())
 }
 
 fn broker_row(broker: &BrokerBalance) -> [Value; 8] {
     let change = |cell: &dyn Fn(&BrokerLoad) -> String| {
-        let (now, after) = (cell(&broker.now), cell(&broker.after));
+        let now = cell(&broker.now);
+        let after = cell(&broker.after);
         Value::from(if now == after { now } else { format!("{now} -> {after}") })
     };
     let disk = |load: &BrokerLoad| match broker.capacity_bytes {
@@ -281,9 +297,10 @@ async fn stop(client: &mut Client, is_dry_run: bool, out: &mut impl Write) -> Re
         writeln!(out, "Changed {MODE} from auto to advise.")?;
     }
     let moving = client.reassignments().await?;
-    match moving.is_empty() {
-        true => writeln!(out, "No replicas are being moved.")?,
-        false => cancel(client, &moving, is_dry_run, out).await?,
+    if moving.is_empty() {
+        writeln!(out, "No replicas are being moved.")?
+    } else {
+        cancel(client, &moving, is_dry_run, out).await?
     }
     Ok(writeln!(out, "{WHAT_STARTS_AGAIN}")?)
 }

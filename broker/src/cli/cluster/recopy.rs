@@ -12,7 +12,8 @@ use super::progress::Meter;
 use crate::cli::find_topic;
 
 /// Unlike other commands, this one cannot use the admin server of any broker.
-const ADMIN_HELP: &str = "Admin server of the broker given by --broker, with https:// if it uses TLS [default: its chronik.admin.listen]";
+const ADMIN_HELP: &str = "Admin server of the broker given by --broker, with https:// if it uses TLS \
+                          [default: its chronik.admin.listen]";
 
 #[derive(Debug, Args)]
 #[command(mut_arg("admin", |arg| arg.help(ADMIN_HELP)))]
@@ -35,10 +36,12 @@ pub async fn run(mut client: Client, args: &RecopyArgs, out: &mut impl Write) ->
     let known = find_topic(&mut client, topic).await?.partitions;
     let has_replica = known.iter().any(|known| known.index == *partition && known.replicas.contains(broker));
     ensure!(has_replica, "broker {broker} has no replica of {topic}-{partition}");
+
     let mut server = admin.connect_to(client, *broker).await?;
     let path = format!("/v1/replicas/{topic}/{partition}/recopy");
     let mut state: Result<RecopyResponse> = Ok(server.post_once(&path, Vec::new()).await?);
     writeln!(out, "Broker {broker} is resynchronizing {topic}-{partition} from the leader.")?;
+
     let mut meter = Meter::new();
     loop {
         match state {

@@ -33,10 +33,7 @@ pub async fn run(mut client: Client, admin: &AdminOptions, json: bool, out: &mut
     {
         status.tier = tier.brokers.into_iter().filter_map(|(id, report)| Some((id, report?))).collect();
     }
-    match json {
-        true => Ok(writeln!(out, "{:#}", status.json())?),
-        false => status.show(out),
-    }
+    if json { Ok(writeln!(out, "{:#}", status.json())?) } else { status.show(out) }
 }
 
 /// The maximum number of names in a line. Further ones are only counted.
@@ -64,6 +61,7 @@ impl Status {
     async fn of(client: &mut Client) -> Result<Status, ClientError> {
         let members = client.members().await?;
         let topics = topics_without_copies(client).await?;
+
         // A missing controller is to be shown, not waited for. Only a broker that has just stopped is replaced by another.
         let usual = client.set_retry_limit(Duration::ZERO);
         let quorum = match client.quorum().await {
@@ -71,6 +69,7 @@ impl Status {
             answered => answered,
         };
         client.set_retry_limit(usual);
+
         let mut status = Status {
             members,
             quorum,
@@ -135,11 +134,13 @@ impl Status {
             let led = self.led.get(&broker.id).copied().unwrap_or(0);
             (broker.id, Some(broker.address.as_str()), broker.rack.as_deref(), Some(state), Some(led))
         });
+
         let is_broker = |id: i32| self.members.brokers.iter().any(|(broker, _)| broker.id == id);
         let others = quorum.iter().filter(|replica| !is_broker(replica.id));
         let others = others.map(|replica| (replica.id, replica.address.as_deref(), None, None, None));
         let mut nodes: Vec<_> = brokers.chain(others).collect();
         nodes.sort_by_key(|node| node.0);
+
         let rows = nodes.into_iter().map(|(id, address, rack, state, led)| {
             let replica = quorum.iter().find(|replica| replica.id == id);
             let role = replica.map(|replica| match (self.controller(), replica.votes) {
@@ -166,20 +167,25 @@ impl Status {
                 problems.push(format!("broker {} is impaired ({impairment}): see its log", broker.id));
             }
         }
+
         if let Some((id, error)) = self.tier.iter().find_map(|(id, tier)| Some((id, tier.error.as_ref()?))) {
             problems.push(format!("tier: broker {id} {error}"));
         } else if self.tier.values().any(|tier| tier.is_behind) {
             problems.push("tier: uploads are behind, see `chronik tier status`".to_owned());
         }
+
         let Ok(quorum) = &self.quorum else {
             problems.push(
-                "without a controller, no topic can be changed, and no partition leader can be elected: a majority of the brokers that vote must be running and able to reach each other".to_owned(),
+                "without a controller, no topic can be changed, and no partition leader can be elected: \
+                 a majority of the brokers that vote must be running and able to reach each other"
+                    .to_owned(),
             );
             return problems;
         };
         let voters = quorum.replicas.iter().filter(|replica| replica.votes).count();
         let lost = quorum.replicas.iter().filter(|replica| replica.votes && is_lost(replica.id)).count();
-        if lost > 0 && voters - lost <= voters / 2 + 1 {
+        let majority = voters / 2 + 1;
+        if lost > 0 && voters - lost <= majority {
             problems.push("if another voter stops, the cluster has no active controller".to_owned());
         }
         problems
@@ -197,6 +203,7 @@ impl Status {
         if self.members.brokers.len() == 1 {
             return vec!["there is only one broker".to_owned()];
         }
+
         let mut risks = Vec::new();
         let topics = self.topics_at_risk();
         if !topics.is_empty() {
@@ -205,10 +212,13 @@ impl Status {
                 first_few(&topics)
             ));
         }
-        if self.quorum.as_ref().is_ok_and(|it| it.replicas.iter().filter(|replica| replica.votes).count() < 3)
-        {
+
+        let voters = |quorum: &Quorum| quorum.replicas.iter().filter(|replica| replica.votes).count();
+        if self.quorum.as_ref().is_ok_and(|quorum| voters(quorum) < 3) {
             risks.push(
-                "fewer than three brokers vote in the metadata quorum: if one of them stops, the cluster has no active controller".to_owned(),
+                "fewer than three brokers vote in the metadata quorum: \
+                 if one of them stops, the cluster has no active controller"
+                    .to_owned(),
             );
         }
         risks
@@ -250,6 +260,22 @@ impl Status {
             (Err(ClientError::Refused(_)), None) => writeln!(out, "Controller  none")?,
             (Err(error), None) => writeln!(out, "Controller  none: {}", short(error))?,
         }
+        self.show_partitions(out)?;
+
+        // Only the first line of each list has the heading.
+        for (at, risk) in self.risks().iter().enumerate() {
+            writeln!(out, "{:12}{risk}", if at == 0 { "At risk" } else { "" })?;
+        }
+        for (at, problem) in self.problems().iter().enumerate() {
+            writeln!(out, "{:12}{problem}", if at == 0 { "Problems" } else { "" })?;
+        }
+
+        writeln!(out)?;
+        self.nodes().print(out)
+    }
+
+    /// Prints the number of partitions, and a line for each state that needs attention.
+    fn show_partitions(&self, out: &mut impl Write) -> Result<()> {
         let unhealthy = [
             ("offline", &self.offline),
             ("under-replicated", &self.under_replicated),
@@ -260,10 +286,11 @@ impl Status {
             && waiting == 0
             && unhealthy.iter().all(|(_, partitions)| partitions.is_empty());
         writeln!(out, "Partitions  {}{}", self.partitions, if all_in_sync { ", all in sync" } else { "" })?;
+
         for (state, partitions) in unhealthy {
             if !partitions.is_empty() {
-                let names =
-                    Vec::from_iter(partitions.iter().map(|(topic, index)| format!("{topic}-{index}")));
+                let names: Vec<_> =
+                    partitions.iter().map(|(topic, index)| format!("{topic}-{index}")).collect();
                 writeln!(out, "            {} {state}: {}", partitions.len(), first_few(&names))?;
             }
         }
@@ -278,14 +305,7 @@ impl Status {
         if let Some(moving @ 1..) = self.details.as_ref().map(|cluster| cluster.partitions.reassigning) {
             writeln!(out, "            {moving} moving: see `chronik cluster reassignments`")?;
         }
-        for (at, risk) in self.risks().iter().enumerate() {
-            writeln!(out, "{:12}{risk}", if at == 0 { "At risk" } else { "" })?;
-        }
-        for (at, problem) in self.problems().iter().enumerate() {
-            writeln!(out, "{:12}{problem}", if at == 0 { "Problems" } else { "" })?;
-        }
-        writeln!(out)?;
-        self.nodes().print(out)
+        Ok(())
     }
 }
 

@@ -13,7 +13,7 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use chronik_client::{Client, ClientError, Position, ReplicaFetched, Resource, Topic, readable};
+use chronik_client::{Client, ClientError, Partition, Position, ReplicaFetched, Resource, Topic, readable};
 use chronik_service::units;
 use clap::Args;
 
@@ -65,11 +65,13 @@ impl<W: Write> Replicas for Source<'_, W> {
         offset: i64,
         committed: bool,
     ) -> Result<ReplicaFetched, ClientError> {
-        let (began, bytes_max) = (Instant::now(), FETCH_BYTES.min(self.throttle) as i32);
+        let began = Instant::now();
+        let bytes_max = FETCH_BYTES.min(self.throttle) as i32;
         let partition = (self.topic.as_str(), self.partition);
         let answer = self.client.fetch_replica(broker, partition, offset, bytes_max, committed).await?;
         let bytes = answer.fetched.records.len() as u64;
         self.read_bytes += bytes;
+
         if began >= self.next_line {
             self.next_line = began + PROGRESS_EVERY;
             // A closed output is reported when the summary is printed.
@@ -84,6 +86,8 @@ impl<W: Write> Replicas for Source<'_, W> {
                 answer.last_stable_offset
             );
         }
+
+        // The throttle: a fetch lasts at least as long as its bytes take at the permitted rate.
         if bytes > 0 {
             let due = began + Duration::from_secs_f64(bytes as f64 / self.throttle as f64);
             tokio::time::sleep_until(due.into()).await;
@@ -113,6 +117,7 @@ pub async fn run(client: &mut Client, args: &VerifyArgs, out: &mut impl Write) -
             bail!(ClientError::NoPartition { topic: topic.name.clone(), partition });
         }
     }
+
     let wait = args.wait;
     // The comparison has retries of its own, which follow `--wait`.
     client.set_retry_limit(Duration::ZERO);
@@ -128,6 +133,7 @@ pub async fn run(client: &mut Client, args: &VerifyArgs, out: &mut impl Write) -
         partitions: topics.iter().map(|topic| topic.partitions.len()).sum(),
         next_line: Instant::now() + PROGRESS_EVERY,
     };
+
     let mut findings = Findings::default();
     for topic in &topics {
         verify_topic(&mut source, topic, wait, &mut findings).await?;
@@ -146,6 +152,14 @@ struct Findings {
     failing: BTreeSet<i32>,
 }
 
+/// The result for a partition, or for one pair of its replicas. The worst of its pairs counts for the partition.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Verdict {
+    Equal,
+    Unverified,
+    Different,
+}
+
 async fn verify_topic(
     source: &mut Source<'_, impl Write>,
     topic: &Topic,
@@ -154,63 +168,87 @@ async fn verify_topic(
 ) -> Result<()> {
     source.topic.clone_from(&topic.name);
     source.client.set_retry_limit(wait);
+    // An error does not end the command: it is reported for each pair that cannot be compared without the settings.
     let cleanup = cleanup_of(source.client, &topic.name).await;
     source.client.set_retry_limit(Duration::ZERO);
+
     for partition in &topic.partitions {
-        source.partition = partition.index;
-        let name = format!("{}-{}", topic.name, partition.index);
-        let first = partition.leader.or(partition.replicas.first().copied()).unwrap_or_default();
-        let from = source
-            .optional
-            .get(source.client, async |client| client.local_start(&topic.name, partition.index).await)
-            .await
-            .unwrap_or(0);
-        let (mut differs, mut is_unverified) = (false, false);
-        for other in partition.replicas.iter().copied().filter(|other| *other != first) {
-            let brokers = [first, other];
-            let is_failing = brokers.iter().any(|broker| findings.failing.contains(broker));
-            let wait = if is_failing { wait / 30 } else { wait };
-            let compared = match &cleanup {
-                Ok(cleanup) => {
-                    Pair { brokers, from, cleanup: *cleanup, wait, keys_max: KEYS_MAX }.compare(source).await
-                }
-                Err(error) => Err(anyhow::anyhow!("{error:#}")),
-            };
-            let is_same_topic = async |client: &mut Client| {
-                client.topic(&topic.name).await.map_or(true, |now| now.id == topic.id)
-            };
-            match compared {
-                Ok(None) => findings.failing.retain(|broker| !brokers.contains(broker)),
-                Ok(Some(Difference { offset, what })) if is_same_topic(source.client).await => {
-                    differs = true;
-                    writeln!(
-                        source.out,
-                        "{name}: brokers {first} and {other} differ at offset {offset}: {what}"
-                    )?;
-                }
-                Ok(Some(_)) => {
-                    is_unverified = true;
-                    writeln!(
-                        source.out,
-                        "{name}: not verified: the topic was deleted and recreated during the comparison"
-                    )?;
-                }
-                Err(error) => {
-                    is_unverified = true;
-                    findings.failing.insert(other);
-                    writeln!(source.out, "{name}: brokers {first} and {other} not compared: {error:#}")?;
-                }
-            }
+        match verify_partition(source, topic, partition, &cleanup, wait, &mut findings.failing).await? {
+            Verdict::Different => findings.different += 1,
+            Verdict::Unverified => findings.unverified += 1,
+            Verdict::Equal if partition.replicas.len() < 2 => findings.single += 1,
+            Verdict::Equal => findings.equal += 1,
         }
-        *match () {
-            () if differs => &mut findings.different,
-            () if is_unverified => &mut findings.unverified,
-            () if partition.replicas.len() < 2 => &mut findings.single,
-            () => &mut findings.equal,
-        } += 1;
         source.partitions_done += 1;
     }
     Ok(())
+}
+
+/// Compares the leader, or without one the first replica, with each other replica.
+async fn verify_partition(
+    source: &mut Source<'_, impl Write>,
+    topic: &Topic,
+    partition: &Partition,
+    cleanup: &Result<Cleanup>,
+    wait: Duration,
+    failing: &mut BTreeSet<i32>,
+) -> Result<Verdict> {
+    source.partition = partition.index;
+    let first = partition.leader.or(partition.replicas.first().copied()).unwrap_or_default();
+    let local_start = async |client: &mut Client| client.local_start(&topic.name, partition.index).await;
+    let from = source.optional.get(source.client, local_start).await.unwrap_or(0);
+
+    let mut worst = Verdict::Equal;
+    for other in partition.replicas.iter().copied().filter(|other| *other != first) {
+        let brokers = [first, other];
+        // A broker that is down would otherwise cost the whole wait for each of its partitions.
+        let is_failing = brokers.iter().any(|broker| failing.contains(broker));
+        let wait = if is_failing { wait / 30 } else { wait };
+
+        let compared = match cleanup {
+            Ok(cleanup) => {
+                Pair { brokers, from, cleanup: *cleanup, wait, keys_max: KEYS_MAX }.compare(source).await
+            }
+            Err(error) => Err(anyhow::anyhow!("{error:#}")),
+        };
+        match &compared {
+            Ok(None) => failing.retain(|broker| !brokers.contains(broker)),
+            Ok(Some(_)) => {}
+            Err(_) => _ = failing.insert(other),
+        }
+        worst = worst.max(report(source, topic, brokers, compared).await?);
+    }
+    Ok(worst)
+}
+
+/// Prints the result of a comparison in the current partition, unless the replicas are equal.
+async fn report(
+    source: &mut Source<'_, impl Write>,
+    topic: &Topic,
+    [first, other]: [i32; 2],
+    compared: Result<Option<Difference>>,
+) -> Result<Verdict> {
+    let name = format!("{}-{}", topic.name, source.partition);
+    let Difference { offset, what } = match compared {
+        Ok(None) => return Ok(Verdict::Equal),
+        Ok(Some(difference)) => difference,
+        Err(error) => {
+            writeln!(source.out, "{name}: brokers {first} and {other} not compared: {error:#}")?;
+            return Ok(Verdict::Unverified);
+        }
+    };
+
+    // Requests name the topic, so the two replicas may have been read from different topics.
+    let was_recreated = source.client.topic(&topic.name).await.is_ok_and(|now| now.id != topic.id);
+    if was_recreated {
+        writeln!(
+            source.out,
+            "{name}: not verified: the topic was deleted and recreated during the comparison"
+        )?;
+        return Ok(Verdict::Unverified);
+    }
+    writeln!(source.out, "{name}: brokers {first} and {other} differ at offset {offset}: {what}")?;
+    Ok(Verdict::Different)
 }
 
 async fn cleanup_of(client: &mut Client, topic: &str) -> Result<Cleanup> {
@@ -244,6 +282,7 @@ impl Findings {
             count(self.equal, "partition"),
             readable(read_bytes)
         )?;
+
         let unverified = format!("{} could not be verified", count(self.unverified, "partition"));
         if self.different > 0 {
             bail!(

@@ -26,6 +26,8 @@ pub async fn start(reader: &mut Reader<'_>, partition: i32, bounds: Range<i64>, 
     .await
 }
 
+/// Counts records backwards from the end, one window of offsets at a time, since not every offset has a record.
+///
 /// `read` fetches once, and returns the offsets of the records and that of the next fetch.
 async fn search(
     bounds: Range<i64>,
@@ -33,30 +35,42 @@ async fn search(
     mut read: impl AsyncFnMut(i64) -> Result<(Vec<i64>, i64)>,
 ) -> Result<i64> {
     // The records from `high` on are counted.
-    let (mut high, mut missing, mut width) = (bounds.end, count, count);
+    let mut high = bounds.end;
+    let mut missing = count;
+    let mut width = count;
+
     while missing > 0 {
         if high - bounds.start <= missing {
             return Ok(bounds.start);
         }
+
+        // A window with fewer offsets than `missing` cannot have too many records, and none is wider than the log.
         width = width.clamp(missing, high - bounds.start);
         let low = high - width;
         let (mut offsets, mut next) = read(low).await?;
         offsets.retain(|offset| (low..high).contains(offset));
         let mut found = offsets.len() as i64;
+
+        // One fetch has covered the window, and the wanted record is in it.
         if found > missing && next >= high {
             return Ok(offsets[(found - missing) as usize]);
         }
+
+        // The window may have more records than are needed. A smaller one avoids reading them all.
         if width > missing && next < high {
             width /= 2;
             continue;
         }
+
         // All records of the window are needed.
         while next < high {
             let (offsets, after) = read(next).await?;
             found += offsets.iter().filter(|offset| (next..high).contains(*offset)).count() as i64;
             next = after;
         }
-        (high, missing, width) = (low, missing - found, width.saturating_mul(2));
+        high = low;
+        missing -= found;
+        width = width.saturating_mul(2);
     }
     Ok(high)
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use chronik_client::{Client, ClientError, Refusal, RequestVersion, ResponseError, address};
+use chronik_client::{Client, ClientError, Refusal, RequestVersion, ResponseError};
 use kafka_protocol::messages::consumer_protocol_assignment::TopicPartition;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
@@ -15,18 +15,18 @@ use kafka_protocol::messages::offset_commit_request::{
 };
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::{
-    ConsumerProtocolAssignment, ConsumerProtocolSubscription, FindCoordinatorRequest, GroupId,
-    HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, OffsetCommitRequest, SyncGroupRequest, TopicName,
+    ConsumerProtocolAssignment, ConsumerProtocolSubscription, GroupId, HeartbeatRequest, JoinGroupRequest,
+    LeaveGroupRequest, OffsetCommitRequest, SyncGroupRequest, TopicName,
 };
 use kafka_protocol::protocol::{Encodable, Request, StrBytes, VersionRange};
 
 use super::poll::Cursor;
+use crate::cli::retry::RETRY_PAUSE;
 
 /// The default assignor of Java's clients and of librdkafka.
 const ASSIGNOR: &str = "range";
 const SESSION_TIMEOUT_MS: i32 = 45_000;
 const REBALANCE_TIMEOUT_MS: i32 = 60_000;
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const JOIN_VERSIONS: VersionRange = VersionRange { min: 5, max: 7 };
 /// Of SyncGroup, Heartbeat and LeaveGroup.
 const VERSIONS: VersionRange = VersionRange { min: 3, max: 4 };
@@ -42,17 +42,6 @@ pub struct Member {
     pub retry_limit: Duration,
 }
 
-/// The id and the address of a group's coordinator.
-pub async fn find_coordinator(client: &mut Client, group: &str) -> Result<(i32, String), ClientError> {
-    let request = FindCoordinatorRequest::default().with_coordinator_keys(vec![group.to_owned().into()]);
-    let found = client.call_any(&request).await?.coordinators.pop();
-    let code = found.as_ref().map_or(ResponseError::CoordinatorNotAvailable.code(), |found| found.error_code);
-    match found.filter(|_| code == 0) {
-        Some(found) => Ok((found.node_id.0, address(&found.host, found.port))),
-        None => Err(refusal(format!("find the coordinator of group {group}"), code)),
-    }
-}
-
 fn refusal(what: String, code: i16) -> ClientError {
     ClientError::Refused(Refusal { what, code, message: None })
 }
@@ -61,7 +50,8 @@ impl Member {
     pub fn new(group: &str, topic: &str, retry_limit: Duration) -> Member {
         // A rebalance may wait for a dead member for longer than the client waits for a response.
         let retry_limit = retry_limit.max(Duration::from_millis(REBALANCE_TIMEOUT_MS.unsigned_abs().into()));
-        let (group, topic) = (GroupId(group.to_owned().into()), topic.to_owned().into());
+        let group = GroupId(group.to_owned().into());
+        let topic = topic.to_owned().into();
         Member { group, topic, id: StrBytes::new(), generation: -1, coordinator: None, retry_limit }
     }
 
@@ -76,6 +66,7 @@ impl Member {
         Ok(own.filter(|(topic, _)| *topic == *self.topic).map(|(_, partition)| partition).collect())
     }
 
+    /// Joins and synchronizes once. Returns false if the member has to try again.
     async fn try_join(&mut self, client: &mut Client) -> Result<bool> {
         let subscription = ConsumerProtocolSubscription::default().with_topics(vec![self.topic.clone()]);
         let protocol = JoinGroupRequestProtocol::default()
@@ -88,6 +79,7 @@ impl Member {
             .with_rebalance_timeout_ms(REBALANCE_TIMEOUT_MS)
             .with_protocol_type("consumer".into())
             .with_protocols(vec![protocol]);
+
         let joined = self.call(client, JOIN_VERSIONS, &request, |response| response.error_code).await?;
         if joined.error_code == ResponseError::MemberIdRequired.code() {
             self.id = joined.member_id;
@@ -96,7 +88,8 @@ impl Member {
         if !self.is_current("join", joined.error_code)? {
             return Ok(false);
         }
-        (self.id, self.generation) = (joined.member_id, joined.generation_id);
+        self.id = joined.member_id;
+        self.generation = joined.generation_id;
 
         // Only the leader is told of the members.
         let request = SyncGroupRequest::default()
@@ -184,6 +177,7 @@ impl Member {
                 },
                 Err(error) => error,
             };
+
             if !error.is_transient() || began.elapsed() >= self.retry_limit {
                 return Err(error);
             }
@@ -200,7 +194,7 @@ impl Member {
     ) -> Result<R::Response, ClientError> {
         let id = match self.coordinator {
             Some(id) => id,
-            None => *self.coordinator.insert(find_coordinator(client, &self.group).await?.0),
+            None => *self.coordinator.insert(client.group_coordinator(&self.group).await?.0),
         };
         match client.listed_broker(id).await? {
             Some(connection) => connection.call_in(versions, request).await,
@@ -216,15 +210,15 @@ async fn assign(
 ) -> Result<Vec<SyncGroupRequestAssignment>> {
     let mut readers: BTreeMap<String, Vec<&StrBytes>> = BTreeMap::new();
     for member in members {
-        let topics = subscribed_topics(member.metadata.clone());
-        for topic in
-            topics.with_context(|| format!("member {} has an invalid subscription", member.member_id))?
-        {
+        let topics = subscribed_topics(member.metadata.clone())
+            .with_context(|| format!("member {} has an invalid subscription", member.member_id))?;
+        for topic in topics {
             readers.entry(topic).or_default().push(&member.member_id);
         }
     }
 
-    let mut shares: BTreeMap<&StrBytes, Vec<TopicPartition>> =
+    // A member without partitions gets an assignment, too.
+    let mut assigned: BTreeMap<&StrBytes, Vec<TopicPartition>> =
         members.iter().map(|member| (&member.member_id, Vec::new())).collect();
     for (topic, mut readers) in readers {
         let partitions = match client.topic(&topic).await {
@@ -235,17 +229,17 @@ async fn assign(
         };
         readers.sort();
         for (reader, range) in readers.iter().zip(ranges(partitions, readers.len())) {
-            let share =
+            let of_topic =
                 TopicPartition::default().with_topic(TopicName(topic.clone().into())).with_partitions(range);
-            shares.entry(reader).or_default().push(share);
+            assigned.entry(reader).or_default().push(of_topic);
         }
     }
 
-    let assignment = |(member, share): (&StrBytes, Vec<TopicPartition>)| {
-        let encoded = encode(&ConsumerProtocolAssignment::default().with_assigned_partitions(share))?;
+    let assignment = |(member, partitions): (&StrBytes, Vec<TopicPartition>)| {
+        let encoded = encode(&ConsumerProtocolAssignment::default().with_assigned_partitions(partitions))?;
         Ok(SyncGroupRequestAssignment::default().with_member_id(member.clone()).with_assignment(encoded))
     };
-    shares.into_iter().map(assignment).collect()
+    assigned.into_iter().map(assignment).collect()
 }
 
 /// Consecutive partitions for each reader. The first readers get those that are left over.

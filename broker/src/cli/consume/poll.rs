@@ -51,7 +51,8 @@ impl Cursor {
             return Ok(false);
         }
 
-        let (topic, partition) = (reader.topic, self.partition);
+        let topic = reader.topic;
+        let partition = self.partition;
         note(format_args!(
             "{topic}-{partition} was truncated: its new leader lacks the records from offset {epoch_end} on; continuing there"
         ));
@@ -129,7 +130,8 @@ impl<P: Printer> Poller<P> {
 
     /// Fetches once from each partition.
     pub async fn poll(&mut self, reader: &mut Reader<'_>, cursors: &mut [Cursor]) -> Result<()> {
-        let (began, is_alone) = (Instant::now(), cursors.len() == 1);
+        let began = Instant::now();
+        let is_alone = cursors.len() == 1;
         let mut has_advanced = false;
         for cursor in cursors {
             // Waiting for new records in one partition would hold up the others.

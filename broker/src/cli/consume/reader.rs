@@ -30,17 +30,20 @@ impl Reader<'_> {
     /// The offsets that can be read now.
     pub async fn bounds(&mut self, partition: i32) -> Result<Range<i64>> {
         let start = self.client.list_offset(self.topic, partition, Position::Earliest).await?;
-        let end = match self.read_committed {
-            true => self.client.stable_offset(self.topic, partition).await?,
-            false => self.client.list_offset(self.topic, partition, Position::Latest).await?,
+        let end = if self.read_committed {
+            self.client.stable_offset(self.topic, partition).await?
+        } else {
+            self.client.list_offset(self.topic, partition, Position::Latest).await?
         };
         Ok(start..end.max(start))
     }
 
     pub async fn read(&mut self, partition: i32, from: i64, bytes_max: i32, wait_ms: i32) -> Result<Page> {
-        let (topic, read_committed) = (self.topic, self.read_committed);
+        let topic = self.topic;
+        let read_committed = self.read_committed;
         let answer =
             self.client.fetch_isolated((topic, partition), from, bytes_max, wait_ms, read_committed).await?;
+
         let mut aborted = Aborted::new(answer.aborted);
         let mut page = Page { batches: Vec::new(), next: from, leader_epoch: None };
         for batch in batches(answer.fetched.records) {
@@ -51,6 +54,7 @@ impl Reader<'_> {
                 page.batches.push(batch);
             }
         }
+
         let stable = answer.last_stable_offset;
         if read_committed && page.next == from && from < stable {
             // Compaction may have left nothing up to an open transaction.

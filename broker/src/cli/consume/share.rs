@@ -23,18 +23,22 @@ pub(super) async fn consume(
     out: &mut impl Write,
 ) -> Result<u64> {
     find_topic(client, &args.topic).await?;
-    let (mut member, mut shown) = (ShareMember::new(group, &args.topic), 0);
+
+    let mut member = ShareMember::new(group, &args.topic);
+    let mut shown = 0;
     let mut signals = Signals::new()?;
     let result = tokio::select! {
         result = work(client, &mut member, args, (format, out), &mut shown) => result,
         () = signals.any() => Ok(()),
     };
+
     // Without leaving, the member's partitions would get no other member until its session expires.
     client.set_retry_limit(SHORT_RETRY_LIMIT);
     let left = tokio::select! {
         left = member.leave(client) => left,
         () = signals.any() => Ok(()),
     };
+
     result?;
     if let Err(error) = left {
         note(format_args!("The group keeps this member until its session expires: {error}"));
@@ -49,18 +53,26 @@ async fn work(
     (format, out): (Format, &mut impl Write),
     shown: &mut u64,
 ) -> Result<()> {
-    let (max, timeout) =
-        (args.max.unwrap_or(u64::MAX), args.timeout_ms.map_or(Duration::MAX, Duration::from_millis));
-    let (mut last_record, mut was_assigned) = (Instant::now(), false);
+    let max = args.max.unwrap_or(u64::MAX);
+    let timeout = args.timeout_ms.map_or(Duration::MAX, Duration::from_millis);
+    let mut last_record = Instant::now();
+    let mut was_assigned = false;
+
     while *shown < max && !(was_assigned && last_record.elapsed() > timeout) {
         if !was_assigned {
-            (last_record, was_assigned) = (Instant::now(), member.is_assigned());
+            // The timeout begins only when the member has partitions.
+            last_record = Instant::now();
+            was_assigned = member.is_assigned();
         }
+
         for acquired in member.fetch(client, RECORDS_PER_FETCH.min(max - *shown) as i32, WAIT).await? {
             let records = acquired.records()?;
             records.iter().try_for_each(|record| show(out, format, acquired.partition, record))?;
             out.flush()?;
-            (*shown, last_record) = (*shown + records.len() as u64, Instant::now());
+            *shown += records.len() as u64;
+            last_record = Instant::now();
+
+            // Records are accepted only after they are printed, so that none is lost.
             match member.acknowledge(client, &acquired, |_| Verdict::Accept).await {
                 // It cannot be repeated: the locks end with the connection, and with the leadership.
                 Err(error) if error.is_transient() || matches!(error, ClientError::Refused(_)) => {

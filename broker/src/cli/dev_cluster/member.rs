@@ -95,6 +95,7 @@ impl Member {
 
     /// Returns the change since the last call, if any.
     pub async fn watch(&mut self) -> Result<Option<Change>> {
+        // `exit_status` changes the state.
         let before = self.state;
         if let Some(status) = self.exit_status()? {
             return Ok(Some(match before {
@@ -113,6 +114,7 @@ impl Member {
                 }
             }));
         }
+
         match self.state {
             State::Starting if Connection::connect(&self.bound, READY_CHECK_TIMEOUT).await.is_ok() => {
                 self.state = State::Ready;
@@ -133,7 +135,8 @@ impl Member {
         let Some(process) = &mut self.process else { return Ok(None) };
         let status = process.try_wait()?;
         if status.is_some() {
-            (self.process, self.state) = (None, State::Down);
+            self.process = None;
+            self.state = State::Down;
             let _ = std::fs::remove_file(self.dir.join(PID));
         }
         Ok(status)

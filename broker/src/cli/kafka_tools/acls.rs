@@ -130,11 +130,14 @@ impl Options {
         let operation = if self.operation.is_empty() { vec![Operation::All] } else { self.operation.clone() };
         let common =
             Rules { operation, producer: self.producer, consumer: self.consumer, ..self.resources() };
-        let (user, host) = (self.allow_principal.clone(), self.allow_host.clone());
+        let user = self.allow_principal.clone();
+        let host = self.allow_host.clone();
 
         let mut rules = Vec::new();
         if self.idempotent {
-            let (user, host, operation) = (user.clone(), host.clone(), vec![Operation::IdempotentWrite]);
+            let user = user.clone();
+            let host = host.clone();
+            let operation = vec![Operation::IdempotentWrite];
             rules.push(Rules { user, host, operation, cluster: true, ..Rules::default() });
         }
         rules.push(Rules { user, host, ..common.clone() });
@@ -222,7 +225,8 @@ async fn remove(
 /// Prints ACLs by their resources.
 fn print(acls: &BTreeSet<Acl>, title: &str, out: &mut impl Write) -> Result<()> {
     let resource = |acl: &Acl| {
-        let (kind, pattern) = (java_name(acl.resource_type), java_name(acl.pattern_type));
+        let kind = java_name(acl.resource_type);
+        let pattern = java_name(acl.pattern_type);
         format!("ResourcePattern(resourceType={kind}, name={}, patternType={pattern})", acl.name)
     };
 
@@ -230,7 +234,8 @@ fn print(acls: &BTreeSet<Acl>, title: &str, out: &mut impl Write) -> Result<()> 
     for of_resource in acls.chunk_by(|one, next| resource(one) == resource(next)) {
         writeln!(out, "{title} ACLs for resource `{}`:", resource(of_resource[0]))?;
         for Acl { principal, host, operation, permission, .. } in of_resource {
-            let (operation, permission) = (java_name(operation), java_name(permission));
+            let operation = java_name(operation);
+            let permission = java_name(permission);
             writeln!(
                 out,
                 "\t(principal={principal}, host={host}, operation={operation}, permissionType={permission})"

@@ -87,11 +87,16 @@ pub fn run(line: CommandLine) -> Result<()> {
     let mut out = DeferredErrorWriter::new(std::io::stdout().lock());
     runtime()?.block_on(async {
         let client = &mut options.connection.connect().await?;
-        match (entities.iter().all(is_client), options.describe) {
-            (true, true) => clients::describe(client, &entities, &mut out).await,
-            (false, true) => settings::describe(client, &entities[0], options.all, &mut out).await,
-            (true, false) => clients::alter(client, &entities, &changes).await,
-            (false, false) => settings::alter(client, &entities[0], &changes).await,
+        if entities.iter().all(is_client) {
+            if options.describe {
+                clients::describe(client, &entities, &mut out).await
+            } else {
+                clients::alter(client, &entities, &changes).await
+            }
+        } else if options.describe {
+            settings::describe(client, &entities[0], options.all, &mut out).await
+        } else {
+            settings::alter(client, &entities[0], &changes).await
         }
     })?;
 
@@ -130,7 +135,8 @@ fn is_client((kind, _): &Entity) -> bool {
 }
 
 fn entities(options: &Options) -> Result<Vec<Entity>> {
-    let (kinds, names) = (&options.entity_type, &options.entity_name);
+    let kinds = &options.entity_type;
+    let names = &options.entity_name;
     ensure!(names.len() <= kinds.len(), "each --entity-name needs an --entity-type");
     ensure!(options.describe || names.len() == kinds.len(), "--alter needs a name for each --entity-type");
     let is_user_and_client = matches!(

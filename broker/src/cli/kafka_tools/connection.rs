@@ -2,25 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use chronik_client::{Client, ClientError, Position, Topic};
-use chronik_controller::check_topic_name;
 use clap::Args;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{MetadataRequest, TopicName};
 
 use super::properties::Properties;
-use crate::cli::retry::note_wait;
+use crate::cli::retry::{RETRY_PAUSE, RetryTimer};
 use crate::cli::topics::NO_SUCH_TOPIC;
-use crate::cli::{ClientConfig, Server, is_refused, key_value, note, with_ports};
+use crate::cli::{ClientConfig, Server, find_topic, is_refused, key_value, note, with_ports};
 
 /// Kafka's default for `default.api.timeout.ms` and `max.block.ms`.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
-pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// After this time, the user learns what the tool waits for.
-const LONG_WAIT: Duration = Duration::from_secs(3);
 /// The beginnings of the properties that [`ClientConfig`] reads, or that the command line replaces.
 const CONNECTION_PROPERTIES: [&str; 4] = ["security.protocol", "ssl.", "sasl.", "bootstrap.servers"];
 
@@ -73,10 +69,10 @@ impl ConnectionOptions {
 
 impl Connector {
     pub async fn connect(&self) -> Result<Client> {
-        let mut wait = Wait::new(self.timeout);
+        let mut timer = RetryTimer::start(self.timeout, RETRY_PAUSE);
         loop {
             match self.server.connect_with_retries().await {
-                Err(error) if error.is_transient() => wait.pause_after(error).await?,
+                Err(error) if error.is_transient() => timer.pause_after(error).await?,
                 result => return Ok(result?),
             }
         }
@@ -88,32 +84,6 @@ impl Connector {
         if !names.is_empty() {
             note(format_args!("These properties have no effect: {}", names.join(", ")));
         }
-    }
-}
-
-/// The pauses between attempts.
-struct Wait {
-    began: Instant,
-    limit: Duration,
-    is_noted: bool,
-}
-
-impl Wait {
-    fn new(limit: Duration) -> Wait {
-        Wait { began: Instant::now(), limit, is_noted: false }
-    }
-
-    /// Returns the error when the time is over.
-    async fn pause_after(&mut self, error: ClientError) -> Result<(), ClientError> {
-        if self.began.elapsed() >= self.limit {
-            return Err(error);
-        }
-        if self.began.elapsed() >= LONG_WAIT && !self.is_noted {
-            self.is_noted = true;
-            note_wait(&error);
-        }
-        tokio::time::sleep(RETRY_PAUSE).await;
-        Ok(())
     }
 }
 
@@ -132,17 +102,17 @@ pub async fn await_topic(
     missing: MissingTopic,
     limit: Duration,
 ) -> Result<Topic> {
-    check_topic_name(name).map_err(|error| anyhow!(error.message))?;
-    match client.topic(name).await {
-        Err(error) if is_refused(&error, NO_SUCH_TOPIC) => {}
-        found => return Ok(found?),
+    match find_topic(client, name).await {
+        Err(error) if error.downcast_ref().is_some_and(|error| is_refused(error, NO_SUCH_TOPIC)) => {}
+        found => return found,
     }
 
-    let mut wait = Wait::new(limit);
+    let mut timer = RetryTimer::start(limit, RETRY_PAUSE);
     loop {
         match find_new_topic(client, name, missing).await {
             Err(error) if is_refused(&error, NO_SUCH_TOPIC) || error.is_transient() => {
-                wait.pause_after(error)
+                timer
+                    .pause_after(error)
                     .await
                     .with_context(|| format!("topic {name} was not created in time"))?;
             }

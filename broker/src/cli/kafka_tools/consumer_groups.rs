@@ -8,7 +8,6 @@ use clap::{ArgGroup, Args};
 
 use super::CommandLine;
 use super::connection::ConnectionOptions;
-use crate::cli::consume::member::find_coordinator;
 use crate::cli::groups::{ResetTarget, lag, number, or_dash, plan_reset, progress};
 use crate::cli::{DeferredErrorWriter, note, runtime};
 
@@ -76,9 +75,10 @@ async fn execute(options: &Options, out: &mut impl Write) -> Result<()> {
         return list(consumer_groups(client).await?, options.state.as_deref(), out);
     }
 
-    let ids = match options.all_groups {
-        true => consumer_groups(client).await?.into_iter().map(|group| group.id).collect(),
-        false => options.group.clone(),
+    let ids = if options.all_groups {
+        consumer_groups(client).await?.into_iter().map(|group| group.id).collect()
+    } else {
+        options.group.clone()
     };
     if options.delete {
         return delete(client, &ids, out).await;
@@ -198,8 +198,9 @@ fn describe_members(group: &Group, out: &mut impl Write) -> Result<()> {
 }
 
 async fn describe_state(client: &mut Client, group: &Group, out: &mut impl Write) -> Result<()> {
-    let (id, address) = find_coordinator(client, &group.id).await?;
-    let (assignor, members) = (or_dash(group.protocol.clone()), group.members.len().to_string());
+    let (id, address) = client.group_coordinator(&group.id).await?;
+    let assignor = or_dash(group.protocol.clone());
+    let members = group.members.len().to_string();
     let row = [group.id.clone(), format!("{address}  ({id})"), assignor, group.state.clone(), members];
     let columns = [
         ("GROUP", 15),

@@ -11,10 +11,11 @@ use chronik_client::{
 };
 use clap::{ArgGroup, Args};
 
-use super::connection::{ConnectionOptions, RETRY_PAUSE};
+use super::connection::ConnectionOptions;
 use super::{CommandLine, topic_pattern};
 use crate::cli::cluster::plan::{MoveOptions, resize_topic};
 use crate::cli::cluster::reassignments::topics_without_copies;
+use crate::cli::retry::RETRY_PAUSE;
 use crate::cli::topics::{NO_SUCH_TOPIC, TOPIC_EXISTS};
 use crate::cli::{DeferredErrorWriter, is_refused, key_value, runtime};
 
@@ -92,7 +93,8 @@ impl Filter {
     }
 
     fn accepts(&self, partition: &Partition, min_in_sync: usize) -> bool {
-        let (in_sync, is_offline) = (partition.isr.len(), partition.leader.is_none());
+        let in_sync = partition.isr.len();
+        let is_offline = partition.leader.is_none();
         self.is_empty()
             || (self.under_replicated_partitions && in_sync < partition.replicas.len())
             || (self.unavailable_partitions && is_offline)
@@ -191,7 +193,8 @@ async fn describe(client: &mut Client, topic: &Topic, only: &Filter, out: &mut i
     let min_in_sync = min_in_sync.and_then(|setting| setting.value.as_ref()?.parse().ok()).unwrap_or(1);
 
     if only.is_empty() {
-        let (id, count) = (URL_SAFE_NO_PAD.encode(topic.id), topic.partitions.len());
+        let id = URL_SAFE_NO_PAD.encode(topic.id);
+        let count = topic.partitions.len();
         let factor = topic.partitions.first().map_or(0, |partition| partition.replicas.len());
         let configs = changed(&settings);
         writeln!(
@@ -203,7 +206,9 @@ async fn describe(client: &mut Client, topic: &Topic, only: &Filter, out: &mut i
     let list = |ids: &[i32]| ids.iter().map(i32::to_string).collect::<Vec<_>>().join(",");
     for partition in topic.partitions.iter().filter(|partition| only.accepts(partition, min_in_sync)) {
         let leader = partition.leader.map_or_else(|| "none".to_owned(), |id| id.to_string());
-        let (index, replicas, isr) = (partition.index, list(&partition.replicas), list(&partition.isr));
+        let index = partition.index;
+        let replicas = list(&partition.replicas);
+        let isr = list(&partition.isr);
         write!(
             out,
             "\tTopic: {name}\tPartition: {index}\tLeader: {leader}\tReplicas: {replicas}\tIsr: {isr}"

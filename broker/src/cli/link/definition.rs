@@ -68,8 +68,12 @@ impl Definition {
             (&mut spec.acls, &self.acls),
             (&mut spec.quotas, &self.quotas),
         ] {
-            option.iter().for_each(|value| field.clone_from(value));
+            if let Some(value) = option {
+                field.clone_from(value);
+            }
         }
+
+        // An empty path removes the file, and a rate of 0 the throttle.
         match &self.source_config {
             Some(path) if path.as_os_str().is_empty() => spec.source_config = None,
             Some(path) => {
@@ -81,6 +85,7 @@ impl Definition {
         spec.throttle = self.throttle.or(spec.throttle).filter(|rate| *rate > 0);
         spec.replication_factor = self.replication_factor.or(spec.replication_factor);
         spec.skip_deleted = self.skip_deleted.unwrap_or(spec.skip_deleted);
+
         spec.check().map_err(anyhow::Error::msg)?;
         Ok(spec)
     }

@@ -39,6 +39,16 @@ fn selected<'a>(status: &'a LinkStatus, filter: &Regex) -> Vec<&'a TopicStatus> 
     status.topics.iter().filter(|topic| filter.is_match(&topic.name)).collect()
 }
 
+/// How the wait for a promotion has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ending {
+    /// The cluster has completed the promotion, or has cancelled it.
+    ByCluster,
+    /// A signal or the timeout came first, so this command has to cancel it.
+    Interrupted,
+}
+
+/// Promotes the topics that match `topics`, or the whole link. Succeeds only if all of them can be written afterwards.
 pub async fn run(
     mut link: LinkClient,
     topics: Option<String>,
@@ -46,29 +56,31 @@ pub async fn run(
     out: &mut impl Write,
 ) -> Result<()> {
     let filter = topic_filter(topics.as_deref().unwrap_or(".*")).map_err(anyhow::Error::msg)?;
-    let (selection, began) = (Selection { topics, force: options.force }, Instant::now());
+    let selection = Selection { topics, force: options.force };
+    let began = Instant::now();
     let before = link.status().await?;
-    let (mut signals, mut progress) = (Signals::new()?, Progress::new());
+    let mut signals = Signals::new()?;
+    let mut progress = Progress::new();
+
     // The admin server takes whole seconds.
     let seconds = options.timeout.map(|timeout| timeout.as_secs_f64().ceil() as u64);
-    let path = seconds.map_or("/promote".to_owned(), |seconds| format!("/promote?timeout={seconds}"));
     // A signal has to wait for this request, which could otherwise arrive after the one that cancels it.
-    let accepted = link.call::<LinkStatus>(Method::POST, &path, &selection).await;
-    let mut status = match accepted {
-        Err(e) if e.downcast_ref::<Failure>().is_none_or(|it| it.status.is_server_error()) => {
-            return Err(e.context(unknown_outcome(&link)));
-        }
-        accepted => accepted?,
-    };
+    let mut status = start(&mut link, &selection, seconds).await?;
+
     let limit = seconds.map_or(Duration::MAX, Duration::from_secs).saturating_sub(began.elapsed());
-    let is_over = tokio::select! {
+    let ending = tokio::select! {
         biased;
-        waited = wait(&mut link, (&selection, &filter), &mut status, &mut progress, out) => waited.with_context(|| unknown_outcome(&link)).map(|()| true)?,
-        () = sleep(limit) => false,
-        () = signals.any() => false,
+        waited = wait(&mut link, (&selection, &filter), &mut status, &mut progress, out) => {
+            waited.with_context(|| unknown_outcome(&link))?;
+            Ending::ByCluster
+        }
+        () = sleep(limit) => Ending::Interrupted,
+        () = signals.any() => Ending::Interrupted,
     };
+
+    // After a cancellation, the status no longer says what the promotion was waiting for.
     let mut reasons = std::mem::take(&mut status.waiting_for);
-    if !is_over {
+    if ending == Ending::Interrupted {
         let cancelled = tokio::select! {
             cancelled = cancel(&mut link, &selection) => cancelled,
             () = signals.any() => Err(anyhow!("interrupted again")),
@@ -76,10 +88,11 @@ pub async fn run(
         status = cancelled.with_context(|| unknown_outcome(&link))?;
     }
     progress.end(out)?;
-    let topics = selected(&status, &filter);
+
     // The promotion may have completed just before the cancellation.
+    let topics = selected(&status, &filter);
     if topics.iter().any(|topic| topic.state != State::Promoted) {
-        if is_over {
+        if ending == Ending::ByCluster {
             reasons.extend(status.all_problems());
         }
         let time = duration(began.elapsed().as_secs());
@@ -88,17 +101,41 @@ pub async fn run(
             reasons.join(" ")
         );
     }
-    writeln!(
-        out,
-        "Promoted after {:.1} s: {} can be written now.",
-        began.elapsed().as_secs_f64(),
-        count(topics.len(), "topic")
-    )?;
+
+    let took = began.elapsed().as_secs_f64();
+    writeln!(out, "Promoted after {took:.1} s: {} can be written now.", count(topics.len(), "topic"))?;
     if options.force {
         report_losses(&before, &filter, out)?;
     }
-    before.notes.iter().try_for_each(|note| writeln!(out, "Note: {note}"))?;
-    Ok(status.warnings().try_for_each(|warning| writeln!(out, "Warning: {warning}"))?)
+    print_notes(&before, &status, out)
+}
+
+/// Asks the cluster to promote, and to give up after `timeout_seconds`.
+async fn start(
+    link: &mut LinkClient,
+    selection: &Selection,
+    timeout_seconds: Option<u64>,
+) -> Result<LinkStatus> {
+    let path = timeout_seconds.map_or("/promote".to_owned(), |seconds| format!("/promote?timeout={seconds}"));
+    match link.call(Method::POST, &path, selection).await {
+        // Only a refusal shows that the promotion has not begun.
+        Err(error)
+            if error.downcast_ref::<Failure>().is_none_or(|failure| failure.status.is_server_error()) =>
+        {
+            Err(error.context(unknown_outcome(link)))
+        }
+        result => result,
+    }
+}
+
+fn print_notes(before: &LinkStatus, after: &LinkStatus, out: &mut impl Write) -> Result<()> {
+    for note in &before.notes {
+        writeln!(out, "Note: {note}")?;
+    }
+    for warning in after.warnings() {
+        writeln!(out, "Warning: {warning}")?;
+    }
+    Ok(())
 }
 
 fn unknown_outcome(link: &LinkClient) -> String {
@@ -120,15 +157,19 @@ async fn wait(
     loop {
         let topics = selected(status, filter);
         let is_promoting = |state: State| state == State::Promoting;
-        if !topics.iter().any(|it| is_promoting(it.state))
+        if !topics.iter().any(|topic| is_promoting(topic.state))
             && (selection.topics.is_some() || !is_promoting(status.state))
         {
             return Ok(());
         }
+
         progress.show(topics.iter().map(|topic| topic.lag).sum(), status.waiting_for.first(), out)?;
         sleep(POLL).await;
         match link.status().await {
-            Ok(next) => (*status, answered) = (next, Instant::now()),
+            Ok(next) => {
+                *status = next;
+                answered = Instant::now();
+            }
             Err(e) if answered.elapsed() > NO_RESPONSE_TIMEOUT => return Err(e),
             Err(_) => {}
         }
@@ -156,19 +197,24 @@ fn report_losses(before: &LinkStatus, filter: &Regex, out: &mut impl Write) -> R
     if topics.is_empty() {
         return Ok(());
     }
+
     let lag: Lag = topics.iter().map(|topic| topic.lag).sum();
     let time = duration(lag.ms.div_ceil(1000));
     writeln!(
         out,
-        "Records written to the source in the last {time} may be missing, including parts of transactions. Consumers may read records again. \
+        "Records written to the source in the last {time} may be missing, including parts of transactions. \
+         Consumers may read records again. \
          Applications that write results to these topics may have offsets beyond the copied results: \
          move these offsets back by that time with `chronik groups reset-offsets`."
     )?;
-    before.all_problems().try_for_each(|problem| writeln!(out, "Before the promotion: {problem}"))?;
+    for problem in before.all_problems() {
+        writeln!(out, "Before the promotion: {problem}")?;
+    }
+
     for (what, of) in [
-        ("Records known to be missing", (|it| it.lag.records) as fn(&TopicStatus) -> u64),
-        ("Partitions whose end on the source is unknown", |it| it.lag.unknown_partitions as u64),
-        ("Open transactions aborted, counted in each partition", |it| it.open_transactions as u64),
+        ("Records known to be missing", (|topic| topic.lag.records) as fn(&TopicStatus) -> u64),
+        ("Partitions whose end on the source is unknown", |topic| topic.lag.unknown_partitions as u64),
+        ("Open transactions aborted, counted in each partition", |topic| topic.open_transactions as u64),
     ] {
         let affected = some_of(topics.iter().filter(|topic| of(topic) > 0).map(|topic| topic.name.as_str()));
         if !affected.is_empty() {

@@ -50,7 +50,7 @@ pub fn summary(link: &LinkStatus) -> String {
         .filter(|(_, number)| *number > 0)
         .map(|(state, number)| format!("{} {}", count(number, "topic"), state.name()));
     let states =
-        if link.topics.is_empty() { "no topics".to_owned() } else { Vec::from_iter(states).join(", ") };
+        if link.topics.is_empty() { "no topics".to_owned() } else { states.collect::<Vec<_>>().join(", ") };
     format!("Link {} from {} is {}: {states}.", link.name, link.spec.source, link.state.name())
 }
 
@@ -79,16 +79,20 @@ pub fn status(link: &LinkStatus, out: &mut impl Write) -> Result<()> {
 
 pub fn preview(preview: &Preview, out: &mut impl Write) -> Result<()> {
     let copied = || preview.topics.iter().filter(|topic| topic.problem.is_none());
-    let rows = copied()
-        .map(|it| [json!(it.name), json!(it.partitions), json!(it.records), json!(it.bytes.map(readable))]);
+    let rows = copied().map(|topic| {
+        [json!(topic.name), json!(topic.partitions), json!(topic.records), json!(topic.bytes.map(readable))]
+    });
     Table::new(["TOPIC", "PARTITIONS", "RECORDS", "SIZE"], rows).list(
         false,
         "No topic would be copied.",
         out,
     )?;
+
     let size = copied().map(|topic| topic.bytes).sum::<Option<u64>>();
     let size = size.map_or(
-        "size unknown: it requires the Describe permission on the source cluster, and records outside the source's tier".to_owned(),
+        "size unknown: it requires the Describe permission on the source cluster, \
+         and records outside the source's tier"
+            .to_owned(),
         |bytes| format!("{} for each replica", readable(bytes)),
     );
     writeln!(
@@ -100,9 +104,13 @@ pub fn preview(preview: &Preview, out: &mut impl Write) -> Result<()> {
         count(preview.acls, "ACL"),
         count(preview.quotas, "quota"),
     )?;
+
     paragraph(
         "Problems",
-        preview.topics.iter().filter_map(|it| Some(format!("Topic {}: {}", it.name, it.problem.as_ref()?))),
+        preview
+            .topics
+            .iter()
+            .filter_map(|topic| Some(format!("Topic {}: {}", topic.name, topic.problem.as_ref()?))),
         out,
     )?;
     paragraph("Left out", preview.notes.iter().cloned(), out)

@@ -72,6 +72,7 @@ fn read_lines(input: &mut impl BufRead, take: &mut dyn FnMut(io::Result<Line>) -
                 return;
             }
         }
+
         if line.ends_with(b"\n") {
             line.pop();
             if line.ends_with(b"\r") {
@@ -82,6 +83,7 @@ fn read_lines(input: &mut impl BufRead, take: &mut dyn FnMut(io::Result<Line>) -
         if number == 1 && line.starts_with("\u{feff}".as_bytes()) {
             line = line.split_off("\u{feff}".len());
         }
+
         if !take(Ok((number, line))) {
             return;
         }

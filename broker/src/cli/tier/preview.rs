@@ -68,13 +68,14 @@ fn changed_settings<'a>(
     resource: &ConfigResource,
 ) -> Vec<&'a String> {
     let [before, after] =
-        [restored, newest].map(|image| BTreeSet::from_iter(image.config(resource).into_iter().flatten()));
+        [restored, newest].map(|image| image.config(resource).into_iter().flatten().collect::<BTreeSet<_>>());
     before.symmetric_difference(&after).map(|(name, _)| *name).collect()
 }
 
 fn undone_in_access(restored: &MetadataImage, newest: &MetadataImage) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
-    let (mut acls_before, mut acls_after) = (BTreeSet::new(), BTreeSet::new());
+    let mut acls_before = BTreeSet::new();
+    let mut acls_after = BTreeSet::new();
     for (image, acls) in [(restored, &mut acls_before), (newest, &mut acls_after)] {
         for record in image.to_records() {
             match record {

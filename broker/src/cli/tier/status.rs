@@ -4,6 +4,7 @@ use std::io::Write;
 
 use anyhow::Result;
 use chronik_client::{Position, readable};
+use chronik_common::metrics::TierReport;
 use chronik_runtime::admin::{TierStatus, TieredPartition};
 use serde_json::{Value, json};
 
@@ -19,49 +20,66 @@ pub async fn of_cluster(admin: &mut AdminServer, json: bool, out: &mut impl Writ
     if status.topics.is_empty() && status.brokers.values().all(Option::is_none) {
         return Ok(writeln!(out, "This cluster has no tier: chronik.tier.url is not set.")?);
     }
-    let brokers = status.brokers.iter().map(|(id, report)| match report {
+
+    print_brokers(&status, out)?;
+    print_backlog(&status, out)?;
+    print_restore(&status, out)?;
+    writeln!(out)?;
+    print_topics(&status, out)
+}
+
+/// Prints how each broker's uploads are doing, and their errors.
+fn print_brokers(status: &TierStatus, out: &mut impl Write) -> Result<()> {
+    let rows = status.brokers.iter().map(|(id, report)| match report {
         None => [json!(id), "unknown".into(), Value::Null, Value::Null, Value::Null, Value::Null],
-        Some(tier) => {
-            let state = match (&tier.error, tier.is_behind) {
-                (Some(_), _) => "failing",
-                _ if tier.waiting_partitions > 0 => "waiting",
-                (None, true) => "behind",
-                (None, false) => "working",
-            };
-            let age = format!("{} s", tier.lag_ms / 1000);
-            [
-                json!(id),
-                state.into(),
-                json!(tier.url),
-                json!(tier.partitions),
-                readable(tier.lag_bytes).into(),
-                age.into(),
-            ]
-        }
+        Some(tier) => [
+            json!(id),
+            state_of(tier).into(),
+            json!(tier.url),
+            json!(tier.partitions),
+            readable(tier.lag_bytes).into(),
+            format!("{} s", tier.lag_ms / 1000).into(),
+        ],
     });
-    Table::new(["BROKER", "STATE", "STORE", "LEADS", "NOT UPLOADED", "OLDEST"], brokers).print(out)?;
-    for (id, error) in
-        status.brokers.iter().filter_map(|(id, tier)| Some((id, tier.as_ref()?.error.as_ref()?)))
-    {
-        writeln!(out, "Broker {id} {error}")?;
+    Table::new(["BROKER", "STATE", "STORE", "LEADS", "NOT UPLOADED", "OLDEST"], rows).print(out)?;
+
+    for (id, report) in &status.brokers {
+        if let Some(error) = report.as_ref().and_then(|tier| tier.error.as_ref()) {
+            writeln!(out, "Broker {id} {error}")?;
+        }
     }
+    Ok(())
+}
+
+fn state_of(tier: &TierReport) -> &'static str {
+    if tier.error.is_some() {
+        "failing"
+    } else if tier.waiting_partitions > 0 {
+        "waiting"
+    } else if tier.is_behind {
+        "behind"
+    } else {
+        "working"
+    }
+}
+
+/// Prints the recovery point, what is waiting for it or for the store, and the records that the tier lacks.
+fn print_backlog(status: &TierStatus, out: &mut impl Write) -> Result<()> {
     for tier in status.brokers.values().flatten() {
         if tier.waiting_partitions > 0 {
-            writeln!(
-                out,
-                "Waiting for the store: {} ({}).",
-                count(tier.waiting_partitions, "partition"),
-                tier.waiting.join(", ")
-            )?;
+            let partitions = count(tier.waiting_partitions, "partition");
+            writeln!(out, "Waiting for the store: {partitions} ({}).", tier.waiting.join(", "))?;
         }
         if let Some(age_ms) = tier.recovery_point_age_ms {
-            let point = tier
-                .recovery_point_ms
-                .map_or("none yet".to_string(), |ms| format!("{}, {} s ago", time::show(ms), age_ms / 1000));
+            let point = match tier.recovery_point_ms {
+                Some(ms) => format!("{}, {} s ago", time::show(ms), age_ms / 1000),
+                None => "none yet".to_string(),
+            };
             let behind = tier.topics_behind.as_ref().map(|names| format!(" It is held back by {names}."));
             writeln!(out, "Recovery point: {point}.{}", behind.unwrap_or_default())?;
         }
     }
+
     if status.pending_deletions > 0 {
         let partitions = count(status.pending_deletions, "partition");
         writeln!(
@@ -69,7 +87,14 @@ pub async fn of_cluster(admin: &mut AdminServer, json: bool, out: &mut impl Writ
             "Deleted records of {partitions} are kept until the recovery point has passed their deletion."
         )?;
     }
-    status.gaps.iter().try_for_each(|gap| writeln!(out, "{gap}."))?;
+    for gap in &status.gaps {
+        writeln!(out, "{gap}.")?;
+    }
+    Ok(())
+}
+
+/// Prints what remains of a restore from another cluster's backup.
+fn print_restore(status: &TierStatus, out: &mut impl Write) -> Result<()> {
     if let Some(source) = &status.restored_from {
         let copies = status.uncopied_partitions.map(|left| match left {
             0 => " Its objects are copied, except those of deleted topics.".to_string(),
@@ -77,6 +102,7 @@ pub async fn of_cluster(admin: &mut AdminServer, json: bool, out: &mut impl Writ
         });
         writeln!(out, "Restored from cluster {source}.{}", copies.unwrap_or_default())?;
     }
+
     if let Some(until_ms) = status.cleanup_paused_until_ms {
         writeln!(
             out,
@@ -85,33 +111,39 @@ pub async fn of_cluster(admin: &mut AdminServer, json: bool, out: &mut impl Writ
             time::show(until_ms)
         )?;
     }
+
     for sentence in status.brokers.values().flatten().flat_map(|tier| &tier.adoptions) {
         writeln!(out, "{sentence}.")?;
     }
-    writeln!(out)?;
-    let topics = status.topics.iter();
-    let topics = topics
-        .map(|it| [json!(it.name), json!(it.mode), json!(it.partitions), readable(it.size_bytes).into()]);
-    Table::new(["TOPIC", "MODE", "PARTITIONS", "IN THE TIER"], topics).list(
-        false,
-        "No topic uses the tier.",
-        out,
-    )?;
+    Ok(())
+}
+
+/// Prints the tiered topics, and the deleted ones that can still be brought back.
+fn print_topics(status: &TierStatus, out: &mut impl Write) -> Result<()> {
+    let rows = status.topics.iter().map(|topic| {
+        [json!(topic.name), json!(topic.mode), json!(topic.partitions), readable(topic.size_bytes).into()]
+    });
+    let topics = Table::new(["TOPIC", "MODE", "PARTITIONS", "IN THE TIER"], rows);
+    topics.list(false, "No topic uses the tier.", out)?;
     if status.deleted_topics.is_empty() {
         return Ok(());
     }
+
     writeln!(out)?;
-    let deleted = status.deleted_topics.iter().map(|it| {
-        let [deleted, expires] = [it.deleted_ms, it.expires_ms].map(|ms| json!(ms.map(time::show)));
-        [json!(it.name), json!(it.id), readable(it.size_bytes).into(), deleted, expires]
+    let rows = status.deleted_topics.iter().map(|topic| {
+        let deleted = json!(topic.deleted_ms.map(time::show));
+        let expires = json!(topic.expires_ms.map(time::show));
+        [json!(topic.name), json!(topic.id), readable(topic.size_bytes).into(), deleted, expires]
     });
-    Table::new(["DELETED TOPIC", "ID", "IN THE TIER", "DELETED", "KEPT UNTIL"], deleted).print(out)
+    Table::new(["DELETED TOPIC", "ID", "IN THE TIER", "DELETED", "KEPT UNTIL"], rows).print(out)
 }
 
 pub async fn of_topic(admin: &mut AdminServer, name: &str, json: bool, out: &mut impl Write) -> Result<()> {
     find_topic(&mut admin.client, name).await?;
     let partitions: Vec<TieredPartition> = admin.get(&format!("/v1/tier/topics/{name}")).await?;
-    let (mut rows, mut optional) = (Vec::new(), Optional::within(SHORT_RETRY_LIMIT));
+
+    let mut rows = Vec::new();
+    let mut optional = Optional::within(SHORT_RETRY_LIMIT);
     for tiered in partitions {
         let index = tiered.partition;
         // A partition without a leader is still in the tier.
@@ -120,6 +152,7 @@ pub async fn of_topic(admin: &mut AdminServer, name: &str, json: bool, out: &mut
         let end = optional
             .get(&mut admin.client, async |client| client.list_offset(name, index, Position::Latest).await)
             .await;
+
         rows.push([
             json!(tiered.partition),
             json!(tiered.start),
@@ -130,6 +163,7 @@ pub async fn of_topic(admin: &mut AdminServer, name: &str, json: bool, out: &mut
             json!(end.map(|end| (end - tiered.end).max(0))),
         ]);
     }
+
     let names =
         ["PARTITION", "TIER START", "TIER END", "SIZE", "LOCAL START", "LOCAL END", "OFFSETS WAITING"];
     Table::new(names, rows).list(json, "This topic does not use the tier.", out)

@@ -10,10 +10,11 @@ use chronik_background::tier::backup_at;
 use chronik_client::readable;
 use chronik_config::{BrokerArgs, Config, ProcessContext};
 use chronik_core::link::status::some_of;
+use chronik_core::metadata::MetadataImage;
 use chronik_core::tier::Backup;
 use chronik_tier::{Store, StoreMetrics};
 use clap::Args;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::cli::{Table, note, time};
 
@@ -68,89 +69,59 @@ impl BackupOptions {
 
 pub fn list_topics(backup: &Backup, json: bool, out: &mut impl Write) -> Result<()> {
     let image = backup.image()?;
-    image.tier_gaps().for_each(|gap| note(format_args!("{gap}")));
-    let points = backup
+    for gap in image.tier_gaps() {
+        note(gap);
+    }
+
+    // A backup without recovery points by topic has only the one of the cluster.
+    let points: Option<BTreeMap<_, _>> = backup
         .recovery_points()
-        .map(|it| BTreeMap::from_iter(it.of_topics(&image).map(|(topic, ms)| (topic.id, ms))));
-    let rows = image
-        .topics()
-        .filter(|topic| !topic.is_internal || image.tier().bytes_of(topic.id).is_some())
-        .map(|topic| {
-            let point_ms = match &points {
-                Some(points) => points.get(&topic.id).copied().flatten(),
-                None => backup.recovery_point_ms.filter(|_| topic.config.tier.has_recovery_point()),
-            };
-            let offsets: i64 =
-                image.tier().states_of(topic.id).map(|(_, state)| state.end() - state.start).sum();
-            let bytes = image.tier().bytes_of(topic.id).unwrap_or(0);
-            let size = if json { json!(bytes) } else { readable(bytes).into() };
-            [
-                json!(*topic.name),
-                json!(point_ms.map(time::show)),
-                json!(topic.partitions.len()),
-                json!(offsets),
-                size,
-            ]
-        });
+        .map(|points| points.of_topics(&image).map(|(topic, ms)| (topic.id, ms)).collect());
+    let mut rows = Vec::new();
+    for topic in image.topics() {
+        let bytes = image.tier().bytes_of(topic.id);
+        if topic.is_internal && bytes.is_none() {
+            continue;
+        }
+
+        let point_ms = match &points {
+            Some(points) => points.get(&topic.id).copied().flatten(),
+            None => backup.recovery_point_ms.filter(|_| topic.config.tier.has_recovery_point()),
+        };
+        let offsets: i64 = image.tier().states_of(topic.id).map(|(_, state)| state.end() - state.start).sum();
+        rows.push([
+            json!(*topic.name),
+            json!(point_ms.map(time::show)),
+            json!(topic.partitions.len()),
+            json!(offsets),
+            size(bytes.unwrap_or(0), json),
+        ]);
+    }
+
     if !json {
         writeln!(out, "Backup of {}.\n", time::show(backup.taken_ms))?;
     }
-    Table::new(["TOPIC", "RECOVERY POINT", "PARTITIONS", "OFFSETS", "SIZE"], rows).list(
-        json,
-        "The backup has no topics.",
-        out,
-    )
+    let topics = Table::new(["TOPIC", "RECOVERY POINT", "PARTITIONS", "OFFSETS", "SIZE"], rows);
+    topics.list(json, "The backup has no topics.", out)
 }
 
 pub async fn list_clusters(store: &Store, json: bool, out: &mut impl Write) -> Result<()> {
     let mut rows = Vec::new();
     for id in store.clusters().await? {
-        let read = async {
-            anyhow::Ok(
-                store
-                    .newest_backup(&id)
-                    .await?
-                    .map(|(it, _)| it.image().map(|image| (it, image)))
-                    .transpose()?,
-            )
-        };
-        let (backup, image) = match read.await {
-            Ok(Some(found)) => found,
+        match newest_backup(store, &id).await {
+            Ok(Some((backup, image))) => rows.push(cluster_row(store, &id, &backup, &image, json).await?),
             Ok(None) => {
                 if !json && store.owners(&id).await?.is_retired {
                     note(format_args!(
                         "cluster {id} was adopted. Keep its prefix, which may have its successors' records"
                     ));
                 }
-                continue;
             }
-            Err(e) => {
-                note(format_args!("cluster {id} cannot be restored: {e}"));
-                continue;
-            }
-        };
-        let topics = || image.topics().filter(|topic| !topic.is_internal);
-        let bytes: u64 = image.tier().states.values().map(|state| state.bytes()).sum();
-        let oldest_ms = store.backups(&id).await?.iter().map(|it| it.taken_ms).min();
-        let behind = backup.recovery_points().map(|it| it.topics_behind(&image)).unwrap_or_default();
-        if !behind.is_empty() && !json {
-            note(format_args!(
-                "in cluster {id}, the uploads of {} are behind: see `chronik tier topics`",
-                some_of(behind)
-            ));
+            // One unreadable backup must not hide the other clusters.
+            Err(e) => note(format_args!("cluster {id} cannot be restored: {e}")),
         }
-        rows.push([
-            json!(id),
-            json!(backup.recovery_point_ms.map(time::show)),
-            json!(time::show(backup.taken_ms)),
-            json!(topics().count()),
-            json!(topics().filter(|topic| !topic.config.tier.uploads).count()),
-            if json { json!(bytes) } else { readable(bytes).into() },
-            json!(oldest_ms.map(time::show)),
-            json!(backup.ancestors().first()),
-            json!(backup.details.as_ref().and_then(|it| it.name.as_ref())),
-        ]);
     }
+
     let names = [
         "CLUSTER",
         "RECOVERY POINT",
@@ -163,4 +134,49 @@ pub async fn list_clusters(store: &Store, json: bool, out: &mut impl Write) -> R
         "NAME",
     ];
     Table::new(names, rows).list(json, "The store has no backup of any cluster.", out)
+}
+
+/// The newest intact backup of a cluster, with its metadata.
+async fn newest_backup(store: &Store, cluster: &str) -> Result<Option<(Backup, MetadataImage)>> {
+    let Some((backup, _)) = store.newest_backup(cluster).await? else { return Ok(None) };
+    let image = backup.image()?;
+    Ok(Some((backup, image)))
+}
+
+/// The row of a cluster in [`list_clusters`]. Also tells the user if the cluster's uploads were behind.
+async fn cluster_row(
+    store: &Store,
+    id: &str,
+    backup: &Backup,
+    image: &MetadataImage,
+    json: bool,
+) -> Result<[Value; 9]> {
+    let topics = || image.topics().filter(|topic| !topic.is_internal);
+    let bytes: u64 = image.tier().states.values().map(|state| state.bytes()).sum();
+    let oldest_ms = store.backups(id).await?.iter().map(|listed| listed.taken_ms).min();
+
+    let behind = backup.recovery_points().map(|points| points.topics_behind(image)).unwrap_or_default();
+    if !behind.is_empty() && !json {
+        note(format_args!(
+            "in cluster {id}, the uploads of {} are behind: see `chronik tier topics`",
+            some_of(behind)
+        ));
+    }
+
+    Ok([
+        json!(id),
+        json!(backup.recovery_point_ms.map(time::show)),
+        json!(time::show(backup.taken_ms)),
+        json!(topics().count()),
+        json!(topics().filter(|topic| !topic.config.tier.uploads).count()),
+        size(bytes, json),
+        json!(oldest_ms.map(time::show)),
+        json!(backup.ancestors().first()),
+        json!(backup.details.as_ref().and_then(|details| details.name.as_ref())),
+    ])
+}
+
+/// A number for programs, or a text with a unit for people.
+fn size(bytes: u64, json: bool) -> Value {
+    if json { json!(bytes) } else { readable(bytes).into() }
 }

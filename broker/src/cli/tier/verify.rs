@@ -55,6 +55,7 @@ pub async fn run(args: &VerifyArgs, out: &mut impl Write) -> Result<()> {
         .flat_map(|topic| image.tier().states_of(topic.id).map(move |(id, state)| (topic, id, state)))
         .collect();
     ensure!(args.topic.is_none() || !partitions.is_empty(), "the backup has no such topic in the tier");
+
     let reader = Reader::new(store, MEMORY_BYTES, Handle::current());
     reader.rate.set(args.throttle.unwrap_or(u64::MAX));
     let mut verifier = Verifier {
@@ -71,8 +72,10 @@ pub async fn run(args: &VerifyArgs, out: &mut impl Write) -> Result<()> {
         let name = format!("{}-{}", topic.name, id.partition);
         verifier.check_partition(&name, &Directory::of(state, id.partition), state).await?;
     }
+
     let Verifier { out, objects, bytes, problems, .. } = verifier;
-    let (partitions, objects) = (count(partitions.len(), "partition"), count(objects, "object"));
+    let partitions = count(partitions.len(), "partition");
+    let objects = count(objects, "object");
     writeln!(
         out,
         "Backup of {}: {partitions}, {objects}, {}.",
@@ -87,7 +90,11 @@ impl<W: Write> Verifier<'_, W> {
     /// Reports missing and damaged objects. Other errors of the store end the verification.
     async fn check_partition(&mut self, name: &str, dir: &Directory, state: &TierState) -> Result<()> {
         let Some(head) = &state.head else { return Ok(()) };
-        let (reader, is_quick, mut next) = (&self.reader.clone(), self.is_quick, state.start);
+        let reader = &self.reader.clone();
+        let is_quick = self.is_quick;
+        let mut next = state.start;
+
+        // Several objects are checked at once, and their results arrive in the order of their offsets.
         let checks = reader.entries(dir, &head.page, state.start).map(|(entry, listed)| async move {
             let result = if listed.is_ok() {
                 check_object(reader, dir, &entry.object, is_quick).await
@@ -97,6 +104,7 @@ impl<W: Write> Verifier<'_, W> {
             (entry, result)
         });
         let mut checks = checks.buffered(OBJECTS_AHEAD);
+
         while let Some((entry, result)) = checks.next().await {
             if entry.extent.base > next && !head.is_backup {
                 self.problems += 1;
@@ -109,11 +117,14 @@ impl<W: Write> Verifier<'_, W> {
             if let Err(e) = result {
                 self.report(name, entry.extent.base.max(next)..entry.extent.end, e)?;
             }
-            (self.objects, self.bytes, next) =
-                (self.objects + 1, self.bytes + entry.extent.bytes(), entry.extent.end);
+
+            self.objects += 1;
+            self.bytes += entry.extent.bytes();
+            next = entry.extent.end;
             if Instant::now() >= self.next_line {
                 self.next_line = Instant::now() + PROGRESS_EVERY;
-                let (done, all) = (readable(self.bytes), readable(self.total_bytes));
+                let done = readable(self.bytes);
+                let all = readable(self.total_bytes);
                 writeln!(self.out, "{done} of {all} done; {name} at offset {next} of {}", state.end())?;
             }
         }
@@ -133,7 +144,8 @@ async fn check_object(
     id: &ObjectId,
     is_quick: bool,
 ) -> Result<(), TierError> {
-    let (footer, key) = (reader.footer(dir, id).await?, dir.object_key(id));
+    let footer = reader.footer(dir, id).await?;
+    let key = dir.object_key(id);
     if is_quick {
         return Ok(());
     }

@@ -7,7 +7,7 @@ use chronik_client::{Client, Partition, Position};
 use clap::Args;
 
 use super::Name;
-use crate::cli::{Table, count, find_topic, note, time};
+use crate::cli::{Table, count, find_topic, note, offset_at_time, time};
 
 #[derive(Debug, Args)]
 pub struct DeleteRecordsArgs {
@@ -59,7 +59,8 @@ pub async fn run(client: &mut Client, args: DeleteRecordsArgs, out: &mut impl Wr
         count(topic.partitions.len(), "partition")
     );
 
-    let (mut rows, mut failed) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut failed = 0;
     for partition in selected {
         let changed = async {
             let mut change = plan(client, &topic.name, partition, &args.before).await?;
@@ -102,11 +103,7 @@ async fn plan(client: &mut Client, topic: &str, partition: &Partition, before: &
         ensure!(offset <= end, "offset {offset} is beyond its end, {end}");
         offset
     } else if let Some(time) = before.before_time {
-        match client.list_offset(topic, partition.index, Position::Time(time)).await? {
-            found if found >= 0 => found,
-            // All records are older.
-            _ => end,
-        }
+        offset_at_time(client, topic, partition.index, time).await?.unwrap_or(end)
     } else {
         end
     };

@@ -54,7 +54,9 @@ impl Pair {
     pub async fn compare(&self, replicas: &mut impl Replicas) -> Result<Option<Difference>> {
         let mut keys = Keys::new(self.keys_max);
         let common = self.common(replicas).await?;
-        let mut found = Vec::from_iter(common.difference);
+        let mut found: Vec<Difference> = common.difference.into_iter().collect();
+
+        // If a compacted log has more keys than fit in memory, each pass compares a part of them.
         loop {
             let mut readers =
                 self.brokers.map(|broker| Reader::new(broker, common.start, common.stable, self.wait));
@@ -82,40 +84,53 @@ impl Pair {
         let [a, b] = self.bounds(replicas).await?;
         let goal =
             Bounds { start: a.start.max(b.start), stable: a.stable.max(b.stable), end: a.end.max(b.end) };
-        let (retry, mut now) = (Retry::new(self.wait), [a, b]);
-        loop {
-            let lacking = |of: fn(&Bounds) -> i64| (0..2).find(|side| of(&now[*side]) < of(&goal));
-            let differs = |side: usize, name: &str, of: fn(&Bounds) -> i64| {
-                let ([first, second], [a, b]) = (self.brokers, now.each_ref().map(of));
-                let what = format!("the {name} is {a} on broker {first}, and {b} on broker {second}");
-                Some(Difference { offset: of(&now[side]), what })
-            };
-            let difference = match (lacking(|b| b.stable), lacking(|b| b.start)) {
-                (Some(side), _) => differs(side, "last stable offset", |b| b.stable),
-                // A follower may apply retention before its leader, but must follow the leader's log start.
-                (None, Some(0)) if self.has_expired(replicas, now[0].start, goal.start).await? => None,
-                (None, Some(side)) => differs(side, "log start", |b| b.start),
-                (None, None) => None,
-            };
-            let behind = lacking(|b| b.end);
-            if (behind.is_none() && difference.is_none()) || !retry.pause(replicas).await {
-                if let Some(side) = behind {
-                    bail!(
-                        "broker {} is behind: at offset {} of {}",
-                        self.brokers[side],
-                        now[side].end,
-                        goal.end
-                    );
-                }
-                let [a, b] = now;
-                return Ok(Common {
-                    start: a.start.max(b.start).max(self.from),
-                    stable: a.stable.min(b.stable),
-                    difference,
-                });
+        let retry = Retry::new(self.wait);
+
+        let mut now = [a, b];
+        let (difference, behind) = loop {
+            let difference = self.difference_in_bounds(replicas, now, goal).await?;
+            let behind = now.iter().position(|bounds| bounds.end < goal.end);
+            let has_caught_up = behind.is_none() && difference.is_none();
+            if has_caught_up || !retry.pause(replicas).await {
+                break (difference, behind);
             }
             now = self.bounds(replicas).await?;
+        };
+
+        if let Some(side) = behind {
+            bail!("broker {} is behind: at offset {} of {}", self.brokers[side], now[side].end, goal.end);
         }
+        let [a, b] = now;
+        Ok(Common { start: a.start.max(b.start).max(self.from), stable: a.stable.min(b.stable), difference })
+    }
+
+    /// A last stable offset or a log start in which one of the replicas has not reached `goal`.
+    async fn difference_in_bounds(
+        &self,
+        replicas: &mut impl Replicas,
+        now: [Bounds; 2],
+        goal: Bounds,
+    ) -> Result<Option<Difference>> {
+        const LEADER: usize = 0;
+        let [first, second] = self.brokers;
+        let difference = |name: &str, offsets: [i64; 2], side: usize| {
+            let [a, b] = offsets;
+            let what = format!("the {name} is {a} on broker {first}, and {b} on broker {second}");
+            Difference { offset: offsets[side], what }
+        };
+
+        let stable = now.map(|bounds| bounds.stable);
+        if let Some(side) = stable.iter().position(|offset| *offset < goal.stable) {
+            return Ok(Some(difference("last stable offset", stable, side)));
+        }
+
+        let starts = now.map(|bounds| bounds.start);
+        let Some(side) = starts.iter().position(|offset| *offset < goal.start) else { return Ok(None) };
+        // A follower may apply retention before its leader, but must follow the leader's log start.
+        if side == LEADER && self.has_expired(replicas, starts[LEADER], goal.start).await? {
+            return Ok(None);
+        }
+        Ok(Some(difference("log start", starts, side)))
     }
 
     /// Whether retention may delete the leader's records between these offsets.
@@ -145,6 +160,7 @@ impl Pair {
         while let Some((offset, entries)) = next(replicas, readers).await? {
             let what = match &entries {
                 [Some(a), Some(b)] => self.between(a, b),
+                // Compaction or retention may have removed the record from one replica only.
                 _ if self.cleanup.is_compacted || readers.iter().any(|reader| offset < reader.start) => None,
                 [first, _] => {
                     Some(format!("only broker {} has a record", self.brokers[usize::from(first.is_none())]))
@@ -153,8 +169,13 @@ impl Pair {
             if let Some(what) = what {
                 return Ok(Some(Difference { offset, what }));
             }
-            for (side, entry) in entries.iter().enumerate().filter(|_| self.cleanup.is_compacted) {
-                entry.iter().for_each(|entry| keys.put(side, entry));
+
+            if self.cleanup.is_compacted {
+                for (side, entry) in entries.iter().enumerate() {
+                    if let Some(entry) = entry {
+                        keys.put(side, entry);
+                    }
+                }
             }
         }
         Ok(None)
@@ -170,7 +191,8 @@ impl Pair {
             });
             return Some(format!("broker {first} has {a}, and broker {second} {b}"));
         }
-        let (a, b) = (&a.record, &b.record);
+        let a = &a.record;
+        let b = &b.record;
         let fields = [
             ("keys", a.key != b.key),
             ("values", a.value != b.value),
@@ -192,12 +214,18 @@ impl Pair {
         keys: &mut Keys,
     ) -> Result<Option<Difference>> {
         let common = self.common(replicas).await?;
-        readers.iter_mut().for_each(|reader| reader.end = common.stable);
-        while let Some((_, entries)) = next(replicas, readers).await? {
-            entries.iter().flatten().for_each(|entry| keys.forget(entry));
+        for reader in readers.iter_mut() {
+            reader.end = common.stable;
         }
+        while let Some((_, entries)) = next(replicas, readers).await? {
+            for entry in entries.iter().flatten() {
+                keys.forget(entry);
+            }
+        }
+
         for (offset, side) in keys.take().into_iter().filter(|(offset, _)| *offset >= common.start) {
-            let (has, lacks) = (self.brokers[side], self.brokers[1 - side]);
+            let has = self.brokers[side];
+            let lacks = self.brokers[1 - side];
             if let Some(entry) = Reader::new(has, offset, offset + 1, self.wait).peek(replicas).await? {
                 let key = entry.record.key.as_deref().unwrap_or_default();
                 let key = key.get(..KEY_BYTES_SHOWN).unwrap_or(key).escape_ascii();

@@ -103,6 +103,12 @@ pub struct Reader {
     aborted: Aborted,
 }
 
+/// The first batch from `offset` on, even if it is in an open transaction. `None` if it cannot be read.
+async fn first_batch(replicas: &mut impl Replicas, broker: i32, offset: i64) -> Option<Batch> {
+    let answer = replicas.fetch(broker, offset, false).await.ok()?;
+    batches(answer.fetched.records).next()?.ok()
+}
+
 impl Reader {
     pub fn new(broker: i32, from: i64, end: i64, wait: Duration) -> Reader {
         let (batches, entries, aborted) = Default::default();
@@ -127,11 +133,14 @@ impl Reader {
 
     fn decode(&mut self, batch: &Batch) -> Result<()> {
         let records = batch.records()?;
-        let kind = match self.aborted.covers(batch)? {
-            true => Kind::Aborted,
-            false if batch.is_control() => Kind::Marker,
-            false => Kind::Visible,
+        let kind = if self.aborted.covers(batch)? {
+            Kind::Aborted
+        } else if batch.is_control() {
+            Kind::Marker
+        } else {
+            Kind::Visible
         };
+
         let wanted = records.into_iter().filter(|record| record.offset >= self.position);
         self.entries.extend(wanted.map(|record| Entry { record, kind }));
         self.position = self.position.max(batch.next_offset);
@@ -140,7 +149,9 @@ impl Reader {
 
     /// Gets more batches, or moves the position past offsets that no longer exist.
     async fn fetch(&mut self, replicas: &mut impl Replicas) -> Result<()> {
-        let (retry, broker, position) = (Retry::new(self.wait), self.broker, self.position);
+        let retry = Retry::new(self.wait);
+        let broker = self.broker;
+        let position = self.position;
         loop {
             match replicas.fetch(broker, position, true).await {
                 Ok(answer) => {
@@ -150,9 +161,9 @@ impl Reader {
                         return Ok(());
                     }
                     self.batches.clear();
+
                     // Compaction may have left nothing up to an open transaction.
-                    let next = replicas.fetch(broker, position, false).await.ok();
-                    let next = next.and_then(|next| batches(next.fetched.records).next()?.ok());
+                    let next = first_batch(replicas, broker, position).await;
                     if let Some(next) = next.filter(|next| next.base_offset >= self.end) {
                         self.position = next.base_offset;
                         return Ok(());
@@ -162,10 +173,12 @@ impl Reader {
                     }
                 }
                 Err(error) => {
+                    // Retention may have moved the log start past the position.
                     if is_refused(&error, ResponseError::OffsetOutOfRange.code()) {
                         let start = bounds(replicas, broker, self.wait).await?.start;
                         if start > position {
-                            (self.position, self.start) = (start, start);
+                            self.position = start;
+                            self.start = start;
                             return Ok(());
                         }
                     }

@@ -20,7 +20,8 @@ fn name_in(entity: &QuotaEntity, kind: EntityType) -> Option<&QuotaName> {
 
 /// Checks all changes before it makes the first.
 pub async fn alter(client: &mut Client, entities: &[Entity], changes: &[Change]) -> Result<()> {
-    let (mut quotas, mut passwords) = (Vec::new(), Vec::new());
+    let mut quotas = Vec::new();
+    let mut passwords = Vec::new();
     for (name, value) in changes {
         if let Some(mechanism) = ScramMechanism::named(name) {
             let [(EntityType::Users, Some(QuotaName::Named(user)))] = entities else {
@@ -41,8 +42,9 @@ pub async fn alter(client: &mut Client, entities: &[Entity], changes: &[Change])
 
     if !quotas.is_empty() {
         let name = |kind: EntityType| entities.iter().find(|entity| entity.0 == kind)?.1.clone();
-        let (user, client_id, ip) =
-            (name(EntityType::Users), name(EntityType::Clients), name(EntityType::Ips));
+        let user = name(EntityType::Users);
+        let client_id = name(EntityType::Clients);
+        let ip = name(EntityType::Ips);
         client.alter_quotas(&QuotaEntity { user, client_id, ip }, &quotas).await?;
     }
     for (user, mechanism, password) in passwords {
