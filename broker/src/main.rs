@@ -1,6 +1,9 @@
 //! `chronik`: the broker and the tools around it.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
+// For readable functions: see CONTRIBUTING.md.
+#![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::fn_params_excessive_bools, clippy::match_bool))]
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::from_iter_instead_of_collect))]
 
 mod allocator;
 
@@ -132,6 +135,7 @@ fn main() {
     let mut program = with_kafka_flags(with_examples(Cli::command()));
     let parsed = program.try_get_matches_from_mut(with_command_config(std::env::args_os()));
     let cli = parsed.and_then(|found| Cli::from_arg_matches(&found)).unwrap_or_else(|error| error.exit());
+
     let result = match cli.command {
         None => run_broker(&cli.broker),
         Some(Command::Broker(args)) => run_broker(&args),

@@ -52,7 +52,11 @@ async fn hold(args: &ConnectionsArgs, connections: u32) -> Result<()> {
 }
 
 async fn measure(args: &ConnectionsArgs) -> Result<()> {
-    let (mut latency, cpu_before, begun) = (histogram(), cpu_time(), Instant::now());
+    let mut latency = histogram();
+    let cpu_before = cpu_time();
+    let begun = Instant::now();
+
+    // There is at least one attempt, however short the duration.
     let attempts =
         (0_u64..).take_while(|number| *number == 0 || begun.elapsed() < args.duration).map(|_| async {
             let since = Instant::now();
@@ -63,9 +67,11 @@ async fn measure(args: &ConnectionsArgs) -> Result<()> {
     while let Some(took) = done.try_next().await? {
         latency.saturating_record(took.as_nanos() as u64);
     }
+
     let rate = latency.len() as f64 / begun.elapsed().as_secs_f64();
     let generator_us = cpu_time().saturating_sub(cpu_before).as_secs_f64() * 1e6 / latency.len() as f64;
     let [p50_us, p99_us] = [0.5, 0.99].map(|quantile| latency.value_at_quantile(quantile) as f64 / 1e3);
+
     if args.json {
         let report = serde_json::json!({
             "connections": latency.len(),
@@ -76,7 +82,10 @@ async fn measure(args: &ConnectionsArgs) -> Result<()> {
         });
         return Ok(writeln!(stdout(), "{report:#}")?);
     }
-    let (rate, p50, p99) = (grouped(rate as u64), p50_us / 1e3, p99_us / 1e3);
+
+    let rate = grouped(rate as u64);
+    let p50 = p50_us / 1e3;
+    let p99 = p99_us / 1e3;
     Ok(writeln!(
         stdout(),
         "{rate} connections/s, p50 {p50:.2} ms, p99 {p99:.2} ms; generator: {generator_us:.0} us each"

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use chronik_client::{Connection, Transport, batches, error_name};
+use chronik_client::{Batch, Connection, Transport, batches, error_name};
 use hdrhistogram::Histogram;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{FetchRequest, TopicName};
@@ -47,6 +47,7 @@ pub fn consume(
     for target in &plan.targets {
         by_leader.entry(&target.address).or_default().insert(target.index, target.start_offset);
     }
+
     runtime()?.block_on(async {
         let mut consumers = JoinSet::new();
         for (address, offsets) in by_leader {
@@ -54,6 +55,7 @@ pub fn consume(
             let topic = TopicName(StrBytes::from_string(plan.topic.clone()));
             consumers.spawn(Consumer { connection, topic, offsets }.run(load.clone(), begun, ended.clone()));
         }
+
         let mut all = histogram();
         for latency in consumers.join_all().await {
             all.add(latency?)?;
@@ -62,7 +64,25 @@ pub fn consume(
     })
 }
 
+/// Records how long ago each request in a batch was due. A batch may contain several requests; the first record of each counts.
+fn record_latencies(batch: &Batch, load: &Load, now_ns: u64, latency: &mut Histogram<u64>) -> Result<()> {
+    for mark in batch.records()?.into_iter().filter_map(|record| Mark::read(&record.value?)) {
+        let begins_request = mark.seed == load.seed && mark.place % load.records_per_batch == 0;
+        if !begins_request {
+            continue;
+        }
+
+        let request = mark.request + mark.place / load.records_per_batch;
+        let due_ns = load.due_ns(mark.producer, request).context("the load has no rate")?;
+        if due_ns >= load.warmup.as_nanos() as u64 {
+            latency.saturating_record(now_ns.saturating_sub(due_ns));
+        }
+    }
+    Ok(())
+}
+
 impl Consumer {
+    /// Follows its partitions until the load has ended and nothing more arrives. Returns the end-to-end latencies.
     async fn run(
         mut self,
         load: Load,
@@ -71,39 +91,41 @@ impl Consumer {
     ) -> Result<Histogram<u64>> {
         let mut latency = histogram();
         // In a fetch session, a request names only the partitions whose offset has changed.
-        let (mut session, mut epoch, mut changed) = (0, 0, self.offsets.clone());
+        let mut session = 0;
+        let mut epoch = 0;
+        let mut changed = self.offsets.clone();
+
         loop {
             let is_last = *ended.borrow();
             let request = self.request(&changed).with_session_id(session).with_session_epoch(epoch);
             let response = self.connection.call(&request).await?;
             let now_ns = begun.elapsed().as_nanos() as u64;
             ensure!(response.error_code == 0, "a fetch has failed: {}", error_name(response.error_code));
+
             changed.clear();
             for partition in response.responses.into_iter().flat_map(|topic| topic.partitions) {
-                let (index, code) = (partition.partition_index, partition.error_code);
+                let index = partition.partition_index;
+                let code = partition.error_code;
                 ensure!(code == 0, "a fetch from partition {index} has failed: {}", error_name(code));
                 for batch in batches(partition.records.unwrap_or_default()) {
                     let batch = batch?;
                     changed.insert(index, batch.next_offset);
-                    let marks = batch.records()?.into_iter().filter_map(|record| Mark::read(&record.value?));
-                    for mark in marks
-                        .filter(|mark| mark.seed == load.seed && mark.place % load.records_per_batch == 0)
-                    {
-                        let request = mark.request + mark.place / load.records_per_batch;
-                        let due_ns = load.due_ns(mark.producer, request).context("the load has no rate")?;
-                        if due_ns >= load.warmup.as_nanos() as u64 {
-                            latency.saturating_record(now_ns.saturating_sub(due_ns));
-                        }
-                    }
+                    record_latencies(&batch, &load, now_ns, &mut latency)?;
                 }
             }
+
             if is_last && changed.is_empty() {
                 return Ok(latency);
             }
+
             self.offsets.extend(&changed);
-            match response.session_id {
-                0 => (session, epoch, changed) = (0, 0, self.offsets.clone()),
-                id => (session, epoch) = (id, epoch + 1),
+            session = response.session_id;
+            if session == 0 {
+                // The broker has made no session, so the next request names all partitions again.
+                epoch = 0;
+                changed = self.offsets.clone();
+            } else {
+                epoch += 1;
             }
         }
     }
@@ -118,7 +140,7 @@ impl Consumer {
         let topic = FetchTopic::default()
             .with_topic(self.topic.clone())
             .with_partitions(offsets.iter().map(partition).collect());
-        let topics = Vec::from_iter((!offsets.is_empty()).then_some(topic));
+        let topics = if offsets.is_empty() { Vec::new() } else { vec![topic] };
         FetchRequest::default()
             .with_max_wait_ms(WAIT_MS)
             .with_min_bytes(1)

@@ -96,6 +96,16 @@ impl From<io::Error> for Disconnect {
     }
 }
 
+const SECOND_NS: u64 = 1_000_000_000;
+
+/// Whether answered requests are replaced by new ones.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Sending,
+    /// The run is over, and only waits for the last responses.
+    Draining,
+}
+
 /// The load generator of one run.
 pub struct Engine<'a> {
     plan: &'a Plan,
@@ -153,11 +163,14 @@ impl<'a> Engine<'a> {
             interval_ns: load.interval_ns(),
             released: 0,
         };
+
         engine.producers = producer::create_all(plan, load);
         for index in 0..engine.producers.len() {
             let address = engine.producers[index].address.clone();
             engine.connect(index, CONNECT_TIMEOUT).with_context(|| format!("cannot connect to {address}"))?;
         }
+
+        // The time for connecting is not part of the run.
         engine.begun = Instant::now();
         Ok(engine)
     }
@@ -174,39 +187,44 @@ impl<'a> Engine<'a> {
     pub fn run(mut self, mut on_second: impl FnMut(&Second)) -> Result<Outcome> {
         let measured_from = self.load.warmup.as_nanos() as u64;
         let ends = measured_from + self.load.duration.as_nanos() as u64;
+
+        // With a fixed rate, the timer wakes the loop when the next request is due.
         let timer =
             timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
         epoll::add(&self.poll, &timer, epoll::EventData::new_u64(TIMER), epoll::EventFlags::IN)?;
         let mut events = Vec::with_capacity(self.producers.len() + 1);
-        let mut next_second = 1_000_000_000;
+        let mut next_second = SECOND_NS;
         let mut next_connection_check = 0;
         let mut last_alive = 0;
-        let (mut cpu_from, mut measuring) = (Duration::ZERO, false);
+        let mut cpu_from = Duration::ZERO;
+        let mut measuring = false;
+
+        // Without a rate, each response makes room for the next request, so the pipelines are filled once.
         if self.interval_ns.is_none() {
             for index in 0..self.producers.len() {
-                self.fill_pipeline(index, true);
+                self.fill_pipeline(index, Phase::Sending);
             }
         }
+
         loop {
             let now = self.now_ns();
             if !measuring && now >= measured_from {
-                (cpu_from, measuring) = (cpu_time(), true);
+                cpu_from = cpu_time();
+                measuring = true;
             }
             if now >= ends {
                 break;
             }
+
             self.release(now, &timer)?;
-            self.handle_events(&mut events, measured_from, ends, true)?;
+            self.handle_events(&mut events, measured_from, ends, Phase::Sending)?;
             let now = self.now_ns();
+
             if now >= next_second {
-                let at = next_second / 1_000_000_000;
-                let second = self.stats.take_second(at, now < measured_from, self.load.records_per_batch);
-                if next_second >= measured_from + 1_000_000_000 && next_second <= ends {
-                    self.stats.records_by_second.push(second.records);
-                }
-                on_second(&second);
-                next_second += 1_000_000_000;
+                on_second(&self.end_second(next_second, now, measured_from, ends));
+                next_second += SECOND_NS;
             }
+
             if now >= next_connection_check {
                 next_connection_check = now + RECONNECT_EVERY.as_nanos() as u64;
                 if self.check_connections(now) {
@@ -216,16 +234,28 @@ impl<'a> Engine<'a> {
                 }
             }
         }
+
         self.stats.cpu = cpu_time().saturating_sub(cpu_from);
         self.drain(&mut events, measured_from, ends)?;
         Ok(Outcome { stats: self.stats, ledger: self.ledger, elapsed: self.load.duration })
+    }
+
+    /// Takes the measurements of the second that has ended at `second_end`. Only whole seconds of the measurement are
+    /// kept for the report.
+    fn end_second(&mut self, second_end: u64, now: u64, measured_from: u64, ends: u64) -> Second {
+        let second =
+            self.stats.take_second(second_end / SECOND_NS, now < measured_from, self.load.records_per_batch);
+        if second_end >= measured_from + SECOND_NS && second_end <= ends {
+            self.stats.records_by_second.push(second.records);
+        }
+        second
     }
 
     /// Waits for the last responses.
     fn drain(&mut self, events: &mut Vec<epoll::Event>, measured_from: u64, ends: u64) -> Result<()> {
         let deadline = self.now_ns() + DRAIN_TIMEOUT.as_nanos() as u64;
         while self.producers.iter().any(Producer::is_busy) && self.now_ns() < deadline {
-            self.handle_events(events, measured_from, ends, false)?;
+            self.handle_events(events, measured_from, ends, Phase::Draining)?;
             if self.producers.iter().any(|producer| producer.wire.is_none() && producer.is_busy()) {
                 self.check_connections(self.now_ns());
             }
@@ -243,7 +273,7 @@ impl<'a> Engine<'a> {
         events: &mut Vec<epoll::Event>,
         measured_from: u64,
         ends: u64,
-        sending: bool,
+        phase: Phase,
     ) -> Result<()> {
         events.clear();
         let tick = Timespec { tv_sec: 0, tv_nsec: TICK_NS };
@@ -251,8 +281,10 @@ impl<'a> Engine<'a> {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error).context("epoll_wait"),
         }
+
         for event in events.iter() {
-            let (flags, tag) = (event.flags, event.data.u64());
+            let flags = event.flags;
+            let tag = event.data.u64();
             if tag == TIMER {
                 // The timer only has to wake the loop. `release` arms it again.
                 continue;
@@ -261,7 +293,7 @@ impl<'a> Engine<'a> {
             if let Err(error) = self.ready(index, flags, measured_from, ends) {
                 self.lost(index, &error);
             }
-            self.fill_pipeline(index, sending);
+            self.fill_pipeline(index, phase);
         }
         Ok(())
     }
@@ -305,21 +337,26 @@ impl<'a> Engine<'a> {
         let entry = entry
             .filter(|entry| entry.correlation == result.correlation)
             .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a response out of order"))?;
+
+        // For an idempotent producer, a duplicate is the success of an earlier attempt.
         let duplicate = result.code == DUPLICATE && producer.identity.is_some();
         if result.code != 0 && !duplicate {
             self.stats.refused(result.code);
             if producer.identity.is_some() {
+                // Its later requests would be out of sequence, so it sends all of them again on a new connection.
                 return Err(Disconnect::Refused);
             }
             producer.pending.pop_front();
             return Ok(());
         }
         producer.pending.pop_front();
+
         self.stats.duplicates += u64::from(duplicate);
         for request in entry.request..entry.request + entry.count {
             let since_ns = self.load.due_ns(producer.number, request).unwrap_or(entry.since_ns);
             self.stats.acknowledged(now.saturating_sub(since_ns), measured);
         }
+
         if self.load.keep_ledger {
             let start = self.plan.targets[entry.target as usize].start_offset;
             let offset = (!duplicate && result.base_offset >= 0).then(|| result.base_offset - start);
@@ -331,12 +368,12 @@ impl<'a> Engine<'a> {
     }
 
     /// Sends requests until the producer has the maximum number of unanswered ones.
-    fn fill_pipeline(&mut self, index: usize, sending: bool) {
+    fn fill_pipeline(&mut self, index: usize, phase: Phase) {
         let open_loop = self.interval_ns.is_some();
         // With acks=0, this loop would only end when the socket is full, so limit it in favour of other producers.
         let unanswered = self.load.acks == Acks::None && !open_loop;
         let mut budget = if unanswered { self.load.in_flight } else { u32::MAX };
-        while sending && budget > 0 && self.producers[index].may_send(self.load, open_loop) {
+        while phase == Phase::Sending && budget > 0 && self.producers[index].may_send(self.load, open_loop) {
             budget -= 1;
             if let Err(error) = self.send_next(index) {
                 self.lost(index, &error.into());
@@ -382,9 +419,12 @@ impl<'a> Engine<'a> {
             timestamp: self.begun_wall_ms + (now / 1_000_000) as i64,
             identity: producer.identity.map(|identity| (identity, entry.sequence)),
         };
+
         if self.load.acks == Acks::None {
             // There will be no response, so count the request when it is sent.
-            (0..entry.count).for_each(|_| self.stats.acknowledged(0, measured));
+            for _ in 0..entry.count {
+                self.stats.acknowledged(0, measured);
+            }
         } else {
             producer.pending.push_back(entry);
         }
@@ -407,7 +447,7 @@ impl<'a> Engine<'a> {
             let index = (self.released % u64::from(self.load.producers)) as usize;
             self.producers[index].due += 1;
             self.released += 1;
-            self.fill_pipeline(index, true);
+            self.fill_pipeline(index, Phase::Sending);
         }
         let next = (self.released as f64 * interval) as u64;
         let wait = next.saturating_sub(self.now_ns()).max(1);
@@ -466,7 +506,7 @@ impl<'a> Engine<'a> {
             }
         }
         let running = now < (self.load.warmup + self.load.duration).as_nanos() as u64;
-        self.fill_pipeline(index, running);
+        self.fill_pipeline(index, if running { Phase::Sending } else { Phase::Draining });
     }
 
     fn connect(&mut self, index: usize, within: Duration) -> io::Result<()> {
@@ -502,8 +542,5 @@ impl<'a> Engine<'a> {
 }
 
 fn interest(writes: bool) -> epoll::EventFlags {
-    match writes {
-        true => epoll::EventFlags::IN | epoll::EventFlags::OUT,
-        false => epoll::EventFlags::IN,
-    }
+    if writes { epoll::EventFlags::IN | epoll::EventFlags::OUT } else { epoll::EventFlags::IN }
 }

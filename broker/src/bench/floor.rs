@@ -5,6 +5,7 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -134,29 +135,37 @@ pub fn serve(dir: &Path, flush: Flush) -> Result<()> {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error).context("epoll_wait"),
         }
+
         for event in &events {
             match event.data.u64() {
+                // The generator ends the run by closing standard input.
                 STDIN if io::stdin().read(&mut [0; 64])? == 0 => {
                     log.counted.cpu_us = (cpu_time() - cpu_time_at_start).as_micros() as u64;
                     return Ok(writeln!(io::stdout(), "{}", serde_json::to_string(&log.counted)?)?);
                 }
                 STDIN => {}
-                LISTENER => {
-                    while let Ok((stream, _)) = listener.accept() {
-                        let wire = Wire::new(stream, INPUT_BYTES)?;
-                        let tag = tag(wires.len() as u64);
-                        epoll::add(&poll, wire.socket(), tag, epoll::EventFlags::IN)?;
-                        wires.push(Some(wire));
-                    }
-                }
+                LISTENER => accept_all(&listener, &poll, &mut wires)?,
                 at => gather(&mut wires, at as usize, &mut log, &mut waiting)?,
             }
         }
+
+        // All requests of one round share a write, as in a broker's commit group.
         if !waiting.is_empty() {
             log.commit()?;
             respond(&mut wires, &mut waiting);
         }
     }
+}
+
+/// Accepts the waiting connections. Each is known to `poll` by its position in `wires`.
+fn accept_all(listener: &TcpListener, poll: &OwnedFd, wires: &mut Vec<Option<Wire>>) -> Result<()> {
+    while let Ok((stream, _)) = listener.accept() {
+        let wire = Wire::new(stream, INPUT_BYTES)?;
+        let tag = epoll::EventData::new_u64(wires.len() as u64);
+        epoll::add(poll, wire.socket(), tag, epoll::EventFlags::IN)?;
+        wires.push(Some(wire));
+    }
+    Ok(())
 }
 
 /// Adds the requests received on one connection to the group.
@@ -172,6 +181,7 @@ fn gather(
         *slot = None;
         return Ok(());
     }
+
     loop {
         let Some(wire) = &mut wires[at] else { return Ok(()) };
         let frame = match wire.next_frame() {
@@ -179,10 +189,13 @@ fn gather(
             Ok(None) => return Ok(()),
             Err(error) => bail!("invalid data from the generator: {error}"),
         };
+
         // After API key and version.
         let correlation = frame.get(4..8).and_then(|id| id.try_into().ok()).context("incomplete request")?;
+
         let fits = log.take(frame);
         if !fits {
+            // The group is full: commit it, and begin the next one with this request.
             let frame = frame.to_vec();
             log.commit()?;
             respond(wires, waiting);

@@ -90,13 +90,17 @@ impl Frame {
     pub fn new(layout: &Layout<'_>) -> Self {
         let (batch, mut values) = build_batch(layout);
         let mut out = Vec::with_capacity(batch.len() + 128);
-        out.put_i32(0);
-        out.put_i16(0);
+
+        // The header. The length is set below, and the correlation id for each request.
+        out.put_i32(0); // length
+        out.put_i16(0); // API key of Produce
         out.put_i16(layout.version);
-        out.put_i32(0);
+        out.put_i32(0); // correlation id
         out.put_i16(CLIENT_ID.len() as i16);
         out.put_slice(CLIENT_ID);
         put_uvarint(&mut out, 0); // tagged fields of the header
+
+        // The body. The length of a compact array or string is stored plus one.
         put_uvarint(&mut out, 0); // no transactional id
         out.put_i16(layout.acks.wire());
         out.put_i32(PRODUCE_TIMEOUT_MS);
@@ -107,6 +111,8 @@ impl Frame {
             put_uvarint(&mut out, layout.topic.len() as u32 + 1);
             out.put_slice(layout.topic.as_bytes());
         }
+
+        // The places of the partition's index and of the batch are kept, since each request overwrites them.
         put_uvarint(&mut out, 2); // one partition
         let partition_at = out.len();
         out.put_i32(0);
@@ -114,8 +120,11 @@ impl Frame {
         let batch_at = out.len();
         out.put_slice(&batch);
         out.put_slice(&[0, 0, 0]); // tagged fields of the partition, the topic, the request
+
         let length = (out.len() - 4) as i32;
         out[..4].copy_from_slice(&length.to_be_bytes());
+
+        // The positions of the values were relative to the batch.
         for value in &mut values {
             *value += batch_at;
         }
@@ -142,8 +151,10 @@ impl Frame {
             };
             mark.write(&mut self.bytes[*at..*at + self.record_bytes]);
         }
+
         put(&mut self.bytes, CORRELATION_AT, request.correlation.to_be_bytes());
         put(&mut self.bytes, self.partition_at, request.partition.to_be_bytes());
+
         let batch = &mut self.bytes[self.batch_at..self.batch_end];
         put(batch, batch::BASE_TIMESTAMP, request.timestamp.to_be_bytes());
         put(batch, batch::MAX_TIMESTAMP, request.timestamp.to_be_bytes());
@@ -152,6 +163,7 @@ impl Frame {
             put(batch, batch::PRODUCER_EPOCH, producer.epoch.to_be_bytes());
             put(batch, batch::BASE_SEQUENCE, sequence.to_be_bytes());
         }
+
         let crc = crc32c::crc32c(&batch[batch::ATTRIBUTES..]);
         put(batch, batch::CRC, crc.to_be_bytes());
         &self.bytes

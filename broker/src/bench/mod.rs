@@ -136,7 +136,8 @@ struct LoadArgs {
     rate: Option<u64>,
     /// With --rate: when a producer has fallen behind, send the records of up to this many requests as one batch, as Kafka's
     /// producer would
-    #[arg(long, value_name = "REQUESTS", default_value = "1", requires = "rate", value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    #[arg(long, value_name = "REQUESTS", default_value = "1", requires = "rate")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000))]
     accumulate: u32,
     /// Duration of the measurement, in seconds
     #[arg(long, default_value = "10", value_parser = seconds)]
@@ -190,6 +191,7 @@ impl LoadArgs {
             "--accumulate cannot be combined with --verify, and must not lead to batches of more than {BATCH_BYTES_MAX} bytes"
         );
         ensure!(!self.duration.is_zero(), "--duration must not be zero");
+
         Ok(Load {
             producers: self.producers,
             in_flight: self.in_flight,
@@ -267,20 +269,25 @@ fn run_broker(args: &BenchArgs) -> Result<()> {
     );
     let acks = if args.idempotent { Acks::All } else { args.acks };
     let load = args.load.load(acks, args.verify)?;
+
     let runtime = runtime()?;
     let mut client = runtime.block_on(args.server.connect())?;
     runtime.block_on(unoptimised::warn_about_brokers(&args.server));
+
+    // Only a topic that this run names and creates is deleted afterwards.
     let topic = args.new_topic(load.seed);
     let is_own = args.topic.is_none() && !args.keep_topic;
     let temporary = is_own && runtime.block_on(client.topic(&topic.name)).is_err();
     if temporary {
         temporary_topic::delete_on_signal(&args.server, &topic.name)?;
     }
+
     let mut verification_failed = false;
     let measured = args.measure(&runtime, &mut client, &topic, &load, &mut verification_failed);
-    match temporary && !verification_failed {
-        true => measured.and(runtime.block_on(temporary_topic::delete(&args.server, &topic.name))),
-        false => measured,
+    if temporary && !verification_failed {
+        measured.and(runtime.block_on(temporary_topic::delete(&args.server, &topic.name)))
+    } else {
+        measured
     }
 }
 
@@ -311,12 +318,14 @@ impl BenchArgs {
         let identities = self.idempotent.then_some(load.producers as usize);
         let plan = runtime.block_on(plan::prepare(client, topic, identities))?;
         let (outcome, end_to_end) = self.produce_and_consume(runtime, &plan, load)?;
+
         let mut report = Report::new("broker", &self.server.bootstrap, load, &outcome);
         report.end_to_end = end_to_end;
         report.topic.clone_from(&plan.topic);
         report.produce_version = plan.version;
         report.partitions = plan.targets.len();
         report.idempotent = self.idempotent;
+
         let acknowledged = outcome.stats.requests_all;
         let mut read = Ok(());
         if self.verify {
@@ -327,6 +336,7 @@ impl BenchArgs {
         }
         let good = report.verification.as_ref().is_none_or(Verification::is_good);
         *verification_failed = read.is_err() || !good;
+
         // Print the measurements even if reading back has failed. A failed read and missing records take precedence
         // over an output error.
         let published = self.load.publish(&report);
@@ -383,6 +393,7 @@ fn run_floor(args: &FloorArgs) -> Result<()> {
     if args.serve {
         return floor::serve(&args.dir, args.flush);
     }
+
     ensure_on_disk(&args.dir)?;
     let load = args.load.load(Acks::Leader, false)?;
     let floor = floor::Floor::start(&args.dir, args.flush)?;
@@ -394,6 +405,7 @@ fn run_floor(args: &FloorArgs) -> Result<()> {
         identities: Vec::new(),
         created: false,
     };
+
     let outcome = args.load.run(Engine::new(&plan, &load, Dialer::Plaintext)?)?;
     let mut report = Report::new("floor", &floor.address, &load, &outcome);
     report.topic.clone_from(&plan.topic);

@@ -49,6 +49,7 @@ pub async fn prepare(client: &mut Client, topic: &NewTopic, idempotent: Option<u
     let version = offered.map(|offered| offered.max.min(*frame::VERSIONS.end()));
     let version = version.filter(|version| frame::VERSIONS.contains(version));
     let version = version.context("the server supports no Produce version from 9 to 13")?;
+
     let found = client.cluster(Some(&[&topic.name])).await.ok();
     let created = found.is_none_or(|cluster| cluster.topics.is_empty());
     if created {
@@ -63,6 +64,7 @@ pub async fn prepare(client: &mut Client, topic: &NewTopic, idempotent: Option<u
             topic.name
         );
     }
+
     let brokers = client.cluster(Some(&[])).await?.brokers;
     let mut targets = Vec::with_capacity(described.partitions.len());
     for partition in &described.partitions {
@@ -71,6 +73,7 @@ pub async fn prepare(client: &mut Client, topic: &NewTopic, idempotent: Option<u
         let start_offset = end_offset(client, &topic.name, partition.index).await?;
         targets.push(Target { index: partition.index, address: leader.address.clone(), start_offset });
     }
+
     let mut identities = Vec::new();
     for _ in 0..idempotent.unwrap_or(0) {
         identities.push(client.init_producer_id().await?);

@@ -32,27 +32,35 @@ pub struct PlanningArgs {
     partitions: u32,
 }
 
+/// Measures the time and the memory of each step of the controller's planning, on a cluster that exists only in memory.
 pub fn run(args: &PlanningArgs) -> Result<()> {
     let image = with_partitions(args);
     let reports = reports_of(&image);
     let report_bytes = reports.values().map(|report| Ok(serde_json::to_vec(report)?.len() as u64));
     let report_bytes = report_bytes.collect::<Result<Vec<u64>>>()?;
 
-    let (mut rows, mut usage) = (Vec::new(), Arc::default());
+    let mut rows = Vec::new();
+    let mut usage = Arc::default();
     let mut measure = |step: &str, work: &mut dyn FnMut() -> usize| -> Result<()> {
         // This resets the process's peak of memory.
         std::fs::write("/proc/self/clear_refs", "5")?;
-        let (before, began) = (peak_memory()?, Instant::now());
+        let before = peak_memory()?;
+        let began = Instant::now();
         let moves = work();
-        let (ms, grown) = (began.elapsed().as_millis() as u64, peak_memory()?.saturating_sub(before));
+        let ms = began.elapsed().as_millis() as u64;
+        let grown = peak_memory()?.saturating_sub(before);
         rows.push([step.into(), ms.into(), readable(grown).into(), moves.into()]);
         Ok(())
     };
+
     measure("combine the reports", &mut || {
         usage = Arc::new(Usage::of(reports.clone()));
         0
     })?;
-    let (image, mut balancer, mut next) = (image.with_usage(usage), Balancer::default(), Vec::new());
+    let image = image.with_usage(usage);
+
+    let mut balancer = Balancer::default();
+    let mut next = Vec::new();
     measure("advise, a tenth of the disks too full", &mut || balancer.advise(&image, 0).move_count)?;
     measure("choose the next moves", &mut || {
         next = balancer.next_moves(&image, 0);
@@ -61,9 +69,11 @@ pub fn run(args: &PlanningArgs) -> Result<()> {
     measure("start them, which other changes wait for", &mut || {
         start_moves(&image, &image, &next).map_or(0, |(_, started)| started.len())
     })?;
+
     let grown = with_new_broker(&image, reports.clone());
     measure("advise, with a new broker", &mut || Balancer::default().advise(&grown, 0).move_count)?;
     measure("plan a rebalance, with a new broker", &mut || requested_plan(&grown, false).move_count)?;
+
     let state = Maintenance { decommissioning: true, ..Maintenance::default() };
     let leaving = apply(&image, &[MetadataRecord::Maintenance { broker_id: BrokerId(1), state }]);
     let mut planned = Vec::new();
@@ -77,16 +87,17 @@ pub fn run(args: &PlanningArgs) -> Result<()> {
 
     let mut out = std::io::stdout().lock();
     Table::new(["STEP", "MS", "MORE MEMORY", "MOVES"], rows).print(&mut out)?;
-    let (largest, all) = (report_bytes.iter().copied().max().unwrap_or(0), report_bytes.iter().sum());
+    let largest = report_bytes.iter().copied().max().unwrap_or(0);
+    let all = report_bytes.iter().sum();
     Ok(writeln!(out, "\nThe largest report has {}, and all together {}.", readable(largest), readable(all))?)
 }
 
 fn with_partitions(args: &PlanningArgs) -> MetadataImage {
-    let brokers = Vec::from_iter((1..=args.brokers.into()).zip(RACKS.into_iter().map(Some).cycle()));
+    let brokers: Vec<_> = (1..=args.brokers.into()).zip(RACKS.into_iter().map(Some).cycle()).collect();
     let image = with_setting(&cluster(&brokers), ConfigResource::BrokerDefault, MODE, "auto");
     let new = |n| NewTopic { replication_factor: 3, ..topic(&format!("topic-{n}"), TOPIC_PARTITIONS as i32) };
-    let (topics, mut fresh_id) =
-        (Vec::from_iter((0..args.partitions as usize / TOPIC_PARTITIONS).map(new)), ids(1));
+    let topics: Vec<NewTopic> = (0..args.partitions as usize / TOPIC_PARTITIONS).map(new).collect();
+    let mut fresh_id = ids(1);
     topics
         .chunks(100)
         .fold(image, |image, topics| apply(&image, &create_topics(&image, topics, false, &mut fresh_id).0))
@@ -99,6 +110,7 @@ fn reports_of(image: &MetadataImage) -> BTreeMap<BrokerId, LoadReport> {
         .topics()
         .flat_map(|topic| (0..).zip(&topic.partitions).map(|(number, p)| (topic.id, number, p)));
     for (index, (topic_id, number, p)) in (0_u64..).zip(partitions) {
+        // A power of two up to 1024, by a hash of the index, so that every run has the same.
         let weight = 1_u64 << ((index.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) % 11);
         for id in &p.replicas {
             let rate = if *id == p.leader { 100 * weight } else { 0 };
@@ -106,6 +118,7 @@ fn reports_of(image: &MetadataImage) -> BTreeMap<BrokerId, LoadReport> {
             replicas.entry(*id).or_default().entry(topic_id).or_default().push((number, load));
         }
     }
+
     let report = |(id, topics): (BrokerId, BTreeMap<_, Vec<(i32, PartitionLoad)>>)| {
         let used: u64 = topics.values().flatten().map(|(_, load)| load.bytes).sum();
         let capacity_bytes = Some(used * 100 / if id.0 % 10 == 0 { 90 } else { 50 });

@@ -46,17 +46,7 @@ pub(super) struct Producer {
 
 /// Creates the producers and assigns them to the leaders in turn. Each begins with another partition of its leader.
 pub(super) fn create_all(plan: &Plan, load: &Load) -> Vec<Producer> {
-    let mut leaders: Vec<(Rc<str>, Vec<u32>)> = Vec::new();
-    let mut known: HashMap<&str, usize> = HashMap::new();
-    for (target, at) in plan.targets.iter().zip(0u32..) {
-        let leader = *known.entry(&target.address).or_insert_with(|| {
-            leaders.push((target.address.as_str().into(), Vec::new()));
-            leaders.len() - 1
-        });
-        leaders[leader].1.push(at);
-    }
-    let leaders: Vec<(Rc<str>, Rc<[u32]>)> =
-        leaders.into_iter().map(|(address, targets)| (address, targets.into())).collect();
+    let leaders = targets_by_leader(plan);
     let producer = |number: u32| {
         let (address, targets) = &leaders[number as usize % leaders.len()];
         let identity = plan.identities.get(number as usize).copied();
@@ -77,6 +67,20 @@ pub(super) fn create_all(plan: &Plan, load: &Load) -> Vec<Producer> {
         }
     };
     (0..load.producers).map(producer).collect()
+}
+
+/// The address of each leader, with the positions of its partitions in `plan.targets`.
+fn targets_by_leader(plan: &Plan) -> Vec<(Rc<str>, Rc<[u32]>)> {
+    let mut leaders: Vec<(Rc<str>, Vec<u32>)> = Vec::new();
+    let mut known: HashMap<&str, usize> = HashMap::new();
+    for (target, at) in plan.targets.iter().zip(0u32..) {
+        let leader = *known.entry(&target.address).or_insert_with(|| {
+            leaders.push((target.address.as_str().into(), Vec::new()));
+            leaders.len() - 1
+        });
+        leaders[leader].1.push(at);
+    }
+    leaders.into_iter().map(|(address, targets)| (address, targets.into())).collect()
 }
 
 impl Producer {

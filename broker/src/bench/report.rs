@@ -177,20 +177,9 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut shape = format!(
-            "{} x {} in flight, {} x {} B records per request, acks={}{}, {}",
-            count(self.producers, "producer"),
-            self.in_flight,
-            self.records_per_batch,
-            self.record_bytes,
-            self.acks,
-            if self.idempotent { ", idempotent" } else { "" },
-            count(self.partitions, "partition"),
-        );
-        if let Some(rate) = self.rate {
-            write!(shape, ", limited to {} records/s", grouped(rate))?;
-        }
-        writeln!(f, "\n{:>13}  {shape}", self.target)?;
+        load_line(f, self)?;
+
+        // With acks=0 there are no responses, and so no latency.
         writeln!(
             f,
             "{:>13}  {} records/s   {:.1} MB/s   ({} records in {:.1} s)",
@@ -206,16 +195,8 @@ impl fmt::Display for Report {
         if let Some(latency) = &self.end_to_end {
             writeln!(f, "{:>13}  {latency}", "end to end")?;
         }
-        if self.errors.is_empty() {
-            writeln!(f, "{:>13}  none", "errors")?;
-        }
-        for (at, (error, count)) in self.errors.iter().enumerate() {
-            writeln!(f, "{:>13}  {} x {error}", if at == 0 { "errors" } else { "" }, grouped(*count))?;
-        }
-        if self.resent + self.duplicates > 0 {
-            let (resent, duplicates) = (count(grouped(self.resent), "request"), grouped(self.duplicates));
-            writeln!(f, "{:>13}  {resent} retried, {duplicates} acknowledged as duplicates", "retries")?;
-        }
+
+        error_lines(f, self)?;
         if let Some(groups) = &self.floor {
             writeln!(
                 f,
@@ -232,6 +213,41 @@ impl fmt::Display for Report {
             Some(v) => verification(f, v),
         }
     }
+}
+
+/// Describes the load.
+fn load_line(f: &mut fmt::Formatter<'_>, report: &Report) -> fmt::Result {
+    let mut shape = format!(
+        "{} x {} in flight, {} x {} B records per request, acks={}{}, {}",
+        count(report.producers, "producer"),
+        report.in_flight,
+        report.records_per_batch,
+        report.record_bytes,
+        report.acks,
+        if report.idempotent { ", idempotent" } else { "" },
+        count(report.partitions, "partition"),
+    );
+    if let Some(rate) = report.rate {
+        write!(shape, ", limited to {} records/s", grouped(rate))?;
+    }
+    writeln!(f, "\n{:>13}  {shape}", report.target)
+}
+
+/// Lists the errors and the retries.
+fn error_lines(f: &mut fmt::Formatter<'_>, report: &Report) -> fmt::Result {
+    if report.errors.is_empty() {
+        writeln!(f, "{:>13}  none", "errors")?;
+    }
+    for (at, (error, count)) in report.errors.iter().enumerate() {
+        writeln!(f, "{:>13}  {} x {error}", if at == 0 { "errors" } else { "" }, grouped(*count))?;
+    }
+
+    if report.resent + report.duplicates > 0 {
+        let resent = count(grouped(report.resent), "request");
+        let duplicates = grouped(report.duplicates);
+        writeln!(f, "{:>13}  {resent} retried, {duplicates} acknowledged as duplicates", "retries")?;
+    }
+    Ok(())
 }
 
 fn verification(f: &mut fmt::Formatter<'_>, v: &Verification) -> fmt::Result {

@@ -41,19 +41,23 @@ pub fn read(frame: &[u8], version: i16) -> Result<ProduceResult, Unreadable> {
         let length = uvarint(&mut rest)?;
         skip(&mut rest, length as usize)?;
     }
+
+    // The length of a compact array or string is stored plus one.
     if uvarint(&mut rest)? != 2 {
         return Err(Unreadable("it does not contain exactly one topic"));
     }
+    // The topic's id, or its name.
     if version >= 13 {
         skip(&mut rest, 16)?;
     } else {
         let name = uvarint(&mut rest)?.saturating_sub(1);
         skip(&mut rest, name as usize)?;
     }
+
     if uvarint(&mut rest)? != 2 {
         return Err(Unreadable("it does not contain exactly one partition"));
     }
-    skip(&mut rest, 4)?;
+    skip(&mut rest, 4)?; // the partition's index
     let code = i16::from_be_bytes(take(&mut rest)?);
     let base_offset = i64::from_be_bytes(take(&mut rest)?);
     Ok(ProduceResult { correlation, code, base_offset })

@@ -75,28 +75,33 @@ impl StandardArgs {
             let producers = (load.producers + thread) / threads;
             let rate = load.rate.map(|rate| rate * u64::from(producers) / u64::from(load.producers));
             let part = Load { producers, rate, ..load.clone() };
-            let (config, runtime) = (self.server.config(), runtime()?);
+            let config = self.server.config();
+            let runtime = runtime()?;
             let outcome = Engine::new(plan, &part, Dialer::new(&config, &runtime)?)?.run(|_| {})?;
             Ok((Report::new("broker", &self.server.bootstrap, &part, &outcome), outcome))
         };
+
         let parts: Result<Vec<(Report, Outcome)>> = std::thread::scope(|scope| {
-            let running = Vec::from_iter((0..threads).map(|thread| scope.spawn(move || generate(thread))));
+            let running: Vec<_> = (0..threads).map(|thread| scope.spawn(move || generate(thread))).collect();
             running
                 .into_iter()
-                .map(|it| it.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+                .map(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
                 .collect()
         });
-        let (parts, mut all) = (parts?, histogram());
+        let parts = parts?;
+
+        let mut all = histogram();
         for (_, outcome) in &parts {
             all.add(&outcome.stats.latency)?;
         }
         let sum = |value: fn(&Report) -> f64| parts.iter().map(|(report, _)| value(report)).sum::<f64>();
         // Each part has the processor time of the whole process.
         let busy = parts[0].1.stats.cpu.div_duration_f64(parts[0].1.elapsed) / f64::from(threads);
+
         let latency = Latency::of(&all);
         Ok(vec![
-            grouped(sum(|it| it.records_per_second) as u64),
-            format!("{:.1}", sum(|it| it.megabytes_per_second)),
+            grouped(sum(|report| report.records_per_second) as u64),
+            format!("{:.1}", sum(|report| report.megabytes_per_second)),
             duration(latency.p50_us),
             duration(latency.p99_us),
             duration(latency.p999_us),
@@ -115,6 +120,7 @@ pub fn run(args: &StandardArgs) -> Result<()> {
     let runtime = runtime()?;
     let mut client = runtime.block_on(args.server.connect())?;
     runtime.block_on(unoptimised::warn_about_brokers(&args.server));
+
     let brokers = runtime.block_on(client.cluster(Some(&[])))?.brokers.len();
     let replicas = args.replication_factor.unwrap_or(brokers.min(3) as i16);
     let partitions = PARTITIONS_PER_BROKER * brokers as i32;
@@ -126,6 +132,8 @@ pub fn run(args: &StandardArgs) -> Result<()> {
         configs: args.topic_config.clone(),
     };
     temporary_topic::delete_on_signal(&args.server, &topic.name)?;
+
+    // An error is returned only at the end, so that the topic is deleted and the finished rows are printed.
     let mut rows = vec![HEADER.map(String::from).to_vec()];
     let measured = args.loads(seed).into_iter().try_for_each(|(name, load)| {
         note(format_args!("Measuring: {name}."));
@@ -135,6 +143,7 @@ pub fn run(args: &StandardArgs) -> Result<()> {
         anyhow::Ok(())
     });
     let deleted = runtime.block_on(temporary_topic::delete(&args.server, &topic.name));
+
     if rows.len() > 1 {
         let mut out = std::io::stdout().lock();
         let sizes = [count(brokers, "broker"), count(partitions, "partition"), count(replicas, "replica")];

@@ -23,12 +23,14 @@ pub async fn delete(server: &Server, topic: &str) -> Result<()> {
 /// # Errors
 /// When the operating system does not provide the necessary resources.
 pub fn delete_on_signal(server: &Server, topic: &str) -> Result<()> {
-    let (server, topic) = (server.clone(), topic.to_owned());
+    let server = server.clone();
+    let topic = topic.to_owned();
     let runtime = runtime()?;
     let mut signals = {
         let _context = runtime.enter();
         Signals::new()?
     };
+
     let wait = async move {
         let signal = signals.receive().await;
         note(format_args!("Deleting topic {topic}."));

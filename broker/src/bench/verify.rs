@@ -111,7 +111,9 @@ impl Verifier {
         plan: &Plan,
         mut on_progress: impl FnMut(u64),
     ) -> Result<Verification> {
-        let (mut read, mut reported) = (0u64, Instant::now());
+        let mut read = 0u64;
+        let mut reported = Instant::now();
+
         for target in &plan.targets {
             let end = client.list_offset(&plan.topic, target.index, Position::Latest).await?;
             let mut next = target.start_offset;
@@ -126,6 +128,7 @@ impl Verifier {
                     }
                     next = next.max(batch.next_offset);
                 }
+
                 anyhow::ensure!(
                     next > before,
                     "{}-{} ends at offset {end}, but no records are returned from {next} on",
@@ -141,10 +144,12 @@ impl Verifier {
         Ok(self.finish())
     }
 
+    /// Counts a record as foreign, corrupt, misplaced, found or unacknowledged. The run began at the offset `start`.
     fn record(&mut self, partition: i32, start: i64, record: &Record) {
         let value = record.value.as_deref().unwrap_or_default();
         let mark = Mark::read(value).filter(|mark| mark.seed == self.seed);
         let at = || format!("partition {partition} offset {}", record.offset);
+
         let Some(mark) = mark else {
             self.result.foreign += 1;
             if self.created {
@@ -152,11 +157,13 @@ impl Verifier {
             }
             return;
         };
+
         if !mark.matches(value) || record.key.is_some() || !record.headers.is_empty() {
             self.result.corrupt += 1;
             self.result.fault(|| format!("{}: the contents of {mark:?} were changed", at()));
             return;
         }
+
         // The base offset that the batch must have if this record is at the right offset.
         let base = record.offset - start - i64::from(mark.place);
         let is_right_offset = match self.ledger.state(mark.producer, mark.request) {
@@ -172,12 +179,15 @@ impl Verifier {
             self.result.fault(|| format!("{}: {mark:?} is at a wrong offset or duplicated", at()));
             return;
         }
+
+        // A request counts as found with its last record.
         if mark.place + 1 == self.records_per_batch {
             self.found.set(mark.producer, mark.request);
         }
-        match self.acknowledged.get(mark.producer, mark.request) {
-            true => self.result.found += 1,
-            false => self.result.unacknowledged += 1,
+        if self.acknowledged.get(mark.producer, mark.request) {
+            self.result.found += 1;
+        } else {
+            self.result.unacknowledged += 1;
         }
     }
 

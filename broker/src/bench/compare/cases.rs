@@ -53,6 +53,8 @@ pub fn all() -> Vec<Case> {
         compact_and_delete(),
         once_without_keys(),
     ]);
+
+    // A case's own settings replace the common ones of the same name.
     for case in &mut cases {
         let own = std::mem::take(&mut case.settings);
         let is_own = |name: &str| own.iter().any(|(own, _)| *own == name);

@@ -107,7 +107,8 @@ impl Pair<'_> {
             if let Some(horizon) = batch.delete_horizon_ms
                 && !(sent..=log.read_at_ms).contains(&(horizon - retention_ms))
             {
-                let (at, earliest) = (batch.base_offset, sent + retention_ms);
+                let at = batch.base_offset;
+                let earliest = sent + retention_ms;
                 return Some(format!(
                     "has {horizon} as the delete horizon at {at}, but the earliest possible is {earliest}"
                 ));
@@ -122,7 +123,10 @@ impl Pair<'_> {
         let of = |log: &Log| -> BTreeMap<i64, Record> {
             let mut records: BTreeMap<i64, Record> = log.records().map(|r| (r.offset, r.clone())).collect();
             if self.is_log_append_time() {
-                records.values_mut().for_each(|record| record.timestamp = 0);
+                // Each server has its own clock.
+                for record in records.values_mut() {
+                    record.timestamp = 0;
+                }
             }
             records
         };

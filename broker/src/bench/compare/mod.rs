@@ -69,9 +69,11 @@ pub fn run(args: &CompareArgs) -> Result<()> {
         "there is no case whose name contains {:?}",
         args.only.as_deref().unwrap_or_default()
     );
+
     let verdicts = runtime()?.block_on(drive(args, &cases))?;
     let mut out = DeferredErrorWriter::new(std::io::stdout().lock());
     table(&mut out, rows(&cases, &verdicts))?;
+
     let mut differing = 0;
     for (case, verdict) in cases.iter().zip(&verdicts) {
         differing += usize::from(!verdict.differences.is_empty());
@@ -86,6 +88,7 @@ pub fn run(args: &CompareArgs) -> Result<()> {
     Ok(out.finish()?)
 }
 
+/// Gives both servers the same records, round by round, and compares what their compaction leaves.
 async fn drive(args: &CompareArgs, cases: &[Case]) -> Result<Vec<Verdict>> {
     let began = now_ms();
     // The last topic is only used to detect the end of compaction.
@@ -95,20 +98,21 @@ async fn drive(args: &CompareArgs, cases: &[Case]) -> Result<Vec<Verdict>> {
         Side::open("the reference", &server, &topics),
         Side::open("the broker", &args.server, &topics)
     )?;
+
     let mut verdicts: Vec<Verdict> =
         cases.iter().map(|case| Verdict { sent: case.end(1), logs: None, differences: Vec::new() }).collect();
+    // The timestamps for which both servers are asked for an offset.
     let times: Vec<i64> =
         TIMES_MS.iter().flat_map(|time| BEGAN_BEFORE_MS.map(|before| began - before + time)).collect();
+
     for round in 0..BEGAN_BEFORE_MS.len() {
-        let timed_out = tokio::try_join!(
+        let (late_in_reference, late_in_broker) = tokio::try_join!(
             one_round(&mut reference, &topics, round, began),
             one_round(&mut broker, &topics, round, began)
         )?;
-        for (name, timed_out) in [(reference.name, timed_out.0), (broker.name, timed_out.1)] {
-            let what = format!("round {}: {name} has not compacted the log within {TIMEOUT:?}", round + 1);
-            let both = cases.iter().zip(&mut verdicts).filter(|(case, _)| timed_out.contains(&case.name));
-            both.for_each(|(_, verdict)| verdict.differences.push(what.clone()));
-        }
+        note_timeouts(reference.name, &late_in_reference, round, cases, &mut verdicts);
+        note_timeouts(broker.name, &late_in_broker, round, cases, &mut verdicts);
+
         for (at, (case, verdict)) in cases.iter().zip(&mut verdicts).enumerate() {
             let (a, b) = tokio::try_join!(reference.read(at, case, &times), broker.read(at, case, &times))?;
             if case.left(round).is_some() {
@@ -119,20 +123,40 @@ async fn drive(args: &CompareArgs, cases: &[Case]) -> Result<Vec<Verdict>> {
             verdict.logs = Some([a, b]);
         }
     }
+
     for (at, (case, verdict)) in cases.iter().zip(&mut verdicts).enumerate() {
-        let (a, b) = tokio::try_join!(
-            reference.retry_results(at, case, began),
-            broker.retry_results(at, case, began)
-        )?;
-        let expected = case.retry_results();
-        if [&a, &b].iter().any(|results| **results != expected) {
-            let what = format!(
-                "retried and invalid batches: {a:?} in the reference, {b:?} in the broker, {expected:?} expected"
-            );
+        verdict.differences.extend(compare_retries(&mut reference, &mut broker, at, case, began).await?);
+    }
+    Ok(verdicts)
+}
+
+/// Adds a difference to the verdict of each case in `late`, whose log `server` has not compacted in time.
+fn note_timeouts(server: &str, late: &[&str], round: usize, cases: &[Case], verdicts: &mut [Verdict]) {
+    for (case, verdict) in cases.iter().zip(verdicts) {
+        if late.contains(&case.name) {
+            let what = format!("round {}: {server} has not compacted the log within {TIMEOUT:?}", round + 1);
             verdict.differences.push(what);
         }
     }
-    Ok(verdicts)
+}
+
+/// Sends the repeated and the invalid batches of a case. Returns a difference unless both servers answer as expected.
+async fn compare_retries(
+    reference: &mut Side,
+    broker: &mut Side,
+    at: usize,
+    case: &Case,
+    began: i64,
+) -> Result<Option<String>> {
+    let (a, b) =
+        tokio::try_join!(reference.retry_results(at, case, began), broker.retry_results(at, case, began))?;
+    let expected = case.retry_results();
+    if a == expected && b == expected {
+        return Ok(None);
+    }
+    Ok(Some(format!(
+        "retried and invalid batches: {a:?} in the reference, {b:?} in the broker, {expected:?} expected"
+    )))
 }
 
 /// Runs a round on one broker. Returns the names of the cases that are not compacted in time. The last topic is only used to
@@ -180,6 +204,7 @@ fn rows(cases: &[Case], verdicts: &[Verdict]) -> Vec<Vec<String>> {
     let header =
         ["CASE", "SENT", "REFERENCE KEEPS", "BROKER KEEPS", "TOMBSTONES", "EMPTY BATCHES", "DIFFERENCES"];
     let mut rows = vec![header.map(str::to_owned).to_vec()];
+
     for (case, verdict) in cases.iter().zip(verdicts) {
         let counts = |count: fn(&Log) -> usize| {
             verdict
@@ -194,8 +219,11 @@ fn rows(cases: &[Case], verdicts: &[Verdict]) -> Vec<Vec<String>> {
             0 => "none".to_owned(),
             some => some.to_string(),
         };
-        let (name, sent) = (case.name.to_owned(), verdict.sent.to_string());
-        let (tombstones, empty) = (tombstones.join(" / "), empty.join(" / "));
+
+        let name = case.name.to_owned();
+        let sent = verdict.sent.to_string();
+        let tombstones = tombstones.join(" / ");
+        let empty = empty.join(" / ");
         rows.push(vec![name, sent, reference, broker, tombstones, empty, differences]);
     }
     rows

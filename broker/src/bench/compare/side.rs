@@ -144,6 +144,7 @@ impl Side {
             let before = now_ms();
             let base = self.client.produce(&case.topic(), 0, Acks::All, bytes.clone()).await?;
             let base = base.context("no offset")?;
+
             let topic = self.topics.get_mut(at).context("no such case")?;
             ensure!(
                 base == topic.end,

@@ -233,10 +233,9 @@ impl Case {
         let refused = self.refused.iter().map(|batch| (-1, batch));
         let all = again.chain(refused);
         let has_keys = |batch: &Batch| batch.records.iter().all(|record| record.key.is_some());
-        let answer = |(base, batch)| match has_keys(batch) {
-            true => acknowledged_at(base),
+        let answer = |(base, batch)| {
             // Records are validated before duplicates are detected.
-            false => "INVALID_RECORD".to_owned(),
+            if has_keys(batch) { acknowledged_at(base) } else { "INVALID_RECORD".to_owned() }
         };
         all.map(answer).collect()
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use chronik_client::{Client, Position, batch_header, batches};
+use chronik_client::{Client, Position, Record, batch_header, batches};
 use chronik_storage::clock::now_ms;
 use serde::Serialize;
 
@@ -55,7 +55,8 @@ impl ReadBack {
 pub async fn all(run: &Arc<Run>) -> Result<ReadBack> {
     let next = Arc::new(AtomicUsize::new(0));
     let readers = (0..READERS).map(|_| {
-        let (run, next) = (Arc::clone(run), Arc::clone(&next));
+        let run = Arc::clone(run);
+        let next = Arc::clone(&next);
         tokio::spawn(async move {
             let mut client = run.server.connect().await?;
             let mut found = ReadBack::default();
@@ -74,47 +75,65 @@ pub async fn all(run: &Arc<Run>) -> Result<ReadBack> {
     Ok(found)
 }
 
+/// Reads a partition back, and reports each record that is missing although retention and compaction had to keep it.
 async fn one(run: &Run, partition: &Partition, client: &mut Client) -> Result<ReadBack> {
     let place = &partition.place;
     let named = |what: String| format!("{}-{}: {what}", place.topic, place.index);
+
     for _ in 0..ATTEMPTS {
         let end = partition.next.load(Relaxed);
         let latest = client.list_offset(place.topic, place.index, Position::Latest).await?;
         let start = client.list_offset(place.topic, place.index, Position::Earliest).await?;
         let now = now_ms();
         let Some((there, bytes)) = read(run, partition, client, start, end).await? else { continue };
+
         if latest != end {
             run.fault(named(format!("the log ends at {latest}, but {end} was acknowledged")));
         }
-        let missing = match place.kind.compacts() {
-            true => last_of_keys(partition, start, end).into_iter().find(|o| !there.contains(o)),
-            false => (start..end).find(|offset| !there.contains(offset)),
+        let missing = if place.kind.compacts() {
+            last_of_keys(partition, start, end).into_iter().find(|offset| !there.contains(offset))
+        } else {
+            (start..end).find(|offset| !there.contains(offset))
         };
         if let Some(missing) = missing {
             run.fault(named(format!("the record at {missing} is missing ({start}..{end})")));
         }
-        match place.kind {
-            Kind::Keyed if start > 0 => {
-                run.fault(named(format!("the log begins at {start}, although nothing may be deleted")))
-            }
-            Kind::Sized if start > 0 && bytes < RETENTION_BYTES => {
-                run.fault(named(format!("only {bytes} bytes are left, less than retention.bytes")));
-            }
-            Kind::Aged | Kind::Both => {
-                let young = partition.first_younger(now, run.times.retention);
-                if start > young {
-                    run.fault(named(format!(
-                        "the log begins at {start}, but records from {young} on are younger than retention.ms"
-                    )));
-                }
-            }
-            _ => {}
+        if let Some(fault) = retention_fault(run, partition, start, bytes, now) {
+            run.fault(named(fault));
         }
-        let (acknowledged, deleted, read) = (end as u64, start.min(end) as u64, there.len() as u64);
-        let compacted = (end - start).max(0) as u64 - read.min((end - start).max(0) as u64);
-        return Ok(ReadBack { partitions: 1, acknowledged, deleted, compacted, read });
+
+        let offsets_left = (end - start).max(0) as u64;
+        let read = there.len() as u64;
+        return Ok(ReadBack {
+            partitions: 1,
+            acknowledged: end as u64,
+            deleted: start.min(end) as u64,
+            compacted: offsets_left.saturating_sub(read),
+            read,
+        });
     }
     bail!(named(format!("retention moved the start of the log {ATTEMPTS} times while it was read")))
+}
+
+/// What is wrong if retention has deleted too much of a log, which begins at `start` and has `bytes` left.
+fn retention_fault(run: &Run, partition: &Partition, start: i64, bytes: u64, now_ms: i64) -> Option<String> {
+    match partition.place.kind {
+        Kind::Keyed if start > 0 => {
+            Some(format!("the log begins at {start}, although nothing may be deleted"))
+        }
+        Kind::Sized if start > 0 && bytes < RETENTION_BYTES => {
+            Some(format!("only {bytes} bytes are left, less than retention.bytes"))
+        }
+        Kind::Aged | Kind::Both => {
+            let young = partition.first_younger(now_ms, run.times.retention);
+            (start > young).then(|| {
+                format!(
+                    "the log begins at {start}, but records from {young} on are younger than retention.ms"
+                )
+            })
+        }
+        _ => None,
+    }
 }
 
 /// Reads a partition. Returns the existing offsets and the size of their batches; `None` if retention has moved the start.
@@ -127,8 +146,10 @@ async fn read(
 ) -> Result<Option<(BTreeSet<i64>, u64)>> {
     let place = &partition.place;
     let mut there = BTreeSet::new();
-    let (mut at, mut bytes) = (start, 0);
+    let mut at = start;
+    let mut bytes = 0;
     let mut moved = Instant::now();
+
     while at < end {
         let fetched = match client.fetch(place.topic, place.index, at, FETCH_BYTES, 0).await {
             Ok(fetched) => fetched,
@@ -136,22 +157,14 @@ async fn read(
             Err(error) => return Err(error.into()),
         };
         bytes += whole_bytes(&fetched.records);
+
         let before = at;
         for batch in batches(fetched.records) {
             let batch = batch?;
-            for record in batch.records()? {
-                if let Some(fault) = place.fault(&record) {
-                    run.fault(fault);
-                }
-                if record.offset >= at && !there.insert(record.offset) {
-                    run.fault(format!(
-                        "{}-{}: offset {} was returned twice",
-                        place.topic, place.index, record.offset
-                    ));
-                }
-            }
+            check_records(run, partition, &batch.records()?, at, &mut there);
             at = at.max(batch.next_offset);
         }
+
         if at > before {
             moved = Instant::now();
         } else if fetched.high_watermark <= at || place.kind.compacts() {
@@ -166,6 +179,22 @@ async fn read(
         );
     }
     Ok(Some((there, bytes)))
+}
+
+/// Checks the contents of records, and adds their offsets to `there`. A batch may begin before the offset `from` of its fetch.
+fn check_records(run: &Run, partition: &Partition, records: &[Record], from: i64, there: &mut BTreeSet<i64>) {
+    let place = &partition.place;
+    for record in records {
+        if let Some(fault) = place.fault(record) {
+            run.fault(fault);
+        }
+        if record.offset >= from && !there.insert(record.offset) {
+            run.fault(format!(
+                "{}-{}: offset {} was returned twice",
+                place.topic, place.index, record.offset
+            ));
+        }
+    }
 }
 
 /// The size of all complete batches.

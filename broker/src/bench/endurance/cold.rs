@@ -43,27 +43,28 @@ pub async fn fill(server: &Server, bytes: u64, seed: u64) -> Result<()> {
         configs: vec![("segment.bytes".to_owned(), (256u64 << 20).to_string())],
     };
     super::create(&mut client, &topic).await?;
+
     let batches = bytes.div_ceil(PARTITIONS * (RECORD_BYTES * RECORDS) as u64);
-    let fillers = (0..PARTITIONS as i32).map(|partition| {
-        let server = server.clone();
-        tokio::spawn(async move {
-            let mut client = server.connect().await?;
-            let mut value = vec![0; RECORD_BYTES];
-            for batch in 0..batches {
-                let mut builder = BatchBuilder::new();
-                for place in 0..RECORDS as u32 {
-                    Mark { seed, producer: u32::MAX, partition, request: batch as u32, place }
-                        .write(&mut value);
-                    let timestamp = now_ms();
-                    builder.push(NewRecord { timestamp, value: Some(&value), ..NewRecord::default() });
-                }
-                client.produce(TOPIC, partition, Acks::All, builder.build()).await?;
-            }
-            anyhow::Ok(())
-        })
-    });
-    for filler in fillers.collect::<Vec<_>>() {
+    // Collected first, so that all partitions are written at the same time.
+    let fillers: Vec<_> = (0..PARTITIONS as i32)
+        .map(|partition| tokio::spawn(fill_partition(server.clone(), partition, batches, seed)))
+        .collect();
+    for filler in fillers {
         filler.await?.context("cannot write the old records")?;
+    }
+    Ok(())
+}
+
+async fn fill_partition(server: Server, partition: i32, batches: u64, seed: u64) -> Result<()> {
+    let mut client = server.connect().await?;
+    let mut value = vec![0; RECORD_BYTES];
+    for batch in 0..batches {
+        let mut builder = BatchBuilder::new();
+        for place in 0..RECORDS as u32 {
+            Mark { seed, producer: u32::MAX, partition, request: batch as u32, place }.write(&mut value);
+            builder.push(NewRecord { timestamp: now_ms(), value: Some(&value), ..NewRecord::default() });
+        }
+        client.produce(TOPIC, partition, Acks::All, builder.build()).await?;
     }
     Ok(())
 }
@@ -76,6 +77,7 @@ pub async fn read(server: &Server) -> Result<ColdRead> {
     let mut client = server.connect().await?;
     let begun = Instant::now();
     let mut bytes = 0;
+
     for partition in 0..PARTITIONS as i32 {
         let mut at = 0;
         let mut moved = Instant::now();
@@ -84,6 +86,7 @@ pub async fn read(server: &Server) -> Result<ColdRead> {
             if at >= fetched.high_watermark {
                 break;
             }
+
             let before = at;
             bytes += fetched.records.len() as u64;
             // Only checksums are verified, not the values, so as not to slow down the reader.
@@ -96,6 +99,7 @@ pub async fn read(server: &Server) -> Result<ColdRead> {
                 );
                 at = batch.next_offset;
             }
+
             if at > before {
                 moved = Instant::now();
             }

@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use chronik_client::{ClientError, Position, Record, batches, error_name};
+use chronik_storage::lock;
 
 use super::produce::DUE;
-use super::run::{Partition, Run, locked};
+use super::run::{Partition, Run};
 use crate::bench::payload::next;
 
 /// How long a fetch at the end waits, in milliseconds.
@@ -28,25 +29,28 @@ pub async fn follow(run: Arc<Run>, number: usize) -> Result<()> {
     let place = &partition.place;
     let mut client = run.server.connect().await?;
     let mut at = 0;
+
     while !run.is_stopped() {
         let fetched = client.fetch(place.topic, place.index, at, FETCH_BYTES, WAIT_MS).await?;
         let now = run.now_ns();
         for batch in batches(fetched.records) {
             let batch = batch?;
             let records = batch.records()?;
-            let dense = place.kind.compacts() || batch.base_offset <= at;
-            if !dense {
+
+            // Only compaction may leave gaps.
+            if !place.kind.compacts() && batch.base_offset > at {
                 run.fault(format!(
                     "{}-{}: a consumer at {at} got offset {} next",
                     place.topic, place.index, batch.base_offset
                 ));
             }
+
             for record in records.iter().filter(|record| record.offset >= at) {
                 if let Some(fault) = place.fault(record) {
                     run.fault(fault);
                 }
                 if let Some(due) = due(record) {
-                    locked(&run.phase().seen).saturating_record(now.saturating_sub(due));
+                    lock(&run.phase().seen).saturating_record(now.saturating_sub(due));
                 }
             }
             at = at.max(batch.next_offset);
@@ -73,6 +77,7 @@ pub async fn read_old_records(run: Arc<Run>, mut random: u64) -> Result<()> {
         if partition.next.load(Relaxed) == 0 {
             continue;
         }
+
         let place = &partition.place;
         let start = client.list_offset(place.topic, place.index, Position::Earliest).await?;
         let sent = Instant::now();
@@ -86,7 +91,8 @@ pub async fn read_old_records(run: Arc<Run>, mut random: u64) -> Result<()> {
         if fetched.records.is_empty() {
             continue;
         }
-        locked(&run.phase().fetch).saturating_record(took);
+
+        lock(&run.phase().fetch).saturating_record(took);
         for batch in batches(fetched.records) {
             check(&run, partition, &batch?.records()?);
         }

@@ -89,10 +89,12 @@ pub fn run(args: &EnduranceArgs) -> Result<()> {
     Ok(())
 }
 
+/// Creates the topics, runs the load through its phases, and then reads everything back.
 async fn drive(args: &EnduranceArgs) -> Result<Report> {
     let seed = args.seed.unwrap_or_else(super::seed_from_clock);
     let times = Times::of(args.duration);
     let (topics, places) = topics::lay_out(args.partitions as usize, seed, times, args.profiles);
+
     let mut client = args.server.connect().await?;
     for topic in &topics {
         create(&mut client, topic).await?;
@@ -101,31 +103,30 @@ async fn drive(args: &EnduranceArgs) -> Result<Report> {
         print_phase("filling");
         cold::fill(&args.server, args.cold_mib << 20, seed).await?;
     }
+
     let run = Arc::new(Run::new(args.server.clone(), times, places));
     let mut tasks = JoinSet::new();
     start(args, &run, seed, &mut tasks).await?;
+
     let begun = Instant::now();
     let quarter = args.duration / 4;
-    let mut lasts = vec![args.warmup, quarter, quarter, quarter, quarter];
+    let mut durations = vec![args.warmup, quarter, quarter, quarter, quarter];
     if args.cold_mib > 0 {
-        lasts.push(args.compare);
+        durations.push(args.compare);
     }
-    for (phase, lasts) in lasts.iter().enumerate() {
+    for (phase, duration) in durations.iter().enumerate() {
         enter(&run, phase);
-        watch(&run, &mut tasks, *lasts).await?;
+        watch(&run, &mut tasks, *duration).await?;
     }
+
+    // The last phase shows what a reader of old records does to the load, and lasts as long as it reads.
     let mut cold = None;
     if args.cold_mib > 0 {
-        enter(&run, lasts.len());
-        // On a separate thread, so that it does not disturb the measurement.
-        let server = run.server.clone();
-        let read = tokio::task::spawn_blocking(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(cold::read(&server))
-        });
-        cold = Some(read.await?.context("the reader of old records failed")?);
+        enter(&run, durations.len());
+        cold = Some(read_cold(run.server.clone()).await?);
     }
     let lasted = begun.elapsed();
+
     print_phase("reading back");
     run.stop();
     while let Some(ended) = tasks.join_next().await {
@@ -133,6 +134,15 @@ async fn drive(args: &EnduranceArgs) -> Result<Report> {
     }
     let found = check::all(&run).await?;
     Ok(Report::new(&run, cold, found, lasted, args.check_interval))
+}
+
+/// Reads the old records on a separate thread, so that it does not disturb the measurement.
+async fn read_cold(server: Server) -> Result<cold::ColdRead> {
+    let read = tokio::task::spawn_blocking(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(cold::read(&server))
+    });
+    read.await?.context("the reader of old records failed")
 }
 
 fn enter(run: &Run, phase: usize) {
@@ -155,6 +165,7 @@ async fn watch(run: &Run, tasks: &mut JoinSet<Result<()>>, lasts: Duration) -> R
     Ok(())
 }
 
+/// Starts the consumers, the readers of old records and the producers.
 async fn start(
     args: &EnduranceArgs,
     run: &Arc<Run>,
@@ -166,6 +177,7 @@ async fn start(
     for number in 0..producers {
         senders.push(Sender::new(Arc::clone(run), number, producers, seed).await?);
     }
+
     // Half of the consumers follow hot partitions, the others any.
     let all = run.partitions.len();
     for number in 0..args.consumers as usize {
@@ -180,6 +192,7 @@ async fn start(
     for number in 0..OLD_READERS {
         tasks.spawn(consume::read_old_records(Arc::clone(run), seed ^ number));
     }
+
     let interval_ns = 1_000_000_000 * u64::from(args.producers) / u64::from(args.rate);
     let first_ns = run.now_ns();
     for (number, sender) in senders.into_iter().enumerate() {

@@ -49,7 +49,8 @@ impl Sender {
             let all = run.partitions.iter().map(|p| p.place).filter(|place| place.is_hot() == hot);
             all.skip(number).step_by(of).map(|place| place.number).collect::<Vec<_>>()
         };
-        let (hot, cold) = (share(true), share(false));
+        let hot = share(true);
+        let cold = share(false);
         Ok(Self { run, client, identity, hot, cold, random: seed ^ (number as u64) << 32 })
     }
 
@@ -82,6 +83,7 @@ impl Sender {
         if partition.is_abandoned.load(Relaxed) {
             return;
         }
+
         let place = &partition.place;
         let offset = partition.next.load(Relaxed);
         let count = 1 + self.random_below(BATCH_RECORDS) as i64;
@@ -89,6 +91,8 @@ impl Sender {
             Ok(batch) => batch,
             Err(error) => return run.fault(format!("cannot compress a batch: {error}")),
         };
+
+        // Only an idempotent producer can repeat a request without a duplicate.
         let attempts = self.identity.map_or(1, |_| ATTEMPTS);
         for attempt in 1..=attempts {
             let bytes = batch.len() as u64;
@@ -107,6 +111,8 @@ impl Sender {
                 Err(error) => note(format_args!("        retrying a request: {error}")),
             }
         }
+
+        // The partition's next offset is no longer known.
         partition.is_abandoned.store(true, Relaxed);
     }
 
@@ -116,7 +122,8 @@ impl Sender {
             // No other producer writes to this partition, so the offset can be used as sequence number.
             batch = batch.producer(identity, (offset & i64::from(i32::MAX)) as i32);
         }
-        let (timestamp, due) = (now_ms(), due_ns.to_be_bytes());
+        let timestamp = now_ms();
+        let due = due_ns.to_be_bytes();
         for offset in offset..offset + count {
             let shape = partition.place.shape(offset);
             let key = shape.key.map(key_text);

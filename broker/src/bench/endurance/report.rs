@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use chronik_storage::lock;
 use serde::Serialize;
 
 use super::check::ReadBack;
 use super::cold::ColdRead;
-use super::run::{PHASES, Phase, Run, locked};
+use super::run::{PHASES, Phase, Run};
 use super::topics::{KEYS, Kind, RETENTION_BYTES, SEGMENT_BYTES};
 
 /// The results of one phase.
@@ -33,7 +34,7 @@ pub struct PhaseReport {
 impl PhaseReport {
     fn new(name: &'static str, phase: &Phase) -> Self {
         let us = |histogram: &std::sync::Mutex<hdrhistogram::Histogram<u64>>, quantile| {
-            locked(histogram).value_at_quantile(quantile) as f64 / 1e3
+            lock(histogram).value_at_quantile(quantile) as f64 / 1e3
         };
         Self {
             name,
@@ -96,10 +97,12 @@ fn bound(run: &Run, written: u64, lasted: Duration, check: Duration) -> BTreeMap
     let delay = check * 2;
     let during = |partitions: u64, time: Duration| (rate * share(partitions) * time.as_secs_f64()) as u64;
     let cap = |partitions: u64, bytes: u64| bytes.min((written as f64 * share(partitions)) as u64);
+
     let sized = count(&[Kind::Sized]);
     let aged = count(&[Kind::Aged, Kind::Both]);
     let keyed = count(&[Kind::Keyed]);
     let retained = run.times.retention + run.times.segment;
+
     // A record has 2.2 KiB on average. A log is compacted again when 0.3 of it is dirty, and old and new segments exist at
     // the same time meanwhile.
     let clean = keyed * KEYS * 2_250;

@@ -1,11 +1,12 @@
 //! The state shared by all tasks of an endurance run: the phase, the ends of the partitions, latencies and faults.
 
 use std::collections::VecDeque;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use chronik_storage::clock::now_ms;
+use chronik_storage::lock;
 use hdrhistogram::Histogram;
 
 use super::topics::{Place, Times};
@@ -38,7 +39,7 @@ impl Partition {
     /// The first offset from which all records are younger than `age` at `now_ms`.
     pub fn first_younger(&self, now_ms: i64, age: Duration) -> i64 {
         let since = now_ms - age.as_millis() as i64;
-        let known = locked(&self.ends).iter().find(|(at, _)| *at > since).map(|(_, offset)| *offset);
+        let known = lock(&self.ends).iter().find(|(at, _)| *at > since).map(|(_, offset)| *offset);
         known.unwrap_or_else(|| self.next.load(Relaxed))
     }
 }
@@ -131,7 +132,7 @@ impl Run {
 
     /// Records and prints a fault.
     pub fn fault(&self, what: String) {
-        let mut faults = locked(&self.faults);
+        let mut faults = lock(&self.faults);
         faults.0 += 1;
         if faults.1.len() < FAULTS_MAX {
             note(format_args!("        FAULT: {what}"));
@@ -141,7 +142,7 @@ impl Run {
 
     /// The number of faults, and the descriptions of the first ones.
     pub fn faults(&self) -> (u64, Vec<String>) {
-        locked(&self.faults).clone()
+        lock(&self.faults).clone()
     }
 
     /// Records an acknowledged batch.
@@ -150,9 +151,9 @@ impl Run {
         let phase = self.phase();
         phase.records.fetch_add(records as u64, Relaxed);
         phase.bytes.fetch_add(bytes, Relaxed);
-        locked(&phase.produce).saturating_record(self.now_ns().saturating_sub(due_ns));
+        lock(&phase.produce).saturating_record(self.now_ns().saturating_sub(due_ns));
         let now = now_ms();
-        let mut ends = locked(&partition.ends);
+        let mut ends = lock(&partition.ends);
         if ends.back().is_none_or(|(at, _)| now - at >= END_EVERY_MS) {
             ends.push_back((now, end));
         }
@@ -161,9 +162,4 @@ impl Run {
             ends.pop_front();
         }
     }
-}
-
-/// Locks a mutex, ignoring poisoning: the data is consistent at any time.
-pub fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

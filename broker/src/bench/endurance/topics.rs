@@ -86,30 +86,14 @@ pub struct Place {
 pub fn lay_out(count: usize, seed: u64, times: Times, profiles: bool) -> (Vec<NewTopic>, Vec<Place>) {
     let mut topics = Vec::new();
     let mut places = Vec::new();
+
     for (at, (kind, profile, name)) in TOPICS.into_iter().enumerate() {
         let partitions = count / TOPICS.len() + usize::from(at < count % TOPICS.len());
         if partitions == 0 {
             continue;
         }
-        let milliseconds = |time: Duration| time.as_millis().to_string();
-        let mut configs = vec![
-            ("segment.bytes", SEGMENT_BYTES.to_string()),
-            ("segment.ms", milliseconds(times.segment)),
-            ("file.delete.delay.ms", "1000".to_owned()),
-        ];
-        match kind {
-            Kind::Sized => configs.push(("retention.bytes", RETENTION_BYTES.to_string())),
-            Kind::Keyed => configs.push(("cleanup.policy", "compact".to_owned())),
-            Kind::Both => configs.push(("cleanup.policy", "compact,delete".to_owned())),
-            Kind::Aged => {}
-        }
-        if matches!(kind, Kind::Aged | Kind::Both) {
-            configs.push(("retention.ms", milliseconds(times.retention)));
-        }
-        if kind.compacts() {
-            configs.push(("min.cleanable.dirty.ratio", "0.3".to_owned()));
-            configs.push(("delete.retention.ms", "5000".to_owned()));
-        }
+
+        let mut configs = settings_of(kind, times);
         if profiles {
             configs.push(("chronik.wal.profile", profile.to_owned()));
         }
@@ -119,11 +103,37 @@ pub fn lay_out(count: usize, seed: u64, times: Times, profiles: bool) -> (Vec<Ne
             replication_factor: Some(1),
             configs: configs.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
         });
+
         for index in 0..partitions as i32 {
             places.push(Place { number: places.len(), kind, topic: name, index, seed });
         }
     }
     (topics, places)
+}
+
+/// The settings with which a kind of topic rolls, expires and compacts its segments during a run.
+fn settings_of(kind: Kind, times: Times) -> Vec<(&'static str, String)> {
+    let milliseconds = |time: Duration| time.as_millis().to_string();
+    let mut configs = vec![
+        ("segment.bytes", SEGMENT_BYTES.to_string()),
+        ("segment.ms", milliseconds(times.segment)),
+        ("file.delete.delay.ms", "1000".to_owned()),
+    ];
+
+    match kind {
+        Kind::Sized => configs.push(("retention.bytes", RETENTION_BYTES.to_string())),
+        Kind::Keyed => configs.push(("cleanup.policy", "compact".to_owned())),
+        Kind::Both => configs.push(("cleanup.policy", "compact,delete".to_owned())),
+        Kind::Aged => {}
+    }
+    if matches!(kind, Kind::Aged | Kind::Both) {
+        configs.push(("retention.ms", milliseconds(times.retention)));
+    }
+    if kind.compacts() {
+        configs.push(("min.cleanable.dirty.ratio", "0.3".to_owned()));
+        configs.push(("delete.retention.ms", "5000".to_owned()));
+    }
+    configs
 }
 
 /// The expected key and value of a record.
@@ -168,7 +178,8 @@ impl Place {
             90..99 => between(4 << 10, 16 << 10),
             _ => between(16 << 10, 64 << 10),
         };
-        let (key, tombstone) = (between(0, KEYS) as u64, between(0, 20) == 0);
+        let key = between(0, KEYS) as u64;
+        let tombstone = between(0, 20) == 0;
         let compacts = self.kind.compacts();
         Shape {
             key: compacts.then_some(key),
