@@ -29,7 +29,7 @@ pub fn manual(program: Command, dir: Option<PathBuf>) -> Result<()> {
             beside(&running).context(
                 "cannot choose a directory for the manual pages, because the program is not in a directory named bin; \
                  run `chronik man DIR`",
-)?
+            )?
         }
     };
 
