@@ -78,7 +78,8 @@ enum Command {
     AddVoter(MemberArgs),
     /// Remove a broker from the voters of the metadata quorum
     RemoveVoter(MemberArgs),
-    /// Raise the cluster's feature level to the highest that this version supports; older versions cannot run the cluster afterwards
+    /// Raise the cluster's feature level to the highest that this version supports; older versions cannot run the
+    /// cluster afterwards
     Upgrade {
         /// Only check that all brokers support the new feature level
         #[arg(long)]
@@ -115,8 +116,10 @@ async fn execute(mut client: Client, server: &Server, command: Command, out: &mu
         Command::Cordon(args) => maintenance::run(client, Operation::Cordon, &args, out).await,
         Command::Decommission(args) => maintenance::run(client, Operation::Decommission, &args, out).await,
         Command::Unregister(args) => members::unregister(&mut client, &args, out).await,
-        Command::AddVoter(args) => members::set_voter(&mut client, &args, true, out).await,
-        Command::RemoveVoter(args) => members::set_voter(&mut client, &args, false, out).await,
+        Command::AddVoter(args) => members::set_voter(&mut client, &args, members::Role::Voter, out).await,
+        Command::RemoveVoter(args) => {
+            members::set_voter(&mut client, &args, members::Role::Observer, out).await
+        }
         Command::Upgrade { dry_run } => members::upgrade(&mut client, dry_run, out).await,
     }
 }

@@ -1,4 +1,5 @@
-//! What a truststore vouches for: an authority for the certificates that it has signed, and any other certificate only for itself.
+//! What a truststore vouches for: an authority for the certificates that it has signed, and any other certificate only
+//! for itself.
 
 use std::sync::Arc;
 
@@ -27,12 +28,15 @@ impl<V: ?Sized> Trust<V> {
         role: Role,
         verifier: impl Fn(Arc<RootCertStore>) -> Result<Arc<V>, VerifierBuilderError>,
     ) -> Result<Trust<V>> {
-        let (mut all, mut trusted) = (RootCertStore::empty(), material.trusted.clone());
+        let mut all = RootCertStore::empty();
+        let mut trusted = material.trusted.clone();
         for certificate in &trusted {
             all.add(certificate.clone())
                 .with_context(|| format!("cannot trust {}", describe(certificate)))?;
         }
-        // Only a client falls back on the system's authorities. For a server, that would let in everybody with a public certificate.
+
+        // Only a client falls back on the system's authorities. For a server, that would let in everybody with a public
+        // certificate.
         if trusted.is_empty() && role == Role::Client {
             trusted = rustls_native_certs::load_native_certs().certs;
             all.add_parsable_certificates(trusted.iter().cloned());
@@ -42,6 +46,7 @@ impl<V: ?Sized> Trust<V> {
             );
         }
         ensure!(!all.is_empty(), "no authority is trusted; set ssl.truststore.location");
+
         let (signing, pinned): (Vec<_>, Vec<_>) = trusted.into_iter().partition(|one| is_authority(one));
         let mut authorities = RootCertStore::empty();
         authorities.add_parsable_certificates(signing);

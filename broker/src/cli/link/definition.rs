@@ -12,7 +12,8 @@ pub struct Definition {
     /// Brokers of the cluster to copy from; separate several with commas
     #[arg(long, value_name = "HOST:PORT", value_parser = crate::cli::with_ports)]
     source: Option<String>,
-    /// Client properties file for the source, with security.protocol, ssl.* and sasl.* keys; must exist at this path on every broker
+    /// Client properties file for the source, with security.protocol, ssl.* and sasl.* keys; must exist at this path on
+    /// every broker
     #[arg(long, value_name = "FILE", value_parser = |path: &str| anyhow::Ok(PathBuf::from(path)))]
     source_config: Option<PathBuf>,
     /// The topics to copy, as a regular expression for the whole name; '.*' for all
@@ -67,8 +68,12 @@ impl Definition {
             (&mut spec.acls, &self.acls),
             (&mut spec.quotas, &self.quotas),
         ] {
-            option.iter().for_each(|value| field.clone_from(value));
+            if let Some(value) = option {
+                field.clone_from(value);
+            }
         }
+
+        // An empty path removes the file, and a rate of 0 the throttle.
         match &self.source_config {
             Some(path) if path.as_os_str().is_empty() => spec.source_config = None,
             Some(path) => {
@@ -80,6 +85,7 @@ impl Definition {
         spec.throttle = self.throttle.or(spec.throttle).filter(|rate| *rate > 0);
         spec.replication_factor = self.replication_factor.or(spec.replication_factor);
         spec.skip_deleted = self.skip_deleted.unwrap_or(spec.skip_deleted);
+
         spec.check().map_err(anyhow::Error::msg)?;
         Ok(spec)
     }
