@@ -1,7 +1,9 @@
 //! The broker's health: whether it has failed, and which conditions are still to be met before it is ready.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
+
+use chronik_storage::lock;
 
 /// Set by the parts of the broker, read by `/livez` and `/readyz`.
 #[derive(Debug)]
@@ -29,34 +31,30 @@ impl Health {
 
     /// Marks a condition as met.
     pub fn met(&self, condition: &'static str) {
-        self.lock().conditions.insert(condition, Ok(()));
+        lock(&self.state).conditions.insert(condition, Ok(()));
     }
 
     /// Marks a condition as not met, for this reason.
     pub fn unmet(&self, condition: &'static str, why: impl Into<String>) {
-        self.lock().conditions.insert(condition, Err(why.into()));
+        lock(&self.state).conditions.insert(condition, Err(why.into()));
     }
 
     /// Marks the broker as failed. Only the first reason is kept.
     pub fn fail(&self, why: impl Into<String>) {
-        self.lock().failed.get_or_insert(why.into());
+        lock(&self.state).failed.get_or_insert(why.into());
     }
 
     /// Why the broker has failed, if it has.
     pub fn failure(&self) -> Option<String> {
-        self.lock().failed.clone()
+        lock(&self.state).failed.clone()
     }
 
     /// The conditions that are not met, one per line; empty when the broker is ready.
     pub fn waiting_for(&self) -> Vec<String> {
-        let state = self.lock();
+        let state = lock(&self.state);
         let unmet = state.conditions.iter();
         let unmet = unmet.filter_map(|(name, met)| Some(format!("{name}: {}", met.as_ref().err()?)));
         state.failed.iter().map(|why| format!("failed: {why}")).chain(unmet).collect()
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

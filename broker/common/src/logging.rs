@@ -8,9 +8,10 @@ mod repeats;
 mod targets;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{LazyLock, Mutex, MutexGuard};
 
 use chronik_controller::{AlterOp, ConfigOp};
+use chronik_storage::lock;
 pub use limit::LineLimit;
 use repeats::Repeats;
 use targets::targets_of;
@@ -113,7 +114,7 @@ impl Loggers {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     fn attach(&self, targets: &Targets, handle: reload::Handle<Targets, Registry>) {
@@ -133,20 +134,20 @@ impl Loggers {
     /// The same cases as in Kafka.
     pub fn alter(&self, ops: &[ConfigOp], validate_only: bool) -> Result<(), LoggerError> {
         let mut state = self.state();
-        let ops = || ops.iter().map(|op| (module_of(&op.name), op));
-        for (module, op) in ops() {
-            state.check(&module, op)?;
+        for op in ops {
+            state.check(&module_of(&op.name), op)?;
         }
         if validate_only {
             return Ok(());
         }
-        for (module, op) in ops() {
+
+        for op in ops {
             let level = op.value.as_deref().and_then(level).filter(|_| op.op == AlterOp::Set);
             match level {
                 Some(level) => tracing::warn!("log level of {} set to {level}", op.name),
                 None => tracing::warn!("log level of {} reset", op.name),
             }
-            state.set(&module, level);
+            state.set(&module_of(&op.name), level);
         }
         state.apply();
         Ok(())
@@ -217,8 +218,10 @@ impl State {
 
     fn filter(&self) -> Targets {
         let own = self.own.iter().map(|(name, level)| (name.clone(), *level));
-        let moved =
-            own.clone().flat_map(|(name, level)| targets_of(&name).into_iter().map(move |it| (it, level)));
+        // The names in filters stay the same when code moves to another crate or folder.
+        let moved = own
+            .clone()
+            .flat_map(|(name, level)| targets_of(&name).into_iter().map(move |target| (target, level)));
         Targets::new().with_default(self.root).with_targets(moved).with_targets(own)
     }
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Has a permit for each byte. Those who wait get them in order, and before all others. Work that needs more than the limit takes all
-/// of it, so it runs alone.
+/// Has a permit for each byte. Those who wait get them in order, and before all others. Work that needs more than the
+/// limit takes all of it, so it runs alone.
 pub struct MemoryBudget {
     limit: usize,
     free: Arc<Semaphore>,

@@ -73,8 +73,16 @@ pub struct Event {
 impl Event {
     /// An action that has succeeded, unless [`Event::ended`] says otherwise.
     pub fn new(event: Kind, actor: Actor, action: &str) -> Event {
-        let (action, details, result) = (action.to_owned(), Value::Null, Outcome::Ok);
-        Event { event, actor, action, resource_type: None, resource: None, details, result, error: None }
+        Event {
+            event,
+            actor,
+            action: action.to_owned(),
+            resource_type: None,
+            resource: None,
+            details: Value::Null,
+            result: Outcome::Ok,
+            error: None,
+        }
     }
 
     pub fn on(self, resource_type: &str, resource: &str) -> Event {
@@ -96,6 +104,7 @@ impl Event {
                 text.replace_range(end.., "...");
             }
         }
+
         let limit =
             if self.result == Outcome::Failed { FAILURE_DETAILS_BYTES_MAX } else { DETAILS_BYTES_MAX };
         let details = encode(&self.details);

@@ -15,6 +15,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use chronik_protocol::ids::BrokerId;
+use chronik_storage::lock;
 pub use event::{Actor, Event, Kind, Outcome, TEXT_CHARS_MAX};
 use flood::{Admission, FailureLimiter};
 pub use output::{AuditConfig, Destination};
@@ -65,8 +66,12 @@ impl AuditLog {
     }
 
     fn start(write: output::Write, broker: BrokerId, metrics: &AuditMetrics) -> io::Result<AuditLog> {
-        let (metrics, state, changed) = (metrics.clone(), Mutex::default(), Condvar::new());
-        let shared = Arc::new(Shared { broker, metrics, state, changed });
+        let shared = Arc::new(Shared {
+            broker,
+            metrics: metrics.clone(),
+            state: Mutex::default(),
+            changed: Condvar::new(),
+        });
         let start = json!({ "event": "start", "version": env!("CARGO_PKG_VERSION") });
         shared.push(&mut shared.state(), &event::encode(&start), QUEUE_BYTES);
         let writer = shared.clone();
@@ -82,8 +87,10 @@ impl AuditLog {
     pub fn record(&self, event: impl FnOnce() -> Event) {
         let Some(shared) = &self.0 else { return };
         let event = event();
-        let (address, is_failure) = (event.actor.address, event.result == Outcome::Failed);
+        let address = event.actor.address;
+        let is_failure = event.result == Outcome::Failed;
         let fields = event.encode();
+
         let mut state = shared.state();
         if !is_failure {
             return shared.push(&mut state, &fields, QUEUE_BYTES);
@@ -105,6 +112,7 @@ impl AuditLog {
         }
         state.is_closed = true;
         shared.changed.notify_all();
+
         let waited = shared.changed.wait_timeout_while(state, CLOSE_LIMIT, |state| state.bytes > 0);
         let left = waited.unwrap_or_else(PoisonError::into_inner).0.bytes;
         if left > 0 {
@@ -115,18 +123,20 @@ impl AuditLog {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Queues a line with these fields, unless the queue would then have more than `bytes_max`.
     fn push(&self, state: &mut State, fields: &str, bytes_max: usize) {
-        let (time, broker) = (jiff::Timestamp::now(), self.broker);
+        let time = jiff::Timestamp::now();
+        let broker = self.broker;
         let line = format!("{{\"time\":\"{time:.3}\",\"broker\":{broker},{fields}}}\n");
         if state.bytes + line.len() > bytes_max {
             state.lost += 1;
             self.metrics.lost.inc();
             return;
         }
+
         state.bytes += line.len();
         self.metrics.queue_bytes.set(state.bytes as i64);
         state.lines.push_back(line);
@@ -139,16 +149,20 @@ impl Shared {
                 tracing::warn!("cannot write the audit log, retrying: {e}");
                 std::thread::sleep(TICK);
             }
+
             self.metrics.lines.inc_by(lines);
             let mut state = self.state();
             state.bytes -= batch.len();
             self.metrics.queue_bytes.set(state.bytes as i64);
+
+            // The count of lost lines goes into the queue even if that is full, so that no gap is hidden.
             let lost = std::mem::take(&mut state.lost);
             if lost > 0 {
                 self.push(&mut state, &event::encode(&json!({ "event": "lost", "count": lost })), usize::MAX);
             }
             self.changed.notify_all();
             drop(state);
+
             if lost > 0 {
                 tracing::warn!("audit log lines were dropped, because the log cannot be written fast enough");
             }
@@ -162,13 +176,16 @@ impl Shared {
             for fields in state.flood.end_if_due(Instant::now()) {
                 self.push(&mut state, &fields, QUEUE_BYTES / 2);
             }
-            let (mut batch, mut lines) = (String::new(), 0);
+
+            let mut batch = String::new();
+            let mut lines = 0;
             while batch.len() < BATCH_BYTES
                 && let Some(line) = state.lines.pop_front()
             {
                 batch.push_str(&line);
                 lines += 1;
             }
+
             if lines > 0 {
                 return Some((batch, lines));
             }

@@ -30,7 +30,7 @@ pub(super) type Write = Box<dyn FnMut(&[u8]) -> io::Result<()> + Send>;
 
 /// `None` if the log is turned off.
 pub(super) fn open(config: &AuditConfig) -> io::Result<Option<Write>> {
-    let (file_bytes, files) = (config.file_bytes, config.files);
+    let &AuditConfig { file_bytes, files, .. } = config;
     Ok(match config.destination.clone() {
         Destination::None => None,
         Destination::Stdout => Some(Box::new(|lines: &[u8]| io::stdout().write_all(lines))),
@@ -51,7 +51,11 @@ fn open_file(path: &Path) -> io::Result<File> {
             "this is not a regular file; to log to standard output, use the value stdout",
         ));
     }
-    std::path::absolute(path)?.parent().filter(|dir| !dir.exists()).map(create_dir).transpose()?;
+    if let Some(dir) = std::path::absolute(path)?.parent()
+        && !dir.exists()
+    {
+        create_dir(dir)?;
+    }
     OpenOptions::new().create(true).append(true).mode(0o640).open(path)
 }
 
@@ -61,12 +65,15 @@ fn append(path: &Path, file_bytes: u64, files: u32, lines: &[u8]) -> io::Result<
     let mut length = file.metadata()?.len();
     if length > 0 && length + lines.len() as u64 > file_bytes {
         rotate(path, files)?;
-        (file, length) = (open_file(path)?, 0);
+        file = open_file(path)?;
+        length = 0;
     }
+
     if length == 0 {
         // Makes the name of a new file durable, and those of rotated ones. The lines are written even if this fails.
         let _ = fs::canonicalize(path).and_then(|path| path.parent().map_or(Ok(()), sync_dir));
     }
+
     // A full disk must not leave half a line.
     file.write_all(lines).and_then(|()| file.sync_data()).inspect_err(|_| drop(file.set_len(length)))
 }

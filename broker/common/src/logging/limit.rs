@@ -1,8 +1,10 @@
 //! A limit for log lines whose text a client chooses, so that it cannot fill the log with different ones.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use chronik_storage::lock;
 
 const WINDOW: Duration = Duration::from_secs(60);
 const LINES_MAX: usize = 100;
@@ -24,7 +26,7 @@ impl LineLimit {
 
     /// The line, if it is to be logged.
     pub fn admit(&self, line: impl FnOnce() -> String) -> Option<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).admit(Instant::now(), line)
+        lock(&self.0).admit(Instant::now(), line)
     }
 }
 
@@ -33,8 +35,15 @@ impl Window {
         if self.began.is_none_or(|began| now - began >= WINDOW) {
             *self = Window { began: Some(now), lines: BTreeSet::new() };
         }
-        let mut line =
-            (self.lines.len() < LINES_MAX).then(line).filter(|line| self.lines.insert(line.clone()))?;
+        if self.lines.len() >= LINES_MAX {
+            return None;
+        }
+
+        let mut line = line();
+        let is_new = self.lines.insert(line.clone());
+        if !is_new {
+            return None;
+        }
         if self.lines.len() == LINES_MAX {
             line.push_str("; further lines of this kind are left out for up to a minute");
         }

@@ -5,9 +5,10 @@
 
 use std::collections::HashMap;
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use chronik_storage::lock;
 use tracing_subscriber::fmt::MakeWriter;
 
 const WINDOW: Duration = Duration::from_secs(60);
@@ -81,7 +82,7 @@ fn without_time(line: &[u8]) -> &[u8] {
 
 impl Repeats {
     fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Writes the numbers when they are due, until nothing is left to report.

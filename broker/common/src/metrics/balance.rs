@@ -42,6 +42,7 @@ impl BalanceMetrics {
             "1 for a goal that balancing cannot meet",
             all.unmet_goals.clone(),
         );
+
         registry.register("balance_moves", "Moves of replicas that balancing has started", all.moves.clone());
         registry.register(
             "balance_moved_bytes",
@@ -53,6 +54,8 @@ impl BalanceMetrics {
             "Preferred leaders that balancing has changed",
             all.leader_changes.clone(),
         );
+
+        // Creates the series of each goal.
         all.show(None);
         all
     }

@@ -62,18 +62,30 @@ impl Collector for AllPushed {
             return Ok(());
         }
         let ids: Vec<String> = self.0.iter().map(|pushed| kafka_text(pushed.client.instance_id)).collect();
+        self.encode_clients(&mut encoder, &ids)?;
+        self.encode_values(&mut encoder, &ids)
+    }
+}
+
+impl AllPushed {
+    /// One series for each client, with its software and its address. `ids` are the clients' instance ids.
+    fn encode_clients(&self, encoder: &mut DescriptorEncoder<'_>, ids: &[String]) -> fmt::Result {
         let help = "A client whose metrics are listed here.";
         let mut info = encoder.encode_descriptor("chronik_client", help, None, MetricType::Info)?;
-        for (Pushed { client, .. }, id) in self.0.iter().zip(&ids) {
+        for (Pushed { client, .. }, id) in self.0.iter().zip(ids) {
             let (name, version) =
                 client.software.as_ref().map_or(("", ""), |(name, version)| (name, version));
             let mut labels = of_client(client, id).to_vec();
             labels.extend([("software", name), ("version", version), ("address", &client.address)]);
             info.encode_info(&labels)?;
         }
+        Ok(())
+    }
 
+    /// The values that the clients have pushed. The format wants all series of one name together.
+    fn encode_values(&self, encoder: &mut DescriptorEncoder<'_>, ids: &[String]) -> fmt::Result {
         let mut by_name: BTreeMap<&str, Vec<(Labels<'_>, f64)>> = BTreeMap::new();
-        for (Pushed { client, values }, id) in self.0.iter().zip(&ids) {
+        for (Pushed { client, values }, id) in self.0.iter().zip(ids) {
             for (Series { name, labels }, value) in values.iter() {
                 let mut all = of_client(client, id).to_vec();
                 let own = labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
@@ -81,6 +93,7 @@ impl Collector for AllPushed {
                 by_name.entry(name).or_default().push((all, *value));
             }
         }
+
         for (name, series) in &by_name {
             // A counter's family has the name without the suffix, unless a gauge has that name.
             let counter = name.strip_suffix(TOTAL).filter(|family| !by_name.contains_key(family));

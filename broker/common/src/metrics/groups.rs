@@ -61,6 +61,7 @@ impl GroupMetrics {
             ("Stable", sum(|c| c.consumer.stable)),
         ];
         let share = [("Empty", sum(|c| c.empty_share)), ("Stable", sum(|c| c.stable_share))];
+
         for (protocol, states) in
             [("classic", &classic[..]), ("consumer", &consumer[..]), ("share", &share[..])]
         {

@@ -28,6 +28,7 @@ pub(super) struct LagSeries(pub Arc<Lags>);
 impl Collector for LagSeries {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let Lags { at_ms, groups, omitted, .. } = &*self.0;
+        // Each metric walks over these again. A series whose value is not known is left out.
         let topics = || {
             groups.iter().flat_map(|group| {
                 let labels = |topic| [("consumergroup", group.id.as_str()), ("topic", topic)];
@@ -36,28 +37,35 @@ impl Collector for LagSeries {
         };
         let partitions = || {
             topics().flat_map(|(labels, partitions)| {
-                partitions.iter().map(move |p| ((labels, [("partition", p.index)]), p))
+                partitions
+                    .iter()
+                    .map(move |partition| ((labels, [("partition", partition.index)]), partition))
             })
         };
+
         gauges(
             &mut encoder,
             ("kafka_consumergroup_members", "Members of a consumer group."),
             groups.iter().map(|group| ([("consumergroup", group.id.as_str())], group.members)),
         )?;
+
+        // By partition.
         gauges(
             &mut encoder,
             ("kafka_consumergroup_current_offset", "The offset that a group has committed."),
-            partitions().filter_map(|(labels, p)| Some((labels, p.committed?))),
+            partitions().filter_map(|(labels, partition)| Some((labels, partition.committed?))),
         )?;
         gauges(
             &mut encoder,
             ("kafka_consumergroup_lag", "Offsets from the committed one to the high watermark."),
-            partitions().filter_map(|(labels, p)| Some((labels, p.records()?))),
+            partitions().filter_map(|(labels, partition)| Some((labels, partition.records()?))),
         )?;
+
+        // By topic.
         gauges(
             &mut encoder,
             ("kafka_consumergroup_lag_sum", "The lag of a group in all partitions of a topic."),
-            topics().filter_map(|(labels, all)| Some((labels, records(all.iter())?))),
+            topics().filter_map(|(labels, partitions)| Some((labels, records(partitions.iter())?))),
         )?;
         gauges(
             &mut encoder,
@@ -65,7 +73,9 @@ impl Collector for LagSeries {
                 "chronik_consumer_group_lag_seconds",
                 "Age of the oldest record that a group has not committed.",
             ),
-            topics().filter_map(|(labels, all)| Some((labels, age_ms(all.iter(), *at_ms)? as f64 / 1e3))),
+            topics().filter_map(|(labels, partitions)| {
+                Some((labels, age_ms(partitions.iter(), *at_ms)? as f64 / 1e3))
+            }),
         )?;
         gauges(
             &mut encoder,
@@ -74,9 +84,10 @@ impl Collector for LagSeries {
                 "Records in the assigned partitions for which a group has no committed offset.",
             ),
             topics()
-                .filter(|(_, all)| all.iter().any(|p| p.committed.is_none()))
-                .filter_map(|(labels, all)| Some((labels, uncommitted_records(all.iter())?))),
+                .filter(|(_, partitions)| partitions.iter().any(|partition| partition.committed.is_none()))
+                .filter_map(|(labels, partitions)| Some((labels, uncommitted_records(partitions.iter())?))),
         )?;
+
         let help = "Groups without metrics of their lag because of chronik.metrics.lag.series.max.";
         encoder
             .encode_descriptor("chronik_consumer_groups_omitted", help, None, MetricType::Gauge)?

@@ -24,33 +24,35 @@ pub struct LinkSeries(pub Vec<LinkMetrics>);
 
 impl Collector for LinkSeries {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let each = |value: fn(&LinkMetrics) -> f64| {
+        let per_link = |value: fn(&LinkMetrics) -> f64| {
             self.0.iter().map(move |link| ([("link", link.name.as_str())], value(link)))
         };
+
         gauges(
             &mut encoder,
             ("chronik_link_lag_records", "Offsets that a link has not copied yet."),
-            each(|it| it.lag.records as f64),
+            per_link(|link| link.lag.records as f64),
         )?;
         gauges(
             &mut encoder,
             ("chronik_link_lag_bytes", "Estimated bytes that a link has not copied yet."),
-            each(|it| it.lag.bytes as f64),
+            per_link(|link| link.lag.bytes as f64),
         )?;
         gauges(
             &mut encoder,
             ("chronik_link_lag_seconds", "How far a link's copy is behind its source, in seconds."),
-            each(|it| it.lag.ms as f64 / 1e3),
+            per_link(|link| link.lag.ms as f64 / 1e3),
         )?;
+
         gauges(
             &mut encoder,
             ("chronik_link_problems", "Partitions, topics and groups that a link cannot copy."),
-            each(|it| it.problems as f64),
+            per_link(|link| link.problems as f64),
         )?;
         gauges(
             &mut encoder,
             ("chronik_link_warnings", "Copied topics that may differ from their source."),
-            each(|it| it.warnings as f64),
+            per_link(|link| link.warnings as f64),
         )?;
         gauges(
             &mut encoder,
@@ -60,6 +62,7 @@ impl Collector for LinkSeries {
                     .map(|(state, count)| ([("link", link.name.as_str()), ("state", state.name())], count))
             }),
         )?;
+
         counters(
             &mut encoder,
             ("chronik_link_copied_bytes", "Bytes of records that a link has copied."),

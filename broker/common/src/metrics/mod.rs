@@ -158,33 +158,8 @@ impl Metrics {
         let build = Info::new(vec![("version", env!("CARGO_PKG_VERSION"))]);
         registry.register("build", "The version of this broker", build);
 
-        let requests = Family::<Labels, Counter>::default();
-        let errors = Family::<Labels, Counter>::default();
-        let times = Family::<Labels, Histogram>::new_with_constructor(Histogram::micros as fn() -> Histogram);
-        registry.register("requests", "Requests by API", requests.clone());
-        registry.register("request_errors", "Kafka error codes in responses, by API", errors.clone());
-        registry.register(
-            "request_seconds",
-            "Time from reading a complete request to its response, by API",
-            times.clone(),
-        );
-        let one = |(key, name): (i16, &'static str)| {
-            let labels = vec![("api", name.to_string())];
-            let requests = requests.get_or_create_owned(&labels);
-            (
-                key,
-                ApiMetrics {
-                    requests,
-                    time: times.get_or_create_owned(&labels),
-                    name,
-                    errors: errors.clone(),
-                },
-            )
-        };
-        let apis = apis.into_iter().map(one).collect();
-
         let metrics = Metrics {
-            apis,
+            apis: register_apis(&mut registry, apis),
             unserved_requests: Counter::default(),
             network: NetworkMetrics::default(),
             quotas: QuotaMetrics::register(&mut registry),
@@ -217,11 +192,13 @@ impl Metrics {
             registry: Mutex::new(registry),
             process: process::registry(),
         };
-        metrics.register_plain();
+        metrics.register_counters();
+        metrics.register_families();
+        metrics.register_gauges();
         metrics
     }
 
-    fn register_plain(&self) {
+    fn register_counters(&self) {
         let mut registry = lock(&self.registry);
         let net = &self.network;
         for (name, help, counter) in [
@@ -269,12 +246,22 @@ impl Metrics {
         ] {
             registry.register(name, help, counter.clone());
         }
+    }
+
+    fn register_families(&self) {
+        let mut registry = lock(&self.registry);
+        let net = &self.network;
         registry.register(
             "tls_certificate_expiry_timestamp_seconds",
             "When the certificate of a listener expires",
             net.tls_expiry.clone(),
         );
         registry.register("memory_waits", "Requests that had to wait for memory", net.memory_waits.clone());
+    }
+
+    fn register_gauges(&self) {
+        let mut registry = lock(&self.registry);
+        let net = &self.network;
         for (name, help, gauge) in [
             ("connections", "Open connections", &net.connections),
             (
@@ -341,14 +328,17 @@ impl Metrics {
     /// Publishes the WAL engine in use with the reason for it, and how groups are written at the moment. Must be called only
     /// once.
     pub fn wal_engine(&self, engine: &str, reason: &str, mode: Arc<ArcSwap<ChosenMode>>) {
-        let (engine, reason, current) = (engine.to_string(), reason.to_string(), mode.clone());
+        let engine = engine.to_string();
+        let reason = reason.to_string();
+        let current = mode.clone();
         let engine = LiveInfo(Box::new(move || {
             let flush_mode = current.load().mode.flush.to_string();
             vec![("engine", engine.clone()), ("reason", reason.clone()), ("flush_mode", flush_mode)]
         }));
         let mode = LiveInfo(Box::new(move || {
             let ChosenMode { mode, reason } = mode.load().as_ref().clone();
-            let (flush_mode, in_flight) = (mode.flush.to_string(), mode.in_flight.to_string());
+            let flush_mode = mode.flush.to_string();
+            let in_flight = mode.in_flight.to_string();
             vec![("flush_mode", flush_mode), ("in_flight", in_flight), ("reason", reason)]
         }));
         let mut registry = lock(&self.registry);
@@ -400,6 +390,36 @@ impl Metrics {
         encode_eof(&mut text)?;
         Ok(text)
     }
+}
+
+/// Registers the metrics that each API has. Returns their handles by API key.
+fn register_apis(
+    registry: &mut Registry,
+    apis: impl IntoIterator<Item = (i16, &'static str)>,
+) -> BTreeMap<i16, ApiMetrics> {
+    let requests = Family::<Labels, Counter>::default();
+    let errors = Family::<Labels, Counter>::default();
+    let times = Family::<Labels, Histogram>::new_with_constructor(Histogram::micros as fn() -> Histogram);
+    registry.register("requests", "Requests by API", requests.clone());
+    registry.register("request_errors", "Kafka error codes in responses, by API", errors.clone());
+    registry.register(
+        "request_seconds",
+        "Time from reading a complete request to its response, by API",
+        times.clone(),
+    );
+
+    let mut by_key = BTreeMap::new();
+    for (key, name) in apis {
+        let labels = vec![("api", name.to_string())];
+        let metrics = ApiMetrics {
+            requests: requests.get_or_create_owned(&labels),
+            time: times.get_or_create_owned(&labels),
+            name,
+            errors: errors.clone(),
+        };
+        by_key.insert(key, metrics);
+    }
+    by_key
 }
 
 /// The sum of a count over all shards of a coordinator.

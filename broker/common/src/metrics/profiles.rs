@@ -69,7 +69,10 @@ impl Definitions {
         self.info.clear();
         self.max_delay.clear();
         self.topics.clear();
-        self.limits.iter().for_each(Family::clear);
+        for family in &self.limits {
+            family.clear();
+        }
+
         for (name, profile) in image.wal_profiles() {
             let labels = vec![("profile", name.to_string())];
             let named = |key, value: &str| (key, value.to_string());
@@ -81,6 +84,7 @@ impl Definitions {
                 family.get_or_create_owned(&labels).set(i64::try_from(limit(profile)).unwrap_or(i64::MAX));
             }
         }
+
         let mut uses = std::collections::BTreeMap::<&str, i64>::new();
         for topic in image.topics() {
             *uses.entry(&topic.config.wal_profile_name).or_default() += 1;

@@ -17,7 +17,8 @@ pub struct QuotaMetrics([(Counter, Seconds); Kind::VALUES.len()]);
 
 impl QuotaMetrics {
     pub(super) fn register(registry: &mut Registry) -> QuotaMetrics {
-        let (count, seconds) = (Family::<Labels, Counter>::default(), Family::<Labels, Seconds>::default());
+        let count = Family::<Labels, Counter>::default();
+        let seconds = Family::<Labels, Seconds>::default();
         registry.register("quota_throttles", "Requests and new connections over a quota", count.clone());
         registry.register("quota_throttle_seconds", "The pauses imposed because of a quota", seconds.clone());
         QuotaMetrics(Kind::VALUES.map(|kind| {

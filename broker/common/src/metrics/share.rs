@@ -23,14 +23,15 @@ pub struct ShareMetrics {
 impl ShareMetrics {
     pub(super) fn register(registry: &mut Registry) -> ShareMetrics {
         let records = Family::<Labels, Counter>::default();
-        let of = |event: &str| records.get_or_create(&vec![("event", event.to_string())]).clone();
+        let counter_of = |event: &str| records.get_or_create(&vec![("event", event.to_string())]).clone();
         let metrics = ShareMetrics {
-            records: ["delivered", "accepted", "released", "rejected", "exhausted"].map(of),
+            records: ["delivered", "accepted", "released", "rejected", "exhausted"].map(counter_of),
             dead_letters: Counter::default(),
             dead_letter_failures: Counter::default(),
             sessions: Gauge::default(),
             load: LoadMetrics::default(),
         };
+
         registry.register("share_records", "Records of share groups, by what has happened to them", records);
         registry.register(
             "share_dead_letters",

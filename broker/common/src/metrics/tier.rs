@@ -67,6 +67,7 @@ impl TierMetrics {
         );
         registry.register("tier_uploaded_bytes", "Bytes written to the store", store.uploaded_bytes);
         registry.register("tier_downloaded_bytes", "Bytes read from the store", store.downloaded_bytes);
+
         for (name, help, gauge) in [
             ("tier_size_bytes", "Bytes of records in the tier, of the partitions led here", &metrics.size),
             (

@@ -65,6 +65,7 @@ impl Collector for TopicSeries {
             ("chronik_topic_size_bytes", "Size of the replicas of a topic on this broker."),
             topics().filter_map(|(labels, id, _)| Some((labels, *self.space.topics.get(id)?))),
         )?;
+
         let disks = || self.space.disks.iter().map(|disk| ([("dir", disk.dir.as_str())], disk));
         gauges(
             &mut encoder,
