@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use chronik_common::metrics::Sent;
 use chronik_protocol::ids::{BrokerId, IdHasher, Uuid};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -17,6 +18,7 @@ use tokio::time::{sleep, timeout};
 use super::frame::{Frame, Messages, encode, send};
 use super::message::Numbered;
 use super::server::Answer;
+use super::stream::Writer;
 use super::{
     Channel, Introduction, PeerError, PeerRequest, PeerResponse, Peers, Purpose, Route, handshake, lock,
 };
@@ -43,10 +45,47 @@ pub struct PeerClient {
 #[derive(Default)]
 struct State {
     open: Option<Arc<Connection>>,
-    /// The failed attempts since the last connection: their number, the last error, and when to try again.
-    failed: Option<(u32, PeerError, Instant)>,
+    failed: Option<Failures>,
     /// The broker's process as it was known at the last attempt. A new one is tried without a pause.
     tried: Uuid,
+}
+
+/// The failed attempts since the last connection.
+struct Failures {
+    count: u32,
+    last_error: PeerError,
+    retry_at: Instant,
+}
+
+impl State {
+    /// Keeps a new connection, or else sets the pause before the next attempt.
+    fn record_attempt(
+        &mut self,
+        peers: &Peers,
+        to: BrokerId,
+        opened: Result<Connection, PeerError>,
+    ) -> Result<Arc<Connection>, PeerError> {
+        match opened {
+            Ok(connection) => {
+                let connection = Arc::new(connection);
+                peers.record_reachable(to);
+                self.open = Some(connection.clone());
+                self.failed = None;
+                Ok(connection)
+            }
+            Err(why) => {
+                peers.record_unreachable(to, &why);
+                let earlier = self.failed.as_ref().map_or(0, |failures| failures.count);
+                let pause = (RETRY_FIRST * 2_u32.saturating_pow(earlier.min(8))).min(RETRY_MAX);
+                self.failed = Some(Failures {
+                    count: earlier.saturating_add(1),
+                    last_error: why.clone(),
+                    retry_at: Instant::now() + pause,
+                });
+                Err(why)
+            }
+        }
+    }
 }
 
 impl PeerClient {
@@ -82,15 +121,21 @@ impl PeerClient {
         if let Some(open) = &state.open {
             return Ok(open.clone());
         }
+
+        // During the pause after a failure, callers get that error at once.
         let mut process = peers.process_of(self.to);
-        if let Some((_, why, retry_at)) = &state.failed
+        if let Some(failures) = &state.failed
             && state.tried == *process.borrow()
-            && Instant::now() < *retry_at
+            && Instant::now() < failures.retry_at
         {
-            return Err(why.clone());
+            return Err(failures.last_error.clone());
         }
-        let (peers, to, channel) = (peers.clone(), self.to, self.channel);
-        let attempt = peers.clone().runtime(channel.purpose).spawn(async move {
+
+        // The task holds the lock, so that other callers wait for this attempt instead of making their own.
+        let &PeerClient { to, channel, .. } = self;
+        let runtime = peers.runtime(channel.purpose);
+        let peers = peers.clone();
+        let attempt = runtime.spawn(async move {
             let opened = loop {
                 state.tried = *process.borrow_and_update();
                 tokio::select! {
@@ -100,22 +145,9 @@ impl PeerClient {
                     Ok(()) = process.changed() => {}
                 }
             };
-            match opened {
-                Ok(connection) => {
-                    let connection = Arc::new(connection);
-                    peers.record_reachable(to);
-                    (state.open, state.failed) = (Some(connection.clone()), None);
-                    Ok(connection)
-                }
-                Err(why) => {
-                    let times = state.failed.as_ref().map_or(0, |(times, ..)| *times);
-                    peers.record_unreachable(to, &why);
-                    let pause = (RETRY_FIRST * 2_u32.saturating_pow(times.min(8))).min(RETRY_MAX);
-                    state.failed = Some((times.saturating_add(1), why.clone(), Instant::now() + pause));
-                    Err(why)
-                }
-            }
+            state.record_attempt(&peers, to, opened)
         });
+
         let stopped = |e: tokio::task::JoinError| PeerError::Unreachable {
             address: String::new(),
             why: format!("connecting was interrupted: {e}"),
@@ -134,6 +166,7 @@ async fn open_any(peers: &Peers, to: BrokerId, channel: Channel) -> Result<Conne
             (rank, address, peers.dialer.connect(&target, CONNECT_LIMIT).await)
         });
     }
+
     let mut error = PeerError::NoAddress(to);
     while let Some((rank, address, dialed)) = dialing.next().await {
         match Connection::open(peers, &address, dialed, Some(to), channel).await {
@@ -194,20 +227,36 @@ impl Connection {
         if peers.is_isolated() {
             return Err(failed(io::ErrorKind::NetworkUnreachable.into()));
         }
+
         let stream = dialed.map_err(failed)?;
         let seen = stream.peer_addr().map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
         let (read, mut write) =
             super::stream::connect(peers.tls.as_ref(), address, stream).await.map_err(failed)?;
+
         let mut messages = Messages::new(read);
         let other = handshake::connect(peers, address, to, channel, &mut messages, &mut write).await?;
         messages.accept_large();
         peers.record_handshake(&other, seen);
-        let replaced = replaced(peers.process_of(other.broker_id), other.process);
 
-        let (queue, mut queued) = mpsc::channel::<Frame>(QUEUE);
+        let connection = Connection::start(peers, address, &other, channel.purpose, messages, write);
+        Ok((connection, other))
+    }
+
+    /// Starts the tasks that read the answers and write the requests.
+    fn start(
+        peers: &Peers,
+        address: &str,
+        other: &Introduction,
+        purpose: Purpose,
+        messages: Messages,
+        write: Writer,
+    ) -> Connection {
+        let replaced = replaced(peers.process_of(other.broker_id), other.process);
+        let (queue, queued) = mpsc::channel::<Frame>(QUEUE);
         let waiting = Arc::new(Mutex::new(Waiting::default()));
-        let sent = peers.metrics.sent(channel.purpose.name());
+        let sent = peers.metrics.sent(purpose.name());
+
         let reader = tokio::spawn({
             let waiting = waiting.clone();
             async move {
@@ -218,21 +267,9 @@ impl Connection {
             }
         });
         let reader = reader.abort_handle();
-        tokio::spawn({
-            let waiting = waiting.clone();
-            // Ends with the connection, whose queue it empties. Dropping `write` then tells the other side.
-            async move {
-                while let Some(frame) = queued.recv().await {
-                    sent.count(frame.bytes);
-                    if let Err(e) = send(&mut write, frame).await {
-                        return close(&waiting, e.to_string());
-                    }
-                }
-            }
-        });
-        let connection =
-            Connection { address: address.to_string(), next: AtomicU64::new(0), queue, waiting, reader };
-        Ok((connection, other))
+        tokio::spawn(write_requests(waiting.clone(), write, sent, queued));
+
+        Connection { address: address.to_string(), next: AtomicU64::new(0), queue, waiting, reader }
     }
 
     fn is_closed(&self) -> bool {
@@ -245,6 +282,7 @@ impl Connection {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let frame = encode(&Numbered { id, body: request });
         let frame = frame.map_err(|e| PeerError::Failed { address: address(), why: e.to_string() })?;
+
         let (answer, answered) = oneshot::channel();
         {
             let mut waiting = lock(&self.waiting);
@@ -255,6 +293,7 @@ impl Connection {
             waiting.silent_since.get_or_insert_with(Instant::now);
         }
         let _pending = PendingRequest { connection: self, id };
+
         // If this fails, the connection is closed, which ends the wait for the answer.
         let _ = self.queue.send(frame).await;
         match answered.await {
@@ -267,8 +306,8 @@ impl Connection {
     }
 }
 
-/// Removes a request from the waiting ones when it was answered or abandoned. If it was abandoned after a long silence, the other side may be gone
-/// without having closed the connection.
+/// Removes a request from the waiting ones when it was answered or abandoned. If it was abandoned after a long silence,
+/// the other side may be gone without having closed the connection.
 struct PendingRequest<'a> {
     connection: &'a Connection,
     id: u64,
@@ -307,6 +346,21 @@ async fn replaced(mut process: watch::Receiver<Uuid>, connected: Uuid) {
         }
     }
     std::future::pending().await
+}
+
+/// Ends with the connection, whose queue it empties. Dropping `write` then tells the other side.
+async fn write_requests(
+    waiting: Arc<Mutex<Waiting>>,
+    mut write: Writer,
+    sent: Sent,
+    mut queued: mpsc::Receiver<Frame>,
+) {
+    while let Some(frame) = queued.recv().await {
+        sent.count(frame.bytes);
+        if let Err(e) = send(&mut write, frame).await {
+            return close(&waiting, e.to_string());
+        }
+    }
 }
 
 async fn read_answers(mut messages: Messages, waiting: Arc<Mutex<Waiting>>) {

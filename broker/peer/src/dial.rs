@@ -41,7 +41,9 @@ impl Dialer {
         }
         let start = || {
             let address = address.to_string();
-            let found = self.runtime.spawn_blocking(move || address.to_socket_addrs().map(Vec::from_iter));
+            let found = self
+                .runtime
+                .spawn_blocking(move || address.to_socket_addrs().map(Iterator::collect::<Vec<_>>));
             async { found.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string()) }.boxed().shared()
         };
         let lookup = lock(&self.lookups).entry(address.to_string()).or_insert_with(start).clone();

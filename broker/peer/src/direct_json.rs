@@ -33,7 +33,9 @@ fn skip(input: &mut &[u8], text: &str) -> Option<()> {
 /// Implements the trait for a struct or for one variant of an enum. A field with a default is left out if it has that value. The
 /// field after `skip` is never sent.
 macro_rules! object {
-    ($type:ty: $open:literal $($name:ident)::+ { $first:ident $(, $field:ident $(= $default:expr)?)* $(; skip $raw:ident)? } $close:literal) => {
+    ($type:ty: $open:literal $($name:ident)::+ {
+        $first:ident $(, $field:ident $(= $default:expr)?)* $(; skip $raw:ident)?
+    } $close:literal) => {
         impl DirectJson for $type {
             fn write(&self, out: &mut Vec<u8>) -> Option<()> {
                 #[allow(irrefutable_let_patterns)]

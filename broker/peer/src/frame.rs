@@ -80,6 +80,7 @@ pub struct Frame {
 /// Encodes a message as a frame.
 pub fn encode(message: &impl Message) -> io::Result<Frame> {
     let mut head = Vec::with_capacity(HEAD_BYTES);
+    // The size is filled in below, when it is known.
     head.put_i32(0);
     if message.write_direct(&mut head).is_none() {
         head.truncate(SIZE_LEN);
@@ -93,9 +94,13 @@ pub fn encode(message: &impl Message) -> io::Result<Frame> {
         return Err(invalid(format!("a message of {size} bytes is over the limit of {MESSAGE_BYTES_MAX}")));
     }
     head[..SIZE_LEN].copy_from_slice(&i32::try_from(size).map_err(invalid)?.to_be_bytes());
+
+    // Small attachments are copied behind the JSON.
     if bytes < (1 + pieces.len()) * PIECE_BYTES_MIN {
         head.reserve(bytes - head.len());
-        pieces.drain(..).for_each(|piece| head.extend_from_slice(&piece));
+        for piece in pieces.drain(..) {
+            head.extend_from_slice(&piece);
+        }
     }
     pieces.insert(0, head.into());
     Ok(Frame { pieces, bytes })
@@ -121,7 +126,8 @@ pub async fn send(write: &mut Writer, mut frame: Frame) -> io::Result<()> {
         .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 
-/// Reads messages. Beyond [`FIRST_BUFFER_BYTES`], the buffer grows as bytes arrive, not by the length that the other side announces.
+/// Reads messages. Beyond [`FIRST_BUFFER_BYTES`], the buffer grows as bytes arrive, not by the length that the other
+/// side announces.
 pub struct Messages {
     read: Reader,
     buffer: BytesMut,
@@ -171,6 +177,8 @@ impl Messages {
                 }
                 _ => self.splitter.reserve(&mut self.buffer).map_err(wrong)?,
             }
+
+            // Between messages, a connection may be silent for as long as it likes.
             let in_message = !self.buffer.is_empty();
             let reading = self.read.read_buf(&mut self.buffer);
             let arrived = if in_message {

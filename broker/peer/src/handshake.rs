@@ -81,7 +81,7 @@ impl Purpose {
     }
 
     /// Whether its traffic grows with the load of the clients.
-    pub fn is_bulk(self) -> bool {
+    pub(crate) fn is_bulk(self) -> bool {
         matches!(self, Purpose::Replication | Purpose::CatchUp | Purpose::Clients)
     }
 }
@@ -144,6 +144,13 @@ struct Hello {
     from: Introduction,
 }
 
+impl Hello {
+    /// The lower one of both sides' newest versions. The other side may no longer support it.
+    fn newest_common_version(&self) -> u16 {
+        self.versions.1.min(VERSIONS.1)
+    }
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 enum Reply {
     Welcome {
@@ -202,7 +209,8 @@ fn clock_error(other: &Introduction, theirs_ms: i64, mine_ms: i64) -> Option<Str
     let side = if error_ms < 0 { "behind" } else { "ahead of" };
     (minutes > 0).then(|| {
         format!(
-            "the clock of {other} is {} h {} min {side} this broker's. Records may be deleted too early or too late: set both clocks by NTP",
+            "the clock of {other} is {} h {} min {side} this broker's. Records may be deleted too early or \
+             too late: set both clocks by NTP",
             minutes / 60,
             minutes % 60
         )
@@ -226,6 +234,7 @@ pub async fn connect(
             _ => e.to_string(),
         },
     };
+
     let me = peers.me();
     let hello = Hello { versions: VERSIONS, channel, to, from: Introduction::clone(&me) };
     let exchange = async {
@@ -233,12 +242,16 @@ pub async fn connect(
         messages.next::<Reply>().await?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     };
     let reply = timeout(LIMIT, exchange).await.map_err(|_| failed(io::ErrorKind::TimedOut.into()))?;
+
     match reply.map_err(failed)? {
         Reply::Refused { why, reason } => {
+            // These reasons make this broker stop, or join again as a new member: see `Peers::excluded`.
             if reason == Reason::Excluded {
                 peers.excluded.send_replace(Some(why.clone()));
             }
-            if let Some(claim) = me.disk.filter(|_| reason == Reason::Restored) {
+            if reason == Reason::Restored
+                && let Some(claim) = me.disk
+            {
                 peers.restored.send_replace(Some((claim, why.clone())));
             }
             Err(refused(why, reason))
@@ -251,22 +264,43 @@ pub async fn connect(
             Err(refused(why, Reason::Other))
         }
         Reply::Welcome { from, clock_ms, .. } => {
-            let wrong = to.filter(|to| *to != from.broker_id);
-            let wrong =
-                wrong.map(|to| (format!("broker {to} was expected there, but it is {from}"), Reason::Other));
-            // Such a reason excludes the other broker, so it must not be taken as one against this broker.
-            let admitted = || peers.services.reason_to_refuse(&from).map(|(why, _)| (why, Reason::Other));
-            if let Some((why, reason)) = wrong.or_else(|| reason_to_refuse(&me, &from)).or_else(admitted) {
+            if let Some((why, reason)) = reason_to_refuse_welcome(peers, &me, to, &from) {
                 return Err(refused(why, reason));
             }
-            // One line for each pair of brokers is enough.
-            let wrong_clock =
-                clock_ms.filter(|_| matches!(channel.purpose, Purpose::Quorum | Purpose::Heartbeat));
-            if let Some(error) = wrong_clock.and_then(|theirs| clock_error(&from, theirs, clock::now_ms())) {
-                tracing::warn!("{error}");
-            }
+            warn_if_clocks_differ(&from, clock_ms, channel.purpose);
             Ok(from)
         }
+    }
+}
+
+/// Why this broker does not accept `other`, which has welcomed it. `expected` is the broker that it meant to reach.
+fn reason_to_refuse_welcome(
+    peers: &Peers,
+    me: &Introduction,
+    expected: Option<BrokerId>,
+    other: &Introduction,
+) -> Option<(String, Reason)> {
+    if let Some(expected) = expected
+        && expected != other.broker_id
+    {
+        return Some((format!("broker {expected} was expected there, but it is {other}"), Reason::Other));
+    }
+    if let Some(refusal) = reason_to_refuse(me, other) {
+        return Some(refusal);
+    }
+
+    // Such a reason excludes the other broker, so it must not be taken as one against this broker.
+    let (why, _) = peers.services.reason_to_refuse(other)?;
+    Some((why, Reason::Other))
+}
+
+fn warn_if_clocks_differ(other: &Introduction, theirs_ms: Option<i64>, purpose: Purpose) {
+    // One line for each pair of brokers is enough.
+    if matches!(purpose, Purpose::Quorum | Purpose::Heartbeat)
+        && let Some(theirs_ms) = theirs_ms
+        && let Some(error) = clock_error(other, theirs_ms, clock::now_ms())
+    {
+        tracing::warn!("{error}");
     }
 }
 
@@ -282,33 +316,44 @@ pub async fn accept(
 ) -> io::Result<Option<(Introduction, Channel)>> {
     let greet = async {
         let Some(hello) = messages.next::<Hello>().await? else { return Ok(None) };
-        let Hello { versions, channel, to, from } = hello;
         let me = peers.me();
-        if from.disk_uuid == me.disk_uuid {
+        if hello.from.disk_uuid == me.disk_uuid {
             send(write, encode(&Reply::Itself)?).await?;
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "it is this broker itself"));
         }
-        let version = versions.1.min(VERSIONS.1);
-        let refusal = if version < versions.0.max(VERSIONS.0) {
-            let why = format!(
-                "{from} supports the versions {versions:?} of the peer protocol, but {me} supports {VERSIONS:?}"
-            );
-            Some((why, Reason::Other))
-        } else if to.is_some_and(|to| to != me.broker_id) {
-            Some((format!("another broker was expected at this address, but this is {me}"), Reason::Other))
-        } else {
-            let admitted = || peers.services.reason_to_refuse(&from);
-            reason_to_refuse(&me, &from).or_else(admitted)
-        };
-        if let Some((why, reason)) = refusal {
+
+        if let Some((why, reason)) = reason_to_refuse_hello(peers, &me, &hello) {
             send(write, encode(&Reply::Refused { why: why.clone(), reason })?).await?;
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }
-        let (from_me, clock_ms) = (Introduction::clone(&me), Some(clock::now_ms()));
-        send(write, encode(&Reply::Welcome { version, from: from_me, clock_ms })?).await?;
-        Ok(Some((from, channel)))
+
+        let welcome = Reply::Welcome {
+            version: hello.newest_common_version(),
+            from: Introduction::clone(&me),
+            clock_ms: Some(clock::now_ms()),
+        };
+        send(write, encode(&welcome)?).await?;
+        Ok(Some((hello.from, hello.channel)))
     };
     timeout(LIMIT, greet).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+}
+
+/// Why this broker does not accept the one that has sent `hello`.
+fn reason_to_refuse_hello(peers: &Peers, me: &Introduction, hello: &Hello) -> Option<(String, Reason)> {
+    let Hello { versions, to, from, .. } = hello;
+    let oldest_common_version = versions.0.max(VERSIONS.0);
+    if hello.newest_common_version() < oldest_common_version {
+        let why = format!(
+            "{from} supports the versions {versions:?} of the peer protocol, but {me} supports {VERSIONS:?}"
+        );
+        return Some((why, Reason::Other));
+    }
+    if to.is_some_and(|to| to != me.broker_id) {
+        let why = format!("another broker was expected at this address, but this is {me}");
+        return Some((why, Reason::Other));
+    }
+
+    reason_to_refuse(me, from).or_else(|| peers.services.reason_to_refuse(from))
 }
 
 #[cfg(test)]

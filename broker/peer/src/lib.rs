@@ -8,9 +8,14 @@
 //! To add a request: a variant of [`PeerRequest`] (and of [`PeerResponse`], unless the answer is
 //! [`PeerResponse::Done`]), and its arm in the [`Service`] that answers it. Others then call it with [`Peers::call`], once
 //! the cluster has a feature level at which all brokers know it.
+//!
+//! This is the inside of the program `chronik`, not a stable interface.
 
 // `println!` and `eprintln!` panic when the output is closed.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
+// For readable functions: see CONTRIBUTING.md.
+#![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::fn_params_excessive_bools, clippy::match_bool))]
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::from_iter_instead_of_collect))]
 
 mod client;
 mod dial;
@@ -144,7 +149,10 @@ impl Peers {
     /// To be called by a worker. `control` is [the control thread](chronik_common::control).
     pub fn new(me: Introduction, control: Handle, metrics: PeerMetrics, tls: Option<PeerTls>) -> Arc<Peers> {
         // Creates all counters now, so that the first messages are part of every rate.
-        Purpose::ALL.iter().for_each(|purpose| drop(metrics.sent(purpose.name())));
+        for purpose in Purpose::ALL {
+            drop(metrics.sent(purpose.name()));
+        }
+
         Arc::new(Peers {
             me: ArcSwap::from_pointee(me),
             workers: Handle::current(),
@@ -275,7 +283,9 @@ impl Peers {
         // The senders exist as long as `self`.
         let why = tokio::select! {
             why = excluded.wait_for(Option::is_some) => why.ok().and_then(|why| why.clone()),
-            why = restored.wait_for(|it| self.is_own_claim(it.as_ref())) => why.ok().and_then(|it| Some(it.as_ref()?.1.clone())),
+            refusal = restored.wait_for(|refusal| self.is_own_claim(refusal.as_ref())) => {
+                refusal.ok().and_then(|refusal| refusal.as_ref().map(|(_, why)| why.clone()))
+            }
         };
         why.unwrap_or_default()
     }
@@ -303,7 +313,8 @@ impl Peers {
             greetings.spawn(async move { drop(peers.call(id, PeerRequest::Ping).await) });
         }
         for seed in seeds {
-            let (peers, seed) = (self.clone(), seed.clone());
+            let peers = self.clone();
+            let seed = seed.clone();
             greetings.spawn(async move { drop(peers.ask(&seed, PeerRequest::Ping).await) });
         }
         while greetings.join_next().await.is_some() {}
@@ -326,7 +337,8 @@ impl Peers {
         met.iter().chain(registered).cloned().collect()
     }
 
-    /// The broker's addresses, and then the IP address of its last connection, which may be a proxy or on another network than the intended one.
+    /// The broker's addresses, and then the IP address of its last connection, which may be a proxy or on another
+    /// network than the intended one.
     fn routes_to(&self, id: BrokerId) -> Vec<Route> {
         let seen = lock(&self.addresses).get(&id).and_then(|known| known.met.clone().zip(known.seen));
         let seen = seen.map(|(address, seen)| Route { address, target: seen.to_string() });
@@ -363,9 +375,10 @@ impl Peers {
         if self.is_isolated() {
             return Err(PeerError::Unreachable { address: first.clone(), why: "isolated".to_string() });
         }
-        let key = (to, request.channel());
-        let client =
-            lock(&self.clients).entry(key).or_insert_with(|| Arc::new(PeerClient::new(to, key.1))).clone();
+
+        let channel = request.channel();
+        let new_client = || Arc::new(PeerClient::new(to, channel));
+        let client = lock(&self.clients).entry((to, channel)).or_insert_with(new_client).clone();
         client.call(self, &addresses, request, limit).await
     }
 

@@ -63,9 +63,15 @@ impl Message for Answer {
     }
 }
 
-/// The open connections, and their numbers in the order in which they were accepted. A broker that connects again has
-/// abandoned its last connection, which may still look open here.
-type Open = HashMap<(BrokerId, DiskUuid, Channel), (u64, AbortHandle)>;
+/// The open connections. A broker that connects again has abandoned its last connection, which may still look open here.
+type Open = HashMap<(BrokerId, DiskUuid, Channel), Served>;
+
+/// A connection whose requests are being served.
+struct Served {
+    /// Connections are numbered in the order in which they were accepted.
+    number: u64,
+    task: AbortHandle,
+}
 
 static FAILURES: LineLimit = LineLimit::new();
 
@@ -80,7 +86,8 @@ impl Peers {
         let open = Arc::new(std::sync::Mutex::new(Open::new()));
         let mut number = 0;
         let serve = move |stream, from: SocketAddr, place| {
-            let (peers, open) = (self.clone(), open.clone());
+            let peers = self.clone();
+            let open = open.clone();
             number += 1;
             async move {
                 if peers.is_isolated() {
@@ -98,6 +105,7 @@ impl Peers {
     }
 }
 
+/// Makes the handshake, and then has the requests served, until the connection ends or a newer one replaces it.
 async fn connection(
     peers: Arc<Peers>,
     stream: TcpStream,
@@ -114,30 +122,35 @@ async fn connection(
     };
     let purpose = channel.purpose;
     tracing::debug!(%from, "{caller} has connected for {purpose:?}");
+
+    // The caller's peer listener is probably at the IP address that it connects from.
     if let Some(port) = caller.address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()) {
         peers.record_handshake(&caller, SocketAddr::new(from.ip().to_canonical(), port));
     }
-    let key = (caller.broker_id, caller.disk_uuid, channel);
     // Additional fetchers must not take the connection slots that the quorum needs.
     if channel.fetcher == 0 {
         place.keep();
     }
     messages.accept_large();
+
+    let key = (caller.broker_id, caller.disk_uuid, channel);
     let runtime = peers.runtime(purpose).clone();
     // The serving task is aborted when this task ends, and this task ends when it does.
     let mut serving = JoinSet::new();
     let start = || {
-        (number, serving.spawn_on(serve_requests(peers, messages, write, from, caller, purpose), &runtime))
+        let requests = serve_requests(peers, messages, write, from, caller, purpose);
+        Served { number, task: serving.spawn_on(requests, &runtime) }
     };
     match super::lock(open).entry(key) {
         // After a pause of this process, abandoned connections may still be waiting to be accepted.
-        Entry::Occupied(newer) if newer.get().0 > number => return Ok(()),
+        Entry::Occupied(newer) if newer.get().number > number => return Ok(()),
         Entry::Occupied(mut last) => {
-            last.get().1.abort();
+            last.get().task.abort();
             last.insert(start());
         }
         Entry::Vacant(first) => _ = first.insert(start()),
     }
+
     match serving.join_next().await {
         Some(Ok(ended)) => ended,
         Some(Err(e)) if e.is_panic() => Err(io::Error::other(e)),
@@ -156,8 +169,10 @@ async fn serve_requests(
     purpose: Purpose,
 ) -> io::Result<()> {
     let (mut messages, write) = messages.moved(write)?;
-    let (write, sent) = (tokio::sync::Mutex::new(write), peers.metrics.sent(purpose.name()));
-    let (peers, write, sent) = (&peers, &write, &sent);
+    // Requests are answered concurrently, and take turns to write.
+    let write = &tokio::sync::Mutex::new(write);
+    let sent = &peers.metrics.sent(purpose.name());
+    let peers = &peers;
     let respond = |request: Numbered<PeerRequest>| async move {
         let frame = match purpose {
             Purpose::Clients => answer_in_task(peers.clone(), caller.broker_id, request).await?,
@@ -203,10 +218,15 @@ fn admit(peers: &Peers, caller: &Introduction, purpose: Purpose) -> io::Result<(
     let mut refusal = handshake::reason_to_refuse(&peers.me.load(), caller);
     if !purpose.is_bulk() {
         super::lock(&peers.reached).insert(caller.broker_id, chronik_storage::clock::steady_ms());
-        // The sender was replaced while it was away, or this broker had no metadata at the handshake. The next handshake tells it.
+        // The sender was replaced while it was away, or this broker had no metadata at the handshake. The next
+        // handshake tells it.
         refusal = refusal.or_else(|| peers.services.reason_to_refuse(caller));
     }
-    refusal.map_or(Ok(()), |(why, _)| Err(io::Error::new(io::ErrorKind::PermissionDenied, why)))
+
+    match refusal {
+        Some((why, _)) => Err(io::Error::new(io::ErrorKind::PermissionDenied, why)),
+        None => Ok(()),
+    }
 }
 
 /// For requests that may keep a worker busy for long, such as reports. The task ends if this is cancelled.

@@ -62,7 +62,8 @@ pub async fn connect(
     }
 }
 
-/// `None` if the other side has closed the connection without sending anything. A first message without TLS begins with a zero byte.
+/// `None` if the other side has closed the connection without sending anything. A first message without TLS begins with
+/// a zero byte.
 pub async fn accept(config: Option<&PeerTls>, stream: TcpStream) -> io::Result<Option<(Reader, Writer)>> {
     let mut first = [0];
     if timeout(FIRST_BYTE_LIMIT, stream.peek(&mut first)).await?? == 0 {

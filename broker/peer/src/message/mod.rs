@@ -68,7 +68,8 @@ pub enum PeerRequest {
     Repair(RepairRequest),
     /// Asks for the logs of partitions that have no leader in these epochs. From feature level 7 on.
     LogReports(Vec<(TopicIdPartition, LeaderEpoch)>),
-    /// A group coordinator asks a leader about the records after committed offsets, for the consumer lag. From feature level 6 on.
+    /// A group coordinator asks a leader about the records after committed offsets, for the consumer lag. From feature
+    /// level 6 on.
     Unread(Vec<UnreadRequest>),
     /// Asks for the broker's part of the status page. From feature level 6 on.
     Report,

@@ -15,7 +15,8 @@ pub struct UploadLag {
     pub ms: u64,
     /// The offset of the metadata that has the commits of all other records.
     pub offset: u64,
-    /// The lag of each topic, if the request has asked for it. `ms` then leaves out the topics whose lag is unknown. Older brokers do not send it.
+    /// The lag of each topic, if the request has asked for it. `ms` then leaves out the topics whose lag is unknown.
+    /// Older brokers do not send it.
     #[serde(default)]
     pub by_topic: Option<TopicLags>,
 }

@@ -22,8 +22,8 @@ pub enum QuorumRequest {
         data: Blob,
         done: bool,
     },
-    /// Whether a member may start an election whose log ends with this entry. Asked first, so that a member that has only lost its
-    /// own connection does not depose a leader that all others hear.
+    /// Whether a member may start an election whose log ends with this entry. Asked first, so that a member that has
+    /// only lost its own connection does not depose a leader that all others hear.
     MayElect {
         from: NodeId,
         last_log_id: Option<LogId>,
