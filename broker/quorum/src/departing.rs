@@ -1,8 +1,8 @@
 //! A voter stands for election until its removal is committed (Ongaro's thesis, section 4.2.2).
 //!
-//! It may be the only one that has the entry which removes it. The others then need its vote, but their logs are too short to get it.
-//! openraft starts no election for a member that its own log does not list as a voter, but lets one lead. So this module collects the
-//! votes, with openraft's own messages and checks, and hands it the result.
+//! It may be the only one that has the entry which removes it. The others then need its vote, but their logs are too
+//! short to get it. openraft starts no election for a member that its own log does not list as a voter, but lets one
+//! lead. So this module collects the votes, with openraft's own messages and checks, and hands it the result.
 
 use std::sync::Arc;
 

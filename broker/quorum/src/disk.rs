@@ -6,7 +6,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use chronik_core::wal::format::EntryKind;
@@ -14,6 +14,7 @@ use chronik_core::wal::profile::{AckMode, PolicyKind, WalProfile};
 use chronik_core::wal::recovery::{Event, Recovered};
 use chronik_protocol::ids::{DiskUuid, LeaderEpoch, TopicIdPartition, WalPosition};
 use chronik_storage::directory::durable;
+use chronik_storage::lock;
 use chronik_storage::metrics::WalMetrics;
 use chronik_storage::partition::disk::observer::observe_group;
 use chronik_storage::wal::{
@@ -43,7 +44,8 @@ pub enum DiskWalError {
     #[error("metadata log: {path} does not contain a valid position")]
     Checkpoint { path: PathBuf },
     #[error(
-        "metadata log: positions {start} to {end} were written durably but can no longer be read ({place}): votes or changes of the cluster's metadata are lost"
+        "metadata log: positions {start} to {end} were written durably but can no longer be read ({place}): \
+         votes or changes of the cluster's metadata are lost"
     )]
     Corrupt { start: WalPosition, end: WalPosition, place: String },
     #[error("metadata log: unexpected entry of kind {0:?}")]
@@ -84,6 +86,7 @@ impl DiskWal {
         let io_error = |source| DiskWalError::Io { path: dir.to_path_buf(), source };
         durable::create_dir(dir).map_err(io_error)?;
         let checkpoint = read_checkpoint(dir)?;
+
         let options = WalOptions {
             name: "metadata",
             dir: dir.to_path_buf(),
@@ -105,8 +108,9 @@ impl DiskWal {
                 ack: AckMode::Durable,
             }],
         };
+
         let (recovering, replayed) =
-            replay(dir, |sink| recover(options, checkpoint, sink), |it| &it.recovered)?;
+            replay(dir, |sink| recover(options, checkpoint, sink), |log| &log.recovered)?;
         let wal = recovering.start(Arc::new(Observer(metrics)))?;
         Ok((Arc::new(DiskWal { wal, dir: dir.to_path_buf() }), replayed))
     }
@@ -125,10 +129,12 @@ impl DiskWal {
 /// The entries of the log in `dir`. Writes nothing.
 pub fn inspect(dir: &Path, id: DiskUuid) -> Result<Vec<Replayed>, DiskWalError> {
     let checkpoint = read_checkpoint(dir)?;
-    Ok(replay(dir, |sink| wal::inspect(dir, id, checkpoint, sink), |it| it)?.1)
+    let (_, replayed) = replay(dir, |sink| wal::inspect(dir, id, checkpoint, sink), |recovered| recovered)?;
+    Ok(replayed)
 }
 
-/// Collects the entries that `read` finds, and checks that none is lost.
+/// Collects the entries that `read` finds, and checks that none is lost. `recovered` picks the report of the
+/// recovery out of the result of `read`, which is returned, too.
 fn replay<T>(
     dir: &Path,
     read: impl FnOnce(&mut dyn FnMut(Event<'_>)) -> Result<T, WalError>,
@@ -152,6 +158,7 @@ fn replay<T>(
             }
         }
     })?;
+
     if let Some(kind) = unknown {
         return Err(DiskWalError::Kind(kind));
     }
@@ -212,7 +219,7 @@ struct Waiter(Mutex<Option<Done>>);
 
 impl Waiter {
     fn complete(&self, result: io::Result<WalPosition>) {
-        if let Some(done) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(done) = lock(&self.0).take() {
             done(result);
         }
     }

@@ -12,12 +12,13 @@ use chronik_peer::message::quorum::{QuorumRequest, QuorumResponse};
 use chronik_peer::message::raft::{LogId, NodeId, Raft, broker_id};
 use chronik_protocol::ids::Uuid;
 use openraft::ServerState;
-use openraft::error::Fatal;
+use openraft::error::{Fatal, RaftError};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::departing::{Campaign, may_still_vote};
 use super::log::LogStore;
-use super::majority::majority_agrees;
+use super::majority::{Voters, majority_agrees};
 use super::members::committed_voters;
 use super::resignation::Resignation;
 
@@ -33,7 +34,8 @@ const SPREAD: Duration = Duration::from_millis(400);
 const ROUND: Duration = Duration::from_millis(200);
 /// Long enough for other voters to elect a leader.
 const HEAD_START: Duration = Duration::from_millis(3 * LEASE_MS);
-/// The pauses before each check whether a leader that has closed its connections has exited. Its port may be closed a little later.
+/// The pauses before each check whether a leader that has closed its connections has exited. Its port may be closed a
+/// little later.
 const EXIT_CHECK_DELAYS: [Duration; 3] =
     [Duration::ZERO, Duration::from_millis(30), Duration::from_millis(100)];
 
@@ -78,94 +80,172 @@ pub async fn run(
     peers: Option<Arc<Peers>>,
     resignation: Arc<Resignation>,
 ) {
-    let mut departures = peers.as_ref().map(|peers| peers.departures());
-    let mut ended = None;
-    let mut election_timeout = LEASE + up_to(SPREAD);
-    let mut round = ROUND;
-    let (started, mut campaign) = (Instant::now(), Campaign::default());
-    let mut has_non_voter_led_since: Option<Instant> = None;
-    loop {
-        let Ok(LeaderView { leader, silence }) = LeaderView::of(&raft).await else { return };
-        let (leads, voters) = {
-            let metrics = raft.metrics();
-            let metrics = metrics.borrow();
-            let voters = metrics.membership_config.membership().get_joint_config().clone();
-            (metrics.state == ServerState::Leader, voters)
-        };
-        let is_voter = voters.iter().any(|voters| voters.contains(&me));
-        if leads || !is_voter && !may_still_vote(&raft, me).await {
+    let mut elections = Elections {
+        departures: peers.as_ref().map(|peers| peers.departures()),
+        raft,
+        me,
+        log,
+        peers,
+        resignation,
+        exited_leader: None,
+        election_timeout: LEASE + up_to(SPREAD),
+        round: ROUND,
+        started: Instant::now(),
+        campaign: Campaign::default(),
+        non_voter_leads_since: None,
+    };
+    while elections.step().await.is_ok() {}
+}
+
+/// What a member remembers from one look at the leader to the next.
+struct Elections {
+    raft: Raft,
+    me: NodeId,
+    log: LogStore,
+    peers: Option<Arc<Peers>>,
+    resignation: Arc<Resignation>,
+    /// See [`Peers::departures`].
+    departures: Option<watch::Receiver<()>>,
+    /// The leader whose process was found to have ended.
+    exited_leader: Option<NodeId>,
+    /// How long a leader may be silent.
+    election_timeout: Duration,
+    /// How long an election may take before the next one begins.
+    round: Duration,
+    started: Instant,
+    campaign: Campaign,
+    non_voter_leads_since: Option<Instant>,
+}
+
+/// The result of waiting for the leader.
+#[derive(PartialEq, Eq)]
+enum Verdict {
+    /// Its time is up, or its process has ended.
+    Gone,
+    /// It may have sent a message meanwhile.
+    LookAgain,
+}
+
+impl Elections {
+    /// Looks at the leader once, and then waits or starts an election. Fails if the quorum has stopped.
+    async fn step(&mut self) -> Result<(), RaftError<NodeId>> {
+        let view = LeaderView::of(&self.raft).await?;
+        let (state, voters) = self.state_and_voters();
+        let is_voter = voters.iter().any(|voters| voters.contains(&self.me));
+        if state == ServerState::Leader || (!is_voter && !may_still_vote(&self.raft, self.me).await) {
             sleep(LEASE).await;
-            continue;
+            return Ok(());
         }
 
-        let turn = turn_to_depose(&raft, me, leader);
-        has_non_voter_led_since = turn.map(|_| has_non_voter_led_since.unwrap_or_else(Instant::now));
-        if turn.zip(has_non_voter_led_since).is_some_and(|(turn, since)| since.elapsed() >= turn) {
+        if self.should_depose(view.leader) {
             tracing::info!("the active controller is no longer a voter: starting an election");
-            if raft.trigger().elect().await.is_err() {
-                return;
-            }
+            self.raft.trigger().elect().await?;
             sleep(ROUND).await;
-            continue;
+            return Ok(());
         }
 
-        // Other voters go first: a departing voter would have to be deposed again, and one that has resigned may still be unfit.
-        let waited = silence.unwrap_or_else(|| started.elapsed());
-        if (!is_voter || resignation.is_recent()) && waited < HEAD_START {
+        // Other voters go first: a departing voter would have to be deposed again, and one that has resigned may still
+        // be unfit.
+        let waited = view.silence.unwrap_or_else(|| self.started.elapsed());
+        if (!is_voter || self.resignation.is_recent()) && waited < HEAD_START {
             sleep(HEAD_START - waited).await;
-            continue;
+            return Ok(());
         }
 
-        let has_exited_before = ended.is_some() && ended == leader;
-        if !has_exited_before || !has_exited(peers.as_ref(), leader, &EXIT_CHECK_DELAYS[..1]).await {
-            ended = None;
-            let limit = if leader.is_some() { election_timeout } else { round };
-            let rest = silence.and_then(|silence| limit.checked_sub(silence)).unwrap_or_default();
-            let departed = async {
-                if let (Some(departures), Some(_)) = (&mut departures, leader)
-                    && departures.changed().await.is_ok()
-                {
-                    return;
-                }
-                std::future::pending().await
-            };
-            if !rest.is_zero() {
-                tokio::select! {
-                    () = sleep(rest) => continue,
-                    () = departed => {}
-                }
-                if !has_exited(peers.as_ref(), leader, &EXIT_CHECK_DELAYS).await {
-                    continue;
-                }
-                ended = leader;
-            }
+        if self.wait_for_leader(view).await == Verdict::LookAgain {
+            return Ok(());
         }
 
-        let request = QuorumRequest::MayElect { from: me, last_log_id: log.last() };
-        let wants_election = |response: QuorumResponse| response == QuorumResponse::MayElect(true);
-        if majority_agrees(peers.as_ref(), me, &voters, request, wants_election).await {
+        if self.majority_wants_election(&voters).await {
             tracing::info!("no heartbeat from an active controller: starting an election");
-            let has_stopped = match is_voter {
-                true => raft.trigger().elect().await.is_err(),
-                false => campaign.run(&raft, me, peers.as_ref(), log.last()).await.is_err(),
-            };
-            if has_stopped {
-                return;
+            if is_voter {
+                self.raft.trigger().elect().await?;
+            } else {
+                self.campaign.run(&self.raft, self.me, self.peers.as_ref(), self.log.last()).await?;
             }
-            round = if leader.is_some() { ROUND } else { (round * 2).min(LEASE) } + up_to(ROUND);
-            election_timeout = LEASE + up_to(SPREAD);
+            self.draw_timeouts(view.leader);
         }
+
         // A random pause, so that the voters do not all ask again at the same time.
         sleep(ROUND / 2 + up_to(ROUND)).await;
+        Ok(())
+    }
+
+    fn state_and_voters(&self) -> (ServerState, Voters) {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        (metrics.state, metrics.membership_config.membership().get_joint_config().clone())
+    }
+
+    /// Whether the leader is no longer a voter, and this member's [turn](turn_to_depose) has come.
+    fn should_depose(&mut self, leader: Option<NodeId>) -> bool {
+        let Some(turn) = turn_to_depose(&self.raft, self.me, leader) else {
+            self.non_voter_leads_since = None;
+            return false;
+        };
+        self.non_voter_leads_since.get_or_insert_with(Instant::now).elapsed() >= turn
+    }
+
+    /// Waits for the rest of the timeout, but no longer than the leader's process lives.
+    async fn wait_for_leader(&mut self, LeaderView { leader, silence }: LeaderView) -> Verdict {
+        // A leader that has exited may have been started again since.
+        let has_exited_before = self.exited_leader.is_some() && self.exited_leader == leader;
+        if has_exited_before && has_exited(self.peers.as_ref(), leader, &EXIT_CHECK_DELAYS[..1]).await {
+            return Verdict::Gone;
+        }
+        self.exited_leader = None;
+
+        let limit = if leader.is_some() { self.election_timeout } else { self.round };
+        let rest = silence.and_then(|silence| limit.checked_sub(silence)).unwrap_or_default();
+        if rest.is_zero() {
+            return Verdict::Gone;
+        }
+        tokio::select! {
+            () = sleep(rest) => return Verdict::LookAgain,
+            () = self.departure_of(leader) => {}
+        }
+
+        if !has_exited(self.peers.as_ref(), leader, &EXIT_CHECK_DELAYS).await {
+            return Verdict::LookAgain;
+        }
+        self.exited_leader = leader;
+        Verdict::Gone
+    }
+
+    /// Resolves when a broker, which may be the leader, has closed its connection. Without a leader, it never does.
+    async fn departure_of(&mut self, leader: Option<NodeId>) {
+        if leader.is_some()
+            && let Some(departures) = &mut self.departures
+            && departures.changed().await.is_ok()
+        {
+            return;
+        }
+        std::future::pending().await
+    }
+
+    /// Asks the other voters first, so that a member that is cut off cannot depose a leader that they still hear.
+    async fn majority_wants_election(&self, voters: &Voters) -> bool {
+        let request = QuorumRequest::MayElect { from: self.me, last_log_id: self.log.last() };
+        let wants_election = |response: QuorumResponse| response == QuorumResponse::MayElect(true);
+        majority_agrees(self.peers.as_ref(), self.me, voters, request, wants_election).await
+    }
+
+    /// Draws the timeouts anew. If there was no `leader`, the last election has failed, and this one gets more time.
+    fn draw_timeouts(&mut self, leader: Option<NodeId>) {
+        let round = if leader.is_some() { ROUND } else { (self.round * 2).min(LEASE) };
+        self.round = round + up_to(ROUND);
+        self.election_timeout = LEASE + up_to(SPREAD);
     }
 }
 
-/// If the leader is no longer a voter, how long this voter waits before it deposes it. openraft would let it keep leading. The voters
-/// take turns, since the first one may be down.
+/// If the leader is no longer a voter, how long this voter waits before it deposes it. openraft would let it keep
+/// leading. The voters take turns, since the first one may be down.
 fn turn_to_depose(raft: &Raft, me: NodeId, leader: Option<NodeId>) -> Option<Duration> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow();
-    let (voters, leader) = (committed_voters(&metrics)?, leader?);
+    let voters = committed_voters(&metrics)?;
+    let leader = leader?;
+
     // After a start, the known voters may be outdated until an entry of the current term is applied.
     let is_current = metrics.last_applied.is_some_and(|last| last.leader_id.term == metrics.current_term);
     if !is_current || voters.contains(&leader) {
@@ -220,6 +300,7 @@ pub async fn may_elect(
     if view.leader == Some(me) || last_log_id < last {
         return false;
     }
+
     // All voters notice a leader's exit at the same time. The one with the newest log, then the highest id, goes first.
     let goes_ahead = || (last_log_id, from) > (last, me);
     // openraft would refuse to vote during the lease, unless there is an election.

@@ -17,9 +17,10 @@ pub async fn is_founder(peers: &Arc<Peers>, voters: &[String], report: impl Fn(&
     let mut waiting = WaitLog::new();
     let me = peers.me().broker_id;
     loop {
-        let (mut lowest, mut silent) = (me, Vec::new());
-        let mut pings =
-            FuturesUnordered::from_iter(voters.iter().map(|voter| peers.ask(voter, PeerRequest::Ping)));
+        let mut lowest = me;
+        let mut silent = Vec::new();
+        let mut pings: FuturesUnordered<_> =
+            voters.iter().map(|voter| peers.ask(voter, PeerRequest::Ping)).collect();
         while let Some(answer) = pings.next().await {
             match answer {
                 Ok((other, _)) if other.cluster_id.is_some() => return false,
@@ -29,14 +30,17 @@ pub async fn is_founder(peers: &Arc<Peers>, voters: &[String], report: impl Fn(&
                 Err(e) => silent.push(e.to_string()),
             }
         }
+
+        if silent.is_empty() && lowest == me {
+            return true;
+        }
+
+        // Sorted, so that the reason does not seem to change with the order of the answers.
         silent.sort();
-        let why = match silent.is_empty() {
-            true if lowest == me => return true,
-            true => format!("waiting for broker {lowest} to create the cluster"),
-            false => format!(
-                "waiting for all voters, to create a cluster or to find theirs: {}",
-                silent.join("; ")
-            ),
+        let why = if silent.is_empty() {
+            format!("waiting for broker {lowest} to create the cluster")
+        } else {
+            format!("waiting for all voters, to create a cluster or to find theirs: {}", silent.join("; "))
         };
         report(&why);
         if waiting.is_due(&why) {

@@ -108,7 +108,9 @@ impl<'a> Disks<'a> {
     /// See [`Mismatch`].
     pub fn compare(reports: &'a [DiskReport]) -> Result<Disks<'a>, Mismatch> {
         let newest = reports.iter().max_by_key(|disk| (disk.last_entry, std::cmp::Reverse(disk.broker_id)));
-        let (newest, mut all) = (newest.ok_or(Mismatch::Empty)?, BTreeMap::new());
+        let newest = newest.ok_or(Mismatch::Empty)?;
+
+        let mut all = BTreeMap::new();
         for disk in reports {
             if disk.cluster_id != newest.cluster_id {
                 return Err(Mismatch::Clusters(newest.cluster_id.clone(), disk.cluster_id.clone()));
@@ -128,14 +130,16 @@ impl<'a> Disks<'a> {
     pub fn restored(&self) -> BTreeSet<BrokerId> {
         let is_old = |disk: &&&DiskReport| {
             let last = self.last_start(disk).map_or(0, |last| last.count);
-            disk.starts.1.iter().any(|starts| starts.is_older(last))
+            let (_, of_records) = &disk.starts;
+            of_records.iter().any(|starts| starts.is_older(last))
         };
         self.all.values().filter(is_old).map(|disk| disk.broker_id).collect()
     }
 
     /// False for a disk that was restored from a backup, which the other members do not let vote.
     fn may_vote(&self, disk: &DiskReport) -> bool {
-        let claim = DiskClaim { generation: disk.generation, starts: disk.starts.0 };
+        let (of_metadata, _) = disk.starts;
+        let claim = DiskClaim { generation: disk.generation, starts: of_metadata };
         !self.last_start(disk).is_some_and(|last| claim.is_behind(last))
     }
 
@@ -165,19 +169,22 @@ impl StoppedDisk {
             IdentityError::Locked(_) => InspectError::Running,
             e => e.into(),
         })?;
-        let identity = identity::load(&dirs.data)?.filter(|it| it.bootstrapped && it.role == "data");
+        let identity = identity::load(&dirs.data)?.filter(|dir| dir.bootstrapped && dir.role == "data");
         let identity = identity.ok_or(InspectError::Unused)?;
         if identity::load(&dirs.wal)?.is_none_or(|wal| wal.disk_uuid != identity.paired_with) {
             return Err(IdentityError::WalMissing { path: dirs.wal, wal: identity.paired_with }.into());
         }
+
+        // The log is rebuilt over a WAL in memory, so that nothing can be written to this disk.
         let replayed = disk::inspect(&dirs.metadata, identity.disk_uuid)?;
         let log = LogStore::recover(Arc::new(MemoryWal::default()), &replayed)?;
         let mut machine = Machine::open(SnapshotDir::at(&dirs.metadata), Arc::default())?;
         for entry in log.entries_after(machine.applied()).ok_or(InspectError::Incomplete)? {
             machine.apply_entry(entry).map_err(|e| InspectError::Apply(e.to_string()))?;
         }
-        let (last_entry, image) =
-            (machine.applied().ok_or(InspectError::Incomplete)?, machine.shared().image());
+        let last_entry = machine.applied().ok_or(InspectError::Incomplete)?;
+        let image = machine.shared().image();
+
         let report = DiskReport {
             cluster_id: identity.cluster_id,
             broker_id: identity.broker_id,

@@ -22,7 +22,8 @@ pub enum JoinError {
     #[error("this broker cannot join the cluster of {seed}: {why}")]
     Refused { seed: String, why: String },
     #[error(
-        "this broker and its seed (controller.quorum.bootstrap.servers) have different clusters: {0}. To join the other cluster, start with an empty data directory; to keep this one, correct the seeds"
+        "this broker and its seed (controller.quorum.bootstrap.servers) have different clusters: {0}. To \
+         join the other cluster, start with an empty data directory; to keep this one, correct the seeds"
     )]
     OtherCluster(String),
 }
@@ -50,6 +51,9 @@ pub async fn join_cluster(
 ) -> Result<(String, u32), JoinError> {
     let mut waiting = WaitLog::new();
     let is_placed = seeds.current.is_some();
+    // With placement files, as on Kubernetes, addresses are reused: a name may still lead to another cluster.
+    let is_handshake_refusal_final = !is_placed && !join.is_restored;
+
     loop {
         if let Some(current) = &seeds.current
             && let Some(addresses) = current().await
@@ -57,6 +61,7 @@ pub async fn join_cluster(
             seeds.addresses = addresses;
         }
         seeds.addresses.retain(|seed| *seed != join.address);
+
         let mut reasons = Vec::new();
         if seeds.addresses.is_empty() {
             reasons.push("this broker is its only seed".to_string());
@@ -74,28 +79,36 @@ pub async fn join_cluster(
                 }
                 Ok((_, PeerResponse::Controller(Err(e)))) => reasons.push(format!("{seed}: {}", e.message)),
                 Ok(_) => reasons.push(format!("{seed}: unexpected response")),
-                // With placement files, as on Kubernetes, addresses are reused: a name may still lead to another cluster.
-                Err(PeerError::Refused { why, .. }) if !is_placed && !join.is_restored => {
+                Err(PeerError::Refused { why, .. }) if is_handshake_refusal_final => {
                     return Err(refused(why));
                 }
                 Err(e) => reasons.push(e.to_string()),
             }
         }
-        let reasons = reasons.join("; ");
-        let why = match is_placed {
-            _ if join.is_restored => format!(
-                "this disk is a backup, and waits until the other voters have elected a controller: {reasons}. If a majority of the voters is lost, see `chronik quorum recover`"
-            ),
-            true => format!("waiting for a cluster to join: {reasons}"),
-            false => format!(
-                "waiting for a cluster to join (controller.quorum.bootstrap.servers): {reasons}. If there is none yet, start one broker without this setting"
-            ),
-        };
+
+        let why = why_waiting(join, is_placed, &reasons.join("; "));
         report(&why);
         if waiting.is_due(&why) {
             tracing::info!("{why}");
         }
         tokio::time::sleep(RETRY).await;
+    }
+}
+
+/// What a broker that no seed has taken yet is waiting for, and what its administrator can do.
+fn why_waiting(join: &Join, is_placed: bool, reasons: &str) -> String {
+    if join.is_restored {
+        format!(
+            "this disk is a backup, and waits until the other voters have elected a controller: {reasons}. \
+             If a majority of the voters is lost, see `chronik quorum recover`"
+        )
+    } else if is_placed {
+        format!("waiting for a cluster to join: {reasons}")
+    } else {
+        format!(
+            "waiting for a cluster to join (controller.quorum.bootstrap.servers): {reasons}. If there is \
+             none yet, start one broker without this setting"
+        )
     }
 }
 

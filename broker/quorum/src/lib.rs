@@ -1,14 +1,20 @@
 //! The metadata quorum: a Raft group whose log is the cluster's metadata (ADR 0001).
 //!
-//! Consensus is implemented by openraft. This module provides its log ([`log`], over a [`wal::MetaWal`]), its state machine
-//! ([`machine`], which holds the metadata image), its snapshots ([`snapshot`]), its network ([`network`]), and the decisions
-//! when to vote ([`election`], [`departing`]) and who votes ([`members`]). The rest of the broker uses [`MetadataStore`] only. A single
-//! broker runs the same code with a quorum of one.
+//! Consensus is implemented by openraft. This crate provides its log ([`log`], over a [`wal::MetaWal`]), its state
+//! machine ([`machine`], which holds the metadata image), its snapshots ([`snapshot`]), its network ([`network`]), and
+//! the decisions when to vote ([`election`], [`departing`]) and who votes ([`members`]). The rest of the broker uses
+//! [`MetadataStore`] only. A single broker runs the same code with a quorum of one. [`controller`] has the heartbeats
+//! of brokers, and the duties of the active controller.
+//!
+//! This is the inside of the program `chronik`, not a stable interface.
 
 // `println!` and `eprintln!` panic when the output is closed.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 // openraft's error is large and its traits ask for it by value.
 #![allow(clippy::result_large_err)]
+// For readable functions: see CONTRIBUTING.md.
+#![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::fn_params_excessive_bools, clippy::match_bool))]
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::from_iter_instead_of_collect))]
 
 pub mod controller;
 mod departing;
@@ -40,7 +46,9 @@ pub use machine::Publisher;
 pub use recovery::{RecoveryError, RecoveryPlan};
 pub use state::{QuorumState, ReplicaLog};
 pub use store::{MetadataStore, QuorumError, QuorumOptions};
-pub use wal::{Done, MemoryWal, MetaEntry, MetaEntryKind, MetaWal, Replayed};
+#[cfg(any(test, feature = "testing"))]
+use wal::MemoryWal;
+pub use wal::{Done, MetaEntry, MetaEntryKind, MetaWal, Replayed};
 
 /// Sizes of the metadata log. They are not settings: only the simulator lowers them, so that its short runs reach them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +65,7 @@ impl Default for MetadataLimits {
 }
 
 #[cfg(any(test, feature = "testing"))]
+#[allow(clippy::too_many_lines, reason = "a fixture for tests")]
 pub mod testing;
 #[cfg(test)]
 mod tests;

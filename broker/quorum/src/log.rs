@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use chronik_core::metadata::record::MetadataError;
 use chronik_core::metadata::{DiskStart, MetadataRecord};
 use chronik_peer::message::raft::{Entry, LogId, StorageError, StoredMembership, TypeConfig, Vote};
 use chronik_protocol::ids::{DiskUuid, WalPosition};
+use chronik_storage::lock;
 use openraft::entry::RaftPayload;
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader, StorageIOError};
@@ -154,6 +155,8 @@ impl LogStore {
             let replayed = state.replay(*position, entry);
             replayed.map_err(|source| LogError::Entry { position: *position, source })?;
         }
+
+        // The entries must follow the purged ones, or begin at 0, without a gap.
         let mut before = state.purged.map(|id| id.index);
         for index in state.entries.keys().copied() {
             match before {
@@ -235,7 +238,7 @@ impl LogStore {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Submits one entry to the write-ahead log. The state must not be locked.
@@ -312,12 +315,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        // openraft may read the entries as soon as this returns, before they are durable.
         let mut bodies = Vec::new();
         for entry in entries {
             let index = entry.log_id.index;
             bodies.push((index, encode(&entry).map_err(write_error)?));
             self.state().insert(entry);
         }
+
         let last = bodies.len().saturating_sub(1);
         let mut callback = Some(callback);
         for (at, (index, body)) in bodies.into_iter().enumerate() {
@@ -326,7 +331,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let state = self.state.clone();
             let done = move |result: io::Result<WalPosition>| {
                 if let Ok(position) = result {
-                    state.lock().unwrap_or_else(PoisonError::into_inner).positions.insert(index, position);
+                    lock(&state).positions.insert(index, position);
                 }
                 if let Some(callback) = callback {
                     callback.log_io_completed(result.map(|_| ()));
@@ -334,6 +339,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             };
             self.wal.submit(MetaEntry { kind: MetaEntryKind::Append, index, body }, Box::new(done));
         }
+
         if let Some(nothing_to_write) = callback {
             nothing_to_write.log_io_completed(Ok(()));
         }
@@ -350,10 +356,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     /// Writes the vote again, since it may be in the purged part of the log, and then releases that part.
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
         if let Some(saved) = &mut self.saved {
-            let covers =
-                saved.wait_for(|saved| saved.as_ref().map_or(true, |last| *last >= Some(log_id))).await;
-            covers.map_err(|_| write_error(io::Error::other("the state machine has stopped")))?.clone()?;
+            // An error ends the wait, too: then no snapshot will come.
+            let is_settled = |saved: &Saved| saved.as_ref().map_or(true, |last| *last >= Some(log_id));
+            let stopped = |_| write_error(io::Error::other("the state machine has stopped"));
+            saved.wait_for(is_settled).await.map_err(stopped)?.clone()?;
         }
+
         let vote = {
             let mut state = self.state();
             state.purge(log_id);
@@ -365,10 +373,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             durable(written).await.map_err(write_error)?;
         }
         let purge = durable(purge).await.map_err(write_error)?;
+
         // All remaining entries were submitted before the purge, so they are durable and their positions known.
         let needed = self.state().positions.values().fold(purge, |least, position| least.min(*position));
         let wal = self.wal.clone();
         let released = tokio::task::spawn_blocking(move || wal.release_below(needed)).await;
-        released.map_err(io::Error::other).and_then(|r| r).map_err(write_error)
+        released.map_err(io::Error::other).and_then(|released| released).map_err(write_error)
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::Cursor;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -11,6 +11,7 @@ use chronik_core::metadata::{Changes, LocalConfig, MetadataImage};
 use chronik_peer::message::raft::{
     Applied, Entry, LogId, NodeId, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
 };
+use chronik_storage::lock;
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, StorageIOError};
 use tokio::sync::watch;
@@ -85,7 +86,7 @@ impl Shared {
     }
 
     fn publishers(&self) -> MutexGuard<'_, Vec<Publisher>> {
-        self.publishers.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.publishers)
     }
 
     /// Replaces the image. The publishers stay locked meanwhile, so that one that subscribes at the same time sees this
@@ -95,7 +96,9 @@ impl Shared {
         let next = Arc::new(next);
         self.image.store(next.clone());
         if !changes.is_empty() {
-            publishers.iter().for_each(|publish| publish(&next, changes));
+            for publish in publishers.iter() {
+                publish(&next, changes);
+            }
         }
         self.published.send_replace(next.offset());
     }
@@ -159,7 +162,7 @@ impl Machine {
     async fn save(&self, meta: &SnapshotMeta, bytes: Vec<u8>) -> Result<MetadataImage, StorageError> {
         let (_, image) = snapshot::decode(&bytes, self.local.clone())
             .map_err(|e| StorageIOError::read_snapshot(Some(meta.signature()), &e))?;
-        let bytes = write(self.dir.clone(), meta.clone(), bytes, false).await?;
+        let bytes = write(self.dir.clone(), meta.clone(), bytes, OnFullDisk::Fail).await?;
         keep_newer(&self.current, &self.saved, meta, &bytes);
         Ok(image)
     }
@@ -176,17 +179,22 @@ impl Machine {
                 Vec::new()
             }
         };
+
         let after = self.shared.image().after_batch(&records, leader_id.term, index);
         let (next, changes, applied) = after.map_err(|e| StorageIOError::apply(entry.log_id, &e))?;
         if applied != Applied::Whole {
             tracing::warn!(
-                "metadata log entry {index} is skipped, because it was decided in another term or contradicts the metadata: {applied:?}"
+                "metadata log entry {index} is skipped, because it was decided in another term or \
+                 contradicts the metadata: {applied:?}"
             );
         }
-        // A new feature level makes a snapshot due. An older version cannot load it, and exits before it takes part in the quorum.
+
+        // A new feature level makes a snapshot due. An older version cannot load it, and exits before it takes part in
+        // the quorum.
         let is_upgrade = (1..next.feature_level()).contains(&self.shared.image().feature_level());
         let count = if is_upgrade { QuorumOptions::SNAPSHOT_EVERY } else { records.len() as u64 };
         self.shared.unsaved_records.fetch_add(count, Ordering::Relaxed);
+
         self.applied = Some(entry.log_id);
         self.shared.advance(next, &changes);
         Ok(applied)
@@ -195,28 +203,34 @@ impl Machine {
 
 /// Keeps the newer one of two snapshots: one that was being built may be finished after a newer one has arrived.
 fn keep_newer(current: &CurrentSnapshot, saved: &watch::Sender<Saved>, meta: &SnapshotMeta, bytes: &[u8]) {
-    let mut current = current_lock(current);
+    let mut current = lock(current);
     if current.as_ref().is_none_or(|(known, _)| known.last_log_id <= meta.last_log_id) {
         *current = Some((meta.clone(), bytes.to_vec()));
-        saved.send_modify(|saved| saved.iter_mut().for_each(|last| *last = meta.last_log_id));
+        saved.send_modify(|saved| {
+            if let Ok(last) = saved {
+                *last = meta.last_log_id;
+            }
+        });
     }
-}
-
-fn current_lock(
-    current: &Mutex<Option<(SnapshotMeta, Vec<u8>)>>,
-) -> MutexGuard<'_, Option<(SnapshotMeta, Vec<u8>)>> {
-    current.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// How often a snapshot is tried again while the disk is full.
 const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
 
-/// Writes a snapshot on a thread for blocking I/O. With `may_wait`, it waits as long as the disk is full.
+/// What the write of a snapshot does when the disk is full.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnFullDisk {
+    /// It tries again until there is space.
+    Wait,
+    Fail,
+}
+
+/// Writes a snapshot on a thread for blocking I/O, and gives its bytes back.
 async fn write(
     dir: SnapshotDir,
     meta: SnapshotMeta,
     bytes: Vec<u8>,
-    may_wait: bool,
+    on_full_disk: OnFullDisk,
 ) -> Result<Vec<u8>, StorageError> {
     let signature = meta.signature();
     let error = |e: &(dyn std::error::Error + 'static)| {
@@ -225,18 +239,24 @@ async fn write(
             openraft::AnyError::error(e),
         ))
     };
+
     let bytes = Arc::new(bytes);
     let mut is_logged = false;
     loop {
         let permit = dir.write_permit().await.ok_or_else(|| error(&SnapshotError::Closed))?;
-        let (dir, meta, copy) = (dir.clone(), meta.clone(), bytes.clone());
+        let dir = dir.clone();
+        let meta = meta.clone();
+        let copy = bytes.clone();
         let written = tokio::task::spawn_blocking(move || {
+            // The permit lasts as long as the write, even if the caller is cancelled.
             let _permit = permit;
             dir.write(&meta, &copy)
         });
+
         match written.await.map_err(|e| error(&e))? {
-            Err(e) if may_wait && e.is_full_disk() => {
-                if !std::mem::replace(&mut is_logged, true) {
+            Err(e) if on_full_disk == OnFullDisk::Wait && e.is_full_disk() => {
+                if !is_logged {
+                    is_logged = true;
                     tracing::warn!(
                         "the disk is full, and the metadata log grows until there is space for a snapshot: {e}"
                     );
@@ -267,7 +287,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         let bytes = snapshot::encode(&self.meta, &self.image)
             .map_err(|e| StorageIOError::write_snapshot(Some(self.meta.signature()), &e))?;
         // This may wait for disk space, since the log still has all entries.
-        let bytes = write(self.dir.clone(), self.meta.clone(), bytes, true).await?;
+        let bytes = write(self.dir.clone(), self.meta.clone(), bytes, OnFullDisk::Wait).await?;
         keep_newer(&self.current, &self.saved, &self.meta, &bytes);
         let covered = |unsaved: u64| Some(unsaved.saturating_sub(self.records_covered));
         let _ = self.shared.unsaved_records.fetch_update(Ordering::Relaxed, Ordering::Relaxed, covered);
@@ -324,8 +344,11 @@ impl RaftStateMachine<TypeConfig> for Machine {
         if meta.last_log_id < self.applied {
             return Ok(());
         }
+
+        // The log waits for this snapshot before it purges, so it must learn of a failure.
         let saved = self.save(meta, snapshot.into_inner()).await;
         let image = saved.inspect_err(|e| drop(self.saved.send_replace(Err(e.clone()))))?;
+
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         self.shared.set_voters(&self.membership);
@@ -336,7 +359,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError> {
-        let current = current_lock(&self.current).clone();
+        let current = lock(&self.current).clone();
         Ok(current.map(|(meta, bytes)| Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) }))
     }
 }

@@ -35,7 +35,8 @@ pub async fn majority_agrees(
     let mut responses = JoinSet::new();
     for voter in others {
         let Some(peers) = peers.cloned() else { continue };
-        let (limit, request) = (answer_limit(&request), request.clone());
+        let limit = answer_limit(&request);
+        let request = request.clone();
         responses.spawn(async move { (voter, send(&peers, voter, limit, request).await) });
     }
 

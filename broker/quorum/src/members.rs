@@ -10,7 +10,7 @@ use chronik_controller::{
 use chronik_core::feature_level::MAINTENANCE_LEVEL;
 use chronik_core::metadata::{BrokerRegistration, Impairment, MetadataImage, MetadataRecord};
 use chronik_peer::PeerRequest;
-use chronik_peer::message::raft::{NodeId, Voter, broker_id};
+use chronik_peer::message::raft::{Membership, NodeId, Voter, broker_id};
 use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
 use openraft::{ChangeMembers, RaftMetrics};
@@ -48,63 +48,101 @@ async fn adjust(store: &MetadataStore, unfit_since: &mut BTreeMap<NodeId, Instan
     let membership = store.raft.metrics().borrow().membership_config.membership().clone();
     if let [_, .., last] = &membership.get_joint_config()[..] {
         // An earlier controller has not finished its change.
-        let change = ChangeMembers::ReplaceAllVoters(last.clone());
-        return Ok(store.raft.change_membership(change, true).await.map(drop)?);
+        return store.change_members(ChangeMembers::ReplaceAllVoters(last.clone())).await;
     }
+
     let image = store.image();
-    let (mut members, wanted) = (store.members(&image), image.chosen_voters());
-    unfit_since.retain(|id, _| members.iter().any(|m| m.id == *id && !m.is_fit));
-    for member in members.iter_mut().filter(|m| !m.is_fit) {
-        member.is_lost = unfit_since.entry(member.id).or_insert_with(Instant::now).elapsed() >= LOST_AFTER;
-    }
+    let mut members = store.members(&image);
+    let wanted = image.chosen_voters();
+    mark_lost(&mut members, unfit_since);
+
+    // The next voters must answer a ping: if a majority of them were unreachable, nothing could be changed any more.
     if let Some(next) = next_voters(&members, wanted) {
-        // The next voters must answer a ping: if a majority of them were unreachable, nothing could be changed any more.
-        let mut pings = JoinSet::new();
-        for id in members
-            .iter()
-            .filter(|m| m.is_fit && m.broker_id != image.local().broker_id && next.contains(&m.id))
-            .map(|m| m.id)
-        {
-            let Some(peers) = store.peers.clone() else { continue };
-            pings.spawn(async move {
-                (id, peers.call_within(PING_LIMIT, broker_id(id), PeerRequest::Ping).await.is_ok())
-            });
+        let silent = silent_members(store, &members, &next, image.local().broker_id).await;
+        for member in members.iter_mut().filter(|member| silent.contains(&member.id)) {
+            member.is_fit = false;
         }
-        let silent: Vec<NodeId> = pings.join_all().await.into_iter().filter(|p| !p.1).map(|p| p.0).collect();
-        members.iter_mut().for_each(|m| m.is_fit &= !silent.contains(&m.id));
     }
+
     if let Some(next) = next_voters(&members, wanted) {
         tracing::info!("changing the voters of the metadata quorum to brokers {}", names(&next));
-        let change = ChangeMembers::ReplaceAllVoters(next);
-        store.raft.change_membership(change, true).await?;
+        store.change_members(ChangeMembers::ReplaceAllVoters(next)).await?;
     } else if wanted == Some(&voting(&members)) && has_default_voters(&members) {
         // The administrator's choice is one that the cluster could have made, so it chooses again from here on.
         let forget = |now: &MetadataImage| {
             let record = (now.chosen_voters() == wanted).then_some(MetadataRecord::Voters { brokers: None });
-            Ok((Vec::from_iter(record), ()))
+            Ok((record.into_iter().collect(), ()))
         };
         store.change(forget).await?;
     }
-    // Disks that were replaced never come back.
-    let retired = membership.nodes().filter(|(id, voter)| {
-        is_replaced(&image, broker_id(**id), voter.disk_uuid) || is_former(&image, **id, voter)
-    });
-    let retired: BTreeSet<NodeId> =
-        retired.map(|(id, _)| *id).filter(|id| membership.voter_ids().all(|voter| voter != *id)).collect();
+
+    let retired = retired_members(&membership, &image);
     if !retired.is_empty() {
-        let change = ChangeMembers::RemoveNodes(retired);
-        store.raft.change_membership(change, true).await?;
+        store.change_members(ChangeMembers::RemoveNodes(retired)).await?;
     }
     Ok(())
 }
 
+/// Keeps track of how long members have been unfit, and marks them as lost after [`LOST_AFTER`].
+fn mark_lost(members: &mut [Member], unfit_since: &mut BTreeMap<NodeId, Instant>) {
+    unfit_since.retain(|id, _| members.iter().any(|member| member.id == *id && !member.is_fit));
+    for member in members.iter_mut().filter(|member| !member.is_fit) {
+        let since = unfit_since.entry(member.id).or_insert_with(Instant::now);
+        member.is_lost = since.elapsed() >= LOST_AFTER;
+    }
+}
+
+/// Those of the `next` voters that seem fit, but do not answer a ping.
+async fn silent_members(
+    store: &MetadataStore,
+    members: &[Member],
+    next: &BTreeSet<NodeId>,
+    me: BrokerId,
+) -> Vec<NodeId> {
+    let mut pings = JoinSet::new();
+    for &Member { id, broker_id, is_fit, .. } in members {
+        if is_fit
+            && broker_id != me
+            && next.contains(&id)
+            && let Some(peers) = store.peers.clone()
+        {
+            pings.spawn(async move {
+                let answer = peers.call_within(PING_LIMIT, broker_id, PeerRequest::Ping).await;
+                answer.is_err().then_some(id)
+            });
+        }
+    }
+    pings.join_all().await.into_iter().flatten().collect()
+}
+
+/// The members that never come back, since their disks were replaced or restored, and that no longer vote.
+fn retired_members(membership: &Membership, image: &MetadataImage) -> BTreeSet<NodeId> {
+    let mut retired = BTreeSet::new();
+    for (&id, voter) in membership.nodes() {
+        let is_gone = is_replaced(image, broker_id(id), voter.disk_uuid) || is_former(image, id, voter);
+        if is_gone && membership.voter_ids().all(|voter| voter != id) {
+            retired.insert(id);
+        }
+    }
+    retired
+}
+
 impl MetadataStore {
+    /// Changes the membership. A member that loses its vote keeps following the log.
+    async fn change_members(&self, change: ChangeMembers<NodeId, Voter>) -> anyhow::Result<()> {
+        let keeps_former_voters = true;
+        self.raft.change_membership(change, keeps_former_voters).await?;
+        Ok(())
+    }
+
     /// The members, as the active controller sees them at this moment.
     fn members(&self, image: &MetadataImage) -> Vec<Member> {
         let metrics = self.raft.metrics().borrow().clone();
-        let (membership, newest) =
-            (metrics.membership_config.membership(), metrics.last_log_index.unwrap_or_default());
+        let membership = metrics.membership_config.membership();
+        let newest = metrics.last_log_index.unwrap_or_default();
+
         let member = |(id, voter): (&NodeId, &Voter)| {
+            // A member is a disk: the registration of its broker with another disk does not count.
             let registration = image
                 .broker(broker_id(*id))
                 .filter(|b| b.disk_uuid == voter.disk_uuid && !is_former(image, *id, voter));
@@ -122,6 +160,7 @@ impl MetadataStore {
                 is_lost: false,
             }
         };
+
         let mut members: Vec<Member> = membership.nodes().map(member).collect();
         // The active controller comes first, so that it keeps its vote when a node or rack has too many voters.
         members.sort_by_key(|m| m.id != metrics.id);
@@ -144,6 +183,7 @@ impl MetadataStore {
             Ok((vec![MetadataRecord::Voters { brokers: Some(wanted) }], ()))
         };
         self.change(choose).await?;
+
         let is_done = |metrics: &RaftMetrics<NodeId, Voter>| {
             let voters = committed_voters(metrics);
             voters.is_some_and(|voters| {
@@ -155,7 +195,8 @@ impl MetadataStore {
     }
 }
 
-/// Whether a broker runs and can write log entries. A broker whose disk hangs still answers, and lacks few entries while little changes.
+/// Whether a broker runs and can write log entries. A broker whose disk hangs still answers, and lacks few entries
+/// while little changes.
 fn can_write(broker: &BrokerRegistration) -> bool {
     !broker.fenced && !broker.impairment.is_some_and(Impairment::drains)
 }

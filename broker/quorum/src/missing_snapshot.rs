@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_peer::message::raft::LogId;
+use chronik_peer::message::raft::{LogId, SnapshotMeta};
 use chronik_peer::{PeerError, PeerRequest, PeerResponse, Peers, ServiceError};
 use chronik_storage::Blob;
 use tokio::time::sleep;
@@ -35,17 +35,11 @@ pub async fn fetch(
     loop {
         let mut reasons = Vec::new();
         for address in peers.addresses_with(&options.seeds) {
-            let bytes = download(peers, &address, purged.index).await.map_err(|e| e.to_string());
-            // The checksum also fails if the other broker has taken a newer snapshot between two parts.
-            let decoded = bytes.and_then(|bytes| match snapshot::decode(&bytes, options.local.clone()) {
-                Ok((meta, _)) => Ok((meta, bytes)),
-                Err(e) => Err(format!("{address}: {e}")),
-            });
-            match decoded {
+            match download_checked(peers, &address, purged.index, options).await {
                 Ok((meta, bytes)) => {
-                    log.truncate_conflict(meta.last_log_id)
-                        .await
-                        .map_err(|e| QuorumError::Failed(e.to_string()))?;
+                    // The snapshot is committed, so an entry of this log that contradicts it is not.
+                    let truncated = log.truncate_conflict(meta.last_log_id).await;
+                    truncated.map_err(|e| QuorumError::Failed(e.to_string()))?;
                     dir.write(&meta, &bytes)?;
                     tracing::info!("the metadata snapshot that was missing has been fetched from {address}");
                     return Ok(());
@@ -53,15 +47,30 @@ pub async fn fetch(
                 Err(why) => reasons.push(format!("; {why}")),
             }
         }
+
         let why = reasons.concat();
         if waiting.is_due(&why) {
             tracing::warn!(
-                "the snapshot of the metadata up to entry {} is missing. Waiting for another broker of this version that has it{why}",
+                "the snapshot of the metadata up to entry {} is missing. Waiting for another broker of this \
+                 version that has it{why}",
                 purged.index
             );
         }
         sleep(RETRY).await;
     }
+}
+
+/// Downloads a snapshot that contains the entry `index`, and checks that it can be decoded. The error is for the log.
+async fn download_checked(
+    peers: &Arc<Peers>,
+    address: &str,
+    index: u64,
+    options: &QuorumOptions,
+) -> Result<(SnapshotMeta, Vec<u8>), String> {
+    let bytes = download(peers, address, index).await.map_err(|e| e.to_string())?;
+    // The checksum also fails if the other broker has taken a newer snapshot between two parts.
+    let (meta, _) = snapshot::decode(&bytes, options.local.clone()).map_err(|e| format!("{address}: {e}"))?;
+    Ok((meta, bytes))
 }
 
 async fn download(peers: &Arc<Peers>, address: &str, index: u64) -> Result<Vec<u8>, PeerError> {
@@ -85,10 +94,10 @@ impl MetadataStore {
     ///
     /// # Errors
     /// When there is no such snapshot yet. One is taken then, if this broker has the entry.
-    pub async fn snapshot_part(&self, index: u64, offset: usize) -> Result<Blob, ServiceError> {
+    pub(crate) async fn snapshot_part(&self, index: u64, offset: usize) -> Result<Blob, ServiceError> {
         let current = self.raft.get_snapshot().await.map_err(ServiceError::refused)?;
-        let Some(snapshot) = current.filter(|it| it.meta.last_log_id.is_some_and(|last| last.index >= index))
-        else {
+        let contains_entry = |meta: &SnapshotMeta| meta.last_log_id.is_some_and(|last| last.index >= index);
+        let Some(snapshot) = current.filter(|snapshot| contains_entry(&snapshot.meta)) else {
             if self.applied_offset() >= index {
                 self.raft.trigger().snapshot().await.map_err(ServiceError::refused)?;
             }

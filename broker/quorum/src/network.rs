@@ -94,6 +94,11 @@ pub async fn send(
     }
 }
 
+/// The error after which openraft pauses, and tries the member again.
+fn unreachable(why: &'static str) -> Unreachable {
+    Unreachable::new(&io::Error::other(why))
+}
+
 type RpcError<E = openraft::error::Infallible> = RPCError<NodeId, Voter, RaftError<NodeId, E>>;
 
 impl Remote {
@@ -109,19 +114,19 @@ impl Remote {
         };
         if !peers.services().has_metadata() {
             // The handshake could not check the other member's disk yet.
-            return Err(Unreachable::new(&io::Error::other("this broker is starting")).into());
+            return Err(unreachable("this broker is starting").into());
         }
         if self.resignation.is_silent() {
-            return Err(Unreachable::new(&io::Error::other("this controller has resigned")).into());
+            return Err(unreachable("this controller has resigned").into());
         }
+
         let response = send(peers, self.id, option.hard_ttl(), request).await;
         let response = response.map_err(|e| Unreachable::new(&e))?;
         let wrong = || NetworkError::new(&io::Error::new(io::ErrorKind::InvalidData, "unexpected response"));
         take(response).ok_or_else(|| wrong().into())
     }
-}
 
-impl Remote {
+    /// Sends entries or a heartbeat. Answers that would depose this leader at once are turned into errors.
     async fn append(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
@@ -132,19 +137,20 @@ impl Remote {
             QuorumResponse::Append(response) => Some(response),
             _ => None,
         });
+
         match response.await? {
             AppendEntriesResponse::HigherVote(vote)
                 if vote.is_committed() && vote.leader_id.node_id != me =>
             {
                 self.newer_leader.send_replace(vote);
-                Err(Unreachable::new(&io::Error::other("it follows a newer controller")).into())
+                Err(unreachable("it follows a newer controller").into())
             }
             // By the next attempt, the candidate has usually won. See `follow_newer_leaders`.
             AppendEntriesResponse::HigherVote(vote)
                 if !vote.is_committed() && self.candidate != Some(vote) =>
             {
                 self.candidate = Some(vote);
-                Err(Unreachable::new(&io::Error::other("it takes part in an election")).into())
+                Err(unreachable("it takes part in an election").into())
             }
             response => Ok(response),
         }
@@ -161,14 +167,13 @@ impl RaftNetwork<TypeConfig> for Remote {
     ) -> Result<AppendEntriesResponse<NodeId>, RpcError> {
         // openraft keeps this task after a leader has stepped down, while the log is purged and truncated under it.
         if self.log.vote().is_some_and(|own| own.leader_id > rpc.vote.leader_id) {
-            return Err(Unreachable::new(&io::Error::other(
-                "this broker is no longer the active controller",
-            ))
-            .into());
+            return Err(unreachable("this broker is no longer the active controller").into());
         }
+
         let last = rpc.entries.last().map(|entry| entry.log_id);
         let repeated = self.unanswered.filter(|end| Some(*end) > rpc.prev_log_id && Some(*end) <= last);
         if let Some(end) = repeated {
+            // A message without entries succeeds only if the member has the entry that it names as the previous one.
             let probe = AppendEntriesRequest {
                 vote: rpc.vote,
                 prev_log_id: Some(end),
@@ -176,18 +181,20 @@ impl RaftNetwork<TypeConfig> for Remote {
                 leader_commit: rpc.leader_commit,
             };
             match self.append(probe, &option).await? {
-                AppendEntriesResponse::Success if Some(end) == last => {
-                    self.unanswered = None;
-                    return Ok(AppendEntriesResponse::Success);
-                }
                 AppendEntriesResponse::Success => {
                     self.unanswered = None;
-                    return Ok(AppendEntriesResponse::PartialSuccess(Some(end)));
+                    return Ok(if Some(end) == last {
+                        AppendEntriesResponse::Success
+                    } else {
+                        AppendEntriesResponse::PartialSuccess(Some(end))
+                    });
                 }
+                // It lacks them, so they are sent again.
                 AppendEntriesResponse::Conflict => {}
                 other => return Ok(other),
             }
         }
+
         // Recorded before sending, because openraft may stop waiting at any moment.
         self.unanswered = last.or(self.unanswered);
         let answer = self.append(rpc, &option).await?;

@@ -30,7 +30,8 @@ const SKIPPED_TERMS: u64 = 1_000;
 #[derive(Debug, Error)]
 pub enum RecoveryError {
     #[error(
-        "the recovery must begin with the disk of broker {0}, which has the newest metadata. Run the command on the machine of that broker, with its data directory first"
+        "the recovery must begin with the disk of broker {0}, which has the newest metadata. Run the \
+         command on the machine of that broker, with its data directory first"
     )]
     NotNewest(BrokerId),
     #[error("nothing is known of broker {0}. Pass its data directory or its report, or add it to --lost")]
@@ -72,7 +73,10 @@ impl<'a> RecoveryPlan<'a> {
         if survivors.newest.broker_id != disk.report.broker_id {
             return Err(RecoveryError::NotNewest(survivors.newest.broker_id));
         }
-        let (mut logs, mut members, mut term) = (BTreeMap::new(), BTreeMap::new(), 0);
+
+        let mut logs = BTreeMap::new();
+        let mut members = BTreeMap::new();
+        let mut term = 0;
         for (&id, report) in &survivors.all {
             if lost.contains(&id) {
                 return Err(RecoveryError::NotLost(id));
@@ -84,12 +88,18 @@ impl<'a> RecoveryPlan<'a> {
             members.insert(report.node_id(), Voter { disk_uuid: report.disk_uuid });
             term = term.max(report.term.saturating_add(SKIPPED_TERMS));
         }
+
+        // Each broker must be either a survivor or declared lost, so that none is given up by mistake.
         if let Some(id) = disk.report.brokers.iter().find(|id| !logs.contains_key(*id) && !lost.contains(id))
         {
             return Err(RecoveryError::Unaccounted(*id));
         }
+
         let outcome = recover(&disk.image, &logs, &survivors.restored(), DiskUuid(Uuid::new_v4()))?;
-        let (me, index) = (disk.report.node_id(), outcome.image.offset());
+
+        // This disk is the only voter. The other survivors follow it.
+        let me = disk.report.node_id();
+        let index = outcome.image.offset();
         let last_log_id = Some(LogId::new(CommittedLeaderId::new(term, me), index));
         let membership = Membership::new(vec![BTreeSet::from([me])], members);
         let last_membership = StoredMembership::new(last_log_id, membership);
@@ -107,6 +117,7 @@ impl<'a> RecoveryPlan<'a> {
         let backup = dirs.data.join(format!("metadata-before-recovery-{}", report.last_entry.index));
         copy_once(&dirs.metadata, &backup)
             .map_err(|source| RecoveryError::Backup { path: backup.clone(), source })?;
+
         // The vote first: no entry may have a later term. Alone, it is only an election that was not won.
         let metrics = StorageMetrics::default().wal("metadata");
         let (wal, replayed) = DiskWal::open(
@@ -120,6 +131,7 @@ impl<'a> RecoveryPlan<'a> {
         let voted = LogStore::recover(wal.clone(), &replayed)?.save_vote(&self.vote).await;
         wal.stop();
         voted.map_err(|e| RecoveryError::Vote(e.to_string()))?;
+
         SnapshotDir::open(&dirs.metadata)?.write(&self.meta, &bytes)?;
         Ok(backup)
     }

@@ -1,9 +1,10 @@
 //! How the active controller resigns. openraft cannot step down, so it sends nothing for a while, and the others elect another.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use chronik_controller::Backoff;
 use chronik_storage::clock::steady_ms;
+use chronik_storage::lock;
 
 use super::election::LEASE_MS;
 
@@ -21,12 +22,13 @@ struct State {
 
 impl Resignation {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Resigns, unless the last time was too recent. Returns whether it does.
     pub fn begin(&self) -> bool {
-        let (mut state, now_ms) = (self.state(), steady_ms());
+        let mut state = self.state();
+        let now_ms = steady_ms();
         let is_due = state.backoff.is_over(now_ms);
         if is_due {
             state.backoff.begin(now_ms);

@@ -90,34 +90,45 @@ pub fn encode(meta: &SnapshotMeta, image: &MetadataImage) -> Result<Vec<u8>, Sna
 
 /// Decodes a snapshot. `local` is the broker's static configuration, which the image needs to resolve settings.
 pub fn decode(bytes: &[u8], local: Arc<LocalConfig>) -> Result<(SnapshotMeta, MetadataImage), SnapshotError> {
+    let mut lines = verify_checksum(bytes)?.lines();
+    let header = decode_header(lines.next().unwrap_or_default())?;
+    let records = lines.map(MetadataRecord::decode).collect::<Result<Vec<_>, _>>()?;
+    if records.len() != header.records {
+        return Err(damaged(format!("it has {} records instead of {}", records.len(), header.records)));
+    }
+
+    let offset = header.meta.last_log_id.map_or(0, |id| id.index);
+    let image = MetadataImage::from_records(local, offset, &records)?;
+    Ok((header.meta, image))
+}
+
+/// Returns the lines before the last one, if that has their checksum.
+fn verify_checksum(bytes: &[u8]) -> Result<&str, SnapshotError> {
     let text = std::str::from_utf8(bytes).map_err(damaged)?;
     let body = text.strip_suffix('\n').ok_or_else(|| damaged("the last line is incomplete"))?;
     let trailer_at = body.rfind('\n').map_or(0, |at| at + 1);
     let (covered, trailer) = body.split_at(trailer_at);
+
     let trailer: Trailer = serde_json::from_str(trailer).map_err(|_| damaged("it has no checksum"))?;
     let crc = format!("{:08x}", crc32c::crc32c(covered.as_bytes()));
     if crc != trailer.crc32c {
         return Err(damaged(format!("its checksum is {crc} instead of {}", trailer.crc32c)));
     }
-    let mut lines = covered.lines();
-    let header = lines.next().unwrap_or_default();
-    let version: serde_json::Value = serde_json::from_str(header).map_err(damaged)?;
-    if version.get("format").and_then(|f| f.as_str()) != Some(FORMAT) {
+    Ok(covered)
+}
+
+/// Checks the format and the version first, since the header of a newer version may have other fields.
+fn decode_header(line: &str) -> Result<Header, SnapshotError> {
+    let fields: serde_json::Value = serde_json::from_str(line).map_err(damaged)?;
+    if fields["format"].as_str() != Some(FORMAT) {
         return Err(damaged("it has another format"));
     }
-    match version.get("v").and_then(|v| v.as_u64()).and_then(|v| u32::try_from(v).ok()) {
-        Some(VERSION) => {}
-        Some(other) => return Err(SnapshotError::Version(other)),
-        None => return Err(damaged("it has no version")),
+
+    match fields["v"].as_u64().and_then(|version| u32::try_from(version).ok()) {
+        Some(VERSION) => serde_json::from_str(line).map_err(damaged),
+        Some(other) => Err(SnapshotError::Version(other)),
+        None => Err(damaged("it has no version")),
     }
-    let header: Header = serde_json::from_str(header).map_err(damaged)?;
-    let records = lines.map(MetadataRecord::decode).collect::<Result<Vec<_>, _>>()?;
-    if records.len() != header.records {
-        return Err(damaged(format!("it has {} records instead of {}", records.len(), header.records)));
-    }
-    let offset = header.meta.last_log_id.map_or(0, |id| id.index);
-    let image = MetadataImage::from_records(local, offset, &records)?;
-    Ok((header.meta, image))
 }
 
 /// The directory of snapshots; without a path, nothing is written (for tests).

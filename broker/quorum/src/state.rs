@@ -37,23 +37,29 @@ impl QuorumState {
     ) -> Option<QuorumState> {
         let leader = metrics.current_leader.filter(|leader| *leader == metrics.id)?;
         let end = |last: u64| last.saturating_add(1);
-        let of = |id: NodeId, voter: &Voter| {
-            let matched = metrics.replication.as_ref().and_then(|all| all.get(&id).copied().flatten());
-            let own = metrics.last_log_index.max(Some(applied));
-            let last = if id == metrics.id { own } else { matched.map(|log| log.index) };
-            ReplicaLog { broker_id: broker_id(id), disk_uuid: voter.disk_uuid, end: last.map(end) }
-        };
-        let membership = metrics.membership_config.membership();
-        let nodes = || membership.nodes().map(|(id, voter)| (*id, voter));
-        Some(QuorumState {
+        let mut state = QuorumState {
             leader: broker_id(leader),
             term: metrics.current_term,
             high_watermark: end(applied),
-            voters: nodes().filter(|(id, _)| voters.contains(id)).map(|(id, voter)| of(id, voter)).collect(),
-            observers: nodes()
-                .filter(|(id, _)| !voters.contains(id))
-                .map(|(id, voter)| of(id, voter))
-                .collect(),
-        })
+            voters: Vec::new(),
+            observers: Vec::new(),
+        };
+
+        for (id, member) in metrics.membership_config.membership().nodes() {
+            let last = if *id == metrics.id {
+                metrics.last_log_index.max(Some(applied))
+            } else {
+                let matched = metrics.replication.as_ref().and_then(|all| all.get(id).copied().flatten());
+                matched.map(|log| log.index)
+            };
+            let log =
+                ReplicaLog { broker_id: broker_id(*id), disk_uuid: member.disk_uuid, end: last.map(end) };
+            if voters.contains(id) {
+                state.voters.push(log);
+            } else {
+                state.observers.push(log);
+            }
+        }
+        Some(state)
     }
 }

@@ -1,10 +1,11 @@
 //! The write-ahead log as the quorum uses it, and an implementation in memory for tests.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use chronik_protocol::ids::WalPosition;
+use chronik_storage::lock;
 
 /// The effect of an entry when the log is replayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,15 +71,17 @@ struct MemoryState {
 
 impl MemoryWal {
     fn state(&self) -> MutexGuard<'_, MemoryState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// The entries that a start would replay.
+    #[cfg(any(test, feature = "testing"))]
     pub fn replay(&self) -> Vec<Replayed> {
         self.state().entries.clone()
     }
 
     /// Makes every further entry fail, like a broken disk.
+    #[cfg(test)]
     pub fn fail(&self) {
         self.state().failing = true;
     }

@@ -13,20 +13,24 @@ const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs until the store is dropped.
 pub async fn expire(metadata: Weak<MetadataStore>) {
-    let (mut timer, mut term) = (LeaseTimer::default(), None);
+    let mut timer = LeaseTimer::default();
+    let mut term = None;
     loop {
         tokio::time::sleep(INTERVAL).await;
         let Some(metadata) = metadata.upgrade() else { return };
         if term != metadata.leading_term() {
-            (timer, term) = (LeaseTimer::default(), metadata.leading_term());
+            // Another controller may have seen renewals meanwhile.
+            timer = LeaseTimer::default();
+            term = metadata.leading_term();
         }
         if term.is_none() || timer.expire(&metadata.image(), steady_ms()).is_none() {
             continue;
         }
+
         let decide = |image: &MetadataImage| {
             let record = timer.expire(image, steady_ms());
             let expired = record.as_ref().and(image.lease().cloned());
-            Ok((Vec::from_iter(record), expired))
+            Ok((record.into_iter().collect(), expired))
         };
         // After an error, this controller or the next one tries again.
         if let Ok(Some(lease)) = metadata.change(decide).await {

@@ -10,7 +10,7 @@ mod probes;
 mod tests;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use chronik_controller::{
@@ -23,6 +23,7 @@ use chronik_peer::{Part, PeerRequest, PeerResponse, Peers, Service, ServiceError
 use chronik_protocol::ids::{BrokerEpoch, BrokerId};
 use chronik_storage::BoxFuture;
 use chronik_storage::clock::steady_ms;
+use chronik_storage::lock;
 use kafka_protocol::error::ResponseError;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -113,12 +114,29 @@ impl Controller {
             unreachable: watch::Sender::default(),
         });
         metadata.control().spawn(lease::expire(Arc::downgrade(&metadata)));
+
+        // A broker without a peer listener is alone, and needs no heartbeats.
         let Some(peers) = metadata.peers().cloned() else { return controller };
         peers.services().register(Part::Controller, &controller);
+        controller.follow_metadata();
+
         let weak = Arc::downgrade(&controller);
-        metadata.delay_registrations(Box::new(move |id| weak.upgrade()?.in_doubt(id)));
-        let weak = Arc::downgrade(&controller);
-        metadata.subscribe(Box::new(move |image, changes| {
+        let control = metadata.control();
+        control.spawn(send_heartbeats(weak.clone(), peers.clone()));
+        control.spawn(probes::probe(weak.clone(), peers.clone()));
+        control.spawn(probe_silent_brokers(weak.clone(), peers));
+        control.spawn(write_broker_changes(weak));
+        control.spawn(evacuation::run(Arc::downgrade(&metadata)));
+        controller
+    }
+
+    /// Lets registrations wait for what the sessions know, and tells the sessions of each change of the metadata.
+    fn follow_metadata(self: &Arc<Self>) {
+        let weak = Arc::downgrade(self);
+        self.metadata.delay_registrations(Box::new(move |id| weak.upgrade()?.in_doubt(id)));
+
+        let weak = Arc::downgrade(self);
+        self.metadata.subscribe(Box::new(move |image, changes| {
             if let Some(controller) = weak.upgrade() {
                 if let Some(term) = &mut *controller.sessions() {
                     term.sessions.changed(image, changes);
@@ -126,13 +144,6 @@ impl Controller {
                 controller.due.notify_one();
             }
         }));
-        let (weak, control) = (Arc::downgrade(&controller), metadata.control());
-        control.spawn(send_heartbeats(weak.clone(), peers.clone()));
-        control.spawn(probes::probe(weak.clone(), peers.clone()));
-        control.spawn(probe_silent_brokers(weak.clone(), peers));
-        control.spawn(write_broker_changes(weak));
-        control.spawn(evacuation::run(Arc::downgrade(&metadata)));
-        controller
     }
 
     /// Begins to send heartbeats. To be called when this broker has registered with this epoch.
@@ -183,11 +194,13 @@ impl Controller {
         if !self.enter(Phase::Stopping) || !can_move {
             return;
         }
+
         let mut answers = self.answer.subscribe();
         let handed_over = answers.wait_for(|answer| answer.is_some_and(|answer| answer.may_stop));
         if timeout(limit, handed_over).await.is_err() {
             tracing::warn!(
-                "the transfer of leadership has timed out: stopping although this broker still leads partitions that other brokers could lead"
+                "the transfer of leadership has timed out: stopping although this broker still leads \
+                 partitions that other brokers could lead"
             );
         }
     }
@@ -217,24 +230,29 @@ impl Controller {
     }
 
     fn sessions(&self) -> MutexGuard<'_, Option<Term>> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.sessions)
     }
 
     /// Calls `act` with the sessions of the term in which this broker is the active controller. `None` if it is not.
     fn with_sessions<T>(&self, act: impl FnOnce(&mut Sessions) -> T) -> Option<T> {
-        let (leading, now_ms) = (self.metadata.leading_term(), steady_ms());
+        let leading = self.metadata.leading_term();
+        let now_ms = steady_ms();
         let voters = self.metadata.known_quorum().voters.into_iter().collect();
-        let reached_ms = |id| match id == self.broker_id {
-            true => Some(now_ms),
-            false => self.metadata.peers()?.reached_ms(id),
-        };
+        let reached_ms =
+            |id| if id == self.broker_id { Some(now_ms) } else { self.metadata.peers()?.reached_ms(id) };
+
+        // The sessions begin again in each term, and after a pause of this process: then the other brokers only seem to
+        // have been silent.
         let mut term = self.sessions();
-        // After a pause of this process, the sessions begin again: the other brokers only seem to have been silent.
-        let lasts = |term: &Term| now_ms - term.used_ms < self.session_timeout_ms / 2;
-        if term.as_ref().filter(|term| lasts(term)).map(|term| term.number) != leading {
-            let sessions = || Sessions::new(self.session_timeout_ms, now_ms);
-            *term = leading.map(|number| Term { number, used_ms: now_ms, sessions: sessions() });
+        let unpaused = term.as_ref().filter(|term| now_ms - term.used_ms < self.session_timeout_ms / 2);
+        if unpaused.map(|term| term.number) != leading {
+            *term = leading.map(|number| Term {
+                number,
+                used_ms: now_ms,
+                sessions: Sessions::new(self.session_timeout_ms, now_ms),
+            });
         }
+
         let term = term.as_mut()?;
         term.used_ms = now_ms;
         term.sessions.reached(voters, reached_ms, now_ms);
@@ -279,6 +297,7 @@ impl Controller {
         }
         let image = self.metadata.image();
         let silent = self.with_sessions(|sessions| sessions.silent(&image, steady_ms())).unwrap_or_default();
+
         let mut looking = JoinSet::new();
         for id in silent.into_iter().filter(|id| *id != self.broker_id) {
             let peers = peers.clone();
@@ -298,6 +317,7 @@ impl Controller {
         if self.with_sessions(|sessions| sessions.is_cut_off()) != Some(true) {
             return;
         }
+
         let mut pings = JoinSet::new();
         for id in self.metadata.image().brokers().keys().copied().filter(|id| *id != self.broker_id) {
             let peers = peers.clone();
@@ -308,6 +328,7 @@ impl Controller {
         while let Some(Ok((id, answers))) = pings.join_next().await {
             self.with_sessions(|sessions| sessions.pinged(id, answers, steady_ms()));
         }
+
         if self.with_sessions(|sessions| sessions.should_resign(steady_ms())) == Some(true)
             && self.metadata.resign()
         {
@@ -336,6 +357,7 @@ impl Controller {
             disk: *self.disk.borrow(),
             unreachable: self.unreachable.borrow().clone(),
         };
+
         let controller = self.metadata.leader().ok_or(HeartbeatError::NoController)?;
         if controller == self.broker_id {
             return Ok(self.heartbeat(heartbeat)?);
@@ -353,28 +375,31 @@ impl Controller {
             next.unwrap_or_else(|| Ok(Vec::new()))
         };
         while self.has_others() && !due(&self.metadata.image_with_usage())?.is_empty() {
+            // The records are the outcome as well, so that they can be logged once they are written.
             let decide = |image: &MetadataImage| due(image).map(|records| (records.clone(), records));
             for record in self.metadata.change(decide).await? {
-                match record {
-                    MetadataRecord::FenceBroker { broker_id, .. } => {
-                        tracing::warn!(
-                            "broker {broker_id} is fenced: it has stopped, or sends no heartbeats"
-                        );
-                    }
-                    MetadataRecord::UnfenceBroker { broker_id, .. } => {
-                        tracing::info!("broker {broker_id} is ready to serve");
-                    }
-                    MetadataRecord::Impairment { broker_id, impairment: Some(impairment), .. } => {
-                        tracing::warn!("broker {broker_id} is impaired: {}", impairment.name());
-                    }
-                    MetadataRecord::Impairment { broker_id, impairment: None, .. } => {
-                        tracing::info!("broker {broker_id} is no longer impaired");
-                    }
-                    _ => {}
-                }
+                log_broker_change(record);
             }
         }
         Ok(())
+    }
+}
+
+fn log_broker_change(record: MetadataRecord) {
+    match record {
+        MetadataRecord::FenceBroker { broker_id, .. } => {
+            tracing::warn!("broker {broker_id} is fenced: it has stopped, or sends no heartbeats");
+        }
+        MetadataRecord::UnfenceBroker { broker_id, .. } => {
+            tracing::info!("broker {broker_id} is ready to serve");
+        }
+        MetadataRecord::Impairment { broker_id, impairment: Some(impairment), .. } => {
+            tracing::warn!("broker {broker_id} is impaired: {}", impairment.name());
+        }
+        MetadataRecord::Impairment { broker_id, impairment: None, .. } => {
+            tracing::info!("broker {broker_id} is no longer impaired");
+        }
+        _ => {}
     }
 }
 
@@ -387,17 +412,22 @@ async fn send_heartbeats(controller: Weak<Controller>, peers: Arc<Peers>) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut last_error = None;
     loop {
+        // A new phase is reported at once.
         tokio::select! {
             _ = ticks.tick() => {}
             changed = states.changed() => if changed.is_err() { return },
         }
         let state = *states.borrow_and_update();
         let Some(controller) = controller.upgrade() else { return };
-        if let (None, Some(active)) = (state, controller.metadata.leader()) {
+
+        if let Some(active) = controller.metadata.leader()
+            && state.is_none()
+        {
             // While this broker recovers its logs, the controller must not take its silence for a broken network.
             let peers = peers.clone();
             tokio::spawn(async move { peers.call_within(HEARTBEAT, active, PeerRequest::Ping).await });
         }
+
         let Some(state) = state.filter(|_| controller.has_others()) else { continue };
         match controller.send_heartbeat(&peers, state).await.map_err(|e| e.to_string()) {
             Ok(answer) => {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use chronik_controller::Probes;
 use chronik_peer::{PeerRequest, Peers};
+use chronik_protocol::ids::{BrokerEpoch, BrokerId};
 use chronik_storage::clock::steady_ms;
 use futures::future::join_all;
 use tokio::time::sleep;
@@ -20,20 +21,27 @@ pub async fn probe(controller: Weak<Controller>, peers: Arc<Peers>) {
     let mut probes = Probes::default();
     loop {
         sleep(PROBE).await;
-        let Some((me, image)) = controller.upgrade().map(|it| (it.broker_id, it.metadata.image())) else {
+        let Some((me, image)) =
+            controller.upgrade().map(|controller| (controller.broker_id, controller.metadata.image()))
+        else {
             return;
         };
+
         let others = image.brokers().values().filter(|other| other.is_active() && other.broker_id != me);
-        let pings = others.map(|other| {
-            let (broker, peers) = ((other.broker_id, other.broker_epoch), &peers);
-            async move { (broker, peers.call_within(PROBE, broker.0, PeerRequest::Ping).await.is_ok()) }
-        });
-        let results = BTreeMap::from_iter(join_all(pings.collect::<Vec<_>>()).await);
+        let pings: Vec<_> = others.map(|other| ping(&peers, other.broker_id, other.broker_epoch)).collect();
+        let results: BTreeMap<_, _> = join_all(pings).await.into_iter().collect();
         let unreachable = probes.round(&results, steady_ms());
+
         let Some(controller) = controller.upgrade() else { return };
         let before = controller.unreachable.send_replace(unreachable.clone());
         for id in unreachable.difference(&before) {
             tracing::warn!("broker {id} is not fenced, but this broker cannot reach it");
         }
     }
+}
+
+/// Returns the broker's incarnation, and whether it has answered.
+async fn ping(peers: &Arc<Peers>, id: BrokerId, epoch: BrokerEpoch) -> ((BrokerId, BrokerEpoch), bool) {
+    let answer = peers.call_within(PROBE, id, PeerRequest::Ping).await;
+    ((id, epoch), answer.is_ok())
 }

@@ -40,6 +40,7 @@ impl MetadataStore {
         loop {
             let deciding = self.deciding.clone().lock_owned().await;
             self.check_leads()?;
+
             // The term of an earlier leadership does not count: others may have decided since.
             let current = self.raft.metrics().borrow().current_term;
             let mut term = deciding.filter(|term| *term == current);
@@ -49,6 +50,7 @@ impl MetadataStore {
                 self.write(deciding, vec![Vec::new()]).await?;
                 continue;
             };
+
             let image = self.image_with_usage();
             let decided = decide(&image);
             let writes = decided.as_ref().is_ok_and(|(records, _)| !records.is_empty());
@@ -60,10 +62,12 @@ impl MetadataStore {
             if records.is_empty() {
                 return Ok((outcome, image.offset()));
             }
+
             self.check(&image, &records)?;
-            let batches = match image.feature_level() >= SEVERAL_BROKERS_LEVEL {
-                true => batches(term, &records),
-                false => vec![records],
+            let batches = if image.feature_level() >= SEVERAL_BROKERS_LEVEL {
+                batches(term, &records)
+            } else {
+                vec![records]
             };
             let (applied, offset) = self.write(deciding, batches).await?;
             match applied {
@@ -103,6 +107,7 @@ impl MetadataStore {
             let message = "Unable to perform excessively large batch operation.";
             return Err(ControllerError::new(ResponseError::PolicyViolation, message));
         }
+
         let mut delta = MetadataDelta::new(image);
         for record in records {
             let applied = delta.replay(record);
@@ -131,10 +136,13 @@ impl MetadataStore {
                     break;
                 }
             }
+
+            // If the write has succeeded, all earlier entries are applied, and the next change can rely on that.
             let response = written.as_ref().and_then(|written| written.as_ref().ok());
             *deciding = response.map(|response| response.log_id.leader_id.term);
             written
         });
+
         let written = write.await.map_err(|e| storage_error(e.to_string()))?;
         let written = written.ok_or_else(|| not_controller("The active controller has changed"))?;
         match written {

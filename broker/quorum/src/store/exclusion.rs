@@ -18,15 +18,23 @@ impl MetadataStore {
                 other.disk_uuid
             ));
         }
-        let newer = image.broker(other.broker_id).filter(|b| Some(b.broker_epoch) > other.broker_epoch);
-        let newer = newer.filter(|_| other.broker_epoch.is_some());
-        newer.map(|_| format!("{other} is an outdated process: the broker has been started again, and has registered with a newer epoch"))
+
+        // A process without an epoch has not registered yet, so it cannot be outdated.
+        let registered = image.broker(other.broker_id)?.broker_epoch;
+        let is_outdated = other.broker_epoch? < registered;
+        is_outdated.then(|| {
+            format!(
+                "{other} is an outdated process: the broker has been started again, and has registered with a newer epoch"
+            )
+        })
     }
 
     /// Whether another broker runs on an old copy of its disk, which may have forgotten votes and entries.
     pub fn is_restored(&self, other: &Introduction) -> bool {
         plant!(RestoredDiskLeads => return false);
-        let (Some(claim), image) = (other.disk, self.image()) else { return false };
+        let Some(claim) = other.disk else { return false };
+
+        let image = self.image();
         let last =
             image.disk_starts().get(&other.disk_uuid).copied().max(self.log.last_start(other.disk_uuid));
         image.is_former_generation(other.disk_uuid, claim.generation)

@@ -1,13 +1,13 @@
 //! Which broker is the active controller, which brokers vote, and how far their logs are.
 
 use std::collections::BTreeSet;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use chronik_controller::{ControllerError, Quorum};
 use chronik_peer::message::raft::{LogId, NodeId, Voter, broker_id as broker_id_of};
 use chronik_peer::{PeerRequest, PeerResponse};
 use chronik_protocol::ids::{BrokerId, DiskUuid};
+use chronik_storage::lock;
 use openraft::error::Fatal;
 use openraft::{RaftMetrics, ServerState};
 use tokio::time::timeout;
@@ -31,7 +31,7 @@ impl MetadataStore {
     }
 
     fn newer_leader(&self, metrics: &RaftMetrics<NodeId, Voter>) -> Option<NodeId> {
-        let sender = (*self.last_sender.lock().unwrap_or_else(PoisonError::into_inner))?.leader_id;
+        let sender = (*lock(&self.last_sender))?.leader_id;
         (sender.term > metrics.current_term).then_some(sender.node_id)
     }
 
@@ -90,7 +90,7 @@ impl MetadataStore {
 
     /// Like [`MetadataStore::known_quorum`], but gives the voters a moment. An entry is committed as soon as a majority has it,
     /// so the others are behind after each change.
-    pub async fn settled_quorum(&self) -> Quorum {
+    pub(crate) async fn settled_quorum(&self) -> Quorum {
         let mut metrics = self.raft.metrics();
         let committed = metrics.borrow().last_applied;
         let settled = metrics.wait_for(|metrics| {

@@ -11,7 +11,7 @@ mod raft_messages;
 mod requests;
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex as StdMutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex as StdMutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -22,6 +22,7 @@ use chronik_core::metadata::{LocalConfig, MetadataImage};
 use chronik_peer::Peers;
 use chronik_peer::message::raft::{NodeId, Raft, Vote, broker_id as broker_id_of};
 use chronik_protocol::ids::{BrokerId, DiskUuid};
+use chronik_storage::lock;
 pub(super) use exclusion::{is_former, is_replaced};
 use kafka_protocol::error::ResponseError;
 use thiserror::Error;
@@ -70,7 +71,7 @@ pub struct QuorumOptions {
 
 impl QuorumOptions {
     /// The default for [`QuorumOptions::snapshot_every`].
-    pub const SNAPSHOT_EVERY: u64 = 10_000;
+    pub(crate) const SNAPSHOT_EVERY: u64 = 10_000;
     /// [`QuorumOptions::snapshot_every`] divided by this is the number of entries kept behind a snapshot, so that a follower
     /// that lags a little does not need the whole snapshot.
     const KEPT_DIVISOR: u64 = 50;
@@ -84,23 +85,28 @@ pub enum QuorumError {
     #[error(transparent)]
     Log(#[from] LogError),
     #[error(
-        "the metadata log is empty, but this disk already belongs to cluster {cluster_id}: the log was lost. The broker does not start, so as not to create a second cluster; restore the metadata directory"
+        "the metadata log is empty, but this disk already belongs to cluster {cluster_id}: the log was \
+         lost. The broker does not start, so as not to create a second cluster; restore the metadata \
+         directory"
     )]
     LostLog { cluster_id: String },
     #[error(
-        "the snapshot of the metadata up to entry {index} is missing. Restore the metadata directory, or set chronik.peer.listener if other brokers have the snapshot"
+        "the snapshot of the metadata up to entry {index} is missing. Restore the metadata directory, or \
+         set chronik.peer.listener if other brokers have the snapshot"
     )]
     LostSnapshot { index: u64 },
     #[error("the metadata on this disk belongs to cluster {found}, not to {expected}")]
     OtherCluster { found: String, expected: String },
     #[error(
-        "broker {broker_id} is a voter with disk {voter}, but was started on disk {found}: a voter that lost its disk may not vote under its old identity"
+        "broker {broker_id} is a voter with disk {voter}, but was started on disk {found}: a voter that \
+         lost its disk may not vote under its old identity"
     )]
     OtherDisk { broker_id: BrokerId, voter: DiskUuid, found: DiskUuid },
     #[error("the metadata on this disk belongs to broker {voters}, not to broker {broker_id}")]
     NotAVoter { broker_id: BrokerId, voters: String },
     #[error(
-        "the metadata quorum has the voters {voters}, which this broker can only reach with a peer listener: set chronik.peer.listener"
+        "the metadata quorum has the voters {voters}, which this broker can only reach with a peer \
+         listener: set chronik.peer.listener"
     )]
     NoPeerListener { voters: String },
     #[error("the cluster does not accept this broker any more: {0}")]
@@ -231,7 +237,7 @@ impl MetadataStore {
 
     /// Leaves the quorum. Afterwards nothing can be changed, and nothing is written.
     pub async fn shutdown(&self) {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).abort_all();
+        lock(&self.tasks).abort_all();
         if let Err(e) = self.raft.shutdown().await {
             tracing::warn!("the metadata quorum did not shut down cleanly: {e}");
         }

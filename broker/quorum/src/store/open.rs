@@ -2,18 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex as StdMutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex as StdMutex, OnceLock};
 use std::time::Duration;
 
 use chronik_controller::{BrokerAnswer, BrokerRequest, ProducerIdBlock};
 use chronik_core::balance::Usage;
 use chronik_core::feature_level::FEATURE_LEVEL;
-use chronik_core::metadata::{LocalConfig, MetadataImage, MetadataRecord};
+use chronik_core::metadata::{Listener, LocalConfig, MetadataImage, MetadataRecord};
 use chronik_peer::message::raft::{
     Membership, NodeId, Raft, Vote, Voter, broker_id as broker_id_of, node_id,
 };
 use chronik_peer::{PEER_LISTENER, Part, Peers};
 use chronik_protocol::ids::{BrokerId, DiskUuid, ProducerId};
+use chronik_storage::lock;
 use openraft::{Config, SnapshotPolicy};
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
@@ -65,6 +66,93 @@ fn failed(e: impl ToString) -> QuorumError {
     QuorumError::Failed(e.to_string())
 }
 
+/// What a starting broker is to the quorum.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// There is no quorum yet, and this broker creates it.
+    Founder,
+    OnlyVoter,
+    /// It needs other voters, whether or not it votes itself.
+    OneOfSeveral,
+}
+
+impl Role {
+    /// Fails if this disk must not take part in the quorum.
+    fn in_membership(membership: &Membership, options: &QuorumOptions) -> Result<Role, QuorumError> {
+        let voters: Vec<NodeId> = membership.voter_ids().collect();
+        if voters.is_empty() {
+            if !options.bootstrap {
+                return Err(QuorumError::LostLog { cluster_id: options.cluster_id.clone() });
+            }
+            // A disk with a generation has joined a cluster, and will get its log from there.
+            return Ok(if options.generation == 0 { Role::Founder } else { Role::OneOfSeveral });
+        }
+
+        check_member(membership, options)?;
+        let me = node_id(options.local.broker_id, options.generation);
+        Ok(if voters == [me] { Role::OnlyVoter } else { Role::OneOfSeveral })
+    }
+}
+
+/// Rebuilds the log and the state machine from the disk. A snapshot that is missing is fetched from another broker.
+async fn recover(
+    options: &QuorumOptions,
+    dir: &SnapshotDir,
+    wal: Arc<dyn MetaWal>,
+    replayed: &[Replayed],
+) -> Result<(LogStore, Machine), QuorumError> {
+    let mut log = LogStore::recover(wal, replayed)?;
+    let mut machine = Machine::open(dir.clone(), options.local.clone())?;
+
+    if let Some(purged) = log.purged().filter(|purged| Some(*purged) > machine.applied()) {
+        if let Some(peers) = &options.peers {
+            learn_addresses(peers, &machine.shared(), &log);
+        }
+        missing_snapshot::fetch(options, dir, &mut log, purged).await?;
+        machine = Machine::open(dir.clone(), options.local.clone())?;
+    }
+
+    log.purge_only(machine.saved());
+    Ok((log, machine))
+}
+
+fn newest_membership(log: &LogStore, machine: &Machine) -> Membership {
+    // After a crash, the log may still have entries that a snapshot has replaced.
+    let logged = log.membership().filter(|logged| logged.log_id() > machine.membership().log_id());
+    logged.as_ref().unwrap_or(machine.membership()).membership().clone()
+}
+
+/// The only voter needs nobody to be elected, so it must ask the others whether its cluster is theirs, and whether its
+/// disk is current.
+async fn check_only_voter(peers: &Arc<Peers>, seeds: &[String]) -> Result<(), QuorumError> {
+    check_seeds(peers, seeds).await?;
+    let _ = timeout(ANNOUNCE, peers.announce(&[])).await;
+    if peers.is_restored() {
+        return Err(QuorumError::Excluded(peers.excluded().await));
+    }
+    Ok(())
+}
+
+fn raft_config(options: &QuorumOptions) -> Result<Arc<Config>, QuorumError> {
+    let config = Config {
+        cluster_name: options.cluster_id.clone(),
+        heartbeat_interval: election::HEARTBEAT_MS,
+        election_timeout_min: election::LEASE_MS - 1,
+        election_timeout_max: election::LEASE_MS,
+        // See the module `election`.
+        enable_elect: false,
+        install_snapshot_timeout: SNAPSHOT_LIMIT_MS,
+        snapshot_max_chunk_size: SNAPSHOT_PART_BYTES,
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_every.max(1)),
+        max_in_snapshot_log_to_keep: match options.peers {
+            Some(_) => options.snapshot_every / QuorumOptions::KEPT_DIVISOR,
+            None => 0,
+        },
+        ..Config::default()
+    };
+    Ok(Arc::new(config.validate().map_err(failed)?))
+}
+
 impl MetadataStore {
     /// Opens the store with the replayed log, which is continued in `wal`. Returns when all entries are applied that were
     /// committed when it was called. An only voter then leads; other brokers wait for a majority of the voters.
@@ -105,60 +193,38 @@ impl MetadataStore {
         wal: Arc<dyn MetaWal>,
         replayed: &[Replayed],
     ) -> Result<Arc<MetadataStore>, QuorumError> {
-        let me = node_id(options.local.broker_id, options.generation);
-        let mut log = LogStore::recover(wal.clone(), replayed)?;
-        let mut machine = Machine::open(dir.clone(), options.local.clone())?;
-        if let Some(purged) = log.purged().filter(|purged| Some(*purged) > machine.applied()) {
-            if let Some(peers) = &options.peers {
-                learn_addresses(peers, &machine.shared(), &log);
-            }
-            missing_snapshot::fetch(&options, &dir, &mut log, purged).await?;
-            machine = Machine::open(dir.clone(), options.local.clone())?;
-        }
-        log.purge_only(machine.saved());
-        let shared = machine.shared();
+        let (log, machine) = recover(&options, &dir, wal.clone(), replayed).await?;
+        let membership = newest_membership(&log, &machine);
+        let role = Role::in_membership(&membership, &options)?;
 
-        // After a crash, the log may still have entries that a snapshot has replaced.
-        let logged = log.membership().filter(|logged| logged.log_id() > machine.membership().log_id());
-        let membership = logged.as_ref().unwrap_or(machine.membership()).membership().clone();
-        let voters: Vec<NodeId> = membership.voter_ids().collect();
-        if !voters.is_empty() {
-            check_member(&membership, &options)?;
-        } else if !options.bootstrap {
-            return Err(QuorumError::LostLog { cluster_id: options.cluster_id });
-        }
-        let founds = voters.is_empty() && options.generation == 0;
-        let is_alone = founds || voters == [me];
         if let Some(peers) = &options.peers {
-            learn_addresses(peers, &shared, &log);
-        } else if !is_alone {
+            learn_addresses(peers, &machine.shared(), &log);
+            if role == Role::OnlyVoter {
+                check_only_voter(peers, &options.seeds).await?;
+            }
+        } else if role == Role::OneOfSeveral {
             return Err(QuorumError::NoPeerListener { voters: names(&membership) });
         }
-        if let Some(peers) = options.peers.as_ref().filter(|_| is_alone && !founds) {
-            check_seeds(peers, &options.seeds).await?;
-            // The only voter needs nobody to be elected, so it must ask the others whether its disk is current.
-            let _ = timeout(ANNOUNCE, peers.announce(&[])).await;
-            if peers.is_restored() {
-                return Err(QuorumError::Excluded(peers.excluded().await));
-            }
-        }
 
-        let config = Config {
-            cluster_name: options.cluster_id.clone(),
-            heartbeat_interval: election::HEARTBEAT_MS,
-            election_timeout_min: election::LEASE_MS - 1,
-            election_timeout_max: election::LEASE_MS,
-            enable_elect: false,
-            install_snapshot_timeout: SNAPSHOT_LIMIT_MS,
-            snapshot_max_chunk_size: SNAPSHOT_PART_BYTES,
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_every.max(1)),
-            max_in_snapshot_log_to_keep: match options.peers {
-                Some(_) => options.snapshot_every / QuorumOptions::KEPT_DIVISOR,
-                None => 0,
-            },
-            ..Config::default()
-        };
-        let config = Arc::new(config.validate().map_err(failed)?);
+        let store = MetadataStore::start_raft(&options, dir, wal, log, machine).await?;
+        if let Err(e) = store.become_ready(&options, role).await {
+            store.shutdown().await;
+            return Err(e);
+        }
+        Ok(store)
+    }
+
+    /// Starts openraft on the recovered log, and begins to answer the other members.
+    async fn start_raft(
+        options: &QuorumOptions,
+        dir: SnapshotDir,
+        wal: Arc<dyn MetaWal>,
+        log: LogStore,
+        machine: Machine,
+    ) -> Result<Arc<MetadataStore>, QuorumError> {
+        let me = node_id(options.local.broker_id, options.generation);
+        let shared = machine.shared();
+        let config = raft_config(options)?;
         let resignation = Arc::new(Resignation::default());
         let (newer_leader, newer_leaders) = tokio::sync::watch::channel(Vote::default());
         let network = Network {
@@ -167,10 +233,12 @@ impl MetadataStore {
             newer_leader,
             log: log.clone(),
         };
+
         let control = options.peers.as_ref().map_or_else(Handle::current, |peers| peers.control().clone());
         // openraft spawns all its tasks on the runtime that creates it.
         let raft = control.spawn(Raft::new(me, config, network, log.clone(), machine));
         let raft = raft.await.map_err(failed)?.map_err(failed)?;
+
         let store = Arc::new(MetadataStore {
             shared,
             raft,
@@ -190,30 +258,36 @@ impl MetadataStore {
             in_doubt: OnceLock::new(),
             usage: Arc::new(Usage::of([])).into(),
         });
+
         if let Some(peers) = &options.peers {
             store.spawn(follow_newer_leaders(store.raft.clone(), newer_leaders));
             // From here on the other members are answered, so that they can elect a leader.
             peers.services().register(Part::Metadata, &store);
         }
-        let opened = match is_alone {
-            true => store.lead(&options, founds).await,
-            false => store.catch_up(&options.seeds).await,
-        };
-        let opened = match opened {
-            Ok(()) => store.finish_opening(&options).await,
-            Err(e) => Err(e),
-        };
-        match opened {
-            Ok(()) => Ok(store),
-            Err(e) => {
-                store.shutdown().await;
-                Err(e)
-            }
+        Ok(store)
+    }
+
+    /// Waits until the image has all that was committed, and the log has space.
+    async fn become_ready(self: &Arc<Self>, options: &QuorumOptions, role: Role) -> Result<(), QuorumError> {
+        match role {
+            Role::Founder | Role::OnlyVoter => self.lead(options, role).await?,
+            Role::OneOfSeveral => self.catch_up(&options.seeds).await?,
         }
+
+        let found = self.image().cluster_id().to_string();
+        if found != options.cluster_id {
+            return Err(QuorumError::OtherCluster { found, expected: options.cluster_id.clone() });
+        }
+
+        if self.wal.is_short_of_files() {
+            self.release_files().await?;
+        }
+        self.spawn(members::run(Arc::downgrade(self)));
+        Ok(())
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn_on(task, &self.control);
+        lock(&self.tasks).spawn_on(task, &self.control);
     }
 
     /// Starts elections when they are needed.
@@ -229,8 +303,8 @@ impl MetadataStore {
     }
 
     /// The only voter does not have to wait for an election timeout. Founds the quorum first if it does not exist.
-    async fn lead(&self, options: &QuorumOptions, founds: bool) -> Result<(), QuorumError> {
-        if founds {
+    async fn lead(&self, options: &QuorumOptions, role: Role) -> Result<(), QuorumError> {
+        if role == Role::Founder {
             let voters = BTreeMap::from([(self.me, Voter { disk_uuid: options.disk_uuid })]);
             self.raft.initialize(voters).await.map_err(failed)?;
         } else if self.raft.metrics().borrow().current_leader != Some(self.me) {
@@ -239,8 +313,10 @@ impl MetadataStore {
         let wait = self.raft.wait(Some(LEAD_TIMEOUT));
         wait.current_leader(self.me, "the only voter leads").await.map_err(failed)?;
         self.watch_leader();
+
         // The first change of a term is made on all entries before it.
         self.change(|_| Ok((Vec::new(), ()))).await.map_err(failed)?;
+
         if self.image().cluster_id().is_empty() && options.bootstrap {
             let cluster_id = &options.cluster_id;
             let founding = |_: &MetadataImage| {
@@ -290,6 +366,7 @@ impl MetadataStore {
                 sleep(RETRY).await;
             }
         };
+
         // A controller that restarts after its answer has forgotten the address of a broker that is not registered yet.
         let announcing = async {
             loop {
@@ -299,6 +376,7 @@ impl MetadataStore {
                 }
             }
         };
+
         tokio::select! {
             never = announcing => never,
             answer = asking => answer.map_err(QuorumError::Refused),
@@ -307,52 +385,49 @@ impl MetadataStore {
         }
     }
 
-    async fn finish_opening(self: &Arc<Self>, options: &QuorumOptions) -> Result<(), QuorumError> {
-        let found = self.image().cluster_id().to_string();
-        if found != options.cluster_id {
-            return Err(QuorumError::OtherCluster { found, expected: options.cluster_id.clone() });
-        }
-        if self.wal.is_short_of_files() {
-            // Each start uses a new file, so wait until files are released: a broker that is restarted again and again
-            // must not fill its disk.
-            let upto = self.applied_offset();
-            let is_released = || self.raft.metrics().borrow().purged.is_some_and(|id| id.index >= upto);
-            // Repeated, because openraft forgets a purge that it has postponed as a leader when it is deposed.
-            let released = async {
-                while self.wal.is_short_of_files() && !is_released() {
-                    self.maybe_snapshot().await;
-                    sleep(RETRY).await;
-                }
-            };
-            timeout(LEAD_TIMEOUT, released).await.map_err(|_| {
-                failed("the metadata log is short of files, and no snapshot has released one in time")
-            })?;
-        }
-        self.spawn(members::run(Arc::downgrade(self)));
-        Ok(())
+    /// Waits until a snapshot has released files of the log. Each start uses a new file, and a broker that is restarted
+    /// again and again must not fill its disk.
+    async fn release_files(&self) -> Result<(), QuorumError> {
+        let upto = self.applied_offset();
+        let is_released = || self.raft.metrics().borrow().purged.is_some_and(|id| id.index >= upto);
+        // Repeated, because openraft forgets a purge that it has postponed as a leader when it is deposed.
+        let released = async {
+            while self.wal.is_short_of_files() && !is_released() {
+                self.maybe_snapshot().await;
+                sleep(RETRY).await;
+            }
+        };
+        timeout(LEAD_TIMEOUT, released).await.map_err(|_| {
+            failed("the metadata log is short of files, and no snapshot has released one in time")
+        })
     }
 }
 
 /// Learns where the other brokers are from the log, even from entries that are not known to be committed yet: after a stop of
 /// the whole cluster, the voters have to find each other to know more.
 fn learn_addresses(peers: &Arc<Peers>, shared: &Shared, log: &LogStore) {
-    let learn = |peers: &Peers, id: BrokerId, listeners: &[chronik_core::metadata::Listener]| {
-        if let Some(listener) = listeners.iter().find(|l| l.name == PEER_LISTENER) {
-            peers.learn(id, &format!("{}:{}", listener.host, listener.port));
-        }
-    };
     let weak = Arc::downgrade(peers);
     let image = shared.subscribe(Box::new(move |image, changes| {
         let Some(peers) = weak.upgrade() else { return };
-        let changed = changes.brokers_changed.iter().filter_map(|id| image.broker(*id));
-        changed.for_each(|broker| learn(&peers, broker.broker_id, &broker.listeners));
+        for broker in changes.brokers_changed.iter().filter_map(|id| image.broker(*id)) {
+            learn_address(&peers, broker.broker_id, &broker.listeners);
+        }
     }));
-    image.brokers().values().for_each(|broker| learn(peers, broker.broker_id, &broker.listeners));
+
+    for broker in image.brokers().values() {
+        learn_address(peers, broker.broker_id, &broker.listeners);
+    }
     for record in log.records() {
         if let MetadataRecord::RegisterBroker { broker_id, listeners, .. }
         | MetadataRecord::BrokerRegistrationChange { broker_id, listeners, .. } = &record
         {
-            learn(peers, *broker_id, listeners);
+            learn_address(peers, *broker_id, listeners);
         }
+    }
+}
+
+fn learn_address(peers: &Peers, id: BrokerId, listeners: &[Listener]) {
+    if let Some(listener) = listeners.iter().find(|listener| listener.name == PEER_LISTENER) {
+        peers.learn(id, &format!("{}:{}", listener.host, listener.port));
     }
 }

@@ -2,9 +2,9 @@
 
 use chronik_peer::ServiceError;
 use chronik_peer::message::quorum::{QuorumRequest, QuorumResponse};
-use chronik_peer::message::raft::{NodeId, Vote, broker_id as broker_id_of};
+use chronik_peer::message::raft::{NodeId, TypeConfig, Vote, broker_id as broker_id_of};
 use openraft::LogIdOptionExt;
-use openraft::raft::InstallSnapshotRequest;
+use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest};
 
 use super::MetadataStore;
 use crate::election;
@@ -14,7 +14,7 @@ impl MetadataStore {
     ///
     /// # Errors
     /// The reason why there is no answer.
-    pub async fn answer_member(
+    pub(crate) async fn answer_member(
         &self,
         to: NodeId,
         request: QuorumRequest,
@@ -25,24 +25,12 @@ impl MetadataStore {
                 broker_id_of(to)
             )));
         }
+
         let raft = &self.raft;
         match request {
-            // From a deposed leader whose log was purged meanwhile. openraft would store them, and leave a gap in the log.
-            QuorumRequest::Append(rpc)
-                if rpc
-                    .entries
-                    .first()
-                    .is_some_and(|first| first.log_id.index != rpc.prev_log_id.next_index()) =>
-            {
-                Err(ServiceError::refused("the log entries do not follow the request's previous log id"))
-            }
             QuorumRequest::Append(rpc) => {
-                let is_newer = |last: &Option<Vote>| last.is_none_or(|last| last < rpc.vote);
-                if let Ok(mut last) = self.last_sender.lock()
-                    && is_newer(&last)
-                {
-                    *last = Some(rpc.vote);
-                }
+                check_continuous(&rpc)?;
+                self.record_sender(rpc.vote);
                 raft.append_entries(rpc).await.map(QuorumResponse::Append).map_err(ServiceError::refused)
             }
             QuorumRequest::Vote(rpc) => {
@@ -59,4 +47,22 @@ impl MetadataStore {
             }
         }
     }
+
+    /// Remembers the newest leader that has sent entries.
+    fn record_sender(&self, vote: Vote) {
+        if let Ok(mut last) = self.last_sender.lock()
+            && last.is_none_or(|last| last < vote)
+        {
+            *last = Some(vote);
+        }
+    }
+}
+
+/// Refuses entries that do not follow the request's previous one. They come from a deposed leader whose log was purged
+/// meanwhile. openraft would store them, and leave a gap in the log.
+fn check_continuous(rpc: &AppendEntriesRequest<TypeConfig>) -> Result<(), ServiceError> {
+    if rpc.entries.first().is_some_and(|first| first.log_id.index != rpc.prev_log_id.next_index()) {
+        return Err(ServiceError::refused("the log entries do not follow the request's previous log id"));
+    }
+    Ok(())
 }

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use chronik_controller::{BrokerAnswer, BrokerRequest, ControllerError, Join, ProducerIdBlock, decide};
+use chronik_controller::{
+    BrokerAnswer, BrokerRequest, ControllerError, Join, ProducerIdBlock, Registration, decide,
+};
 use chronik_core::log::LINKED_PRODUCER_IDS;
 use chronik_core::metadata::MetadataImage;
 use chronik_peer::message::raft::{Voter, node_id};
@@ -26,6 +28,7 @@ impl MetadataStore {
         if self.peers.is_none() {
             return self.ask_controller(&request).await;
         }
+
         let mut last = not_controller("There is no active controller");
         let asking = async {
             loop {
@@ -71,11 +74,13 @@ impl MetadataStore {
         if self.leads() {
             return self.decide(request).await.map(|(answer, _)| answer);
         }
+
         let controller = self.leader().ok_or_else(|| not_controller("There is no active controller"))?;
         let answered = tokio::select! {
             answered = peers.call(controller, PeerRequest::Controller(request.clone())) => answered,
             () = self.deposed(controller) => return Err(not_controller("The active controller has changed")),
         };
+
         match answered {
             Ok(PeerResponse::Controller(answer)) => {
                 let (answer, offset) = answer?;
@@ -90,7 +95,7 @@ impl MetadataStore {
     }
 
     /// Answers a broker that takes this one for the active controller.
-    pub async fn answer_broker(
+    pub(crate) async fn answer_broker(
         &self,
         request: &BrokerRequest,
     ) -> Result<(BrokerAnswer, u64), ControllerError> {
@@ -100,30 +105,14 @@ impl MetadataStore {
 
     /// Decides on the request of a broker, on the active controller only. Returns the offset at which the answer is true, too.
     async fn decide(&self, request: &BrokerRequest) -> Result<(BrokerAnswer, u64), ControllerError> {
-        if *request == BrokerRequest::CatchUp {
+        match request {
             // A controller from before a restart that has no majority would otherwise wait for the others without logging why.
-            self.confirm().await?;
+            BrokerRequest::CatchUp => self.confirm().await?,
+            BrokerRequest::Join(join) => self.check_may_join(join).await?,
+            BrokerRequest::Register(registration) => self.check_may_register(registration).await?,
+            _ => {}
         }
-        if let BrokerRequest::Join(join) = request {
-            // A broker that joins depends on this broker's disk, so the founding of the cluster must be recorded there first.
-            if self.peers.as_ref().is_some_and(|peers| peers.me().cluster_id.is_none()) {
-                return Err(not_controller("The cluster is still being founded"));
-            }
-            self.check_not_running(join.broker_id, join.disk_uuid).await?;
-            if join.is_restored {
-                self.check_original_stopped(join).await?;
-            }
-        }
-        if let BrokerRequest::Register(registration) = request {
-            // Two brokers with the same id may have joined at the same time.
-            self.check_not_running(registration.broker_id, registration.disk_uuid).await?;
-            // A restored disk goes first, or the others could leave it as the last one in sync.
-            if let Some(in_doubt) = self.in_doubt.get().filter(|_| !registration.is_restored)
-                && let Some(other) = in_doubt(registration.broker_id)
-            {
-                return Err(not_controller(format!("It is not known yet whether broker {other} is running")));
-            }
-        }
+
         let mut fresh = || TopicId(Uuid::new_v4());
         let term = self.leading_term();
         let mut decide = |image: &MetadataImage| {
@@ -133,16 +122,47 @@ impl MetadataStore {
             }
             decide(image, request, &mut fresh)
         };
-        let decided = loop {
-            let decided = self.change_at(&mut decide).await?;
-            if decided.0 != BrokerAnswer::Unfinished {
-                break decided;
+        // A request may need several changes of the metadata.
+        let (answer, offset) = loop {
+            let (answer, offset) = self.change_at(&mut decide).await?;
+            if answer != BrokerAnswer::Unfinished {
+                break (answer, offset);
             }
         };
-        if let (BrokerRequest::Join(join), BrokerAnswer::Joined { generation, .. }) = (request, &decided.0) {
+
+        if let (BrokerRequest::Join(join), BrokerAnswer::Joined { generation, .. }) = (request, &answer) {
             self.add_learner(join, *generation).await?;
         }
-        Ok(decided)
+        Ok((answer, offset))
+    }
+
+    /// The checks of a joining disk that need more than the metadata.
+    async fn check_may_join(&self, join: &Join) -> Result<(), ControllerError> {
+        // A broker that joins depends on this broker's disk, so the founding of the cluster must be recorded there first.
+        if self.peers.as_ref().is_some_and(|peers| peers.me().cluster_id.is_none()) {
+            return Err(not_controller("The cluster is still being founded"));
+        }
+
+        self.check_not_running(join.broker_id, join.disk_uuid).await?;
+        if join.is_restored {
+            self.check_original_stopped(join).await?;
+        }
+        Ok(())
+    }
+
+    /// The checks of a registration that need more than the metadata.
+    async fn check_may_register(&self, registration: &Registration) -> Result<(), ControllerError> {
+        // Two brokers with the same id may have joined at the same time.
+        self.check_not_running(registration.broker_id, registration.disk_uuid).await?;
+
+        // A restored disk goes first, or the others could leave it as the last one in sync.
+        if !registration.is_restored
+            && let Some(in_doubt) = self.in_doubt.get()
+            && let Some(other) = in_doubt(registration.broker_id)
+        {
+            return Err(not_controller(format!("It is not known yet whether broker {other} is running")));
+        }
+        Ok(())
     }
 
     /// Checks that no other broker runs with the id of one that wants to join with this disk.
@@ -156,6 +176,7 @@ impl MetadataStore {
             );
             Err(ControllerError::new(ResponseError::DuplicateBrokerRegistration, why))
         };
+
         if id == image.local().broker_id {
             return taken(&peers.me().address);
         }
@@ -197,7 +218,7 @@ impl MetadataStore {
     }
 
     /// Registrations wait while `in_doubt` names another broker of which it is not known yet whether it runs.
-    pub fn delay_registrations(&self, in_doubt: InDoubt) {
+    pub(crate) fn delay_registrations(&self, in_doubt: InDoubt) {
         let _ = self.in_doubt.set(in_doubt);
     }
 
@@ -205,9 +226,9 @@ impl MetadataStore {
     pub async fn allocate_producer_id(&self) -> Result<ProducerId, ControllerError> {
         let mut block = self.producer_ids.lock().await;
         let image = self.image();
-        if block.count == 0
-            || block.first < LINKED_PRODUCER_IDS && image.next_producer_id() >= LINKED_PRODUCER_IDS
-        {
+        let is_outdated =
+            block.first < LINKED_PRODUCER_IDS && image.next_producer_id() >= LINKED_PRODUCER_IDS;
+        if block.count == 0 || is_outdated {
             let broker_id = image.local().broker_id;
             let broker_epoch = image.broker(broker_id).map(|b| b.broker_epoch).unwrap_or_default();
             let request = BrokerRequest::AllocateProducerIds { broker_id, broker_epoch };
@@ -220,6 +241,7 @@ impl MetadataStore {
                 }
             }
         }
+
         let id = block.first;
         *block = ProducerIdBlock { first: ProducerId(id.0.saturating_add(1)), count: block.count - 1 };
         Ok(id)
