@@ -42,6 +42,16 @@ struct Limits {
     write_after: Instant,
 }
 
+/// The place of a partition in the order of fetching, the lowest first. A request has partitions of one rank only.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// Enough other replicas are in sync, so no producer waits for this one.
+    can_wait: bool,
+    /// Its throttle allows nothing more at the moment.
+    is_used_up: bool,
+    throttle: Option<Throttle>,
+}
+
 /// Runs until it is aborted.
 pub async fn catch_up(replication: Arc<Replication>, leader: BrokerId) {
     let behind = replication.logs.queues.behind(leader).queue(0).clone();
@@ -56,53 +66,105 @@ pub async fn catch_up(replication: Arc<Replication>, leader: BrokerId) {
 impl Replication {
     /// Fetches some records, and waits until they are flushed.
     async fn fetch_behind(&self, leader: BrokerId, behind: &Arc<ChangedPartitions>, limits: &mut Limits) {
+        let waiting = self.take_by_rank(leader, behind);
+        let Some(&(rank, _)) = waiting.first() else { return };
+        if rank.is_used_up {
+            for (_, id) in waiting {
+                behind.add(id);
+            }
+            sleep(THROTTLED_PAUSE).await;
+            return;
+        }
+
+        // Partitions that do not get into this request go back into the queue.
+        let mut fetches = Vec::new();
+        let mut unanswered = HashSet::new();
+        for (its_rank, id) in waiting {
+            if its_rank != rank || fetches.len() == limits.partitions {
+                behind.add(id);
+            } else if let Some(fetch) =
+                self.logs.get(id).and_then(|partition| partition.next_fetch(leader, true))
+            {
+                fetches.push((id, fetch));
+                unanswered.insert(id);
+            }
+        }
+        if fetches.is_empty() {
+            return;
+        }
+
+        let answers = self.request_catch_up(leader, fetches, limits).await.unwrap_or_else(|why| {
+            // A lost connection is in the log already.
+            tracing::debug!("replicas cannot catch up with broker {leader}: {why}");
+            Vec::new()
+        });
+        let has_answers = !answers.is_empty();
+        for (id, ..) in &answers {
+            unanswered.remove(id);
+        }
+
+        if rank.can_wait && limits.write_after > Instant::now() {
+            sleep_until(limits.write_after).await;
+        }
+        let started = Instant::now();
+        let written = self.append_fetched(leader, answers, rank.throttle, behind);
+
+        limits.partitions =
+            if unanswered.is_empty() { (limits.partitions * 2).min(PARTITIONS_MAX) } else { PARTITIONS_MIN };
+        // The remaining partitions did not fit into the answer. Without any answer, they are retried after a pause.
+        for id in unanswered {
+            if has_answers {
+                behind.add(id);
+            } else {
+                behind.add_later(id);
+            }
+        }
+
+        // A partition comes back into the queue when its records are flushed.
+        let flushed = behind.until(|changed| written.iter().all(|id| changed.contains(id)));
+        let _ = timeout(FLUSH_LIMIT, flushed).await;
+        if rank.can_wait && !written.is_empty() {
+            let worked = started.elapsed();
+            // It does not wait for the pauses of other work: a replica must catch up faster than its leader's log grows.
+            let pause = self.logs.disk.wal.pacer().pause_after(worked, PRESSURE).min(worked);
+            limits.write_after = Instant::now() + pause;
+        }
+    }
+
+    /// Empties the queue. Returns those of its partitions that are still behind this leader, in the order of fetching.
+    fn take_by_rank(&self, leader: BrokerId, behind: &ChangedPartitions) -> Vec<(Rank, TopicIdPartition)> {
         let image = self.metadata.image();
         let throttles = {
             let mut throttles = lock(&self.throttles);
             throttles.refill(&image, steady_ms());
             throttles.clone()
         };
-        let lacking = |id| {
-            let (_, is_urgent) =
-                self.logs.get(id)?.is_behind().filter(|(its_leader, _)| *its_leader == leader)?;
-            let throttle = Throttle::of_follower(&image, id);
-            Some(((!is_urgent, !throttles.allows(throttle), throttle), id))
-        };
-        let mut waiting: Vec<_> = behind.take().into_iter().filter_map(lacking).collect();
-        waiting.sort_unstable();
-        let Some((first_rank, _)) = waiting.first().copied() else { return };
-        let (can_wait, is_used_up, throttle) = first_rank;
-        if is_used_up {
-            waiting.into_iter().for_each(|(_, id)| behind.add(id));
-            sleep(THROTTLED_PAUSE).await;
-            return;
-        }
-        let (mut fetches, mut asked) = (Vec::new(), HashSet::new());
-        for (rank, id) in waiting {
-            if rank != first_rank || fetches.len() == limits.partitions {
-                behind.add(id);
-            } else if let Some(fetch) =
-                self.logs.get(id).and_then(|partition| partition.next_fetch(leader, true))
+
+        let mut waiting = Vec::new();
+        for id in behind.take() {
+            let Some(partition) = self.logs.get(id) else { continue };
+            if let Some((its_leader, is_urgent)) = partition.is_behind()
+                && its_leader == leader
             {
-                fetches.push((id, fetch));
-                asked.insert(id);
+                let throttle = Throttle::of_follower(&image, id);
+                let rank = Rank { can_wait: !is_urgent, is_used_up: !throttles.allows(throttle), throttle };
+                waiting.push((rank, id));
             }
         }
-        if fetches.is_empty() {
-            return;
-        }
-        let answers = self.request_catch_up(leader, fetches, limits).await.unwrap_or_else(|why| {
-            // A lost connection is in the log already.
-            tracing::debug!("replicas cannot catch up with broker {leader}: {why}");
-            Vec::new()
-        });
-        if can_wait && limits.write_after > Instant::now() {
-            sleep_until(limits.write_after).await;
-        }
-        let started = Instant::now();
-        let (mut written, is_answered) = (Vec::new(), !answers.is_empty());
+        waiting.sort_unstable();
+        waiting
+    }
+
+    /// Appends the leader's answers, and charges them to `throttle`. Returns the partitions that have got records.
+    fn append_fetched(
+        &self,
+        leader: BrokerId,
+        answers: Vec<(TopicIdPartition, u64, Answer)>,
+        throttle: Option<Throttle>,
+        behind: &Arc<ChangedPartitions>,
+    ) -> Vec<TopicIdPartition> {
+        let mut written = Vec::new();
         for (id, _, answer) in answers {
-            asked.remove(&id);
             lock(&self.throttles).spend(throttle, answer.record_bytes());
             let Some(partition) = self.logs.get(id) else { continue };
             match partition.fetch_answered(answer) {
@@ -117,20 +179,7 @@ impl Replication {
                 }
             }
         }
-        limits.partitions = match asked.is_empty() {
-            true => (limits.partitions * 2).min(PARTITIONS_MAX),
-            false => PARTITIONS_MIN,
-        };
-        // The remaining partitions did not fit into the answer. Without any answer, they are retried after a pause.
-        asked.into_iter().for_each(|id| if is_answered { behind.add(id) } else { behind.add_later(id) });
-        let flushed = behind.until(|changed| written.iter().all(|id| changed.contains(id)));
-        let _ = timeout(FLUSH_LIMIT, flushed).await;
-        if can_wait && !written.is_empty() {
-            let worked = started.elapsed();
-            // It does not wait for the pauses of other work: a replica must catch up faster than its leader's log grows.
-            let pause = self.logs.disk.wal.pacer().pause_after(worked, PRESSURE).min(worked);
-            limits.write_after = Instant::now() + pause;
-        }
+        written
     }
 
     async fn request_catch_up(
@@ -144,13 +193,16 @@ impl Replication {
             fetches,
             bytes_max: self.asked_bytes(limits.window),
         };
+
         // After a failure, perhaps because the network has become too slow for it, the window is reset.
-        let (mut window, asked) = (std::mem::take(&mut limits.window), Instant::now());
+        let mut window = std::mem::take(&mut limits.window);
+        let asked = Instant::now();
         let PeerResponse::Replicated(answers) =
             self.peers.call(leader, PeerRequest::CatchUp(request)).await?
         else {
             return Err(PeerError::UnexpectedAnswer.into());
         };
+
         window.answered(answers.record_bytes(), asked.elapsed(), || self.round_trips.to(leader, &self.peers));
         limits.window = window;
         Ok(answers.answers)

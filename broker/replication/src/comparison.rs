@@ -30,29 +30,35 @@ pub async fn run(replication: Arc<Replication>) {
     let changed = replication.logs.queues.comparisons.clone();
     loop {
         changed.any().await;
-        let (mut ids, mut warn_at) = (BTreeSet::new(), Some(Instant::now() + WARN_AFTER));
+
+        // Tries again and again, until no partition waits for a comparison any more.
+        let mut ids = BTreeSet::new();
+        let mut warn_at = Some(Instant::now() + WARN_AFTER);
         while !(ids.is_empty() && changed.is_empty()) {
             ids.extend(changed.take());
             let image = replication.metadata.image();
-            let find =
-                |id: &TopicIdPartition| Some((*id, image.topic_by_id(id.topic_id)?.partition(id.partition)?));
-            let waiting: Vec<Waiting<'_>> =
-                ids.iter().filter_map(find).filter(|(_, p)| p.awaits_comparison()).collect();
-            let (ready, blocked): (Vec<_>, Vec<_>) = waiting
-                .iter()
-                .copied()
-                .partition(|(_, p)| p.are_enough_to_compare(|id| is_active(&image, id)));
+            let (ready, blocked): (Vec<_>, Vec<_>) = awaiting_comparison(&image, &ids)
+                .into_iter()
+                .partition(|(_, partition)| partition.are_enough_to_compare(|id| is_active(&image, id)));
+
             for some in ready.chunks(PARTITIONS_MAX) {
                 replication.compare(&image, some).await;
             }
             if !blocked.is_empty() && warn_at.take_if(|at| *at <= Instant::now()).is_some() {
                 warn_of_missing_brokers(&image, &blocked);
             }
+
             sleep(RETRY).await;
             // Partitions learn of a change before the image shows it.
             ids.retain(|id| replication.logs.get(*id).is_some_and(|partition| partition.awaits_comparison()));
         }
     }
+}
+
+/// Those of the partitions that wait for a comparison, according to the metadata.
+fn awaiting_comparison<'a>(image: &'a MetadataImage, ids: &BTreeSet<TopicIdPartition>) -> Vec<Waiting<'a>> {
+    let find = |id: &TopicIdPartition| Some((*id, image.topic_by_id(id.topic_id)?.partition(id.partition)?));
+    ids.iter().filter_map(find).filter(|(_, partition)| partition.awaits_comparison()).collect()
 }
 
 fn warn_of_missing_brokers(image: &MetadataImage, blocked: &[Waiting<'_>]) {
@@ -61,8 +67,9 @@ fn warn_of_missing_brokers(image: &MetadataImage, blocked: &[Waiting<'_>]) {
     let away: Vec<String> = away.iter().map(ToString::to_string).collect();
     tracing::warn!(
         partitions = blocked.len(),
-        "partitions with ack=quorum or ack=replicated have no leader until these brokers are back, which may have acknowledged records that the \
-         others lack: {}. Start them, or run `chronik cluster give-up` to continue without them and risk losing those records",
+        "partitions with ack=quorum or ack=replicated have no leader until these brokers are back, which \
+         may have acknowledged records that the others lack: {}. Start them, or run `chronik cluster \
+         give-up` to continue without them and risk losing those records",
         away.join(", ")
     );
 }
@@ -81,51 +88,67 @@ impl Replication {
         broker: BrokerId,
         asked: Vec<(TopicIdPartition, LeaderEpoch)>,
     ) -> Vec<(TopicIdPartition, LogReport)> {
-        let reports = match broker == self.logs.queues.me {
-            true => self.log_reports(&asked),
-            false => match self
-                .peers
-                .call_within(ANSWER_LIMIT, broker, PeerRequest::LogReports(asked.clone()))
-                .await
-            {
+        let reports = if broker == self.logs.queues.me {
+            self.log_reports(&asked)
+        } else {
+            let request = PeerRequest::LogReports(asked.clone());
+            match self.peers.call_within(ANSWER_LIMIT, broker, request).await {
                 Ok(PeerResponse::LogReports(reports)) => reports,
                 // A lost connection is in the log already.
                 _ => Vec::new(),
-            },
+            }
         };
         asked.into_iter().zip(reports).filter_map(|((id, _), report)| Some((id, report?))).collect()
     }
 
-    async fn compare(&self, image: &MetadataImage, partitions: &[Waiting<'_>]) {
+    /// Asks the running brokers about their replicas of these partitions, with one request for each broker.
+    async fn collect_reports(
+        &self,
+        image: &MetadataImage,
+        partitions: &[Waiting<'_>],
+    ) -> BTreeMap<TopicIdPartition, Vec<LogReport>> {
         let mut asked: BTreeMap<BrokerId, Vec<_>> = BTreeMap::new();
-        for (id, p) in partitions {
-            for broker in p.replicas.iter().filter(|broker| is_active(image, **broker)) {
-                asked.entry(*broker).or_default().push((*id, p.leader_epoch));
+        for (id, partition) in partitions {
+            for broker in partition.replicas.iter().filter(|broker| is_active(image, **broker)) {
+                asked.entry(*broker).or_default().push((*id, partition.leader_epoch));
             }
         }
+
         let answers = join_all(asked.into_iter().map(|(broker, asked)| self.reports_of(broker, asked))).await;
         let mut reports: BTreeMap<TopicIdPartition, Vec<LogReport>> = BTreeMap::new();
         for (id, report) in answers.into_iter().flatten() {
             reports.entry(id).or_default().push(report);
         }
+        reports
+    }
+
+    /// Asks for the election of the longest log, in each of these partitions for which the reports show one.
+    async fn compare(&self, image: &MetadataImage, partitions: &[Waiting<'_>]) {
+        let mut reports = self.collect_reports(image, partitions).await;
+
         let mut comparisons = Vec::new();
-        for &(partition, p) in partitions {
-            let (reports, leader_epoch) = (reports.remove(&partition).unwrap_or_default(), p.leader_epoch);
-            match longest_log(p, &reports) {
-                Some(Longest { must_start_at: None, .. }) => {
-                    comparisons.push(Comparison { partition, leader_epoch, reports })
+        for &(id, partition) in partitions {
+            let reports = reports.remove(&id).unwrap_or_default();
+            let leader_epoch = partition.leader_epoch;
+            let Some(Longest { broker_id, must_start_at }) = longest_log(partition, &reports) else {
+                continue;
+            };
+            match must_start_at {
+                None => comparisons.push(Comparison { partition: id, leader_epoch, reports }),
+                // The longest log has missed a deletion of records. Its own broker applies that before the next attempt.
+                Some(log_start) => {
+                    if broker_id == self.logs.queues.me
+                        && let Some(log) = self.logs.get(id)
+                    {
+                        log.catch_up_on_deletion(leader_epoch, log_start);
+                    }
                 }
-                Some(Longest { broker_id, must_start_at: Some(log_start) })
-                    if broker_id == self.logs.queues.me =>
-                {
-                    self.logs.get(partition).inspect(|log| log.catch_up_on_deletion(leader_epoch, log_start));
-                }
-                _ => {}
             }
         }
         if comparisons.is_empty() {
             return;
         }
+
         match self.metadata.request(BrokerRequest::ElectLongest(comparisons)).await {
             Ok(BrokerAnswer::Isrs(results)) => match results.iter().flatten().count() {
                 0 => {}

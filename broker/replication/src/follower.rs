@@ -1,8 +1,8 @@
 //! Follows the partitions that one other broker leads, with a task for each replica fetcher.
 //! [`super::catching_up`] fetches those that are behind.
 //!
-//! Mostly, two requests are under way. The leader answers one as soon as it has records, and the next one reports what was flushed
-//! of earlier ones. So records keep coming while others are being flushed.
+//! Mostly, two requests are under way. The leader answers one as soon as it has records, and the next one reports what
+//! was flushed of earlier ones. So records keep coming while others are being flushed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -44,11 +44,17 @@ struct Session {
     streams: ByPartition<Stream>,
     answers: FuturesOrdered<BoxFuture<'static, Result<TimedResponse, ReplicationError>>>,
     window: Window,
-    /// The records that are being flushed: size, partition, end.
-    unflushed: VecDeque<(usize, TopicIdPartition, Offset)>,
+    unflushed: VecDeque<Unflushed>,
     unflushed_bytes: usize,
     /// The most that the partition of any of these records allows, if that is more than the window. The fetchers share it.
     unflushed_bytes_max: usize,
+}
+
+/// The records of one answer, while they are being flushed.
+struct Unflushed {
+    bytes: usize,
+    partition: TopicIdPartition,
+    end: Offset,
 }
 
 /// A partition whose records the leader sends.
@@ -78,8 +84,11 @@ pub async fn follow(replication: Arc<Replication>, leader: BrokerId, index: u8) 
             tracing::debug!("partitions of broker {leader} cannot be replicated: {why}");
             sleep(RETRY).await;
         }
+
         // The next session asks for all of them again.
-        session.streams.into_keys().for_each(|id| queues.add(id));
+        for id in session.streams.into_keys() {
+            queues.add(id);
+        }
     }
 }
 
@@ -99,16 +108,18 @@ impl Replication {
     ) -> Result<(), ReplicationError> {
         let changed = queues.queue(session.fetcher.index);
         while session.fetcher.count == self.fetchers() {
+            // The leader sends records only in answers, so a request should be waiting there even if nothing has changed.
             let wants_more = session.answers.is_empty() && self.has_room(session);
             if session.may_ask() && (wants_more || !changed.is_empty()) {
                 let request = self.request(leader, queues, session)?;
-                if !request.is_empty() || wants_more && !session.streams.is_empty() {
+                if !request.is_empty() || (wants_more && !session.streams.is_empty()) {
                     session.next += 1;
                     session.answers.push_back(self.ask(leader, request));
                 } else if session.streams.is_empty() && session.answers.is_empty() {
                     return Ok(());
                 }
             }
+
             tokio::select! {
                 Some(answered) = session.answers.next() => {
                     let (answers, took) = answered?;
@@ -124,26 +135,30 @@ impl Replication {
 
     /// Whether the leader may send more, although some is not flushed yet.
     fn has_room(&self, session: &mut Session) -> bool {
-        let is_flushed = |(_, id, end): &mut (usize, TopicIdPartition, Offset)| {
-            self.logs.get(*id).is_none_or(|partition| partition.has_flushed(*end))
+        let is_flushed = |records: &mut Unflushed| {
+            self.logs.get(records.partition).is_none_or(|partition| partition.has_flushed(records.end))
         };
-        while let Some((bytes, ..)) = session.unflushed.pop_front_if(is_flushed) {
-            session.unflushed_bytes -= bytes;
+        while let Some(flushed) = session.unflushed.pop_front_if(is_flushed) {
+            session.unflushed_bytes -= flushed.bytes;
         }
         if session.unflushed.is_empty() {
             session.unflushed_bytes_max = 0;
         }
+
         let share = session.unflushed_bytes_max / usize::from(session.fetcher.count);
         session.unflushed_bytes < session.window.bytes().max(share).min(self.window_bytes_max())
     }
 
+    /// The next request of a session. It mentions only the partitions that have changed since the last one.
     fn request(
         &self,
         leader: BrokerId,
         queues: &FetcherQueues,
         session: &mut Session,
     ) -> Result<ReplicateRequest, ReplicationError> {
-        let (mut fetches, mut flushed, mut dropped) = (Vec::new(), Vec::new(), Vec::new());
+        let mut fetches = Vec::new();
+        let mut flushed = Vec::new();
+        let mut dropped = Vec::new();
         let fetcher = session.fetcher;
         for id in queues.queue(fetcher.index).take() {
             let owner = Fetcher::of(id, fetcher.count);
@@ -152,6 +167,7 @@ impl Replication {
                 queues.queue(owner.index).add(id);
                 continue;
             }
+
             let next = self.logs.get(id).and_then(|partition| partition.next_fetch(leader, false));
             let Some(fetch) = next else {
                 // It was deleted, is behind, or has another leader. Or it is added again when it is truncated.
@@ -160,6 +176,8 @@ impl Replication {
                 }
                 continue;
             };
+
+            // If the leader is sending this partition already, it only needs to know what was flushed.
             let epoch = fetch.leader_epoch;
             let stream = session.streams.get(&id).filter(|stream| stream.epoch == epoch);
             if stream.is_some_and(|stream| stream.number.is_some()) {
@@ -169,11 +187,12 @@ impl Replication {
                 fetches.push((id, fetch));
             }
         }
+
         let broker_epoch = self.own_epoch()?;
-        let (number, has_room) = (session.next, self.has_room(session));
+        let has_room = self.has_room(session);
         Ok(ReplicateRequest {
             session: session.id,
-            number,
+            number: session.next,
             broker_epoch,
             fetcher,
             fetches,
@@ -189,7 +208,8 @@ impl Replication {
         leader: BrokerId,
         request: ReplicateRequest,
     ) -> BoxFuture<'static, Result<TimedResponse, ReplicationError>> {
-        let (peers, limit) = (self.peers.clone(), self.poll + ANSWER_LIMIT);
+        let peers = self.peers.clone();
+        let limit = self.poll + ANSWER_LIMIT;
         Box::pin(async move {
             let asked = Instant::now();
             match peers.call_within(limit, leader, PeerRequest::Replicate(request)).await {
@@ -200,15 +220,19 @@ impl Replication {
         })
     }
 
+    /// Appends the records of a response. A partition that cannot take its answer is requested again.
     fn append(&self, answers: ReplicateResponse, changed: &Arc<ChangedPartitions>, session: &mut Session) {
         for (id, number, answer) in answers.answers {
             // An answer with another number is outdated: the partition was requested again since.
             let stream = session.streams.get_mut(&id).filter(|stream| stream.number == Some(number));
             let (Some(stream), Some(partition)) = (stream, self.logs.get(id)) else { continue };
-            let (bytes, next) = (answer.record_bytes(), answer.next());
+
+            let bytes = answer.record_bytes();
+            let next = answer.next();
             match partition.fetch_answered(answer) {
                 Ok(Appended::Records) => {
-                    session.unflushed.push_back((bytes, id, next.map_or(0, |next| next.from)));
+                    let end = next.map_or(0, |next| next.from);
+                    session.unflushed.push_back(Unflushed { bytes, partition: id, end });
                     session.unflushed_bytes += bytes;
                     session.unflushed_bytes_max =
                         session.unflushed_bytes_max.max(partition.unflushed_bytes_max());

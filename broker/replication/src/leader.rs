@@ -13,7 +13,7 @@ use chronik_storage::partition::ReadError;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::ReplicationError;
-use super::session::{Session, Stream, StreamState};
+use super::session::{Delivery, Session, Stream, StreamState};
 use super::{Replication, lock};
 
 /// How long high watermarks wait for records to be sent with.
@@ -26,27 +26,29 @@ impl Replication {
     ///
     /// # Errors
     /// The reason why it has to begin another session.
-    pub async fn answer(
+    pub(crate) async fn answer(
         &self,
         follower: BrokerId,
         request: ReplicateRequest,
     ) -> Result<ReplicateResponse, ReplicationError> {
-        let (number, session) = (request.number, self.session(follower, &request)?);
+        let number = request.number;
+        let session = self.session(follower, &request)?;
         let Session { changed, order, .. } = &*session;
+
+        // A request counts as soon as it has arrived, but waits for records only when it is the oldest.
         order.earlier_arrived(number).await;
         self.record_request(&session, request)?;
         let mut until = Instant::now() + self.poll;
         order.earlier_answered(number).await;
 
         loop {
-            let mut answers = match order.has_room() {
-                true => self.find_records(&session).await?,
-                false => Vec::new(),
-            };
+            let mut answers = if order.has_room() { self.find_records(&session).await? } else { Vec::new() };
             if !answers.is_empty() || order.is_due(number) || Instant::now() >= until {
                 self.add_bounds(&session, &mut answers)?;
                 return Ok(ReplicateResponse::new(answers));
             }
+
+            // A new high watermark waits only briefly for records to travel with.
             if session.with(|wanted| !wanted.moved.is_empty())? {
                 until = until.min(Instant::now() + BOUNDS_DELAY);
             }
@@ -72,9 +74,10 @@ impl Replication {
             let is_replaced = |_: &_, last: &mut Arc<Session>| {
                 last.fetcher == fetcher || last.fetcher.count != fetcher.count
             };
-            sessions
-                .extract_if((follower, 0)..=(follower, u8::MAX), is_replaced)
-                .for_each(|(_, last)| last.end());
+            for (_, last) in sessions.extract_if((follower, 0)..=(follower, u8::MAX), is_replaced) {
+                last.end();
+            }
+
             let queues = self.logs.queues.follower(follower);
             queues.set_count(fetcher.count);
             let session = Session {
@@ -87,6 +90,7 @@ impl Replication {
             };
             sessions.insert((follower, fetcher.index), Arc::new(session));
         }
+
         let session = sessions.get(&(follower, fetcher.index)).filter(|session| session.id == id);
         session.cloned().ok_or(ReplicationError::UnknownSession)
     }
@@ -97,8 +101,11 @@ impl Replication {
             request;
         let Session { follower: (follower, _), changed, order, .. } = session;
         let now_ms = steady_ms();
+
         session.with(|wanted| {
-            (wanted.last_ms, wanted.answer_bytes) = (now_ms, Window::granted(bytes_max));
+            wanted.last_ms = now_ms;
+            wanted.answer_bytes = Window::granted(bytes_max);
+
             for partition in dropped {
                 wanted.streams.remove(&partition);
             }
@@ -120,6 +127,8 @@ impl Replication {
             order.arrive(has_room);
         })?;
         changed.wake();
+
+        // The reports may move high watermarks. This happens without the lock of the session.
         for (partition, report) in flushed {
             if let Some(log) = self.logs.get(partition) {
                 log.fetched((*follower, broker_epoch), &report, now_ms);
@@ -133,21 +142,25 @@ impl Replication {
         &self,
         session: &Session,
     ) -> Result<Vec<(TopicIdPartition, u64, Answer)>, ReplicationError> {
-        let (changed, mut answers) = (&session.changed, Vec::new());
+        let changed = &session.changed;
         // Taken within the session, so that the next one finds its own changes.
         let (taken, mut left) = session.with(|wanted| (changed.take(), wanted.answer_bytes))?;
         let count = taken.len();
+
+        let mut answers = Vec::new();
         for (index, partition) in taken.into_iter().enumerate() {
             if left == 0 {
                 changed.add(partition);
                 continue;
             }
-            let open = session.with(|wanted| wanted.open(partition).map(|it| (it.number, it.next, it.state)));
-            let Some((number, to, state)) = open? else { continue };
+            let open = session.with(|wanted| {
+                wanted.open(partition).map(|stream| (stream.number, stream.next, stream.state))
+            })?;
+            let Some((number, to, state)) = open else { continue };
+
             // A partition with many records must not hold back all others.
             let share = (left / (count - index)).max(SHARE_BYTES_MIN);
-            let is_new = state == StreamState::New;
-            let found = match self.find(session.follower, partition, &to, is_new, share).await {
+            let found = match self.find(session.follower, partition, &to, state, share).await {
                 Ok(Some(found)) => found,
                 // This broker may be about to learn that it leads. The partition is marked as changed then.
                 Ok(None) => continue,
@@ -156,33 +169,20 @@ impl Replication {
                     continue;
                 }
             };
+
             let answer = Answer { to, found };
             let next = answer.next();
-            let is_sent = session.with(|wanted| {
-                let Some(stream) = wanted.open(partition).filter(|stream| stream.number == number) else {
-                    return false;
-                };
-                match (&answer.found, next) {
-                    (FetchResult::Records { high_watermark, log_start, .. }, Some(next)) => {
-                        (stream.next, stream.state) = (next, StreamState::Flowing);
-                        stream.sent_bounds = Some((*high_watermark, *log_start));
-                    }
-                    (FetchResult::Records { .. }, None) => {
-                        stream.state = StreamState::Flowing;
-                        wanted.moved.insert(partition);
-                        return false;
-                    }
-                    _ => stream.state = StreamState::Over,
-                }
-                true
-            })?;
-            if !is_sent {
+            if session.with(|wanted| wanted.advance(partition, number, &answer.found, next))?
+                == Delivery::Skip
+            {
                 continue;
             }
             left = left.saturating_sub(answer.record_bytes());
-            if next.is_some_and(|next| {
-                self.logs.get(partition).is_some_and(|log| log.has_records_from(next.from))
-            }) {
+
+            // What has not fitted into its share goes into the next answer.
+            if let Some(next) = next
+                && self.logs.get(partition).is_some_and(|log| log.has_records_from(next.from))
+            {
                 changed.add(partition);
             }
             answers.push((partition, number, answer));
@@ -197,22 +197,27 @@ impl Replication {
         follower: (BrokerId, BrokerEpoch),
         partition: TopicIdPartition,
         to: &Fetch,
-        is_new: bool,
+        state: StreamState,
         bytes_max: usize,
     ) -> Result<Option<FetchResult>, ReadError> {
         let Some(log) = self.logs.get(partition) else { return Ok(None) };
-        let from = match is_new {
-            true => match log.fetched(follower, to, steady_ms()) {
+
+        // For a new stream, the follower's log is compared with this one first.
+        let is_new = state == StreamState::New;
+        let from = if is_new {
+            match log.fetched(follower, to, steady_ms()) {
                 Some(Ok(from)) => from,
                 Some(Err(found)) => return Ok(Some(found)),
                 None => return Ok(None),
-            },
-            false => to.from.max(log.log_start()),
+            }
+        } else {
+            to.from.max(log.log_start())
         };
         if !is_new && !log.has_records_from(from) {
             // Only the high watermark or the start of the log has changed.
             return Ok(log.found(to, Bytes::new()));
         }
+
         let read = log.read_for_follower(from, bytes_max).await;
         if read.is_err() && log.bounds(to.leader_epoch).is_none() {
             // Another broker leads by now, and this log may have been truncated.
@@ -256,7 +261,7 @@ impl Replication {
 
     /// Answers a follower that is behind, at once. Partitions that lack the least get their records first, since they can soon be
     /// in sync, and the others may get no answer. Neither do those whose throttle is used up.
-    pub async fn answer_catch_up(
+    pub(crate) async fn answer_catch_up(
         &self,
         follower: BrokerId,
         CatchUpRequest { broker_epoch, mut fetches, bytes_max }: CatchUpRequest,
@@ -267,7 +272,9 @@ impl Replication {
         fetches.sort_by_cached_key(lacks);
         let image = self.metadata.image();
         lock(&self.throttles).refill(&image, steady_ms());
-        let (mut answers, mut left) = (Vec::new(), Window::granted(bytes_max));
+
+        let mut answers = Vec::new();
+        let mut left = Window::granted(bytes_max);
         for (partition, to) in fetches {
             if left == 0 {
                 break;
@@ -276,7 +283,9 @@ impl Replication {
             if !lock(&self.throttles).allows(throttle) {
                 continue;
             }
-            if let Ok(Some(found)) = self.find((follower, broker_epoch), partition, &to, true, left).await {
+            if let Ok(Some(found)) =
+                self.find((follower, broker_epoch), partition, &to, StreamState::New, left).await
+            {
                 let answer = Answer { to, found };
                 lock(&self.throttles).spend(throttle, answer.record_bytes());
                 left = left.saturating_sub(answer.record_bytes());
@@ -297,10 +306,10 @@ impl Replication {
     /// Repeats the last reports of followers, as of their last requests: these stand for all partitions of a session, since any
     /// flush would have been reported. Fenced followers may be dead.
     ///
-    /// A session outlives its connection. If its requests have ceased, the last one still says until when a member of the ISR was in
-    /// sync, but lets nobody join: the next record would wait for a follower that cannot fetch it.
-    pub fn count_idle_followers(&self) {
-        let (mut idle, image) = (Vec::new(), self.metadata.image());
+    /// A session outlives its connection. If its requests have ceased, the last one still says until when a member of
+    /// the ISR was in sync, but lets nobody join: the next record would wait for a follower that cannot fetch it.
+    pub(crate) fn count_idle_followers(&self) {
+        let image = self.metadata.image();
         let is_active = |(id, epoch): (BrokerId, BrokerEpoch)| {
             image.broker(id).is_some_and(|broker| broker.is_active() && broker.broker_epoch == epoch)
         };
@@ -310,6 +319,8 @@ impl Replication {
         };
         // A follower sends its next request when the last one is answered, which takes `poll` at most.
         let silent_before_ms = steady_ms() - 2 * self.poll.as_millis() as i64;
+
+        let mut idle = Vec::new();
         let sessions: Vec<Arc<Session>> = lock(&self.sessions).values().cloned().collect();
         for session in sessions.iter().filter(|session| is_active(session.follower)) {
             let wanted = lock(&session.wanted);
@@ -317,6 +328,7 @@ impl Replication {
             let flowing = wanted.streams.iter().filter(|(_, stream)| stream.state == StreamState::Flowing);
             idle.extend(flowing.map(|(partition, stream)| (*partition, stream.reported, heard)));
         }
+
         // Without the lock, since there may be many.
         for (partition, fetch, (follower, last_ms)) in idle {
             if (last_ms >= silent_before_ms || is_in_isr(follower.0, partition))

@@ -15,9 +15,14 @@
 //! [session](chronik_peer::message::replication::ReplicateRequest::session) ends.
 //!
 //! Replicas that are behind [catch up](catching_up) apart from that.
+//!
+//! This is the inside of the program `chronik`, not a stable interface.
 
 // `println!` and `eprintln!` panic when the output is closed.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
+// For readable functions: see CONTRIBUTING.md.
+#![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::fn_params_excessive_bools, clippy::match_bool))]
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::from_iter_instead_of_collect))]
 
 mod catching_up;
 mod comparison;
@@ -130,21 +135,30 @@ impl Replication {
         });
         peers.services().register(Part::Replication, &replication);
         repair::connect(&replication);
-        {
-            let mut tasks = lock(&replication.tasks);
-            tasks.running.spawn_on(isr::run(replication.clone()), metadata.control());
-            tasks.running.spawn(comparison::run(replication.clone()));
-            tasks.running.spawn(set_aside(replication.logs.clone()));
-        }
+
+        replication.spawn_tasks();
+
+        // Any broker may become a leader, so each is followed as soon as it has registered.
         let weak = Arc::downgrade(&replication);
         let image = metadata.subscribe(Box::new(move |_, changes| {
-            if let Some(replication) = weak.upgrade().filter(|_| !changes.brokers_changed.is_empty()) {
+            if let Some(replication) = weak.upgrade()
+                && !changes.brokers_changed.is_empty()
+            {
                 replication.follow(&changes.brokers_changed);
                 replication.brokers_changed.notify_one();
             }
         }));
         replication.follow(image.brokers().keys());
         Some(replication)
+    }
+
+    /// Starts the tasks that do not depend on the other brokers.
+    fn spawn_tasks(self: &Arc<Self>) {
+        let mut tasks = lock(&self.tasks);
+        // On the control thread, so that clients cannot delay a change of the in-sync replicas.
+        tasks.running.spawn_on(isr::run(self.clone()), self.metadata.control());
+        tasks.running.spawn(comparison::run(self.clone()));
+        tasks.running.spawn(set_aside(self.logs.clone()));
     }
 
     /// Starts the tasks for each broker that has none yet.

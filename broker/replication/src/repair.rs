@@ -59,7 +59,10 @@ impl Replication {
     ///
     /// # Errors
     /// The reason why this broker does not have the records.
-    pub async fn answer_repair(&self, request: RepairRequest) -> Result<RepairAnswer, ReplicationError> {
+    pub(crate) async fn answer_repair(
+        &self,
+        request: RepairRequest,
+    ) -> Result<RepairAnswer, ReplicationError> {
         let partition = self.logs.get(request.partition).ok_or(ReplicationError::NoReplica)?;
         Ok(chronik_storage::handle::read_for_repair(partition, request).await?)
     }

@@ -32,7 +32,8 @@ impl RoundTrips {
         let Measurement { begun, round_trip } = all.entry(leader).or_default();
         if begun.is_none_or(|at| at.elapsed() >= MEASURE_EVERY) {
             *begun = Some(Instant::now());
-            let (all, peers) = (self.0.clone(), peers.clone());
+            let all = self.0.clone();
+            let peers = peers.clone();
             peers.clone().control().spawn(async move {
                 if let Some(measured) = measure(leader, &peers).await {
                     lock(&all).entry(leader).or_default().round_trip = measured;

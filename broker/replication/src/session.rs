@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use chronik_core::replication::Fetch;
+use chronik_core::replication::{Fetch, FetchResult};
 use chronik_protocol::ids::{
     BrokerEpoch, BrokerId, ByPartition, Offset, PartitionSet, TopicIdPartition, Uuid,
 };
@@ -65,6 +65,47 @@ impl Subscription {
     pub fn open(&mut self, partition: TopicIdPartition) -> Option<&mut Stream> {
         self.streams.get_mut(&partition).filter(|stream| stream.state != StreamState::Over)
     }
+
+    /// Moves the stream that request `number` has opened past what was `found` for it. `next` is the request that would
+    /// follow on that.
+    pub fn advance(
+        &mut self,
+        partition: TopicIdPartition,
+        number: u64,
+        found: &FetchResult,
+        next: Option<Fetch>,
+    ) -> Delivery {
+        // While the log was read, the follower may have dropped the partition, or asked for it again.
+        let Some(stream) = self.open(partition).filter(|stream| stream.number == number) else {
+            return Delivery::Skip;
+        };
+
+        match (found, next) {
+            (FetchResult::Records { high_watermark, log_start, .. }, Some(next)) => {
+                stream.next = next;
+                stream.state = StreamState::Flowing;
+                stream.sent_bounds = Some((*high_watermark, *log_start));
+                Delivery::Send
+            }
+            // There are no records. The bounds are added when the answer is completed.
+            (FetchResult::Records { .. }, None) => {
+                stream.state = StreamState::Flowing;
+                self.moved.insert(partition);
+                Delivery::Skip
+            }
+            _ => {
+                stream.state = StreamState::Over;
+                Delivery::Send
+            }
+        }
+    }
+}
+
+/// Whether what was found for a partition goes into the answer.
+#[derive(PartialEq, Eq)]
+pub enum Delivery {
+    Send,
+    Skip,
 }
 
 /// The progress of a session's requests. It changes only within [`Session::with`].
