@@ -14,12 +14,17 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Watches the listeners for clients. Returns when they use the keys that are in the metadata now.
 pub async fn watch_listeners(broker: &Arc<Broker>) {
     for (listener, tls) in &broker.config.tls.clients {
-        let (name, of_listener, of) = (listener.clone(), tls.clone(), broker.clone());
-        let reload = move || {
-            let image = of.metadata.image();
-            let dynamic = image.config(&ConfigResource::Broker(of.config.broker_id));
-            of_listener.reload_with(&dynamic.map(|all| altered_tls(all, &name)).unwrap_or_default())
+        let reload = {
+            let name = listener.clone();
+            let tls = tls.clone();
+            let broker = broker.clone();
+            move || {
+                let image = broker.metadata.image();
+                let dynamic = image.config(&ConfigResource::Broker(broker.config.broker_id));
+                tls.reload_with(&dynamic.map(|all| altered_tls(all, &name)).unwrap_or_default())
+            }
         };
+
         // If this fails, it fails again in a second, and is logged then.
         let _ = tokio::task::spawn_blocking(reload.clone()).await;
         tokio::spawn(watch(listener.clone(), tls.clone(), broker.metrics.clone(), reload));
@@ -34,24 +39,32 @@ pub async fn watch(
     reload: impl Fn() -> anyhow::Result<bool> + Clone + Send + 'static,
 ) {
     let gauge = metrics.tls_expiry(&listener);
-    let (mut reloaded, mut logged): (Result<bool, String>, Option<String>) = (Ok(true), None);
+    // Whether the last reload has found new files. Those that were loaded at the start count as new.
+    let mut reloaded: Result<bool, String> = Ok(true);
+    let mut logged: Option<String> = None;
     loop {
-        let (own, expiry) = (tls.describe().unwrap_or_default(), tls.expiry());
+        let own = tls.describe().unwrap_or_default();
+        let expiry = tls.expiry();
         if reloaded == Ok(true) {
             tracing::info!("listener {listener} uses TLS with {own}");
             let since_epoch = expiry.and_then(|at| at.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
             gauge.set(i64::try_from(since_epoch.as_secs()).unwrap_or(i64::MAX));
         }
+
+        // A problem is logged once, not every second.
         let problem = match reloaded {
             Err(why) => Some(format!("keeps its certificates, because the new files cannot be used: {why}")),
             Ok(_) => expiry
                 .filter(|at| *at < SystemTime::now())
                 .map(|_| format!("needs a new certificate: {own} has expired")),
         };
-        if let Some(why) = problem.as_ref().filter(|_| problem != logged) {
+        if problem != logged
+            && let Some(why) = &problem
+        {
             tracing::warn!("listener {listener} {why}");
         }
         logged = problem;
+
         tokio::time::sleep(INTERVAL).await;
         let Ok(result) = tokio::task::spawn_blocking(reload.clone()).await else { return };
         reloaded = result.map_err(|e| format!("{e:#}"));

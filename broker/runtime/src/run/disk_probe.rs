@@ -34,16 +34,19 @@ impl DiskProbe {
             return Ok(Vec::new());
         }
         let device_of = |dir: &Path| {
-            dir.metadata().map(|it| it.dev()).with_context(|| format!("cannot read {}", dir.display()))
+            dir.metadata().map(|found| found.dev()).with_context(|| format!("cannot read {}", dir.display()))
         };
-        let (mut watched, mut probes) = (vec![device_of(&config.wal_dir)?], Vec::new());
+
+        let mut watched = vec![device_of(&config.wal_dir)?];
+        let mut probes = Vec::new();
         for (name, dir) in
             [("data directory", &config.data_dir), ("metadata directory", &config.metadata_dir)]
         {
             let device = device_of(dir)?;
             if !watched.contains(&device) {
                 watched.push(device);
-                let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+                let major = rustix::fs::major(device);
+                let minor = rustix::fs::minor(device);
                 let statistics = format!("/sys/dev/block/{major}:{minor}/stat").into();
                 let probe = DiskProbe::start(name, dir, statistics);
                 probes.push(probe.context("cannot start the thread `disk-probe`")?);
@@ -55,7 +58,8 @@ impl DiskProbe {
     /// The thread ends after the probe is dropped.
     fn start(name: &'static str, dir: &Path, statistics: PathBuf) -> io::Result<DiskProbe> {
         let progress = Arc::new(Progress::default());
-        let (weak, path) = (Arc::downgrade(&progress), dir.join(FILE));
+        let weak = Arc::downgrade(&progress);
+        let path = dir.join(FILE);
         std::thread::Builder::new().name("disk-probe".to_string()).spawn(move || {
             while let Some(progress) = weak.upgrade() {
                 progress.busy_since(Some(Instant::now()));

@@ -32,7 +32,9 @@ pub(super) async fn expire(logs: Arc<LogManager>, broker: Arc<Broker>) {
 
 /// Keeps the state within `memory_bytes`. Runs until dropped.
 pub(super) async fn limit(logs: Arc<LogManager>, memory_bytes: usize) {
-    let (budget, mut checked, mut warned) = (ProducerBudget::of_bytes(memory_bytes), 0, None::<Instant>);
+    let budget = ProducerBudget::of_bytes(memory_bytes);
+    let mut checked = 0;
+    let mut warned: Option<Instant> = None;
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
         let written = logs.disk.wal.delivered().0;
@@ -40,14 +42,16 @@ pub(super) async fn limit(logs: Arc<LogManager>, memory_bytes: usize) {
             continue;
         }
         checked = written;
+
         let logs = logs.clone();
         if let Ok(Some(limit)) = tokio::task::spawn_blocking(move || logs.limit_producers(budget)).await
             && warned.is_none_or(|at| at.elapsed() >= WARN_EVERY)
         {
             warned = Some(Instant::now());
             tracing::warn!(
-                "too many idempotent producers for chronik.producer.memory.bytes={memory_bytes}: partitions keep the {limit} most recent \
-                 ones, and would store a retried batch of an evicted producer twice. Reuse producers, or raise the setting"
+                "too many idempotent producers for chronik.producer.memory.bytes={memory_bytes}: partitions \
+                 keep the {limit} most recent ones, and would store a retried batch of an evicted producer \
+                 twice. Reuse producers, or raise the setting"
             );
         }
     }

@@ -1,4 +1,5 @@
-//! The steps of a start that find out whether the disk is a restored backup, and deal with it, and whether the last stop was clean.
+//! The steps of a start that find out whether the disk is a restored backup, and deal with it, and whether the last
+//! stop was clean.
 
 use std::sync::Arc;
 
@@ -32,6 +33,7 @@ pub(super) async fn rejoin(
 ) -> Result<()> {
     health.unmet("joined", "this disk is a backup, and joins the metadata quorum as a new member");
     peers.introduce(|me| me.disk = None);
+
     let join = Join {
         cluster_id: Some(data.cluster_id.clone()),
         broker_id: config.broker_id,
@@ -43,6 +45,8 @@ pub(super) async fn rejoin(
     let addresses = peers.addresses_with(seeds).into_iter().collect();
     let mut seeds = Seeds { addresses, current: None };
     (_, data.generation) = join_cluster(peers, &mut seeds, &join, |why| health.unmet("joined", why)).await?;
+
+    // The new generation is on the disk before other brokers hear of it.
     identity::store(&config.data_dir, data)?;
     let disk = claim(config, data)?;
     peers.introduce(|me| me.disk = Some(disk));
@@ -50,8 +54,9 @@ pub(super) async fn rejoin(
     Ok(())
 }
 
-/// Raises the counter of starts in all directories. `last` must be from current metadata, or an old disk could come to look current.
-/// Returns what to register with: the start, unless a disk is too full to record it, and whether the records are old.
+/// Raises the counter of starts in all directories. `last` must be from current metadata, or an old disk could come to
+/// look current. Returns what to register with: the start, unless a disk is too full to record it, and whether the
+/// records are old.
 pub(super) fn count_start(
     config: &Config,
     last: Option<&DiskStart>,
@@ -60,17 +65,20 @@ pub(super) fn count_start(
 ) -> Result<(Option<DiskStart>, bool)> {
     let last = last.map_or(0, |last| last.count);
     let dirs = [&config.data_dir, &config.wal_dir, &config.metadata_dir];
-    let (records, metadata) =
-        (Starts::of_records(&config.data_dir, &config.wal_dir)?, Starts::load(&config.metadata_dir)?);
+    let records = Starts::of_records(&config.data_dir, &config.wal_dir)?;
+    let metadata = Starts::load(&config.metadata_dir)?;
+
     let mut is_restored = records.iter().any(|starts| starts.is_older(last));
     plant!(RestoredDiskLeads => is_restored = false);
-    let highest = records.iter().chain(&metadata).fold(last, |highest, it| highest.max(it.count));
+    let highest = records.iter().chain(&metadata).fold(last, |highest, starts| highest.max(starts.count));
     let count = highest.saturating_add(1);
     if is_restored {
         tracing::warn!(
-            "the records on this disk are from before its last start, as in a backup. Until it has caught up, this broker leads only partitions without other replicas"
+            "the records on this disk are from before its last start, as in a backup. Until it has caught \
+             up, this broker leads only partitions without other replicas"
         );
     }
+
     let mut is_stored = true;
     for dir in dirs {
         is_stored &= Starts { count, is_restored, clean_stop: None }.store(dir)?;

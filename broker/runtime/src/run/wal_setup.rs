@@ -27,6 +27,7 @@ impl WalSetup {
         };
         let (engine, engine_reason) =
             wal::choice::choose(choice, &config.wal_dir).map_err(anyhow::Error::msg)?;
+
         let (mode, reason) = starting_mode(config, engine)?;
         let metadata_flush = mode.flush;
         #[cfg(debug_assertions)]
@@ -35,13 +36,15 @@ impl WalSetup {
             let mode = ChosenMode::new(FlushMode::Never, mode.in_flight, "test switch");
             return Ok(WalSetup { engine, engine_reason, metadata_flush, mode, other_modes: Vec::new() });
         }
+
         let mode_in_use = ChosenMode::new(mode.flush, mode.in_flight, &reason);
         let other_modes = other_modes(config, mode);
         Ok(WalSetup { engine, engine_reason, metadata_flush, mode: mode_in_use, other_modes })
     }
 }
 
-/// The write mode to start with, and the reason for it. The running log raises the number of groups in flight if its disk is slow.
+/// The write mode to start with, and the reason for it. The running log raises the number of groups in flight if its
+/// disk is slow.
 fn starting_mode(config: &Config, engine: Engine) -> Result<(WriteMode, String)> {
     let dir = &config.wal_dir;
     let (flush, reason) = match config.wal_flush_mode {
@@ -49,7 +52,8 @@ fn starting_mode(config: &Config, engine: Engine) -> Result<(WriteMode, String)>
         None => {
             let times = probe::flush_times(dir, engine)
                 .with_context(|| format!("cannot write to the WAL directory {}", dir.display()))?;
-            let (dsync, fdatasync) = (times.dsync_us, times.fdatasync_us);
+            let dsync = times.dsync_us;
+            let fdatasync = times.fdatasync_us;
             (times.best(), format!("measured at start: O_DSYNC {dsync} us, fdatasync {fdatasync} us"))
         }
     };
