@@ -70,6 +70,7 @@ impl Access {
             return self.denial_without_token(caller).map_or(Ok(()), |why| Err(Denied::Forbidden(why)));
         };
         let expected = read_token(path).map_err(|e| Denied::Unavailable(e.to_string()))?;
+
         let Some(header) = caller.headers.get(header::AUTHORIZATION) else {
             return Err(Denied::Unauthenticated("the header `Authorization: Bearer TOKEN` is missing"));
         };
@@ -77,6 +78,7 @@ impl Access {
             Some((scheme, token)) if scheme.eq_ignore_ascii_case(b"bearer ") => token.trim_ascii(),
             _ => return Err(Denied::Unauthenticated("the Authorization header is not `Bearer TOKEN`")),
         };
+
         if constant_time_eq(given, &expected) {
             Ok(())
         } else {

@@ -30,7 +30,9 @@ pub async fn record(
     if !admin.audit.is_on() {
         return next.run(request).await;
     }
-    let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+
+    let method = request.method().clone();
+    let path = request.uri().path().to_owned();
     let is_change = !method.is_safe() && path != CHANGES_NOTHING;
     let work = async move {
         let response = next.run(request).await;
@@ -40,6 +42,8 @@ pub async fn record(
             _ if is_change => Kind::Change,
             _ => return response,
         };
+
+        // A client whose token was refused has not proved who it is.
         let principal = if admin.access.token_file.is_some() { "AdminToken" } else { "User:ANONYMOUS" };
         let principal = (kind != Kind::Authentication).then(|| principal.to_owned());
         let actor = Actor { principal, ..Actor::at(peer.ip(), LISTENER) };
@@ -47,6 +51,7 @@ pub async fn record(
         admin.audit.record(|| with_result(event, &response));
         response
     };
+
     // A change continues, and is recorded, even if its client disconnects.
     let response = if is_change { tokio::spawn(work).await } else { Ok(work.await) };
     response

@@ -46,6 +46,7 @@ pub async fn give_up(
     let request: GiveUpRequest = parse_body(&body, "a list of partitions")?;
     let image = broker.metadata.image();
     require_level(&image, SAFE_DEFAULTS_LEVEL, "Giving up partitions")?;
+
     let find = |PartitionName { topic, partition }: &PartitionName| match image.topic(topic) {
         Some(found) => Ok(TopicIdPartition { topic_id: found.id, partition: *partition }),
         None => Err(Failure::no_topic(topic)),
@@ -55,6 +56,7 @@ pub async fn give_up(
     let BrokerAnswer::Isrs(results) = ask(broker, BrokerRequest::GiveUp { partitions, lost }).await? else {
         return Err(Failure::new(StatusCode::BAD_GATEWAY, "the controller gave an unexpected answer"));
     };
+
     for (name, _) in request.partitions.iter().zip(&results).filter(|(_, result)| result.is_ok()) {
         tracing::warn!(
             "partition {}-{} continues without the records of its lost replicas, at an administrator's request (give-up)",
@@ -62,6 +64,7 @@ pub async fn give_up(
             name.partition
         );
     }
+
     let errors: Vec<_> = results.into_iter().map(|result| Some(result.err()?.message)).collect();
     let details = Details(serde_json::json!({ "partitions": request.partitions, "errors": errors }));
     Ok((Extension(details), Json(GiveUpResponse { errors })))

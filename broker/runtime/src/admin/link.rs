@@ -83,8 +83,9 @@ pub async fn preview(
     body: Bytes,
 ) -> Changed<Preview> {
     let (broker, links) = service(&admin)?;
-    let (spec, refused) =
-        (read_spec(broker, &name, &body)?, |why: String| Failure::new(StatusCode::CONFLICT, why));
+    let spec = read_spec(broker, &name, &body)?;
+    let refused = |why: String| Failure::new(StatusCode::CONFLICT, why);
+
     let both =
         async { tokio::try_join!(links.check(&spec), async { Ok(links.preview(&name, &spec).await) }) };
     let late = format!("The source was not read within {} s. Select fewer topics.", PREVIEW_LIMIT.as_secs());
@@ -114,7 +115,9 @@ pub async fn put(
 }
 
 fn deadline_ms(query: Option<&str>) -> Result<Option<i64>, Failure> {
-    let Some(text) = query.unwrap_or_default().split('&').find_map(|it| it.strip_prefix("timeout=")) else {
+    let Some(text) =
+        query.unwrap_or_default().split('&').find_map(|parameter| parameter.strip_prefix("timeout="))
+    else {
         return Ok(None);
     };
     let seconds: u64 = text
@@ -130,6 +133,7 @@ pub async fn act(
     let (broker, links) = service(&admin)?;
     let selection: Selection =
         if body.is_empty() { Selection::default() } else { parse_body(&body, "a selection of topics")? };
+
     let has_deadlines = broker.metadata.image().feature_level() >= LINK_DETAILS_LEVEL;
     let wanted = match (action(selection.clone()), deadline_ms(query.as_deref())?) {
         (LinkChange::Promote(selection), Some(ms)) if has_deadlines => {
@@ -137,6 +141,7 @@ pub async fn act(
         }
         (wanted, _) => wanted,
     };
+
     change(broker, &name, wanted).await?;
     tracing::info!(
         link = name,

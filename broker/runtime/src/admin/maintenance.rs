@@ -154,18 +154,22 @@ pub async fn operate(
 ) -> Result<Json<Progress>, Failure> {
     let broker = require_maintenance_level(&admin)?;
     let broker_id = BrokerId(id.parse().map_err(|_| Failure::no_broker(&id))?);
+
     // This also refreshes the sizes by which the controller decides.
     let is_leaving = operation == Operation::Decommission && method != Method::DELETE;
     let shortage = if is_leaving { shortage(broker, broker_id).await } else { None };
+
     if method.is_safe() {
         ask(broker, BrokerRequest::CatchUp).await?;
     } else {
-        let (lease, enable) = (lease_number(&uri)?, method == Method::PUT);
+        let lease = lease_number(&uri)?;
+        let enable = method == Method::PUT;
         ask(broker, BrokerRequest::Maintain(MaintenanceRequest { lease, broker_id, operation, enable }))
             .await?;
         let what = if enable { "requested" } else { "cancelled" };
         tracing::info!(lease, "the {} of broker {broker_id} is {what}", operation.name());
     }
+
     let mut progress = progress(broker, broker_id, operation).await.ok_or_else(|| Failure::no_broker(&id))?;
     progress.shortage = shortage.filter(|_| !progress.done);
     let verdict = if progress.requested { "" } else { "it cannot be decommissioned: " };
@@ -173,6 +177,7 @@ pub async fn operate(
     Ok(Json(progress))
 }
 
+/// What an operation still has to do; `None` if the broker is not registered.
 async fn progress(broker: &Broker, id: BrokerId, operation: Operation) -> Option<Progress> {
     // Only the active controller knows whether the broker's vote is still needed.
     let quorum = match operation {
@@ -181,6 +186,7 @@ async fn progress(broker: &Broker, id: BrokerId, operation: Operation) -> Option
     };
     let image = broker.metadata.image();
     image.broker(id)?;
+
     let remaining = remaining(&image, &quorum, id, operation);
     let requested = operation.is_requested(&image, id);
     let mut progress = Progress {
@@ -195,6 +201,7 @@ async fn progress(broker: &Broker, id: BrokerId, operation: Operation) -> Option
         bytes_left: 0,
         shortage: None,
     };
+
     if operation == Operation::Decommission {
         let left = bytes_left(broker, &image, id).await;
         progress.bytes_left = left.values().sum();

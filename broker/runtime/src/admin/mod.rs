@@ -1,4 +1,5 @@
-//! The admin server: health checks, metrics, the status page, and the API used by the Kubernetes operator. HTTP with JSON, on its own port.
+//! The admin server: health checks, metrics, the status page, and the API used by the Kubernetes operator. HTTP with
+//! JSON, on its own port.
 //!
 //! It starts before the broker, so that `/livez` and `/readyz` respond while a log is being recovered. Responses contain
 //! the reasons for a negative result. A client must not treat an error as permission, for example to restart a broker.
@@ -24,7 +25,9 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-pub use access::{Access, Caller, Denied, TokenError, read_token};
+pub(crate) use access::Access;
+use access::{Caller, Denied};
+pub use access::{TokenError, read_token};
 use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
 use axum::extract::{ConnectInfo, Path, RawQuery, Request, State};
@@ -39,6 +42,7 @@ use chronik_common::health::Health;
 use chronik_common::metrics::{LinkSeries, Metrics};
 use chronik_controller::BrokerRequest;
 use chronik_coordinators::{group, txn};
+use chronik_core::metadata::MetadataImage;
 use chronik_protocol::ids::BrokerId;
 use chronik_server::broker::Broker;
 use chronik_server::monitoring;
@@ -47,7 +51,8 @@ pub use give_up::{GiveUpRequest, GiveUpResponse, PartitionName};
 pub use maintenance::{LeaseHolder, LeaseResponse, Progress};
 use prometheus_client::registry::Registry;
 pub use recopy::RecopyResponse;
-pub use restart::{AffectedPartition, DiskLossResponse, PostRestartResponse, PreRestartResponse};
+pub use restart::AffectedPartition;
+use restart::{DiskLossResponse, PostRestartResponse, PreRestartResponse};
 use serde_json::json;
 pub use tier::{DeletedTopicView, ResumedCleanup, TierStatus, TieredPartition, TieredTopic, UndeleteRequest};
 use tokio::net::TcpListener;
@@ -63,7 +68,7 @@ const CONFIG_BYTES_MAX: usize = 256 << 10;
 const CONFIG_ERRORS_MAX: usize = 100;
 
 /// The state that the admin server reports.
-pub struct Admin {
+pub(crate) struct Admin {
     pub health: Arc<Health>,
     pub metrics: Arc<Metrics>,
     pub access: Access,
@@ -81,7 +86,7 @@ impl Admin {
 }
 
 /// Serves until `stop` resolves, then closes the remaining connections.
-pub async fn serve(listener: TcpListener, admin: Arc<Admin>, stop: impl Future<Output = ()>) {
+pub(crate) async fn serve(listener: TcpListener, admin: Arc<Admin>, stop: impl Future<Output = ()>) {
     let routes = router(admin.clone());
     let open = move |stream| {
         let admin = admin.clone();
@@ -171,33 +176,41 @@ async fn metrics(State(admin): State<Arc<Admin>>, headers: HeaderMap) -> Respons
         let (lags, space) = monitoring::measure(broker).await;
         let image = broker.metadata.image();
         measured = admin.metrics.measured(&image, lags, space);
-        if let Some(links) =
-            broker.links.as_ref().map(|links| links.metrics()).filter(|links| !links.is_empty())
+        if let Some(links) = broker.links.as_ref().map(|links| links.metrics())
+            && !links.is_empty()
         {
             measured.register_collector(Box::new(LinkSeries(links)));
         }
-        admin.metrics.observe(&image);
-        let (partitions, metrics) = (PartitionCounts::of(&image), &admin.metrics);
-        for (gauge, count) in [
-            (&metrics.partitions_under_replicated, partitions.under_replicated),
-            (&metrics.partitions_under_min_isr, partitions.under_min_isr),
-            (&metrics.partitions_offline, partitions.offline),
-            (&metrics.partitions_at_risk, partitions.at_risk),
-        ] {
-            gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
-        }
-        metrics.replica_lag.set(broker.logs.replica_lag());
-        metrics.partitions_fenced.set(broker.logs.partitions_fenced() as i64);
-        admin.metrics.active_controller.set(i64::from(broker.metadata.leads()));
-        broker.metrics.groups.set(&broker.groups.inspect(group::Shard::counts));
-        broker.metrics.shares.sessions.set(broker.shares.sessions().count() as i64);
-        let transactions = broker.txn.coordinator().inspect(txn::Shard::counts);
-        broker.metrics.transactions.set(&transactions);
+        update_gauges(&admin.metrics, broker, &image);
     }
+
     match admin.metrics.encode_with(&measured) {
         Ok(text) => chronik_service::metrics::response(&headers, text),
         Err(e) => error(StatusCode::INTERNAL_SERVER_ERROR, &e.to_string()),
     }
+}
+
+/// Sets the gauges that are computed only when the metrics are read.
+fn update_gauges(metrics: &Metrics, broker: &Broker, image: &MetadataImage) {
+    metrics.observe(image);
+    let partitions = PartitionCounts::of(image);
+    for (gauge, count) in [
+        (&metrics.partitions_under_replicated, partitions.under_replicated),
+        (&metrics.partitions_under_min_isr, partitions.under_min_isr),
+        (&metrics.partitions_offline, partitions.offline),
+        (&metrics.partitions_at_risk, partitions.at_risk),
+    ] {
+        gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
+    }
+
+    metrics.replica_lag.set(broker.logs.replica_lag());
+    metrics.partitions_fenced.set(broker.logs.partitions_fenced() as i64);
+    metrics.active_controller.set(i64::from(broker.metadata.leads()));
+
+    broker.metrics.groups.set(&broker.groups.inspect(group::Shard::counts));
+    broker.metrics.shares.sessions.set(broker.shares.sessions().count() as i64);
+    let transactions = broker.txn.coordinator().inspect(txn::Shard::counts);
+    broker.metrics.transactions.set(&transactions);
 }
 
 async fn identity(State(admin): State<Arc<Admin>>) -> Result<Json<Identity>, Failure> {
@@ -251,12 +264,25 @@ struct ConfigCheck {
     valid: bool,
 }
 
+impl ConfigCheck {
+    fn of(mut errors: Vec<String>) -> ConfigCheck {
+        let valid = errors.is_empty();
+        let more = errors.len().saturating_sub(CONFIG_ERRORS_MAX);
+        errors.truncate(CONFIG_ERRORS_MAX);
+        if more > 0 {
+            errors.push(format!("and {more} more"));
+        }
+        ConfigCheck { errors, valid }
+    }
+}
+
 /// Checks whether this broker would start with a configuration, without applying it.
 async fn config_check(State(admin): State<Arc<Admin>>, body: Result<Bytes, BytesRejection>) -> Response {
     let broker = match admin.started() {
         Ok(broker) => broker.clone(),
         Err(starting) => return starting.into_response(),
     };
+
     let body = match body {
         Ok(body) => body,
         Err(rejected) if rejected.status() == StatusCode::PAYLOAD_TOO_LARGE => {
@@ -268,20 +294,13 @@ async fn config_check(State(admin): State<Arc<Admin>>, body: Result<Bytes, Bytes
     let Ok(text) = String::from_utf8(body.to_vec()) else {
         return error(StatusCode::BAD_REQUEST, "the body is not UTF-8 text");
     };
+
     let checking = tokio::task::spawn_blocking(move || {
         let image = broker.metadata.image();
         broker.config.check(&text, image.cluster_id())
     });
     match checking.await {
-        Ok(mut errors) => {
-            let valid = errors.is_empty();
-            let more = errors.len().saturating_sub(CONFIG_ERRORS_MAX);
-            errors.truncate(CONFIG_ERRORS_MAX);
-            if more > 0 {
-                errors.push(format!("and {more} more"));
-            }
-            Json(ConfigCheck { errors, valid }).into_response()
-        }
+        Ok(errors) => Json(ConfigCheck::of(errors)).into_response(),
         Err(e) => error(StatusCode::INTERNAL_SERVER_ERROR, &e.to_string()),
     }
 }

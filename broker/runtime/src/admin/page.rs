@@ -1,5 +1,5 @@
-//! The files of the status page. They are the same on every broker and reveal nothing about it, so they need no token. The page asks
-//! for the token if `/v1/status` needs one.
+//! The files of the status page. They are the same on every broker and reveal nothing about it, so they need no token.
+//! The page asks for the token if `/v1/status` needs one.
 
 use std::sync::Arc;
 

@@ -27,11 +27,13 @@ pub async fn recopy(
 ) -> Result<Json<RecopyResponse>, Failure> {
     let broker = admin.started()?;
     let me = broker.config.broker_id;
+
     let missing =
         || Failure::new(StatusCode::NOT_FOUND, format!("broker {me} has no replica of {name}-{index}"));
     let image = broker.metadata.image();
     let found = image.topic(&name).zip(index.parse().ok());
     let id = found.and_then(|(topic, index)| broker.local_replica(topic, index).ok()).ok_or_else(missing)?.id;
+
     if method == Method::POST {
         let started = broker.logs.partition(id).ok_or_else(missing)?.resynchronize();
         started.map_err(|why| Failure::new(StatusCode::CONFLICT, why.to_string()))?;
@@ -39,6 +41,7 @@ pub async fn recopy(
             "resynchronizing the replica of {name}-{index} from its leader at an administrator's request"
         );
     }
+
     let log = broker.logs.partition(id).ok_or_else(missing)?;
     // In this order: the log becomes whole only after the replica has left the ISR.
     let is_whole = log.is_whole();

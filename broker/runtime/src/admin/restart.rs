@@ -77,7 +77,7 @@ impl DiskLossResponse {
             safe: blocking.count == 0 && reason.is_none(),
             blocking_count: blocking.count,
             blocking: list(blocking),
-            reasons: Vec::from_iter(reason),
+            reasons: reason.into_iter().collect(),
         })
     }
 }
@@ -114,12 +114,13 @@ impl PreRestartResponse {
         with: BTreeSet<i32>,
         unready: Vec<String>,
     ) -> Result<PreRestartResponse, Failure> {
-        let ids = Vec::from_iter(std::iter::once(id).chain(with.iter().copied().map(BrokerId)));
+        let ids: Vec<BrokerId> = std::iter::once(id).chain(with.iter().copied().map(BrokerId)).collect();
         let decided = pre_restart(&broker.metadata.image(), quorum, &ids);
         let mut decided = decided.map_err(|unknown| Failure::no_broker(&unknown.to_string()))?;
         if ids.contains(&broker.config.broker_id) {
             decided.reasons.extend(unready);
         }
+
         let safe = decided.is_safe();
         let PreRestart { blocking, unavoidable, reasons } = decided;
         Ok(PreRestartResponse {
@@ -130,7 +131,7 @@ impl PreRestartResponse {
             blocking: list(blocking),
             unavoidable: list(unavoidable),
             reasons,
-            with: Vec::from_iter(with),
+            with: with.into_iter().collect(),
         })
     }
 }

@@ -34,152 +34,168 @@ const DELETE: Method = ("delete", MethodFilter::DELETE);
 /// All calls, and their description at `/v1/openapi.json`.
 pub fn v1() -> Router<Arc<Admin>> {
     let mut api = Routes::new();
+    add_overview(&mut api);
+    add_brokers(&mut api);
+    add_balancing(&mut api);
+    add_repairs(&mut api);
+    add_tier(&mut api);
+    add_links(&mut api);
+    add_lease(&mut api);
+    api.finish()
+}
+
+/// Describes a parameter that is a part of the path. `kind` is its type in JSON Schema.
+fn path_parameter(name: &str, kind: &str) -> Value {
+    json!({ "name": name, "in": "path", "required": true, "schema": { "type": kind } })
+}
+
+/// Describes an optional parameter in the query.
+fn query_parameter(name: &str, kind: &str, description: &str) -> Value {
+    json!({ "name": name, "in": "query", "description": description, "schema": { "type": kind } })
+}
+
+fn required_integer(name: &str, place: &str, description: &str) -> Value {
+    let schema = json!({ "type": "integer" });
+    json!({ "name": name, "in": place, "required": true, "description": description, "schema": schema })
+}
+
+fn broker_id_parameter() -> Value {
+    required_integer("id", "path", "The broker's id")
+}
+
+fn add_overview(api: &mut Routes) {
     api.add::<Identity, _>(GET, "/v1/identity", super::identity, "This broker, its version and its setup");
     api.add::<Cluster, _>(GET, "/v1/cluster", super::cluster, "The brokers, and the state of the partitions");
     api.add::<Status, _>(GET, "/v1/status", status, "The data of the status page");
-    let check = api.add::<ConfigCheck, _>(
-        POST,
-        "/v1/config/check",
-        super::config_check,
-        "Check a configuration file",
-    );
-    check["requestBody"] = json!({ "content": { "text/plain": { "schema": { "type": "string" } } } });
 
+    let summary = "Check a configuration file";
+    let call = api.add::<ConfigCheck, _>(POST, "/v1/config/check", super::config_check, summary);
+    call["requestBody"] = json!({ "content": { "text/plain": { "schema": { "type": "string" } } } });
+}
+
+fn add_brokers(api: &mut Routes) {
     let of_broker = |call: &str| format!("/v1/brokers/{{id}}/{call}");
-    api.add::<PreRestartResponse, _>(
-        GET,
-        &of_broker("pre-restart"),
-        super::pre_restart,
-        "Check whether a broker can be stopped now",
-    )["parameters"] = json!([
-        { "name": "id", "in": "path", "required": true, "description": "The broker's id", "schema": { "type": "integer" } },
-        { "name": "with", "in": "query", "description": "The ids of brokers that stop at the same time, separated by commas", "schema": { "type": "string" } },
-    ]);
-    api.add::<PostRestartResponse, _>(
-        GET,
-        &of_broker("post-restart"),
-        super::post_restart,
-        "Check whether a broker has caught up after a restart",
-    );
-    api.add::<DiskLossResponse, _>(
-        GET,
-        &of_broker("disk-loss-safe"),
-        super::disk_loss_safe,
-        "Check whether a broker's disk can be discarded without data loss",
-    );
+
+    let summary = "Check whether a broker can be stopped now";
+    let call = api.add::<PreRestartResponse, _>(GET, &of_broker("pre-restart"), super::pre_restart, summary);
+    let with = "The ids of brokers that stop at the same time, separated by commas";
+    call["parameters"] = json!([broker_id_parameter(), query_parameter("with", "string", with)]);
+
+    let summary = "Check whether a broker has caught up after a restart";
+    api.add::<PostRestartResponse, _>(GET, &of_broker("post-restart"), super::post_restart, summary);
+
+    let summary = "Check whether a broker's disk can be discarded without data loss";
+    api.add::<DiskLossResponse, _>(GET, &of_broker("disk-loss-safe"), super::disk_loss_safe, summary);
+
     for operation in Operation::ALL {
+        let name = operation.name();
         for (method, verb) in [(GET, "Show the progress of"), (PUT, "Begin"), (DELETE, "Cancel")] {
-            let (name, handler) = (operation.name(), move |request| maintenance::operate(operation, request));
-            api.add::<Progress, _>(
-                method,
-                &of_broker(name),
-                handler,
-                &format!("{verb} the {name} of a broker"),
-            );
+            let handler = move |request| maintenance::operate(operation, request);
+            let summary = format!("{verb} the {name} of a broker");
+            api.add::<Progress, _>(method, &of_broker(name), handler, &summary);
         }
     }
+}
 
-    let include_manual = json!({ "name": "includeManual", "in": "query", "description": "Also move partitions that were assigned by hand", "schema": { "type": "boolean" } });
-    let cached = json!({ "name": "cached", "in": "query", "description": "Return the last advice if there is one, with at most 100 moves", "schema": { "type": "boolean" } });
+fn add_balancing(api: &mut Routes) {
     let summary = "Plan the moves that balance disks, traffic and counts";
-    api.add::<BalancePlan, _>(GET, "/v1/balance", super::balance::plan, summary)["parameters"] =
-        json!([include_manual, cached]);
+    let call = api.add::<BalancePlan, _>(GET, "/v1/balance", super::balance::plan, summary);
+    call["parameters"] = json!([
+        query_parameter("includeManual", "boolean", "Also move partitions that were assigned by hand"),
+        query_parameter(
+            "cached",
+            "boolean",
+            "Return the last advice if there is one, with at most 100 moves"
+        ),
+    ]);
+
     let summary = "The partitions that were assigned by hand";
     api.add::<Vec<ManualAssignment>, _>(GET, "/v1/assignments", manual_assignments, summary);
-    let summary = "Let balancing move the partitions of a topic that were assigned by hand";
-    api.add::<Vec<ManualAssignment>, _>(
-        DELETE,
-        "/v1/assignments/{topic}",
-        release_manual_assignments,
-        summary,
-    )["parameters"] =
-        json!([{ "name": "topic", "in": "path", "required": true, "schema": { "type": "string" } }]);
 
+    let path = "/v1/assignments/{topic}";
+    let summary = "Let balancing move the partitions of a topic that were assigned by hand";
+    let call = api.add::<Vec<ManualAssignment>, _>(DELETE, path, release_manual_assignments, summary);
+    call["parameters"] = json!([path_parameter("topic", "string")]);
+}
+
+/// The calls for replicas that are damaged or lost.
+fn add_repairs(api: &mut Routes) {
     const RECOPY: &str = "/v1/replicas/{topic}/{partition}/recopy";
     for (method, summary) in [
         (GET, "Check whether this broker's replica is in sync"),
         (POST, "Resynchronize this broker's replica from its leader"),
     ] {
-        let in_path = |(name, kind)| json!({ "name": name, "in": "path", "required": true, "schema": { "type": kind } });
-        api.add::<RecopyResponse, _>(method, RECOPY, recopy, summary)["parameters"] =
-            json!([("topic", "string"), ("partition", "integer")].map(in_path));
+        let call = api.add::<RecopyResponse, _>(method, RECOPY, recopy, summary);
+        call["parameters"] =
+            json!([path_parameter("topic", "string"), path_parameter("partition", "integer")]);
     }
 
     let partitions = api.content::<GiveUpRequest>();
     let summary = "Continue partitions without the records of stopped brokers";
-    api.add::<GiveUpResponse, _>(POST, "/v1/partitions/give-up", give_up, summary)["requestBody"] =
-        json!({ "required": true, "content": partitions });
+    let call = api.add::<GiveUpResponse, _>(POST, "/v1/partitions/give-up", give_up, summary);
+    call["requestBody"] = json!({ "required": true, "content": partitions });
+}
 
+fn add_tier(api: &mut Routes) {
     api.add::<TierStatus, _>(GET, "/v1/tier", tier::status, "What is in the tier, and how far uploads lag");
-    api.add::<Vec<TieredPartition>, _>(
-        GET,
-        "/v1/tier/topics/{topic}",
-        tier::partitions,
-        "A topic's offsets in the tier",
-    )["parameters"] =
-        json!([{ "name": "topic", "in": "path", "required": true, "schema": { "type": "string" } }]);
+
+    let summary = "A topic's offsets in the tier";
+    let call = api.add::<Vec<TieredPartition>, _>(GET, "/v1/tier/topics/{topic}", tier::partitions, summary);
+    call["parameters"] = json!([path_parameter("topic", "string")]);
+
     let topic = api.content::<UndeleteRequest>();
-    api.add::<UndeleteRequest, _>(
-        POST,
-        "/v1/tier/undelete",
-        tier::undelete,
-        "Restore a deleted topic from the tier",
-    )["requestBody"] = json!({ "required": true, "content": topic });
-    api.add::<ResumedCleanup, _>(
-        POST,
-        "/v1/tier/resume-cleanup",
-        tier::resume_cleanup,
-        "Let retention and compaction delete restored records",
-    );
+    let summary = "Restore a deleted topic from the tier";
+    let call = api.add::<UndeleteRequest, _>(POST, "/v1/tier/undelete", tier::undelete, summary);
+    call["requestBody"] = json!({ "required": true, "content": topic });
 
-    add_links(&mut api);
-
-    const LEASE: &str = "/v1/disruption-lease";
-    api.add::<LeaseResponse, _>(GET, LEASE, maintenance::lease, "Show the holder of the disruption lease");
-    api.add::<LeaseResponse, _>(DELETE, LEASE, maintenance::release_lease, "Release the disruption lease");
-    let holder = api.content::<LeaseHolder>();
-    let acquire = api.add::<LeaseResponse, _>(
-        POST,
-        LEASE,
-        maintenance::acquire_lease,
-        "Acquire or renew the disruption lease",
-    );
-    acquire["requestBody"] = json!({ "required": true, "content": holder });
-    api.finish()
+    let summary = "Let retention and compaction delete restored records";
+    api.add::<ResumedCleanup, _>(POST, "/v1/tier/resume-cleanup", tier::resume_cleanup, summary);
 }
 
 fn add_links(api: &mut Routes) {
     const LINK: &str = "/v1/links/{name}";
-    let name = json!({ "name": "name", "in": "path", "required": true, "schema": { "type": "string" } });
-    let (spec, selection) = (api.content::<LinkSpec>(), api.content::<Selection>());
-    let describe = |call: &mut Value, body: Option<&Value>| {
-        call["parameters"] = json!([name]);
-        body.into_iter().for_each(|content| call["requestBody"] = json!({ "content": content }));
-    };
+    let name = path_parameter("name", "string");
+    let spec = api.content::<LinkSpec>();
+    let selection = api.content::<Selection>();
+
     api.add::<Vec<LinkStatus>, _>(GET, "/v1/links", link::list, "All links");
-    describe(api.add::<LinkStatus, _>(GET, LINK, link::status, "A link, its lag and its problems"), None);
-    describe(api.add::<LinkStatus, _>(PUT, LINK, link::put, "Create a link, or change it"), Some(&spec));
-    describe(
-        api.add::<Preview, _>(
-            POST,
-            &format!("{LINK}/preview"),
-            link::preview,
-            "Preview what a link would copy",
-        ),
-        Some(&spec),
-    );
-    let timeout = json!({ "name": "timeout", "in": "query", "description": "Cancel the promotion after this many seconds; from feature level 11 on", "schema": { "type": "integer" } });
+
+    let call = api.add::<LinkStatus, _>(GET, LINK, link::status, "A link, its lag and its problems");
+    call["parameters"] = json!([name]);
+
+    let call = api.add::<LinkStatus, _>(PUT, LINK, link::put, "Create a link, or change it");
+    call["parameters"] = json!([name]);
+    call["requestBody"] = json!({ "content": spec });
+
+    let summary = "Preview what a link would copy";
+    let call = api.add::<Preview, _>(POST, &format!("{LINK}/preview"), link::preview, summary);
+    call["parameters"] = json!([name]);
+    call["requestBody"] = json!({ "content": spec });
+
+    let description = "Cancel the promotion after this many seconds; from feature level 11 on";
+    let timeout = query_parameter("timeout", "integer", description);
     for action @ (last, verb, _) in link::ACTIONS {
-        let (path, summary) =
-            (format!("{LINK}/{last}"), format!("Ask to {verb} a link, or some of its topics"));
+        let path = format!("{LINK}/{last}");
+        let summary = format!("Ask to {verb} a link, or some of its topics");
         let call = api.add::<LinkStatus, _>(POST, &path, move |request| link::act(action, request), &summary);
-        describe(call, Some(&selection));
-        if last == "promote" {
-            call["parameters"] = json!([name, timeout]);
-        }
+        call["parameters"] = if last == "promote" { json!([name, timeout]) } else { json!([name]) };
+        call["requestBody"] = json!({ "content": selection });
     }
-    let topics = json!({ "name": "topics", "in": "query", "description": "Also delete the link's read-only topics", "schema": { "type": "boolean" } });
-    api.add::<Value, _>(DELETE, LINK, link::delete, "Delete a link")["parameters"] = json!([name, topics]);
+
+    let topics = query_parameter("topics", "boolean", "Also delete the link's read-only topics");
+    let call = api.add::<Value, _>(DELETE, LINK, link::delete, "Delete a link");
+    call["parameters"] = json!([name, topics]);
+}
+
+fn add_lease(api: &mut Routes) {
+    const LEASE: &str = "/v1/disruption-lease";
+    api.add::<LeaseResponse, _>(GET, LEASE, maintenance::lease, "Show the holder of the disruption lease");
+    api.add::<LeaseResponse, _>(DELETE, LEASE, maintenance::release_lease, "Release the disruption lease");
+
+    let holder = api.content::<LeaseHolder>();
+    let summary = "Acquire or renew the disruption lease";
+    let call = api.add::<LeaseResponse, _>(POST, LEASE, maintenance::acquire_lease, summary);
+    call["requestBody"] = json!({ "required": true, "content": holder });
 }
 
 struct Routes {
@@ -208,19 +224,21 @@ impl Routes {
         summary: &str,
     ) -> &mut Value {
         self.router = std::mem::take(&mut self.router).route(path, on(filter, handler));
-        let integer = |name: &str, place: &str, description: &str| {
-            let schema = json!({ "type": "integer" });
-            json!({ "name": name, "in": place, "required": true, "description": description, "schema": schema })
-        };
-        let id = path.contains("{id}").then(|| integer("id", "path", "The broker's id"));
-        let lease = [PUT.0, DELETE.0]
-            .contains(&method)
-            .then(|| integer("lease", "query", "The number of the disruption lease"));
+
+        // These are the parameters of most calls. The others replace them in the returned description.
+        let mut parameters = Vec::new();
+        if path.contains("{id}") {
+            parameters.push(broker_id_parameter());
+        }
+        if [PUT.0, DELETE.0].contains(&method) {
+            parameters.push(required_integer("lease", "query", "The number of the disruption lease"));
+        }
+
         let failures =
             "400: invalid; 401, 403: no access; 404: no such broker or replica; 409: refused; 503: try again";
         self.paths[path][method] = json!({
             "summary": summary,
-            "parameters": Vec::from_iter(id.into_iter().chain(lease)),
+            "parameters": parameters,
             "responses": {
                 "200": { "description": "Success", "content": self.content::<Body>() },
                 "default": { "description": failures, "content": self.content::<Failure>() },

@@ -101,6 +101,19 @@ struct TopicStatus {
     tier_bytes: Option<u64>,
 }
 
+impl TopicStatus {
+    fn of(image: &MetadataImage, topic: &TopicImage) -> TopicStatus {
+        TopicStatus {
+            name: topic.name.to_string(),
+            internal: topic.is_internal,
+            partitions: topic.partitions.len(),
+            replicas: topic.partitions.iter().map(|p| p.original().len()).min().unwrap_or(0),
+            wal_profile: topic.config.wal_profile_name.to_string(),
+            tier_bytes: image.tier().bytes_of(topic.id),
+        }
+    }
+}
+
 fn ids(brokers: &[BrokerId]) -> Vec<i32> {
     brokers.iter().map(|id| id.0).collect()
 }
@@ -129,8 +142,10 @@ fn partitions(image: &MetadataImage) -> impl Iterator<Item = PartitionEntry<'_>>
 pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>, Failure> {
     let broker = admin.started()?;
     let brokers: Vec<BrokerId> = broker.metadata.image().brokers().keys().copied().collect();
+
     let reports = join_all(brokers.into_iter().map(|id| report::of(broker, id)));
     let links = OptionFuture::from(broker.links.as_ref().map(|links| links.statuses()));
+    // Each of these may wait for other brokers, so they are asked at the same time.
     let (reports, quorum, links, balance) =
         tokio::join!(reports, broker.metadata.quorum(), links, advice(broker));
     let balance = balance.filter(|advice| advice.mode != "off");
@@ -146,14 +161,7 @@ pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>, Fai
     }
 
     let moves = partitions(&image).filter(|(_, _, p, _)| p.reassignment.is_some());
-    let topics = image.topics().take(TOPICS_MAX).map(|topic| TopicStatus {
-        name: topic.name.to_string(),
-        internal: topic.is_internal,
-        partitions: topic.partitions.len(),
-        replicas: topic.partitions.iter().map(|p| p.original().len()).min().unwrap_or(0),
-        wal_profile: topic.config.wal_profile_name.to_string(),
-        tier_bytes: image.tier().bytes_of(topic.id),
-    });
+    let topics = image.topics().take(TOPICS_MAX).map(|topic| TopicStatus::of(&image, topic));
     let status = Status {
         broker_id: broker.config.broker_id.0,
         cluster: Cluster::of(broker),

@@ -10,6 +10,7 @@ use axum::{Extension, Json};
 use chronik_common::metrics::TierReport;
 use chronik_controller::{BrokerRequest, require_level};
 use chronik_core::feature_level::TIER_LEVEL;
+use chronik_core::metadata::{MetadataImage, TopicImage};
 use chronik_core::setting;
 use chronik_protocol::ids::kafka_text;
 use chronik_server::monitoring::report;
@@ -96,22 +97,46 @@ pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<TierStatus>,
     let image = broker.metadata.image();
     let report_of = async |id| (id, report::of(broker, id).await);
     let reports = join_all(image.brokers().keys().copied().map(report_of)).await;
-    let topics = image.topics().filter_map(|topic| {
-        let mode = match (topic.config.tier.uploads, topic.config.cleanup.compact) {
-            (false, _) => "stopped",
-            (true, true) => "backup",
-            (true, false) => "tiered",
-        };
-        Some(TieredTopic {
-            size_bytes: image.tier().bytes_of(topic.id)?,
-            name: topic.name.to_string(),
-            partitions: topic.partitions.len(),
-            mode: mode.to_string(),
-        })
-    });
+    let brokers: BTreeMap<i32, Option<TierReport>> =
+        reports.into_iter().map(|(id, report)| (id.0, report.and_then(|report| report.tier))).collect();
+
     let grace_ms: i64 = setting!("chronik.tier.grace.period.ms").value(&image).parse().unwrap_or(0);
+    let uncopied_partitions = uncopied_partitions(&image, &brokers);
+    let states = image.tier().states.iter().filter(|(id, _)| image.topic_by_id(id.topic_id).is_some());
+    let pending_deletions = states.filter(|(_, state)| state.pending_start.is_some()).count();
+
+    Ok(Json(TierStatus {
+        brokers,
+        topics: image.topics().filter_map(|topic| tiered_topic(&image, topic)).collect(),
+        gaps: image.tier_gaps().take(100).collect(),
+        pending_deletions,
+        deleted_topics: deleted_topics(&image, grace_ms),
+        restored_from: image.tier().restore.as_ref().map(|restore| restore.cluster_id.clone()),
+        uncopied_partitions,
+        cleanup_paused_until_ms: image.tier().cleanup_paused_ms().map(|ms| ms.saturating_add(grace_ms)),
+    }))
+}
+
+/// `None` if the topic does not use the tier.
+fn tiered_topic(image: &MetadataImage, topic: &TopicImage) -> Option<TieredTopic> {
+    let mode = if !topic.config.tier.uploads {
+        "stopped"
+    } else if topic.config.cleanup.compact {
+        "backup"
+    } else {
+        "tiered"
+    };
+    Some(TieredTopic {
+        size_bytes: image.tier().bytes_of(topic.id)?,
+        name: topic.name.to_string(),
+        partitions: topic.partitions.len(),
+        mode: mode.to_string(),
+    })
+}
+
+fn deleted_topics(image: &MetadataImage, grace_ms: i64) -> Vec<DeletedTopicView> {
     let deleted = image.tier().deleted_topics.iter().filter(|(_, topic)| !topic.is_expired);
-    let deleted = deleted.map(|(id, topic)| DeletedTopicView {
+    let views = deleted.map(|(id, topic)| DeletedTopicView {
         id: kafka_text(id.0),
         name: topic.name.clone(),
         partitions: topic.partitions,
@@ -119,27 +144,17 @@ pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<TierStatus>,
         deleted_ms: topic.deleted_ms,
         expires_ms: topic.deleted_ms.map(|ms| ms.saturating_add(grace_ms)),
     });
-    let brokers: BTreeMap<i32, Option<TierReport>> =
-        reports.into_iter().map(|(id, report)| (id.0, report.and_then(|report| report.tier))).collect();
+    views.collect()
+}
+
+/// See [`TierStatus::uncopied_partitions`].
+fn uncopied_partitions(image: &MetadataImage, brokers: &BTreeMap<i32, Option<TierReport>>) -> Option<usize> {
     // Until the controller has written a backup, the newest one may need the source for all partitions.
     let in_backup = brokers.values().flatten().find_map(|report| report.uncopied_partitions);
-    let uncopied_partitions = match image.tier().uncopied_partitions(image.cluster_id()) {
+    match image.tier().uncopied_partitions(image.cluster_id()) {
         Some(0) => in_backup.or(Some(image.tier().states.size())),
         on_brokers => on_brokers,
-    };
-    let states = image.tier().states.iter().filter(|(id, _)| image.topic_by_id(id.topic_id).is_some());
-    let pending_deletions = states.filter(|(_, state)| state.pending_start.is_some()).count();
-
-    Ok(Json(TierStatus {
-        brokers,
-        topics: topics.collect(),
-        gaps: image.tier_gaps().take(100).collect(),
-        pending_deletions,
-        deleted_topics: deleted.collect(),
-        restored_from: image.tier().restore.as_ref().map(|restore| restore.cluster_id.clone()),
-        uncopied_partitions,
-        cleanup_paused_until_ms: image.tier().cleanup_paused_ms().map(|ms| ms.saturating_add(grace_ms)),
-    }))
+    }
 }
 
 pub async fn partitions(

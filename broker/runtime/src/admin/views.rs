@@ -152,39 +152,16 @@ impl Identity {
 impl Cluster {
     pub fn of(broker: &Broker) -> Cluster {
         let image = broker.metadata.image();
-        let mut replicas = BTreeMap::new();
-        for id in image.topics().flat_map(|topic| &topic.partitions).flat_map(|p| &p.replicas) {
-            *replicas.entry(*id).or_insert(0) += 1;
-        }
-        // This broker knows more of itself than its metadata does, above all if it is alone or outdated.
-        let own = broker.controller.as_ref().and_then(|controller| controller.own_impairment());
-        let own = own.or(broker.logs.refuses_produce().map(|_| Impairment::Full));
-        let brokers = image.brokers().values().map(|b| ClusterBroker {
-            impairment: own
-                .filter(|_| b.broker_id == broker.config.broker_id)
-                .or(b.impairment)
-                .map(|it| it.name().to_string()),
-            id: b.broker_id.0,
-            epoch: b.broker_epoch.0,
-            fenced: b.fenced,
-            draining: b.maintenance.draining,
-            cordoned: image.is_cordoned(b.broker_id),
-            decommissioning: b.maintenance.decommissioning,
-            voter: broker.metadata.votes(b.disk_uuid),
-            replicas: replicas.get(&b.broker_id).copied().unwrap_or(0),
-            rack: b.rack.clone(),
-            node: b.node().map(str::to_string),
-            disk_uuid: b.disk_uuid.to_string(),
-            listeners: b.listeners.iter().map(|l| format!("{}://{}:{}", l.name, l.host, l.port)).collect(),
-        });
+        let brokers = describe_brokers(broker, &image);
         let at_risk = image.topics().filter(|topic| topic.partitions.iter().any(|p| topic.is_at_risk(p)));
+
         Cluster {
             cluster_id: image.cluster_id().to_string(),
             controller_id: broker.metadata.leader().map(|id| id.0),
             feature_level: image.feature_level(),
             metadata_offset: image.offset(),
             metadata_lag: broker.metadata.applied_offset().saturating_sub(image.offset()),
-            brokers: brokers.collect(),
+            brokers,
             topics: image.topic_count(),
             partitions: PartitionCounts {
                 fenced: broker.logs.partitions_fenced() as i64,
@@ -192,12 +169,50 @@ impl Cluster {
             },
             topics_at_risk: at_risk.take(10).map(|topic| topic.name.to_string()).collect(),
             has_tier: image.tier().owner.is_some(),
-            restored_from: image.tier().restore.iter().flat_map(|it| it.ancestors()).cloned().collect(),
-            restored_at_ms: image.tier().restore.as_ref().and_then(|it| it.at_ms),
+            restored_from: image
+                .tier()
+                .restore
+                .iter()
+                .flat_map(|restore| restore.ancestors())
+                .cloned()
+                .collect(),
+            restored_at_ms: image.tier().restore.as_ref().and_then(|restore| restore.at_ms),
             safe_defaults: image.has_safe_defaults(),
             produce_refused: broker.logs.refuses_produce(),
         }
     }
+}
+
+/// All registered brokers, as `broker` sees them.
+fn describe_brokers(broker: &Broker, image: &MetadataImage) -> Vec<ClusterBroker> {
+    let mut replicas = BTreeMap::new();
+    for id in image.topics().flat_map(|topic| &topic.partitions).flat_map(|p| &p.replicas) {
+        *replicas.entry(*id).or_insert(0) += 1;
+    }
+
+    // This broker knows more of itself than its metadata does, above all if it is alone or outdated.
+    let own = broker.controller.as_ref().and_then(|controller| controller.own_impairment());
+    let own = own.or(broker.logs.refuses_produce().map(|_| Impairment::Full));
+
+    let brokers = image.brokers().values().map(|other| ClusterBroker {
+        impairment: own
+            .filter(|_| other.broker_id == broker.config.broker_id)
+            .or(other.impairment)
+            .map(|impairment| impairment.name().to_string()),
+        id: other.broker_id.0,
+        epoch: other.broker_epoch.0,
+        fenced: other.fenced,
+        draining: other.maintenance.draining,
+        cordoned: image.is_cordoned(other.broker_id),
+        decommissioning: other.maintenance.decommissioning,
+        voter: broker.metadata.votes(other.disk_uuid),
+        replicas: replicas.get(&other.broker_id).copied().unwrap_or(0),
+        rack: other.rack.clone(),
+        node: other.node().map(str::to_string),
+        disk_uuid: other.disk_uuid.to_string(),
+        listeners: other.listeners.iter().map(|l| format!("{}://{}:{}", l.name, l.host, l.port)).collect(),
+    });
+    brokers.collect()
 }
 
 /// Whether a partition has no leader, or one that is fenced.
