@@ -19,7 +19,7 @@ pub async fn expire(metadata: Weak<MetadataStore>) {
         tokio::time::sleep(INTERVAL).await;
         let Some(metadata) = metadata.upgrade() else { return };
         if term != metadata.leading_term() {
-            // Another controller may have seen renewals meanwhile.
+            // The time begins again in each term: without a controller, the holder could not renew the lease.
             timer = LeaseTimer::default();
             term = metadata.leading_term();
         }

@@ -40,7 +40,7 @@ pub async fn probe(controller: Weak<Controller>, peers: Arc<Peers>) {
     }
 }
 
-/// Returns the broker's incarnation, and whether it has answered.
+/// Returns the broker's id and epoch, and whether it has answered.
 async fn ping(peers: &Arc<Peers>, id: BrokerId, epoch: BrokerEpoch) -> ((BrokerId, BrokerEpoch), bool) {
     let answer = peers.call_within(PROBE, id, PeerRequest::Ping).await;
     ((id, epoch), answer.is_ok())

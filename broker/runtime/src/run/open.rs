@@ -81,7 +81,7 @@ pub(super) async fn open(
     audit: AuditLog,
     failure: watch::Sender<Option<String>>,
 ) -> Result<Open> {
-    // The directories and the ports come first, so that a conflict is reported before anything takes long.
+    // The directories are locked and the ports bound early, so that a conflict is reported before the recovery.
     identity::check_not_kafka_directory(&config.data_dir)?;
     let (mut seeds, expected_brokers) = joining::find_seeds(&config, health).await?;
     let mut ids = open_directories(&config)?;
