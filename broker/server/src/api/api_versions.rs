@@ -13,22 +13,27 @@ use super::{Api, Close, Reply, Request, TABLE, text};
 
 pub const API: Api = Api { key: ApiKey::ApiVersions, min: 0, max: 5, serve: super::Serve::Call(serve) };
 
-/// A feature's name, its lowest supported level in Kafka, and its level. The levels of Kafka's features are fixed for
-/// each version of Chronik.
-type Feature = (&'static str, i16, i16);
+/// The levels of Kafka's features are fixed for each version of Chronik.
+struct Feature {
+    name: &'static str,
+    /// The lowest level that Kafka supports.
+    min_level: i16,
+    level: i16,
+}
+
 /// Tools read this as the version of the cluster: Kafka 4.4 (`4.4-IV2`). In Kafka, it is also the format of the
 /// metadata, for which Chronik has its own feature level.
-const METADATA_VERSION: Feature = ("metadata.version", 7, 33);
+const METADATA_VERSION: Feature = Feature { name: "metadata.version", min_level: 7, level: 33 };
 /// Level 1 enables the consumer protocol (KIP-848). As in Kafka, `group.coordinator.rebalance.protocols` does
 /// not change it.
-const GROUP_VERSION: Feature = ("group.version", 0, 1);
+const GROUP_VERSION: Feature = Feature { name: "group.version", min_level: 0, level: 1 };
 /// Level 2 gives each transaction its own epoch, if the client supports it (KIP-890). Clients that do not
 /// know features use the older protocol.
-const TRANSACTION_VERSION: Feature = ("transaction.version", 0, 2);
+const TRANSACTION_VERSION: Feature = Feature { name: "transaction.version", min_level: 0, level: 2 };
 /// Level 1 keeps replicas eligible to lead after they have left the ISR (KIP-966).
-const ELR_VERSION: Feature = ("eligible.leader.replicas.version", 0, 1);
+const ELR_VERSION: Feature = Feature { name: "eligible.leader.replicas.version", min_level: 0, level: 1 };
 /// Level 1 enables share groups (KIP-932), level 2 their dead-letter topics (KIP-1191).
-const SHARE_VERSION: Feature = ("share.version", 0, 2);
+const SHARE_VERSION: Feature = Feature { name: "share.version", min_level: 0, level: 2 };
 /// Clients below this version cannot decode a minimum level of 0. Their responses contain these features only
 /// as finalized ones.
 pub(super) const LEVEL_0_FROM: i16 = 4;
@@ -54,11 +59,14 @@ fn check(request: &Request, query: VersionsQuery) -> Result<(), ResponseError> {
     if request.head.version < 3 {
         return Ok(());
     }
-    let (name, version) = (query.request.client_software_name, query.request.client_software_version);
+
+    let name = query.request.client_software_name;
+    let version = query.request.client_software_version;
     if !is_software(&name) || !is_software(&version) || query.cluster_id.is_some() != query.node_id.is_some()
     {
         return Err(ResponseError::InvalidRequest);
     }
+
     let broker = &request.broker;
     // On Kubernetes, a broker's address may soon be reused by another broker.
     let is_another = |(cluster, node): (StrBytes, i32)| {
@@ -67,6 +75,7 @@ fn check(request: &Request, query: VersionsQuery) -> Result<(), ResponseError> {
     if query.cluster_id.zip(query.node_id).is_some_and(is_another) {
         return Err(ResponseError::RebootstrapRequired);
     }
+
     // Only the first name and version of a connection are kept.
     let _ = request.conn.software.set((name, version));
     Ok(())
@@ -95,30 +104,32 @@ pub(super) fn with_features(
     version: i16,
     feature_level: u16,
 ) -> ApiVersionsResponse {
-    let supported = |(name, min, level): Feature| {
-        SupportedFeatureKey::default().with_name(text(name)).with_min_version(min).with_max_version(level)
-    };
-    let finalized = |(name, _, level): Feature| {
+    let supported =
+        features(FEATURE_LEVEL).filter(|feature| feature.min_level > 0 || version >= LEVEL_0_FROM);
+    let supported = supported.map(|Feature { name, min_level, level }| {
+        SupportedFeatureKey::default()
+            .with_name(text(name))
+            .with_min_version(min_level)
+            .with_max_version(level)
+    });
+    let finalized = features(feature_level).map(|Feature { name, level, .. }| {
         FinalizedFeatureKey::default()
             .with_name(text(name))
             .with_min_version_level(level)
             .with_max_version_level(level)
-    };
-    let features = |own: u16| {
-        let always = [
-            METADATA_VERSION,
-            GROUP_VERSION,
-            TRANSACTION_VERSION,
-            ELR_VERSION,
-            (FEATURE_NAME, 1, own.cast_signed()),
-        ];
-        always.into_iter().chain((own >= SHARE_GROUPS_LEVEL).then_some(SHARE_VERSION))
-    };
-    let known = |(_, min, _): &Feature| *min > 0 || version >= LEVEL_0_FROM;
+    });
+
     response
-        .with_supported_features(features(FEATURE_LEVEL).filter(known).map(supported).collect())
+        .with_supported_features(supported.collect())
         .with_finalized_features_epoch(feature_level.into())
-        .with_finalized_features(features(feature_level).map(finalized).collect())
+        .with_finalized_features(finalized.collect())
+}
+
+/// The features of a cluster at this feature level of Chronik.
+fn features(feature_level: u16) -> impl Iterator<Item = Feature> {
+    let own = Feature { name: FEATURE_NAME, min_level: 1, level: feature_level.cast_signed() };
+    let always = [METADATA_VERSION, GROUP_VERSION, TRANSACTION_VERSION, ELR_VERSION, own];
+    always.into_iter().chain((feature_level >= SHARE_GROUPS_LEVEL).then_some(SHARE_VERSION))
 }
 
 fn row(api: &Api) -> ApiVersion {

@@ -60,6 +60,7 @@ impl Decodable for WithTopicIds<OffsetCommitRequest> {
         if version < TOPIC_IDS {
             return OffsetCommitRequest::decode(buf, version).map(WithTopicIds);
         }
+
         let request = OffsetCommitRequest::default()
             .with_group_id(GroupId(string(buf)?))
             .with_generation_id_or_member_epoch(buf.try_get_i32()?)
@@ -82,6 +83,7 @@ impl Decodable for WithTopicIds<OffsetFetchRequest> {
         if version < TOPIC_IDS {
             return OffsetFetchRequest::decode(buf, version).map(WithTopicIds);
         }
+
         let groups = array(buf, |buf| {
             let group = OffsetFetchRequestGroup::default()
                 .with_group_id(GroupId(string(buf)?))
@@ -113,6 +115,7 @@ impl Decodable for TxnOffsets {
         if version < TXN_TOPIC_IDS {
             return Ok(TxnOffsets(TxnOffsetCommitRequest::decode(buf, version)?, Vec::new()));
         }
+
         let request = TxnOffsetCommitRequest::default()
             .with_transactional_id(TransactionalId(string(buf)?))
             .with_group_id(GroupId(string(buf)?))
@@ -180,10 +183,12 @@ impl Decodable for VersionsQuery {
                 node_id: None,
             });
         }
+
         let request = ApiVersionsRequest::default()
             .with_client_software_name(string(buf)?)
             .with_client_software_version(string(buf)?);
-        let (cluster_id, node_id) = (string_or_null(buf)?, Some(buf.try_get_i32()?).filter(|id| *id != -1));
+        let cluster_id = string_or_null(buf)?;
+        let node_id = Some(buf.try_get_i32()?).filter(|id| *id != -1);
         end(buf, VersionsQuery { request, cluster_id, node_id })
     }
 }
@@ -252,6 +257,7 @@ impl Decodable for Markers {
             let markers = WriteTxnMarkersRequest::decode(buf, version)?.markers.into_iter();
             return Ok(Markers(markers.map(|marker| (marker, 0)).collect()));
         }
+
         let markers = array(buf, |buf| {
             let marker = WritableTxnMarker::default()
                 .with_producer_id(buf.try_get_i64()?.into())

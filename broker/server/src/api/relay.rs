@@ -79,6 +79,7 @@ pub fn send(request: Request, serve: fn(Request) -> Result<Reply, Close>) -> Res
         standing: standing(&request),
         body: Blob(request.body.clone()),
     };
+
     let metadata = request.broker.metadata.clone();
     let tls = listener_tls::check(&request);
     let work = tokio::spawn(async move {
@@ -108,10 +109,13 @@ async fn response_of(reply: Reply) -> Result<Frame, Close> {
 /// The controller's response; `None` if there is none.
 async fn ask_controller(metadata: &MetadataStore, relayed: Relayed) -> Option<Frame> {
     let peers = metadata.peers()?;
-    let (started, limit) = (Instant::now(), time_limit(&relayed));
+    let started = Instant::now();
+    let limit = time_limit(&relayed);
     let search_limit = limit.map_or(SEARCH_LIMIT, |limit| limit.min(SEARCH_LIMIT));
     let answer_limit =
         limit.map_or(ANSWER_LIMIT, |limit| limit.saturating_add(ANSWER_DELAY).min(ANSWER_LIMIT));
+
+    // Ends if this broker becomes the controller, and can serve the request itself.
     while !metadata.leads() {
         if let Some(controller) = metadata.leader() {
             let request = PeerRequest::Relay(Box::new(relayed.clone()));
@@ -121,6 +125,7 @@ async fn ask_controller(metadata: &MetadataStore, relayed: Relayed) -> Option<Fr
             };
             match answered {
                 Ok(PeerResponse::Relayed { response, offset }) => {
+                    // The client's next request to this broker should see the change.
                     let _ = tokio::time::timeout(SEARCH_LIMIT, metadata.reached(offset)).await;
                     return Some(Frame { pieces: vec![response.0] });
                 }
@@ -129,6 +134,7 @@ async fn ask_controller(metadata: &MetadataStore, relayed: Relayed) -> Option<Fr
                 Ok(_) | Err(_) => {}
             }
         }
+
         if started.elapsed() >= search_limit {
             break;
         }
@@ -159,17 +165,7 @@ pub async fn answer(
     via: BrokerId,
     relayed: Relayed,
 ) -> Result<PeerResponse, RelayError> {
-    let Relayed {
-        api_key,
-        version,
-        correlation_id,
-        client_id,
-        client,
-        listener,
-        user,
-        standing,
-        body: Blob(body),
-    } = relayed;
+    let Relayed { api_key, version, .. } = relayed;
     let serve = match find(api_key).map(|api| &api.serve) {
         Some(Serve::Controller(serve)) if is_served(api_key, version) => serve,
         _ => return Err(RelayError::NotRelayable { api_key, version }),
@@ -177,29 +173,37 @@ pub async fn answer(
     if !broker.metadata.leads() {
         return Err(RelayError::NotController);
     }
-    guard::check_body(api_key, version, &body, &guard::Limits::default())?;
+    guard::check_body(api_key, version, &relayed.body.0, &guard::Limits::default())?;
+
     let metadata = broker.metadata.clone();
-    let request = Request {
+    let frame = response_of(serve(request_of(broker, via, relayed))?).await?;
+    let response = Blob(Bytes::from(frame.pieces.concat()));
+    // The other broker waits for this offset before it responds.
+    Ok(PeerResponse::Relayed { response, offset: metadata.applied_offset() })
+}
+
+/// Rebuilds the client's request. Its user is the one that the broker `via` has authenticated.
+fn request_of(broker: Arc<Broker>, via: BrokerId, relayed: Relayed) -> Request {
+    let conn = ConnectionInfo {
+        via: Some(via),
+        standing_via: relayed.standing,
+        authenticated: relayed.user.map(Into::into).unwrap_or_default(),
+        ..ConnectionInfo::new(relayed.client, relayed.listener.into())
+    };
+    let head = RequestHead {
+        api_key: relayed.api_key,
+        version: relayed.version,
+        correlation_id: relayed.correlation_id,
+        client_id: relayed.client_id.map(StrBytes::from_string),
+    };
+    Request {
         broker,
-        conn: Arc::new(ConnectionInfo {
-            via: Some(via),
-            standing_via: standing,
-            authenticated: user.map(Into::into).unwrap_or_default(),
-            ..ConnectionInfo::new(client, listener.into())
-        }),
-        head: RequestHead {
-            api_key,
-            version,
-            correlation_id,
-            client_id: client_id.map(StrBytes::from_string),
-        },
-        body,
+        conn: Arc::new(conn),
+        head,
+        body: relayed.body.0,
         permit: RequestPermit::none(),
         received: Instant::now(),
-    };
-    let frame = response_of(serve(request)?).await?;
-    let response = Blob(Bytes::from(frame.pieces.concat()));
-    Ok(PeerResponse::Relayed { response, offset: metadata.applied_offset() })
+    }
 }
 
 #[cfg(test)]

@@ -135,10 +135,12 @@ impl RequestHead {
         let size = header.compute_size(header_version).map_err(failed)?
             + body.compute_size(version).map_err(failed)?;
         let prefix = i32::try_from(size).map_err(|_| FrameError::TooLarge(size))?;
+
         let mut buffer = BytesMut::with_capacity(4 + size);
         buffer.put_i32(prefix);
         header.encode(&mut buffer, header_version).map_err(failed)?;
         body.encode(&mut buffer, version).map_err(failed)?;
+
         // With a wrong size, the client could not find the next response.
         if buffer.len() != 4 + size {
             return Err(FrameError::Encode(format!("computed {size} bytes, wrote {}", buffer.len() - 4)));

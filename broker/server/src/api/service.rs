@@ -16,40 +16,36 @@ impl Service for Broker {
         caller: BrokerId,
         request: PeerRequest,
     ) -> BoxFuture<'static, Result<PeerResponse, ServiceError>> {
-        Box::pin(async move {
-            match request {
-                PeerRequest::Transactions(batch) => self
-                    .txn
-                    .serve(caller, batch)
-                    .await
-                    .map(PeerResponse::Transactions)
-                    .map_err(ServiceError::refused),
-                PeerRequest::Sizes(partitions) => {
-                    Ok(PeerResponse::Sizes(progress::local_sizes(&self, &partitions)))
-                }
-                PeerRequest::Unread(requests) => {
-                    Ok(PeerResponse::Unread(lag::answer(&self, &requests).await))
-                }
-                PeerRequest::Report => Ok(PeerResponse::Report(Box::new(report::own(&self).await))),
-                PeerRequest::UploadLag { offset, by_topic, flush } => {
-                    Ok(PeerResponse::UploadLag(match &self.tier {
-                        Some(tier) => tier.upload_lag(offset, by_topic, flush).await,
-                        None => None,
-                    }))
-                }
-                PeerRequest::Link(request) => match &self.links {
-                    Some(links) => Ok(PeerResponse::Link(links.answer(request).await)),
-                    None => Err(ServiceError::Starting),
-                },
-                PeerRequest::Share(request) => Ok(PeerResponse::Share(self.shares.answer(request).await)),
-                PeerRequest::Balance(request) => {
-                    Ok(PeerResponse::Balance(self.balance.clone().answer(request).await))
-                }
-                PeerRequest::Relay(request) => {
-                    relay::answer(self, caller, *request).await.map_err(ServiceError::refused)
-                }
-                _ => Err(ServiceError::Misrouted),
-            }
-        })
+        Box::pin(answer(self, caller, request))
     }
+}
+
+async fn answer(
+    broker: Arc<Broker>,
+    caller: BrokerId,
+    request: PeerRequest,
+) -> Result<PeerResponse, ServiceError> {
+    let response = match request {
+        PeerRequest::Transactions(batch) => {
+            PeerResponse::Transactions(broker.txn.serve(caller, batch).await.map_err(ServiceError::refused)?)
+        }
+        PeerRequest::Sizes(partitions) => PeerResponse::Sizes(progress::local_sizes(&broker, &partitions)),
+        PeerRequest::Unread(requests) => PeerResponse::Unread(lag::answer(&broker, &requests).await),
+        PeerRequest::Report => PeerResponse::Report(Box::new(report::own(&broker).await)),
+        PeerRequest::UploadLag { offset, by_topic, flush } => match &broker.tier {
+            Some(tier) => PeerResponse::UploadLag(tier.upload_lag(offset, by_topic, flush).await),
+            None => PeerResponse::UploadLag(None),
+        },
+        PeerRequest::Link(request) => match &broker.links {
+            Some(links) => PeerResponse::Link(links.answer(request).await),
+            None => return Err(ServiceError::Starting),
+        },
+        PeerRequest::Share(request) => PeerResponse::Share(broker.shares.answer(request).await),
+        PeerRequest::Balance(request) => PeerResponse::Balance(broker.balance.clone().answer(request).await),
+        PeerRequest::Relay(request) => {
+            relay::answer(broker, caller, *request).await.map_err(ServiceError::refused)?
+        }
+        _ => return Err(ServiceError::Misrouted),
+    };
+    Ok(response)
 }

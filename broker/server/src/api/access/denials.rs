@@ -18,7 +18,9 @@ pub(super) fn log(
     let line = || {
         let short = |text: &str| text.chars().take(NAME_CHARS_MAX).collect::<String>();
         let (resource_type, name) = resource.type_and_name();
-        let (name, principal, address) = (short(name), short(&subject.principal), subject.address);
+        let name = short(name);
+        let principal = short(&subject.principal);
+        let address = subject.address;
         let api = api::find(api_key).map_or("", |api| api::name(api.key));
         format!("denied {operation:?} on {resource_type:?} {name:?} to {principal:?} from {address} in {api}")
     };

@@ -55,6 +55,7 @@ impl Restricted {
         let Restricted { subject, conn, head, broker, .. } = self;
         broker.metrics.authorization_denials.inc();
         denials::log(&broker.denials, subject, head.api_key, operation, resource);
+
         broker.audit.record(|| {
             let actor = audit::actor(conn, head.client_id.as_deref());
             let (resource_type, resource) = resource.type_and_name();
@@ -105,13 +106,15 @@ impl Access {
     /// Checks a right without reporting a denial: to filter a list, or if another right would also suffice.
     #[must_use]
     pub fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
-        self.0.as_ref().is_none_or(|r| r.image.acls().allows(&r.subject, operation, resource))
+        let Some(restricted) = &self.0 else { return true };
+        restricted.image.acls().allows(&restricted.subject, operation, resource)
     }
 
     /// Whether the client may write to at least one topic.
     #[must_use]
     pub fn allows_writing_somewhere(&self) -> bool {
-        self.0.as_ref().is_none_or(|r| r.image.acls().allows_writing_somewhere(&r.subject))
+        let Some(restricted) = &self.0 else { return true };
+        restricted.image.acls().allows_writing_somewhere(&restricted.subject)
     }
 
     /// Checks a right that the request needs. A denial is counted and logged.
@@ -119,16 +122,18 @@ impl Access {
     /// # Errors
     /// Kafka's error for the type of the resource.
     pub fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ResponseError> {
-        let Some(denied) = self.0.as_ref().filter(|_| !self.allows(operation, resource)) else {
+        let Some(restricted) = &self.0 else { return Ok(()) };
+        if self.allows(operation, resource) {
             return Ok(());
-        };
+        }
+
         let error = match resource {
             Resource::Topic(_) => ResponseError::TopicAuthorizationFailed,
             Resource::Group(_) => ResponseError::GroupAuthorizationFailed,
             Resource::TransactionalId(_) => ResponseError::TransactionalIdAuthorizationFailed,
             Resource::Cluster => ResponseError::ClusterAuthorizationFailed,
         };
-        denied.report_denial(operation, resource, error);
+        restricted.report_denial(operation, resource, error);
         Err(error)
     }
 
@@ -139,7 +144,9 @@ impl Access {
     pub fn require(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ControllerError> {
         self.check(operation, resource).map_err(|code| {
             let (resource_type, _) = resource.type_and_name();
-            let why = format!("Authorization failed: the ACLs do not allow this client {operation:?} on the {resource_type:?}.");
+            let why = format!(
+                "Authorization failed: the ACLs do not allow this client {operation:?} on the {resource_type:?}."
+            );
             ControllerError::new(code, why)
         })
     }
@@ -147,7 +154,8 @@ impl Access {
     /// Whether the client may create a topic. Create on the cluster allows it for all topics (KIP-277).
     #[must_use]
     pub fn allows_creation(&self, topic: &str) -> bool {
-        [Resource::Cluster, Resource::Topic(topic)].into_iter().any(|on| self.allows(Operation::Create, on))
+        self.allows(Operation::Create, Resource::Cluster)
+            || self.allows(Operation::Create, Resource::Topic(topic))
     }
 
     /// Like [`Access::allows_creation`], but a denial is counted and logged.
@@ -166,7 +174,8 @@ impl Access {
         if !self.allows(Operation::Describe, resource) {
             return 0;
         }
-        let all = resource.type_and_name().0.operations().iter().copied();
+        let (resource_type, _) = resource.type_and_name();
+        let all = resource_type.operations().iter().copied();
         all.filter(|operation| self.allows(*operation, resource)).map(|operation| 1 << operation as i32).sum()
     }
 }

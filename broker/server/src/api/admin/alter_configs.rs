@@ -37,7 +37,9 @@ impl<'a> ResourceChecks<'a> {
         tls: Result<(), ControllerError>,
     ) -> ResourceChecks<'a> {
         let mut times = BTreeMap::new();
-        resources.for_each(|resource| *times.entry(resource).or_default() += 1);
+        for resource in resources {
+            *times.entry(resource).or_default() += 1;
+        }
         ResourceChecks { times, tls }
     }
 
@@ -62,6 +64,7 @@ impl<'a> ResourceChecks<'a> {
         self.check_unique(resource_type, name)?;
         let resource = config_resource(resource_type, name)?;
         access.require(Operation::AlterConfigs, acl_resource(resource_type, name))?;
+
         match &resource {
             ConfigResource::Topic(name) if name.is_empty() => {
                 return invalid_request("Default topic resources are not allowed.".to_string());
@@ -105,6 +108,7 @@ pub(crate) fn outcomes<T>(
             "The controller returned no result for this resource",
         )
     };
+
     let mut altered = altered.map(|list| list.into_iter().map(|(_, result)| result));
     let mut next = || match &mut altered {
         Ok(list) => list.next().unwrap_or_else(|| Err(missing())),
@@ -118,11 +122,13 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<AlterConfigsRequest>()?;
     let broker = request.broker.clone();
     let this_broker = request.addressee();
+
     request.later(async move {
         let tls = tls.await;
         let checks =
             ResourceChecks::of(body.resources.iter().map(|r| (r.resource_type, &*r.resource_name)), tls);
         let parsed: Vec<_> = body.resources.iter().map(|r| parse(&access, r, &checks, this_broker)).collect();
+
         let changes: Vec<NewSettings> = parsed.iter().flatten().cloned().collect();
         let validate_only = body.validate_only;
         let decided = broker
@@ -130,6 +136,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                 alter_configs(image, changes, validate_only)
             })
             .await;
+
         let results = body.resources.into_iter().zip(outcomes(&broker, API.key, parsed, decided));
         let responses = results.map(|(resource, (code, message))| {
             AlterConfigsResourceResponse::default()

@@ -1,6 +1,6 @@
 //! AlterPartitionReassignments (45): moves partitions to other brokers (KIP-455).
 
-use chronik_controller::{ControllerError, Reassign, reassign};
+use chronik_controller::{Reassign, reassign};
 use chronik_core::balance::PLANNED_TAG;
 use chronik_protocol::ids::BrokerId;
 use kafka_protocol::messages::alter_partition_reassignments_response::{
@@ -35,6 +35,32 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let nothing = AlterPartitionReassignmentsResponse::default();
         return request.reply(&nothing.with_error_message(Some(text(""))));
     }
+
+    let requested = reassignments(&body);
+    let broker = request.broker.clone();
+    request.later(async move {
+        // Version 0 has no such field, and allows a change.
+        let factor_may_change = body.allow_replication_factor_change;
+        let decided =
+            broker.change(CHANGE_MS, move |image| reassign(image, &requested, factor_may_change)).await;
+
+        let response = AlterPartitionReassignmentsResponse::default()
+            .with_allow_replication_factor_change(factor_may_change);
+        match decided {
+            Ok(results) => {
+                let results = results.into_iter().map(|result| broker.error_fields(API.key, result));
+                response.with_error_message(None).with_responses(topics(body, results))
+            }
+            Err(e) => {
+                let (code, message) = broker.error_fields(API.key, Err(e));
+                response.with_error_code(code).with_error_message(message)
+            }
+        }
+    })
+}
+
+/// One for each partition of the request, in order.
+fn reassignments(body: &AlterPartitionReassignmentsRequest) -> Vec<Reassign> {
     let is_planned = body.unknown_tagged_fields.contains_key(&PLANNED_TAG);
     let requested = body.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(move |partition| Reassign {
@@ -44,24 +70,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             target: partition.replicas.as_ref().map(|ids| ids.iter().map(|id| BrokerId(id.0)).collect()),
         })
     });
-    let requested: Vec<Reassign> = requested.collect();
-    let broker = request.broker.clone();
-    request.later(async move {
-        // Version 0 has no such field, and allows a change.
-        let factor_may_change = body.allow_replication_factor_change;
-        let response = AlterPartitionReassignmentsResponse::default()
-            .with_allow_replication_factor_change(factor_may_change);
-        let outcome = |result: Result<(), ControllerError>| broker.error_fields(API.key, result);
-        let decided = broker.change(CHANGE_MS, move |image| reassign(image, &requested, factor_may_change));
-        let results = match decided.await {
-            Ok(results) => results.into_iter().map(outcome),
-            Err(e) => {
-                let (code, message) = outcome(Err(e));
-                return response.with_error_code(code).with_error_message(message);
-            }
-        };
-        response.with_error_message(None).with_responses(topics(body, results))
-    })
+    requested.collect()
 }
 
 /// `results` has an error code and a message for each partition of the request.

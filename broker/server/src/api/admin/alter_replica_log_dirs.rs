@@ -26,6 +26,7 @@ const NAME_MAX: usize = 255;
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<AlterReplicaLogDirsRequest>()?;
     let image = request.broker.metadata.image();
+
     // If a replica is listed twice, the last directory counts.
     let mut wanted: BTreeMap<(TopicName, i32), String> = BTreeMap::new();
     for dir in body.dirs {
@@ -35,6 +36,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             }
         }
     }
+
     let admitted = access.check(Operation::Alter, Resource::Cluster);
     let mut results: Vec<AlterReplicaLogDirTopicResult> = Vec::new();
     for ((topic, partition), dir) in wanted {
@@ -43,6 +45,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             Err(e) => e.code(),
         };
         request.broker.metrics.error(API.key as i16, code);
+
+        // The map is sorted, so the partitions of a topic follow each other.
         let result = AlterReplicaLogDirPartitionResult::default()
             .with_partition_index(partition)
             .with_error_code(code);
@@ -53,9 +57,11 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             ),
         }
     }
+
     request.reply(&AlterReplicaLogDirsResponse::default().with_results(results))
 }
 
+/// Succeeds if the replica is in the requested directory already.
 fn check(
     broker: &Broker,
     image: &MetadataImage,
@@ -63,13 +69,14 @@ fn check(
     partition: i32,
     dir: &str,
 ) -> Result<(), ResponseError> {
-    let name = topic.len() + 1 + partition.to_string().len() + FUTURE_SUFFIX;
-    if name > NAME_MAX {
+    let name_length = topic.len() + 1 + partition.to_string().len() + FUTURE_SUFFIX;
+    if name_length > NAME_MAX {
         return Err(ResponseError::InvalidTopicException);
     }
     if dir != broker.config.data_dir.display().to_string() {
         return Err(ResponseError::LogDirNotFound);
     }
+
     let known = image.topic(topic).filter(|t| t.partition(partition).is_some());
     let id = known.map(|t| TopicIdPartition { topic_id: t.id, partition });
     let id = id.ok_or(ResponseError::UnknownTopicOrPartition)?;

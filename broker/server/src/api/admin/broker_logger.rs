@@ -34,6 +34,7 @@ pub fn describe(
         }
         Ok(_) => {}
     }
+
     let configs = LOGGERS.levels().into_iter().map(|(logger, level)| {
         DescribeConfigsResourceResult::default()
             .with_name(text(logger))
@@ -53,12 +54,14 @@ pub fn alter(
     if !resource.configs.iter().all(|config| names.insert(&config.name)) {
         return invalid_request("Error due to duplicate config keys");
     }
+
     let ops = ops(resource)?;
     let nulls = ops.iter().filter(|op| op.op != AlterOp::Delete && op.value.is_none());
     let nulls: Vec<&str> = nulls.map(|op| op.name.as_str()).collect();
     if !nulls.is_empty() {
         return invalid_request(format!("Null value not supported for : {}", nulls.join(", ")));
     }
+
     match resource.resource_name.parse::<i32>() {
         Ok(id) if id == this_broker.0 => {}
         Ok(id) => {
@@ -69,6 +72,7 @@ pub fn alter(
             return invalid_request(format!("Node id must be an integer, but it is: {name}"));
         }
     }
+
     LOGGERS.alter(&ops, validate_only).map_err(|e| {
         let code = match e {
             LoggerError::Unknown(_) | LoggerError::Level { .. } => ResponseError::InvalidConfig,

@@ -1,6 +1,6 @@
 //! CreatePartitions (37): adds partitions to topics.
 
-use chronik_controller::{NewPartitions, create_partitions_within};
+use chronik_controller::{ControllerError, NewPartitions, create_partitions_within};
 use chronik_protocol::ids::BrokerId;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
@@ -10,6 +10,7 @@ use super::create_topics::{deduplicate, take_denied};
 use crate::api::access::{Operation, Resource};
 use crate::api::quota::Mutations;
 use crate::api::{Api, Close, Reply, Request, text};
+use crate::broker::Broker;
 
 pub const API: Api =
     Api { key: ApiKey::CreatePartitions, min: 0, max: 3, serve: crate::api::Serve::Controller(serve) };
@@ -22,6 +23,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let broker = request.broker.clone();
     let mutations = Mutations::of(&request, STRICT_FROM);
     let quota = mutations.clone();
+
     request.later(async move {
         let mut topics: Vec<NewPartitions> = body.topics.iter().map(new_partitions).collect();
         let denied = take_denied(
@@ -29,6 +31,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             |topic| &topic.name,
             |name| access.require(Operation::Alter, Resource::Topic(name)),
         );
+
         let names: Vec<String> = topics.iter().map(|t| t.name.clone()).collect();
         let validate_only = body.validate_only;
         let decided = broker
@@ -37,24 +40,26 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             })
             .await;
         let outcomes = decided.unwrap_or_else(|e| names.into_iter().map(|n| (n, Err(e.clone()))).collect());
+
         let outcomes = outcomes.into_iter().chain(denied).collect();
-        let results = deduplicate(outcomes).map(|(name, outcome)| {
-            let result = CreatePartitionsTopicResult::default()
-                .with_name(TopicName(text(name)))
-                .with_error_message(None);
-            match outcome {
-                Ok(()) => result,
-                Err(e) => {
-                    broker.metrics.error(API.key as i16, e.code.code());
-                    let message = Some(e.message).filter(|message| !message.is_empty());
-                    result.with_error_code(e.code.code()).with_error_message(message.map(text))
-                }
-            }
-        });
+        let results = deduplicate(outcomes).map(|(name, outcome)| result(&broker, name, outcome));
         CreatePartitionsResponse::default()
             .with_throttle_time_ms(mutations.throttle_time_ms())
             .with_results(results.collect())
     })
+}
+
+/// A topic's part of the response. An error is counted.
+fn result(
+    broker: &Broker,
+    name: String,
+    outcome: Result<(), ControllerError>,
+) -> CreatePartitionsTopicResult {
+    let (code, message) = broker.error_fields(API.key, outcome);
+    CreatePartitionsTopicResult::default()
+        .with_name(TopicName(text(name)))
+        .with_error_code(code)
+        .with_error_message(message.filter(|message| !message.is_empty()))
 }
 
 fn new_partitions(topic: &CreatePartitionsTopic) -> NewPartitions {

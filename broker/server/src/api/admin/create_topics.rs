@@ -18,6 +18,10 @@ pub const API: Api =
 
 /// From this version on, clients know THROTTLING_QUOTA_EXCEEDED.
 const STRICT_FROM: i16 = 6;
+/// From this version on, the response contains the settings of a new topic (KIP-525).
+const SETTINGS_FROM: i16 = 5;
+/// From this version on, the response contains the id of a new topic (KIP-516).
+const TOPIC_ID_FROM: i16 = 7;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<CreateTopicsRequest>()?;
@@ -25,18 +29,21 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let version = request.head.version;
     let mutations = Mutations::of(&request, STRICT_FROM);
     let quota = mutations.clone();
+
     request.later(async move {
         let mut topics: Vec<NewTopic> = body.topics.iter().map(new_topic).collect();
         let denied = take_denied(&mut topics, |topic| &topic.name, |name| access.require_creation(name));
+
         let names: Vec<String> = topics.iter().map(|t| t.name.clone()).collect();
         let validate_only = body.validate_only;
-        let mut fresh = || TopicId(Uuid::new_v4());
+        let mut new_id = || TopicId(Uuid::new_v4());
         let decided = broker
             .change_each(body.timeout_ms, topics, move |image, topics| {
-                create_topics_within(image, topics, validate_only, &mut fresh, &|n| quota.admit(n))
+                create_topics_within(image, topics, validate_only, &mut new_id, &|n| quota.admit(n))
             })
             .await;
         let outcomes = decided.unwrap_or_else(|e| names.into_iter().map(|n| (n, Err(e.clone()))).collect());
+
         let outcomes = outcomes.into_iter().chain(denied).collect();
         let results = deduplicate(outcomes).map(|(name, outcome)| {
             if let Err(e) = &outcome {
@@ -93,28 +100,33 @@ fn result(
     version: i16,
 ) -> CreatableTopicResult {
     let result = CreatableTopicResult::default().with_name(TopicName(text(name))).with_error_message(None);
-    match outcome {
-        Err(e) => result.with_error_code(e.code.code()).with_error_message(Some(text(e.message))),
-        Ok(_) if version < 5 => result,
-        Ok(created) if !access.allows(Operation::DescribeConfigs, Resource::Topic(&result.name)) => result
-            .with_topic_id(if version >= 7 { created.topic_id.0 } else { Uuid::nil() })
-            .with_topic_config_error_code(ResponseError::TopicAuthorizationFailed.code()),
-        Ok(created) => {
-            let configs = created.configs.into_iter().map(|entry| {
-                CreatableTopicConfigs::default()
-                    .with_name(text(entry.name))
-                    .with_value(entry.value.map(text))
-                    .with_read_only(entry.read_only)
-                    .with_config_source(entry.source as i8)
-                    .with_is_sensitive(entry.sensitive)
-            });
-            result
-                .with_topic_id(if version >= 7 { created.topic_id.0 } else { Uuid::nil() })
-                .with_num_partitions(created.num_partitions)
-                .with_replication_factor(created.replication_factor)
-                .with_configs(Some(configs.collect()))
-        }
+    let created = match outcome {
+        Ok(created) => created,
+        Err(e) => return result.with_error_code(e.code.code()).with_error_message(Some(text(e.message))),
+    };
+    if version < SETTINGS_FROM {
+        return result;
     }
+
+    let result =
+        result.with_topic_id(if version >= TOPIC_ID_FROM { created.topic_id.0 } else { Uuid::nil() });
+    // The right to create a topic does not include the right to see its settings.
+    if !access.allows(Operation::DescribeConfigs, Resource::Topic(&result.name)) {
+        return result.with_topic_config_error_code(ResponseError::TopicAuthorizationFailed.code());
+    }
+
+    let configs = created.configs.into_iter().map(|entry| {
+        CreatableTopicConfigs::default()
+            .with_name(text(entry.name))
+            .with_value(entry.value.map(text))
+            .with_read_only(entry.read_only)
+            .with_config_source(entry.source as i8)
+            .with_is_sensitive(entry.sensitive)
+    });
+    result
+        .with_num_partitions(created.num_partitions)
+        .with_replication_factor(created.replication_factor)
+        .with_configs(Some(configs.collect()))
 }
 
 #[cfg(test)]

@@ -18,6 +18,10 @@ pub const API: Api =
 
 /// From this version on, clients know THROTTLING_QUOTA_EXCEEDED.
 const STRICT_FROM: i16 = 5;
+/// From this version on, results have an error message.
+const MESSAGES_FROM: i16 = 5;
+/// From this version on, topics can be deleted by id.
+const TOPIC_IDS_FROM: i16 = 6;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<DeleteTopicsRequest>()?;
@@ -25,53 +29,27 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let version = request.head.version;
     let mutations = Mutations::of(&request, STRICT_FROM);
     let quota = mutations.clone();
+
     request.later(async move {
-        let mut results = Vec::new();
-        let mut wanted = Vec::new();
-        if version >= 6 {
-            for topic in body.topics {
-                match (topic.name, topic.topic_id) {
-                    (Some(name), id) if id.is_nil() => wanted.push(TopicRef::Name(name.to_string())),
-                    (None, id) if !id.is_nil() => wanted.push(TopicRef::Id(TopicId(id))),
-                    (name, id) => {
-                        let why = match name {
-                            Some(_) => "You may not specify both topic name and topic id.",
-                            None => "Neither topic name nor id were specified.",
-                        };
-                        results.push(rejected(name, id, ResponseError::InvalidRequest.code(), why));
-                    }
-                }
-            }
-        } else {
-            wanted.extend(body.topic_names.iter().map(|name| TopicRef::Name(name.to_string())));
-        }
+        let timeout_ms = body.timeout_ms;
+        let (mut wanted, mut results) = parse(body, version);
+        // The right on the cluster covers all topics.
         if !access.allows(Operation::Delete, Resource::Cluster) {
-            let image = broker.metadata.image();
-            let mut answered = BTreeSet::new();
-            wanted.retain(|topic| {
-                let Some(refused) = refusal(&access, &image, topic) else { return true };
-                results.extend(answered.insert(topic.clone()).then(|| result(refused, version)));
-                false
-            });
+            let refused = take_refused(&access, &broker.metadata.image(), &mut wanted);
+            results.extend(refused.into_iter().map(|topic| result(topic, version)));
         }
-        match broker
-            .change_each(body.timeout_ms, wanted.clone(), move |image, topics| {
-                delete_topics_within(image, topics, &|n| quota.admit(n))
-            })
-            .await
-        {
-            Ok(deleted) => results.extend(deleted.into_iter().map(|d| result(d, version))),
-            Err(e) => results.extend(wanted.into_iter().map(|topic| {
-                let (name, id) = match topic {
-                    TopicRef::Name(name) => (Some(TopicName(text(name))), Uuid::nil()),
-                    TopicRef::Id(id) => (None, id.0),
-                };
-                rejected(name, id, e.code.code(), &e.message)
-            })),
+
+        let decided = broker.change_each(timeout_ms, wanted.clone(), move |image, topics| {
+            delete_topics_within(image, topics, &|partitions| quota.admit(partitions))
+        });
+        match decided.await {
+            Ok(deleted) => results.extend(deleted.into_iter().map(|topic| result(topic, version))),
+            Err(e) => results.extend(wanted.into_iter().map(|topic| failed(topic, &e))),
         }
+
         for result in &mut results {
             broker.metrics.error(API.key as i16, result.error_code);
-            if version < 5 {
+            if version < MESSAGES_FROM {
                 result.error_message = None;
             }
         }
@@ -81,34 +59,91 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     })
 }
 
+/// Returns the requested topics, and the results for the entries that have both a name and an id, or neither.
+fn parse(body: DeleteTopicsRequest, version: i16) -> (Vec<TopicRef>, Vec<DeletableTopicResult>) {
+    if version < TOPIC_IDS_FROM {
+        let wanted = body.topic_names.iter().map(|name| TopicRef::Name(name.to_string())).collect();
+        return (wanted, Vec::new());
+    }
+
+    let mut wanted = Vec::new();
+    let mut invalid = Vec::new();
+    for topic in body.topics {
+        match (topic.name, topic.topic_id) {
+            (Some(name), id) if id.is_nil() => wanted.push(TopicRef::Name(name.to_string())),
+            (None, id) if !id.is_nil() => wanted.push(TopicRef::Id(TopicId(id))),
+            (name, id) => {
+                let why = match name {
+                    Some(_) => "You may not specify both topic name and topic id.",
+                    None => "Neither topic name nor id were specified.",
+                };
+                invalid.push(rejected(name, id, ResponseError::InvalidRequest.code(), why));
+            }
+        }
+    }
+    (wanted, invalid)
+}
+
+/// Removes the topics that the client may not delete, and returns one result for each, even if it is listed twice.
+fn take_refused(access: &Access, image: &MetadataImage, wanted: &mut Vec<TopicRef>) -> Vec<DeletedTopic> {
+    let mut answered = BTreeSet::new();
+    let mut results = Vec::new();
+    wanted.retain(|topic| {
+        let Some(refused) = refusal(access, image, topic) else { return true };
+        if answered.insert(topic.clone()) {
+            results.push(refused);
+        }
+        false
+    });
+    results
+}
+
 /// The result for a topic that the client may not delete. Only a client that may describe the topic learns its name, or
 /// that it does not exist.
 fn refusal(access: &Access, image: &MetadataImage, topic: &TopicRef) -> Option<DeletedTopic> {
-    let unknown = |code| Err(ControllerError::new(code, "The topic does not exist."));
-    let (name, id, result) = match topic {
-        TopicRef::Name(name) => {
-            let result =
-                access.require(Operation::Describe, Resource::Topic(name)).and_then(|()| {
-                    match image.topic(name) {
-                        None if !access.allows(Operation::Delete, Resource::Topic(name)) => {
-                            unknown(ResponseError::UnknownTopicOrPartition)
-                        }
-                        _ => access.require(Operation::Delete, Resource::Topic(name)),
-                    }
-                });
-            (Some(name.clone()), None, result)
-        }
+    let checked = match topic {
+        TopicRef::Name(name) => DeletedTopic {
+            name: Some(name.clone()),
+            id: None,
+            result: authorize_by_name(access, image, name),
+        },
         TopicRef::Id(id) => match image.topic_by_id(*id) {
             // Rejected here, because the controller's metadata may be newer and contain the topic.
-            None => (None, Some(*id), unknown(ResponseError::UnknownTopicId)),
+            None => DeletedTopic {
+                name: None,
+                id: Some(*id),
+                result: Err(unknown(ResponseError::UnknownTopicId)),
+            },
             Some(found) => {
-                let topic = Resource::Topic(&found.name);
-                let name = access.allows(Operation::Describe, topic).then(|| found.name.to_string());
-                (name, Some(*id), access.require(Operation::Delete, topic))
+                let resource = Resource::Topic(&found.name);
+                let name = access.allows(Operation::Describe, resource).then(|| found.name.to_string());
+                DeletedTopic { name, id: Some(*id), result: access.require(Operation::Delete, resource) }
             }
         },
     };
-    result.is_err().then_some(DeletedTopic { name, id, result })
+    checked.result.is_err().then_some(checked)
+}
+
+fn authorize_by_name(access: &Access, image: &MetadataImage, name: &str) -> Result<(), ControllerError> {
+    let resource = Resource::Topic(name);
+    access.require(Operation::Describe, resource)?;
+    if image.topic(name).is_none() && !access.allows(Operation::Delete, resource) {
+        return Err(unknown(ResponseError::UnknownTopicOrPartition));
+    }
+    access.require(Operation::Delete, resource)
+}
+
+fn unknown(code: ResponseError) -> ControllerError {
+    ControllerError::new(code, "The topic does not exist.")
+}
+
+/// The result for a topic if the metadata change has failed as a whole.
+fn failed(topic: TopicRef, error: &ControllerError) -> DeletableTopicResult {
+    let (name, id) = match topic {
+        TopicRef::Name(name) => (Some(TopicName(text(name))), Uuid::nil()),
+        TopicRef::Id(id) => (None, id.0),
+    };
+    rejected(name, id, error.code.code(), &error.message)
 }
 
 fn rejected(name: Option<TopicName>, id: Uuid, code: i16, why: &str) -> DeletableTopicResult {
@@ -120,7 +155,7 @@ fn rejected(name: Option<TopicName>, id: Uuid, code: i16, why: &str) -> Deletabl
 }
 
 fn result(deleted: DeletedTopic, version: i16) -> DeletableTopicResult {
-    let id = deleted.id.filter(|_| version >= 6).map_or(Uuid::nil(), |id| id.0);
+    let id = deleted.id.filter(|_| version >= TOPIC_IDS_FROM).map_or(Uuid::nil(), |id| id.0);
     let name = deleted.name.map(|name| TopicName(text(name)));
     match deleted.result {
         Ok(()) => DeletableTopicResult::default().with_name(name).with_topic_id(id).with_error_message(None),

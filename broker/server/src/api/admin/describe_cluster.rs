@@ -1,5 +1,7 @@
 //! DescribeCluster (60): returns the brokers and the controller.
 
+use chronik_controller::ControllerError;
+use chronik_core::metadata::MetadataImage;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::{ApiKey, BrokerId, DescribeClusterRequest, DescribeClusterResponse};
@@ -13,47 +15,64 @@ pub const API: Api =
 /// `EndpointType` of KIP-919.
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
+/// From this version on, clients can ask for fenced brokers, too (KIP-1073).
+const FENCED_FROM: i16 = 2;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<DescribeClusterRequest>()?;
     let version = request.head.version;
     let image = request.broker.metadata.image();
     let mut response = DescribeClusterResponse::default().with_error_message(None);
-    let rejection = match body.endpoint_type {
-        _ if version == 0 => None,
-        BROKERS => None,
-        CONTROLLERS => Some((
-            ResponseError::MismatchedEndpointType,
-            "The request was sent to an endpoint of type BROKER, but we wanted an endpoint of type CONTROLLER".to_string(),
-        )),
-        other => Some((ResponseError::UnsupportedEndpointType, format!("Unsupported endpoint type {other}"))),
-    };
-    if let Some((error, why)) = rejection {
-        request.broker.metrics.error(API.key as i16, error.code());
-        return request.reply(&response.with_error_code(error.code()).with_error_message(Some(text(why))));
+    if version > 0
+        && let Err(e) = check_endpoint_type(body.endpoint_type)
+    {
+        let (code, message) = request.broker.error_fields(API.key, Err(e));
+        return request.reply(&response.with_error_code(code).with_error_message(message));
     }
-    let shown =
-        image.brokers().values().filter(|b| !b.fenced || (version >= 2 && body.include_fenced_brokers));
-    response.brokers = shown
-        .filter_map(|b| {
-            let address = b.listener(&request.conn.listener)?;
-            let broker = DescribeClusterBroker::default()
-                .with_broker_id(BrokerId(b.broker_id.0))
-                .with_host(text(address.host.as_str()))
-                .with_port(i32::from(address.port))
-                .with_rack(b.rack.as_deref().map(text))
-                .with_is_fenced(version >= 2 && b.fenced);
-            Some(broker)
-        })
-        .collect();
+
+    let with_fenced = version >= FENCED_FROM && body.include_fenced_brokers;
+    response.brokers = brokers(&image, &request.conn.listener, with_fenced);
+
+    // A controller is named only if the client finds its address in the response.
     let controller = request.broker.metadata.leader().map_or(-1, |id| id.0);
-    let known = response.brokers.iter().any(|b| b.broker_id.0 == controller);
-    response.controller_id = BrokerId(if known { controller } else { -1 });
+    let is_listed = response.brokers.iter().any(|broker| broker.broker_id.0 == controller);
+    response.controller_id = BrokerId(if is_listed { controller } else { -1 });
+
     response.cluster_id = text(image.cluster_id());
     if body.include_cluster_authorized_operations {
         response.cluster_authorized_operations = access.operations(Resource::Cluster);
     }
     request.reply(&response)
+}
+
+fn check_endpoint_type(endpoint_type: i8) -> Result<(), ControllerError> {
+    match endpoint_type {
+        BROKERS => Ok(()),
+        CONTROLLERS => Err(ControllerError::new(
+            ResponseError::MismatchedEndpointType,
+            "The request was sent to an endpoint of type BROKER, but we wanted an endpoint of type CONTROLLER",
+        )),
+        other => Err(ControllerError::new(
+            ResponseError::UnsupportedEndpointType,
+            format!("Unsupported endpoint type {other}"),
+        )),
+    }
+}
+
+/// The brokers that have this listener, with their addresses on it.
+fn brokers(image: &MetadataImage, listener: &str, with_fenced: bool) -> Vec<DescribeClusterBroker> {
+    let shown = image.brokers().values().filter(|broker| with_fenced || !broker.fenced);
+    let described = shown.filter_map(|broker| {
+        let address = broker.listener(listener)?;
+        let described = DescribeClusterBroker::default()
+            .with_broker_id(BrokerId(broker.broker_id.0))
+            .with_host(text(address.host.as_str()))
+            .with_port(i32::from(address.port))
+            .with_rack(broker.rack.as_deref().map(text))
+            .with_is_fenced(broker.fenced);
+        Some(described)
+    });
+    described.collect()
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! DescribeConfigs (32): returns all settings of a resource, with their values and sources.
 
-use chronik_controller::check_topic_name;
 use chronik_controller::resource_type::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
+use chronik_controller::{ControllerError, check_topic_name};
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::{
-    ConfigEntry, ConfigKind, ConfigSource, describe_broker, describe_broker_default, describe_group,
-    describe_subscription, describe_topic,
+    ConfigEntry, ConfigKind, ConfigSource, ConfigSynonym, describe_broker, describe_broker_default,
+    describe_group, describe_subscription, describe_topic,
 };
 use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
@@ -19,6 +19,7 @@ use super::alter_configs::acl_resource;
 use super::broker_logger;
 use crate::api::access::Operation;
 use crate::api::{Api, Close, Reply, Request, text};
+use crate::broker::Broker;
 use crate::build_info::{IS_UNOPTIMISED, UNOPTIMISED_KEY};
 
 pub const API: Api =
@@ -29,83 +30,94 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let image = request.broker.metadata.image();
     let this_broker = request.broker.config.broker_id;
     let version = request.head.version;
+
     let results = body.resources.iter().map(|resource| {
-        let result = DescribeConfigsResult::default()
-            .with_resource_type(resource.resource_type)
-            .with_resource_name(resource.resource_name.clone());
-        let show = |e| setting(e, body.include_synonyms, body.include_documentation, version);
         let protected = acl_resource(resource.resource_type, &resource.resource_name);
-        let described = match access.require(Operation::DescribeConfigs, protected) {
-            Err(e) => Err((e.code, e.message)),
-            Ok(()) if resource.resource_type == BROKER_LOGGER => {
-                broker_logger::describe(&resource.resource_name, this_broker)
-                    .map_err(|e| (ResponseError::InvalidRequest, e.message))
+        let described = access.require(Operation::DescribeConfigs, protected).and_then(|()| {
+            // Log levels belong to this process, and are not stored in the metadata.
+            if resource.resource_type == BROKER_LOGGER {
+                return broker_logger::describe(&resource.resource_name, this_broker);
             }
-            Ok(()) => describe(&image, this_broker, resource)
-                .map(|entries| entries.into_iter().map(show).collect::<Vec<_>>()),
-        };
-        match described {
-            Ok(mut configs) => {
-                let keys = resource.configuration_keys.as_deref().unwrap_or_default();
-                configs.retain(|config| keys.is_empty() || keys.contains(&config.name));
-                result.with_configs(configs)
-            }
-            Err((error, why)) => {
-                request.broker.metrics.error(API.key as i16, error.code());
-                result.with_error_code(error.code()).with_error_message(Some(text(why)))
-            }
-        }
+            let entries = describe(&image, this_broker, resource)?;
+            Ok(entries.into_iter().map(|entry| setting(entry, &body, version)).collect())
+        });
+        result(&request.broker, resource, described)
     });
     let response = DescribeConfigsResponse::default().with_results(results.collect());
     request.reply(&response)
 }
 
+/// A resource's part of the response: the requested settings, or all if the request names none. An error is counted.
+fn result(
+    broker: &Broker,
+    resource: &DescribeConfigsResource,
+    described: Result<Vec<DescribeConfigsResourceResult>, ControllerError>,
+) -> DescribeConfigsResult {
+    let result = DescribeConfigsResult::default()
+        .with_resource_type(resource.resource_type)
+        .with_resource_name(resource.resource_name.clone());
+    match described {
+        Ok(mut configs) => {
+            let keys = resource.configuration_keys.as_deref().unwrap_or_default();
+            configs.retain(|config| keys.is_empty() || keys.contains(&config.name));
+            result.with_configs(configs)
+        }
+        Err(e) => {
+            let (code, message) = broker.error_fields(API.key, Err(e));
+            result.with_error_code(code).with_error_message(message)
+        }
+    }
+}
+
+/// All settings of a resource in the metadata.
 fn describe(
     image: &MetadataImage,
     this_broker: BrokerId,
     resource: &DescribeConfigsResource,
-) -> Result<Vec<ConfigEntry>, (ResponseError, String)> {
+) -> Result<Vec<ConfigEntry>, ControllerError> {
     let name = resource.resource_name.as_str();
     match resource.resource_type {
-        TOPIC => {
-            if let Err(e) = check_topic_name(name) {
-                return Err((ResponseError::InvalidTopicException, e.message));
-            }
-            if image.topic(name).is_none() {
-                let why = "This server does not host this topic-partition.".to_string();
-                return Err((ResponseError::UnknownTopicOrPartition, why));
-            }
-            Ok(describe_topic(image, name))
-        }
+        TOPIC => check_topic(image, name).map(|()| describe_topic(image, name)),
         BROKER if name.is_empty() => Ok(describe_broker_default(image)),
-        BROKER => match name.parse::<i32>() {
-            Ok(id) if id == this_broker.0 => {
-                let mut entries = describe_broker(image, this_broker);
-                entries.extend(build_entry(resource));
-                Ok(entries)
-            }
-            Ok(_) => {
-                let why = format!(
-                    "Unexpected broker id, expected {this_broker} or empty string, but received {name}"
-                );
-                Err((ResponseError::InvalidRequest, why))
-            }
-            Err(_) => Err((
-                ResponseError::InvalidRequest,
-                format!("Broker id must be an integer, but it is: {name}"),
-            )),
-        },
+        BROKER => {
+            check_broker(name, this_broker)?;
+            let mut entries = describe_broker(image, this_broker);
+            entries.extend(build_entry(resource));
+            Ok(entries)
+        }
         CLIENT_METRICS if name.is_empty() => {
-            let why = "Client metrics subscription name must not be empty".to_string();
-            Err((ResponseError::InvalidRequest, why))
+            Err(invalid_request("Client metrics subscription name must not be empty"))
         }
         CLIENT_METRICS => Ok(describe_subscription(image, name)),
-        GROUP if name.is_empty() => {
-            Err((ResponseError::InvalidRequest, "Group name must not be empty".to_string()))
-        }
+        GROUP if name.is_empty() => Err(invalid_request("Group name must not be empty")),
         GROUP => Ok(describe_group(image, name)),
-        other => Err((ResponseError::InvalidRequest, format!("Unsupported resource type: {other}"))),
+        other => Err(invalid_request(format!("Unsupported resource type: {other}"))),
     }
+}
+
+fn check_topic(image: &MetadataImage, name: &str) -> Result<(), ControllerError> {
+    check_topic_name(name)
+        .map_err(|e| ControllerError::new(ResponseError::InvalidTopicException, e.message))?;
+    if image.topic(name).is_none() {
+        let why = "This server does not host this topic-partition.";
+        return Err(ControllerError::new(ResponseError::UnknownTopicOrPartition, why));
+    }
+    Ok(())
+}
+
+/// A broker describes only its own settings.
+fn check_broker(name: &str, this_broker: BrokerId) -> Result<(), ControllerError> {
+    match name.parse::<i32>() {
+        Ok(id) if id == this_broker.0 => Ok(()),
+        Ok(_) => Err(invalid_request(format!(
+            "Unexpected broker id, expected {this_broker} or empty string, but received {name}"
+        ))),
+        Err(_) => Err(invalid_request(format!("Broker id must be an integer, but it is: {name}"))),
+    }
+}
+
+fn invalid_request(why: impl Into<String>) -> ControllerError {
+    ControllerError::new(ResponseError::InvalidRequest, why)
 }
 
 /// Tells `chronik bench` whether this broker is optimised. Tools that list or copy all settings do not get it.
@@ -124,20 +136,16 @@ fn build_entry(resource: &DescribeConfigsResource) -> Option<ConfigEntry> {
     })
 }
 
-fn setting(
-    entry: ConfigEntry,
-    synonyms: bool,
-    documentation: bool,
-    version: i16,
-) -> DescribeConfigsResourceResult {
+fn setting(entry: ConfigEntry, body: &DescribeConfigsRequest, version: i16) -> DescribeConfigsResourceResult {
     let mut result = DescribeConfigsResourceResult::default()
         .with_name(text(entry.name))
         .with_value(entry.value.map(text))
         .with_read_only(entry.read_only)
         .with_config_source(entry.source as i8)
         .with_is_sensitive(entry.sensitive);
-    if synonyms {
-        let synonym = |s: chronik_core::metadata::config::ConfigSynonym| {
+
+    if body.include_synonyms {
+        let synonym = |s: ConfigSynonym| {
             let value = s.value.map(text);
             DescribeConfigsSynonym::default()
                 .with_name(text(s.name))
@@ -148,7 +156,7 @@ fn setting(
     }
     if version >= 3 {
         result.config_type = entry.kind as i8;
-        result.documentation = documentation.then(|| text(entry.doc));
+        result.documentation = body.include_documentation.then(|| text(entry.doc));
     }
     result
 }

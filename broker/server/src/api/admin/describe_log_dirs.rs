@@ -23,14 +23,17 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         request.broker.metrics.error(API.key as i16, e.code());
         return request.reply(&Unchanged(DescribeLogDirsResponse::default().with_error_code(e.code())));
     }
+
     let broker = request.broker.clone();
     request.later(async move {
+        // The file system may block.
         let dir = broker.config.data_dir.clone();
         let space = tokio::task::spawn_blocking({
             let dir = dir.clone();
             move || Capacity::read(&dir)
         });
         let space = space.await.ok().and_then(Result::ok);
+
         let result = DescribeLogDirsResult::default().with_log_dir(text(dir.display().to_string()));
         let result = match space {
             Some(space) => {
@@ -46,6 +49,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                 result.with_error_code(code)
             }
         };
+
         let is_cordoned = broker.metadata.image().is_cordoned(broker.config.broker_id);
         LogDir { response: DescribeLogDirsResponse::default().with_results(vec![result]), is_cordoned }
     })

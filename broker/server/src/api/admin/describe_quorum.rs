@@ -30,6 +30,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         return request
             .reply(&DescribeQuorumResponse::default().with_error_code(code).with_error_message(message));
     }
+
     let version = request.head.version;
     let broker = &request.broker;
     let topics = if is_metadata_log(&body.topics) {
@@ -37,7 +38,9 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             Some(state) => described(&state, version),
             None => {
                 let code = ResponseError::NotLeaderOrFollower.code();
-                let why = "For requests intended only for the leader, this error indicates that the broker is not the current leader. For requests intended for any replica, this error indicates that the broker is not a replica of the topic partition.";
+                let why = "For requests intended only for the leader, this error indicates that the broker is not \
+                           the current leader. For requests intended for any replica, this error indicates that the \
+                           broker is not a replica of the topic partition.";
                 broker.metrics.error(API.key as i16, code);
                 PartitionData::default().with_error_code(code).with_error_message(Some(text(why)))
             }
@@ -47,6 +50,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         broker.metrics.error(API.key as i16, ResponseError::UnknownTopicOrPartition.code());
         body.topics.into_iter().map(unknown).collect()
     };
+
     let mut response = DescribeQuorumResponse::default();
     if version >= IDENTITIES_FROM {
         response.nodes = nodes(broker, &topics);
@@ -97,7 +101,8 @@ fn replica(log: &ReplicaLog, state: &QuorumState, version: i16) -> ReplicaState 
     // The leader is always up to date. The Raft library does not provide the followers' fetch times.
     if log.broker_id == state.leader {
         let now = now_ms();
-        (replica.last_fetch_timestamp, replica.last_caught_up_timestamp) = (now, now);
+        replica.last_fetch_timestamp = now;
+        replica.last_caught_up_timestamp = now;
     }
     replica
 }

@@ -36,6 +36,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let response = DescribeTopicPartitionsResponse::default().with_topics(rejected.collect());
         return request.reply(&response);
     };
+
+    // A topic that the client may not describe is left out of a list of all topics, and fails if it was named.
     let mut denied = Vec::new();
     names.retain(|name| {
         if body.topics.is_empty() {
@@ -46,12 +48,14 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         denied.push(topic.with_name(Some(TopicName(text(name)))));
         false
     });
+
     let mut response = page(&image, &request.conn.listener, &body, names);
     for topic in &mut response.topics {
         topic.topic_authorized_operations =
             topic.name.as_ref().map_or(0, |name| access.operations(Resource::Topic(name)));
     }
     response.topics.extend(denied);
+
     for topic in &response.topics {
         request.broker.metrics.error(API.key as i16, topic.error_code);
     }
@@ -81,14 +85,16 @@ fn page(
     body: &DescribeTopicPartitionsRequest,
     names: BTreeSet<String>,
 ) -> DescribeTopicPartitionsResponse {
-    let mut left = usize::try_from(body.response_partition_limit.clamp(1, PARTITIONS_MAX)).unwrap_or(1);
+    let mut partitions_left =
+        usize::try_from(body.response_partition_limit.clamp(1, PARTITIONS_MAX)).unwrap_or(1);
     let mut response = DescribeTopicPartitionsResponse::default();
-    let next = |name: &str, partition: i32| {
+    let cursor_at = |name: &str, partition: i32| {
         Some(Cursor::default().with_topic_name(TopicName(text(name))).with_partition_index(partition))
     };
+
     for name in names {
-        if left == 0 {
-            response.next_cursor = next(&name, 0);
+        if partitions_left == 0 {
+            response.next_cursor = cursor_at(&name, 0);
             break;
         }
         let Some(known) = image.topic(&name) else {
@@ -98,16 +104,19 @@ fn page(
             }
             continue;
         };
+
         let at_cursor = body.cursor.as_ref().filter(|cursor| **cursor.topic_name == *name);
         let first = at_cursor.map_or(0, |cursor| cursor.partition_index);
         let numbered = (0i32..).zip(&known.partitions).filter(|(index, _)| *index >= first);
-        let shown = numbered.take(left).map(|(index, p)| partition(image, listener, index, p));
+        let shown = numbered.take(partitions_left).map(|(index, p)| partition(image, listener, index, p));
         let shown: Vec<_> = shown.collect();
         let end = shown.last().map(|last| last.partition_index + 1);
-        left -= shown.len();
+        partitions_left -= shown.len();
         response.topics.push(topic(known, shown));
+
+        // The page is full if the topic has partitions left.
         if let Some(end) = end.filter(|end| known.partition(*end).is_some()) {
-            response.next_cursor = next(&name, end);
+            response.next_cursor = cursor_at(&name, end);
             break;
         }
     }

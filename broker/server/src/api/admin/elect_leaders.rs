@@ -5,7 +5,7 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
 use kafka_protocol::messages::{ApiKey, ElectLeadersRequest, ElectLeadersResponse, TopicName};
 
-use crate::api::access::{Operation, Resource};
+use crate::api::access::{Access, Operation, Resource};
 use crate::api::{Api, Close, Reply, Request, text};
 use crate::broker::Broker;
 
@@ -16,26 +16,24 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<ElectLeadersRequest>()?;
     let broker = request.broker.clone();
     let version = request.head.version;
+
     request.later(async move {
+        // `None` stands for all partitions.
         let requested: Option<Vec<(String, Vec<i32>)>> = body.topic_partitions.map(|topics| {
             topics.into_iter().map(|topic| (topic.topic.to_string(), topic.partitions)).collect()
         });
-        let elected = match access
-            .require(Operation::Alter, Resource::Cluster)
-            .map(|()| ElectionType::from_wire(body.election_type))
-        {
-            Err(e) => Err(e),
-            Ok(Some(election)) => {
+        let elected = match admit(&access, body.election_type) {
+            Ok(election) => {
                 let requested = requested.clone();
                 broker
-                    .change(body.timeout_ms, move |i| elect_leaders(i, election, requested.as_deref()))
+                    .change(body.timeout_ms, move |image| {
+                        elect_leaders(image, election, requested.as_deref())
+                    })
                     .await
             }
-            Ok(None) => {
-                let why = format!("Unknown election type {}", body.election_type);
-                Err(ControllerError::new(ResponseError::InvalidRequest, why))
-            }
+            Err(e) => Err(e),
         };
+
         let (error_code, results) = match elected {
             Ok(results) => (0, results),
             Err(e) => (e.code.code(), all_failed(requested.as_deref().unwrap_or_default(), &e)),
@@ -46,6 +44,14 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         ElectLeadersResponse::default()
             .with_error_code(error_code)
             .with_replica_election_results(partition_results(&broker, results))
+    })
+}
+
+/// Checks the client's right, and returns the type of the election.
+fn admit(access: &Access, election_type: i8) -> Result<ElectionType, ControllerError> {
+    access.require(Operation::Alter, Resource::Cluster)?;
+    ElectionType::from_wire(election_type).ok_or_else(|| {
+        ControllerError::new(ResponseError::InvalidRequest, format!("Unknown election type {election_type}"))
     })
 }
 

@@ -23,10 +23,13 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<IncrementalAlterConfigsRequest>()?;
     let broker = request.broker.clone();
     let this_broker = request.addressee();
+
     request.later(async move {
         let tls = tls.await;
         let checks =
             ResourceChecks::of(body.resources.iter().map(|r| (r.resource_type, &*r.resource_name)), tls);
+
+        // Log levels belong to this process. Everything else is stored in the metadata, by the controller.
         let stored = body.resources.iter().filter(|r| r.resource_type != BROKER_LOGGER);
         let parsed: Vec<_> = stored.map(|r| parse(&access, r, &checks, this_broker)).collect();
         let changes: Vec<(ConfigResource, Vec<ConfigOp>)> = parsed.iter().flatten().cloned().collect();
@@ -36,20 +39,20 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                 incremental_alter_configs(image, changes, validate_only)
             })
             .await;
+
+        // The controller's results and those for the loggers are merged in the order of the request.
         let mut stored = outcomes(&broker, API.key, parsed, decided).into_iter();
         let mut results = Vec::with_capacity(body.resources.len());
         for resource in &body.resources {
-            if resource.resource_type != BROKER_LOGGER {
+            if resource.resource_type == BROKER_LOGGER {
+                let altered = admit_logger(&access, resource, &checks)
+                    .and_then(|()| broker_logger::alter(resource, this_broker, validate_only));
+                results.push(broker.error_fields(API.key, altered));
+            } else {
                 results.extend(stored.next());
-                continue;
             }
-            // Log levels belong to this process, and are not stored in the metadata.
-            let altered = checks
-                .check_unique(BROKER_LOGGER, &resource.resource_name)
-                .and_then(|()| access.require(Operation::AlterConfigs, Resource::Cluster))
-                .and_then(|()| broker_logger::alter(resource, this_broker, validate_only));
-            results.push(broker.error_fields(API.key, altered));
         }
+
         let responses = body.resources.into_iter().zip(results).map(|(resource, (code, message))| {
             AlterConfigsResourceResponse::default()
                 .with_resource_type(resource.resource_type)
@@ -59,6 +62,15 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         });
         IncrementalAlterConfigsResponse::default().with_responses(responses.collect())
     })
+}
+
+fn admit_logger(
+    access: &Access,
+    resource: &AlterConfigsResource,
+    checks: &ResourceChecks<'_>,
+) -> Result<(), ControllerError> {
+    checks.check_unique(BROKER_LOGGER, &resource.resource_name)?;
+    access.require(Operation::AlterConfigs, Resource::Cluster)
 }
 
 /// Whether a request changes log levels, which belong to the process of the broker that gets it.

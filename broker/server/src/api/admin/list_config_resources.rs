@@ -2,6 +2,7 @@
 
 use chronik_controller::resource_type::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
 use chronik_core::metadata::ConfigResource as Configured;
+use chronik_core::metadata::MetadataImage;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::list_config_resources_response::ConfigResource;
 use kafka_protocol::messages::{ApiKey, ListConfigResourcesRequest, ListConfigResourcesResponse};
@@ -21,6 +22,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<ListConfigResourcesRequest>()?;
     let known = known(request.head.version);
     let response = ListConfigResourcesResponse::default();
+
     if let Err(e) = access.check(Operation::DescribeConfigs, Resource::Cluster) {
         request.broker.metrics.error(API.key as i16, e.code());
         return request.reply(&response.with_error_code(e.code()));
@@ -30,14 +32,21 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         request.broker.metrics.error(API.key as i16, code);
         return request.reply(&response.with_error_code(code));
     }
+
     let wanted = |kind: i8| {
         let all = body.resource_types.is_empty();
         known.contains(&kind) && (all || body.resource_types.contains(&kind))
     };
-    let image = request.broker.metadata.image();
+    let resources = list(&request.broker.metadata.image(), &request.conn.listener, wanted);
+    request.reply(&response.with_config_resources(resources))
+}
+
+/// The resources of the wanted types. Brokers are listed only if the client can reach them on its listener.
+fn list(image: &MetadataImage, listener: &str, wanted: impl Fn(i8) -> bool) -> Vec<ConfigResource> {
     let resource = |kind: i8, name: &str| {
         ConfigResource::default().with_resource_type(kind).with_resource_name(text(name))
     };
+
     let mut resources = Vec::new();
     if wanted(GROUP) {
         // Only groups with settings of their own are listed, even if they do not exist.
@@ -50,13 +59,13 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         resources.extend(image.subscriptions().map(|(name, _)| resource(CLIENT_METRICS, name)));
     }
     for kind in [BROKER_LOGGER, BROKER].into_iter().filter(|kind| wanted(*kind)) {
-        let here = image.brokers().values().filter(|b| b.listener(&request.conn.listener).is_some());
+        let here = image.brokers().values().filter(|b| b.listener(listener).is_some());
         resources.extend(here.map(|b| resource(kind, &b.broker_id.to_string())));
     }
     if wanted(TOPIC) {
         resources.extend(image.topics().map(|topic| resource(TOPIC, &topic.name)));
     }
-    request.reply(&response.with_config_resources(resources))
+    resources
 }
 
 #[cfg(test)]

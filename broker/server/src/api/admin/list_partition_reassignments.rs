@@ -34,6 +34,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let response = ListPartitionReassignmentsResponse::default().with_topics(topics.collect());
         return request.reply(&response.with_error_code(code).with_error_message(message));
     }
+
     let image = request.broker.metadata.image();
     let topics = match body.topics {
         None => {

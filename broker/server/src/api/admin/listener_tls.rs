@@ -16,6 +16,7 @@ use kafka_protocol::protocol::{Decodable, StrBytes};
 
 use crate::api::Request;
 use crate::api::access::{Access, Operation, Resource};
+use crate::broker::Broker;
 
 /// Checks this broker's TLS settings in an AlterConfigs or IncrementalAlterConfigs request whose body has not been
 /// decoded yet. Other requests pass.
@@ -23,46 +24,47 @@ pub(crate) fn check(request: &Request) -> impl Future<Output = Result<(), Contro
     let broker = request.broker.clone();
     let altered = altered(request);
     async move {
-        let Some((dynamic, listeners)) = altered else { return Ok(()) };
-        let check = move || {
-            listeners.iter().try_for_each(|listener| {
-                let found = broker.config.tls.clients.iter().find(|(name, _)| name.to_lowercase() == *listener);
-                let (_, tls) = found.ok_or_else(|| {
-                    format!("This broker has no listener for clients that uses TLS and is named {listener:?} (write the name in lower case)")
-                })?;
-                let checked = tls.check(&altered_tls(&dynamic, listener));
-                checked.map_err(|e| format!("Listener {listener} cannot use these ssl.* settings: {e:#}"))
-            })
-        };
-        let checked = tokio::task::spawn_blocking(check).await.unwrap_or_else(|e| Err(e.to_string()));
+        let Some(altered) = altered else { return Ok(()) };
+        let checked = tokio::task::spawn_blocking(move || altered.check_files(&broker)).await;
+        let checked = checked.unwrap_or_else(|e| Err(e.to_string()));
         checked.map_err(|why| ControllerError::new(ResponseError::InvalidRequest, why))
     }
 }
 
-/// The dynamic settings of this broker after the request, and the listeners whose TLS settings it changes. `None` if
-/// there is nothing to check.
-fn altered(request: &Request) -> Option<(ConfigMap, BTreeSet<String>)> {
-    let (id, version) = (request.broker.config.broker_id, request.head.version);
-    let is_own = |resource_type: i8, name: &StrBytes| resource_type == BROKER && name.parse() == Ok(id.0);
-    let mut body = request.body.clone();
-    let (mut dynamic, edits): (ConfigMap, Vec<_>) = match ApiKey::try_from(request.head.api_key).ok()? {
-        _ if request.conn.via.is_some() => return None,
-        ApiKey::AlterConfigs => {
-            let all = AlterConfigsRequest::decode(&mut body, version).ok()?.resources;
-            let own = all.into_iter().find(|r| is_own(r.resource_type, &r.resource_name))?;
-            (ConfigMap::new(), own.configs.into_iter().map(|c| (c.name, c.value)).collect())
+/// What a request would make of this broker's TLS settings.
+struct Altered {
+    /// All dynamic settings of this broker after the request.
+    dynamic: ConfigMap,
+    /// The listeners whose TLS settings it changes.
+    listeners: BTreeSet<String>,
+}
+
+impl Altered {
+    /// Blocks, because it reads the files that the settings name.
+    fn check_files(&self, broker: &Broker) -> Result<(), String> {
+        for listener in &self.listeners {
+            let found = broker.config.tls.clients.iter().find(|(name, _)| name.to_lowercase() == *listener);
+            let Some((_, tls)) = found else {
+                return Err(format!(
+                    "This broker has no listener for clients that uses TLS and is named {listener:?} \
+                     (write the name in lower case)"
+                ));
+            };
+            let checked = tls.check(&altered_tls(&self.dynamic, listener));
+            checked.map_err(|e| format!("Listener {listener} cannot use these ssl.* settings: {e:#}"))?;
         }
-        ApiKey::IncrementalAlterConfigs => {
-            let all = IncrementalAlterConfigsRequest::decode(&mut body, version).ok()?.resources;
-            let own = all.into_iter().find(|r| is_own(r.resource_type, &r.resource_name))?;
-            let edits = own.configs.into_iter();
-            let edits =
-                edits.map(|c| (c.name, c.value.filter(|_| c.config_operation != AlterOp::Delete as i8)));
-            let current = request.broker.metadata.image().config(&ConfigResource::Broker(id)).cloned();
-            (current.unwrap_or_default(), edits.collect())
-        }
-        _ => return None,
-    };
+        Ok(())
+    }
+}
+
+/// `None` if there is nothing to check.
+fn altered(request: &Request) -> Option<Altered> {
+    // A relayed request was checked by the broker that it is for.
+    if request.conn.via.is_some() {
+        return None;
+    }
+    let (mut dynamic, edits) = own_edits(request)?;
+
     let mut listeners = BTreeSet::new();
     for (name, value) in edits {
         let Some(TlsKey { listener: Some(listener), kind: Some(_) }) = TlsKey::parse(&name) else { continue };
@@ -76,7 +78,39 @@ fn altered(request: &Request) -> Option<(ConfigMap, BTreeSet<String>)> {
             None => dynamic.remove(name.as_str()),
         };
     }
+
     // No file is read for a client that will be denied.
     let is_allowed = Access::of(request).allows(Operation::AlterConfigs, Resource::Cluster);
-    (is_allowed && !listeners.is_empty()).then_some((dynamic, listeners))
+    (is_allowed && !listeners.is_empty()).then_some(Altered { dynamic, listeners })
+}
+
+/// A setting's name, and its new value; `None` removes it.
+type Edit = (StrBytes, Option<StrBytes>);
+
+/// The settings of this broker that the request starts from, and its edits of them. `None` if it does not alter them.
+fn own_edits(request: &Request) -> Option<(ConfigMap, Vec<Edit>)> {
+    let id = request.broker.config.broker_id;
+    let version = request.head.version;
+    let is_own = |resource_type: i8, name: &StrBytes| resource_type == BROKER && name.parse() == Ok(id.0);
+    let mut body = request.body.clone();
+
+    match ApiKey::try_from(request.head.api_key).ok()? {
+        ApiKey::AlterConfigs => {
+            let all = AlterConfigsRequest::decode(&mut body, version).ok()?.resources;
+            let own = all.into_iter().find(|r| is_own(r.resource_type, &r.resource_name))?;
+            // This API replaces all settings.
+            Some((ConfigMap::new(), own.configs.into_iter().map(|c| (c.name, c.value)).collect()))
+        }
+        ApiKey::IncrementalAlterConfigs => {
+            let all = IncrementalAlterConfigsRequest::decode(&mut body, version).ok()?.resources;
+            let own = all.into_iter().find(|r| is_own(r.resource_type, &r.resource_name))?;
+            let edits = own.configs.into_iter().map(|config| {
+                let is_deletion = config.config_operation == AlterOp::Delete as i8;
+                (config.name, if is_deletion { None } else { config.value })
+            });
+            let current = request.broker.metadata.image().config(&ConfigResource::Broker(id)).cloned();
+            Some((current.unwrap_or_default(), edits.collect()))
+        }
+        _ => None,
+    }
 }

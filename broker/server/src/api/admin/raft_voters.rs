@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use chronik_controller::{ControllerError, VoterChange};
-use chronik_protocol::ids::{BrokerId, DiskUuid, Uuid};
+use chronik_protocol::ids::{BrokerId, DiskUuid};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{
     AddRaftVoterRequest, AddRaftVoterResponse, ApiKey, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
@@ -29,8 +29,12 @@ fn add(mut request: Request) -> Result<Reply, Close> {
     let broker = request.broker.clone();
     request.later(async move {
         let limit = Duration::from_millis(u64::try_from(body.timeout_ms).unwrap_or(0)).min(LIMIT);
-        let changed =
-            change(&broker, &access, body.cluster_id, (body.voter_id, body.voter_directory_id), true, limit);
+        let voter = VoterChange {
+            broker_id: BrokerId(body.voter_id),
+            disk_uuid: DiskUuid(body.voter_directory_id),
+            votes: true,
+        };
+        let changed = change(&broker, &access, body.cluster_id, voter, limit);
         let (code, message) = broker.error_fields(ADD.key, changed.await);
         AddRaftVoterResponse::default().with_error_code(code).with_error_message(message)
     })
@@ -40,8 +44,12 @@ fn remove(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<RemoveRaftVoterRequest>()?;
     let broker = request.broker.clone();
     request.later(async move {
-        let changed =
-            change(&broker, &access, body.cluster_id, (body.voter_id, body.voter_directory_id), false, LIMIT);
+        let voter = VoterChange {
+            broker_id: BrokerId(body.voter_id),
+            disk_uuid: DiskUuid(body.voter_directory_id),
+            votes: false,
+        };
+        let changed = change(&broker, &access, body.cluster_id, voter, LIMIT);
         let (code, message) = broker.error_fields(REMOVE.key, changed.await);
         RemoveRaftVoterResponse::default().with_error_code(code).with_error_message(message)
     })
@@ -51,8 +59,7 @@ async fn change(
     broker: &Broker,
     access: &Access,
     cluster_id: Option<StrBytes>,
-    (id, directory): (i32, Uuid),
-    votes: bool,
+    voter: VoterChange,
     limit: Duration,
 ) -> Result<(), ControllerError> {
     access.require(Operation::Alter, Resource::Cluster)?;
@@ -64,8 +71,8 @@ async fn change(
         );
         return Err(ControllerError::new(ResponseError::InconsistentClusterId, why));
     }
-    let change = VoterChange { broker_id: BrokerId(id), disk_uuid: DiskUuid(directory), votes };
-    broker.metadata.change_voter(change, limit).await
+
+    broker.metadata.change_voter(voter, limit).await
 }
 
 #[cfg(test)]

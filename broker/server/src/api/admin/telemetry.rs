@@ -1,6 +1,7 @@
 //! GetTelemetrySubscriptions (71) and PushTelemetry (72): clients push their metrics (KIP-714), and the broker serves
 //! them with its own.
 
+use bytes::Bytes;
 use chronik_coordination::group::host_of;
 use chronik_core::setting;
 use chronik_core::telemetry::{Client, Push, Readings, otlp};
@@ -34,6 +35,7 @@ fn get(mut request: Request) -> Result<Reply, Close> {
     let instance_id = client.instance_id;
     let image = request.broker.metadata.image();
     let subscription = request.broker.metrics.clients.lock().ask(steady_ms(), &image, client);
+
     let response = GetTelemetrySubscriptionsResponse::default();
     let response = match subscription {
         Ok(assignment) => response
@@ -62,10 +64,13 @@ fn push(mut request: Request) -> Result<Reply, Close> {
     })
 }
 
+/// Checks a push against the subscription of its client, and stores its metrics.
 async fn receive(broker: &Broker, client: Client, body: PushTelemetryRequest) -> Result<(), ResponseError> {
     let clients = &broker.metrics.clients;
     let bytes_max = u64::try_from(bytes_max(broker)).unwrap_or_default();
-    let (codec, data) = (body.compression_type, body.metrics);
+    let codec = body.compression_type;
+    let data = body.metrics;
+
     let push = Push {
         subscription_id: body.subscription_id,
         terminating: body.terminating,
@@ -77,22 +82,26 @@ async fn receive(broker: &Broker, client: Client, body: PushTelemetryRequest) ->
     if data.is_empty() {
         return Ok(());
     }
+
     let _turn = clients.reading.acquire().await;
-    let reading = tokio::task::spawn_blocking(move || -> Result<Readings, ResponseError> {
-        // The limit also applies to the decompressed size, as in Kafka.
-        let data = decompress_up_to(bytes_max, codec.into(), &data).map_err(|e| match e.kind() {
-            std::io::ErrorKind::FileTooLarge => ResponseError::TelemetryTooLarge,
-            _ => ResponseError::InvalidRecord,
-        })?;
-        otlp::read(&data, CLIENT_BYTES_MAX).map_err(|_| ResponseError::InvalidRecord)
-    });
+    let reading = tokio::task::spawn_blocking(move || decode(&data, codec, bytes_max));
     let readings = reading.await.map_err(|_| ResponseError::UnknownServerError)?.inspect_err(|e| {
         tracing::info!("rejected the telemetry metrics of client instance {id}: {e}");
     })?;
-    let dropped = readings.dropped;
-    let dropped = dropped + clients.lock().store(id, readings);
-    clients.dropped.inc_by(dropped);
+
+    let dropped_in_decoding = readings.dropped;
+    let dropped_in_storing = clients.lock().store(id, readings);
+    clients.dropped.inc_by(dropped_in_decoding + dropped_in_storing);
     Ok(())
+}
+
+/// As in Kafka, `bytes_max` also applies to the decompressed size.
+fn decode(compressed: &Bytes, codec: i8, bytes_max: u64) -> Result<Readings, ResponseError> {
+    let data = decompress_up_to(bytes_max, codec.into(), compressed).map_err(|e| match e.kind() {
+        std::io::ErrorKind::FileTooLarge => ResponseError::TelemetryTooLarge,
+        _ => ResponseError::InvalidRecord,
+    })?;
+    otlp::read(&data, CLIENT_BYTES_MAX).map_err(|_| ResponseError::InvalidRecord)
 }
 
 fn client(request: &Request, instance_id: Uuid) -> Client {

@@ -18,6 +18,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         return request
             .reply(&UnregisterBrokerResponse::default().with_error_code(code).with_error_message(message));
     }
+
     let id = BrokerId(body.broker_id.0);
     let broker = request.broker.clone();
     request.later(async move {
@@ -34,6 +35,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                 Err(e) => break Err(e),
             }
         };
+
         let (code, message) = broker.error_fields(API.key, removed);
         response.with_error_code(code).with_error_message(message)
     })

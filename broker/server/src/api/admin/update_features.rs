@@ -3,6 +3,8 @@
 //! Only `chronik.version` can be raised. Requests for Kafka's features are validated as in Kafka, and succeed only if they do
 //! not change a level.
 
+use std::cmp::Ordering;
+
 use chronik_controller::{ControllerError, FEATURE_NAME, raise_level};
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use chronik_protocol::ids::BrokerId;
@@ -32,20 +34,26 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         return request
             .reply(&UpdateFeaturesResponse::default().with_error_code(code).with_error_message(message));
     }
+
     let version = request.head.version;
     // Version 0 has a field that allows downgrades, but Kafka ignores it.
     let mut updates = body.feature_updates;
     if version == 0 {
-        updates.iter_mut().for_each(|update| update.upgrade_type = UPGRADE);
+        for update in &mut updates {
+            update.upgrade_type = UPGRADE;
+        }
     }
+
     let broker = request.broker.clone();
     request.later(async move {
-        let (wanted, controller) = (updates.clone(), broker.controller.clone());
+        let wanted = updates.clone();
+        let controller = broker.controller.clone();
         let decided =
             broker.change(CHANGE_MS, move |image| match decide(image, &wanted, controller.as_deref()) {
                 Ok(records) if !body.validate_only => (records, Ok(())),
                 checked => (Vec::new(), checked.map(drop)),
             });
+
         let mut response = UpdateFeaturesResponse::default();
         if let Err(e) = decided.await.flatten() {
             (response.error_code, response.error_message) = broker.error_fields(API.key, Err(e));
@@ -68,10 +76,12 @@ fn decide(
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
     let mut records = Vec::new();
     for update in updates {
-        let (level, feature) = (update.max_version_level, update.feature.as_str());
+        let level = update.max_version_level;
+        let feature = update.feature.as_str();
         let rejected = |why: String| {
             let why = format!(
-                "The update failed for all features since the following feature had an error: Invalid update version {level} for feature {feature}. {why}"
+                "The update failed for all features since the following feature had an error: \
+                 Invalid update version {level} for feature {feature}. {why}"
             );
             ControllerError::new(ResponseError::InvalidUpdateVersion, why)
         };
@@ -116,28 +126,33 @@ fn check(image: &MetadataImage, update: &FeatureUpdateKey) -> Result<(), Invalid
     );
     let broker_id = image.local().broker_id;
     let level = update.max_version_level;
+
     if !UPGRADE_TYPES.contains(&update.upgrade_type) {
         return Err(InvalidUpdate::UnknownUpgradeType);
     }
     if level < 0 {
         return Err(InvalidUpdate::NegativeLevel);
     }
+
     let Some(supported) = known.supported_features.iter().find(|f| f.name == update.feature) else {
         return Err(match level {
             0 => InvalidUpdate::NotFound(update.feature.to_string()),
             _ => InvalidUpdate::UnsupportedFeature(broker_id),
         });
     };
-    let (min, max) = (supported.min_version, supported.max_version);
+    let min = supported.min_version;
+    let max = supported.max_version;
     if !(min..=max).contains(&level) {
         return Err(InvalidUpdate::UnsupportedLevel { broker_id, min, max });
     }
+
     let finalized = known.finalized_features.iter().find(|f| f.name == update.feature);
     let current = finalized.map_or(0, |f| f.max_version_level);
     match (level.cmp(&current), update.upgrade_type) {
-        (std::cmp::Ordering::Equal, _) => Ok(()),
-        (std::cmp::Ordering::Less, UPGRADE) => Err(InvalidUpdate::DowngradeAsUpgrade),
-        (std::cmp::Ordering::Greater, kind) if kind != UPGRADE => Err(InvalidUpdate::UpgradeAsDowngrade),
+        (Ordering::Equal, _) => Ok(()),
+        (Ordering::Less, UPGRADE) => Err(InvalidUpdate::DowngradeAsUpgrade),
+        (Ordering::Greater, kind) if kind != UPGRADE => Err(InvalidUpdate::UpgradeAsDowngrade),
+        // `raise_level` decides on this one.
         _ if update.feature.as_str() == FEATURE_NAME => Ok(()),
         _ => Err(InvalidUpdate::FixedLevel(current)),
     }

@@ -93,13 +93,19 @@ fn configured(resource_type: i8, name: &str, details: Value, code: i16) -> Chang
 }
 
 fn create_topics(request: CreateTopicsRequest, response: CreateTopicsResponse) -> Changes {
-    let code = codes(response.topics.iter().map(|topic| (&topic.name, topic.error_code)), 0);
+    let code_of = codes(response.topics.iter().map(|topic| (&topic.name, topic.error_code)), 0);
     let changes = applied(&request.topics, request.validate_only).map(|topic| {
-        let code = code(&topic.name);
-        let configs: BTreeMap<_, _> =
-            topic.configs.iter().map(|c| (c.name.as_str(), shown(TOPIC, &c.name, c.value.as_deref(), code))).collect();
-        let mut details =
-            json!({ "partitions": topic.num_partitions, "replicas": topic.replication_factor, "configs": configs });
+        let code = code_of(&topic.name);
+        let configs: BTreeMap<_, _> = topic
+            .configs
+            .iter()
+            .map(|c| (c.name.as_str(), shown(TOPIC, &c.name, c.value.as_deref(), code)))
+            .collect();
+        let mut details = json!({
+            "partitions": topic.num_partitions,
+            "replicas": topic.replication_factor,
+            "configs": configs,
+        });
         if !topic.assignments.is_empty() {
             details["assignments"] = topic.assignments.iter().map(|a| ids(&a.broker_ids)).collect();
         }
@@ -118,17 +124,17 @@ fn delete_topics(_: DeleteTopicsRequest, response: DeleteTopicsResponse) -> Chan
 }
 
 fn create_partitions(request: CreatePartitionsRequest, response: CreatePartitionsResponse) -> Changes {
-    let code = codes(response.results.iter().map(|topic| (&topic.name, topic.error_code)), 0);
+    let code_of = codes(response.results.iter().map(|topic| (&topic.name, topic.error_code)), 0);
     applied(&request.topics, request.validate_only)
         .map(|topic| {
-            Change::new("Topic", &topic.name, json!({ "partitions": topic.count }), code(&topic.name))
+            Change::new("Topic", &topic.name, json!({ "partitions": topic.count }), code_of(&topic.name))
         })
         .collect()
 }
 
 fn delete_records(request: DeleteRecordsRequest, response: DeleteRecordsResponse) -> Changes {
     let results = response.topics.iter();
-    let code = codes(
+    let code_of = codes(
         results.flat_map(|t| {
             t.partitions.iter().map(|p| ((shortened(&t.name), p.partition_index), p.error_code))
         }),
@@ -137,22 +143,23 @@ fn delete_records(request: DeleteRecordsRequest, response: DeleteRecordsResponse
     let partitions = request.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (&t.name, p)));
     let changes = partitions.map(|(topic, p)| {
         let details = json!({ "partition": p.partition_index, "before": p.offset });
-        Change::new("Topic", topic, details, code((shortened(topic), p.partition_index)))
+        Change::new("Topic", topic, details, code_of((shortened(topic), p.partition_index)))
     });
     changes.collect()
 }
 
 fn alter_configs(request: AlterConfigsRequest, response: AlterConfigsResponse) -> Changes {
-    let changes =
-        applied(&request.resources, request.validate_only).zip(&response.responses).map(|(of, result)| {
-            let (kind, code) = (of.resource_type, result.error_code);
-            let configs: BTreeMap<_, _> = of
-                .configs
-                .iter()
-                .map(|c| (c.name.as_str(), shown(kind, &c.name, c.value.as_deref(), code)))
-                .collect();
-            configured(kind, &of.resource_name, json!({ "configs": configs }), code)
-        });
+    let resources = applied(&request.resources, request.validate_only).zip(&response.responses);
+    let changes = resources.map(|(resource, result)| {
+        let kind = resource.resource_type;
+        let code = result.error_code;
+        let configs: BTreeMap<_, _> = resource
+            .configs
+            .iter()
+            .map(|c| (c.name.as_str(), shown(kind, &c.name, c.value.as_deref(), code)))
+            .collect();
+        configured(kind, &resource.resource_name, json!({ "configs": configs }), code)
+    });
     changes.collect()
 }
 
@@ -160,17 +167,19 @@ fn incremental_alter_configs(
     request: IncrementalAlterConfigsRequest,
     response: IncrementalAlterConfigsResponse,
 ) -> Changes {
-    let changes =
-        applied(&request.resources, request.validate_only).zip(&response.responses).map(|(of, result)| {
-            let (kind, code, mut details) = (of.resource_type, result.error_code, json!({}));
-            for config in &of.configs {
-                let operation =
-                    named(AlterOp::from_wire(config.config_operation)).unwrap_or_default().to_lowercase();
-                details[operation][config.name.as_str()] =
-                    shown(kind, &config.name, config.value.as_deref(), code).into();
-            }
-            configured(kind, &of.resource_name, details, code)
-        });
+    let resources = applied(&request.resources, request.validate_only).zip(&response.responses);
+    let changes = resources.map(|(resource, result)| {
+        let kind = resource.resource_type;
+        let code = result.error_code;
+        let mut details = json!({});
+        for config in &resource.configs {
+            let operation =
+                named(AlterOp::from_wire(config.config_operation)).unwrap_or_default().to_lowercase();
+            details[operation][config.name.as_str()] =
+                shown(kind, &config.name, config.value.as_deref(), code).into();
+        }
+        configured(kind, &resource.resource_name, details, code)
+    });
     changes.collect()
 }
 
@@ -232,18 +241,19 @@ fn alter_quotas(request: AlterClientQuotasRequest, response: AlterClientQuotasRe
         parts.sort();
         parts.join(",")
     }
+
     let results = response.entries.iter().map(|entry| {
         (
             entity(entry.entity.iter().map(|e| (e.entity_type.as_str(), e.entity_name.as_deref()))),
             entry.error_code,
         )
     });
-    let code = codes(results, 0);
+    let code_of = codes(results, 0);
     let changes = applied(&request.entries, request.validate_only).map(|entry| {
         let name = entity(entry.entity.iter().map(|e| (e.entity_type.as_str(), e.entity_name.as_deref())));
         let quotas: BTreeMap<_, _> =
             entry.ops.iter().map(|op| (op.key.as_str(), (!op.remove).then_some(op.value))).collect();
-        Change::new("Quota", &name, json!({ "quotas": quotas }), code(name.clone()))
+        Change::new("Quota", &name, json!({ "quotas": quotas }), code_of(name.clone()))
     });
     changes.collect()
 }
@@ -252,12 +262,12 @@ fn alter_users(
     request: AlterUserScramCredentialsRequest,
     response: AlterUserScramCredentialsResponse,
 ) -> Changes {
-    let code = codes(response.results.iter().map(|result| (&result.user, result.error_code)), 0);
+    let code_of = codes(response.results.iter().map(|result| (&result.user, result.error_code)), 0);
     let deleted = request.deletions.iter().map(|old| (&old.name, "delete", old.mechanism));
     let set = request.upsertions.iter().map(|new| (&new.name, "set", new.mechanism));
     let changes = deleted.chain(set).map(|(user, operation, mechanism)| {
         let mechanism = ScramMechanism::of_code(mechanism).map(ScramMechanism::name);
-        Change::new("User", user, json!({ operation: mechanism }), code(user))
+        Change::new("User", user, json!({ operation: mechanism }), code_of(user))
     });
     changes.collect()
 }
@@ -273,7 +283,7 @@ fn delete_groups(_: Unchanged<DeleteGroupsRequest>, DeletedGroups(response): Del
 fn delete_offsets(request: OffsetDeleteRequest, response: OffsetDeleteResponse) -> Changes {
     let change = |details, code| Change::new("Group", &request.group_id, details, code);
     if response.error_code != 0 {
-        return Changes::from_iter([change(Value::Null, response.error_code)]);
+        return Changes::one(change(Value::Null, response.error_code));
     }
     let partitions = response.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (t.name.as_str(), p)));
     partitions
@@ -291,12 +301,12 @@ fn alter_share_offsets(
         .responses
         .iter()
         .flat_map(|t| t.partitions.iter().map(|p| ((&t.topic_name, p.partition_index), p.error_code)));
-    let code = codes(results, response.error_code);
+    let code_of = codes(results, response.error_code);
     let partitions = request.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (&t.topic_name, p)));
     let changes = partitions.map(|(topic, p)| {
         let details =
             json!({ "topic": shortened(topic), "partition": p.partition_index, "offset": p.start_offset });
-        Change::new("Group", &request.group_id, details, code((topic, p.partition_index)))
+        Change::new("Group", &request.group_id, details, code_of((topic, p.partition_index)))
     });
     changes.collect()
 }
@@ -305,11 +315,12 @@ fn delete_share_offsets(
     request: DeleteShareGroupOffsetsRequest,
     response: DeleteShareGroupOffsetsResponse,
 ) -> Changes {
-    let code = codes(response.responses.iter().map(|t| (&t.topic_name, t.error_code)), response.error_code);
+    let code_of =
+        codes(response.responses.iter().map(|t| (&t.topic_name, t.error_code)), response.error_code);
     let topics = request.topics.iter().map(|topic| &topic.topic_name);
     topics
         .map(|topic| {
-            Change::new("Group", &request.group_id, json!({ "topic": shortened(topic) }), code(topic))
+            Change::new("Group", &request.group_id, json!({ "topic": shortened(topic) }), code_of(topic))
         })
         .collect()
 }
@@ -321,7 +332,8 @@ fn write_markers(Markers(requested): Markers, response: WriteTxnMarkersResponse)
     for marker in &response.markers {
         let producer = marker.producer_id.0;
         for (topic, p) in marker.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (&t.name, p))) {
-            let details = json!({ "partition": p.partition_index, "producerId": producer, "commit": commits.get(&producer) });
+            let commit = commits.get(&producer);
+            let details = json!({ "partition": p.partition_index, "producerId": producer, "commit": commit });
             changes.push(Change::new("Topic", topic, details, p.error_code));
         }
     }
@@ -331,13 +343,10 @@ fn write_markers(Markers(requested): Markers, response: WriteTxnMarkersResponse)
 fn elect_leaders(request: ElectLeadersRequest, response: ElectLeadersResponse) -> Changes {
     let election = named(ElectionType::from_wire(request.election_type));
     if response.error_code != 0 && request.topic_partitions.is_none() {
-        return Changes::from_iter([Change::new(
-            "Cluster",
-            CLUSTER_NAME,
-            json!({ "election": election }),
-            response.error_code,
-        )]);
+        let details = json!({ "election": election });
+        return Changes::one(Change::new("Cluster", CLUSTER_NAME, details, response.error_code));
     }
+
     let topics = response.replica_election_results.iter();
     let changes = topics.flat_map(|t| t.partition_result.iter().map(|p| (&t.topic, p))).map(|(topic, p)| {
         Change::new(
@@ -357,11 +366,11 @@ fn reassign(
     let results = response.responses.iter();
     let results = results
         .flat_map(|t| t.partitions.iter().map(|p| ((shortened(&t.name), p.partition_index), p.error_code)));
-    let code = codes(results, response.error_code);
+    let code_of = codes(results, response.error_code);
     let partitions = request.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (&t.name, p)));
     let changes = partitions.map(|(topic, p)| {
         let details = json!({ "partition": p.partition_index, "replicas": p.replicas.as_deref().map(ids) });
-        Change::new("Topic", topic, details, code((shortened(topic), p.partition_index)))
+        Change::new("Topic", topic, details, code_of((shortened(topic), p.partition_index)))
     });
     changes.collect()
 }
@@ -375,7 +384,7 @@ fn update_features(request: UpdateFeaturesRequest, response: UpdateFeaturesRespo
 }
 
 fn of_broker(id: i32, code: i16) -> Changes {
-    Changes::from_iter([Change::new("Broker", &id.to_string(), Value::Null, code)])
+    Changes::one(Change::new("Broker", &id.to_string(), Value::Null, code))
 }
 
 fn unregister_broker(request: UnregisterBrokerRequest, response: UnregisterBrokerResponse) -> Changes {

@@ -30,7 +30,8 @@ const UNDECIDED: [ResponseError; 3] =
 
 /// The client of a request.
 pub(super) fn actor(conn: &ConnectionInfo, client_id: Option<&str>) -> Actor {
-    let (principal, client_id) = (Some(format!("User:{}", conn.user())), client_id.map(str::to_owned));
+    let principal = Some(format!("User:{}", conn.user()));
+    let client_id = client_id.map(str::to_owned);
     Actor { principal, client_id, ..Actor::at(conn.peer.ip(), &conn.listener) }
 }
 
@@ -50,12 +51,18 @@ struct Changes {
 impl Changes {
     const MAX: usize = 100_000;
 
+    fn one(change: Change) -> Changes {
+        Changes { first: vec![change], more: 0 }
+    }
+
     fn push(&mut self, change: Change) {
         if self.first.len() < Changes::MAX { self.first.push(change) } else { self.more += 1 }
     }
 
     fn extend(&mut self, changes: impl IntoIterator<Item = Change>) {
-        changes.into_iter().for_each(|change| self.push(change));
+        for change in changes {
+            self.push(change);
+        }
     }
 }
 
@@ -100,14 +107,14 @@ pub(super) fn created_automatically(
     names: &[String],
     answer: &Result<BrokerAnswer, ControllerError>,
 ) {
-    let (failed, others) = match answer {
+    let (failed, code_of_others) = match answer {
         Ok(BrokerAnswer::NotCreated(failed)) => (&failed[..], 0),
         Ok(_) => (&[][..], 0),
         Err(e) => (&[][..], e.code.code()),
     };
     let failed: HashMap<_, _> = failed.iter().map(|(name, why)| (name, why.code.code())).collect();
     for name in names {
-        let code = failed.get(name).copied().unwrap_or(others);
+        let code = failed.get(name).copied().unwrap_or(code_of_others);
         log.record(|| Change::new("Topic", name, Value::Null, code).event(actor, ApiKey::Metadata));
     }
 }
@@ -146,10 +153,19 @@ pub(super) struct Pending {
 impl Pending {
     /// `None` if there is no audit log, or the API changes nothing that belongs in it.
     pub fn of(request: &Request, api: ApiKey) -> Option<Box<Pending>> {
-        let describe = request.broker.audit.is_on().then(|| changes::of(api))??;
         let Request { broker, conn, head, body, .. } = request;
-        let (log, conn, head, body) = (broker.audit.clone(), conn.clone(), head.clone(), body.clone());
-        Some(Box::new(Pending { log, api, describe, conn, head, body }))
+        if !broker.audit.is_on() {
+            return None;
+        }
+        let describe = changes::of(api)?;
+        Some(Box::new(Pending {
+            log: broker.audit.clone(),
+            api,
+            describe,
+            conn: conn.clone(),
+            head: head.clone(),
+            body: body.clone(),
+        }))
     }
 
     pub fn watch(self: Box<Self>, reply: Reply) -> Reply {
@@ -173,21 +189,22 @@ impl Pending {
 
     fn record(&self, response: Option<&Frame>) {
         let actor = actor(&self.conn, self.head.client_id.as_deref());
+        let unknown_outcome =
+            |why: &str| Event::new(Kind::Change, actor.clone(), name(self.api)).ended(Outcome::Unknown, why);
+
         let response = response.map(|frame| frame.pieces.concat().into()).unwrap_or_default();
-        match (self.describe)(Exchange { version: self.head.version, request: self.body.clone(), response }) {
-            Ok(Changes { first, more }) => {
-                if more > 0 {
-                    let why = format!("{more} changes of this request are not listed");
-                    self.log.record(|| {
-                        Event::new(Kind::Change, actor.clone(), name(self.api)).ended(Outcome::Unknown, &why)
-                    });
-                }
-                first.into_iter().for_each(|change| self.log.record(|| change.event(&actor, self.api)))
-            }
-            Err(_) => self.log.record(|| {
-                Event::new(Kind::Change, actor, name(self.api))
-                    .ended(Outcome::Unknown, "no readable response")
-            }),
+        let exchange = Exchange { version: self.head.version, request: self.body.clone(), response };
+        let Ok(Changes { first, more }) = (self.describe)(exchange) else {
+            self.log.record(|| unknown_outcome("no readable response"));
+            return;
+        };
+
+        // This line comes first, since the changes may fill the queue.
+        if more > 0 {
+            self.log.record(|| unknown_outcome(&format!("{more} changes of this request are not listed")));
+        }
+        for change in first {
+            self.log.record(|| change.event(&actor, self.api));
         }
     }
 }

@@ -39,6 +39,7 @@ impl Account {
             // Charged before the response, which may be late or missing while further requests have already arrived.
             pause = self.throttle(Kind::ProducerByteRate, bytes);
         }
+
         Ok(match self.timed(Box::pin(dispatch(request))).await? {
             Reply::None => Reply::None,
             Reply::Now(frame) => Reply::Now(self.finish(&head, frame, pause)?),
@@ -92,8 +93,10 @@ impl Account {
         let Account { broker, conn, client } = self;
         if !pause.is_zero() {
             if broker.throttler.is_log_due() {
-                let (user, id) = (conn.user(), format!("{:.100}", client.client_id));
-                tracing::info!(peer = %conn.peer, "user {user:?} with client id {id:?} is throttled by {}", kind.key());
+                let user = conn.user();
+                let id = format!("{:.100}", client.client_id);
+                let quota = kind.key();
+                tracing::info!(peer = %conn.peer, "user {user:?} with client id {id:?} is throttled by {quota}");
             }
             broker.throttler.mute(conn, pause);
             conn.quotas.has_fetch_turn.fetch_or(kind == Kind::ConsumerByteRate, Ordering::Relaxed);
@@ -114,6 +117,7 @@ impl Account {
             }
             _ => for_request,
         };
+
         let pause = pause.max(self.throttle(Kind::RequestPercentage, 0));
         if pause.is_zero() {
             return Ok(frame);

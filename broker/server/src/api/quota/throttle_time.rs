@@ -39,11 +39,14 @@ pub fn read(api: ApiKey, version: i16, frame: &Frame) -> Option<Duration> {
 
 /// Sets the throttle time if the response has that field. `None` if the frame is not a valid response of this API.
 pub fn write(api: ApiKey, head: &RequestHead, mut frame: Frame, pause: Duration) -> Option<Frame> {
-    let (version, ms) = (head.version, milliseconds(pause));
+    let version = head.version;
+    let ms = milliseconds(pause);
     if version < first_version(api) || !is_served(head.api_key, version) {
         return Some(frame);
     }
-    let (first, start) = (frame.pieces.first()?.clone(), body_start(api, version));
+
+    let first = frame.pieces.first()?.clone();
+    let start = body_start(api, version);
     let mut body = first.get(start..)?;
     let at = match api {
         // In Produce and ApiVersions, the field lies between fields of variable length.
@@ -59,6 +62,8 @@ pub fn write(api: ApiKey, head: &RequestHead, mut frame: Frame, pause: Duration)
         ApiKey::OffsetDelete => start + 2,
         _ => start,
     };
+
+    // Only the bytes up to the end of the field are copied.
     let rest = first.slice_ref(first.get(at + 4..)?);
     frame.pieces.splice(..1, [Bytes::from([&first[..at], &ms.to_be_bytes()].concat()), rest]);
     Some(frame)

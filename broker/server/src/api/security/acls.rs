@@ -70,6 +70,7 @@ fn describe(mut request: Request) -> Result<Reply, Close> {
         let (code, why) = request.broker.error_fields(DESCRIBE.key, Err(e));
         return request.reply(&response.with_error_code(code).with_error_message(why));
     }
+
     let image = request.broker.metadata.image();
     let filter = filter(codes, [body.resource_name_filter, body.principal_filter, body.host_filter]);
     let selected: Vec<&Acl> = filter.iter().flat_map(|filter| image.acls().select(filter)).collect();
@@ -87,7 +88,9 @@ fn create(mut request: Request) -> Result<Reply, Close> {
             check_known([acl.resource_type, acl.resource_pattern_type, acl.operation, acl.permission_type])?;
         acls.push(Acl::from_wire(codes, [&acl.resource_name, &acl.principal, &acl.host]));
     }
-    let (admitted, broker) = (admit(&request, &access, Operation::Alter), request.broker.clone());
+
+    let admitted = admit(&request, &access, Operation::Alter);
+    let broker = request.broker.clone();
     request.later(async move {
         let results = change(&broker, admitted, acls, create_acls).await;
         let results =
@@ -107,7 +110,9 @@ fn delete(mut request: Request) -> Result<Reply, Close> {
             check_known([f.resource_type_filter, f.pattern_type_filter, f.operation, f.permission_type])?;
         filters.push(filter(codes, [f.resource_name_filter, f.principal_filter, f.host_filter]));
     }
-    let (admitted, broker) = (admit(&request, &access, Operation::Alter), request.broker.clone());
+
+    let admitted = admit(&request, &access, Operation::Alter);
+    let broker = request.broker.clone();
     request.later(async move {
         let results = change(&broker, admitted, filters, delete_acls).await.into_iter().map(|result| {
             let acls = result.iter().flatten().map(deleted).collect();
@@ -121,43 +126,56 @@ fn delete(mut request: Request) -> Result<Reply, Close> {
     })
 }
 
+/// Returns the metadata records for the elements of a request, and a result for each element.
+type Decide<T, R> = fn(&MetadataImage, &[T]) -> Result<(Vec<MetadataRecord>, Vec<R>), ControllerError>;
+
 /// Lets the controller decide on the elements that could be parsed. Returns a result for every element.
 async fn change<T: Clone + Send + Sync + 'static, R: Send + 'static>(
     broker: &Arc<Broker>,
     admitted: Result<(), ControllerError>,
     parsed: Vec<Option<T>>,
-    decide: impl Fn(&MetadataImage, &[T]) -> Result<(Vec<MetadataRecord>, Vec<R>), ControllerError>
-    + Copy
-    + Send
-    + 'static,
+    decide: Decide<T, R>,
 ) -> Vec<Result<R, ControllerError>> {
     let valid: Arc<[T]> = parsed.iter().flatten().cloned().collect();
-    let decided = async {
-        admitted?;
-        // Matching many filters against many ACLs takes seconds, which would stop the controller's heartbeats. So the
-        // decision is prepared on another thread, and the controller's thread repeats it only if the ACLs have changed
-        // meanwhile.
-        let before = broker.metadata.image();
-        let (image, elements) = (before.clone(), valid.clone());
-        let mut prepared = tokio::task::spawn_blocking(move || decide(&image, &elements)).await.ok();
-        let change = broker.change(CHANGE_MS, move |image| {
-            let prepared = prepared.take().filter(|_| image.acls() == before.acls());
-            match prepared.unwrap_or_else(|| decide(image, &valid)) {
-                Ok((records, results)) => (records, Ok(results)),
-                Err(e) => (Vec::new(), Err(e)),
-            }
-        });
-        change.await?
+    let decided = match admitted {
+        Ok(()) => decide_on(broker, valid, decide).await,
+        Err(e) => Err(e),
     };
-    let mut results = match decided.await {
+    let mut results = match decided {
         Ok(results) => results.into_iter(),
         Err(e) => return parsed.iter().map(|_| Err(e.clone())).collect(),
     };
+
     let invalid = || {
         let why = "The resource type, pattern type, operation or permission is not valid in this request.";
         ControllerError::new(ResponseError::InvalidRequest, why)
     };
     parsed.into_iter().map(|element| element.and_then(|_| results.next()).ok_or_else(invalid)).collect()
+}
+
+/// Matching many filters against many ACLs takes seconds, which would stop the controller's heartbeats. So the decision is
+/// prepared on another thread, and the controller's thread repeats it only if the ACLs have changed meanwhile.
+async fn decide_on<T: Send + Sync + 'static, R: Send + 'static>(
+    broker: &Arc<Broker>,
+    elements: Arc<[T]>,
+    decide: Decide<T, R>,
+) -> Result<Vec<R>, ControllerError> {
+    let before = broker.metadata.image();
+    let preparation = tokio::task::spawn_blocking({
+        let image = before.clone();
+        let elements = elements.clone();
+        move || decide(&image, &elements)
+    });
+    let mut prepared = preparation.await.ok();
+
+    let change = broker.change(CHANGE_MS, move |image| {
+        let prepared = prepared.take().filter(|_| image.acls() == before.acls());
+        match prepared.unwrap_or_else(|| decide(image, &elements)) {
+            Ok((records, results)) => (records, Ok(results)),
+            Err(e) => (Vec::new(), Err(e)),
+        }
+    });
+    change.await?
 }
 
 fn filter(

@@ -20,6 +20,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let allowed = access
         .require(Operation::AlterConfigs, Resource::Cluster)
         .and_then(|()| require_level(&broker.metadata.image(), SECURITY_LEVEL, "Changing quotas"));
+
     request.later(async move {
         let changes: Vec<Change> = body.entries.iter().map(change).collect();
         let validate_only = body.validate_only;
@@ -29,6 +30,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             }
             Err(e) => Err(e),
         };
+
         let results = decided.unwrap_or_else(|e| {
             body.entries.iter().map(|entry| (change(entry).entity, Err(e.clone()))).collect()
         });

@@ -23,14 +23,15 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     request.later(async move {
         // Nothing is hashed for a request that is refused as a whole.
         let count = body.deletions.len() + body.upsertions.len();
-        let decided =
-            match access.require(Operation::Alter, Resource::Cluster).and_then(|()| check_count(count)) {
-                Ok(()) => {
-                    let changes = changes(&body);
-                    broker.change(CHANGE_MS, move |image| alter(image, &changes)).await
-                }
-                Err(e) => Err(e),
-            };
+        let admitted = access.require(Operation::Alter, Resource::Cluster).and_then(|()| check_count(count));
+        let decided = match admitted {
+            Ok(()) => {
+                let changes = changes(&body);
+                broker.change(CHANGE_MS, move |image| alter(image, &changes)).await
+            }
+            Err(e) => Err(e),
+        };
+
         let deleted = body.deletions.iter().map(|old| &old.name);
         let users = deleted.chain(body.upsertions.iter().map(|new| &new.name));
         let results =
@@ -53,8 +54,8 @@ fn changes(body: &AlterUserScramCredentialsRequest) -> Vec<Change> {
         credential: None,
     });
     let set = body.upsertions.iter().map(|new| {
-        let (mechanism, iterations) =
-            (ScramMechanism::of_code(new.mechanism), new.iterations.try_into().unwrap_or(0));
+        let mechanism = ScramMechanism::of_code(new.mechanism);
+        let iterations = new.iterations.try_into().unwrap_or(0);
         let credential =
             mechanism.map(|known| scram::credential(known, &new.salted_password, &new.salt, iterations));
         Change { user: new.name.to_string(), mechanism, credential }

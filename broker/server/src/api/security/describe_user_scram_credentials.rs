@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use chronik_controller::ControllerError;
+use chronik_core::metadata::MetadataImage;
 use chronik_core::security::users::ScramMechanism;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_user_scram_credentials_response::{
@@ -29,37 +31,55 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let response = DescribeUserScramCredentialsResponse::default().with_results(results);
         return request.reply(&response.with_error_code(code).with_error_message(message));
     }
+
+    // How often each user is named. A request that names none asks for all.
     let mut times: BTreeMap<StrBytes, usize> = BTreeMap::new();
-    body.users.into_iter().flatten().for_each(|user| *times.entry(user.name).or_default() += 1);
+    for user in body.users.into_iter().flatten() {
+        *times.entry(user.name).or_default() += 1;
+    }
     let image = request.broker.metadata.image();
     if times.is_empty() {
         times.extend(image.users().iter().map(|(user, ..)| (text(user), 1)));
     }
-    let results = times.into_iter().map(|(user, times)| {
-        let infos = Vec::from_iter(ScramMechanism::ALL.into_iter().filter_map(|mechanism| {
-            let iterations = image.users().get(&user, mechanism)?.iterations;
-            Some(CredentialInfo::default().with_mechanism(mechanism as i8).with_iterations(iterations as i32))
-        }));
-        if times == 1 && !infos.is_empty() {
-            return DescribeUserScramCredentialsResult::default()
-                .with_user(user)
-                .with_credential_infos(infos);
+
+    let results = times.into_iter().map(|(user, times)| match credentials(&image, &user, times) {
+        Ok(infos) => {
+            DescribeUserScramCredentialsResult::default().with_user(user).with_credential_infos(infos)
         }
-        let (error, why) = if times > 1 {
-            let why = "Cannot describe SCRAM credentials for the same user twice in a single request";
-            (ResponseError::DuplicateResource, why)
-        } else {
-            let why = "Attempt to describe a user credential that does not exist";
-            (ResponseError::ResourceNotFound, why)
-        };
-        request.broker.metrics.error(API.key as i16, error.code());
-        DescribeUserScramCredentialsResult::default()
-            .with_error_code(error.code())
-            .with_error_message(Some(text(format!("{why}: {user}"))))
-            .with_user(user)
+        Err(e) => {
+            let (code, message) = request.broker.error_fields(API.key, Err(e));
+            DescribeUserScramCredentialsResult::default()
+                .with_user(user)
+                .with_error_code(code)
+                .with_error_message(message)
+        }
     });
     let results = results.collect();
     request.reply(&DescribeUserScramCredentialsResponse::default().with_results(results))
+}
+
+/// The mechanisms and iterations of a user that the request names so many `times`.
+fn credentials(
+    image: &MetadataImage,
+    user: &str,
+    times: usize,
+) -> Result<Vec<CredentialInfo>, ControllerError> {
+    if times > 1 {
+        let why =
+            format!("Cannot describe SCRAM credentials for the same user twice in a single request: {user}");
+        return Err(ControllerError::new(ResponseError::DuplicateResource, why));
+    }
+
+    let infos = ScramMechanism::ALL.into_iter().filter_map(|mechanism| {
+        let iterations = image.users().get(user, mechanism)?.iterations;
+        Some(CredentialInfo::default().with_mechanism(mechanism as i8).with_iterations(iterations as i32))
+    });
+    let infos: Vec<_> = infos.collect();
+    if infos.is_empty() {
+        let why = format!("Attempt to describe a user credential that does not exist: {user}");
+        return Err(ControllerError::new(ResponseError::ResourceNotFound, why));
+    }
+    Ok(infos)
 }
 
 #[cfg(test)]
