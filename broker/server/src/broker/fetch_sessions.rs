@@ -117,6 +117,7 @@ impl Session {
         let changed = cached.high_watermark != status.high_watermark || cached.log_start != status.log_start;
         cached.high_watermark = status.high_watermark;
         cached.log_start = status.log_start;
+
         if status.is_urgent {
             // The next result after an error always counts as changed.
             cached.high_watermark = -1;
@@ -147,6 +148,18 @@ pub enum Context {
     Rejected(ResponseError),
 }
 
+impl Context {
+    /// The partitions to read, in order.
+    pub fn wanted(&self) -> &[Wanted] {
+        match self {
+            Context::Sessionless(wanted)
+            | Context::Full { wanted, .. }
+            | Context::Incremental { wanted, .. } => wanted,
+            Context::Rejected(_) => &[],
+        }
+    }
+}
+
 /// The session fields of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct SessionFields<'a> {
@@ -172,7 +185,8 @@ fn next(epoch: i32) -> i32 {
 
 impl FetchSessions {
     pub fn new(max: usize, memory_bytes: usize, metrics: &Metrics) -> FetchSessions {
-        let (count, evictions) = (metrics.fetch_sessions.clone(), metrics.fetch_session_evictions.clone());
+        let count = metrics.fetch_sessions.clone();
+        let evictions = metrics.fetch_session_evictions.clone();
         let room = Arc::new(Semaphore::new(memory_bytes / PARTITION_BYTES));
         FetchSessions { max, room, sessions: Mutex::default(), count, evictions }
     }
@@ -186,15 +200,29 @@ impl FetchSessions {
         forgotten: &[PartitionKey],
         now: Instant,
     ) -> Context {
-        if fields.epoch == INITIAL || fields.epoch == FINAL {
-            if fields.session_id != 0 && self.find(fields).is_some() {
-                self.remove(fields.session_id);
-            }
-            return match fields.epoch {
-                FINAL => Context::Sessionless(wanted),
-                _ => Context::Full { wanted, by_id: fields.by_id },
-            };
+        if fields.epoch != INITIAL && fields.epoch != FINAL {
+            return self.resume(fields, &wanted, forgotten, now);
         }
+
+        // A full request closes the session that it names.
+        if fields.session_id != 0 && self.find(fields).is_some() {
+            self.remove(fields.session_id);
+        }
+        match fields.epoch {
+            FINAL => Context::Sessionless(wanted),
+            _ => Context::Full { wanted, by_id: fields.by_id },
+        }
+    }
+
+    /// Applies an incremental request to its session. The session's lock is released before it is removed, because eviction
+    /// takes the two locks in the other order.
+    fn resume(
+        &self,
+        fields: SessionFields<'_>,
+        changed: &[Wanted],
+        forgotten: &[PartitionKey],
+        now: Instant,
+    ) -> Context {
         let Some(session) = self.find(fields) else {
             return Context::Rejected(ResponseError::FetchSessionIdNotFound);
         };
@@ -205,7 +233,8 @@ impl FetchSessions {
         if state.by_id != fields.by_id {
             return Context::Rejected(ResponseError::FetchSessionTopicIdError);
         }
-        for partition in &wanted {
+
+        for partition in changed {
             state.set(partition.clone());
         }
         for key in forgotten {
@@ -216,7 +245,10 @@ impl FetchSessions {
             self.remove(fields.session_id);
             return Context::Sessionless(Vec::new());
         }
-        if let added @ 1.. = state.partitions.len().saturating_sub(state.room.num_permits()) {
+
+        // A session that has outgrown the memory is evicted. Its client then sends a full request.
+        let added = state.partitions.len().saturating_sub(state.room.num_permits());
+        if added > 0 {
             let Some(room) = self.room_for(added) else {
                 drop(state);
                 self.remove(fields.session_id);
@@ -225,6 +257,7 @@ impl FetchSessions {
             };
             state.room.merge(room);
         }
+
         state.used = now;
         state.epoch = next(state.epoch);
         let epoch = state.epoch;
@@ -257,12 +290,8 @@ impl FetchSessions {
             return 0;
         }
         let Some(room) = self.room_for(partitions.len()) else { return 0 };
-        let id = loop {
-            let id = i32::from_ne_bytes(first_four(Uuid::new_v4())) & i32::MAX;
-            if id != 0 && !sessions.contains_key(&id) {
-                break id;
-            }
-        };
+
+        let id = unused_id(&sessions);
         let mut session = Session {
             id,
             user: user.to_string(),
@@ -279,6 +308,7 @@ impl FetchSessions {
             let high_watermark = if status.is_urgent { -1 } else { status.high_watermark };
             session.append(Cached { wanted, high_watermark, log_start: status.log_start });
         }
+
         sessions.insert(id, Arc::new(Mutex::new(session)));
         self.count.set(i64::try_from(sessions.len()).unwrap_or(i64::MAX));
         id
@@ -287,16 +317,35 @@ impl FetchSessions {
     /// Evicts a session by Kafka's rule: the least recently used one, if it has been unused for long enough;
     /// otherwise the smallest one that is old enough, if the new session is larger.
     fn evict_one(&self, sessions: &mut HashMap<i32, Arc<Mutex<Session>>>, size: usize, now: Instant) -> bool {
-        let facts: Vec<(Instant, Instant, usize, i32)> = sessions
-            .values()
-            .map(|s| lock(s))
-            .map(|s| (s.used, s.created, s.partitions.len(), s.id))
-            .collect();
-        let past = |since: Instant| now.saturating_duration_since(since) > EVICTABLE_AFTER;
-        let unused = facts.iter().min_by_key(|f| f.0).filter(|f| past(f.0));
-        let smallest = || facts.iter().filter(|f| past(f.1)).min_by_key(|f| f.2).filter(|f| f.2 < size);
-        let Some(evicted) = unused.or_else(smallest) else { return false };
-        sessions.remove(&evicted.3);
+        struct Candidate {
+            id: i32,
+            used: Instant,
+            created: Instant,
+            size: usize,
+        }
+        let candidates = sessions.values().map(|session| {
+            let session = lock(session);
+            Candidate {
+                id: session.id,
+                used: session.used,
+                created: session.created,
+                size: session.partitions.len(),
+            }
+        });
+        let candidates: Vec<_> = candidates.collect();
+
+        let is_long_ago = |time: Instant| now.saturating_duration_since(time) > EVICTABLE_AFTER;
+        let unused = candidates
+            .iter()
+            .min_by_key(|candidate| candidate.used)
+            .filter(|oldest| is_long_ago(oldest.used));
+        let smaller = || {
+            let old_enough = candidates.iter().filter(|candidate| is_long_ago(candidate.created));
+            old_enough.min_by_key(|candidate| candidate.size).filter(|smallest| smallest.size < size)
+        };
+        let Some(evicted) = unused.or_else(smaller) else { return false };
+
+        sessions.remove(&evicted.id);
         self.count.dec();
         self.evictions.inc();
         true
@@ -317,9 +366,15 @@ impl FetchSessions {
     }
 }
 
-fn first_four(id: Uuid) -> [u8; 4] {
-    let [a, b, c, d, ..] = id.into_bytes();
-    [a, b, c, d]
+/// A random positive id that no session has.
+fn unused_id(sessions: &HashMap<i32, Arc<Mutex<Session>>>) -> i32 {
+    loop {
+        let [a, b, c, d, ..] = Uuid::new_v4().into_bytes();
+        let id = i32::from_ne_bytes([a, b, c, d]) & i32::MAX;
+        if id != 0 && !sessions.contains_key(&id) {
+            return id;
+        }
+    }
 }
 
 /// Returns the session's id, and for each partition whether the response must contain it. Fails if another
@@ -333,8 +388,8 @@ pub fn select_changed(
     if session.epoch != epoch {
         return Err(ResponseError::InvalidFetchSessionEpoch);
     }
-    let news = results.iter().map(|(key, status)| session.must_include(key, status)).collect();
-    Ok((session.id, news))
+    let included = results.iter().map(|(key, status)| session.must_include(key, status)).collect();
+    Ok((session.id, included))
 }
 
 #[cfg(test)]

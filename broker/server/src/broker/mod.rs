@@ -105,6 +105,8 @@ impl Broker {
     ) -> Broker {
         let fetch_sessions =
             FetchSessions::new(config.fetch_sessions_max, config.fetch_memory_bytes / 2, &metrics);
+
+        // Transactions need the group coordinator, since they commit offsets.
         let groups = group::start(config.broker_id, metadata.clone(), logs.clone(), &metrics.groups);
         let txn = Transactions::start(
             config.broker_id,
@@ -117,15 +119,18 @@ impl Broker {
             txn.connect(Arc::new(peers.clone()));
         }
         let shares = Shares::start(config.broker_id, metadata.clone(), logs.clone(), &metrics.shares);
+
         let verifier = txn.clone();
         let throttler = Throttler::new(&config, metadata.clone());
+        let balance = Balance::new(&config, metadata.clone(), logs.clone(), metrics.balance.clone());
+        let fetch_memory = FetchMemory::new(config.fetch_memory_bytes, metrics.network.memory_waits("fetch"));
+        let unverified_bytes =
+            MemoryBudget::new(config.request_memory_bytes / 4, metrics.network.memory_waits("requests"));
+
         Broker {
-            balance: Balance::new(&config, metadata.clone(), logs.clone(), metrics.balance.clone()),
-            fetch_memory: FetchMemory::new(config.fetch_memory_bytes, metrics.network.memory_waits("fetch")),
-            unverified_bytes: MemoryBudget::new(
-                config.request_memory_bytes / 4,
-                metrics.network.memory_waits("requests"),
-            ),
+            balance,
+            fetch_memory,
+            unverified_bytes,
             config,
             identity,
             metadata,
@@ -178,11 +183,13 @@ impl Broker {
         timeout_ms: i32,
         mut decide: impl FnMut(&MetadataImage) -> (Vec<MetadataRecord>, T) + Send + 'static,
     ) -> Result<T, ControllerError> {
-        let (slot, broker) = (self.change_slots.clone().acquire_owned().await, self.clone());
+        let slot = self.change_slots.clone().acquire_owned().await;
+        let broker = self.clone();
         let change = self.metadata.control().spawn(async move {
             let _held = (slot, broker.change_turn.lock().await);
             broker.metadata.change(|image| Ok(decide(image))).await
         });
+
         let limit = std::time::Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
         match tokio::time::timeout(limit, change).await {
             Ok(Ok(outcome)) => outcome,

@@ -13,10 +13,10 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
 };
-use kafka_protocol::messages::{ApiKey, DeleteRecordsRequest, DeleteRecordsResponse};
+use kafka_protocol::messages::{ApiKey, DeleteRecordsRequest, DeleteRecordsResponse, TopicName};
 use tokio::time::Instant;
 
-use crate::api::access::{Operation, Resource};
+use crate::api::access::{Access, Operation, Resource};
 use crate::api::by_topic::group_by_topic;
 use crate::api::{Api, Close, Reply, Request};
 use crate::broker::Broker;
@@ -39,41 +39,22 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let timeout =
             Duration::from_millis(u64::try_from(body.timeout_ms).unwrap_or(0)).max(FLUSH_TIMEOUT_MIN);
         let until = Instant::now() + timeout;
-        let entries = body.topics.iter().flat_map(|topic| {
-            topic.partitions.iter().map(|p| (topic.name.clone(), p.partition_index, p.offset))
-        });
-        let deletions = group_by_topic(entries).into_iter().map(|(topic, partitions)| {
-            let admitted = access.check(Operation::Delete, Resource::Topic(&topic));
-            let prepare = |(index, offset)| {
-                (index, admitted.and_then(|()| prepare(&broker, &image, &topic, index, offset)))
-            };
-            let prepared: Vec<_> = partitions.into_iter().map(prepare).collect();
-            (topic, prepared)
-        });
-        let mut deletions: Vec<_> = deletions.collect();
+
+        let mut deletions = prepare_all(&broker, &access, &image, &body);
         // All deletions start before the first is waited for, so that they share a flush.
-        let starts = deletions
-            .iter_mut()
-            .flat_map(|(_, partitions)| partitions)
-            .map(|(_, result)| start(result, until));
-        join_all(starts.collect::<Vec<_>>()).await;
+        let all = deletions.iter_mut().flat_map(|(_, partitions)| partitions);
+        let starts: Vec<_> = all.map(|(_, prepared)| start(prepared, until)).collect();
+        join_all(starts).await;
+
         let mut topics = Vec::with_capacity(deletions.len());
         for (name, deletions) in deletions {
             let mut partitions = Vec::with_capacity(deletions.len());
-            for (index, deletion) in deletions {
-                let done = match deletion {
+            for (index, prepared) in deletions {
+                let log_start = match prepared {
                     Ok(deletion) => deletion.finish(until).await,
                     Err(e) => Err(e),
                 };
-                if let Err(e) = &done {
-                    broker.metrics.error(API.key as i16, e.code());
-                }
-                partitions.push(
-                    DeleteRecordsPartitionResult::default()
-                        .with_partition_index(index)
-                        .with_low_watermark(*done.as_ref().unwrap_or(&-1))
-                        .with_error_code(done.err().map_or(0, |e| e.code())),
-                );
+                partitions.push(result(&broker, index, log_start));
             }
             topics.push(DeleteRecordsTopicResult::default().with_name(name).with_partitions(partitions));
         }
@@ -81,7 +62,51 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     })
 }
 
-async fn start(result: &mut Result<Deletion, ResponseError>, until: Instant) {
+/// A partition's deletion, or why it has failed.
+type Prepared = Result<Deletion, ResponseError>;
+
+/// Checks the requested partitions, and returns their deletions by topic and index.
+fn prepare_all(
+    broker: &Broker,
+    access: &Access,
+    image: &MetadataImage,
+    body: &DeleteRecordsRequest,
+) -> Vec<(TopicName, Vec<(i32, Prepared)>)> {
+    let entries = body
+        .topics
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(|p| (topic.name.clone(), p.partition_index, p.offset)));
+
+    let mut deletions = Vec::new();
+    for (topic, partitions) in group_by_topic(entries) {
+        let admitted = access.check(Operation::Delete, Resource::Topic(&topic));
+        let prepared = partitions.into_iter().map(|(index, offset)| {
+            (index, admitted.and_then(|()| prepare(broker, image, &topic, index, offset)))
+        });
+        let prepared = prepared.collect();
+        deletions.push((topic, prepared));
+    }
+    deletions
+}
+
+/// A partition's part of the response. An error is counted.
+fn result(
+    broker: &Broker,
+    index: i32,
+    log_start: Result<Offset, ResponseError>,
+) -> DeleteRecordsPartitionResult {
+    let result = DeleteRecordsPartitionResult::default().with_partition_index(index);
+    match log_start {
+        Ok(offset) => result.with_low_watermark(offset),
+        Err(e) => {
+            broker.metrics.error(API.key as i16, e.code());
+            result.with_low_watermark(-1).with_error_code(e.code())
+        }
+    }
+}
+
+/// Starts a deletion, and replaces it by its error if that fails.
+async fn start(result: &mut Prepared, until: Instant) {
     if let Ok(deletion) = result
         && let Err(e) = deletion.start(until).await
     {
@@ -136,11 +161,14 @@ fn prepare(
     if topic.is_internal {
         return Err(ResponseError::InvalidTopicException);
     }
+
     let led = broker.led_partition(topic, index)?;
     let cleanup = &topic.config.cleanup;
-    if cleanup.compact && !cleanup.delete || topic.active_link().is_some() {
+    let is_only_compacted = cleanup.compact && !cleanup.delete;
+    if is_only_compacted || topic.active_link().is_some() {
         return Err(ResponseError::PolicyViolation);
     }
+
     let partition = led.log()?;
     let offset = match offset {
         HIGH_WATERMARK => partition.offsets().acknowledged,

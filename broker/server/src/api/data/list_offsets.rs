@@ -15,10 +15,10 @@ use kafka_protocol::messages::list_offsets_request::ListOffsetsPartition;
 use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
-use kafka_protocol::messages::{ApiKey, ListOffsetsRequest, ListOffsetsResponse};
+use kafka_protocol::messages::{ApiKey, ListOffsetsRequest, ListOffsetsResponse, TopicName};
 use tokio::time::timeout_at;
 
-use crate::api::access::{Operation, Resource};
+use crate::api::access::{Access, Operation, Resource};
 use crate::api::by_topic::group_by_topic;
 use crate::api::newer_versions::Unchanged;
 use crate::api::{Api, Close, ISOLATION_LEVELS, READ_COMMITTED, Reply, Request};
@@ -58,7 +58,7 @@ const LOOKUPS_MAX: usize = 8;
 const NOT_FOUND: FoundOffset = FoundOffset { timestamp: -1, offset: -1, leader_epoch: LeaderEpoch(-1) };
 
 /// The end of the log for this client.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum VisibleEnd {
     /// For consumers with `read_uncommitted`.
     HighWatermark,
@@ -68,76 +68,109 @@ enum VisibleEnd {
     LogEnd,
 }
 
+impl VisibleEnd {
+    fn of(body: &ListOffsetsRequest) -> VisibleEnd {
+        match (body.replica_id.0, body.isolation_level) {
+            (-1, READ_COMMITTED) => VisibleEnd::LastStable,
+            (-1, _) => VisibleEnd::HighWatermark,
+            _ => VisibleEnd::LogEnd,
+        }
+    }
+}
+
+/// A requested partition: its topic, its index, and what is asked.
+type Entry = (TopicName, i32, ListOffsetsPartition);
+
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (Unchanged(body), access) = request.open::<Unchanged<ListOffsetsRequest>>()?;
     let version = request.head.version;
     let broker = request.broker.clone();
-    let visible_end = match (body.replica_id.0, body.isolation_level) {
-        (-1, READ_COMMITTED) => VisibleEnd::LastStable,
-        (-1, _) => VisibleEnd::HighWatermark,
-        _ => VisibleEnd::LogEnd,
-    };
-    let unknown_level = !ISOLATION_LEVELS.contains(&body.isolation_level);
     request.later(async move {
-        let image = broker.metadata.image();
-        let entries = body.topics.into_iter().flat_map(|topic| {
-            let of_topic = move |p: ListOffsetsPartition| (topic.name.clone(), p.partition_index, p);
-            topic.partitions.into_iter().map(of_topic)
-        });
-        let entries: Vec<_> = entries.collect();
-        let mut seen = HashSet::new();
-        let named = entries.iter().map(|(topic, index, _)| (topic.clone(), *index));
-        let twice: HashSet<_> = named.filter(|partition| !seen.insert(partition.clone())).collect();
-        // The waits for all partitions begin now, so that the same flushes end them.
-        let until = Instant::now() + COMMIT_WAIT;
-        let mut commits: HashMap<_, _> = entries
-            .iter()
-            .filter(|_| !matches!(visible_end, VisibleEnd::LogEnd))
-            .filter_map(|(topic, index, p)| {
-                Some(((topic.clone(), *index), until_visible(&broker, &image, topic, p)?))
-            })
-            .collect();
-        let entries = group_by_topic(entries);
-        let (broker, image, began) = (&broker, &image, Instant::now());
-        let mut lookups = Vec::new();
-        for (topic, entries) in &entries {
-            let admitted = access.check(Operation::Describe, Resource::Topic(topic));
-            for (index, p) in entries {
-                let is_invalid = unknown_level || twice.contains(&(topic.clone(), *index));
-                let committed = commits.remove(&(topic.clone(), *index));
-                lookups.push(async move {
-                    admitted?;
-                    if is_invalid {
-                        return Err(ResponseError::InvalidRequest);
-                    }
-                    let lacks_records = match committed {
-                        Some(mut committed) => committed.until(until).await.is_err(),
-                        None => false,
-                    };
-                    let lookup = look_up(broker, image, topic, p, version, visible_end, lacks_records);
-                    match image
-                        .topic(topic)
-                        .is_some_and(|topic| image.tier().states_of(topic.id).next().is_some())
-                    {
-                        true => timeout_at((began + TIER_WAIT).into(), lookup)
-                            .await
-                            .unwrap_or(Err(ResponseError::RequestTimedOut)),
-                        false => lookup.await,
-                    }
-                });
-            }
-        }
-        let mut answers = stream::iter(lookups).buffered(LOOKUPS_MAX).collect::<Vec<_>>().await.into_iter();
-        let topics = entries.iter().map(|(topic, entries)| {
-            let partitions = entries.iter().zip(&mut answers).map(|((index, _), answer)| {
-                broker.metrics.error(API.key as i16, answer.err().map_or(0, |e| e.code()));
-                response(*index, answer, version)
-            });
-            ListOffsetsTopicResponse::default().with_name(topic.clone()).with_partitions(partitions.collect())
-        });
-        let topics = topics.collect();
+        let topics = list(&broker, &access, body, version).await;
         Unchanged(ListOffsetsResponse::default().with_topics(topics))
     })
+}
+
+/// Looks up the offsets of all requested partitions, several at a time. As in Kafka, one that is listed twice is invalid.
+async fn list(
+    broker: &Broker,
+    access: &Access,
+    body: ListOffsetsRequest,
+    version: i16,
+) -> Vec<ListOffsetsTopicResponse> {
+    let image = broker.metadata.image();
+    let visible_end = VisibleEnd::of(&body);
+    let is_unknown_level = !ISOLATION_LEVELS.contains(&body.isolation_level);
+    let entries = entries(body);
+    let listed_twice = listed_twice(&entries);
+
+    // The waits for all partitions begin now, so that the same flushes end them.
+    let commit_deadline = Instant::now() + COMMIT_WAIT;
+    let mut commits = awaited_commits(broker, &image, &entries, visible_end);
+
+    let by_topic = group_by_topic(entries);
+    let tier_deadline = Instant::now() + TIER_WAIT;
+    let search = &Search { broker, image: &image, version, visible_end, commit_deadline, tier_deadline };
+    let mut lookups = Vec::new();
+    for (topic, partitions) in &by_topic {
+        let admitted = access.check(Operation::Describe, Resource::Topic(topic));
+        for (index, requested) in partitions {
+            let key = (topic.clone(), *index);
+            let is_invalid = is_unknown_level || listed_twice.contains(&key);
+            let commit = commits.remove(&key);
+            lookups.push(async move {
+                admitted?;
+                if is_invalid {
+                    return Err(ResponseError::InvalidRequest);
+                }
+                search.wait_and_look_up(topic, requested, commit).await
+            });
+        }
+    }
+    let answers: Vec<_> = stream::iter(lookups).buffered(LOOKUPS_MAX).collect().await;
+
+    let mut answers = answers.into_iter();
+    let topics = by_topic.iter().map(|(topic, partitions)| {
+        let partitions = partitions.iter().zip(&mut answers).map(|((index, _), answer)| {
+            broker.metrics.error(API.key as i16, answer.err().map_or(0, |e| e.code()));
+            response(*index, answer, version)
+        });
+        ListOffsetsTopicResponse::default().with_name(topic.clone()).with_partitions(partitions.collect())
+    });
+    topics.collect()
+}
+
+fn entries(body: ListOffsetsRequest) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    for topic in body.topics {
+        entries.extend(topic.partitions.into_iter().map(|p| (topic.name.clone(), p.partition_index, p)));
+    }
+    entries
+}
+
+fn listed_twice(entries: &[Entry]) -> HashSet<(TopicName, i32)> {
+    let mut seen = HashSet::new();
+    let partitions = entries.iter().map(|(topic, index, _)| (topic.clone(), *index));
+    partitions.filter(|partition| !seen.insert(partition.clone())).collect()
+}
+
+/// The commits that partitions have to wait for, because they have acknowledged records that the client cannot see yet.
+fn awaited_commits(
+    broker: &Broker,
+    image: &MetadataImage,
+    entries: &[Entry],
+    visible_end: VisibleEnd,
+) -> HashMap<(TopicName, i32), Confirmation> {
+    let mut commits = HashMap::new();
+    if visible_end == VisibleEnd::LogEnd {
+        return commits;
+    }
+    for (topic, index, requested) in entries {
+        if let Some(commit) = until_visible(broker, image, topic, requested) {
+            commits.insert((topic.clone(), *index), commit);
+        }
+    }
+    commits
 }
 
 fn response(
@@ -172,31 +205,72 @@ fn until_visible(
     is_needed.then(|| log.until_committed(offsets.acknowledged))?
 }
 
-async fn look_up(
-    broker: &Broker,
-    image: &MetadataImage,
-    topic: &str,
-    requested: &ListOffsetsPartition,
+/// What the lookups of one request share.
+struct Search<'a> {
+    broker: &'a Broker,
+    image: &'a MetadataImage,
     version: i16,
     visible_end: VisibleEnd,
-    lacks_records: bool,
-) -> Result<FoundOffset, ResponseError> {
-    let timestamp = requested.timestamp;
-    if timestamp < 0 && !SINCE.iter().any(|(known, since)| *known == timestamp && version >= *since) {
-        return Err(ResponseError::UnsupportedVersion);
+    commit_deadline: Instant,
+    tier_deadline: Instant,
+}
+
+impl Search<'_> {
+    /// Finds the offset after `commit` has ended. Only a topic with records in the tier has a time limit for that.
+    async fn wait_and_look_up(
+        &self,
+        topic: &str,
+        requested: &ListOffsetsPartition,
+        commit: Option<Confirmation>,
+    ) -> Result<FoundOffset, ResponseError> {
+        let lacks_records = match commit {
+            Some(mut commit) => commit.until(self.commit_deadline).await.is_err(),
+            None => false,
+        };
+
+        let lookup = self.look_up(topic, requested, lacks_records);
+        let tier = self.image.tier();
+        let is_tiered =
+            self.image.topic(topic).is_some_and(|topic| tier.states_of(topic.id).next().is_some());
+        if is_tiered {
+            timeout_at(self.tier_deadline.into(), lookup).await.unwrap_or(Err(ResponseError::RequestTimedOut))
+        } else {
+            lookup.await
+        }
     }
-    let topic = image.topic(topic).ok_or(ResponseError::UnknownTopicOrPartition)?;
-    let led = broker.led_partition(topic, requested.partition_index)?;
-    led.check_leader_epoch(requested.current_leader_epoch)?;
-    let log = led.log()?;
-    let is_behind = lacks_records || !matches!(visible_end, VisibleEnd::LogEnd) && is_behind(&*log);
-    let found = find(log, timestamp, visible_end).await.map_err(|e| e.respond(led.id, None))?;
-    let may_be_later =
-        timestamp == LATEST || found == NOT_FOUND && (timestamp >= 0 || timestamp == MAX_TIMESTAMP);
-    match is_behind && may_be_later {
-        true if version >= NOT_AVAILABLE_FROM => Err(ResponseError::OffsetNotAvailable),
-        true => Err(ResponseError::LeaderNotAvailable),
-        false => Ok(found),
+
+    /// With `lacks_records`, some acknowledged records are not committed yet.
+    async fn look_up(
+        &self,
+        topic: &str,
+        requested: &ListOffsetsPartition,
+        lacks_records: bool,
+    ) -> Result<FoundOffset, ResponseError> {
+        let Search { broker, image, version, visible_end, .. } = *self;
+        let timestamp = requested.timestamp;
+        if timestamp < 0 && !SINCE.iter().any(|(known, since)| *known == timestamp && version >= *since) {
+            return Err(ResponseError::UnsupportedVersion);
+        }
+
+        let topic = image.topic(topic).ok_or(ResponseError::UnknownTopicOrPartition)?;
+        let led = broker.led_partition(topic, requested.partition_index)?;
+        led.check_leader_epoch(requested.current_leader_epoch)?;
+        let log = led.log()?;
+
+        let is_behind = lacks_records || (visible_end != VisibleEnd::LogEnd && is_behind(&*log));
+        let found = find(log, timestamp, visible_end).await.map_err(|e| e.respond(led.id, None))?;
+
+        // If the right answer may be among the records that are not visible yet, the client has to ask again.
+        let is_search = timestamp >= 0 || timestamp == MAX_TIMESTAMP;
+        let may_be_later = timestamp == LATEST || (is_search && found == NOT_FOUND);
+        if is_behind && may_be_later {
+            return Err(if version >= NOT_AVAILABLE_FROM {
+                ResponseError::OffsetNotAvailable
+            } else {
+                ResponseError::LeaderNotAvailable
+            });
+        }
+        Ok(found)
     }
 }
 
@@ -225,6 +299,7 @@ async fn find(
         VisibleEnd::LastStable => offsets.last_stable,
         VisibleEnd::LogEnd => offsets.log_end,
     };
+
     let at = |offset, leader_epoch| FoundOffset { timestamp: -1, offset, leader_epoch };
     let with_epoch = |offset| at(offset, partition.epoch_at(offset).unwrap_or(LeaderEpoch(-1)));
     match timestamp {

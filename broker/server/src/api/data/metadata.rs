@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chronik_common::audit::Actor;
 use chronik_controller::{BrokerAnswer, BrokerRequest, check_topic_name};
 use chronik_core::internal_topics::INTERNAL_TOPICS;
 use chronik_core::metadata::{MetadataImage, PartitionImage, TopicImage};
 use chronik_core::setting;
-use chronik_protocol::ids::{TopicId, Uuid};
+use chronik_protocol::ids::{self, TopicId, Uuid};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
@@ -18,6 +19,7 @@ use kafka_protocol::messages::{ApiKey, BrokerId, MetadataRequest, MetadataRespon
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::quota::Mutations;
 use crate::api::{Api, Close, NOT_REQUESTED, Reply, Request, audit, text};
+use crate::broker::Broker;
 
 pub const API: Api = Api { key: ApiKey::Metadata, min: 0, max: 13, serve: crate::api::Serve::Call(serve) };
 
@@ -43,81 +45,94 @@ struct View {
 }
 
 /// Closes the connection if this broker's metadata is known to be outdated, so that the client asks another broker for leaders.
-pub(crate) fn check_metadata_is_current(broker: &crate::broker::Broker) -> Result<(), Close> {
-    match broker.controller.as_ref().is_some_and(|controller| controller.is_outdated()) {
-        true => Err(Close(
-            "the metadata of this broker is outdated, so the client must ask another broker".to_string(),
-        )),
-        false => Ok(()),
+pub(crate) fn check_metadata_is_current(broker: &Broker) -> Result<(), Close> {
+    if broker.controller.as_ref().is_some_and(|controller| controller.is_outdated()) {
+        let why = "the metadata of this broker is outdated, so the client must ask another broker";
+        return Err(Close(why.to_string()));
     }
+    Ok(())
 }
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<MetadataRequest>()?;
     check_metadata_is_current(&request.broker)?;
     let version = request.head.version;
-    let mut response = MetadataResponse::default();
     let wanted = match wanted(&body, version) {
         Ok(wanted) => wanted,
         Err(code) => {
             request.broker.metrics.error(API.key as i16, code);
-            response.controller_id = BrokerId(-1);
-            response.error_code = if version >= 13 { code } else { 0 };
-            response.topics =
-                body.topics.unwrap_or_default().into_iter().map(|t| rejected(t, code)).collect();
-            return request.reply(&response);
+            return request.reply(&invalid_request(body, version, code));
         }
     };
+
     let image = request.broker.metadata.image();
-    let allowed = version < 4 || body.allow_auto_topic_creation;
+    // Before version 4, clients cannot forbid the creation of topics.
+    let client_allows_creation = version < 4 || body.allow_auto_topic_creation;
     let view = View {
         access,
-        creates: allowed && auto_create(&image),
+        creates: client_allows_creation && auto_create(&image),
         listener: request.conn.listener.clone(),
         version,
         topic_operations: body.include_topic_authorized_operations,
     };
+    let mut response = MetadataResponse::default();
+    // Only these versions have the field.
     if (8..=10).contains(&version) && body.include_cluster_authorized_operations {
         response.cluster_authorized_operations = view.access.operations(Resource::Cluster);
     }
-    let missing: Vec<String> = match &wanted {
-        Wanted::Names(names) if view.creates => {
-            let may_create = |name: &str| {
-                view.access.allows(Operation::Describe, Resource::Topic(name))
-                    && view.access.allows_creation(name)
-                    && is_within_quota(&request, &image, name)
-            };
-            names.iter().filter(|n| image.topic(n).is_none() && may_create(n)).cloned().collect()
-        }
-        _ => Vec::new(),
-    };
-    if missing.is_empty() {
-        fill(&mut response, &request, &image, &wanted, &[], &view);
+
+    let to_create = topics_to_create(&request, &image, &wanted, &view);
+    if to_create.is_empty() {
+        fill_cluster(&mut response, &request.broker, &view.listener, &image);
+        response.topics = topics(&image, &wanted, &[], &view);
         return request.reply(&response);
     }
+
     let broker = request.broker.clone();
-    let conn = request.conn.clone();
-    let (log, actor) = (broker.audit.clone(), audit::actor(&conn, request.head.client_id.as_deref()));
+    let actor = audit::actor(&request.conn, request.head.client_id.as_deref());
     request.later(async move {
-        let (metadata, names) = (broker.metadata.clone(), missing.clone());
-        // The creation continues even if the request is cancelled.
-        let create = tokio::spawn(async move {
-            let answer = metadata.request(BrokerRequest::CreateMissingTopics { names: names.clone() }).await;
-            audit::created_automatically(&log, &actor, &names, &answer);
-            answer
-        });
-        let failed: Vec<(String, i16)> = match tokio::time::timeout(AUTO_CREATE_LIMIT, create).await {
-            Ok(Ok(Ok(BrokerAnswer::NotCreated(topics)))) => {
-                topics.into_iter().map(|(name, why)| (name, why.code.code())).collect()
-            }
-            // The creation may still succeed: the client has to retry.
-            _ => missing.into_iter().map(|n| (n, ResponseError::LeaderNotAvailable.code())).collect(),
-        };
+        let failed = create(&broker, actor, to_create).await;
         let image = broker.metadata.image();
-        fill_from(&mut response, broker.metadata.leader().map_or(-1, |id| id.0), &conn.listener, &image);
+        fill_cluster(&mut response, &broker, &view.listener, &image);
         response.topics = topics(&image, &wanted, &failed, &view);
         response
     })
+}
+
+/// The requested topics that do not exist, and that the client may create. They are charged to its quota.
+fn topics_to_create(request: &Request, image: &MetadataImage, wanted: &Wanted, view: &View) -> Vec<String> {
+    let may_create = |name: &str| {
+        view.access.allows(Operation::Describe, Resource::Topic(name))
+            && view.access.allows_creation(name)
+            && is_within_quota(request, image, name)
+    };
+    match wanted {
+        Wanted::Names(names) if view.creates => {
+            names.iter().filter(|name| image.topic(name).is_none() && may_create(name)).cloned().collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Asks the controller to create topics. Returns those that are not known to exist afterwards, with their error codes.
+async fn create(broker: &Broker, actor: Actor, names: Vec<String>) -> Vec<(String, i16)> {
+    let metadata = broker.metadata.clone();
+    let log = broker.audit.clone();
+    let requested = names.clone();
+    // The creation continues even if the request is cancelled.
+    let creation = tokio::spawn(async move {
+        let answer = metadata.request(BrokerRequest::CreateMissingTopics { names: requested.clone() }).await;
+        audit::created_automatically(&log, &actor, &requested, &answer);
+        answer
+    });
+
+    match tokio::time::timeout(AUTO_CREATE_LIMIT, creation).await {
+        Ok(Ok(Ok(BrokerAnswer::NotCreated(topics)))) => {
+            topics.into_iter().map(|(name, why)| (name, why.code.code())).collect()
+        }
+        // The creation may still succeed: the client has to retry.
+        _ => names.into_iter().map(|name| (name, ResponseError::LeaderNotAvailable.code())).collect(),
+    }
 }
 
 /// Returns INVALID_REQUEST, like Kafka, for topics that this version cannot request.
@@ -126,6 +141,7 @@ fn wanted(body: &MetadataRequest, version: i16) -> Result<Wanted, i16> {
     if version == 0 && topics.is_empty() {
         return Ok(Wanted::All);
     }
+
     let with_id = |id: Uuid| !id.is_nil();
     if version < 12 && topics.iter().any(|t| t.name.is_none() || with_id(t.topic_id)) {
         return Err(ResponseError::InvalidRequest.code());
@@ -141,14 +157,18 @@ fn wanted(body: &MetadataRequest, version: i16) -> Result<Wanted, i16> {
     }
 }
 
-fn rejected(
-    topic: kafka_protocol::messages::metadata_request::MetadataRequestTopic,
-    code: i16,
-) -> MetadataResponseTopic {
-    MetadataResponseTopic::default()
-        .with_name(Some(topic.name.unwrap_or_default()))
-        .with_topic_id(topic.topic_id)
-        .with_error_code(code)
+/// The response to a request that is invalid as a whole. Each topic has the error, and from version 13 on the response, too.
+fn invalid_request(body: MetadataRequest, version: i16, code: i16) -> MetadataResponse {
+    let topics = body.topics.unwrap_or_default().into_iter().map(|topic| {
+        MetadataResponseTopic::default()
+            .with_name(Some(topic.name.unwrap_or_default()))
+            .with_topic_id(topic.topic_id)
+            .with_error_code(code)
+    });
+    MetadataResponse::default()
+        .with_controller_id(BrokerId(-1))
+        .with_error_code(if version >= 13 { code } else { 0 })
+        .with_topics(topics.collect())
 }
 
 /// Charges the creation of a topic to the client's quota. Above the quota, the topic is reported as unknown, and the
@@ -162,75 +182,76 @@ fn auto_create(image: &MetadataImage) -> bool {
     setting!("auto.create.topics.enable").value(image) == "true"
 }
 
-fn fill(
-    response: &mut MetadataResponse,
-    request: &Request,
-    image: &MetadataImage,
-    wanted: &Wanted,
-    failed: &[(String, i16)],
-    view: &View,
-) {
-    let controller = request.broker.metadata.leader().map_or(-1, |id| id.0);
-    fill_from(response, controller, &request.conn.listener, image);
-    response.topics = topics(image, wanted, failed, view);
-}
-
-fn fill_from(response: &mut MetadataResponse, controller: i32, listener: &str, image: &MetadataImage) {
-    let alive = image.brokers().values().filter(|b| !b.fenced);
-    response.brokers = alive
-        .filter_map(|b| {
-            let address = b.listener(listener)?;
-            let broker = MetadataResponseBroker::default()
-                .with_node_id(BrokerId(b.broker_id.0))
-                .with_host(text(address.host.as_str()))
-                .with_port(i32::from(address.port))
-                .with_rack(b.rack.as_deref().map(text));
-            Some(broker)
-        })
-        .collect();
+/// Fills in the brokers that the client can reach, the controller and the cluster's id.
+fn fill_cluster(response: &mut MetadataResponse, broker: &Broker, listener: &str, image: &MetadataImage) {
+    let alive = image.brokers().values().filter(|registered| !registered.fenced);
+    let reachable = alive.filter_map(|registered| {
+        let address = registered.listener(listener)?;
+        let described = MetadataResponseBroker::default()
+            .with_node_id(BrokerId(registered.broker_id.0))
+            .with_host(text(address.host.as_str()))
+            .with_port(i32::from(address.port))
+            .with_rack(registered.rack.as_deref().map(text));
+        Some(described)
+    });
+    response.brokers = reachable.collect();
     response.cluster_id = Some(text(image.cluster_id()));
-    let known = response.brokers.iter().any(|b| b.node_id.0 == controller);
-    response.controller_id = BrokerId(if known { controller } else { -1 });
+
+    // A controller is named only if the client finds its address in the response.
+    let controller = broker.metadata.leader().map_or(-1, |id| id.0);
+    let is_listed = response.brokers.iter().any(|listed| listed.node_id.0 == controller);
+    response.controller_id = BrokerId(if is_listed { controller } else { -1 });
 }
 
+/// `failed` has the topics that could not be created, with their error codes.
 fn topics(
     image: &MetadataImage,
     wanted: &Wanted,
     failed: &[(String, i16)],
     view: &View,
 ) -> Vec<MetadataResponseTopic> {
-    let access = &view.access;
-    let denied = |e: ResponseError| MetadataResponseTopic::default().with_error_code(e.code());
     match wanted {
-        Wanted::All => image
-            .topics()
-            .filter(|t| access.allows(Operation::Describe, Resource::Topic(&t.name)))
-            .map(|t| topic(image, t, view))
-            .collect(),
-        Wanted::Names(names) => names
-            .iter()
-            .map(|name| match (access.check(Operation::Describe, Resource::Topic(name)), image.topic(name)) {
-                (Err(e), _) => denied(e).with_name(Some(TopicName(text(name)))),
-                (Ok(()), Some(t)) => topic(image, t, view),
-                (Ok(()), None) => missing(name, failed, view),
-            })
-            .collect(),
-        Wanted::Ids(ids) => ids
-            .iter()
-            .map(|id| match image.topic_by_id(*id) {
-                Some(t) => match access.check(Operation::Describe, Resource::Topic(&t.name)) {
-                    Ok(()) => topic(image, t, view),
-                    Err(e) => denied(e).with_topic_id(id.0).with_name(None),
-                },
-                None => MetadataResponseTopic::default()
-                    .with_error_code(ResponseError::UnknownTopicId.code())
-                    .with_topic_id(id.0)
-                    .with_name(None),
-            })
-            .collect(),
+        Wanted::All => {
+            let visible = image
+                .topics()
+                .filter(|known| view.access.allows(Operation::Describe, Resource::Topic(&known.name)));
+            visible.map(|known| topic(image, known, view)).collect()
+        }
+        Wanted::Names(names) => names.iter().map(|name| by_name(image, name, failed, view)).collect(),
+        Wanted::Ids(ids) => ids.iter().map(|id| by_id(image, *id, view)).collect(),
     }
 }
 
+fn by_name(
+    image: &MetadataImage,
+    name: &str,
+    failed: &[(String, i16)],
+    view: &View,
+) -> MetadataResponseTopic {
+    if let Err(e) = view.access.check(Operation::Describe, Resource::Topic(name)) {
+        return MetadataResponseTopic::default()
+            .with_error_code(e.code())
+            .with_name(Some(TopicName(text(name))));
+    }
+    match image.topic(name) {
+        Some(known) => topic(image, known, view),
+        None => missing(name, failed, view),
+    }
+}
+
+/// A client that may not describe the topic does not learn its name.
+fn by_id(image: &MetadataImage, id: TopicId, view: &View) -> MetadataResponseTopic {
+    let rejected = |e: ResponseError| {
+        MetadataResponseTopic::default().with_error_code(e.code()).with_topic_id(id.0).with_name(None)
+    };
+    let Some(known) = image.topic_by_id(id) else { return rejected(ResponseError::UnknownTopicId) };
+    match view.access.check(Operation::Describe, Resource::Topic(&known.name)) {
+        Ok(()) => topic(image, known, view),
+        Err(e) => rejected(e),
+    }
+}
+
+/// The result for a topic that does not exist, with the reason why it was not created.
 fn missing(name: &str, failed: &[(String, i16)], view: &View) -> MetadataResponseTopic {
     let denied = view.creates.then(|| view.access.require_creation(name)).and_then(Result::err);
     let rejected =
@@ -266,29 +287,28 @@ fn partition(
     p: &PartitionImage,
     view: &View,
 ) -> MetadataResponsePartition {
-    let reachable = |id: chronik_protocol::ids::BrokerId| {
+    let is_reachable = |id: ids::BrokerId| {
         image.broker(id).is_some_and(|b| !b.fenced && b.listener(&view.listener).is_some())
     };
-    let ids =
-        |list: &[chronik_protocol::ids::BrokerId]| list.iter().map(|id| BrokerId(id.0)).collect::<Vec<_>>();
     // Clients of version 0 cannot handle replicas that are not in the list of brokers.
-    let visible = |list: &[chronik_protocol::ids::BrokerId]| {
-        let all = list.iter().filter(|id| view.version > 0 || reachable(**id));
-        all.map(|id| BrokerId(id.0)).collect::<Vec<_>>()
+    let visible = |replicas: &[ids::BrokerId]| {
+        let shown = replicas.iter().filter(|id| view.version > 0 || is_reachable(**id));
+        shown.map(|id| BrokerId(id.0)).collect()
     };
-    let offline: Vec<_> = p.replicas.iter().copied().filter(|id| !reachable(*id)).collect();
-    let error = if !reachable(p.leader) {
-        let alive_elsewhere = image.broker(p.leader).is_some_and(|b| !b.fenced);
-        Some(match alive_elsewhere && view.version >= 6 {
-            true => ResponseError::ListenerNotFound,
-            false => ResponseError::LeaderNotAvailable,
-        })
-    } else if view.version == 0 && !offline.is_empty() {
-        Some(ResponseError::ReplicaNotAvailable)
+    let offline: Vec<_> =
+        p.replicas.iter().filter(|id| !is_reachable(**id)).map(|id| BrokerId(id.0)).collect();
+
+    let has_leader = is_reachable(p.leader);
+    let error = if has_leader {
+        (view.version == 0 && !offline.is_empty()).then_some(ResponseError::ReplicaNotAvailable)
+    } else if view.version >= 6 && image.broker(p.leader).is_some_and(|b| !b.fenced) {
+        // The leader is alive, but lacks the client's listener. Older clients do not know this error.
+        Some(ResponseError::ListenerNotFound)
     } else {
-        None
+        Some(ResponseError::LeaderNotAvailable)
     };
-    let leader = if reachable(p.leader) { p.leader.0 } else { -1 };
+
+    let leader = if has_leader { p.leader.0 } else { -1 };
     MetadataResponsePartition::default()
         .with_error_code(error.map_or(0, |e| e.code()))
         .with_partition_index(index)
@@ -296,7 +316,7 @@ fn partition(
         .with_leader_epoch(p.leader_epoch.0)
         .with_replica_nodes(visible(&p.replicas))
         .with_isr_nodes(visible(&p.isr))
-        .with_offline_replicas(ids(&offline))
+        .with_offline_replicas(offline)
 }
 
 #[cfg(test)]

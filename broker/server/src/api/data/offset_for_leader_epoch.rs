@@ -23,10 +23,13 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let (mut body, access) = request.open::<OffsetForLeaderEpochRequest>()?;
     let broker = &request.broker;
     let image = broker.metadata.image();
+
+    // With the right of a broker, no rights on topics are needed.
     let is_broker = access.allows(Operation::ClusterAction, Resource::Cluster);
     // As in Kafka, denied topics come last.
     body.topics
         .sort_by_cached_key(|t| !is_broker && !access.allows(Operation::Describe, Resource::Topic(&t.topic)));
+
     let topics = body.topics.into_iter().map(|requested| {
         let admitted = if is_broker {
             Ok(())

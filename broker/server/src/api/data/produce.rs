@@ -50,7 +50,8 @@ pub async fn serve(request: Request) -> Result<Reply, Close> {
     let parsed = ParsedRequest::of(&request)?;
     let decoded = Instant::now();
 
-    let (mut appended, mut append_start) = (Appended::default(), decoded);
+    let mut appended = Appended::default();
+    let mut append_start = decoded;
     match (check_transactional_id(&parsed), parsed.transactional_id) {
         // As in Kafka, the whole request is rejected.
         (Err(refused), _) => appended.outcomes.extend(parsed.batches.iter().map(|_| Err(refused.clone()))),

@@ -13,6 +13,10 @@ use crate::api::leader_hint::Endpoint;
 use crate::api::{Frame, FrameError, RequestHead};
 use crate::broker::fetch_sessions::TopicKey;
 
+/// The tag and the size with which these tagged fields of a partition begin.
+const DIVERGING_EPOCH_FIELD: [u8; 2] = [0, 13];
+const CURRENT_LEADER_FIELD: [u8; 2] = [1, 9];
+
 /// One partition of a response.
 #[derive(Clone, Debug)]
 pub struct PartitionResponse {
@@ -72,6 +76,13 @@ pub struct FetchResponseBody {
     pub endpoints: Vec<Endpoint>,
 }
 
+impl FetchResponseBody {
+    /// A response with only a top-level error.
+    pub fn failed(error: ResponseError) -> FetchResponseBody {
+        FetchResponseBody { error_code: error.code(), ..FetchResponseBody::default() }
+    }
+}
+
 struct Writer {
     buffer: BytesMut,
     flexible: bool,
@@ -86,6 +97,10 @@ impl Writer {
 
     fn array(&mut self, length: usize) -> Result<(), FrameError> {
         put_array_length(&mut self.buffer, length, self.flexible).ok_or(FrameError::TooLarge(length))
+    }
+
+    fn null_array(&mut self) {
+        if self.flexible { self.buffer.put_u8(0) } else { self.buffer.put_i32(-1) }
     }
 
     fn string(&mut self, value: &str) -> Result<(), FrameError> {
@@ -106,80 +121,88 @@ pub fn encode(response: FetchResponseBody, head: &RequestHead) -> Result<Frame, 
     let aborted = response.topics.iter().flat_map(|(_, p)| p).filter_map(|p| p.aborted.as_ref());
     let aborted: usize = aborted.map(Vec::len).sum();
     let buffer = BytesMut::with_capacity(64 + response.topics.len() * 32 + partitions * 64 + aborted * 17);
-    let mut w = Writer { buffer, flexible: version >= 12, splices: Vec::new() };
-    w.buffer.put_i32(0); // The size, filled in at the end.
-    w.buffer.put_i32(head.correlation_id);
-    w.no_tags();
-    w.buffer.put_i32(0); // Throttle time.
+    let mut out = Writer { buffer, flexible: version >= 12, splices: Vec::new() };
+
+    out.buffer.put_i32(0); // The size, filled in at the end.
+    out.buffer.put_i32(head.correlation_id);
+    out.no_tags();
+    out.buffer.put_i32(0); // Throttle time.
     if version >= 7 {
-        w.buffer.put_i16(response.error_code);
-        w.buffer.put_i32(response.session_id);
+        out.buffer.put_i16(response.error_code);
+        out.buffer.put_i32(response.session_id);
     }
-    w.array(response.topics.len())?;
+
+    out.array(response.topics.len())?;
     for (key, partitions) in response.topics {
         match key {
-            TopicKey::Name(TopicName(name)) => w.string(&name)?,
-            TopicKey::Id(id) => w.buffer.put_slice(id.as_bytes()),
+            TopicKey::Name(TopicName(name)) => out.string(&name)?,
+            TopicKey::Id(id) => out.buffer.put_slice(id.as_bytes()),
         }
-        w.array(partitions.len())?;
+        out.array(partitions.len())?;
         for p in partitions {
-            partition(&mut w, p, version)?;
+            partition(&mut out, p, version)?;
         }
-        w.no_tags();
+        out.no_tags();
     }
+
     if version >= 16 && !response.endpoints.is_empty() {
-        endpoints(&mut w, &response.endpoints)?;
+        endpoints(&mut out, &response.endpoints)?;
     } else {
-        w.no_tags();
+        out.no_tags();
     }
-    finish(w)
+    finish(out)
 }
 
-fn partition(w: &mut Writer, p: PartitionResponse, version: i16) -> Result<(), FrameError> {
-    w.buffer.put_i32(p.index);
-    w.buffer.put_i16(p.error_code);
-    w.buffer.put_i64(p.high_watermark);
-    w.buffer.put_i64(p.last_stable);
+fn partition(out: &mut Writer, partition: PartitionResponse, version: i16) -> Result<(), FrameError> {
+    out.buffer.put_i32(partition.index);
+    out.buffer.put_i16(partition.error_code);
+    out.buffer.put_i64(partition.high_watermark);
+    out.buffer.put_i64(partition.last_stable);
     if version >= 5 {
-        w.buffer.put_i64(p.log_start);
+        out.buffer.put_i64(partition.log_start);
     }
-    match (&p.aborted, w.flexible) {
-        (Some(aborted), _) => {
-            w.array(aborted.len())?;
+
+    match &partition.aborted {
+        Some(aborted) => {
+            out.array(aborted.len())?;
             for transaction in aborted {
-                w.buffer.put_i64(transaction.producer_id.0);
-                w.buffer.put_i64(transaction.first_offset);
-                w.no_tags();
+                out.buffer.put_i64(transaction.producer_id.0);
+                out.buffer.put_i64(transaction.first_offset);
+                out.no_tags();
             }
         }
-        (None, true) => w.buffer.put_u8(0),
-        (None, false) => w.buffer.put_i32(-1),
+        None => out.null_array(),
     }
     if version >= 11 {
-        w.buffer.put_i32(p.preferred_read_replica.map_or(-1, |id| id.0));
+        out.buffer.put_i32(partition.preferred_read_replica.map_or(-1, |id| id.0));
     }
+
     // Never null: librdkafka rejects a response with null records.
-    w.array(p.records.iter().map(Bytes::len).sum())?;
-    w.splices.push((w.buffer.len(), p.records));
-    if w.flexible {
-        w.buffer.put_u8(u8::from(p.diverging.is_some()) + u8::from(p.current_leader.is_some()));
-        if let Some((epoch, end_offset)) = p.diverging {
-            w.buffer.put_slice(&[0, 13]); // Tag, and size.
-            w.buffer.put_i32(epoch);
-            w.buffer.put_i64(end_offset);
-            w.no_tags();
+    out.array(partition.records.iter().map(Bytes::len).sum())?;
+    // The records are not copied: `finish` inserts their buffers at this position.
+    out.splices.push((out.buffer.len(), partition.records));
+
+    if out.flexible {
+        let tag_count =
+            u8::from(partition.diverging.is_some()) + u8::from(partition.current_leader.is_some());
+        out.buffer.put_u8(tag_count);
+        if let Some((epoch, end_offset)) = partition.diverging {
+            out.buffer.put_slice(&DIVERGING_EPOCH_FIELD);
+            out.buffer.put_i32(epoch);
+            out.buffer.put_i64(end_offset);
+            out.no_tags();
         }
-        if let Some((leader, epoch)) = p.current_leader {
-            w.buffer.put_slice(&[1, 9]);
-            w.buffer.put_i32(leader);
-            w.buffer.put_i32(epoch);
-            w.no_tags();
+        if let Some((leader, epoch)) = partition.current_leader {
+            out.buffer.put_slice(&CURRENT_LEADER_FIELD);
+            out.buffer.put_i32(leader);
+            out.buffer.put_i32(epoch);
+            out.no_tags();
         }
     }
     Ok(())
 }
 
-fn endpoints(w: &mut Writer, endpoints: &[Endpoint]) -> Result<(), FrameError> {
+fn endpoints(out: &mut Writer, endpoints: &[Endpoint]) -> Result<(), FrameError> {
     let mut tag = Writer { buffer: BytesMut::new(), flexible: true, splices: Vec::new() };
     tag.array(endpoints.len())?;
     for endpoint in endpoints {
@@ -192,24 +215,25 @@ fn endpoints(w: &mut Writer, endpoints: &[Endpoint]) -> Result<(), FrameError> {
         }
         tag.no_tags();
     }
-    w.buffer.put_slice(&[1, 0]); // One tag, number 0.
-    w.varint(u32::try_from(tag.buffer.len()).map_err(|_| FrameError::TooLarge(tag.buffer.len()))?);
-    w.buffer.put_slice(&tag.buffer);
+    out.buffer.put_slice(&[1, 0]); // One tag, number 0.
+    out.varint(u32::try_from(tag.buffer.len()).map_err(|_| FrameError::TooLarge(tag.buffer.len()))?);
+    out.buffer.put_slice(&tag.buffer);
     Ok(())
 }
 
 /// Fills in the size, and inserts the records between the parts of the frame.
-fn finish(mut w: Writer) -> Result<Frame, FrameError> {
-    let spliced: usize = w.splices.iter().flat_map(|(_, pieces)| pieces).map(Bytes::len).sum();
-    let size = w.buffer.len() - 4 + spliced;
+fn finish(mut out: Writer) -> Result<Frame, FrameError> {
+    let spliced: usize = out.splices.iter().flat_map(|(_, pieces)| pieces).map(Bytes::len).sum();
+    let size = out.buffer.len() - 4 + spliced;
     let prefix = i32::try_from(size).map_err(|_| FrameError::TooLarge(size))?;
-    if let Some(place) = w.buffer.first_chunk_mut() {
+    if let Some(place) = out.buffer.first_chunk_mut() {
         *place = prefix.to_be_bytes();
     }
-    let mut rest = w.buffer.freeze();
+
+    let mut rest = out.buffer.freeze();
     let mut pieces = Vec::new();
     let mut taken = 0;
-    for (at, records) in w.splices {
+    for (at, records) in out.splices {
         if records.iter().any(|r| !r.is_empty()) {
             pieces.push(rest.split_to(at - taken));
             taken = at;

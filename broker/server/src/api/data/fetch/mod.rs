@@ -28,7 +28,7 @@ use read::Reader;
 use crate::api::leader_hint::endpoints;
 use crate::api::quota::Account;
 use crate::api::{
-    Api, Close, ISOLATION_LEVELS, READ_COMMITTED, Reply, Request, RequestPermit, Responder, text,
+    Access, Api, Close, ISOLATION_LEVELS, READ_COMMITTED, Reply, Request, RequestPermit, Responder, text,
 };
 pub use crate::broker::fetch_sessions::FetchSessions;
 use crate::broker::fetch_sessions::{Context, PartitionKey, SessionFields, TopicKey, Wanted, select_changed};
@@ -36,11 +36,20 @@ use crate::broker::{Broker, ConnectionInfo};
 
 pub const API: Api = Api { key: ApiKey::Fetch, min: 4, max: 18, serve: crate::api::Serve::Call(serve) };
 
+/// From this version on, requests can belong to a session (KIP-227).
+const SESSIONS_FROM: i16 = 7;
+
 /// From this version on, consumers can read from followers.
 const FROM_FOLLOWERS: i16 = 11;
 
 /// From this version on, requests contain topic ids instead of names.
 const BY_ID: i16 = 13;
+
+/// From this version on, the id of a broker that fetches is in `replica_state` (KIP-903).
+const REPLICA_STATE_FROM: i16 = 15;
+
+/// From this version on, responses name the current leaders, with their addresses (KIP-951).
+const HINTS_FROM: i16 = 16;
 
 /// The longest pause of a client whose request could not wait. It is the default of `fetch.max.wait.ms`.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -51,32 +60,12 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     if !ISOLATION_LEVELS.contains(&body.isolation_level) {
         return rejected(request, invalid_request(&body, version, ResponseError::InvalidRequest));
     }
-    let user = request.conn.user();
-    let fields = match version {
-        ..7 => SessionFields { user, session_id: 0, epoch: -1, by_id: false },
-        _ => SessionFields {
-            user,
-            session_id: body.session_id,
-            epoch: body.session_epoch,
-            by_id: version >= BY_ID,
-        },
-    };
-    let replica = if version >= 15 { body.replica_state.replica_id.0 } else { body.replica_id.0 };
+
     let account = Account::of(&request);
     let quota_bytes = account.as_ref().and_then(Account::fetch_bytes_max).unwrap_or(i64::MAX);
-    let mut reader = Reader {
-        access,
-        replica: (replica >= 0).then_some(BrokerId(replica)),
-        // A copy, like the names of the topics.
-        rack: (replica < 0 && version >= FROM_FOLLOWERS).then(|| text(body.rack_id.as_str())),
-        listener: request.conn.listener.clone(),
-        read_committed: body.isolation_level == READ_COMMITTED,
-        max_bytes: i64::from(body.max_bytes)
-            .min(i64::try_from(request.broker.config.fetch_bytes_max).unwrap_or(i64::MAX))
-            .min(quota_bytes),
-        throttled: false,
-        waits_for_memory: true,
-    };
+    let mut reader = reader(&request, &body, access, quota_bytes);
+
+    let fields = session_fields(&body, version, request.conn.user());
     let context = request.broker.fetch_sessions.begin(
         fields,
         wanted(&body, version),
@@ -84,16 +73,15 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         Instant::now(),
     );
     if let Context::Rejected(error) = context {
-        return rejected(
-            request,
-            FetchResponseBody { error_code: error.code(), ..FetchResponseBody::default() },
-        );
+        return rejected(request, FetchResponseBody::failed(error));
     }
+
     let deadline = request.received + Duration::from_millis(u64::try_from(body.max_wait_ms).unwrap_or(0));
     // A response cannot be larger than its limit, so waiting for more is useless. Whole batches rarely fill what a quota
     // allows, so half of that is enough.
-    let useful = reader.max_bytes.min(quota_bytes / 2 + 1);
-    let min_bytes = usize::try_from(i64::from(body.min_bytes).min(useful)).unwrap_or(0);
+    let useful_bytes = reader.max_bytes.min(quota_bytes / 2 + 1);
+    let min_bytes = usize::try_from(i64::from(body.min_bytes).min(useful_bytes)).unwrap_or(0);
+
     Ok(Reply::Later(Box::pin(async move {
         // By now, the earlier responses of this connection have been charged to its quota.
         reader.throttled = account.is_some_and(|account| account.withholds_records());
@@ -101,10 +89,37 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let (responder, permit) = request.into_responder();
         let (response, trailer) =
             fetch(&responder, &conn, permit, context, reader, min_bytes, deadline).await;
+
         let mut frame = responder.finish(encode(response, &responder.head))?;
         frame.pieces.extend(trailer);
         Ok(frame)
     })))
+}
+
+/// Who reads, and how much. The limit is the lowest of the client's, the broker's and `quota_bytes`.
+fn reader(request: &Request, body: &FetchRequest, access: Access, quota_bytes: i64) -> Reader {
+    let version = request.head.version;
+    let replica =
+        if version >= REPLICA_STATE_FROM { body.replica_state.replica_id.0 } else { body.replica_id.0 };
+    let broker_bytes_max = i64::try_from(request.broker.config.fetch_bytes_max).unwrap_or(i64::MAX);
+    Reader {
+        access,
+        replica: (replica >= 0).then_some(BrokerId(replica)),
+        // A copy, like the names of the topics.
+        rack: (replica < 0 && version >= FROM_FOLLOWERS).then(|| text(body.rack_id.as_str())),
+        listener: request.conn.listener.clone(),
+        read_committed: body.isolation_level == READ_COMMITTED,
+        max_bytes: i64::from(body.max_bytes).min(broker_bytes_max).min(quota_bytes),
+        throttled: false,
+        waits_for_memory: true,
+    }
+}
+
+fn session_fields<'a>(body: &FetchRequest, version: i16, user: &'a str) -> SessionFields<'a> {
+    if version < SESSIONS_FROM {
+        return SessionFields { user, session_id: 0, epoch: -1, by_id: false };
+    }
+    SessionFields { user, session_id: body.session_id, epoch: body.session_epoch, by_id: version >= BY_ID }
 }
 
 fn rejected(request: Request, response: FetchResponseBody) -> Result<Reply, Close> {
@@ -138,22 +153,18 @@ async fn fetch(
     min_bytes: usize,
     deadline: Instant,
 ) -> (FetchResponseBody, Option<Bytes>) {
-    let none = Vec::new();
-    let wanted = match &context {
-        Context::Sessionless(wanted) | Context::Full { wanted, .. } | Context::Incremental { wanted, .. } => {
-            wanted
-        }
-        Context::Rejected(_) => &none,
-    };
+    let wanted = context.wanted();
     let (pass, image, trailer) =
         read_enough(broker, conn, permit, wanted, &mut reader, min_bytes, deadline).await;
+
     broker.metrics.fetched_bytes.inc_by(pass.bytes as u64);
     for result in &pass.results {
         result.count_traffic();
         broker.metrics.error(API.key as i16, result.response.error_code);
     }
+
     let mut response = compose(broker, conn.user(), context, pass);
-    if head.version >= 16 {
+    if head.version >= HINTS_FROM {
         // Brokers do not need each other's addresses.
         if reader.replica.is_none() {
             let leaders = response.topics.iter().flat_map(|(_, p)| p).filter_map(|p| p.current_leader);
@@ -161,7 +172,9 @@ async fn fetch(
         }
     } else {
         // The leader's id has a field since version 12, but Kafka sends it only together with the address.
-        response.topics.iter_mut().flat_map(|(_, p)| p).for_each(|p| p.current_leader = None);
+        for partition in response.topics.iter_mut().flat_map(|(_, partitions)| partitions) {
+            partition.current_leader = None;
+        }
     }
     (response, trailer)
 }
@@ -176,9 +189,12 @@ async fn read_enough(
     min_bytes: usize,
     deadline: Instant,
 ) -> (Pass, Arc<MetadataImage>, Option<Bytes>) {
-    let of_partitions = wanted.iter().map(|partition| i64::from(partition.max_bytes.max(0))).sum();
-    let max_bytes = usize::try_from(reader.max_bytes.min(of_partitions)).unwrap_or(0);
-    let (mut for_batch, mut for_waiting) = (None, None);
+    let partitions_bytes_max = wanted.iter().map(|partition| i64::from(partition.max_bytes.max(0))).sum();
+    let max_bytes = usize::try_from(reader.max_bytes.min(partitions_bytes_max)).unwrap_or(0);
+    // Memory that is kept from one pass to the next: for a first batch that did not fit, and for waiting.
+    let mut for_batch = None;
+    let mut for_waiting = None;
+
     loop {
         let admitted = broker.fetch_memory.admit_partitions(wanted.len()).await;
         let memory = for_batch.take().unwrap_or_else(|| broker.fetch_memory.reserve(max_bytes));
@@ -201,12 +217,15 @@ async fn read_enough(
         if for_waiting.is_some() {
             drop(std::mem::take(&mut permit));
         }
+
         if let Some(batch_bytes) = pass.needs_memory {
             drop((pass, memory));
             for_batch = broker.fetch_memory.reserve_batch(batch_bytes, max_bytes, deadline).await;
             reader.waits_for_memory = for_batch.is_some();
             continue;
         }
+
+        // Too many partitions are waited for already, so the connection pauses instead.
         if for_waiting.is_none() && pass.results.iter().all(|result| result.download.is_none()) {
             conn.read_pause.begin(time_left.min(PAUSE_MAX));
             let trailer = memory.into_trailer(pass.bytes);
@@ -244,16 +263,18 @@ fn compose(broker: &Arc<Broker>, user: &str, context: Context, pass: Pass) -> Fe
                 Ok((id, included)) => (id, wanted, included),
                 Err(e) => {
                     broker.metrics.error(API.key as i16, e.code());
-                    return FetchResponseBody { error_code: e.code(), ..FetchResponseBody::default() };
+                    return FetchResponseBody::failed(e);
                 }
             }
         }
     };
+
     let results = wanted.into_iter().zip(pass.results).zip(included).filter(|(_, included)| *included);
     let mut results: Vec<_> =
         results.map(|((wanted, result), _)| (wanted.key.topic, result.response)).collect();
     // As in Kafka, unknown partitions come last.
     results.sort_by_key(|(_, response)| response.is_unknown());
+
     let mut topics: Vec<(TopicKey, Vec<PartitionResponse>)> = Vec::new();
     for (key, response) in results {
         match topics.last_mut() {
@@ -274,6 +295,7 @@ fn wanted(body: &FetchRequest, version: i16) -> Vec<Wanted> {
             // A copy, or a session would keep the whole request in memory.
             _ => TopicKey::Name(text(topic.topic.as_str()).into()),
         };
+
         for p in &topic.partitions {
             let wanted = Wanted {
                 key: PartitionKey { topic: key.clone(), partition: p.partition },
@@ -291,6 +313,7 @@ fn wanted(body: &FetchRequest, version: i16) -> Vec<Wanted> {
             }
         }
     }
+
     all.shrink_to_fit();
     all
 }

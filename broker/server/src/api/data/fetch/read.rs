@@ -3,11 +3,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use chronik_core::metadata::MetadataImage;
-use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
+use chronik_core::metadata::{MetadataImage, TopicImage};
+use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition};
 use chronik_protocol::record_batch::{Batches, Crc};
 use chronik_storage::BoxFuture;
 use chronik_storage::handle::PartitionHandle;
+use chronik_storage::handle::led::LocalReplica;
 use chronik_storage::partition::{ReadBytes, ReadError};
 use futures::FutureExt;
 use kafka_protocol::error::ResponseError;
@@ -101,11 +102,13 @@ impl Backlog {
     pub async fn read(&self, max_bytes: usize) -> Result<Records, ResponseError> {
         let Backlog { log, offsets: Range { start, end }, read_committed, .. } = self.clone();
         let read = async move {
-            match read_committed {
-                true => log.read_committed(start, end, max_bytes, false).await,
-                false => log.read(start, end, max_bytes, false).await,
+            if read_committed {
+                log.read_committed(start, end, max_bytes, false).await
+            } else {
+                log.read(start, end, max_bytes, false).await
             }
         };
+
         let read = if self.is_in_tier {
             // The other partitions do not wait for the tier.
             let mut read = read.boxed();
@@ -116,6 +119,7 @@ impl Backlog {
         } else {
             read.await
         };
+
         match read {
             Ok(read) => Ok(Records::Read(read)),
             Err(ReadError::Repairing | ReadError::TierUnavailable) => Ok(Records::Later(None)),
@@ -131,42 +135,12 @@ pub fn inspect(
     wanted: &Wanted,
     reader: &Reader,
 ) -> Result<(PartitionResult, Option<Backlog>), ResponseError> {
-    let PartitionKey { topic, partition } = &wanted.key;
-    if reader.replica.is_some() {
-        // As in Kafka, a broker needs ClusterAction instead of rights on topics, but a denial is reported as a topic's error.
-        let admitted = reader.access.check(Operation::ClusterAction, Resource::Cluster);
-        admitted.map_err(|_| ResponseError::TopicAuthorizationFailed)?;
-    }
-    let (name, topic) = match topic {
-        TopicKey::Name(name) => (name.as_str(), image.topic(name)),
-        TopicKey::Id(id) => {
-            let topic = image
-                .topic_by_id(chronik_protocol::ids::TopicId(*id))
-                .ok_or(ResponseError::UnknownTopicId)?;
-            (&*topic.name, Some(topic))
-        }
-    };
-    if reader.replica.is_none() {
-        reader.access.check(Operation::Read, Resource::Topic(name))?;
-    }
-    let topic = topic.ok_or(ResponseError::UnknownTopicOrPartition)?;
-    let replica = broker.local_replica(topic, *partition)?;
-    // In Fetch, any negative epoch means that the client knows none.
-    replica.check_leader_epoch(wanted.current_leader_epoch.max(-1))?;
-    if !replica.is_leader && reader.rack.is_none() {
-        return Err(ResponseError::NotLeaderOrFollower);
-    }
-    if reader.replica.is_some() {
-        // Followers do not use this API. These are Kafka's errors for a broker that is not a replica.
-        return Err(match wanted.current_leader_epoch {
-            epoch if epoch >= 0 => ResponseError::UnknownLeaderEpoch,
-            _ => ResponseError::NotLeaderOrFollower,
-        });
-    }
+    let replica = readable_replica(broker, image, wanted, reader)?;
     let log = replica.log()?;
     let offsets = log.offsets();
+
     let mut response = PartitionResponse {
-        index: *partition,
+        index: wanted.key.partition,
         error_code: 0,
         high_watermark: offsets.high_watermark,
         last_stable: offsets.last_stable,
@@ -177,34 +151,33 @@ pub fn inspect(
         preferred_read_replica: preferred_read_replica(broker, image, &*log, wanted.offset, reader),
         records: Vec::new(),
     };
-    let blocked = reader.read_committed && offsets.last_stable < offsets.high_watermark;
+    let is_blocked = reader.read_committed && offsets.last_stable < offsets.high_watermark;
     let source = Some(Source {
         log: log.clone(),
         committed_bytes: offsets.committed_bytes,
-        blocked_at: blocked.then_some(offsets.last_stable),
+        blocked_at: is_blocked.then_some(offsets.last_stable),
     });
+
+    // A consumer that is sent to a follower gets no records from here.
     if response.preferred_read_replica.is_some() {
         response.aborted = None;
         return Ok((PartitionResult { response, source, download: None }, None));
     }
+
     // At a follower, this sends the consumer back to the leader, which may have the offset.
     if wanted.offset < offsets.log_start || wanted.offset > offsets.log_end {
         return Err(ResponseError::OffsetOutOfRange);
     }
-    if wanted.last_fetched_epoch >= 0 {
-        let (epoch, end) = log
-            .end_offset_for_epoch(LeaderEpoch(wanted.last_fetched_epoch))
-            .ok_or(ResponseError::OffsetOutOfRange)?;
-        if epoch.0 < wanted.last_fetched_epoch || end < wanted.offset {
-            if !replica.is_leader {
-                // The consumer may have records that this broker does not have yet.
-                return Err(ResponseError::OffsetOutOfRange);
-            }
-            response.diverging = Some((epoch.0, end));
-            response.aborted = None;
-            return Ok((PartitionResult { response, source, download: None }, None));
+    if let Some(diverging) = divergence(&*log, wanted)? {
+        if !replica.is_leader {
+            // The consumer may have records that this broker does not have yet.
+            return Err(ResponseError::OffsetOutOfRange);
         }
+        response.diverging = Some(diverging);
+        response.aborted = None;
+        return Ok((PartitionResult { response, source, download: None }, None));
     }
+
     let end = if reader.read_committed { offsets.last_stable } else { offsets.high_watermark };
     let backlog = (wanted.offset < end && !reader.throttled).then_some(Backlog {
         id: replica.id,
@@ -214,6 +187,71 @@ pub fn inspect(
         read_committed: reader.read_committed,
     });
     Ok((PartitionResult { response, source, download: None }, backlog))
+}
+
+/// This broker's replica of the partition, if the client may read from it. The checks are in Kafka's order.
+fn readable_replica<'a>(
+    broker: &'a Broker,
+    image: &MetadataImage,
+    wanted: &Wanted,
+    reader: &Reader,
+) -> Result<LocalReplica<'a>, ResponseError> {
+    let PartitionKey { topic, partition } = &wanted.key;
+    let topic = authorized_topic(image, topic, reader)?;
+    let replica = broker.local_replica(topic, *partition)?;
+
+    // In Fetch, any negative epoch means that the client knows none.
+    replica.check_leader_epoch(wanted.current_leader_epoch.max(-1))?;
+    if !replica.is_leader && reader.rack.is_none() {
+        return Err(ResponseError::NotLeaderOrFollower);
+    }
+    if reader.replica.is_some() {
+        // Followers do not use this API. These are Kafka's errors for a broker that is not a replica.
+        let knows_epoch = wanted.current_leader_epoch >= 0;
+        return Err(if knows_epoch {
+            ResponseError::UnknownLeaderEpoch
+        } else {
+            ResponseError::NotLeaderOrFollower
+        });
+    }
+    Ok(replica)
+}
+
+/// Looks up a topic. A client without the right to read it does not learn whether its name exists.
+fn authorized_topic<'a>(
+    image: &'a MetadataImage,
+    key: &TopicKey,
+    reader: &Reader,
+) -> Result<&'a TopicImage, ResponseError> {
+    if reader.replica.is_some() {
+        // As in Kafka, a broker needs ClusterAction instead of rights on topics, but a denial is reported as a topic's error.
+        let admitted = reader.access.check(Operation::ClusterAction, Resource::Cluster);
+        admitted.map_err(|_| ResponseError::TopicAuthorizationFailed)?;
+    }
+
+    let (name, topic) = match key {
+        TopicKey::Name(name) => (name.as_str(), image.topic(name)),
+        TopicKey::Id(id) => {
+            let topic = image.topic_by_id(TopicId(*id)).ok_or(ResponseError::UnknownTopicId)?;
+            (&*topic.name, Some(topic))
+        }
+    };
+    if reader.replica.is_none() {
+        reader.access.check(Operation::Read, Resource::Topic(name))?;
+    }
+    topic.map(|topic| &**topic).ok_or(ResponseError::UnknownTopicOrPartition)
+}
+
+/// The last epoch that the client has in common with this log, and its end offset, if the client has read records that the
+/// log does not have (KIP-595).
+fn divergence(log: &dyn PartitionHandle, wanted: &Wanted) -> Result<Option<(i32, Offset)>, ResponseError> {
+    if wanted.last_fetched_epoch < 0 {
+        return Ok(None);
+    }
+    let found = log.end_offset_for_epoch(LeaderEpoch(wanted.last_fetched_epoch));
+    let (epoch, end) = found.ok_or(ResponseError::OffsetOutOfRange)?;
+    let has_diverged = epoch.0 < wanted.last_fetched_epoch || end < wanted.offset;
+    Ok(has_diverged.then_some((epoch.0, end)))
 }
 
 /// The follower in the rack of this consumer, if there is one, and this broker is the leader and has another rack.
@@ -236,7 +274,7 @@ fn preferred_read_replica(
 pub fn rejected(image: &MetadataImage, wanted: &Wanted, error: ResponseError) -> PartitionResult {
     let topic = match &wanted.key.topic {
         TopicKey::Name(name) => image.topic(name),
-        TopicKey::Id(id) => image.topic_by_id(chronik_protocol::ids::TopicId(*id)),
+        TopicKey::Id(id) => image.topic_by_id(TopicId(*id)),
     };
     let response = PartitionResponse {
         current_leader: current_leader(topic.map(|t| &**t), wanted.key.partition, error),

@@ -33,7 +33,35 @@ impl Waiting {
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        self.partitions.iter().for_each(|(log, id)| log.listeners().remove(*id));
+        for (log, id) in &self.partitions {
+            log.listeners().remove(*id);
+        }
+    }
+}
+
+/// What has happened in the partitions of a request since they were read.
+#[derive(Default)]
+struct Progress {
+    new_bytes: u64,
+    /// A transaction that blocked the consumer has ended.
+    is_unblocked: bool,
+}
+
+impl Progress {
+    fn of(sources: &[Source]) -> Progress {
+        let mut progress = Progress::default();
+        for Source { log, committed_bytes, blocked_at } in sources {
+            let offsets = log.offsets();
+            match blocked_at {
+                // The number of bytes behind an open transaction is only known after reading them.
+                Some(at) => progress.is_unblocked |= offsets.last_stable > *at,
+                None => {
+                    let added = offsets.committed_bytes.saturating_sub(*committed_bytes);
+                    progress.new_bytes = progress.new_bytes.saturating_add(added);
+                }
+            }
+        }
+        progress
     }
 }
 
@@ -50,27 +78,13 @@ pub async fn for_more(
     let waiting = Waiting::at(sources);
     loop {
         // Checked after the registration, so that no advance is missed.
-        let (mut new_bytes, mut unblocked) = (0u64, false);
-        for Source { log, committed_bytes, blocked_at } in sources {
-            let offsets = log.offsets();
-            match blocked_at {
-                // The number of bytes behind an open transaction is only known after reading them.
-                Some(at) => unblocked |= offsets.last_stable > *at,
-                None => {
-                    new_bytes =
-                        new_bytes.saturating_add(offsets.committed_bytes.saturating_sub(*committed_bytes))
-                }
-            }
-        }
-        let available = (read_bytes as u64).saturating_add(new_bytes);
+        let Progress { new_bytes, is_unblocked } = Progress::of(sources);
+        let is_enough = is_unblocked || (read_bytes as u64).saturating_add(new_bytes) >= min_bytes as u64;
         let now = Instant::now();
-        if unblocked
-            || available >= min_bytes as u64
-            || now >= deadline
-            || !Arc::ptr_eq(&broker.metadata.image(), image)
-        {
+        if is_enough || now >= deadline || !Arc::ptr_eq(&broker.metadata.image(), image) {
             return;
         }
+
         let until = deadline.min(now + CHECK_INTERVAL);
         let _ = tokio::time::timeout_at(until.into(), waiting.notify.notified()).await;
     }

@@ -75,7 +75,8 @@ pub fn check_batch(
     verification: impl FnOnce() -> Result<Verified, Rejection>,
 ) -> Result<Checked, Rejection> {
     let partition = writable_partition(request, topic, batch.partition)?;
-    let (body, limits) = (request.body.slice_ref(batch.records), limits_of(&topic.config, request.now_ms));
+    let body = request.body.slice_ref(batch.records);
+    let limits = limits_of(&topic.config, request.now_ms);
 
     let rejected = |error: BatchError| match error {
         // For versions without zstd, Kafka checks the compression of a request before it accesses the log.
@@ -122,7 +123,8 @@ fn writable_partition(
         led.log().map_err(|e| Rejection::of_request(e, "the partition is not open on this broker"))?;
 
     if request.acks == -1 && led.in_sync_replicas < led.min_in_sync {
-        let (in_sync, needed) = (led.in_sync_replicas, led.min_in_sync);
+        let in_sync = led.in_sync_replicas;
+        let needed = led.min_in_sync;
         let why = format!(
             "the partition has {in_sync} in-sync replicas, but min.insync.replicas requires {needed}"
         );

@@ -48,7 +48,8 @@ impl Rejection {
         batch: &Bytes,
         limits: &BatchLimits,
     ) -> Rejection {
-        let (error, why) = (cause.response_error(), cause.to_string());
+        let error = cause.response_error();
+        let why = cause.to_string();
         if cause.is_malformed_request() {
             return Rejection::of_request(error, why);
         }

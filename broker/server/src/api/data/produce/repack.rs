@@ -30,7 +30,8 @@ static FREE_SHARES: Semaphore = Semaphore::const_new(SHARES as usize);
 
 /// Whether the batch has to pass through [`as_stored`].
 pub fn is_needed(checked: &Checked, broker: &Config) -> bool {
-    let (topic, summary) = (checked.partition.config(), &checked.summary);
+    let topic = checked.partition.config();
+    let summary = &checked.summary;
     if other_compression(&topic, summary).is_some() {
         return true;
     }
@@ -66,7 +67,8 @@ pub async fn as_stored(checked: Checked, broker: &Broker) -> Result<Checked, Rej
             broker.metrics.network.memory_waits("decompression").inc();
         }
         let share = FREE_SHARES.acquire_many(shares).await.ok();
-        let (job, partition) = (job.clone(), Arc::clone(partition));
+        let job = job.clone();
+        let partition = Arc::clone(partition);
         let work = move || {
             let attempt = job.attempt(bytes_max, &*partition);
             (attempt, share.filter(|_| job.wanted.is_some()))

@@ -35,7 +35,8 @@ pub struct ParsedRequest<'a> {
 
 impl<'a> ParsedRequest<'a> {
     pub fn of(request: &'a Request) -> Result<ParsedRequest<'a>, Close> {
-        let ((body, access), version) = (request.open_in_place(), request.head.version);
+        let (body, access) = request.open_in_place();
+        let version = request.head.version;
         let mut batches = Batches::new();
         let produce = parse_produce(version, body, &Limits::default(), &mut |batch| batches.push(batch))
             .map_err(|e| Close(format!("malformed request: {e}")))?;
@@ -88,7 +89,8 @@ fn deduplicate(batches: &mut Batches<'_>) {
 
 fn has_duplicates(batches: &[ProducedBatch<'_>]) -> bool {
     (1..batches.len()).any(|index| {
-        let (batch, earlier) = (&batches[index], &batches[..index]);
+        let batch = &batches[index];
+        let earlier = &batches[..index];
         let begins_topic = batch.topic != earlier[index - 1].topic;
         earlier
             .iter()

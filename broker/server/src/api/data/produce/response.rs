@@ -32,7 +32,8 @@ const HINTS_FROM: i16 = 10;
 
 /// Encodes the response as if no batch had an error. `outcomes` has one element for each batch. `None` if it is too large for a frame.
 pub fn draft(head: &RequestHead, batches: &[ProducedBatch<'_>], outcomes: &[Outcome]) -> Option<Bytes> {
-    let (version, is_flexible) = (head.version, head.version >= FLEXIBLE_FROM);
+    let version = head.version;
+    let is_flexible = head.version >= FLEXIBLE_FROM;
     let no_tags: &[u8] = if is_flexible { &[0] } else { &[] };
     // An empty list of record errors, a null message, and no tags.
     let no_errors: &[u8] = match version {
@@ -89,7 +90,8 @@ pub fn finish(
         return Ok(Frame { pieces: vec![draft] });
     }
 
-    let (head, image) = (&responder.head, responder.broker.metadata.image());
+    let head = &responder.head;
+    let image = responder.broker.metadata.image();
     let mut response =
         with_errors(draft, head.version, outcomes).map_err(|e| FrameError::Encode(e.to_string()))?;
     report_missing_replicas(&mut response, &image);
@@ -142,6 +144,7 @@ fn add_leader_hints(response: &mut ProduceResponse, image: &MetadataImage, liste
             leaders.push(leader);
         }
     }
+
     if leaders.is_empty() {
         return;
     }

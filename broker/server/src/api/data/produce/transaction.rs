@@ -53,8 +53,11 @@ pub async fn verify(request: &ParsedRequest<'_>, id: &str) -> Verifications {
     let verified = tokio::select! {
         biased;
         verified = until_complete(retry_timeout, || try_verify(request, id)) => verified,
-        () = until_memory_is_needed(&broker.unverified_bytes, body.len()) => Err(ResponseError::CoordinatorNotAvailable),
+        () = until_memory_is_needed(&broker.unverified_bytes, body.len()) => {
+            Err(ResponseError::CoordinatorNotAvailable)
+        }
     };
+
     match verified {
         Ok(verifications) => verifications,
         Err(error) => {
@@ -75,6 +78,7 @@ async fn until_memory_is_needed(unverified_bytes: &MemoryBudget, frame_bytes: us
     }
 }
 
+/// One attempt. An error applies to all batches that need verification.
 async fn try_verify(request: &ParsedRequest<'_>, id: &str) -> Result<Verifications, ResponseError> {
     let ParsedRequest { broker, version, .. } = *request;
     let (batches, elsewhere) = first_batches(request);
@@ -85,9 +89,11 @@ async fn try_verify(request: &ParsedRequest<'_>, id: &str) -> Result<Verificatio
     if batches.iter().any(|batch| batch.producer != producer) {
         return Err(ResponseError::InvalidProducerIdMapping);
     }
+
     let partitions = batches.iter().map(|batch| batch.partition.clone()).collect();
     let included =
         broker.txn.include(&TransactionalId(text(id)), producer, partitions, version >= ADDS_FROM).await?;
+
     // If a marker was written in the meantime, probably for the previous transaction, the verification may be older
     // than the marker, and the log would reject the batch.
     let (now, _) = first_batches(request);
@@ -95,6 +101,7 @@ async fn try_verify(request: &ParsedRequest<'_>, id: &str) -> Result<Verificatio
     if batches.iter().any(differs) {
         return Err(ResponseError::ConcurrentTransactions);
     }
+
     let results = batches.into_iter().zip(included).map(|(batch, included)| {
         let missing = || rejection(ResponseError::TransactionAbortable, version);
         (batch.position, if included { Ok(batch.verified) } else { Err(missing()) })
@@ -105,7 +112,8 @@ async fn try_verify(request: &ParsedRequest<'_>, id: &str) -> Result<Verificatio
 /// The batches that need verification, and rejections for partitions that this broker does not lead. The broker may
 /// become their leader before the append, and must not accept an unverified batch then.
 fn first_batches(request: &ParsedRequest<'_>) -> (Vec<FirstBatch>, Vec<(Position, Rejection)>) {
-    let (mut batches, mut elsewhere) = (Vec::new(), Vec::new());
+    let mut batches = Vec::new();
+    let mut elsewhere = Vec::new();
     for (position, batch) in request.batches.iter().enumerate() {
         let Ok(header) = BatchHeader::parse(batch.records) else { continue };
         if !header.is_transactional() || !header.has_producer() {
