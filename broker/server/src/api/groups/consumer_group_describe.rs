@@ -10,7 +10,7 @@ use kafka_protocol::messages::{
     ApiKey, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, GroupId,
 };
 
-use crate::api::access::{Operation, Resource};
+use crate::api::access::{Access, Operation, Resource};
 use crate::api::{Api, Close, NOT_REQUESTED, Reply, Request, text};
 
 pub const API: Api =
@@ -29,34 +29,30 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         };
         return request.reply(&response.with_groups(body.group_ids.into_iter().map(reject).collect()));
     }
-    let call = |id: GroupId| {
-        let pending =
-            access.check(Operation::Describe, Resource::Group(&id)).map_or_else(coordinator::refused, |()| {
-                broker.groups.call(&id, Call::ConsumerGroupDescribe(id.clone(), version))
-            });
-        (id, pending)
-    };
-    let pending: Vec<_> = body.group_ids.into_iter().map(call).collect();
+
+    // All calls are made before the first answer is waited for.
+    let mut calls = Vec::with_capacity(body.group_ids.len());
+    for id in body.group_ids {
+        let pending = match access.check(Operation::Describe, Resource::Group(&id)) {
+            Ok(()) => broker.groups.call(&id, Call::ConsumerGroupDescribe(id.clone(), version)),
+            Err(e) => coordinator::refused(e),
+        };
+        calls.push((id, pending));
+    }
+
     let with_operations = body.include_authorized_operations;
     request.later(async move {
-        let mut groups = Vec::with_capacity(pending.len());
-        for (id, pending) in pending {
+        let mut groups = Vec::with_capacity(calls.len());
+        for (id, pending) in calls {
             let answered = coordinator::answer(pending, |answer| match answer {
                 Answer::ConsumerGroupDescribe(group) => Some(group),
                 _ => None,
             });
-            let mut group = answered
+            let group = answered
                 .await
                 .unwrap_or_else(|e| rejected(id, e).with_error_message(Some(text(e.to_string()))));
-            let assignments =
-                group.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
-            let visible =
-                assignments.flat_map(|assignment| &assignment.topic_partitions).try_for_each(|topic| {
-                    access.require(Operation::Describe, Resource::Topic(&topic.topic_name))
-                });
-            if let Err(e) = visible {
-                group = rejected(group.group_id, e.code).with_error_message(Some(text(e.message)));
-            }
+            let mut group = check_topics(&access, group);
+
             broker.metrics.error(API.key as i16, group.error_code);
             let include = with_operations && group.error_code == 0;
             group.authorized_operations =
@@ -65,6 +61,18 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         }
         response.with_groups(groups)
     })
+}
+
+/// Replaces a description by an error if its assignments name a topic that the client may not describe.
+fn check_topics(access: &Access, group: DescribedGroup) -> DescribedGroup {
+    let assignments = group.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
+    let allowed = assignments
+        .flat_map(|assignment| &assignment.topic_partitions)
+        .try_for_each(|topic| access.require(Operation::Describe, Resource::Topic(&topic.topic_name)));
+    match allowed {
+        Ok(()) => group,
+        Err(e) => rejected(group.group_id, e.code).with_error_message(Some(text(e.message))),
+    }
 }
 
 fn rejected(id: GroupId, e: ResponseError) -> DescribedGroup {

@@ -10,7 +10,7 @@ use chronik_core::plant;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 
-use crate::api::access::{Operation, Resource};
+use crate::api::access::{Access, Operation, Resource};
 use crate::api::{Api, Close, Reply, Request, text};
 
 pub const API: Api =
@@ -25,18 +25,16 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         request.broker.metrics.error(API.key as i16, e.code());
         return request.reply(&rejected(e));
     }
-    let admitted = access.check(Operation::Read, Resource::Group(&body.group_id)).and_then(|()| {
-        body.subscribed_topic_names
-            .iter()
-            .flatten()
-            .try_for_each(|topic| access.check(Operation::Describe, Resource::Topic(topic)))
-    });
+
+    let admitted = authorize(&access, &body);
     let caller = crate::api::access::caller_of(&request, &access);
     let group_id = body.group_id.clone();
     plant!(RevocationAssumed => body.topic_partitions = Some(Vec::new()));
-    let pending = admitted.map_or_else(coordinator::refused, |()| {
-        request.broker.groups.call(&group_id, Call::ConsumerGroupHeartbeat(body, version, caller))
-    });
+    let pending = match admitted {
+        Ok(()) => request.broker.groups.call(&group_id, Call::ConsumerGroupHeartbeat(body, version, caller)),
+        Err(e) => coordinator::refused(e),
+    };
+
     let broker = request.broker.clone();
     request.later(async move {
         let answered = coordinator::answer(pending, |answer| match answer {
@@ -48,4 +46,13 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         broker.metrics.error(API.key as i16, response.error_code);
         response
     })
+}
+
+/// A member needs Read on its group, and Describe on the topics that it subscribes to.
+fn authorize(access: &Access, body: &ConsumerGroupHeartbeatRequest) -> Result<(), ResponseError> {
+    access.check(Operation::Read, Resource::Group(&body.group_id))?;
+    for topic in body.subscribed_topic_names.iter().flatten() {
+        access.check(Operation::Describe, Resource::Topic(topic))?;
+    }
+    Ok(())
 }

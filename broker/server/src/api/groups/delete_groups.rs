@@ -18,10 +18,14 @@ pub const API: Api = Api { key: ApiKey::DeleteGroups, min: 0, max: 3, serve: cra
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (Unchanged(body), access) = request.open::<Unchanged<DeleteGroupsRequest>>()?;
-    let (broker, mut seen) = (request.broker.clone(), BTreeSet::new());
-    let ids = Vec::from_iter(body.groups_names.into_iter().filter(|id| seen.insert(id.clone())));
+    let broker = request.broker.clone();
+    let mut seen = BTreeSet::new();
+    let ids: Vec<_> = body.groups_names.into_iter().filter(|id| seen.insert(id.clone())).collect();
+
     request.later(async move {
-        let deleted = join_all(Vec::from_iter(ids.iter().map(|id| delete(&broker, &access, id)))).await;
+        let deletions: Vec<_> = ids.iter().map(|id| delete(&broker, &access, id)).collect();
+        let deleted = join_all(deletions).await;
+
         let mut results = Vec::with_capacity(ids.len());
         for (id, result) in ids.into_iter().zip(deleted) {
             let result = result.unwrap_or_else(|e| {

@@ -14,26 +14,22 @@ pub const API: Api =
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<DescribeGroupsRequest>()?;
     let version = request.head.version;
-    let coordinator = &request.broker.groups;
-    let pending: Vec<_> = body
-        .groups
-        .into_iter()
-        .map(|id| {
-            (
-                id.clone(),
-                access
-                    .check(Operation::Describe, Resource::Group(&id))
-                    .map_or_else(coordinator::refused, |()| {
-                        coordinator.call(&id.clone(), Call::DescribeGroup(id, version))
-                    }),
-            )
-        })
-        .collect();
+
+    // All calls are made before the first answer is waited for.
+    let mut calls = Vec::with_capacity(body.groups.len());
+    for id in body.groups {
+        let pending = match access.check(Operation::Describe, Resource::Group(&id)) {
+            Ok(()) => request.broker.groups.call(&id, Call::DescribeGroup(id.clone(), version)),
+            Err(e) => coordinator::refused(e),
+        };
+        calls.push((id, pending));
+    }
+
     let broker = request.broker.clone();
     let with_operations = body.include_authorized_operations;
     request.later(async move {
-        let mut groups = Vec::with_capacity(pending.len());
-        for (id, pending) in pending {
+        let mut groups = Vec::with_capacity(calls.len());
+        for (id, pending) in calls {
             let answered = coordinator::answer(pending, |answer| match answer {
                 Answer::DescribeGroup(group) => Some(group),
                 _ => None,
@@ -41,6 +37,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             let mut group = answered.await.unwrap_or_else(|e| {
                 DescribedGroup::default().with_group_id(id).with_error_code(e.code()).with_error_message(None)
             });
+
             broker.metrics.error(API.key as i16, group.error_code);
             let include = with_operations && group.error_code == 0;
             group.authorized_operations =

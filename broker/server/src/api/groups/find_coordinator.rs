@@ -1,6 +1,8 @@
 //! FindCoordinator (10): returns the broker that coordinates a group or transactional id, from version 4 on
 //! for several at once (KIP-699).
 
+use std::sync::Arc;
+
 use chronik_coordinators::coordinator::partition_of_id;
 use chronik_core::metadata::{MetadataImage, TopicImage};
 use kafka_protocol::error::ResponseError;
@@ -8,7 +10,7 @@ use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::{ApiKey, BrokerId, FindCoordinatorRequest, FindCoordinatorResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use crate::api::access::{Operation, Resource};
+use crate::api::access::{Access, Operation, Resource};
 use crate::api::{Api, Close, Reply, Request, text};
 use crate::broker::Broker;
 
@@ -22,77 +24,120 @@ const BATCHED_FROM: i16 = 4;
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
 
-/// A coordinator's broker and address.
-type CoordinatorAddress = Result<(i32, StrBytes, i32), ResponseError>;
+/// A coordinator's broker, and its address on the client's listener.
+struct Address {
+    node_id: BrokerId,
+    host: StrBytes,
+    port: i32,
+}
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<FindCoordinatorRequest>()?;
     crate::api::data::metadata::check_metadata_is_current(&request.broker)?;
     let version = request.head.version;
-    let (broker, conn) = (request.broker.clone(), request.conn.clone());
+    let broker = request.broker.clone();
+    let listener = request.conn.listener.clone();
+
     request.later(async move {
         let keys =
             if version < BATCHED_FROM { std::slice::from_ref(&body.key) } else { &body.coordinator_keys[..] };
-        let resource =
-            |key| if body.key_type == GROUP { Resource::Group(key) } else { Resource::TransactionalId(key) };
-        let all_denied = !keys.iter().any(|key| access.allows(Operation::Describe, resource(key)));
-        let topic = match body.key_type {
-            // A client without rights must not cause the topic to be created.
-            GROUP | TRANSACTION if all_denied => Err(ResponseError::CoordinatorNotAvailable),
-            GROUP => broker.groups.ensure_topic().await,
-            TRANSACTION => broker.txn.coordinator().ensure_topic().await,
-            // Unknown types, and the share coordinator, which only Kafka's brokers look for.
-            _ => Err(ResponseError::InvalidRequest),
-        };
+        let topic = internal_topic(&broker, &access, body.key_type, keys).await;
+
         let image = broker.metadata.image();
         let find = |key: &str| {
-            match body.key_type {
-                GROUP => access.check(Operation::Describe, Resource::Group(key))?,
-                TRANSACTION => access.check(Operation::Describe, Resource::TransactionalId(key))?,
-                _ => {}
-            }
-            find(&image, topic.as_ref().map_err(|e| *e)?, key, &conn.listener)
+            let found = authorize(&access, body.key_type, key).and_then(|()| {
+                let topic = topic.as_ref().map_err(|e| *e)?;
+                coordinator_of(&image, topic, key, &listener)
+            });
+            broker.metrics.error(API.key as i16, found.as_ref().err().map_or(0, ResponseError::code));
+            found
         };
-        let fields = |found: CoordinatorAddress| {
-            count(&broker, found.as_ref().err());
-            match found {
-                Ok((id, host, port)) => (0, id, host, port),
-                Err(e) => (e.code(), -1, StrBytes::default(), -1),
-            }
-        };
+
         if version < BATCHED_FROM {
-            let found = find(&body.key);
-            let message = found.as_ref().map_or_else(ToString::to_string, |_| "NONE".to_string());
-            let (code, id, host, port) = fields(found);
-            return FindCoordinatorResponse::default()
-                .with_error_code(code)
-                .with_error_message(Some(text(message)))
-                .with_node_id(BrokerId(id))
-                .with_host(host)
-                .with_port(port);
+            return single_response(find(&body.key));
         }
-        let each = body.coordinator_keys.into_iter().map(|key| {
-            let (code, id, host, port) = fields(find(&key));
-            Coordinator::default()
-                .with_key(key)
-                .with_error_code(code)
-                .with_error_message(Some(StrBytes::default()))
-                .with_node_id(BrokerId(id))
-                .with_host(host)
-                .with_port(port)
-        });
-        FindCoordinatorResponse::default().with_coordinators(each.collect())
+        let coordinators = keys.iter().map(|key| batched_result(key.clone(), find(key)));
+        FindCoordinatorResponse::default().with_coordinators(coordinators.collect())
     })
 }
 
-fn find(image: &MetadataImage, topic: &TopicImage, key: &str, listener: &str) -> CoordinatorAddress {
+/// The topic whose partitions' leaders are the coordinators for this type of keys. It is created when it is first needed.
+async fn internal_topic(
+    broker: &Broker,
+    access: &Access,
+    key_type: i8,
+    keys: &[StrBytes],
+) -> Result<Arc<TopicImage>, ResponseError> {
+    let all_denied = !keys.iter().any(|key| access.allows(Operation::Describe, resource(key_type, key)));
+    match key_type {
+        // A client without rights must not cause the topic to be created.
+        GROUP | TRANSACTION if all_denied => Err(ResponseError::CoordinatorNotAvailable),
+        GROUP => broker.groups.ensure_topic().await,
+        TRANSACTION => broker.txn.coordinator().ensure_topic().await,
+        // Unknown types, and the share coordinator, which only Kafka's brokers look for.
+        _ => Err(ResponseError::InvalidRequest),
+    }
+}
+
+fn authorize(access: &Access, key_type: i8, key: &str) -> Result<(), ResponseError> {
+    match key_type {
+        GROUP | TRANSACTION => access.check(Operation::Describe, resource(key_type, key)),
+        // Other types are invalid, whatever the client's rights are.
+        _ => Ok(()),
+    }
+}
+
+fn resource(key_type: i8, key: &str) -> Resource<'_> {
+    if key_type == GROUP { Resource::Group(key) } else { Resource::TransactionalId(key) }
+}
+
+fn coordinator_of(
+    image: &MetadataImage,
+    topic: &TopicImage,
+    key: &str,
+    listener: &str,
+) -> Result<Address, ResponseError> {
     let partition = partition_of_id(topic, key).and_then(|number| topic.partition(number));
     let leader = partition.and_then(|p| image.broker(p.leader)).filter(|broker| !broker.fenced);
     let leader = leader.ok_or(ResponseError::CoordinatorNotAvailable)?;
     let address = leader.listener(listener).ok_or(ResponseError::CoordinatorNotAvailable)?;
-    Ok((leader.broker_id.0, text(address.host.as_str()), i32::from(address.port)))
+    Ok(Address {
+        node_id: BrokerId(leader.broker_id.0),
+        host: text(address.host.as_str()),
+        port: i32::from(address.port),
+    })
 }
 
-fn count(broker: &Broker, error: Option<&ResponseError>) {
-    broker.metrics.error(API.key as i16, error.map_or(0, ResponseError::code));
+/// The error code and the address for a response.
+fn fields(found: Result<Address, ResponseError>) -> (i16, Address) {
+    match found {
+        Ok(address) => (0, address),
+        Err(e) => (e.code(), Address { node_id: BrokerId(-1), host: StrBytes::default(), port: -1 }),
+    }
+}
+
+/// The response before version 4.
+fn single_response(found: Result<Address, ResponseError>) -> FindCoordinatorResponse {
+    let message = match &found {
+        Ok(_) => "NONE".to_string(),
+        Err(e) => e.to_string(),
+    };
+    let (code, Address { node_id, host, port }) = fields(found);
+    FindCoordinatorResponse::default()
+        .with_error_code(code)
+        .with_error_message(Some(text(message)))
+        .with_node_id(node_id)
+        .with_host(host)
+        .with_port(port)
+}
+
+fn batched_result(key: StrBytes, found: Result<Address, ResponseError>) -> Coordinator {
+    let (code, Address { node_id, host, port }) = fields(found);
+    Coordinator::default()
+        .with_key(key)
+        .with_error_code(code)
+        .with_error_message(Some(StrBytes::default()))
+        .with_node_id(node_id)
+        .with_host(host)
+        .with_port(port)
 }

@@ -13,10 +13,11 @@ pub const API: Api = Api { key: ApiKey::Heartbeat, min: 0, max: 4, serve: crate:
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<HeartbeatRequest>()?;
     let group_id = body.group_id.clone();
-    let pending =
-        access.check(Operation::Read, Resource::Group(&group_id)).map_or_else(coordinator::refused, |()| {
-            request.broker.groups.call(&group_id, Call::Heartbeat(body, request.head.version))
-        });
+    let pending = match access.check(Operation::Read, Resource::Group(&group_id)) {
+        Ok(()) => request.broker.groups.call(&group_id, Call::Heartbeat(body, request.head.version)),
+        Err(e) => coordinator::refused(e),
+    };
+
     let broker = request.broker.clone();
     request.later_without_permit(async move {
         let answered = coordinator::answer(pending, |answer| match answer {

@@ -20,10 +20,11 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let version = request.head.version;
     let caller = crate::api::access::caller_of(&request, &access);
     let group_id = body.group_id.clone();
-    let pending =
-        access.check(Operation::Read, Resource::Group(&group_id)).map_or_else(coordinator::refused, |()| {
-            request.broker.groups.call(&group_id, Call::JoinGroup(body, version, caller))
-        });
+    let pending = match access.check(Operation::Read, Resource::Group(&group_id)) {
+        Ok(()) => request.broker.groups.call(&group_id, Call::JoinGroup(body, version, caller)),
+        Err(e) => coordinator::refused(e),
+    };
+
     let broker = request.broker.clone();
     request.later_without_permit(async move {
         let answered = coordinator::answer(pending, |answer| match answer {
@@ -34,6 +35,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             JoinGroupResponse::default().with_error_code(e.code()).with_generation_id(-1)
         });
         broker.metrics.error(API.key as i16, response.error_code);
+
         let protocol = response.protocol_name.take().filter(|name| !name.is_empty());
         response.protocol_name = match version {
             ..NULL_PROTOCOL => Some(protocol.unwrap_or_default()),

@@ -13,10 +13,11 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<LeaveGroupRequest>()?;
     let version = request.head.version;
     let group_id = body.group_id.clone();
-    let pending =
-        access.check(Operation::Read, Resource::Group(&group_id)).map_or_else(coordinator::refused, |()| {
-            request.broker.groups.call(&group_id, Call::LeaveGroup(body, version))
-        });
+    let pending = match access.check(Operation::Read, Resource::Group(&group_id)) {
+        Ok(()) => request.broker.groups.call(&group_id, Call::LeaveGroup(body, version)),
+        Err(e) => coordinator::refused(e),
+    };
+
     let broker = request.broker.clone();
     request.later(async move {
         let answered = coordinator::answer(pending, |answer| match answer {
@@ -25,6 +26,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         });
         let response = answered.await;
         let response = response.unwrap_or_else(|e| LeaveGroupResponse::default().with_error_code(e.code()));
+
         broker.metrics.error(API.key as i16, response.error_code);
         for member in &response.members {
             broker.metrics.error(API.key as i16, member.error_code);

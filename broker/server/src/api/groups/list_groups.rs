@@ -16,14 +16,17 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         |filter: Vec<kafka_protocol::protocol::StrBytes>| filter.iter().map(ToString::to_string).collect();
     let call = Call::ListGroups { states: strings(body.states_filter), types: strings(body.types_filter) };
     let pending = request.broker.groups.call_all(&call);
+
     let broker = request.broker.clone();
     request.later(async move {
         let listed = coordinator::gather(pending, |answer| match answer {
             Answer::ListGroups(groups) => Some(groups),
             _ => None,
         });
+
         match listed.await {
             Ok(mut groups) => {
+                // The right on the cluster covers all groups.
                 if !access.allows(Operation::Describe, Resource::Cluster) {
                     groups
                         .retain(|group| access.allows(Operation::Describe, Resource::Group(&group.group_id)));

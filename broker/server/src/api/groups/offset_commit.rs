@@ -24,9 +24,10 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let (WithTopicIds(mut body), access) = request.open::<WithTopicIds<OffsetCommitRequest>>()?;
     if let Err(e) = access.check(Operation::Read, Resource::Group(&body.group_id)) {
         request.broker.metrics.error(API.key as i16, e.code());
-        let topics = body.topics.iter().map(|topic| failed(topic, e.code())).collect();
+        let topics = body.topics.iter().map(|topic| result(topic, e.code())).collect();
         return request.reply(&OffsetCommitResponse::default().with_topics(topics));
     }
+
     let image = request.broker.metadata.image();
     let by_id = request.head.version >= TOPIC_IDS;
     if by_id {
@@ -35,12 +36,15 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         }
     }
     let unknown = take_unknown(&access, &image, &mut body.topics, by_id);
-    let requested: Vec<OffsetCommitResponseTopic> = body.topics.iter().map(|t| failed(t, 0)).collect();
+
+    // Kept for the case that the coordinator fails the request as a whole.
+    let requested: Vec<OffsetCommitResponseTopic> = body.topics.iter().map(|t| result(t, 0)).collect();
     let nothing_left = body.topics.is_empty() && !unknown.is_empty();
     let pending = (!nothing_left).then(|| {
         let group_id = body.group_id.clone();
         request.broker.groups.call(&group_id, Call::OffsetCommit(body, request.head.version))
     });
+
     let broker = request.broker.clone();
     request.later(async move {
         let answered = match pending {
@@ -53,17 +57,21 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
                 .await
             }
         };
-        let mut response = answered.unwrap_or_else(|e| {
-            let mut topics = requested;
-            topics.iter_mut().flat_map(|t| &mut t.partitions).for_each(|p| p.error_code = e.code());
-            OffsetCommitResponse::default().with_topics(topics)
-        });
+        let mut response = answered.unwrap_or_else(|e| all_failed(requested, e));
+
         add_rejected(&mut response.topics, unknown, |t| (t.name.clone(), t.topic_id), |t| &mut t.partitions);
         for partition in response.topics.iter().flat_map(|t| &t.partitions) {
             broker.metrics.error(API.key as i16, partition.error_code);
         }
         response
     })
+}
+
+fn all_failed(mut topics: Vec<OffsetCommitResponseTopic>, error: ResponseError) -> OffsetCommitResponse {
+    for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        partition.error_code = error.code();
+    }
+    OffsetCommitResponse::default().with_topics(topics)
 }
 
 /// Adds the results of rejected partitions to their topics. As in Kafka, topics with only such partitions come first.
@@ -76,6 +84,7 @@ pub(crate) fn add_rejected<T, K: Eq + Hash, P>(
     if rejected.is_empty() {
         return;
     }
+
     let accepted = topics.len();
     let mut places: HashMap<K, usize> =
         topics.iter().enumerate().rev().map(|(at, topic)| (key(topic), at)).collect();
@@ -102,12 +111,12 @@ fn take_unknown(
             None if by_id => (None, ResponseError::UnknownTopicId),
             _ => readable(access, image, &topic.name),
         };
-        let there = |index: i32| known.is_some_and(|t| t.partition(index).is_some());
+        let exists = |index: i32| known.is_some_and(|t| t.partition(index).is_some());
         let (kept, gone) = std::mem::take(&mut topic.partitions)
             .into_iter()
-            .partition::<Vec<_>, _>(|p| there(p.partition_index));
+            .partition::<Vec<_>, _>(|p| exists(p.partition_index));
         if !gone.is_empty() || known.is_none() {
-            unknown.push(failed(&topic.clone().with_partitions(gone), error.code()));
+            unknown.push(result(&topic.clone().with_partitions(gone), error.code()));
         }
         topic.partitions = kept;
     }
@@ -127,12 +136,13 @@ pub(crate) fn readable<'a>(
     }
 }
 
-fn failed(topic: &OffsetCommitRequestTopic, code: i16) -> OffsetCommitResponseTopic {
-    let failed = |index: i32| {
+/// A topic's part of the response, with the same error code for all its partitions.
+fn result(topic: &OffsetCommitRequestTopic, code: i16) -> OffsetCommitResponseTopic {
+    let partition = |index: i32| {
         OffsetCommitResponsePartition::default().with_partition_index(index).with_error_code(code)
     };
     OffsetCommitResponseTopic::default()
         .with_name(topic.name.clone())
         .with_topic_id(topic.topic_id)
-        .with_partitions(topic.partitions.iter().map(|p| failed(p.partition_index)).collect())
+        .with_partitions(topic.partitions.iter().map(|p| partition(p.partition_index)).collect())
 }

@@ -4,14 +4,16 @@ use std::collections::HashMap;
 
 use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
+use chronik_core::metadata::MetadataImage;
 use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::offset_delete_request::OffsetDeleteRequestTopic;
 use kafka_protocol::messages::offset_delete_response::{
     OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
 };
 use kafka_protocol::messages::{ApiKey, OffsetDeleteRequest, OffsetDeleteResponse, TopicName};
 
 use super::offset_commit::readable;
-use crate::api::access::{Operation, Resource};
+use crate::api::access::{Access, Operation, Resource};
 use crate::api::{Api, Close, Reply, Request};
 
 pub const API: Api = Api { key: ApiKey::OffsetDelete, min: 0, max: 0, serve: crate::api::Serve::Call(serve) };
@@ -22,26 +24,11 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         request.broker.metrics.error(API.key as i16, e.code());
         return request.reply(&OffsetDeleteResponse::default().with_error_code(e.code()));
     }
-    let image = request.broker.metadata.image();
-    // Partitions that do not exist, or that the client may not read. They come first in the response.
-    let mut topics = Topics::default();
-    for topic in &mut body.topics {
-        let (known, error) = readable(&access, &image, &topic.name);
-        let mut missing = Vec::new();
-        topic.partitions.retain(|p| {
-            let there = known.is_some_and(|t| t.partition(p.partition_index).is_some());
-            if !there {
-                missing.push(failed(p.partition_index, error));
-            }
-            there
-        });
-        if !missing.is_empty() {
-            topics.add(&topic.name, missing);
-        }
-    }
-    body.topics.retain(|topic| !topic.partitions.is_empty());
+
+    let mut topics = take_unknown(&access, &request.broker.metadata.image(), &mut body.topics);
     let group_id = body.group_id.clone();
     let pending = request.broker.groups.call(&group_id, Call::OffsetDelete(body));
+
     let broker = request.broker.clone();
     request.later(async move {
         let answered = coordinator::answer(pending, |answer| match answer {
@@ -56,6 +43,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             response.topics.clear();
             return response;
         }
+
+        // The partitions that were rejected here come first in the response.
         for topic in response.topics {
             topics.add(&topic.name, topic.partitions);
         }
@@ -65,6 +54,31 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         }
         response
     })
+}
+
+/// Removes partitions that do not exist, or that the client may not read, from the request, and returns their results.
+fn take_unknown(
+    access: &Access,
+    image: &MetadataImage,
+    requested: &mut Vec<OffsetDeleteRequestTopic>,
+) -> Topics {
+    let mut unknown = Topics::default();
+    for topic in requested.iter_mut() {
+        let (known, error) = readable(access, image, &topic.name);
+        let mut missing = Vec::new();
+        topic.partitions.retain(|p| {
+            let exists = known.is_some_and(|known| known.partition(p.partition_index).is_some());
+            if !exists {
+                missing.push(failed(p.partition_index, error));
+            }
+            exists
+        });
+        if !missing.is_empty() {
+            unknown.add(&topic.name, missing);
+        }
+    }
+    requested.retain(|topic| !topic.partitions.is_empty());
+    unknown
 }
 
 fn failed(index: i32, error: ResponseError) -> OffsetDeleteResponsePartition {

@@ -1,6 +1,6 @@
 //! OffsetFetch (9): returns committed offsets, from version 8 on of several groups (KIP-709).
 
-use chronik_coordination::coordinator;
+use chronik_coordination::coordinator::{self, Answered};
 use chronik_coordinators::group::{Answer, Call};
 use chronik_core::metadata::MetadataImage;
 use kafka_protocol::error::ResponseError;
@@ -10,10 +10,12 @@ use kafka_protocol::messages::offset_fetch_response::{
     OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
 use kafka_protocol::messages::{ApiKey, OffsetFetchRequest, OffsetFetchResponse};
+use tokio::sync::oneshot;
 
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::newer_versions::{TOPIC_IDS, WithTopicIds};
 use crate::api::{Api, Close, Reply, Request, name_of, text};
+use crate::broker::Broker;
 
 pub const API: Api = Api { key: ApiKey::OffsetFetch, min: 1, max: 10, serve: crate::api::Serve::Call(serve) };
 
@@ -28,60 +30,86 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let stable = body.require_stable;
     let groups = if version < BATCHED_FROM { vec![only_group(body)] } else { body.groups };
     let image = request.broker.metadata.image();
-    let coordinator = &request.broker.groups;
-    let pending: Vec<_> = groups
-        .into_iter()
-        .map(|mut group| {
-            let requested = group.clone();
-            if let Err(e) = access.check(Operation::Describe, Resource::Group(&group.group_id)) {
-                return (requested, Vec::new(), coordinator::refused(e));
-            }
-            let unknown = take_unknown(&access, &image, &mut group, version >= TOPIC_IDS);
-            let pending = coordinator.call(&requested.group_id, Call::OffsetFetch(group, stable, version));
-            (requested, unknown, pending)
-        })
-        .collect();
+
+    // All calls are made before the first answer is waited for.
+    let mut calls = Vec::with_capacity(groups.len());
+    for mut group in groups {
+        let requested = group.clone();
+        if let Err(e) = access.check(Operation::Describe, Resource::Group(&group.group_id)) {
+            calls.push(GroupCall { requested, unknown: Vec::new(), pending: coordinator::refused(e) });
+            continue;
+        }
+        let unknown = take_unknown(&access, &image, &mut group, version >= TOPIC_IDS);
+        let pending =
+            request.broker.groups.call(&requested.group_id, Call::OffsetFetch(group, stable, version));
+        calls.push(GroupCall { requested, unknown, pending });
+    }
+
     let broker = request.broker.clone();
     request.later(async move {
-        let mut answers = Vec::with_capacity(pending.len());
-        for (requested, unknown, pending) in pending {
-            let answered = coordinator::answer(pending, |answer| match answer {
-                Answer::OffsetFetch(group) => Some(group),
-                _ => None,
-            });
-            let mut answer = answered.await.unwrap_or_else(|e| {
-                // As in Kafka, because older consumers do not retry after COORDINATOR_NOT_AVAILABLE.
-                let e = if e == ResponseError::CoordinatorNotAvailable {
-                    ResponseError::NotCoordinator
-                } else {
-                    e
-                };
-                OffsetFetchResponseGroup::default()
-                    .with_group_id(requested.group_id.clone())
-                    .with_error_code(e.code())
-            });
-            if requested.topics.is_none() {
-                answer
-                    .topics
-                    .retain(|topic| access.allows(Operation::Describe, Resource::Topic(&topic.name)));
-            }
-            if answer.error_code == 0 {
-                if version >= TOPIC_IDS {
-                    add_ids(&broker.metadata.image(), &mut answer);
-                }
-                answer.topics.extend(unknown);
-            }
-            broker.metrics.error(API.key as i16, answer.error_code);
-            answers.push((requested, answer));
+        let mut answers = Vec::with_capacity(calls.len());
+        for call in calls {
+            answers.push(call.finish(&broker, &access, version).await);
         }
+
         if version >= BATCHED_FROM {
             let groups = answers.into_iter().map(|(_, answer)| answer).collect();
             return OffsetFetchResponse::default().with_groups(groups);
         }
-        answers.pop().map_or_else(OffsetFetchResponse::default, |(requested, answer)| {
-            single_response(&requested, answer, version)
-        })
+        match answers.pop() {
+            Some((requested, answer)) => single_response(&requested, answer, version),
+            None => OffsetFetchResponse::default(),
+        }
     })
+}
+
+/// One group of a request, while its coordinator is asked.
+struct GroupCall {
+    requested: OffsetFetchRequestGroup,
+    /// The results for the topics that the coordinator is not asked about.
+    unknown: Vec<OffsetFetchResponseTopics>,
+    pending: oneshot::Receiver<Answered<Answer>>,
+}
+
+impl GroupCall {
+    /// Waits for the coordinator. Returns the group's parts of the request and of the response.
+    async fn finish(
+        self,
+        broker: &Broker,
+        access: &Access,
+        version: i16,
+    ) -> (OffsetFetchRequestGroup, OffsetFetchResponseGroup) {
+        let GroupCall { requested, unknown, pending } = self;
+        let answered = coordinator::answer(pending, |answer| match answer {
+            Answer::OffsetFetch(group) => Some(group),
+            _ => None,
+        });
+        let mut answer = answered.await.unwrap_or_else(|e| failed_group(&requested, e));
+
+        // Topics that the request names were checked before the call.
+        if requested.topics.is_none() {
+            answer.topics.retain(|topic| access.allows(Operation::Describe, Resource::Topic(&topic.name)));
+        }
+        if answer.error_code == 0 {
+            if version >= TOPIC_IDS {
+                add_ids(&broker.metadata.image(), &mut answer);
+            }
+            answer.topics.extend(unknown);
+        }
+        broker.metrics.error(API.key as i16, answer.error_code);
+        (requested, answer)
+    }
+}
+
+fn failed_group(requested: &OffsetFetchRequestGroup, error: ResponseError) -> OffsetFetchResponseGroup {
+    let error = match error {
+        // As in Kafka, because older consumers do not retry after COORDINATOR_NOT_AVAILABLE.
+        ResponseError::CoordinatorNotAvailable => ResponseError::NotCoordinator,
+        other => other,
+    };
+    OffsetFetchResponseGroup::default()
+        .with_group_id(requested.group_id.clone())
+        .with_error_code(error.code())
 }
 
 /// Fills in the names of topics that are requested by id. Removes unknown ids, and topics that the client may not
@@ -98,11 +126,13 @@ fn take_unknown(
         if by_id {
             topic.name = name_of(image, topic.topic_id);
         }
-        let checked = match by_id && topic.name.is_empty() {
-            true => Err(ResponseError::UnknownTopicId),
-            false => access.check(Operation::Describe, Resource::Topic(&topic.name)),
+        let checked = if by_id && topic.name.is_empty() {
+            Err(ResponseError::UnknownTopicId)
+        } else {
+            access.check(Operation::Describe, Resource::Topic(&topic.name))
         };
         let Err(e) = checked else { return true };
+
         let failed = |index: &i32| {
             OffsetFetchResponsePartitions::default()
                 .with_partition_index(*index)
@@ -149,6 +179,7 @@ fn single_response(
     answer: OffsetFetchResponseGroup,
     version: i16,
 ) -> OffsetFetchResponse {
+    // Without a top-level error, each requested partition has to carry it.
     if answer.error_code != 0 && version < TOP_LEVEL_ERROR {
         let failed = |index: &i32| {
             OffsetFetchResponsePartition::default()
@@ -164,6 +195,7 @@ fn single_response(
         });
         return OffsetFetchResponse::default().with_topics(topics.collect());
     }
+
     let topics = answer.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.into_iter().map(|p| {
             OffsetFetchResponsePartition::default()

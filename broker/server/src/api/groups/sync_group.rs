@@ -13,10 +13,11 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<SyncGroupRequest>()?;
     let version = request.head.version;
     let group_id = body.group_id.clone();
-    let pending =
-        access.check(Operation::Read, Resource::Group(&group_id)).map_or_else(coordinator::refused, |()| {
-            request.broker.groups.call(&group_id, Call::SyncGroup(body, version))
-        });
+    let pending = match access.check(Operation::Read, Resource::Group(&group_id)) {
+        Ok(()) => request.broker.groups.call(&group_id, Call::SyncGroup(body, version)),
+        Err(e) => coordinator::refused(e),
+    };
+
     let broker = request.broker.clone();
     request.later_without_permit(async move {
         let answered = coordinator::answer(pending, |answer| match answer {

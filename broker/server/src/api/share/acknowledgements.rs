@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use chronik_controller::ControllerError;
 use chronik_coordination::share::SharePartition;
-use chronik_coordinators::share::acknowledgement::parse;
+use chronik_coordinators::share::acknowledgement::{Acknowledgement, parse};
 use chronik_coordinators::share::config::ShareConfig;
 use chronik_coordinators::share::session::SessionKey;
 use chronik_core::setting;
@@ -37,36 +37,25 @@ impl Applied {
     pub fn new<'a>(
         broker: &Broker,
         access: &Access,
-        (key, config): (&SessionKey, &ShareConfig),
+        key: &SessionKey,
+        config: &ShareConfig,
         may_renew: bool,
         partitions: impl Iterator<Item = (TopicIdPartition, Vec<Batch<'a>>)>,
     ) -> Applied {
         let image = broker.metadata.image();
+        let acknowledged: BTreeMap<_, _> = partitions.filter(|(_, batches)| !batches.is_empty()).collect();
         let apply = |id: TopicIdPartition, batches: Vec<Batch<'_>>| {
-            let all = parse(batches.into_iter(), may_renew).map_err(failed)?;
+            let acknowledgements = parse(batches.into_iter(), may_renew).map_err(failed)?;
             let led = readable(broker, &image, access, id).map_err(failed)?;
-            if all.is_empty() {
+            if acknowledgements.is_empty() {
                 return Ok(None);
             }
-            let not_loaded = || {
-                ControllerError::new(
-                    ResponseError::InvalidRecordState,
-                    "The share group has not acquired any records from this partition leader.",
-                )
-            };
             let partition = broker.shares.find(&key.group, &led).ok_or_else(not_loaded)?;
-            // Even an acknowledgement that changes nothing may rely on an earlier change that is not stored yet.
-            let version = partition.change(config, |window| {
-                window.acknowledge(&key.member, &all, config, steady_ms()).map(|()| window.version())
-            });
-            let version =
-                version.ok_or_else(not_loaded)?.map_err(|(error, why)| ControllerError::new(error, why))?;
+            let version = acknowledge(&partition, &key.member, &acknowledgements, config)?;
             Ok(Some((partition, version)))
         };
-        let changes = BTreeMap::from_iter(partitions.filter(|(_, batches)| !batches.is_empty()))
-            .into_iter()
-            .map(|(id, batches)| (id, apply(id, batches)))
-            .collect();
+        let changes = acknowledged.into_iter().map(|(id, batches)| (id, apply(id, batches))).collect();
+
         let limit_ms =
             setting!("share.coordinator.write.timeout.ms").value(&image).parse().unwrap_or_default();
         Applied { changes, until: Instant::now() + Duration::from_millis(limit_ms) }
@@ -87,4 +76,23 @@ impl Applied {
         }
         results
     }
+}
+
+/// Returns the version of the window that has to be stored. Even an acknowledgement that changes nothing may rely on an
+/// earlier change that is not stored yet.
+fn acknowledge(
+    partition: &SharePartition,
+    member: &str,
+    acknowledgements: &[Acknowledgement],
+    config: &ShareConfig,
+) -> Result<u64, ControllerError> {
+    let acknowledged = partition.change(config, |window| {
+        window.acknowledge(member, acknowledgements, config, steady_ms()).map(|()| window.version())
+    });
+    acknowledged.ok_or_else(not_loaded)?.map_err(|(error, why)| ControllerError::new(error, why))
+}
+
+fn not_loaded() -> ControllerError {
+    let why = "The share group has not acquired any records from this partition leader.";
+    ControllerError::new(ResponseError::InvalidRecordState, why)
 }

@@ -3,8 +3,10 @@
 use chronik_controller::ControllerError;
 use chronik_coordinators::group::ShareChange;
 use chronik_coordinators::share::state::StateRequest;
-use chronik_protocol::ids::TopicIdPartition;
+use chronik_core::metadata::MetadataImage;
+use chronik_protocol::ids::{Offset, TopicIdPartition};
 use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::alter_share_group_offsets_request::AlterShareGroupOffsetsRequestTopic as RequestedTopic;
 use kafka_protocol::messages::alter_share_group_offsets_response::{
     AlterShareGroupOffsetsResponsePartition as Partition, AlterShareGroupOffsetsResponseTopic as Topic,
 };
@@ -35,41 +37,62 @@ async fn alter(
 ) -> Result<Vec<Topic>, ControllerError> {
     admit(broker, access, Operation::Read, &body.group_id)?;
     check_empty(broker, &body.group_id, ShareChange::AlterOffsets).await?;
-    let (image, mut starts) = (broker.metadata.image(), Vec::new());
-    let unknown = || failed(ResponseError::UnknownTopicOrPartition);
-    let topics = Vec::from_iter(body.topics.into_iter().map(|requested| {
-        let name = requested.topic_name;
-        let topic = access
-            .require(Operation::Read, Resource::Topic(&name))
-            .and_then(|()| image.topic(&name).ok_or_else(unknown));
-        let partitions = requested.partitions.iter().map(|p| {
-            let added = topic.clone().and_then(|topic| {
-                topic.partition(p.partition_index).ok_or_else(unknown)?;
-                starts.push((
-                    TopicIdPartition { topic_id: topic.id, partition: p.partition_index },
-                    p.start_offset,
-                ));
-                Ok(())
-            });
-            let (code, message) = broker.error_fields(API.key, added);
-            Partition::default()
-                .with_partition_index(p.partition_index)
-                .with_error_code(code)
-                .with_error_message(message)
-        });
-        let partitions = partitions.collect();
-        Topic::default()
-            .with_topic_id(topic.map(|topic| topic.id.0).unwrap_or_default())
-            .with_topic_name(name)
-            .with_partitions(partitions)
-    }));
+
+    let image = broker.metadata.image();
+    let mut starts = Vec::new();
+    let topics = body
+        .topics
+        .into_iter()
+        .map(|requested| check_topic(broker, access, &image, requested, &mut starts))
+        .collect();
+
+    // The partitions that have passed are stored together. If that fails, so does the whole request.
     if !starts.is_empty() {
         let store = &broker.shares.store;
         store.coordinator.ensure_topic().await.map_err(failed)?;
-        store
-            .replace(StateRequest::Alter { group: body.group_id.to_string(), starts })
-            .await
-            .map_err(failed)?;
+        let request = StateRequest::Alter { group: body.group_id.to_string(), starts };
+        store.replace(request).await.map_err(failed)?;
     }
     Ok(topics)
+}
+
+/// Returns a topic's part of the response, and adds the new start offsets of its valid partitions to `starts`.
+fn check_topic(
+    broker: &Broker,
+    access: &Access,
+    image: &MetadataImage,
+    requested: RequestedTopic,
+    starts: &mut Vec<(TopicIdPartition, Offset)>,
+) -> Topic {
+    let name = requested.topic_name;
+    let unknown = || failed(ResponseError::UnknownTopicOrPartition);
+    let topic = access
+        .require(Operation::Read, Resource::Topic(&name))
+        .and_then(|()| image.topic(&name).ok_or_else(unknown));
+
+    let mut partitions = Vec::with_capacity(requested.partitions.len());
+    for partition in &requested.partitions {
+        let index = partition.partition_index;
+        let checked = match &topic {
+            Ok(topic) if topic.partition(index).is_some() => {
+                starts.push((
+                    TopicIdPartition { topic_id: topic.id, partition: index },
+                    partition.start_offset,
+                ));
+                Ok(())
+            }
+            Ok(_) => Err(unknown()),
+            Err(e) => Err(e.clone()),
+        };
+        let (code, message) = broker.error_fields(API.key, checked);
+        partitions.push(
+            Partition::default()
+                .with_partition_index(index)
+                .with_error_code(code)
+                .with_error_message(message),
+        );
+    }
+
+    let topic_id = topic.map(|topic| topic.id.0).unwrap_or_default();
+    Topic::default().with_topic_id(topic_id).with_topic_name(name).with_partitions(partitions)
 }

@@ -3,6 +3,7 @@
 use chronik_controller::ControllerError;
 use chronik_coordinators::group::ShareChange;
 use chronik_coordinators::share::state::{StateRequest, StateResponse};
+use chronik_protocol::ids::TopicId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic as Topic;
 use kafka_protocol::messages::{ApiKey, DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};
@@ -25,6 +26,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     })
 }
 
+/// Deletes the state of the topics that exist and that the client may read. Returns a result for each requested topic.
 async fn delete(
     broker: &Broker,
     access: &Access,
@@ -32,11 +34,15 @@ async fn delete(
 ) -> Result<Vec<Topic>, ControllerError> {
     admit(broker, access, Operation::Delete, &body.group_id)?;
     check_empty(broker, &body.group_id, ShareChange::DeleteOffsets).await?;
-    let (image, unknown) = (broker.metadata.image(), ResponseError::UnknownTopicOrPartition);
-    let ids = Vec::from_iter(body.topics.iter().map(|topic| {
+
+    let image = broker.metadata.image();
+    let unknown = ResponseError::UnknownTopicOrPartition;
+    let ids = body.topics.iter().map(|topic| {
         access.require(Operation::Read, Resource::Topic(&topic.topic_name))?;
         image.topic(&topic.topic_name).map(|topic| topic.id).ok_or_else(|| failed(unknown))
-    }));
+    });
+    let ids: Vec<Result<TopicId, ControllerError>> = ids.collect();
+
     let request = StateRequest::Delete {
         group: body.group_id.to_string(),
         topics: Some(ids.iter().flatten().copied().collect()),
@@ -44,11 +50,17 @@ async fn delete(
     let StateResponse::Deleted(deleted) = broker.shares.store.replace(request).await.map_err(failed)? else {
         return Err(failed(ResponseError::UnknownServerError));
     };
+
     let topics = body.topics.into_iter().zip(ids).map(|(requested, id)| {
         let mut topic = Topic::default().with_topic_name(requested.topic_name);
-        let nothing = || ControllerError::new(unknown, "There is no offset information to delete.");
-        let result = id
-            .and_then(|id| deleted.binary_search(&id).map(|_| topic.topic_id = id.0).map_err(|_| nothing()));
+        let result = match id {
+            Ok(id) if deleted.binary_search(&id).is_ok() => {
+                topic.topic_id = id.0;
+                Ok(())
+            }
+            Ok(_) => Err(ControllerError::new(unknown, "There is no offset information to delete.")),
+            Err(e) => Err(e),
+        };
         (topic.error_code, topic.error_message) = broker.error_fields(API.key, result);
         topic
     });

@@ -17,7 +17,7 @@ use chronik_coordinators::share::config::is_enabled;
 use chronik_coordinators::share::session::SessionKey;
 use chronik_coordinators::share::state::StateRequest;
 use chronik_core::metadata::MetadataImage;
-use chronik_protocol::ids::TopicIdPartition;
+use chronik_protocol::ids::{TopicId, TopicIdPartition, Uuid};
 use chronik_storage::handle::led::LedPartition;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::GroupId;
@@ -32,6 +32,10 @@ const MEMBER_ID_MAX: usize = 36;
 /// An error with Kafka's default message.
 fn failed(error: ResponseError) -> ControllerError {
     ControllerError::new(error, error.to_string())
+}
+
+fn id_of(topic_id: Uuid, partition: i32) -> TopicIdPartition {
+    TopicIdPartition { topic_id: TopicId(topic_id), partition }
 }
 
 /// Checks that the cluster has share groups, and that the client may do this with the group.

@@ -6,26 +6,28 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use chronik_controller::ControllerError;
+use chronik_coordination::share::Fetched;
 use chronik_coordinators::share::config::ShareConfig;
 use chronik_coordinators::share::session::{CLOSE, OPEN, SessionKey};
 use chronik_coordinators::share::window::Demand;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::setting;
-use chronik_protocol::ids::{TopicId, TopicIdPartition, Uuid};
+use chronik_protocol::ids::TopicIdPartition;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::share_fetch_response::{
     AcquiredRecords, NodeEndpoint, PartitionData, ShareFetchableTopicResponse,
 };
 use kafka_protocol::messages::{ApiKey, ShareFetchRequest, ShareFetchResponse};
+use tokio::time::Instant;
 
 use self::acquire::{Fetch, Results};
-use super::acknowledgements::{Applied, Confirmed};
+use super::acknowledgements::{Applied, Batch, Confirmed};
 use super::wire::WithModes;
-use super::{admit_member, failed};
+use super::{admit_member, failed, id_of};
 use crate::api::by_topic::group_by_topic;
 use crate::api::leader_hint::{NO_HINT, current_leader_by_id, endpoints};
 use crate::api::quota::Account;
-use crate::api::{Api, Close, Reply, Request, Serve, Unchanged};
+use crate::api::{Access, Api, Close, Reply, Request, Serve, Unchanged};
 use crate::broker::Broker;
 
 pub const API: Api = Api { key: ApiKey::ShareFetch, min: 1, max: 2, serve: Serve::Call(serve) };
@@ -34,76 +36,41 @@ pub const API: Api = Api { key: ApiKey::ShareFetch, min: 1, max: 2, serve: Serve
 const STRICT: i8 = 1;
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
-    let (WithModes { request: body, acquire_mode, renews }, access) =
-        request.open::<WithModes<ShareFetchRequest>>()?;
-    let (broker, epoch) = (request.broker.clone(), body.share_session_epoch);
-    let deadline =
-        (request.received + Duration::from_millis(body.max_wait_ms.max(0).unsigned_abs().into())).into();
-    let admitted =
-        admit_member(&broker, &access, body.group_id.as_ref(), body.member_id.as_ref()).and_then(|key| {
-            check(&body, renews)?;
-            let partitions = update_session(&request, &key, &body).map_err(failed)?;
-            match acquire_mode {
-                0..=STRICT => Ok((partitions, key)),
-                _ => Err(ControllerError::new(ResponseError::InvalidRequest, "The acquire mode is unknown.")),
-            }
-        });
-    let ((mut partitions, added), key) = match admitted {
+    let (decoded, access) = request.open::<WithModes<ShareFetchRequest>>()?;
+    let WithModes { request: body, renews, .. } = &decoded;
+    let max_wait = Duration::from_millis(u64::try_from(body.max_wait_ms).unwrap_or(0));
+    let deadline = Instant::from_std(request.received + max_wait);
+    let (key, SessionPartitions { all, added }) = match admit(&request, &access, &decoded) {
         Ok(admitted) => admitted,
-        Err(e) => {
-            let waits = e.code == ResponseError::ShareSessionLimitReached;
-            let (code, message) = broker.error_fields(API.key, Err(e));
-            return request.later_without_permit(async move {
-                // As in Kafka, the error is delayed, because clients retry at once.
-                if waits {
-                    tokio::time::sleep_until(deadline).await;
-                }
-                Unchanged(ShareFetchResponse::default().with_error_code(code).with_error_message(message))
-            });
-        }
+        Err(e) => return reject(request, e, deadline),
     };
+
+    let broker = request.broker.clone();
     let config = ShareConfig::of(&broker.metadata.image(), &key.group);
-    let acknowledged = body.topics.iter().flat_map(|topic| {
-        topic.partitions.iter().map(|p| {
-            let batches = p
-                .acknowledgement_batches
-                .iter()
-                .map(|it| (it.first_offset, it.last_offset, &it.acknowledge_types[..]));
-            (id_of(topic.topic_id, p.partition_index), batches.collect())
-        })
-    });
-    let applied = Applied::new(&broker, &access, (&key, &config), renews, acknowledged);
-    if epoch == CLOSE {
+    let applied = Applied::new(&broker, &access, &key, &config, *renews, acknowledgements(body));
+    // Closed after the acknowledgements, because it releases the records that the member still has.
+    let closes = body.share_session_epoch == CLOSE;
+    if closes {
         broker.shares.close(&key);
     }
     broker.shares.revalidate(&key.group, &added);
-    if epoch == CLOSE || renews {
-        partitions.clear();
-    }
+
     let account = Account::of(&request);
-    let quota_bytes = account.as_ref().and_then(Account::fetch_bytes_max).unwrap_or(i64::MAX);
-    let max_bytes = usize::try_from(quota_bytes.min(body.max_bytes.into()))
-        .unwrap_or(0)
-        .min(broker.config.fetch_bytes_max);
-    let demand = Demand {
-        member: key.member.as_str().into(),
-        records: body.max_records.into(),
-        is_strict: acquire_mode == STRICT,
-        range_size: body.batch_size.into(),
-    };
-    let min_bytes = usize::try_from(body.min_bytes).unwrap_or(0).min(max_bytes / 2);
+    let max_bytes = max_bytes(&broker, account.as_ref(), body);
     let lock_ms = config.lock_ms;
     let mut fetch = Fetch {
+        demand: demand(&key, &decoded),
         key,
         config,
         access,
-        partitions,
-        demand,
-        min_bytes,
+        // These requests only acknowledge.
+        partitions: if closes || *renews { Vec::new() } else { all },
+        min_bytes: usize::try_from(body.min_bytes).unwrap_or(0).min(max_bytes / 2),
         max_bytes,
         deadline,
         waits_for_memory: true,
     };
+
     let listener = request.conn.listener.clone();
     let (responder, _permit) = request.into_responder();
     Ok(Reply::Later(Box::pin(async move {
@@ -113,7 +80,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         // Awaited before the fetch; otherwise acquired records could wait here until the lease has ended.
         let acknowledged = applied.confirmed().await;
         let (mut fetched, trailer) = fetch.run(&broker).await;
-        added.into_iter().for_each(|id| _ = fetched.entry(id).or_insert_with(|| Ok(Default::default())));
+        include(&mut fetched, added);
+
         let response =
             compose(&broker, &listener, fetched, acknowledged).with_acquisition_lock_timeout_ms(lock_ms);
         let mut frame = responder.respond(&Unchanged(response))?;
@@ -122,8 +90,67 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     })))
 }
 
-fn id_of(topic_id: Uuid, partition: i32) -> TopicIdPartition {
-    TopicIdPartition { topic_id: TopicId(topic_id), partition }
+/// Checks the member and its request, and updates its session.
+fn admit(
+    request: &Request,
+    access: &Access,
+    decoded: &WithModes<ShareFetchRequest>,
+) -> Result<(SessionKey, SessionPartitions), ControllerError> {
+    let body = &decoded.request;
+    let key = admit_member(&request.broker, access, body.group_id.as_ref(), body.member_id.as_ref())?;
+    check(body, decoded.renews)?;
+    let partitions = update_session(request, &key, body).map_err(failed)?;
+    if !(0..=STRICT).contains(&decoded.acquire_mode) {
+        return Err(ControllerError::new(ResponseError::InvalidRequest, "The acquire mode is unknown."));
+    }
+    Ok((key, partitions))
+}
+
+fn reject(request: Request, error: ControllerError, deadline: Instant) -> Result<Reply, Close> {
+    // As in Kafka, this error is delayed, because clients retry at once.
+    let is_delayed = error.code == ResponseError::ShareSessionLimitReached;
+    let (code, message) = request.broker.error_fields(API.key, Err(error));
+    request.later_without_permit(async move {
+        if is_delayed {
+            tokio::time::sleep_until(deadline).await;
+        }
+        Unchanged(ShareFetchResponse::default().with_error_code(code).with_error_message(message))
+    })
+}
+
+fn acknowledgements(body: &ShareFetchRequest) -> impl Iterator<Item = (TopicIdPartition, Vec<Batch<'_>>)> {
+    body.topics.iter().flat_map(|topic| {
+        topic.partitions.iter().map(|partition| {
+            let batches = partition
+                .acknowledgement_batches
+                .iter()
+                .map(|batch| (batch.first_offset, batch.last_offset, &batch.acknowledge_types[..]));
+            (id_of(topic.topic_id, partition.partition_index), batches.collect())
+        })
+    })
+}
+
+/// The lowest of the limits of the client, its quota and the broker.
+fn max_bytes(broker: &Broker, account: Option<&Account>, body: &ShareFetchRequest) -> usize {
+    let quota_bytes = account.and_then(Account::fetch_bytes_max).unwrap_or(i64::MAX);
+    let client_bytes = usize::try_from(quota_bytes.min(body.max_bytes.into())).unwrap_or(0);
+    client_bytes.min(broker.config.fetch_bytes_max)
+}
+
+fn demand(key: &SessionKey, decoded: &WithModes<ShareFetchRequest>) -> Demand {
+    Demand {
+        member: key.member.as_str().into(),
+        records: decoded.request.max_records.into(),
+        is_strict: decoded.acquire_mode == STRICT,
+        range_size: decoded.request.batch_size.into(),
+    }
+}
+
+/// Puts these partitions into the response even if they have no records.
+fn include(fetched: &mut Results, partitions: impl IntoIterator<Item = TopicIdPartition>) {
+    for id in partitions {
+        fetched.entry(id).or_insert_with(|| Ok(Fetched::default()));
+    }
 }
 
 fn check(body: &ShareFetchRequest, renews: bool) -> Result<(), ControllerError> {
@@ -139,43 +166,59 @@ fn check(body: &ShareFetchRequest, renews: bool) -> Result<(), ControllerError> 
     Err(ControllerError::new(ResponseError::InvalidRequest, why))
 }
 
-/// Updates the share session. Returns the partitions to fetch from, and those of them that were just added.
+/// The partitions of a session after a request.
+#[derive(Default)]
+struct SessionPartitions {
+    /// In the order in which to fetch from them.
+    all: Vec<TopicIdPartition>,
+    /// Those that the request has added.
+    added: Vec<TopicIdPartition>,
+}
+
+/// Opens or advances the member's session, and adds and removes the partitions that the request names.
 fn update_session(
     request: &Request,
     key: &SessionKey,
     body: &ShareFetchRequest,
-) -> Result<(Vec<TopicIdPartition>, Vec<TopicIdPartition>), ResponseError> {
+) -> Result<SessionPartitions, ResponseError> {
     let shares = &request.broker.shares;
     // The broker may not have noticed yet that the old connection is closed, and will not find its session when it does.
     if body.share_session_epoch == OPEN && shares.sessions().has_other_connection(key, request.conn.id) {
         shares.close(key);
     }
-    let (image, mut sessions) = (request.broker.metadata.image(), shares.sessions());
+
+    let image = request.broker.metadata.image();
+    let mut sessions = shares.sessions();
     let session = match body.share_session_epoch {
-        OPEN => sessions.open(
-            key,
-            request.conn.id,
-            setting!("group.share.max.share.sessions").value(&image).parse().unwrap_or_default(),
-        )?,
-        CLOSE => return sessions.next(key, CLOSE).map(|_| Default::default()),
+        OPEN => {
+            let sessions_max =
+                setting!("group.share.max.share.sessions").value(&image).parse().unwrap_or_default();
+            sessions.open(key, request.conn.id, sessions_max)?
+        }
+        CLOSE => return sessions.next(key, CLOSE).map(|_| SessionPartitions::default()),
         epoch => sessions.next(key, epoch)?,
     };
-    let named = body
-        .topics
-        .iter()
-        .flat_map(|topic| topic.partitions.iter().map(|p| id_of(topic.topic_id, p.partition_index)));
-    let mut added: BTreeSet<_> = named.filter(|id| session.partitions.insert(*id)).collect();
-    for id in body
-        .forgotten_topics_data
-        .iter()
-        .flat_map(|topic| topic.partitions.iter().map(|index| id_of(topic.topic_id, *index)))
-    {
-        session.partitions.remove(&id);
-        added.remove(&id);
+
+    let mut added = BTreeSet::new();
+    for topic in &body.topics {
+        for partition in &topic.partitions {
+            let id = id_of(topic.topic_id, partition.partition_index);
+            if session.partitions.insert(id) {
+                added.insert(id);
+            }
+        }
     }
+    for topic in &body.forgotten_topics_data {
+        for index in &topic.partitions {
+            let id = id_of(topic.topic_id, *index);
+            session.partitions.remove(&id);
+            added.remove(&id);
+        }
+    }
+
     let all = session.in_turn();
     forget_unknown(&image, &mut session.partitions);
-    Ok((all, added.into_iter().collect()))
+    Ok(SessionPartitions { all, added: added.into_iter().collect() })
 }
 
 /// Limits the partitions of a session that do not exist, so that a client cannot fill the memory with them. A few are
@@ -193,46 +236,62 @@ fn forget_unknown(image: &MetadataImage, partitions: &mut BTreeSet<TopicIdPartit
     }
 }
 
+/// Builds the response, which names the current leaders of the partitions that have moved.
 fn compose(
     broker: &Broker,
     listener: &str,
     mut fetched: Results,
     mut acknowledged: Confirmed,
 ) -> ShareFetchResponse {
-    let (image, mut leaders) = (broker.metadata.image(), Vec::new());
-    acknowledged.keys().for_each(|id| _ = fetched.entry(*id).or_insert_with(|| Ok(Default::default())));
-    let partitions = fetched.into_iter().map(|(id, result)| {
-        let mut data = PartitionData::default().with_partition_index(id.partition);
-        (data.acknowledge_error_code, data.acknowledge_error_message) =
-            broker.error_fields(API.key, acknowledged.remove(&id).unwrap_or(Ok(())));
-        match result {
-            Ok(fetched) => {
-                data.records = Some(fetched.batches.concat().into());
-                data.acquired_records.extend(fetched.acquired.into_iter().map(|it| {
-                    AcquiredRecords::default()
-                        .with_first_offset(it.offsets.start)
-                        .with_last_offset(it.offsets.end - 1)
-                        .with_delivery_count(it.deliveries)
-                }));
-            }
-            Err(e) => (data.error_code, data.error_message) = broker.error_fields(API.key, Err(failed(e))),
-        }
+    let image = broker.metadata.image();
+    include(&mut fetched, acknowledged.keys().copied());
+
+    let mut leaders = Vec::new();
+    let mut partitions = Vec::with_capacity(fetched.len());
+    for (id, result) in fetched {
+        let mut data = partition(broker, id.partition, result, acknowledged.remove(&id).unwrap_or(Ok(())));
         let leader = current_leader_by_id(&image, id, data.error_code);
         (data.current_leader.leader_id, data.current_leader.leader_epoch) = leader.unwrap_or(NO_HINT);
         leaders.extend(leader);
-        (id.topic_id.0, id.partition, data)
-    });
+        partitions.push((id.topic_id.0, id.partition, data));
+    }
+
     let topics = group_by_topic(partitions).into_iter().map(|(id, partitions)| {
         ShareFetchableTopicResponse::default()
             .with_topic_id(id)
             .with_partitions(partitions.into_iter().map(|(_, data)| data).collect())
     });
-    let nodes = endpoints(&image, listener, leaders.into_iter()).into_iter().map(|it| {
+    let nodes = endpoints(&image, listener, leaders.into_iter()).into_iter().map(|endpoint| {
         NodeEndpoint::default()
-            .with_node_id(it.node_id.into())
-            .with_host(it.host)
-            .with_port(it.port)
-            .with_rack(it.rack)
+            .with_node_id(endpoint.node_id.into())
+            .with_host(endpoint.host)
+            .with_port(endpoint.port)
+            .with_rack(endpoint.rack)
     });
     ShareFetchResponse::default().with_responses(topics.collect()).with_node_endpoints(nodes.collect())
+}
+
+/// A partition's part of the response, which has separate errors for its acknowledgements and its fetch. Both are counted.
+fn partition(
+    broker: &Broker,
+    index: i32,
+    fetched: Result<Fetched, ResponseError>,
+    acknowledged: Result<(), ControllerError>,
+) -> PartitionData {
+    let mut data = PartitionData::default().with_partition_index(index);
+    (data.acknowledge_error_code, data.acknowledge_error_message) =
+        broker.error_fields(API.key, acknowledged);
+    match fetched {
+        Ok(fetched) => {
+            data.records = Some(fetched.batches.concat().into());
+            data.acquired_records.extend(fetched.acquired.into_iter().map(|delivery| {
+                AcquiredRecords::default()
+                    .with_first_offset(delivery.offsets.start)
+                    .with_last_offset(delivery.offsets.end - 1)
+                    .with_delivery_count(delivery.deliveries)
+            }));
+        }
+        Err(e) => (data.error_code, data.error_message) = broker.error_fields(API.key, Err(failed(e))),
+    }
+    data
 }

@@ -3,16 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_coordination::coordinator;
+use chronik_controller::ControllerError;
+use chronik_coordination::coordinator::{self, Answered};
 use chronik_coordination::share::StateStore;
 use chronik_coordinators::group::{Answer, Call};
 use chronik_coordinators::share::state::StateRequest;
 use chronik_protocol::ids::TopicId;
 use kafka_protocol::messages::{ApiKey, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
+use tokio::sync::oneshot;
 
 use super::{admit_member, failed};
-use crate::api::access::{Operation, Resource};
+use crate::api::access::{Access, Operation, Resource, caller_of};
 use crate::api::{Api, Close, Reply, Request, Serve};
+use crate::broker::Broker;
 
 pub const API: Api = Api { key: ApiKey::ShareGroupHeartbeat, min: 1, max: 1, serve: Serve::Call(serve) };
 
@@ -21,45 +24,61 @@ const INITIALIZE_LIMIT: Duration = Duration::from_secs(2);
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<ShareGroupHeartbeatRequest>()?;
-    let (broker, caller) = (request.broker.clone(), crate::api::access::caller_of(&request, &access));
-    let pending =
-        admit_member(&broker, &access, Some(&body.group_id), Some(&body.member_id)).and_then(|key| {
-            let mut topics = body.subscribed_topic_names.iter().flatten();
-            topics.try_for_each(|topic| access.require(Operation::Describe, Resource::Topic(topic)))?;
-            Ok((broker.groups.call(&key.group, Call::ShareGroupHeartbeat(body, caller)), key.group))
-        });
+    let broker = request.broker.clone();
+    let caller = caller_of(&request, &access);
+    let called = authorize(&broker, &access, &body).map(|group| {
+        let pending = broker.groups.call(&group, Call::ShareGroupHeartbeat(body, caller));
+        (group, pending)
+    });
+
     request.later_without_permit(async move {
-        let answered = async {
-            let (pending, group) = pending?;
-            let answered = coordinator::answer(pending, |answer| match answer {
-                Answer::ShareGroupHeartbeat(response, topics) => Some((response, topics)),
-                _ => None,
-            });
-            answered.await.map(|answer| (answer, group)).map_err(failed)
+        let answered = match called {
+            Ok((group, pending)) => finish(&broker, group, pending).await,
+            Err(e) => Err(e),
         };
-        let ((response, topics), group) = match answered.await {
-            Ok(answer) => answer,
-            Err(e) => {
-                let (code, message) = broker.error_fields(API.key, Err(e));
-                return ShareGroupHeartbeatResponse::default()
-                    .with_error_code(code)
-                    .with_error_message(message);
-            }
-        };
-        broker.metrics.error(API.key as i16, response.error_code);
-        if !topics.is_empty() {
-            // Each heartbeat repeats the initialization, so the group coordinator and the share coordinator need not
-            // agree on whether it has succeeded.
-            let initialized = tokio::spawn(tokio::time::timeout(
-                INITIALIZE_LIMIT,
-                initialize(broker.shares.store.clone(), group, topics),
-            ));
-            if response.assignment.is_some() {
-                let _ = initialized.await;
-            }
-        }
-        response
+        answered.unwrap_or_else(|e| {
+            let (code, message) = broker.error_fields(API.key, Err(e));
+            ShareGroupHeartbeatResponse::default().with_error_code(code).with_error_message(message)
+        })
     })
+}
+
+/// Checks the member, and its right to describe the topics that it subscribes to. Returns the id of its group.
+fn authorize(
+    broker: &Broker,
+    access: &Access,
+    body: &ShareGroupHeartbeatRequest,
+) -> Result<String, ControllerError> {
+    let key = admit_member(broker, access, Some(&body.group_id), Some(&body.member_id))?;
+    for topic in body.subscribed_topic_names.iter().flatten() {
+        access.require(Operation::Describe, Resource::Topic(topic))?;
+    }
+    Ok(key.group)
+}
+
+/// Waits for the group coordinator, and has the share coordinator create the state for the topics that it names.
+async fn finish(
+    broker: &Broker,
+    group: String,
+    pending: oneshot::Receiver<Answered<Answer>>,
+) -> Result<ShareGroupHeartbeatResponse, ControllerError> {
+    let answered = coordinator::answer(pending, |answer| match answer {
+        Answer::ShareGroupHeartbeat(response, topics) => Some((response, topics)),
+        _ => None,
+    });
+    let (response, topics) = answered.await.map_err(failed)?;
+    broker.metrics.error(API.key as i16, response.error_code);
+
+    if !topics.is_empty() {
+        // Each heartbeat repeats the initialization, so the group coordinator and the share coordinator need not
+        // agree on whether it has succeeded.
+        let initialization = initialize(broker.shares.store.clone(), group, topics);
+        let initialized = tokio::spawn(tokio::time::timeout(INITIALIZE_LIMIT, initialization));
+        if response.assignment.is_some() {
+            let _ = initialized.await;
+        }
+    }
+    Ok(response)
 }
 
 async fn initialize(store: Arc<StateStore>, group: String, topics: Vec<TopicId>) {

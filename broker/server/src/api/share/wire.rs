@@ -1,7 +1,7 @@
 //! The versions of the share APIs that the codec crate lacks, as in [`crate::api::newer_versions`].
 
 use anyhow::Result;
-use kafka_protocol::messages::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponsePartition as PartitionOffset;
+use kafka_protocol::messages::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponsePartition;
 use kafka_protocol::messages::{
     DescribeShareGroupOffsetsResponse, GroupId, ShareAcknowledgeRequest, ShareAcknowledgeResponse,
     ShareFetchRequest,
@@ -32,6 +32,7 @@ impl Decodable for WithModes<ShareFetchRequest> {
                 renews: false,
             });
         }
+
         let request = ShareFetchRequest::default()
             .with_group_id(string_or_null(buf)?.map(GroupId))
             .with_member_id(string_or_null(buf)?)
@@ -41,7 +42,8 @@ impl Decodable for WithModes<ShareFetchRequest> {
             .with_max_bytes(buf.try_get_i32()?)
             .with_max_records(buf.try_get_i32()?)
             .with_batch_size(buf.try_get_i32()?);
-        let (acquire_mode, renews) = (buf.try_get_i8()?, buf.try_get_u8()? != 0);
+        let acquire_mode = buf.try_get_i8()?;
+        let renews = buf.try_get_u8()? != 0;
         let request = request
             .with_topics(array(buf, |buf| Decodable::decode(buf, RENEWALS - 1))?)
             .with_forgotten_topics_data(array(buf, |buf| Decodable::decode(buf, RENEWALS - 1))?);
@@ -58,6 +60,7 @@ impl Decodable for WithModes<ShareAcknowledgeRequest> {
                 renews: false,
             });
         }
+
         let request = ShareAcknowledgeRequest::default()
             .with_group_id(string_or_null(buf)?.map(GroupId))
             .with_member_id(string_or_null(buf)?)
@@ -106,15 +109,12 @@ pub struct WithLags(pub DescribeShareGroupOffsetsResponse, pub Vec<i64>);
 
 impl Encodable for WithLags {
     fn encode<B: ByteBufMut>(&self, buf: &mut B, version: i16) -> Result<()> {
-        let (response, mut lags) = (&self.0, self.1.iter().copied());
+        let WithLags(response, lags) = self;
         if version == 0 {
             return response.encode(buf, version);
         }
-        let end_with = |buf: &mut B, code: i16, message: Option<&str>| {
-            buf.put_i16(code);
-            put_string(buf, message);
-            buf.put_u8(NO_TAGS);
-        };
+
+        let mut lags = lags.iter().copied();
         buf.put_i32(response.throttle_time_ms);
         put_length(buf, response.groups.len());
         for group in &response.groups {
@@ -124,24 +124,12 @@ impl Encodable for WithLags {
                 put_string(buf, Some(&topic.topic_name));
                 buf.put_u128(topic.topic_id.as_u128());
                 put_length(buf, topic.partitions.len());
-                for PartitionOffset {
-                    partition_index,
-                    start_offset,
-                    leader_epoch,
-                    error_code,
-                    error_message,
-                    ..
-                } in &topic.partitions
-                {
-                    buf.put_i32(*partition_index);
-                    buf.put_i64(*start_offset);
-                    buf.put_i32(*leader_epoch);
-                    buf.put_i64(lags.next().unwrap_or(-1));
-                    end_with(buf, *error_code, error_message.as_deref());
+                for partition in &topic.partitions {
+                    put_partition(buf, partition, lags.next().unwrap_or(-1));
                 }
                 buf.put_u8(NO_TAGS);
             }
-            end_with(buf, group.error_code, group.error_message.as_deref());
+            end_with_error(buf, group.error_code, group.error_message.as_deref());
         }
         buf.put_u8(NO_TAGS);
         Ok(())
@@ -150,6 +138,25 @@ impl Encodable for WithLags {
     fn compute_size(&self, version: i16) -> Result<usize> {
         encoded_size(self, version)
     }
+}
+
+fn put_partition<B: ByteBufMut>(
+    buf: &mut B,
+    partition: &DescribeShareGroupOffsetsResponsePartition,
+    lag: i64,
+) {
+    buf.put_i32(partition.partition_index);
+    buf.put_i64(partition.start_offset);
+    buf.put_i32(partition.leader_epoch);
+    buf.put_i64(lag);
+    end_with_error(buf, partition.error_code, partition.error_message.as_deref());
+}
+
+/// Writes the last fields of a group or a partition.
+fn end_with_error<B: ByteBufMut>(buf: &mut B, code: i16, message: Option<&str>) {
+    buf.put_i16(code);
+    put_string(buf, message);
+    buf.put_u8(NO_TAGS);
 }
 
 impl HeaderVersion for WithLags {

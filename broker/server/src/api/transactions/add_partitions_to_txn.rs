@@ -26,6 +26,9 @@ const FENCED_FROM: i16 = 2;
 /// From this version on, the requests come from brokers.
 const BROKERS_FROM: i16 = 4;
 
+/// A topic's name, and the index of one of its partitions.
+type Partition = (TopicName, i32);
+
 /// The partitions of one producer.
 struct Transaction {
     id: TransactionalId,
@@ -38,6 +41,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<AddPartitionsToTxnRequest>()?;
     let version = request.head.version;
     let broker = request.broker.clone();
+
     request.later(async move {
         if version < BROKERS_FROM {
             let transaction = Transaction {
@@ -49,10 +53,12 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             let results = add(&broker, &access, transaction, version).await;
             return AddPartitionsToTxnResponse::default().with_results_by_topic_v3_and_below(results);
         }
+
         if let Err(e) = access.check(Operation::ClusterAction, Resource::Cluster) {
             broker.metrics.error(API.key as i16, e.code());
             return AddPartitionsToTxnResponse::default().with_error_code(e.code());
         }
+
         let mut results = Vec::with_capacity(body.transactions.len());
         for transaction in body.transactions {
             let id = transaction.transactional_id;
@@ -70,6 +76,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     })
 }
 
+/// Adds or verifies the partitions of one producer. If one of them is rejected, none is added.
 async fn add(
     broker: &Broker,
     access: &Access,
@@ -78,45 +85,68 @@ async fn add(
 ) -> Vec<AddPartitionsToTxnTopicResult> {
     let Transaction { id, producer, verify_only, topics } = transaction;
     let image = broker.metadata.image();
+
     // A broker that sends this request has already authorized the producers in it.
     let authorize =
         |resource| if version < BROKERS_FROM { access.check(Operation::Write, resource) } else { Ok(()) };
     let admitted = authorize(Resource::TransactionalId(&id));
-    let denied: BTreeMap<TopicName, ResponseError> = topics
-        .iter()
-        .filter_map(|topic| {
-            Some((topic.name.clone(), admitted.and_then(|()| authorize(Resource::Topic(&topic.name))).err()?))
-        })
-        .collect();
-    let refusal =
-        |at: &(TopicName, i32)| denied.get(&at.0).copied().or_else(|| check(&image, at, version).err());
-    let rejected = admitted.is_err() || partitions_of(&topics).any(|at| refusal(&at).is_some());
-    // As in Kafka, the response to a successful addition contains duplicates of the request.
-    let topics = if rejected || verify_only { deduplicate(&topics) } else { topics };
-    let partitions: Vec<(TopicName, i32)> = partitions_of(&topics).collect();
-    let count = partitions.len();
-    let errors: Vec<Option<ResponseError>> = if rejected {
-        // Either all partitions are added or none.
-        let error = |at| refusal(at).unwrap_or(ResponseError::OperationNotAttempted);
-        partitions.iter().map(|at| Some(error(at))).collect()
-    } else if verify_only {
-        let missing = |included: bool| (!included).then_some(ResponseError::TransactionAbortable);
-        match broker.txn.verify(&id, producer, partitions).await {
-            Ok(included) => included.into_iter().map(missing).collect(),
-            Err(error) => vec![Some(error); count],
+    let mut denied: BTreeMap<TopicName, ResponseError> = BTreeMap::new();
+    for topic in &topics {
+        if let Err(e) = admitted.and_then(|()| authorize(Resource::Topic(&topic.name))) {
+            denied.insert(topic.name.clone(), e);
         }
+    }
+    let refusal = |partition: &Partition| {
+        let (topic, _) = partition;
+        denied.get(topic).copied().or_else(|| check(&image, partition, version).err())
+    };
+    let is_rejected =
+        admitted.is_err() || partitions_of(&topics).any(|partition| refusal(&partition).is_some());
+
+    // As in Kafka, the response to a successful addition contains duplicates of the request.
+    let topics = if is_rejected || verify_only { deduplicate(&topics) } else { topics };
+    let partitions: Vec<Partition> = partitions_of(&topics).collect();
+    let errors = if is_rejected {
+        let error = |partition| refusal(partition).unwrap_or(ResponseError::OperationNotAttempted);
+        partitions.iter().map(|partition| Some(error(partition))).collect()
+    } else if verify_only {
+        verify(broker, &id, producer, partitions).await
     } else {
+        let count = partitions.len();
         let client = if version < BROKERS_FROM { TransactionVersion::V0 } else { TransactionVersion::V2 };
         let added = broker.txn.add_partitions(&id, producer, partitions, client).await;
         vec![added.err(); count]
     };
-    let mut codes = errors.into_iter().map(|error| {
-        let code = error.map_or(0, |error| fenced_error_for_version(FENCED_FROM, version, error).code());
-        broker.metrics.error(API.key as i16, code);
-        code
-    });
+    results(broker, topics, errors, version)
+}
+
+/// Returns for each partition an error, unless it is part of the producer's transaction.
+async fn verify(
+    broker: &Broker,
+    id: &TransactionalId,
+    producer: Producer,
+    partitions: Vec<Partition>,
+) -> Vec<Option<ResponseError>> {
+    let count = partitions.len();
+    let error_unless = |is_included: bool| (!is_included).then_some(ResponseError::TransactionAbortable);
+    match broker.txn.verify(id, producer, partitions).await {
+        Ok(included) => included.into_iter().map(error_unless).collect(),
+        Err(error) => vec![Some(error); count],
+    }
+}
+
+/// `errors` has one element for each partition of `topics`, in order. They are counted.
+fn results(
+    broker: &Broker,
+    topics: Vec<AddPartitionsToTxnTopic>,
+    errors: Vec<Option<ResponseError>>,
+    version: i16,
+) -> Vec<AddPartitionsToTxnTopicResult> {
+    let mut errors = errors.into_iter();
     let results = topics.into_iter().map(|topic| {
-        let partitions = topic.partitions.into_iter().zip(codes.by_ref()).map(|(index, code)| {
+        let partitions = topic.partitions.into_iter().zip(&mut errors).map(|(index, error)| {
+            let code = error.map_or(0, |error| fenced_error_for_version(FENCED_FROM, version, error).code());
+            broker.metrics.error(API.key as i16, code);
             AddPartitionsToTxnPartitionResult::default()
                 .with_partition_index(index)
                 .with_partition_error_code(code)
@@ -129,7 +159,7 @@ async fn add(
 }
 
 /// The partitions of all topics.
-fn partitions_of(topics: &[AddPartitionsToTxnTopic]) -> impl Iterator<Item = (TopicName, i32)> {
+fn partitions_of(topics: &[AddPartitionsToTxnTopic]) -> impl Iterator<Item = Partition> {
     topics.iter().flat_map(|topic| topic.partitions.iter().map(|index| (topic.name.clone(), *index)))
 }
 
@@ -147,11 +177,7 @@ fn deduplicate(topics: &[AddPartitionsToTxnTopic]) -> Vec<AddPartitionsToTxnTopi
 }
 
 /// Checks that a partition can be part of a transaction.
-fn check(
-    image: &MetadataImage,
-    (topic, index): &(TopicName, i32),
-    version: i16,
-) -> Result<(), ResponseError> {
+fn check(image: &MetadataImage, (topic, index): &Partition, version: i16) -> Result<(), ResponseError> {
     let topic = image.topic(topic).ok_or(ResponseError::UnknownTopicOrPartition)?;
     topic.partition(*index).ok_or(ResponseError::UnknownTopicOrPartition)?;
     // Kafka's error for internal topics.

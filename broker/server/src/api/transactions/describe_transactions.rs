@@ -13,25 +13,21 @@ pub const API: Api =
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<DescribeTransactionsRequest>()?;
-    let coordinator = request.broker.txn.coordinator();
-    let pending: Vec<_> = body
-        .transactional_ids
-        .into_iter()
-        .map(|id| {
-            (
-                id.clone(),
-                access
-                    .check(Operation::Describe, Resource::TransactionalId(&id))
-                    .map_or_else(coordinator::refused, |()| {
-                        coordinator.call(&id.clone(), Call::Describe(id.0))
-                    }),
-            )
-        })
-        .collect();
+
+    // All calls are made before the first answer is waited for.
+    let mut calls = Vec::with_capacity(body.transactional_ids.len());
+    for id in body.transactional_ids {
+        let pending = match access.check(Operation::Describe, Resource::TransactionalId(&id)) {
+            Ok(()) => request.broker.txn.coordinator().call(&id, Call::Describe(id.0.clone())),
+            Err(e) => coordinator::refused(e),
+        };
+        calls.push((id, pending));
+    }
+
     let broker = request.broker.clone();
     request.later(async move {
-        let mut states = Vec::with_capacity(pending.len());
-        for (id, pending) in pending {
+        let mut states = Vec::with_capacity(calls.len());
+        for (id, pending) in calls {
             let described = coordinator::answer(pending, |answer| match answer {
                 Answer::Describe(described) => Some(described),
                 _ => None,
@@ -39,6 +35,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             let mut state = described.await.unwrap_or_else(|e| {
                 TransactionState::default().with_transactional_id(id).with_error_code(e.code())
             });
+
             state.topics.retain(|topic| access.allows(Operation::Describe, Resource::Topic(&topic.topic)));
             broker.metrics.error(API.key as i16, state.error_code);
             states.push(state);

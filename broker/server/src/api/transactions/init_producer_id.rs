@@ -46,16 +46,20 @@ async fn init(
         None if access.allows_writing_somewhere() => {}
         None => access.check(Operation::IdempotentWrite, Resource::Cluster)?,
     }
+
+    // A producer sends both its id and its epoch, or neither.
     let current = Producer::new(body.producer_id.0, body.producer_epoch);
     if (current.id.0 == -1) != (current.epoch.0 == -1) {
         return Err(ResponseError::InvalidRequest);
     }
+
     let Some(id) = &body.transactional_id else {
         // There is no fencing without a transactional id. As in Kafka, a producer that already has an id gets
         // a new one. If it only needs a higher epoch, it raises it itself.
         let fresh = broker.txn.fresh_producer_id().await?;
         return Ok(Producer::new(fresh.0, 0));
     };
+
     if id.is_empty() {
         return Err(ResponseError::InvalidRequest);
     }

@@ -20,28 +20,31 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         request.broker.metrics.error(API.key as i16, code);
         return request.reply(&ListTransactionsResponse::default().with_error_code(code));
     };
-    let unknown = body.state_filters.iter().filter(|name| !State::is_name(name)).cloned().collect();
+
+    let unknown_states = body.state_filters.iter().filter(|name| !State::is_name(name)).cloned().collect();
     let call = Call::List {
         states: body.state_filters,
         producer_ids: body.producer_id_filters.iter().map(|id| id.0).collect(),
         duration_ms: body.duration_filter,
     };
     let pending = request.broker.txn.coordinator().call_all(&call);
+
     let broker = request.broker.clone();
     request.later(async move {
         let listed = coordinator::gather(pending, |answer| match answer {
             Answer::List(listed) => Some(listed),
             _ => None,
         });
+
         match listed.await {
             Ok(mut states) => {
-                let passes = |id: &str| pattern.as_ref().is_none_or(|pattern| pattern.is_match(id));
-                states.retain(|state| passes(&state.transactional_id));
+                let matches_pattern = |id: &str| pattern.as_ref().is_none_or(|pattern| pattern.is_match(id));
+                states.retain(|state| matches_pattern(&state.transactional_id));
                 states.retain(|state| {
                     access.allows(Operation::Describe, Resource::TransactionalId(&state.transactional_id))
                 });
                 ListTransactionsResponse::default()
-                    .with_unknown_state_filters(unknown)
+                    .with_unknown_state_filters(unknown_states)
                     .with_transaction_states(states)
             }
             Err(e) => {

@@ -43,30 +43,31 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let (TxnOffsets(mut body, ids), access) = request.open()?;
     let image = request.broker.metadata.image();
     let ids = name_topics(&image, &mut body.topics, ids);
+
     let admitted = access
         .check(Operation::Write, Resource::TransactionalId(&body.transactional_id))
         .and_then(|()| access.check(Operation::Read, Resource::Group(&body.group_id)));
     if let Err(e) = admitted {
         request.broker.metrics.error(API.key as i16, e.code());
-        let topics = body.topics.iter().map(|topic| failed(topic, e.code())).collect();
+        let topics = body.topics.iter().map(|topic| result(topic, e.code())).collect();
         return request.reply(&TxnOffsetResults(TxnOffsetCommitResponse::default().with_topics(topics), ids));
     }
+
     let version = request.head.version;
     let unknown = take_unknown(&access, &image, &mut body.topics, version >= TXN_TOPIC_IDS);
     let broker = request.broker.clone();
+
     request.later(async move {
-        let requested: Vec<_> = body.topics.iter().map(|topic| failed(topic, 0)).collect();
+        // Kept for the case that the commit fails as a whole.
+        let requested: Vec<_> = body.topics.iter().map(|topic| result(topic, 0)).collect();
         let nothing_left = requested.is_empty() && !unknown.is_empty();
         let answered = if nothing_left {
             Ok(TxnOffsetCommitResponse::default())
         } else {
             commit(&broker, body, version).await
         };
-        let mut response = answered.unwrap_or_else(|e| {
-            let mut topics = requested;
-            topics.iter_mut().flat_map(|t| &mut t.partitions).for_each(|p| p.error_code = e.code());
-            TxnOffsetCommitResponse::default().with_topics(topics)
-        });
+        let mut response = answered.unwrap_or_else(|e| all_failed(requested, e));
+
         add_rejected(&mut response.topics, unknown, |t| t.name.clone(), |t| &mut t.partitions);
         for partition in response.topics.iter_mut().flat_map(|t| &mut t.partitions) {
             if version < KNOWS_LOADING
@@ -106,48 +107,63 @@ async fn commit(
     if body.producer_id.0 < 0 || body.producer_epoch < 0 {
         return Err(ResponseError::InvalidProducerIdMapping);
     }
-    let partition = broker.groups.partition_of(&body.group_id).ok_or(ResponseError::NotCoordinator)?;
+
     let partition = TransactionPartition {
         transactional_id: body.transactional_id.clone(),
         producer_id: ProducerId(body.producer_id.0),
         producer_epoch: ProducerEpoch(body.producer_epoch),
         topic: TopicName(text(OFFSETS_TOPIC)),
-        partition,
+        partition: broker.groups.partition_of(&body.group_id).ok_or(ResponseError::NotCoordinator)?,
     };
-    let TransactionPartition { producer_id, producer_epoch, .. } = partition;
-    let if_missing = if version >= ADDS_FROM {
-        IfMissing::Add
-    } else if version >= KNOWS_ABORTABLE {
-        IfMissing::Abortable
-    } else {
-        IfMissing::Invalid
-    };
-    let needed = || broker.groups.verification(&body.group_id, producer_id, producer_epoch);
-    let verify = || async {
-        // Compared afterwards, to detect a marker that is written while the coordinator verifies.
-        let verification = needed();
-        if verification.is_some() {
-            broker.verifier.verify_partition(partition.clone(), if_missing).await?;
-            if needed().is_some_and(|now| Some(now) != verification) {
-                // Usually it is the marker of the previous transaction. Older clients retry only after
-                // COORDINATOR_LOAD_IN_PROGRESS.
-                return Err(match if_missing {
-                    IfMissing::Add => ResponseError::ConcurrentTransactions,
-                    IfMissing::Abortable | IfMissing::Invalid => ResponseError::CoordinatorLoadInProgress,
-                });
-            }
-        }
-        Ok(verification)
+    let if_missing = match version {
+        ADDS_FROM.. => IfMissing::Add,
+        KNOWS_ABORTABLE.. => IfMissing::Abortable,
+        _ => IfMissing::Invalid,
     };
     let retry_timeout = if version >= ADDS_FROM { RETRY_TIMEOUT } else { Duration::ZERO };
-    let verification = until_complete(retry_timeout, verify).await?;
+    let verified =
+        until_complete(retry_timeout, || verify(broker, &body.group_id, &partition, if_missing)).await?;
+
     let group_id = body.group_id.clone();
-    let call = Call::TxnOffsetCommit(body, verification.unwrap_or(Verified::Not), version);
-    coordinator::answer(broker.groups.call(&group_id, call), |answer| match answer {
+    let pending = broker.groups.call(&group_id, Call::TxnOffsetCommit(body, verified, version));
+    let answered = coordinator::answer(pending, |answer| match answer {
         Answer::TxnOffsetCommit(response) => Some(response),
         _ => None,
-    })
-    .await
+    });
+    answered.await
+}
+
+/// Asks the transaction coordinator whether the group's partition is part of the transaction, unless the group coordinator
+/// needs no verification.
+async fn verify(
+    broker: &Broker,
+    group_id: &str,
+    partition: &TransactionPartition,
+    if_missing: IfMissing,
+) -> Result<Verified, ResponseError> {
+    let needed = || broker.groups.verification(group_id, partition.producer_id, partition.producer_epoch);
+    let Some(verification) = needed() else { return Ok(Verified::Not) };
+    broker.verifier.verify_partition(partition.clone(), if_missing).await?;
+
+    // It has changed if a marker was written meanwhile, usually that of the previous transaction.
+    if needed().is_some_and(|now| now != verification) {
+        return Err(match if_missing {
+            IfMissing::Add => ResponseError::ConcurrentTransactions,
+            // Older clients retry only after this error.
+            IfMissing::Abortable | IfMissing::Invalid => ResponseError::CoordinatorLoadInProgress,
+        });
+    }
+    Ok(verification)
+}
+
+fn all_failed(
+    mut topics: Vec<TxnOffsetCommitResponseTopic>,
+    error: ResponseError,
+) -> TxnOffsetCommitResponse {
+    for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        partition.error_code = error.code();
+    }
+    TxnOffsetCommitResponse::default().with_topics(topics)
 }
 
 /// Removes partitions that do not exist, or that the client may not read, from the request, and returns their results.
@@ -167,20 +183,21 @@ fn take_unknown(
         gone.partitions.retain(|p| known.is_none_or(|t| t.partition(p.partition_index).is_none()));
         topic.partitions.retain(|p| known.is_some_and(|t| t.partition(p.partition_index).is_some()));
         if !gone.partitions.is_empty() || known.is_none() {
-            unknown.push(failed(&gone, error.code()));
+            unknown.push(result(&gone, error.code()));
         }
     }
     topics.retain(|topic| !topic.partitions.is_empty());
     unknown
 }
 
-fn failed(topic: &TxnOffsetCommitRequestTopic, code: i16) -> TxnOffsetCommitResponseTopic {
-    let failed = |index: i32| {
+/// A topic's part of the response, with the same error code for all its partitions.
+fn result(topic: &TxnOffsetCommitRequestTopic, code: i16) -> TxnOffsetCommitResponseTopic {
+    let partition = |index: i32| {
         TxnOffsetCommitResponsePartition::default().with_partition_index(index).with_error_code(code)
     };
     TxnOffsetCommitResponseTopic::default()
         .with_name(topic.name.clone())
-        .with_partitions(topic.partitions.iter().map(|p| failed(p.partition_index)).collect())
+        .with_partitions(topic.partitions.iter().map(|p| partition(p.partition_index)).collect())
 }
 
 #[cfg(test)]

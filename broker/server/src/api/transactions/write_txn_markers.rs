@@ -27,15 +27,21 @@ pub const API: Api =
 const OWN_EPOCHS: i8 = 2;
 
 /// A marker that was appended to a partition, or failed.
-type Written = (TopicName, i32, Appended);
+struct Written {
+    topic: TopicName,
+    partition: i32,
+    appended: Appended,
+}
 
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (Markers(requested), access) = request.open()?;
     // Alter suffices, because administrators abort hanging transactions with this API (KIP-1037).
-    let admitted = match access.allows(Operation::Alter, Resource::Cluster) {
-        true => Ok(()),
-        false => access.check(Operation::ClusterAction, Resource::Cluster),
+    let admitted = if access.allows(Operation::Alter, Resource::Cluster) {
+        Ok(())
+    } else {
+        access.check(Operation::ClusterAction, Resource::Cluster)
     };
+
     let broker = request.broker.clone();
     request.later(async move {
         let image = broker.metadata.image();
@@ -47,29 +53,34 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             let write = write(&broker, admitted, &image, marker, transaction_version);
             written.entry(producer_id).or_default().extend(write);
         }
+
         let mut markers = Vec::with_capacity(written.len());
         for (producer_id, partitions) in written.into_iter().filter(|(_, written)| !written.is_empty()) {
-            let mut outcomes = Vec::with_capacity(partitions.len());
-            for (topic, partition, appended) in partitions {
-                let code = appended.await.map_or_else(|e| e.code(), |()| 0);
-                broker.metrics.error(API.key as i16, code);
-                outcomes.push((topic, partition, code));
-            }
-            let topics = group_by_topic(outcomes).into_iter().map(|(name, codes)| {
-                let outcome = |(partition, code)| {
-                    let result = WritableTxnMarkerPartitionResult::default();
-                    result.with_partition_index(partition).with_error_code(code)
-                };
-                let partitions = codes.into_iter().map(outcome).collect();
-                WritableTxnMarkerTopicResult::default().with_name(name).with_partitions(partitions)
-            });
-            let result = WritableTxnMarkerResult::default().with_topics(topics.collect());
-            markers.push(result.with_producer_id(producer_id.0.into()));
+            markers.push(result(&broker, producer_id, partitions).await);
         }
         Unchanged(WriteTxnMarkersResponse::default().with_markers(markers))
     })
 }
 
+/// Waits for the markers of one producer, and returns its part of the response. Errors are counted.
+async fn result(broker: &Broker, producer_id: ProducerId, written: Vec<Written>) -> WritableTxnMarkerResult {
+    let mut outcomes = Vec::with_capacity(written.len());
+    for Written { topic, partition, appended } in written {
+        let code = appended.await.map_or_else(|e| e.code(), |()| 0);
+        broker.metrics.error(API.key as i16, code);
+        outcomes.push((topic, partition, code));
+    }
+
+    let topics = group_by_topic(outcomes).into_iter().map(|(name, codes)| {
+        let partitions = codes.into_iter().map(|(partition, code)| {
+            WritableTxnMarkerPartitionResult::default().with_partition_index(partition).with_error_code(code)
+        });
+        WritableTxnMarkerTopicResult::default().with_name(name).with_partitions(partitions.collect())
+    });
+    WritableTxnMarkerResult::default().with_producer_id(producer_id.0.into()).with_topics(topics.collect())
+}
+
+/// Appends a marker to each of its partitions, once, and does not wait.
 fn write(
     broker: &Broker,
     admitted: Result<(), ResponseError>,
@@ -83,21 +94,22 @@ fn write(
         coordinator_epoch: requested.coordinator_epoch,
         commit: requested.transaction_result,
     };
-    let partitions = requested.topics.iter().flat_map(|topic| {
+    let own_epoch = transaction_version >= OWN_EPOCHS;
+    let entries = requested.topics.iter().flat_map(|topic| {
         topic.partition_indexes.iter().map(|partition| (topic.name.clone(), *partition, ()))
     });
-    let partitions = group_by_topic(partitions).into_iter().flat_map(|(topic, partitions)| {
-        partitions.into_iter().map(move |(partition, ())| (topic.clone(), partition))
-    });
-    let written = partitions.map(|(topic, partition)| {
-        let own_epoch = transaction_version >= OWN_EPOCHS;
-        let appended: Appended = match admitted {
-            Ok(()) => broker.txn.markers().append(image, (&topic, partition), marker, own_epoch),
-            Err(e) => Box::pin(std::future::ready(Err(e))),
-        };
-        (topic, partition, appended)
-    });
-    written.collect()
+
+    let mut written = Vec::new();
+    for (topic, partitions) in group_by_topic(entries) {
+        for (partition, ()) in partitions {
+            let appended: Appended = match admitted {
+                Ok(()) => broker.txn.markers().append(image, (&topic, partition), marker, own_epoch),
+                Err(e) => Box::pin(std::future::ready(Err(e))),
+            };
+            written.push(Written { topic: topic.clone(), partition, appended });
+        }
+    }
+    written
 }
 
 #[cfg(test)]

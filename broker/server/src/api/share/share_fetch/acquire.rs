@@ -50,28 +50,40 @@ pub struct Fetch {
 #[derive(Default)]
 struct Waiting {
     notify: Arc<Notify>,
-    partitions: Vec<(Arc<SharePartition>, ListenerId, ListenerId)>,
+    partitions: Vec<Registration>,
     /// The share-partitions whose leases are being renewed.
     renewing: Vec<(TopicIdPartition, Arc<SharePartition>)>,
     /// The size of the first batch, if it did not fit. Nothing was acquired then.
     needs_memory: Option<usize>,
 }
 
+struct Registration {
+    partition: Arc<SharePartition>,
+    with_partition: ListenerId,
+    with_log: ListenerId,
+}
+
 impl Waiting {
     fn add(&mut self, partition: &Arc<SharePartition>) {
-        let ids = (
-            partition.listeners.add(self.notify.clone()),
-            partition.log.listeners().add(self.notify.clone()),
-        );
-        self.partitions.push((partition.clone(), ids.0, ids.1));
+        self.partitions.push(Registration {
+            partition: partition.clone(),
+            with_partition: partition.listeners.add(self.notify.clone()),
+            with_log: partition.log.listeners().add(self.notify.clone()),
+        });
+    }
+
+    /// Waits for the leases that are being renewed. The next pass finds those that are still missing.
+    async fn until_leased(&self, deadline: Instant) {
+        let leased: Vec<_> = self.renewing.iter().map(|(_, partition)| partition.until_leased()).collect();
+        let _ = timeout_at(deadline.min(Instant::now() + LEASE), join_all(leased)).await;
     }
 }
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        for (partition, own, of_log) in &self.partitions {
-            partition.listeners.remove(*own);
-            partition.log.listeners().remove(*of_log);
+        for Registration { partition, with_partition, with_log } in &self.partitions {
+            partition.listeners.remove(*with_partition);
+            partition.log.listeners().remove(*with_log);
         }
     }
 }
@@ -86,15 +98,19 @@ impl Fetch {
             if !broker.shares.sessions().is_open(&self.key) {
                 self.partitions.clear();
             }
+
+            // The last pass takes what there is, however little.
             let is_last =
                 self.deadline <= Instant::now() || self.partitions.is_empty() || self.demand.records <= 0;
+
+            // `for_batch` is set if the last pass has found a batch that did not fit, and has waited for its memory.
             let (memory, batch_bytes) =
                 for_batch.take().unwrap_or_else(|| (broker.fetch_memory.reserve(self.max_bytes), 0));
             // The first batch of a response may exceed the member's limit.
             let max_bytes = self.max_bytes.max(batch_bytes).min(memory.bytes());
             let min_bytes = if is_last { 0 } else { self.min_bytes.min(max_bytes / 2) };
             let mut waiting = Waiting::default();
-            let mut results = self.pass(broker, (min_bytes, max_bytes), &mut waiting).await;
+            let mut results = self.pass(broker, min_bytes, max_bytes, &mut waiting).await;
 
             if let Some(batch_bytes) = waiting.needs_memory {
                 drop(memory);
@@ -106,29 +122,24 @@ impl Fetch {
             }
 
             let awaits_lease = !waiting.renewing.is_empty() && Instant::now() < lease_deadline;
+
+            // Partitions without records are left out of the response, but may have something to wait for.
             let all = results.values_mut().flatten();
             let mut pending: FuturesUnordered<_> = all.filter_map(|fetched| fetched.pending.take()).collect();
             results.retain(|_, result| !result.as_ref().is_ok_and(|fetched| fetched.acquired.is_empty()));
-            // An unknown partition is no reason to respond at once, because its state may be created in a moment.
-            let is_urgent = |result: &Result<Fetched, ResponseError>| {
-                !matches!(result, Err(ResponseError::UnknownTopicOrPartition))
-            };
-            let first = self.partitions.iter().find(|id| results.get(id).is_some_and(Result::is_ok));
-            if first.is_some() || !awaits_lease && (is_last || results.values().any(is_urgent)) {
-                // Partitions that cannot be read lose their turn, too.
-                if let Some(first) = first.or(waiting.renewing.last().map(|(id, _)| id)) {
-                    broker.shares.sessions().delivered(&self.key, *first);
-                }
+
+            let has_records = results.values().any(Result::is_ok);
+            if has_records || (!awaits_lease && (is_last || has_urgent_error(&results))) {
+                self.advance_turn(broker, &results, &waiting);
                 let bytes = results.values().flatten().map(Fetched::bytes).sum();
                 broker.metrics.fetched_bytes.inc_by(bytes as u64);
                 return (results, memory.into_trailer(bytes));
             }
+
+            // While it waits, the request holds no memory for records.
             drop(memory);
             if awaits_lease {
-                let leased =
-                    Vec::from_iter(waiting.renewing.iter().map(|(_, partition)| partition.until_leased()));
-                // The next pass finds the leases that are still missing.
-                let _ = timeout_at(lease_deadline.min(Instant::now() + LEASE), join_all(leased)).await;
+                waiting.until_leased(lease_deadline).await;
                 continue;
             }
             tokio::select! {
@@ -139,39 +150,57 @@ impl Fetch {
         }
     }
 
-    /// Tries each partition once.
+    /// Lets the session's next fetch begin behind the first partition that has delivered.
+    fn advance_turn(&self, broker: &Broker, results: &Results, waiting: &Waiting) {
+        let first = self.partitions.iter().find(|id| results.get(id).is_some_and(Result::is_ok));
+        // Partitions that cannot be read lose their turn, too.
+        let last_renewing = waiting.renewing.last().map(|(id, _)| id);
+        if let Some(id) = first.or(last_renewing) {
+            broker.shares.sessions().delivered(&self.key, *id);
+        }
+    }
+
+    /// Tries each partition once, in turn. `waiting` gets what to wait for before another pass.
     async fn pass(
         &mut self,
         broker: &Broker,
-        (mut min_bytes, mut max_bytes): (usize, usize),
+        mut min_bytes: usize,
+        mut max_bytes: usize,
         waiting: &mut Waiting,
     ) -> Results {
-        let (image, mut results, records) = (broker.metadata.image(), Results::new(), self.demand.records);
+        let image = broker.metadata.image();
         // A right may have been revoked while the request waited.
         self.access.renew(&image);
+
+        let records_wanted = self.demand.records;
+        let mut results = Results::new();
         for id in &self.partitions {
-            let partition = match readable(broker, &image, &self.access, *id)
-                .and_then(|led| broker.shares.open(&self.key.group, &led))
-            {
+            let opened = readable(broker, &image, &self.access, *id)
+                .and_then(|led| broker.shares.open(&self.key.group, &led));
+            let partition = match opened {
                 Ok(partition) => partition,
                 Err(e) => {
                     results.insert(*id, Err(e));
                     continue;
                 }
             };
-            // Later partitions wait for the lease of the one whose turn it is. Otherwise a slow member would read only the partition
-            // whose lease its acknowledgements renew.
-            let (has_records, may_renew) =
-                (self.demand.records < records, waiting.renewing.len() < RENEWALS_MAX);
+
+            let has_records = self.demand.records < records_wanted;
+            let may_renew = waiting.renewing.len() < RENEWALS_MAX;
+            // Later partitions wait for the lease of the one whose turn it is. Otherwise a slow member would read only the
+            // partition whose lease its acknowledgements renew.
             if !has_records && !waiting.renewing.is_empty() {
                 // Their leases are renewed at the same time, since that partition may turn out to be unreadable.
-                waiting
-                    .renewing
-                    .extend((may_renew && partition.prepare(&self.config)).then_some((*id, partition)));
-                continue;
-            } else if has_records && max_bytes == 0 {
+                if may_renew && partition.prepare(&self.config) {
+                    waiting.renewing.push((*id, partition));
+                }
                 continue;
             }
+            let is_full = has_records && max_bytes == 0;
+            if is_full {
+                continue;
+            }
+
             // Registered before the fetch, so that no change is missed.
             waiting.add(&partition);
             let result =
@@ -181,20 +210,39 @@ impl Fetch {
                     waiting.needs_memory = fetched.oversized_batch;
                     break;
                 }
-                let (bytes, acquired) = (fetched.bytes(), fetched.acquired.iter());
-                let count = acquired.map(|it| it.offsets.end.abs_diff(it.offsets.start)).sum();
-                partition
-                    .log
-                    .traffic()
-                    .filter(|_| count > 0)
-                    .iter()
-                    .for_each(|traffic| traffic.add_fetched(count, bytes as u64));
-                min_bytes = if count > 0 { 0 } else { min_bytes.saturating_sub(fetched.withheld) };
-                max_bytes = max_bytes.saturating_sub(bytes);
-                waiting.renewing.extend(fetched.awaits_lease.then_some((*id, partition)));
+
+                count_traffic(&partition, fetched);
+                // Once there are records, the response is sent, so later partitions need not withhold theirs.
+                min_bytes =
+                    if record_count(fetched) > 0 { 0 } else { min_bytes.saturating_sub(fetched.withheld) };
+                max_bytes = max_bytes.saturating_sub(fetched.bytes());
+                if fetched.awaits_lease {
+                    waiting.renewing.push((*id, partition));
+                }
             }
             results.insert(*id, result);
         }
         results
+    }
+}
+
+/// An unknown partition is no reason to respond at once, because its state may be created in a moment.
+fn has_urgent_error(results: &Results) -> bool {
+    results
+        .values()
+        .any(|result| result.as_ref().is_err_and(|e| *e != ResponseError::UnknownTopicOrPartition))
+}
+
+fn record_count(fetched: &Fetched) -> u64 {
+    fetched.acquired.iter().map(|delivery| delivery.offsets.end.abs_diff(delivery.offsets.start)).sum()
+}
+
+/// Counts the acquired records as sent to a consumer.
+fn count_traffic(partition: &SharePartition, fetched: &Fetched) {
+    let records = record_count(fetched);
+    if let Some(traffic) = partition.log.traffic()
+        && records > 0
+    {
+        traffic.add_fetched(records, fetched.bytes() as u64);
     }
 }
