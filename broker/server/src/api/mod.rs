@@ -134,6 +134,7 @@ pub fn names() -> impl Iterator<Item = (i16, &'static str)> {
 }
 
 /// The name of an API in Kafka's documentation.
+#[expect(clippy::too_many_lines, reason = "a flat table")]
 pub fn name(key: ApiKey) -> &'static str {
     match key {
         ApiKey::Produce => "Produce",
@@ -234,9 +235,12 @@ pub async fn dispatch(request: Request) -> Result<Reply, Close> {
         }
         return Err(Close(format!("API key {api_key} is not served in version {version}")));
     };
+
     if let Some(metrics) = broker.metrics.api(api_key) {
         metrics.requests.inc();
     }
+
+    // Taken before the handler runs, which consumes the request.
     let audited = audit::Pending::of(&request, api.key);
     let reply = match api.serve {
         Serve::Controller(serve) if broker.metadata.leads() || relay::is_local(&request) => serve(request),

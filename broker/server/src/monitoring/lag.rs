@@ -33,46 +33,77 @@ const READS_MAX: usize = 16;
 
 /// The offset from which a group has to read.
 type Position = (TopicIdPartition, Offset);
+type RequestsByLeader = BTreeMap<BrokerId, Vec<UnreadRequest>>;
 
+/// Measures the lag of the groups that this broker coordinates. `last` is the previous measurement.
 pub(super) async fn measure(broker: Arc<Broker>, last: Option<Arc<Lags>>) -> Lags {
     let image = broker.metadata.image();
     let ends = last.as_ref().map(|last| first_ends(&last.groups, &last.image)).unwrap_or_default();
     let (mut groups, omitted) = loaded_groups(&broker, &image, &ends).await;
-    let mut known = HashMap::new();
-    for topic in last.iter().flat_map(|last| &last.groups).flat_map(|group| &group.topics) {
-        // The name may be that of a new topic now.
-        let is_same = last.as_ref().and_then(|last| last.image.topic(&topic.name)).map(|topic| topic.id)
-            == image.topic(&topic.name).map(|topic| topic.id);
-        let answers = topic.partitions.iter().filter(|_| is_same);
-        known.extend(answers.filter_map(|p| Some((locate(&image, &topic.name, p)?.0, p.unread?.oldest))));
-    }
-    let mut by_leader: BTreeMap<BrokerId, Vec<UnreadRequest>> = BTreeMap::new();
-    for topic in groups.iter().flat_map(|group| &group.topics) {
-        for (position, leader) in topic.partitions.iter().filter_map(|p| locate(&image, &topic.name, p)) {
-            by_leader
-                .entry(leader)
-                .or_default()
-                .push(UnreadRequest { position, last: known.get(&position).copied() });
-        }
-    }
-    for requests in by_leader.values_mut() {
-        requests.sort_by_key(|request| (request.last != Some(Oldest::Unknown), request.position));
-        requests.dedup_by_key(|request| request.position);
-    }
-    let answers = join_all(by_leader.iter().map(|(leader, requests)| ask(&broker, *leader, requests))).await;
-    let mut unread = HashMap::new();
-    for (requests, answers) in by_leader.values().zip(answers) {
-        unread.extend(requests.iter().map(|request| request.position).zip(answers));
-    }
+
+    let known = last.as_ref().map(|last| last_answers(last, &image)).unwrap_or_default();
+    let by_leader = requests_by_leader(&image, &groups, &known);
+    let unread: HashMap<Position, Unread> = ask_all(&broker, &by_leader).await.into_iter().collect();
+
     for topic in groups.iter_mut().flat_map(|group| &mut group.topics) {
-        for p in &mut topic.partitions {
-            let answer = locate(&image, &topic.name, p).and_then(|(position, _)| *unread.get(&position)?);
-            if let Some(answer) = answer {
-                p.answered(answer);
+        for partition in &mut topic.partitions {
+            if let Some((position, _)) = locate(&image, &topic.name, partition)
+                && let Some(answer) = unread.get(&position)
+            {
+                partition.answered(*answer);
             }
         }
     }
     Lags { at_ms: chronik_storage::clock::now_ms(), image, groups, omitted }
+}
+
+/// The oldest unread batches that the last measurement has found, so that the leaders need not read them again.
+fn last_answers(last: &Lags, image: &MetadataImage) -> HashMap<Position, Oldest> {
+    let mut known = HashMap::new();
+    for topic in last.groups.iter().flat_map(|group| &group.topics) {
+        // The name may be that of a new topic now.
+        let id_in = |image: &MetadataImage| image.topic(&topic.name).map(|topic| topic.id);
+        if id_in(&last.image) != id_in(image) {
+            continue;
+        }
+        for partition in &topic.partitions {
+            if let Some((position, _)) = locate(image, &topic.name, partition)
+                && let Some(unread) = partition.unread
+            {
+                known.insert(position, unread.oldest);
+            }
+        }
+    }
+    known
+}
+
+/// What to ask each leader: the positions of all groups in its partitions, each once.
+fn requests_by_leader(
+    image: &MetadataImage,
+    groups: &[GroupLag],
+    known: &HashMap<Position, Oldest>,
+) -> RequestsByLeader {
+    let mut by_leader = RequestsByLeader::new();
+    for topic in groups.iter().flat_map(|group| &group.topics) {
+        for (position, leader) in topic.partitions.iter().filter_map(|p| locate(image, &topic.name, p)) {
+            let request = UnreadRequest { position, last: known.get(&position).copied() };
+            by_leader.entry(leader).or_default().push(request);
+        }
+    }
+
+    for requests in by_leader.values_mut() {
+        // Positions for which the leader had no time in the last measurement come first.
+        requests.sort_by_key(|request| (request.last != Some(Oldest::Unknown), request.position));
+        requests.dedup_by_key(|request| request.position);
+    }
+    by_leader
+}
+
+/// Asks all leaders at the same time. Positions without an answer are left out.
+async fn ask_all(broker: &Broker, by_leader: &RequestsByLeader) -> Vec<(Position, Unread)> {
+    let answers = join_all(by_leader.iter().map(|(leader, requests)| ask(broker, *leader, requests))).await;
+    let all = by_leader.values().zip(answers).flat_map(|(requests, answers)| requests.iter().zip(answers));
+    all.filter_map(|(request, unread)| Some((request.position, unread?))).collect()
 }
 
 /// The groups of all partitions that have been loaded, and the number of those beyond the limit.
@@ -81,14 +112,16 @@ async fn loaded_groups(broker: &Broker, image: &MetadataImage, ends: &FirstEnds)
     let left = setting!("chronik.metrics.lag.series.max").value(image).parse().unwrap_or(0);
     let (mut groups, mut budget) = {
         let budget = RefCell::new(SeriesBudget { left, omitted: 0 });
-        let groups = broker.groups.inspect(|shard| shard.lags(&mut budget.borrow_mut(), ends));
-        (Vec::from_iter(groups.into_iter().flatten()), budget.into_inner())
+        let by_shard = broker.groups.inspect(|shard| shard.lags(&mut budget.borrow_mut(), ends));
+        let groups: Vec<GroupLag> = by_shard.into_iter().flatten().collect();
+        (groups, budget.into_inner())
     };
-    let shared = groups.iter().filter(|group| group.is_share_group);
-    let progress = join_all(Vec::from_iter(
-        shared.map(|group| timeout(PROGRESS_LIMIT, broker.shares.store.list(&group.id))),
-    ))
-    .await;
+
+    // The offsets of share groups are with the share coordinator.
+    let share_groups = groups.iter().filter(|group| group.is_share_group);
+    let lists: Vec<_> =
+        share_groups.map(|group| timeout(PROGRESS_LIMIT, broker.shares.store.list(&group.id))).collect();
+    let progress = join_all(lists).await;
     for (group, progress) in groups.iter_mut().filter(|group| group.is_share_group).zip(progress) {
         group.add_progress(image, progress.ok().and_then(Result::ok).unwrap_or_default(), &mut budget);
     }
@@ -100,21 +133,20 @@ pub async fn high_watermarks(
     broker: &Broker,
     partitions: Vec<TopicIdPartition>,
 ) -> HashMap<TopicIdPartition, Offset> {
-    let (image, mut by_leader) = (broker.metadata.image(), BTreeMap::<BrokerId, Vec<UnreadRequest>>::new());
+    let image = broker.metadata.image();
+    let mut by_leader = RequestsByLeader::new();
     for id in partitions {
         if let Some(partition) =
             image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.partition))
         {
             // No record has to be read for this position.
-            by_leader
-                .entry(partition.leader)
-                .or_default()
-                .push(UnreadRequest { position: (id, Offset::MAX), last: None });
+            let request = UnreadRequest { position: (id, Offset::MAX), last: None };
+            by_leader.entry(partition.leader).or_default().push(request);
         }
     }
-    let answers = join_all(by_leader.iter().map(|(leader, requests)| ask(broker, *leader, requests))).await;
-    let all = by_leader.values().zip(answers).flat_map(|(requests, answers)| requests.iter().zip(answers));
-    all.filter_map(|(request, unread)| Some((request.position.0, unread?.high_watermark))).collect()
+
+    let unread = ask_all(broker, &by_leader).await;
+    unread.into_iter().map(|((id, _), unread)| (id, unread.high_watermark)).collect()
 }
 
 /// The position, and its partition's leader.
@@ -136,7 +168,8 @@ async fn ask(broker: &Broker, leader: BrokerId, requests: &[UnreadRequest]) -> V
 
 /// What is unread after each position. `None` for partitions that this broker does not serve as their leader.
 pub async fn answer(broker: &Broker, requests: &[UnreadRequest]) -> Vec<Option<Unread>> {
-    let (image, deadline) = (broker.metadata.image(), Instant::now() + READ_LIMIT);
+    let image = broker.metadata.image();
+    let deadline = Instant::now() + READ_LIMIT;
     let mut answers = Vec::new();
     for UnreadRequest { position: (id, offset), last } in requests {
         let led =
@@ -145,6 +178,7 @@ pub async fn answer(broker: &Broker, requests: &[UnreadRequest]) -> Vec<Option<U
             answers.push(None);
             continue;
         };
+
         let offsets = log.offsets();
         let from = offsets.log_start.max(*offset);
         let oldest = match *last {
@@ -161,14 +195,17 @@ pub async fn answer(broker: &Broker, requests: &[UnreadRequest]) -> Vec<Option<U
     answers
 }
 
+/// Finds the first batch from this offset on that a consumer would be given.
 async fn read_oldest(log: &dyn PartitionHandle, mut from: Offset, offsets: Offsets) -> Oldest {
     let Offsets { last_stable, high_watermark, .. } = offsets;
     for _ in 0..READS_MAX {
-        let (to, read) = match from < last_stable {
-            true => (last_stable, log.read_committed(from, last_stable, READ_BYTES, true)),
-            false => (high_watermark, log.read(from, high_watermark, READ_BYTES, true)),
+        let (to, read) = if from < last_stable {
+            (last_stable, log.read_committed(from, last_stable, READ_BYTES, true))
+        } else {
+            (high_watermark, log.read(from, high_watermark, READ_BYTES, true))
         };
         let Ok(read) = read.await else { break };
+
         // Without any batch, compaction has removed all of them.
         from = to;
         for (batch, _) in read.pieces.iter().flat_map(|piece| Batches::new(piece, Crc::Skip).flatten()) {

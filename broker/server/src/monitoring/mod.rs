@@ -23,7 +23,9 @@ const LAG_LIMIT: Duration = lag::ANSWER_LIMIT.saturating_add(Duration::from_mill
 
 /// The lag of the groups that this broker coordinates, and the use of its disks, as far as they are known in time.
 pub async fn measure(broker: &Arc<Broker>) -> (Option<Arc<Lags>>, Option<Arc<Space>>) {
-    broker.tier.iter().for_each(|tier| tier.observe());
+    if let Some(tier) = &broker.tier {
+        tier.observe();
+    }
     tokio::join!(
         broker.lags.get(LAG_LIMIT, |last| lag::measure(broker.clone(), last)),
         broker.space.get(SPACE_LIMIT, |_| space::measure(broker.clone())),

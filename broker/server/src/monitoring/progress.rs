@@ -39,18 +39,25 @@ pub async fn bytes_left(
         (0..).map(|partition| TopicIdPartition { topic_id: topic.id, partition }).zip(&topic.partitions)
     });
     let moving: Vec<_> = all.filter(|(_, p)| p.replicas.contains(&leaving)).collect();
+
+    // Each leader and each new replica is asked for its sizes.
     let mut by_broker: BTreeMap<BrokerId, Vec<TopicIdPartition>> = BTreeMap::new();
     for (id, p) in &moving {
-        p.adding().chain([p.leader]).for_each(|of| by_broker.entry(of).or_default().push(*id));
+        for replica in p.adding().chain([p.leader]) {
+            by_broker.entry(replica).or_default().push(*id);
+        }
     }
     let answers = join_all(by_broker.iter().map(|(of, ids)| sizes(broker, *of, ids))).await;
     let mut known = HashMap::new();
     for ((of, ids), sizes) in by_broker.iter().zip(answers) {
         known.extend(ids.iter().map(|id| (*id, *of)).zip(sizes));
     }
+
     let left = |(id, p): (TopicIdPartition, &PartitionImage)| {
         let size = |of: BrokerId| known.get(&(id, of)).copied().unwrap_or(0);
         let catching_up = p.adding().filter(|new| !p.isr.contains(new));
+
+        // A partition that is not being moved off the broker yet has to be copied in full.
         let not_begun = if p.target().contains(&leaving) { size(p.leader) } else { 0 };
         (id, not_begun + catching_up.map(|new| size(p.leader).saturating_sub(size(new))).sum::<u64>())
     };

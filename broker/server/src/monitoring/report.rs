@@ -4,7 +4,9 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chronik_common::metrics::Space;
 use chronik_coordinators::group::lag::{GroupLag, age_ms, records, uncommitted_records};
+use chronik_core::metadata::MetadataImage;
 use chronik_peer::message::monitoring::{BrokerReport, GroupReport, ProfileReport, TopicReport, WalReport};
 use chronik_peer::{PeerRequest, PeerResponse};
 use chronik_protocol::ids::BrokerId;
@@ -32,24 +34,50 @@ pub async fn of(broker: &Arc<Broker>, id: BrokerId) -> Option<BrokerReport> {
 /// The report of this broker.
 pub async fn own(broker: &Arc<Broker>) -> BrokerReport {
     let (lags, space) = super::measure(broker).await;
-    let (image, metrics) = (broker.metadata.image(), &broker.metrics);
-    let topics = image.topics().take(TOPICS_MAX).filter_map(|topic| {
-        let traffic = metrics.storage.traffic.existing(topic.id)?;
-        Some(TopicReport {
-            name: topic.name.to_string(),
-            size_bytes: space.as_ref().and_then(|space| space.topics.get(&topic.id).copied()),
-            produced_records: traffic.produced.records(),
-            fetched_records: traffic.fetched.records(),
-        })
-    });
+    let image = broker.metadata.image();
+
     let groups = lags.iter().flat_map(|lags| lags.groups.iter().map(|group| summary(group, lags.at_ms)));
     let mut groups: Vec<_> = groups.collect();
     groups.sort_by_key(|group| Reverse((group.lag_ms, group.lag_records, group.uncommitted_records)));
     let more_groups = groups.len().saturating_sub(GROUPS_MAX) + lags.map_or(0, |lags| lags.omitted);
     groups.truncate(GROUPS_MAX);
+
+    BrokerReport {
+        broker_id: broker.config.broker_id.0,
+        version: env!("CARGO_PKG_VERSION").to_string(),
+        is_unoptimised: build_info::IS_UNOPTIMISED,
+        topics: topics(broker, &image, space.as_deref()),
+        disks: space.as_ref().map(|space| space.disks.clone()).unwrap_or_default(),
+        groups,
+        more_groups,
+        profiles: profiles(broker, &image),
+        tier: broker.tier_report(),
+        wal: Some(wal(broker)),
+    }
+}
+
+/// The topics for which this broker counts traffic.
+fn topics(broker: &Broker, image: &MetadataImage, space: Option<&Space>) -> Vec<TopicReport> {
+    let topics = image.topics().take(TOPICS_MAX).filter_map(|topic| {
+        let traffic = broker.metrics.storage.traffic.existing(topic.id)?;
+        Some(TopicReport {
+            name: topic.name.to_string(),
+            size_bytes: space.and_then(|space| space.topics.get(&topic.id).copied()),
+            produced_records: traffic.produced.records(),
+            fetched_records: traffic.fetched.records(),
+        })
+    });
+    topics.collect()
+}
+
+/// The WAL profiles with which this broker has written.
+fn profiles(broker: &Broker, image: &MetadataImage) -> Vec<ProfileReport> {
     let profiles = image.wal_profiles().keys().filter_map(|name| {
-        let profile =
-            metrics.storage.existing_profile(name).filter(|profile| profile.group_records.count() > 0)?;
+        let profile = broker
+            .metrics
+            .storage
+            .existing_profile(name)
+            .filter(|profile| profile.group_records.count() > 0)?;
         Some(ProfileReport {
             name: name.to_string(),
             group_records: profile.group_records.buckets(),
@@ -57,22 +85,12 @@ pub async fn own(broker: &Arc<Broker>) -> BrokerReport {
             produce_seconds: profile.produce.buckets(),
         })
     });
-    BrokerReport {
-        broker_id: broker.config.broker_id.0,
-        version: env!("CARGO_PKG_VERSION").to_string(),
-        is_unoptimised: build_info::IS_UNOPTIMISED,
-        topics: topics.collect(),
-        disks: space.as_ref().map(|space| space.disks.clone()).unwrap_or_default(),
-        groups,
-        more_groups,
-        profiles: profiles.collect(),
-        tier: broker.tier_report(),
-        wal: Some(wal(broker)),
-    }
+    profiles.collect()
 }
 
 fn wal(broker: &Broker) -> WalReport {
-    let (chosen, metrics) = (broker.identity.wal_mode.load(), broker.metrics.storage.wal("data"));
+    let chosen = broker.identity.wal_mode.load();
+    let metrics = broker.metrics.storage.wal("data");
     WalReport {
         flush_mode: chosen.mode.flush.to_string(),
         in_flight: chosen.mode.in_flight,

@@ -13,7 +13,8 @@ pub async fn measure(broker: Arc<Broker>) -> Space {
 }
 
 fn of(broker: &Broker) -> Space {
-    let (image, config) = (broker.metadata.image(), &broker.config);
+    let image = broker.metadata.image();
+    let config = &broker.config;
     let topics = image.topics().filter_map(|topic| {
         let replicas =
             (0..).zip(&topic.partitions).filter_map(|(index, _)| broker.local_replica(topic, index).ok());
@@ -21,6 +22,7 @@ fn of(broker: &Broker) -> Space {
             replicas.filter_map(|replica| broker.logs.partition(replica.id)).map(|log| log.size_bytes());
         Some((topic.id, sizes.reduce(u64::saturating_add)?))
     });
+
     let dirs = [("data", &config.data_dir), ("wal", &config.wal_dir), ("metadata", &config.metadata_dir)];
     let disks = dirs.into_iter().filter_map(|(name, dir)| {
         let Capacity { free_bytes, size_bytes } = Capacity::known(dir)?;

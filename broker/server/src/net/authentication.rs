@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chronik_common::audit::{Actor, Event, Kind, Outcome};
 use chronik_common::logging::LineLimit;
-use chronik_config::sasl::{AuthError, AuthenticatedUser, Exchange, Sasl};
+use chronik_config::sasl::{AuthError, AuthenticatedUser, Exchange, Mechanism, Sasl};
 use chronik_protocol::wire::guard;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{
@@ -39,7 +39,8 @@ static FAILURES: LineLimit = LineLimit::new();
 /// Logs and counts a failure, after which the connection is closed.
 pub fn log_failure(broker: &Broker, conn: &ConnectionInfo, why: &str) {
     broker.metrics.network.authentication_failures.inc();
-    let (from, listener) = (conn.peer.ip().to_canonical(), &conn.listener);
+    let from = conn.peer.ip().to_canonical();
+    let listener = &conn.listener;
     broker.audit.record(|| {
         let uses_sasl = broker.config.authentication.sasl.contains_key(&**listener);
         let principal = conn.authenticated.get().map(|user| format!("User:{user}"));
@@ -90,6 +91,9 @@ enum StepError {
     #[error("a connection of user {first:?} cannot re-authenticate as {user:?}")]
     UserChanged { first: String, user: String },
 }
+
+/// The error for the client, and the reason for the log.
+type Refusal = (ResponseError, String);
 
 /// A failed authentication: the reason for the log, and the last response.
 struct Failure {
@@ -157,23 +161,17 @@ impl<'a> Session<'a> {
         Err(response)
     }
 
+    /// Serves a frame if the state allows it. Any other frame ends the authentication.
     async fn advance(&mut self, frame: Bytes, received: Instant) -> Result<Reply, Failure> {
         if let State::Exchanging { is_bare: true, .. } = self.state {
             let (answer, _) = self.step(&frame).await?;
             let framed = [&(answer.len() as u32).to_be_bytes(), answer.as_bytes()].concat();
             return Ok(Reply::Now(Frame { pieces: vec![framed.into()] }));
         }
-        let facts = guard::check_header(&frame)
-            .map_err(|_| "the client sent data that is not a Kafka request".to_owned())?;
-        let (api_key, version, body) = (facts.api_key, facts.api_version, frame.slice(facts.header_bytes..));
-        let is_served = api::is_served(api_key, version);
-        if is_served && DECODED.iter().any(|key| *key as i16 == api_key) {
-            guard::check_body(api_key, version, &body, &guard::Limits::default())
-                .map_err(|e| e.to_string())?;
-        }
-        let head = RequestHead { api_key, version, correlation_id: facts.correlation_id, client_id: None };
-        let (broker, conn) = (self.broker.clone(), self.conn.clone());
-        let request = Request { broker, conn, head, body, permit: RequestPermit::none(), received };
+
+        let request = self.parse(frame, received)?;
+        let api_key = request.head.api_key;
+        let is_served = api::is_served(api_key, request.head.version);
         match (ApiKey::try_from(api_key), &mut self.state) {
             (Ok(ApiKey::ApiVersions), State::New { api_versions }) if *api_versions < API_VERSIONS_MAX => {
                 *api_versions += 1;
@@ -188,49 +186,89 @@ impl<'a> Session<'a> {
             (Ok(ApiKey::SaslAuthenticate), State::Exchanging { .. }) if is_served => {
                 self.authenticate(request).await
             }
-            (_, State::Authenticated { .. }) => Err(format!(
-                "the session of {:?} has expired, and the client did not re-authenticate",
-                self.conn.user()
-            )
-            .into()),
+            (_, State::Authenticated { .. }) => {
+                let user = self.conn.user();
+                let why =
+                    format!("the session of {user:?} has expired, and the client did not re-authenticate");
+                Err(why.into())
+            }
             (key, _) => {
                 let name = key.map_or("Other", api::name);
-                Err(format!(
+                let why = format!(
                     "unexpected {name} request before authentication; check the client's security.protocol"
-                )
-                .into())
+                );
+                Err(why.into())
             }
         }
     }
 
+    /// Reads the header of a request, and passes its body through the guard if it is going to be decoded.
+    fn parse(&self, frame: Bytes, received: Instant) -> Result<Request, Failure> {
+        let facts = guard::check_header(&frame)
+            .map_err(|_| "the client sent data that is not a Kafka request".to_owned())?;
+        let head = RequestHead {
+            api_key: facts.api_key,
+            version: facts.api_version,
+            correlation_id: facts.correlation_id,
+            client_id: None,
+        };
+        let body = frame.slice(facts.header_bytes..);
+
+        let is_decoded = api::is_served(head.api_key, head.version)
+            && DECODED.iter().any(|key| *key as i16 == head.api_key);
+        if is_decoded {
+            guard::check_body(head.api_key, head.version, &body, &guard::Limits::default())
+                .map_err(|e| e.to_string())?;
+        }
+        Ok(Request {
+            broker: self.broker.clone(),
+            conn: self.conn.clone(),
+            head,
+            body,
+            permit: RequestPermit::none(),
+            received,
+        })
+    }
+
     fn handshake(&mut self, mut request: Request) -> Result<Reply, Failure> {
         let body: SaslHandshakeRequest = request.decode()?;
-        let wanted = self.sasl.mechanisms.iter().find(|offered| offered.name == body.mechanism.as_str());
-        let refusal = match (wanted, &self.state) {
-            (_, State::Exchanging { .. }) => Some((
-                ResponseError::IllegalSaslState,
-                "a second SaslHandshake request during authentication".to_owned(),
-            )),
-            (None, _) => {
-                let name = format!("{:.20}", body.mechanism.as_str());
-                Some((
-                    ResponseError::UnsupportedSaslMechanism,
-                    format!("{name:?} is not in sasl.enabled.mechanisms"),
-                ))
-            }
-            (Some(wanted), State::Authenticated { mechanism, .. }) if wanted.name != *mechanism => Some((
-                ResponseError::IllegalSaslState,
-                "the SASL mechanism cannot change on re-authentication".to_owned(),
-            )),
-            (Some(wanted), _) => {
-                self.state =
-                    State::Exchanging { exchange: Exchange::new(wanted), is_bare: request.head.version == 0 };
+        let refusal = match self.choose_mechanism(&body.mechanism) {
+            Ok(mechanism) => {
+                self.state = State::Exchanging {
+                    exchange: Exchange::new(mechanism),
+                    is_bare: request.head.version == 0,
+                };
                 None
             }
+            Err(refusal) => Some(refusal),
         };
+
         let offered = self.sasl.mechanisms.iter().map(|offered| StrBytes::from_string(offered.name.clone()));
         let response = SaslHandshakeResponse::default().with_mechanisms(offered.collect());
         respond(request, refusal, |code| response.with_error_code(code))
+    }
+
+    /// The mechanism that a handshake asks for, if the client may begin it now.
+    fn choose_mechanism(&self, name: &str) -> Result<&'a Mechanism, Refusal> {
+        if let State::Exchanging { .. } = self.state {
+            let why = "a second SaslHandshake request during authentication";
+            return Err((ResponseError::IllegalSaslState, why.to_owned()));
+        }
+
+        let Some(wanted) = self.sasl.mechanisms.iter().find(|offered| offered.name == name) else {
+            // The client chooses the name, and it goes into the log.
+            let shortened = format!("{name:.20}");
+            let why = format!("{shortened:?} is not in sasl.enabled.mechanisms");
+            return Err((ResponseError::UnsupportedSaslMechanism, why));
+        };
+
+        if let State::Authenticated { mechanism, .. } = self.state
+            && wanted.name != mechanism
+        {
+            let why = "the SASL mechanism cannot change on re-authentication";
+            return Err((ResponseError::IllegalSaslState, why.to_owned()));
+        }
+        Ok(wanted)
     }
 
     async fn authenticate(&mut self, mut request: Request) -> Result<Reply, Failure> {
@@ -258,19 +296,25 @@ impl<'a> Session<'a> {
         let State::Exchanging { exchange, .. } = &mut self.state else {
             return Err(StepError::NoHandshake);
         };
-        let (mechanism, image) = (exchange.mechanism, self.broker.metadata.image());
+        let mechanism = exchange.mechanism;
+        let image = self.broker.metadata.image();
         let (answer, authenticated) = exchange
             .step(message, &image)
             .await
             .map_err(|cause| StepError::Rejected { mechanism: mechanism.name.clone(), cause })?;
         let Some(AuthenticatedUser { user, valid_for }) = authenticated else { return Ok((answer, None)) };
+
         if user.starts_with(RESERVED_PREFIX) {
             return Err(StepError::ReservedName(user));
         }
+
+        // The first authentication sets the user of the connection for good.
         let first = self.conn.authenticated.get_or_init(|| user.clone());
         if *first != user {
             return Err(StepError::UserChanged { first: first.clone(), user });
         }
+
+        // The session ends with the credential or at the limit of the mechanism, whichever comes first.
         let lifetime =
             valid_for.into_iter().chain(mechanism.session_max).min().map(|time| time.min(SESSION_MAX));
         self.state = State::Authenticated {
@@ -286,7 +330,7 @@ impl<'a> Session<'a> {
 /// Counts a request that does not pass `api::dispatch`, and builds its response from the error code.
 fn respond<T: Encodable + HeaderVersion>(
     request: Request,
-    refusal: Option<(ResponseError, String)>,
+    refusal: Option<Refusal>,
     response: impl FnOnce(i16) -> T,
 ) -> Result<Reply, Failure> {
     if let Some(metrics) = request.broker.metrics.api(request.head.api_key) {

@@ -62,6 +62,7 @@ pub async fn serve(
         let (mut read, mut write) = stream.split();
         return serve_requests(&mut read, &mut write, conn, broker, budget, activity).await;
     };
+
     let accepted = tokio::select! {
         biased;
         () = activity.close_requested.notified() => None,
@@ -71,12 +72,14 @@ pub async fn serve(
     if let Err(why) = super::tls::identify(&stream, &broker, &conn) {
         return authentication::log_failure(&broker, &conn, &why.to_string());
     }
+
     let (mut read, mut write) = tokio::io::split(stream);
     serve_requests(&mut read, &mut write, conn, broker, budget, activity).await;
     // Clients log an error if TLS ends without close_notify. A client that does not read is not waited for.
     let _ = tokio::time::timeout(Duration::ZERO, write.shutdown()).await;
 }
 
+/// Runs the reader and the writer of a connection until one of them ends.
 async fn serve_requests(
     read: ReadHalf<'_>,
     write: WriteHalf<'_>,
@@ -99,6 +102,7 @@ async fn serve_requests(
         session: Session::new(&broker, &conn),
     };
     let has_sasl = reader.session.is_some();
+
     let mut reader = pin!(reader.run());
     let mut writer = pin!(async {
         if let Err(WriteError::Closed(Close(why))) =
@@ -107,6 +111,7 @@ async fn serve_requests(
             log_closed(&broker, &conn, &why);
         }
     });
+
     let shutdown = tokio::select! {
         biased;
         shutdown = &mut reader => shutdown,
@@ -119,6 +124,7 @@ async fn serve_requests(
         }
         () = authentication::timed_out(&broker, &conn), if has_sasl => return,
     };
+
     responses.close();
     if let Shutdown::Drain = shutdown {
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, writer).await;
@@ -235,7 +241,8 @@ impl Reader<'_> {
         let mut frame = buffer[SIZE_LEN..].to_vec();
         buffer.clear();
 
-        let (mut charge, mut capacity) = (self.budget.empty_charge(), 0);
+        let mut charge = self.budget.empty_charge();
+        let mut capacity = 0;
         while frame.len() < size {
             if frame.len() >= capacity {
                 let next = next_capacity(frame.len(), size);

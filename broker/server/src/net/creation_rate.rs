@@ -39,6 +39,8 @@ impl CreationRateLimiter {
             }
             return None;
         }
+
+        // The limit for the whole broker delays connections, but refuses none.
         let rate =
             setting!("max.connection.creation.rate").value(&metadata.image()).parse().unwrap_or(i32::MAX);
         if rate < i32::MAX {

@@ -46,9 +46,11 @@ impl DescriptorLimits {
         let peers = config.peer_listener.as_ref().map_or(0, |_| PEERS_MAX.min(limit / PEERS_DIVISOR));
         let tier = config.tier.location.as_ref().map_or(0, |_| TIER_DESCRIPTORS);
         let reserved = BROKER_DESCRIPTORS + wal_files + admin + 2 * peers + tier;
+
         ensure!(
             limit >= reserved + CLIENTS_MIN,
-            "the limit of open files is {limit}, which leaves too few for client connections: the broker itself needs {reserved}, including {wal_files} for WAL files; raise the hard limit (ulimit -Hn, LimitNOFILE)"
+            "the limit of open files is {limit}, which leaves too few for client connections: the broker itself \
+             needs {reserved}, including {wal_files} for WAL files; raise the hard limit (ulimit -Hn, LimitNOFILE)"
         );
         Ok(DescriptorLimits { limit, clients: limit - reserved, peers })
     }
@@ -58,7 +60,8 @@ impl DescriptorLimits {
         let wanted: usize = setting!("max.connections").value(image).parse().unwrap_or(0);
         if self.clients < wanted {
             tracing::warn!(
-                "the limit of {} open files leaves {} connections for clients, fewer than max.connections={wanted}; raise the hard limit (ulimit -Hn, LimitNOFILE)",
+                "the limit of {} open files leaves {} connections for clients, fewer than max.connections={wanted}; \
+                 raise the hard limit (ulimit -Hn, LimitNOFILE)",
                 self.limit,
                 self.clients
             );

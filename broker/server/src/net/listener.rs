@@ -2,13 +2,13 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use chronik_common::logging::LineLimit;
 use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::setting;
-use chronik_storage::BoxFuture;
+use chronik_storage::{BoxFuture, lock};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
@@ -53,8 +53,8 @@ impl Connections {
         Arc::new(Connections { broker, budget, descriptors, open: Mutex::default(), started: Instant::now() })
     }
 
-    fn open(&self) -> std::sync::MutexGuard<'_, Open> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    fn open(&self) -> MutexGuard<'_, Open> {
+        lock(&self.open)
     }
 
     /// Accepts until the task is dropped.
@@ -66,25 +66,26 @@ impl Connections {
     async fn accept_all(self: Arc<Self>, listener: TcpListener, name: Arc<str>) {
         let limiter = CreationRateLimiter::new();
         loop {
-            match listener.accept().await {
-                Ok((stream, peer)) => {
-                    let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
-                    let Ok(descriptor) = self.descriptors.clone().try_acquire_owned() else {
-                        self.broker.metrics.network.connections_refused.inc();
-                        tracing::warn!(
-                            "connection refused: no file descriptors are left for clients; raise the hard limit of open files (ulimit -Hn, LimitNOFILE)"
-                        );
-                        continue;
-                    };
-                    if let Some(accepted) = limiter.pass(&self.broker, (stream, descriptor), peer.ip()).await
-                    {
-                        self.open_connection(accepted, peer, &name);
-                    }
-                }
+            let (stream, peer) = match listener.accept().await {
+                Ok(accepted) => accepted,
                 Err(e) => {
                     tracing::warn!(listener = &*name, "cannot accept a connection: {e}");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
+                    continue;
                 }
+            };
+
+            let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+            let Ok(descriptor) = self.descriptors.clone().try_acquire_owned() else {
+                self.broker.metrics.network.connections_refused.inc();
+                tracing::warn!(
+                    "connection refused: no file descriptors are left for clients; \
+                     raise the hard limit of open files (ulimit -Hn, LimitNOFILE)"
+                );
+                continue;
+            };
+            if let Some(accepted) = limiter.pass(&self.broker, (stream, descriptor), peer.ip()).await {
+                self.open_connection(accepted, peer, &name);
             }
         }
     }
@@ -97,6 +98,7 @@ impl Connections {
         (number(setting!("max.connections")), number(setting!("max.connections.per.ip")))
     }
 
+    /// Starts the task of a connection, unless a limit is reached or the broker is stopping.
     fn open_connection(
         self: &Arc<Self>,
         (stream, descriptor): (TcpStream, OwnedSemaphorePermit),
@@ -106,8 +108,11 @@ impl Connections {
         let network = &self.broker.metrics.network;
         let (max, max_per_address) = self.limits();
         let address = peer.ip().to_canonical();
+
         let mut open = self.open();
+        // The set keeps tasks that have ended until they are joined.
         while open.tasks.try_join_next().is_some() {}
+
         let from_address = open.by_address.get(&address).copied().unwrap_or(0);
         let is_full = open.activities.len() >= max;
         if open.stopping || is_full || from_address >= max_per_address {
@@ -120,17 +125,20 @@ impl Connections {
             }
             return; // Dropping the stream closes it.
         }
+
         open.by_address.insert(address, from_address + 1);
         network.connections_accepted.inc();
         network.connections.inc();
         if let Err(e) = socket::configure_client(&stream) {
             tracing::debug!(%peer, "cannot set the options of a socket: {e}");
         }
+
         let activity = Arc::new(Activity::new(self.started));
         let id = open.next;
         open.next += 1;
         let conn = Arc::new(ConnectionInfo::new(peer, name.clone()));
         open.activities.insert(id, (activity.clone(), conn.clone()));
+
         let this = self.clone();
         open.tasks.spawn(async move {
             let _guard = ConnectionGuard { connections: this.clone(), id, address };
@@ -147,11 +155,9 @@ impl Connections {
         let mut tick = tokio::time::interval(SWEEP_EVERY);
         loop {
             tick.tick().await;
-            let (requests, bytes) = (self.budget.requests(), self.budget.used_bytes());
-            self.broker.metrics.network.requests_in_work.set(requests as i64);
-            self.broker.metrics.network.request_memory_bytes.set(bytes as i64);
-            self.broker.metrics.network.fetch_memory_bytes.set(self.broker.fetch_memory.used() as i64);
+            self.update_gauges();
 
+            // An incomplete request may hold memory, so it gets less time while others wait for that.
             let stalled =
                 if self.budget.has_waiters() { partial_limit.min(HOLD_LIMIT) } else { partial_limit };
             for (activity, conn) in self.open().activities.values() {
@@ -167,6 +173,13 @@ impl Connections {
         }
     }
 
+    fn update_gauges(&self) {
+        let network = &self.broker.metrics.network;
+        network.requests_in_work.set(self.budget.requests() as i64);
+        network.request_memory_bytes.set(self.budget.used_bytes() as i64);
+        network.fetch_memory_bytes.set(self.broker.fetch_memory.used() as i64);
+    }
+
     /// Closes the open connections without answering their requests. New ones are still accepted.
     pub fn close_all(&self) {
         self.open().tasks.abort_all();
@@ -178,7 +191,9 @@ impl Connections {
         let mut tasks = {
             let mut open = self.open();
             open.stopping = true;
-            open.activities.values().for_each(|(a, _)| a.request_close(CloseReason::Stopping));
+            for (activity, _) in open.activities.values() {
+                activity.request_close(CloseReason::Stopping);
+            }
             std::mem::take(&mut open.tasks)
         };
         let all = async { while tasks.join_next().await.is_some() {} };
@@ -214,7 +229,10 @@ impl Drop for ConnectionGuard {
             }
         }
         drop(open);
-        closed.iter().for_each(|(_, conn)| self.connections.broker.shares.disconnected(conn.id));
+
+        if let Some((_, conn)) = &closed {
+            self.connections.broker.shares.disconnected(conn.id);
+        }
         self.connections.broker.metrics.network.connections.dec();
     }
 }

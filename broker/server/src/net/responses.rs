@@ -4,12 +4,13 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
 use chronik_common::vectored;
+use chronik_storage::lock;
 use futures::FutureExt;
 use tokio::io::AsyncWrite;
 use tokio::time::{Instant, timeout};
@@ -70,7 +71,7 @@ impl Responses {
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.queue)
     }
 
     pub fn close(&self) {
@@ -136,7 +137,9 @@ impl Responses {
             out.extend(frame.pieces);
             queue.pending.pop_front();
         }
-        if out.is_empty() && !(queue.closed && queue.pending.is_empty()) {
+
+        let is_finished = queue.closed && queue.pending.is_empty();
+        if out.is_empty() && !is_finished {
             return Poll::Pending;
         }
         if queue.reader_waits {

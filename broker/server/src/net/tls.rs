@@ -36,6 +36,7 @@ pub async fn accept(
         },
         Err(_) => format!("no TLS handshake began within {FIRST_BYTE_LIMIT:?}"),
     };
+
     metrics.network.tls_failures.inc();
     audit.record(|| {
         Event::new(Kind::Authentication, Actor::at(from, listener), "TLS").ended(Outcome::Failed, &why)
