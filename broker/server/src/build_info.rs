@@ -1,4 +1,5 @@
-//! Whether this program was compiled without optimisation, as by a plain `cargo run`. Nobody should measure or deploy it unawares.
+//! Whether this program was compiled without optimisation, as by a plain `cargo run`. Nobody should measure or deploy
+//! it unawares.
 
 pub const IS_UNOPTIMISED: bool = matches!(env!("CHRONIK_OPT_LEVEL").as_bytes(), b"0");
 

@@ -14,7 +14,8 @@ use tokio::sync::OwnedSemaphorePermit;
 const ALWAYS_BYTES: usize = 64 << 10;
 /// A request waits this long for memory even if its own time is up. Otherwise its client would ask again at once.
 const WAIT_MIN: Duration = Duration::from_millis(500);
-/// One partition may be read at a time for this many bytes of the limit. Its result takes about a quarter of that, without records.
+/// One partition may be read at a time for this many bytes of the limit. Its result takes about a quarter of that,
+/// without records.
 const BYTES_PER_PARTITION: usize = 1 << 10;
 /// What a request keeps for each partition while it waits.
 const BYTES_PER_WAITING_PARTITION: usize = 160;
@@ -71,8 +72,8 @@ impl FetchMemory {
         Reservation { bytes: permit.as_ref().map_or(ALWAYS_BYTES, OwnedSemaphorePermit::num_permits), permit }
     }
 
-    /// Waits for the memory of one batch, and adds up to `more` bytes. A batch above the limit waits for all of the memory. `None` if
-    /// the time is up. The caller must not hold a reservation.
+    /// Waits for the memory of one batch, and adds up to `more` bytes. A batch above the limit waits for all of the
+    /// memory. `None` if the time is up. The caller must not hold a reservation.
     pub async fn reserve_batch(
         &self,
         batch_bytes: usize,

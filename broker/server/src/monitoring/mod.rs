@@ -1,5 +1,5 @@
-//! Figures for `/metrics` and the status page that take more than reading a counter: they need the disk or other brokers. They are
-//! measured only when somebody asks.
+//! Figures for `/metrics` and the status page that take more than reading a counter: they need the disk or other
+//! brokers. They are measured only when somebody asks.
 
 pub mod lag;
 pub mod progress;

@@ -42,7 +42,8 @@ impl Activity {
         }
     }
 
-    /// Notes that the broker waits for the rest of a request from now on. The time for which it did not read is not the client's fault.
+    /// Notes that the broker waits for the rest of a request from now on. The time for which it did not read is not the
+    /// client's fault.
     pub(super) fn expect_rest(&self) {
         self.arrived(Instant::now());
         self.partial.store(true, Ordering::Relaxed);

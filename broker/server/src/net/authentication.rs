@@ -24,7 +24,8 @@ use crate::broker::{Broker, ConnectionInfo};
 /// The time limit of the first authentication. Re-authentication has none, because its responses may wait behind those
 /// of long requests.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
-/// The most ApiVersions requests before the handshake. Clients need two if they try a version that is too new, and some send more.
+/// The most ApiVersions requests before the handshake. Clients need two if they try a version that is too new, and some
+/// send more.
 const API_VERSIONS_MAX: u8 = 8;
 /// The APIs whose bodies are decoded before authentication. The bodies of other requests are not even looked at.
 const DECODED: [ApiKey; 3] = [ApiKey::ApiVersions, ApiKey::SaslHandshake, ApiKey::SaslAuthenticate];

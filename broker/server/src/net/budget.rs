@@ -167,7 +167,8 @@ impl Budget {
         charge.bytes += bytes;
     }
 
-    /// Adds the memory for decoding a request that has arrived. It does not wait for a little, since it would keep much more meanwhile.
+    /// Adds the memory for decoding a request that has arrived. It does not wait for a little, since it would keep much
+    /// more meanwhile.
     pub async fn grow_to_decode(&self, charge: &mut Charge, bytes: usize) {
         if bytes as u64 <= charge.bytes / 2 {
             charge.force(bytes as u64);

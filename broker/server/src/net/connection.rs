@@ -2,8 +2,9 @@
 //! writer that sends the responses in the same order. Both are parts of one task: waking another one for each
 //! response would cost as much as building it.
 //!
-//! Small requests arrive in the connection's own buffer of a few kilobytes. A larger one gets a buffer of its own, which is charged
-//! to the broker's [`Budget`]. At a limit, and while the client is over a quota, the broker stops reading from the connection.
+//! Small requests arrive in the connection's own buffer of a few kilobytes. A larger one gets a buffer of its own,
+//! which is charged to the broker's [`Budget`]. At a limit, and while the client is over a quota, the broker stops
+//! reading from the connection.
 
 use std::future::poll_fn;
 use std::io;
@@ -197,7 +198,8 @@ impl Reader<'_> {
         self.request(frame, charge).await
     }
 
-    /// Waits while the client is over a quota. If memory is short, waits in place of its last Fetch, and for its earlier responses.
+    /// Waits while the client is over a quota. If memory is short, waits in place of its last Fetch, and for its
+    /// earlier responses.
     async fn pause_if_needed(&mut self) -> Result<(), Shutdown> {
         while let Some(left) = self.broker.throttler.pause_left(self.conn) {
             self.unless_closed(Box::pin(tokio::time::sleep(left.min(MUTE_CHECK)))).await?;
@@ -403,8 +405,8 @@ impl Reader<'_> {
     }
 }
 
-/// The next size of the buffer for a frame, of which `arrived` bytes are there. The sizes are counted down from the frame's, so that
-/// growing copies at most a third of it.
+/// The next size of the buffer for a frame, of which `arrived` bytes are there. The sizes are counted down from the
+/// frame's, so that growing copies at most a third of it.
 fn next_capacity(arrived: usize, frame_size: usize) -> usize {
     let mut capacity = frame_size;
     while capacity > FIRST_BUFFER_BYTES.max(arrived * GROWTH_FACTOR) {

@@ -17,8 +17,8 @@ const PEERS_MAX: usize = 1_000;
 /// The fewest client connections with which a broker is of any use.
 const CLIENTS_MIN: usize = 16;
 
-/// Raises the soft limit of open files to the hard one, since the usual 1,024 is meant for programs that use `select`. Returns the
-/// limit that applies.
+/// Raises the soft limit of open files to the hard one, since the usual 1,024 is meant for programs that use `select`.
+/// Returns the limit that applies.
 pub fn raise_limit() -> usize {
     let maximum = getrlimit(Resource::Nofile).maximum;
     // If the limit cannot be raised, the old one applies.

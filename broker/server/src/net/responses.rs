@@ -224,8 +224,8 @@ fn not_reading(why_closed: &str) -> WriteError {
     Close(format!("the client does not read its responses, and {why_closed}")).into()
 }
 
-/// Copies the pieces that share a buffer, such as a group of the write-ahead log or a chunk of the tier. A response is charged only
-/// for its own bytes, but would keep the whole buffer after the cache has evicted it.
+/// Copies the pieces that share a buffer, such as a group of the write-ahead log or a chunk of the tier. A response is
+/// charged only for its own bytes, but would keep the whole buffer after the cache has evicted it.
 async fn detach(pieces: &mut [Bytes]) {
     for piece in pieces.iter_mut().filter(|piece| !piece.is_empty() && !piece.is_unique()) {
         *piece = Bytes::copy_from_slice(piece);

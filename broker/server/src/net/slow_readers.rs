@@ -1,6 +1,8 @@
-//! Limits the connections whose sockets do not take their responses. Small responses and the buffers of TLS are in no other budget.
+//! Limits the connections whose sockets do not take their responses. Small responses and the buffers of TLS are in no
+//! other budget.
 //!
-//! Making others wait would let a few hundred such clients stop all consumers. So the one that has not read for the longest time is closed.
+//! Making others wait would let a few hundred such clients stop all consumers. So the one that has not read for the
+//! longest time is closed.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

@@ -7,8 +7,8 @@ use chronik_config::HostPort;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 
-/// The most bytes that wait in the kernel for a client to read. By default that is megabytes, which count for the memory limit but
-/// for no budget, and hide the progress of a slow client.
+/// The most bytes that wait in the kernel for a client to read. By default that is megabytes, which count for the
+/// memory limit but for no budget, and hide the progress of a slow client.
 const UNSENT_BYTES_MAX: u32 = 256 << 10;
 
 /// Sets the options of a client's connection.
@@ -23,8 +23,8 @@ pub async fn bind(name: &str, address: &HostPort, backlog: u32) -> io::Result<Tc
     bound.map_err(|e| io::Error::new(e.kind(), format!("listener {name} cannot bind {address}: {e}")))
 }
 
-/// As in Kafka, an address without a host accepts both IPv4 and IPv6, if the machine has IPv6. `backlog` connections may wait to be
-/// accepted.
+/// As in Kafka, an address without a host accepts both IPv4 and IPv6, if the machine has IPv6. `backlog` connections
+/// may wait to be accepted.
 pub async fn listen(address: &HostPort, backlog: u32) -> io::Result<TcpListener> {
     if address.host.is_empty()
         && let Ok(socket) = TcpSocket::new_v6()

@@ -1,4 +1,5 @@
-//! The acknowledgements in ShareFetch and ShareAcknowledge. They take effect when they arrive, and are confirmed when they are stored.
+//! The acknowledgements in ShareFetch and ShareAcknowledge. They take effect when they arrive, and are confirmed when
+//! they are stored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! ShareFetch (78): acknowledges records, and acquires others from the partitions of the member's session. It waits if there are none.
+//! ShareFetch (78): acknowledges records, and acquires others from the partitions of the member's session. It waits if
+//! there are none.
 
 mod acquire;
 

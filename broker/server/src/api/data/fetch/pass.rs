@@ -1,7 +1,7 @@
 //! Reads all requested partitions once, and divides the space in the response among them.
 //!
-//! Partitions get their space in the order of the request. They are read side by side as long as all their limits fit, so nothing is
-//! read that cannot be sent.
+//! Partitions get their space in the order of the request. They are read side by side as long as all their limits fit,
+//! so nothing is read that cannot be sent.
 
 use chronik_core::metadata::MetadataImage;
 use chronik_storage::partition::Rest;
@@ -97,8 +97,8 @@ impl Pass {
         planned.len() < READS_MAX && planned_bytes + limit <= self.bytes_left
     }
 
-    /// The first batch of a response may exceed the client's limits, so that the client always makes progress (KIP-74). Returns its
-    /// size if it exceeds the memory, too.
+    /// The first batch of a response may exceed the client's limits, so that the client always makes progress (KIP-74).
+    /// Returns its size if it exceeds the memory, too.
     async fn read_first(
         &mut self,
         image: &MetadataImage,

@@ -34,8 +34,8 @@ pub struct Reader {
     pub max_bytes: i64,
     /// The client is over its quota, and gets no records.
     pub throttled: bool,
-    /// Whether the request waits for more memory if its first batch does not fit. Once such a wait has timed out, those partitions
-    /// are answered without records.
+    /// Whether the request waits for more memory if its first batch does not fit. Once such a wait has timed out, those
+    /// partitions are answered without records.
     pub waits_for_memory: bool,
 }
 

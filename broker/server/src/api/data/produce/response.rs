@@ -1,7 +1,7 @@
 //! Encodes the response to a Produce request.
 //!
-//! The usual one, without errors, is written directly: building and encoding its structures would take a sixth of the instructions of
-//! a small request. Errors are added to this draft afterwards.
+//! The usual one, without errors, is written directly: building and encoding its structures would take a sixth of the
+//! instructions of a small request. Errors are added to this draft afterwards.
 
 use bytes::{Buf, BufMut, Bytes};
 use chronik_core::metadata::MetadataImage;
@@ -30,7 +30,8 @@ const FLEXIBLE_FROM: i16 = 9;
 /// From this version on, responses name the current leader (KIP-951).
 const HINTS_FROM: i16 = 10;
 
-/// Encodes the response as if no batch had an error. `outcomes` has one element for each batch. `None` if it is too large for a frame.
+/// Encodes the response as if no batch had an error. `outcomes` has one element for each batch. `None` if it is too
+/// large for a frame.
 pub fn draft(head: &RequestHead, batches: &[ProducedBatch<'_>], outcomes: &[Outcome]) -> Option<Bytes> {
     let version = head.version;
     let is_flexible = head.version >= FLEXIBLE_FROM;

@@ -69,8 +69,8 @@ pub async fn verify(request: &ParsedRequest<'_>, id: &str) -> Verifications {
     }
 }
 
-/// Resolves if a request must not wait any longer. Those that wait for a hanging coordinator would otherwise take the memory of all
-/// other producers.
+/// Resolves if a request must not wait any longer. Those that wait for a hanging coordinator would otherwise take the
+/// memory of all other producers.
 async fn until_memory_is_needed(unverified_bytes: &MemoryBudget, frame_bytes: usize) {
     tokio::time::sleep(UNCOUNTED_WAIT).await;
     if let Some(_held) = unverified_bytes.try_reserve(frame_bytes) {

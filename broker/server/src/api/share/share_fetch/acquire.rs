@@ -41,8 +41,8 @@ pub struct Fetch {
     pub min_bytes: usize,
     pub max_bytes: usize,
     pub deadline: Instant,
-    /// Whether the request waits for more memory if its first batch does not fit. Once such a wait has timed out, those partitions
-    /// are left out.
+    /// Whether the request waits for more memory if its first batch does not fit. Once such a wait has timed out, those
+    /// partitions are left out.
     pub waits_for_memory: bool,
 }
 
