@@ -80,7 +80,7 @@ pub async fn serve(
     let _ = tokio::time::timeout(Duration::ZERO, write.shutdown()).await;
 }
 
-/// Runs the reader and the writer of a connection until one of them ends.
+/// Runs the reader and the writer of a connection. When one of them ends, the other may still finish its work.
 async fn serve_requests(
     read: ReadHalf<'_>,
     write: WriteHalf<'_>,

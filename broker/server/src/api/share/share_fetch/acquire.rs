@@ -103,7 +103,7 @@ impl Fetch {
             let is_last =
                 self.deadline <= Instant::now() || self.partitions.is_empty() || self.demand.records <= 0;
 
-            // `for_batch` is set if the last pass has found a batch that did not fit, and has waited for its memory.
+            // `for_batch` is set if the previous pass found a batch that did not fit, and its memory has been reserved.
             let (memory, batch_bytes) =
                 for_batch.take().unwrap_or_else(|| (broker.fetch_memory.reserve(self.max_bytes), 0));
             // The first batch of a response may exceed the member's limit.
