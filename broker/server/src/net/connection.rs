@@ -2,8 +2,9 @@
 //! writer that sends the responses in the same order. Both are parts of one task: waking another one for each
 //! response would cost as much as building it.
 //!
-//! Small requests arrive in the connection's own buffer of a few kilobytes. A larger one gets a buffer of its own, which is charged
-//! to the broker's [`Budget`]. At a limit, and while the client is over a quota, the broker stops reading from the connection.
+//! Small requests arrive in the connection's own buffer of a few kilobytes. A larger one gets a buffer of its own,
+//! which is charged to the broker's [`Budget`]. At a limit, and while the client is over a quota, the broker stops
+//! reading from the connection.
 
 use std::future::poll_fn;
 use std::io;
@@ -62,6 +63,7 @@ pub async fn serve(
         let (mut read, mut write) = stream.split();
         return serve_requests(&mut read, &mut write, conn, broker, budget, activity).await;
     };
+
     let accepted = tokio::select! {
         biased;
         () = activity.close_requested.notified() => None,
@@ -71,12 +73,14 @@ pub async fn serve(
     if let Err(why) = super::tls::identify(&stream, &broker, &conn) {
         return authentication::log_failure(&broker, &conn, &why.to_string());
     }
+
     let (mut read, mut write) = tokio::io::split(stream);
     serve_requests(&mut read, &mut write, conn, broker, budget, activity).await;
     // Clients log an error if TLS ends without close_notify. A client that does not read is not waited for.
     let _ = tokio::time::timeout(Duration::ZERO, write.shutdown()).await;
 }
 
+/// Runs the reader and the writer of a connection. When one of them ends, the other may still finish its work.
 async fn serve_requests(
     read: ReadHalf<'_>,
     write: WriteHalf<'_>,
@@ -99,6 +103,7 @@ async fn serve_requests(
         session: Session::new(&broker, &conn),
     };
     let has_sasl = reader.session.is_some();
+
     let mut reader = pin!(reader.run());
     let mut writer = pin!(async {
         if let Err(WriteError::Closed(Close(why))) =
@@ -107,6 +112,7 @@ async fn serve_requests(
             log_closed(&broker, &conn, &why);
         }
     });
+
     let shutdown = tokio::select! {
         biased;
         shutdown = &mut reader => shutdown,
@@ -119,6 +125,7 @@ async fn serve_requests(
         }
         () = authentication::timed_out(&broker, &conn), if has_sasl => return,
     };
+
     responses.close();
     if let Shutdown::Drain = shutdown {
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, writer).await;
@@ -191,7 +198,8 @@ impl Reader<'_> {
         self.request(frame, charge).await
     }
 
-    /// Waits while the client is over a quota. If memory is short, waits in place of its last Fetch, and for its earlier responses.
+    /// Waits while the client is over a quota. If memory is short, waits in place of its last Fetch, and for its
+    /// earlier responses.
     async fn pause_if_needed(&mut self) -> Result<(), Shutdown> {
         while let Some(left) = self.broker.throttler.pause_left(self.conn) {
             self.unless_closed(Box::pin(tokio::time::sleep(left.min(MUTE_CHECK)))).await?;
@@ -235,7 +243,8 @@ impl Reader<'_> {
         let mut frame = buffer[SIZE_LEN..].to_vec();
         buffer.clear();
 
-        let (mut charge, mut capacity) = (self.budget.empty_charge(), 0);
+        let mut charge = self.budget.empty_charge();
+        let mut capacity = 0;
         while frame.len() < size {
             if frame.len() >= capacity {
                 let next = next_capacity(frame.len(), size);
@@ -396,8 +405,8 @@ impl Reader<'_> {
     }
 }
 
-/// The next size of the buffer for a frame, of which `arrived` bytes are there. The sizes are counted down from the frame's, so that
-/// growing copies at most a third of it.
+/// The next size of the buffer for a frame, of which `arrived` bytes are there. The sizes are counted down from the
+/// frame's, so that growing copies at most a third of it.
 fn next_capacity(arrived: usize, frame_size: usize) -> usize {
     let mut capacity = frame_size;
     while capacity > FIRST_BUFFER_BYTES.max(arrived * GROWTH_FACTOR) {
