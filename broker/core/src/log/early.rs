@@ -3,8 +3,6 @@
 
 use chronik_protocol::ids::Offset;
 
-use super::partition_log::PartitionLog;
-
 /// The offsets up to which the followers' progress allows early acknowledgements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EarlyLimit {
@@ -18,38 +16,19 @@ pub struct EarlyLimit {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Early {
-    limit: Option<EarlyLimit>,
-    acknowledged_end: Offset,
-    readable_end: Offset,
+    pub limit: Option<EarlyLimit>,
+    pub acknowledged_end: Offset,
+    pub readable_end: Offset,
 }
 
-impl PartitionLog {
-    /// Sets the limit for early acknowledgements; `None` if only committed records are acknowledged from now on.
-    pub fn set_early_limit(&mut self, limit: Option<EarlyLimit>) {
-        self.early.limit = limit;
-        self.advance_early();
-    }
-
-    pub(super) fn advance_early(&mut self) {
-        let Some(limit) = self.early.limit else { return };
-        let end = limit.with_own_flush.min(self.durable_end()).max(limit.without_own_flush);
+impl Early {
+    /// Moves both ends as far as the limit allows, given the end of the leader's own flushed records.
+    pub fn advance(&mut self, durable_end: Offset) {
+        let Some(limit) = self.limit else { return };
+        let end = limit.with_own_flush.min(durable_end).max(limit.without_own_flush);
         if end > limit.epoch_start {
-            self.early.acknowledged_end = self.early.acknowledged_end.max(end);
-            self.early.readable_end = self.early.readable_end.max(if limit.is_readable { end } else { 0 });
+            self.acknowledged_end = self.acknowledged_end.max(end);
+            self.readable_end = self.readable_end.max(if limit.is_readable { end } else { 0 });
         }
-    }
-
-    pub fn acknowledges_early(&self) -> bool {
-        self.early.limit.is_some()
-    }
-
-    /// Below this offset, `acks=all` is answered, except for transactions.
-    pub fn acknowledged_end(&self) -> Offset {
-        self.early.acknowledged_end.max(self.high_watermark)
-    }
-
-    /// What consumers get as the high watermark (invariant 10).
-    pub fn readable_end(&self) -> Offset {
-        self.early.readable_end.max(self.high_watermark)
     }
 }

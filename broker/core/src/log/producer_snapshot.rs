@@ -48,6 +48,19 @@ impl ProducerStateMap {
         reader.end()?;
         Ok(map.with(producers))
     }
+
+    /// Reads another broker's snapshot, with the same limit. Its producers expire from `now_ms` on: the stored times
+    /// come from that broker's clock.
+    pub(super) fn decode_foreign(
+        &self,
+        bytes: &[u8],
+        now_ms: i64,
+    ) -> Result<ProducerStateMap, SnapshotError> {
+        let map = ProducerStateMap::decode(bytes, self.limit())?;
+        let renewed =
+            map.producers.iter().map(|(id, it)| (*id, Producer { last_append_ms: now_ms, ..it.clone() }));
+        Ok(self.begin_at(map.end_offset).with(renewed))
+    }
 }
 
 pub(super) fn write_producer(out: &mut Writer, producer: &Producer, version: u16) {

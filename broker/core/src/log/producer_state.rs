@@ -14,9 +14,8 @@ use kafka_protocol::error::ResponseError;
 use rpds::RedBlackTreeMapSync;
 use thiserror::Error;
 
-use super::codec::SnapshotError;
-use super::linked::NO_COORDINATOR;
 use super::transactions::{AbortedTransaction, Ended, EndedTransactions};
+use super::writers::NO_COORDINATOR;
 use crate::clock::Now;
 use crate::plant;
 
@@ -456,19 +455,6 @@ impl ProducerStateMap {
     /// A state without any knowledge of the log below `offset`, with the same limit.
     pub(super) fn begin_at(&self, offset: Offset) -> ProducerStateMap {
         ProducerStateMap::new(offset, self.max_producers)
-    }
-
-    /// Reads another broker's snapshot, with the same limit. Its producers expire from `now_ms` on: the stored times
-    /// come from that broker's clock.
-    pub(super) fn decode_foreign(
-        &self,
-        bytes: &[u8],
-        now_ms: i64,
-    ) -> Result<ProducerStateMap, SnapshotError> {
-        let map = ProducerStateMap::decode(bytes, self.max_producers)?;
-        let renewed =
-            map.producers.iter().map(|(id, it)| (*id, Producer { last_append_ms: now_ms, ..it.clone() }));
-        Ok(self.begin_at(map.end_offset).with(renewed))
     }
 
     /// The state without the batches that begin at `end` or later. A batch that contains `end` stays: a log may start

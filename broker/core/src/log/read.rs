@@ -1,13 +1,12 @@
-//! Reads of a partition: where the records for a fetch or a search by timestamp are.
+//! What a fetch or a search by timestamp asks of a log, and the plans with which the log answers.
 
 use bytes::Bytes;
 use chronik_protocol::ids::{LeaderEpoch, Offset};
-use chronik_protocol::record_batch::{BatchHeader, Batches, Crc, RecordIter};
+use chronik_protocol::record_batch::RecordIter;
 use kafka_protocol::error::ResponseError;
 use thiserror::Error;
 
-use super::partition_log::PartitionLog;
-use super::tail::{Run, WalSpan};
+use super::tail::{WalSpan, visible};
 
 /// The log does not contain this offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -55,7 +54,7 @@ pub enum ReadPlan {
     /// Whole batches in order. The first one contains the requested offset, and perhaps earlier ones, which consumers
     /// skip.
     Memory(Vec<Bytes>),
-    /// Read the span, then [`trim_run`] it to `up_to`.
+    /// Read the span, then [`trim_run`](super::trim_run) it to `up_to`.
     Wal { span: WalSpan, up_to: Offset },
     /// Read segments from the batch that contains `from`, up to batches that end below `up_to`.
     Segment { from: Offset, up_to: Offset },
@@ -85,115 +84,6 @@ pub enum TimestampPlan {
         from: Offset,
         up_to: Offset,
     },
-}
-
-impl PartitionLog {
-    /// Plans a fetch. It never includes a batch that reaches the limit or beyond.
-    ///
-    /// # Errors
-    /// [`OffsetOutOfRange`] below the log's start or beyond its end. Between limit and end the plan is `Empty`.
-    pub fn read(&self, request: &ReadRequest) -> Result<ReadPlan, OffsetOutOfRange> {
-        let ReadRequest { from, max_bytes, at_least_one, up_to } = *request;
-        let (log_start, log_end) = (self.log_start(), self.log_end());
-        if from < log_start || from > log_end {
-            return Err(OffsetOutOfRange { offset: from, log_start, log_end });
-        }
-        let limit = self.limit(up_to);
-        if from >= limit {
-            return Ok(ReadPlan::Empty);
-        }
-        if from < self.tail.start() {
-            return Ok(ReadPlan::Segment { from, up_to: limit.min(self.segment_end()) });
-        }
-        let mut slices = Vec::new();
-        let mut left = max_bytes;
-        for run in self.tail.from(from).chain(self.sealed_from(from)) {
-            let Some(bytes) = &run.bytes else {
-                if slices.is_empty() {
-                    return Ok(self.plan_evicted(run, from, limit));
-                }
-                break;
-            };
-            let slice = match from <= run.base_offset && run.next_offset() <= limit && bytes.len() <= left {
-                true => bytes.clone(),
-                false => trim_run(bytes, from, left, at_least_one && slices.is_empty(), limit),
-            };
-            if slice.is_empty() {
-                break;
-            }
-            left = left.saturating_sub(slice.len());
-            // After a run that is cut short nothing may follow, or there would be a gap.
-            let whole = slice.as_ptr_range().end == bytes.as_ptr_range().end;
-            slices.push(slice);
-            if !whole || left == 0 {
-                break;
-            }
-        }
-        Ok(if slices.is_empty() { ReadPlan::Empty } else { ReadPlan::Memory(slices) })
-    }
-
-    fn plan_evicted(&self, run: &Run, from: Offset, limit: Offset) -> ReadPlan {
-        match run.last_offset < self.segment_end() {
-            true => ReadPlan::Segment { from, up_to: limit.min(self.segment_end()) },
-            false => ReadPlan::Wal { span: run.span, up_to: limit.min(run.next_offset()) },
-        }
-    }
-
-    /// Finds the first record from `from` on with a timestamp of at least `target_ms` (ms since 1970), among those
-    /// that consumers may read.
-    pub fn offset_for_timestamp(&self, target_ms: i64, from: Offset) -> TimestampPlan {
-        let from = from.max(self.log_start());
-        let limit = self.high_watermark();
-        if from >= limit {
-            return TimestampPlan::NotFound;
-        }
-        if from < self.tail.start() {
-            return TimestampPlan::Segment { from, up_to: self.tail.start().min(limit) };
-        }
-        let runs = self.tail.from(from).take_while(|run| run.base_offset < limit);
-        for run in runs.filter(|run| run.max_timestamp >= target_ms) {
-            let (from, up_to) = (from.max(run.base_offset), run.next_offset().min(limit));
-            match &run.bytes {
-                Some(bytes) => {
-                    if let Some(found) = find_timestamp(bytes, target_ms, from, up_to) {
-                        return TimestampPlan::Found(found);
-                    }
-                }
-                None if run.last_offset < self.segment_end() => {
-                    return TimestampPlan::Segment { from, up_to };
-                }
-                None => return TimestampPlan::Wal { span: run.span, from, up_to },
-            }
-        }
-        TimestampPlan::NotFound
-    }
-
-    fn limit(&self, up_to: ReadUpTo) -> Offset {
-        match up_to {
-            ReadUpTo::HighWatermark => self.high_watermark(),
-            ReadUpTo::LastStableOffset => self.last_stable_offset(),
-            ReadUpTo::DurableEnd => self.durable_end(),
-            ReadUpTo::SealedEnd => self.sealed_end(),
-        }
-    }
-}
-
-/// Selects whole batches from a run's bytes: from the batch that contains `from`, as many as fit into `max_bytes`
-/// (the first regardless, if `at_least_one`), and none that ends after `up_to`.
-///
-/// The reader of the WAL or segment has checked the bytes; the result ends before anything that is not a batch.
-pub fn trim_run(bytes: &Bytes, from: Offset, max_bytes: usize, at_least_one: bool, up_to: Offset) -> Bytes {
-    let mut cut = 0..0;
-    for (header, range) in visible(bytes, from, up_to) {
-        let first = cut.is_empty();
-        let start = if first { range.start } else { cut.start };
-        if range.end - start > max_bytes && !(first && at_least_one) {
-            break;
-        }
-        assert!(header.next_offset() <= up_to, "a read returns records beyond its limit");
-        cut = start..range.end;
-    }
-    bytes.slice(cut)
 }
 
 /// The first record with a timestamp of at least `target_ms`, in whole batches, at `from` or later and below `up_to`.
@@ -230,16 +120,4 @@ pub fn find_timestamp(
         }
     }
     None
-}
-
-/// The batches that contain offsets in `from..up_to`, and none beyond.
-fn visible(
-    bytes: &[u8],
-    from: Offset,
-    up_to: Offset,
-) -> impl Iterator<Item = (BatchHeader, std::ops::Range<usize>)> {
-    Batches::new(bytes, Crc::Skip)
-        .map_while(Result::ok)
-        .skip_while(move |(header, _)| header.last_offset() < from)
-        .take_while(move |(header, _)| header.next_offset() <= up_to)
 }

@@ -10,8 +10,7 @@ use chronik_protocol::ids::{LeaderEpoch, Offset, WalPosition};
 use chronik_protocol::record_batch::{BatchSummary, NO_TIMESTAMP};
 
 use super::early::EarlyLimit;
-use super::following::{Replicated, ReplicationError};
-use super::partition_log::{AppendError, Appended, LogError, PartitionLog};
+use super::partition_log::{AppendError, Appended, LogError, PartitionLog, Replicated, ReplicationError};
 use super::tail::{Run, WalSpan};
 use crate::wal::format::{EntryKind, Item};
 
@@ -44,7 +43,7 @@ pub enum Effect {
     Records,
     /// The log starts later. After the next checkpoint, files with deleted records can be removed.
     LogStart,
-    /// The log was cut ([`following`](super::following)). Segments end no later than the log now, and the remaining
+    /// The log was cut (see `partition_log/following.rs`). Segments end no later than the log now, and the remaining
     /// records must be written to them for a checkpoint, before anything is appended.
     Truncated,
     None,

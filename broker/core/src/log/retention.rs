@@ -1,9 +1,9 @@
 //! Decides how much of a log is deleted by age or size (`retention.ms`, `retention.bytes`).
 
 use chronik_protocol::ids::Offset;
-use chronik_protocol::record_batch::NO_TIMESTAMP;
 
 use super::partition_log::PartitionLog;
+pub use super::stretch::Stretch;
 
 /// How long and how much is kept. `None` means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -12,27 +12,6 @@ pub struct Retention {
     pub max_age_ms: Option<i64>,
     /// Bytes of one partition.
     pub max_bytes: Option<u64>,
-}
-
-/// A section of a log that is deleted as a whole: a segment, or a run that is only in the write-ahead log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stretch {
-    /// The offset after it.
-    pub end_offset: Offset,
-    pub bytes: u64,
-    /// The latest timestamp of its records, ms since 1970.
-    pub max_timestamp: i64,
-    /// When it was written, ms since 1970: used if its records have no timestamps. `None` if unknown.
-    pub written_ms: Option<i64>,
-    /// Whether it is a closed segment. As in Kafka, others are deleted by size only if nothing may be left.
-    pub is_closed_segment: bool,
-}
-
-impl Stretch {
-    fn is_older_than(&self, max_age_ms: i64, now_ms: i64) -> bool {
-        let time = Some(self.max_timestamp).filter(|time| *time != NO_TIMESTAMP).or(self.written_ms);
-        time.is_some_and(|time| now_ms.saturating_sub(time) > max_age_ms)
-    }
 }
 
 /// The sections of a log to which retention applies: its segments, oldest first, then what is only in the write-ahead
@@ -79,6 +58,7 @@ pub fn deletable(retention: &Retention, stretches: &[Stretch], now_ms: i64) -> O
 #[cfg(test)]
 mod tests {
     use chronik_protocol::ids::WalPosition;
+    use chronik_protocol::record_batch::NO_TIMESTAMP;
 
     use super::*;
     use crate::log::{EndedTransactions, LeaderEpochs, ProducerStateMap, Recovered, Run, WalSpan};

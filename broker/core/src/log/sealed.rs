@@ -7,12 +7,12 @@
 //! A leader that acknowledges early does not even wait for the device, which may be slow: it adds each batch when it appends it.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::Bytes;
 use chronik_protocol::ids::{Offset, WalPosition};
 use chronik_protocol::record_batch::NO_TIMESTAMP;
 
-use super::partition_log::PartitionLog;
 use super::tail::{Run, WalSpan};
 
 /// Runs in the order of their offsets. They begin at the durable end, unless this broker started to track them later.
@@ -20,20 +20,9 @@ use super::tail::{Run, WalSpan};
 pub(super) struct Sealed(VecDeque<Run>);
 
 impl Sealed {
-    /// Drops the runs below `end`, which are durable now.
-    pub fn durable(&mut self, end: Offset) {
-        while self.0.pop_front_if(|run| run.last_offset < end).is_some() {}
-    }
-
-    pub fn clear(&mut self) {
-        self.0.clear();
-    }
-}
-
-impl PartitionLog {
-    /// A run was sent to the device.
-    pub fn sealed(&mut self, run: Run) {
-        let runs = &mut self.sealed.0;
+    /// Adds a run that was sent to the device, unless all its batches are known already.
+    pub fn push(&mut self, run: Run) {
+        let runs = &mut self.0;
         if runs.back().is_none_or(|last| last.last_offset < run.last_offset) {
             // Its first batches may be known already.
             while runs.pop_back_if(|last| last.base_offset >= run.base_offset).is_some() {}
@@ -41,13 +30,13 @@ impl PartitionLog {
         }
     }
 
-    /// Lets followers have the batch that was just appended, unless earlier ones still wait for the device.
-    pub fn send_ahead(&mut self, base_offset: Offset, batch: Bytes) {
-        let is_next = self.sealed.0.back().map_or(self.durable_end(), Run::next_offset) == base_offset;
+    /// Adds a batch with these offsets before it is sent to the device, unless that would leave a gap.
+    pub fn push_ahead(&mut self, offsets: Range<Offset>, batch: Bytes, durable_end: Offset) {
+        let is_next = self.0.back().map_or(durable_end, Run::next_offset) == offsets.start;
         if is_next {
-            self.sealed.0.push_back(Run {
-                base_offset,
-                last_offset: self.log_end - 1,
+            self.0.push_back(Run {
+                base_offset: offsets.start,
+                last_offset: offsets.end - 1,
                 // A dummy position: the run is only ever read from memory.
                 span: WalSpan { position: WalPosition(0), len: batch.len() as u32 },
                 max_timestamp: NO_TIMESTAMP,
@@ -56,15 +45,20 @@ impl PartitionLog {
         }
     }
 
-    /// The end of what is durable or being written.
-    pub fn sealed_end(&self) -> Offset {
-        self.sealed_from(self.durable_end()).next_back().map_or(self.durable_end(), Run::next_offset)
+    /// The runs from `offset` on. There are none to read if they do not continue the durable ones.
+    pub fn runs_from(&self, offset: Offset, durable_end: Offset) -> impl DoubleEndedIterator<Item = &Run> {
+        let runs = &self.0;
+        let follows = runs.front().is_some_and(|first| first.base_offset == durable_end);
+        let first = if follows { runs.partition_point(|run| run.last_offset < offset) } else { runs.len() };
+        runs.range(first..)
     }
 
-    /// The runs from `offset` on that are not durable yet, if `offset` is not before them.
-    pub(super) fn sealed_from(&self, offset: Offset) -> impl DoubleEndedIterator<Item = &Run> {
-        let runs = &self.sealed.0;
-        let follows = runs.front().is_some_and(|first| first.base_offset == self.durable_end());
-        runs.range(if follows { runs.partition_point(|run| run.last_offset < offset) } else { runs.len() }..)
+    /// Drops the runs below `end`, which are durable now.
+    pub fn durable(&mut self, end: Offset) {
+        while self.0.pop_front_if(|run| run.last_offset < end).is_some() {}
+    }
+
+    pub fn clear(&mut self) {
+        self.0.clear();
     }
 }

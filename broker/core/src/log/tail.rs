@@ -4,10 +4,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use chronik_protocol::ids::{Offset, WalPosition};
-use chronik_protocol::record_batch::{Batches, Crc};
+use chronik_protocol::record_batch::{BatchHeader, Batches, Crc};
 use thiserror::Error;
-
-use super::read::trim_run;
 
 /// A range of the WAL: `len` bytes from `position` on. This is the position of a [`crate::wal`] run, not of its
 /// group.
@@ -171,6 +169,36 @@ impl Tail {
         self.end = self.end.min(offset);
         Ok(())
     }
+}
+
+/// Selects whole batches from a run's bytes: from the batch that contains `from`, as many as fit into `max_bytes`
+/// (the first regardless, if `at_least_one`), and none that ends after `up_to`.
+///
+/// The reader of the WAL or segment has checked the bytes; the result ends before anything that is not a batch.
+pub fn trim_run(bytes: &Bytes, from: Offset, max_bytes: usize, at_least_one: bool, up_to: Offset) -> Bytes {
+    let mut cut = 0..0;
+    for (header, range) in visible(bytes, from, up_to) {
+        let first = cut.is_empty();
+        let start = if first { range.start } else { cut.start };
+        if range.end - start > max_bytes && !(first && at_least_one) {
+            break;
+        }
+        assert!(header.next_offset() <= up_to, "a read returns records beyond its limit");
+        cut = start..range.end;
+    }
+    bytes.slice(cut)
+}
+
+/// The batches that contain offsets in `from..up_to`, and none beyond.
+pub(super) fn visible(
+    bytes: &[u8],
+    from: Offset,
+    up_to: Offset,
+) -> impl Iterator<Item = (BatchHeader, std::ops::Range<usize>)> {
+    Batches::new(bytes, Crc::Skip)
+        .map_while(Result::ok)
+        .skip_while(move |(header, _)| header.last_offset() < from)
+        .take_while(move |(header, _)| header.next_offset() <= up_to)
 }
 
 fn cached_bytes(run: &Run) -> usize {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use chronik_protocol::ids::Offset;
 use serde::{Deserialize, Serialize};
 
-use crate::log::retention::Stretch;
+use crate::log::stretch::Stretch;
 
 pub const PAGE_ENTRIES: usize = 32;
 /// The level of an entry for a whole manifest.

@@ -4,48 +4,17 @@
 //! clients count for the producer state. Otherwise new records would be mistaken for duplicates of copied ones.
 
 use bytes::Bytes;
-use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerId};
-use chronik_protocol::record_batch::EndMarker;
+use chronik_protocol::ids::{LeaderEpoch, Offset};
+use chronik_protocol::record_batch::{Crc, EndMarker};
 
+use super::PartitionLog;
 use super::following::{Replicated, ReplicationError};
-use super::partition_log::{AppendError, PartitionLog};
+use crate::log::writers::{NO_COORDINATOR, Writers};
 use crate::plant;
-
-/// A cluster that has had a link assigns only producer ids from this one on.
-pub const LINKED_PRODUCER_IDS: ProducerId = ProducerId(1 << 44);
-
-/// The coordinator epoch of markers that end copied transactions here. No coordinator has it.
-pub(super) const NO_COORDINATOR: i32 = -1;
-
-/// Who writes to a log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Writers {
-    Clients,
-    Link,
-    /// Clients, from this epoch on. A link has written the earlier epochs.
-    ClientsSince(LeaderEpoch),
-}
 
 impl PartitionLog {
     pub fn set_writers(&mut self, writers: Writers) {
         self.writers = writers;
-    }
-
-    /// The epoch in which this broker appends the batches of clients and coordinators.
-    pub(super) fn writable_epoch(&self) -> Result<LeaderEpoch, AppendError> {
-        match (self.leading(), self.writers) {
-            (Some(epoch), Writers::Clients) => Ok(epoch),
-            (Some(epoch), Writers::ClientsSince(first)) if epoch >= first => Ok(epoch),
-            // A client gets here only if the broker's metadata has the promotion, and this log is about to learn of it.
-            _ => Err(AppendError::NotLeader),
-        }
-    }
-
-    /// The first offset written by this cluster's clients. Earlier batches were copied from another cluster.
-    pub(super) fn own_start(&self) -> Offset {
-        let Writers::ClientsSince(first) = self.writers else { return 0 };
-        let epochs = self.leader_epochs.entries();
-        epochs.get(epochs.partition_point(|it| it.epoch < first)).map_or(self.log_end, |it| it.start_offset)
     }
 
     /// Whether a link appends to this log on this broker, in this epoch.
@@ -58,7 +27,7 @@ impl PartitionLog {
     ///
     /// # Errors
     /// See [`ReplicationError`]; nothing has changed then.
-    pub(super) fn append_copied(
+    pub(in crate::log) fn append_copied(
         &mut self,
         epoch: LeaderEpoch,
         batches: Bytes,
@@ -69,8 +38,7 @@ impl PartitionLog {
         }
         // An epoch must begin with a batch, also where the source has a gap.
         let batches = self.leader_epochs.mark_starts(batches, self.log_end);
-        self.append_stored(&batches, chronik_protocol::record_batch::Crc::Skip, now_ms)
-            .map(|entries| (batches, entries))
+        self.append_stored(&batches, Crc::Skip, now_ms).map(|entries| (batches, entries))
     }
 
     /// The markers that abort the open transactions which began below `end`.

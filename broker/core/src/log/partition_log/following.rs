@@ -13,20 +13,19 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
 use chronik_protocol::ids::{LeaderEpoch, Offset, WalPosition};
 use chronik_protocol::record_batch::{BatchError, Batches, Crc, EndMarker, NO_TIMESTAMP};
-use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::codec::SnapshotError;
-use super::leader_epochs::{EpochStart, LeaderEpochs};
-use super::partition_log::{LogError, NO_EPOCH, PartitionLog};
-use super::producer_state::ProducerStateMap;
-use super::removals::Removals;
-use super::tail::Tail;
-use super::transactions::EndedTransactions;
-use super::undo::UndoLog;
+use super::{LogError, NO_EPOCH, PartitionLog};
+use crate::log::codec::SnapshotError;
+use crate::log::leader_epochs::{EpochStart, LeaderEpochs};
+use crate::log::producer_state::ProducerStateMap;
+use crate::log::removals::Removals;
+use crate::log::tail::Tail;
+use crate::log::transactions::EndedTransactions;
+use crate::log::truncation::{Replacement, StartState, Truncation};
+use crate::log::undo::UndoLog;
 use crate::plant;
 
 /// Batches of one leader epoch, to be written to the WAL as one entry, unchanged.
@@ -55,36 +54,6 @@ pub enum ReplicationError {
     NotFollowing,
     #[error("the link cannot append: the partition has another leader, or its topic was promoted")]
     NotCopying,
-}
-
-/// A truncation that is not in a checkpoint yet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Truncation {
-    /// Earlier entries of the partition in the WAL do not count any more.
-    at: WalPosition,
-    /// The log end after the truncation.
-    end: Offset,
-    /// Whether the whole log was replaced by an empty one.
-    replaces: bool,
-}
-
-/// What a log knows about the records before an offset. A replica that begins there starts with it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StartState {
-    pub epochs: Vec<EpochStart>,
-    pub removals: Removals,
-    /// A snapshot of the producers; empty for none. It is sent as raw bytes, outside of the serialized message.
-    #[serde(skip)]
-    pub producers: Bytes,
-}
-
-/// An empty log that is about to replace another.
-#[derive(Clone, Debug)]
-pub(super) struct Replacement {
-    offset: Offset,
-    epochs: LeaderEpochs,
-    removals: Removals,
-    producers: ProducerStateMap,
 }
 
 impl PartitionLog {
@@ -176,6 +145,20 @@ impl PartitionLog {
         StartState { producers: producers.encode(feature_level).into(), ..state }
     }
 
+    /// Like [`PartitionLog::start_state`], but returns the producers separately, so that they can be encoded without a lock.
+    pub fn state_at(&self, offset: Offset) -> (StartState, ProducerStateMap) {
+        let before = self.leader_epochs.entries().iter().take_while(|entry| entry.start_offset < offset);
+        let state = StartState {
+            epochs: before.copied().collect(),
+            removals: self.removals,
+            ..StartState::default()
+        };
+        // Otherwise a log that begins here would not know what their markers abort.
+        let mut aborted = self.aborted_between(offset, offset);
+        plant!(SpanningAbortsForgotten => aborted.clear());
+        (state, self.producers_at(offset).reopened(&aborted))
+    }
+
     /// Makes the next `Truncate` entry for `offset` replace this log by an empty one with this state.
     ///
     /// # Errors
@@ -205,7 +188,7 @@ impl PartitionLog {
     }
 
     /// Makes the next `Truncate` entry for offset 0 remove everything.
-    pub(super) fn replace_by_nothing(&mut self) {
+    pub(in crate::log) fn replace_by_nothing(&mut self) {
         self.replacement = Some(Box::new(self.empty_at(0)));
     }
 
@@ -230,7 +213,7 @@ impl PartitionLog {
     ///
     /// # Errors
     /// As [`PartitionLog::truncate_to`].
-    pub(super) fn truncate(&mut self, end: Offset, at: WalPosition) -> Result<bool, LogError> {
+    pub(in crate::log) fn truncate(&mut self, end: Offset, at: WalPosition) -> Result<bool, LogError> {
         let replacement = self.replacement.take_if(|replacement| replacement.offset == end);
         let replaces = replacement.is_some();
         match replacement {
@@ -293,11 +276,6 @@ impl PartitionLog {
     /// Whether the log was replaced by an empty one, and no durable checkpoint says so yet.
     pub fn is_being_replaced(&self) -> bool {
         self.truncation.is_some_and(|truncation| truncation.replaces)
-    }
-
-    /// Whether a truncation has begun that is not in a durable checkpoint. Until then, nothing can be appended.
-    pub fn is_truncating(&self) -> bool {
-        self.truncation.is_some()
     }
 
     /// Step 2: for the checkpoint, the position in the WAL before which entries of this partition do not count.

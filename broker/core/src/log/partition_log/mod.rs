@@ -1,4 +1,21 @@
 //! The state machine of one partition's log.
+//!
+//! This file has the state, and what every log does: it appends, flushes, commits and deletes. Each of the other files
+//! adds the methods for one task, and uses only this file and those before it in the list:
+//!
+//! 1. `leading`: records that are sent or acknowledged before they are committed.
+//! 2. `read`: where the records for a fetch are.
+//! 3. `compaction`: what may be removed, and what was.
+//! 4. `following`: appending the leader's batches, and truncation.
+//! 5. `linked`: appending the batches of another cluster.
+//! 6. `tiered`: the older records in the tier.
+
+mod compaction;
+mod following;
+mod leading;
+mod linked;
+mod read;
+mod tiered;
 
 use std::sync::Arc;
 
@@ -7,18 +24,19 @@ use chronik_protocol::record_batch::{BatchHeader, BatchSummary, EndMarker, Verif
 use kafka_protocol::error::ResponseError;
 use thiserror::Error;
 
+pub use self::following::{Replicated, ReplicationError};
 use super::early::Early;
-use super::following::{Replacement, Truncation};
 use super::leader_epochs::LeaderEpochs;
-use super::linked::Writers;
 use super::producer_state::{Checked, KnownCrc, ProducerError, ProducerStateMap};
 use super::removals::Removals;
 use super::sealed::Sealed;
 use super::tail::{Run, Tail, TailError};
+use super::tiered::state::TierState;
 use super::transactions::{AbortedTransaction, EndedTransactions};
+use super::truncation::{Replacement, Truncation};
 use super::undo::UndoLog;
+use super::writers::Writers;
 use crate::clock::Now;
-use crate::log::tiered::state::TierState;
 use crate::plant;
 
 /// The result of recovery. All of it is durable, because recovery flushes the data again.
@@ -134,41 +152,41 @@ pub struct Advanced {
 /// - below `log_end`: assigned to batches that are being written (invariant 9: dense, never twice).
 #[derive(Clone, Debug)]
 pub struct PartitionLog {
-    pub(super) log_start: Offset,
-    pub(super) segment_end: Offset,
-    pub(super) high_watermark: Offset,
+    log_start: Offset,
+    segment_end: Offset,
+    high_watermark: Offset,
     /// The offset up to which the other replicas allow a commit; see [`PartitionLog::set_commit_limit`].
-    pub(super) commit_limit: Offset,
-    pub(super) early: Early,
+    commit_limit: Offset,
+    early: Early,
     has_other_replicas: bool,
-    pub(super) log_end: Offset,
+    log_end: Offset,
     /// Ends at `durable_end`.
-    pub(super) tail: Tail,
-    pub(super) sealed: Sealed,
-    pub(super) leader_epochs: LeaderEpochs,
-    pub(super) producers: ProducerStateMap,
-    pub(super) transactions: EndedTransactions,
-    pub(super) undo: UndoLog,
-    pub(super) removals: Removals,
+    tail: Tail,
+    sealed: Sealed,
+    leader_epochs: LeaderEpochs,
+    producers: ProducerStateMap,
+    transactions: EndedTransactions,
+    undo: UndoLog,
+    removals: Removals,
     /// See [`PartitionLog::held_from`].
-    pub(super) held_from: Option<Offset>,
+    held_from: Option<Offset>,
     /// The highest leader epoch that this log has seen, even if its records were truncated.
-    pub(super) epoch: LeaderEpoch,
+    epoch: LeaderEpoch,
     leads: bool,
     /// See [`PartitionLog::is_incomplete`].
-    pub(super) incomplete: bool,
+    incomplete: bool,
     /// See [`PartitionLog::withdraw`].
-    pub(super) withdrawn_in: Option<LeaderEpoch>,
+    withdrawn_in: Option<LeaderEpoch>,
     /// The empty log that replaces this one when its `Truncate` entry is durable.
-    pub(super) replacement: Option<Box<Replacement>>,
-    pub(super) truncation: Option<Truncation>,
+    replacement: Option<Box<Replacement>>,
+    truncation: Option<Truncation>,
     /// The WAL position of the last truncation that is in a checkpoint.
-    pub(super) truncated_at: WalPosition,
-    pub(super) tier: Option<Arc<TierState>>,
-    pub(super) writers: Writers,
+    truncated_at: WalPosition,
+    tier: Option<Arc<TierState>>,
+    writers: Writers,
 }
 
-pub(super) const NO_EPOCH: LeaderEpoch = LeaderEpoch(-1);
+const NO_EPOCH: LeaderEpoch = LeaderEpoch(-1);
 /// The commit limit of a partition with one replica: whatever is flushed is committed.
 const ALONE: Offset = Offset::MAX;
 
@@ -330,12 +348,6 @@ impl PartitionLog {
         self.transactions.aborted_between(from, to)
     }
 
-    /// Removes transactions whose markers, at these ascending offsets, are about to be compacted away, since no other
-    /// records of them are left.
-    pub fn remove_markers(&mut self, offsets: &[Offset]) {
-        self.transactions.remove_markers(offsets);
-    }
-
     pub fn durable_end(&self) -> Offset {
         self.tail.end()
     }
@@ -391,6 +403,11 @@ impl PartitionLog {
         self.leads.then_some(self.epoch)
     }
 
+    /// Whether a truncation has begun that is not in a durable checkpoint. Until then, nothing can be appended.
+    pub fn is_truncating(&self) -> bool {
+        self.truncation.is_some()
+    }
+
     /// Makes this broker the leader; the epoch starts at the log's end. Repeating the current epoch changes nothing.
     ///
     /// # Errors
@@ -442,6 +459,23 @@ impl PartitionLog {
         Ok(Appended::New { base_offset, last_offset: self.log_end - 1, leader_epoch, append_time_ms })
     }
 
+    /// The epoch in which this broker appends the batches of clients and coordinators.
+    fn writable_epoch(&self) -> Result<LeaderEpoch, AppendError> {
+        match (self.leading(), self.writers) {
+            (Some(epoch), Writers::Clients) => Ok(epoch),
+            (Some(epoch), Writers::ClientsSince(first)) if epoch >= first => Ok(epoch),
+            // A client gets here only if the broker's metadata has the promotion, and this log is about to learn of it.
+            _ => Err(AppendError::NotLeader),
+        }
+    }
+
+    /// The first offset written by this cluster's clients. Earlier batches were copied from another cluster.
+    fn own_start(&self) -> Offset {
+        let Writers::ClientsSince(first) = self.writers else { return 0 };
+        let epochs = self.leader_epochs.entries();
+        epochs.get(epochs.partition_point(|it| it.epoch < first)).map_or(self.log_end, |it| it.start_offset)
+    }
+
     fn check_producer(&self, batch: &BatchSummary) -> Result<Checked, ProducerError> {
         let mut start = self.own_start();
         plant!(CopiedProducersCount => start = 0);
@@ -449,7 +483,7 @@ impl PartitionLog {
     }
 
     /// Applies a stored batch to the state of producers and transactions.
-    pub(super) fn apply(&mut self, stored: &BatchHeader, marker: Option<&EndMarker>, now_ms: i64) {
+    fn apply(&mut self, stored: &BatchHeader, marker: Option<&EndMarker>, now_ms: i64) {
         self.undo.record(&self.producers, stored);
         if let Some(ended) = self.producers.apply(stored, marker, now_ms) {
             self.transactions.push(ended);
@@ -493,7 +527,7 @@ impl PartitionLog {
 
     fn advance_high_watermark(&mut self) {
         self.high_watermark = self.high_watermark.max(self.commit_limit.min(self.durable_end()));
-        self.advance_early();
+        self.early.advance(self.durable_end());
         self.forget_stable_transactions();
         self.assert_order();
     }
@@ -509,18 +543,6 @@ impl PartitionLog {
         self.tail.drop_below(self.log_start, self.segment_end);
         self.assert_order();
         Ok(())
-    }
-
-    /// The batch that ends here is kept by compaction, even without records. So no truncation leaves a log that ends in a gap,
-    /// whose end no reader could reach.
-    pub fn compactable_end(&self) -> Offset {
-        self.segment_end.min(self.high_watermark)
-    }
-
-    /// The segments below `offset` were compacted: the copies in memory no longer match the log, and are dropped.
-    pub fn compacted_to(&mut self, offset: Offset) {
-        self.tail.drop_below(offset.min(self.segment_end), self.segment_end);
-        self.assert_order();
     }
 
     /// Evicts the oldest bytes from memory until `wanted` are free, and returns how many are. They are then read from
@@ -592,7 +614,7 @@ impl PartitionLog {
     }
 
     /// The inequalities in the type's documentation, also in releases. [`PartitionLog::new`] has checked what came from the disk.
-    pub(super) fn assert_order(&self) {
+    fn assert_order(&self) {
         let &PartitionLog { log_start, segment_end, high_watermark, log_end, .. } = self;
         let (tail_start, durable_end) = (self.tail.start(), self.durable_end());
         let epoch_start = self.leader_epochs.entries().last().map_or(0, |entry| entry.start_offset);
