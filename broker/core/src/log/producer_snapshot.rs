@@ -24,7 +24,8 @@ impl ProducerStateMap {
     /// A snapshot at `end_offset`. It may be used only with a log that reaches that offset: before writing it, wait
     /// until all earlier batches are durable.
     pub fn encode(&self, feature_level: u16) -> Vec<u8> {
-        let version = version_for(feature_level, self.producers.values().flat_map(|it| &it.batches));
+        let version =
+            version_for(feature_level, self.producers.values().flat_map(|producer| &producer.batches));
         let mut out = Writer::new(version);
         out.put(self.end_offset.to_be_bytes());
         out.put((self.len() as i32).to_be_bytes());
@@ -57,8 +58,10 @@ impl ProducerStateMap {
         now_ms: i64,
     ) -> Result<ProducerStateMap, SnapshotError> {
         let map = ProducerStateMap::decode(bytes, self.limit())?;
-        let renewed =
-            map.producers.iter().map(|(id, it)| (*id, Producer { last_append_ms: now_ms, ..it.clone() }));
+        let renewed = map
+            .producers
+            .iter()
+            .map(|(id, producer)| (*id, Producer { last_append_ms: now_ms, ..producer.clone() }));
         Ok(self.begin_at(map.end_offset).with(renewed))
     }
 }
@@ -70,7 +73,9 @@ pub(super) fn write_producer(out: &mut Writer, producer: &Producer, version: u16
     out.put(producer.marker_offset.to_be_bytes());
     out.put(producer.coordinator_epoch.to_be_bytes());
     out.put([producer.batches.len() as u8]);
-    producer.batches.iter().for_each(|batch| write_batch(out, batch, version));
+    for batch in &producer.batches {
+        write_batch(out, batch, version);
+    }
 }
 
 pub(super) fn write_batch(out: &mut Writer, batch: &Batch, version: u16) {
@@ -81,7 +86,9 @@ pub(super) fn write_batch(out: &mut Writer, batch: &Batch, version: u16) {
     out.put(batch.append_time_ms.to_be_bytes());
     if version >= 3 {
         out.put([u8::from(batch.crc.0.is_some())]);
-        batch.crc.0.iter().for_each(|crc| out.put(crc.to_be_bytes()));
+        if let Some(crc) = batch.crc.0 {
+            out.put(crc.to_be_bytes());
+        }
     }
 }
 
@@ -109,8 +116,8 @@ pub(super) fn read_producer(reader: &mut Reader<'_>, version: u16) -> Result<Pro
         producer.coordinator_epoch = reader.i32()?;
     }
     let count = usize::from(reader.u8()?);
-    let something = count > 0 || producer.ongoing.is_some() || producer.marker_offset >= 0;
-    if count > BATCHES_KEPT || !something {
+    let has_state = count > 0 || producer.ongoing.is_some() || producer.marker_offset >= 0;
+    if count > BATCHES_KEPT || !has_state {
         return Err(SnapshotError::Malformed);
     }
     producer.batches = VecDeque::with_capacity(BATCHES_KEPT);

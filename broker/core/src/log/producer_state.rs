@@ -200,7 +200,9 @@ impl ProducerStateMap {
         mut self,
         producers: impl IntoIterator<Item = (ProducerId, Producer)>,
     ) -> ProducerStateMap {
-        producers.into_iter().for_each(|(id, producer)| self.producers.insert_mut(id, producer));
+        for (id, producer) in producers {
+            self.producers.insert_mut(id, producer);
+        }
         self.index_ongoing();
         let limit = self.max_producers;
         self.with_limit(limit)
@@ -222,7 +224,11 @@ impl ProducerStateMap {
         if self.producers.ptr_eq(&base.producers) {
             return (changes, Vec::new());
         }
-        let (mut changed, mut gone, mut old) = (Vec::new(), Vec::new(), base.producers.iter().peekable());
+
+        // Both maps are sorted by id, so they are compared in one pass.
+        let mut changed = Vec::new();
+        let mut gone = Vec::new();
+        let mut old = base.producers.iter().peekable();
         for (id, producer) in &self.producers {
             gone.extend(std::iter::from_fn(|| old.next_if(|(other, _)| *other < id)).map(|(id, _)| *id));
             // Most entries are shared.
@@ -237,7 +243,9 @@ impl ProducerStateMap {
 
     /// The reverse of [`ProducerStateMap::changes_since`].
     pub fn with_changes(mut self, changes: &ProducerStateMap, gone: &[ProducerId]) -> ProducerStateMap {
-        gone.iter().for_each(|id| _ = self.producers.remove_mut(id));
+        for id in gone {
+            self.producers.remove_mut(id);
+        }
         self.end_offset = changes.end_offset;
         self.with(changes.producers.iter().map(|(id, producer)| (*id, producer.clone())))
     }
@@ -334,43 +342,36 @@ impl ProducerStateMap {
         }
         let known = self.producers.get(&id).and_then(|known| known.since(start));
         let known = known.as_deref();
-        let numbered = sequence >= 0;
-        if let Some(first) = known.filter(|_| numbered).and_then(|known| known.duplicate_of(header)) {
+
+        // A retry gets the response of the original, even if the checks below would reject it by now.
+        let has_sequence = sequence >= 0;
+        if has_sequence && let Some(original) = known.and_then(|known| known.duplicate_of(header)) {
             return Ok(Checked::Duplicate {
-                base_offset: first.base_offset,
-                last_offset: first.last_offset,
-                append_time_ms: first.append_time_ms,
-                crc: first.crc,
+                base_offset: original.base_offset,
+                last_offset: original.last_offset,
+                append_time_ms: original.append_time_ms,
+                crc: original.crc,
             });
         }
-        let stale = |current| Err(ProducerError::StaleEpoch { id, epoch, current });
-        if let Some(known) = known.filter(|known| epoch < known.epoch) {
-            return stale(known.epoch);
+
+        if let Some(known) = known
+            && epoch < known.epoch
+        {
+            return Err(ProducerError::StaleEpoch { id, epoch, current: known.epoch });
         }
+
+        // A transaction that its coordinator does not know of would never be ended.
         if header.is_transactional() && marker.is_none() && !self.has_ongoing(id, epoch) {
             self.check_verified(id, known.is_some(), sequence, verified)?;
         }
-        let Some(known) = known else {
-            return if epoch < NO_EPOCH { stale(NO_EPOCH) } else { Ok(Checked::Accept) };
-        };
-        if let Some(marker) = marker {
-            let (epoch, current) = (marker.coordinator_epoch, known.coordinator_epoch);
-            let fenced = epoch < current;
-            return if fenced {
-                Err(ProducerError::CoordinatorFenced { id, epoch, current })
-            } else {
-                Ok(Checked::Accept)
-            };
-        }
-        let expected = match known.batches.back() {
-            Some(last) if epoch == known.epoch => next_sequence(last.last_sequence),
-            _ => 0,
-        };
-        if numbered && sequence != expected {
-            return Err(ProducerError::OutOfOrder { id, sequence, expected });
-        }
-        if known.ongoing.is_some() && !header.is_transactional() {
-            return Err(ProducerError::InTransaction { id });
+
+        match (known, marker) {
+            (None, _) if epoch < NO_EPOCH => {
+                return Err(ProducerError::StaleEpoch { id, epoch, current: NO_EPOCH });
+            }
+            (None, _) => {}
+            (Some(known), Some(marker)) => known.check_marker(id, marker)?,
+            (Some(known), None) => known.check_next_batch(header)?,
         }
         Ok(Checked::Accept)
     }
@@ -387,10 +388,10 @@ impl ProducerStateMap {
         match verified {
             Verified::Own => Ok(()),
             Verified::Since { marker_offset, from_zero } if marker_offset == self.marker_offset(id) => {
-                match from_zero && sequence != 0 && !is_known {
-                    true => Err(ProducerError::OutOfOrder { id, sequence, expected: 0 }),
-                    false => Ok(()),
+                if from_zero && sequence != 0 && !is_known {
+                    return Err(ProducerError::OutOfOrder { id, sequence, expected: 0 });
                 }
+                Ok(())
             }
             Verified::Not | Verified::Since { .. } => Err(ProducerError::NotInTransaction { id }),
         }
@@ -407,35 +408,31 @@ impl ProducerStateMap {
         if !stored.has_producer() || (stored.is_control() && marker.is_none()) {
             return None;
         }
+
         let id = stored.producer_id;
         let producer = self.get_or_insert(id, || Producer::new(stored.producer_epoch, now_ms))?;
         let epoch_before = producer.epoch;
         producer.renew(stored.producer_epoch);
         producer.last_append_ms = now_ms;
-        let mut ended = None;
-        if let Some(marker) = marker {
-            producer.marker_offset = stored.base_offset;
-            producer.coordinator_epoch = marker.coordinator_epoch;
-            ended = producer.ongoing.take().map(|first| (first, epoch_before, marker.commit));
-        } else {
-            if producer.batches.len() == BATCHES_KEPT {
-                producer.batches.pop_front();
-            }
-            producer.batches.push_back(Batch {
-                base_sequence: stored.base_sequence,
-                last_sequence: stored.last_sequence(),
-                base_offset: stored.base_offset,
-                last_offset: stored.last_offset(),
-                append_time_ms: stored.max_timestamp,
-                crc: KnownCrc(stored.is_unchanged().then_some(stored.crc)),
-            });
+
+        let Some(marker) = marker else {
+            producer.remember(stored);
+            // The first transactional batch after a marker begins a transaction.
             if stored.is_transactional() && producer.ongoing.is_none() {
                 producer.ongoing = Some(stored.base_offset);
                 self.ongoing.insert(stored.base_offset, id);
             }
-        }
+            self.apply_limit();
+            return None;
+        };
+
+        producer.marker_offset = stored.base_offset;
+        producer.coordinator_epoch = marker.coordinator_epoch;
+        let ongoing = producer.ongoing.take();
         self.apply_limit();
-        let (first_offset, producer_epoch, commit) = ended?;
+
+        // A marker ends nothing if its transaction has written no records here, or if it is repeated.
+        let first_offset = ongoing?;
         self.ongoing.remove(&first_offset);
         let transaction = AbortedTransaction {
             producer_id: id,
@@ -443,7 +440,7 @@ impl ProducerStateMap {
             last_offset: stored.base_offset,
             last_stable_offset: self.first_undecided().unwrap_or(stored.next_offset()),
         };
-        Some(Ended { transaction, producer_epoch, commit })
+        Some(Ended { transaction, producer_epoch: epoch_before, commit: marker.commit })
     }
 
     /// The same state for a log that ends at `end` or later, without producer batches in between.
@@ -463,7 +460,9 @@ impl ProducerStateMap {
     /// [`UndoLog`](super::UndoLog) has restored earlier ones. Transactions that began before `end` and ended at
     /// `end` or later are ongoing again.
     pub fn truncated(mut self, end: Offset, ended: &EndedTransactions) -> ProducerStateMap {
-        let is_cut = |it: &Producer| it.last_offset().max(it.marker_offset) >= end || it.ongoing >= Some(end);
+        let is_cut = |producer: &Producer| {
+            producer.last_offset().max(producer.marker_offset) >= end || producer.ongoing >= Some(end)
+        };
         for id in self.ids_where(|_, producer| is_cut(producer)) {
             let Some(producer) = self.producers.get_mut(&id) else { continue };
             producer.batches.retain(|batch| batch.base_offset < end);
@@ -472,6 +471,7 @@ impl ProducerStateMap {
                 producer.marker_offset = -1;
             }
         }
+
         for ended in ended.since(end) {
             let AbortedTransaction { producer_id, first_offset, .. } = ended.transaction;
             if first_offset < end {
@@ -481,6 +481,7 @@ impl ProducerStateMap {
                 producer.ongoing = Some(first_offset);
             }
         }
+
         self.remove_where(|_, p| p.batches.is_empty() && p.ongoing.is_none() && p.marker_offset < 0);
         self.index_ongoing();
         self.end_offset = self.end_offset.min(end);
@@ -506,7 +507,7 @@ impl ProducerStateMap {
     /// marker without a transaction has no effect.
     pub fn awaiting_markers(mut self, later: &ProducerStateMap) -> ProducerStateMap {
         let end = self.end_offset;
-        for (id, known) in later.producers.iter().filter(|(_, it)| it.marker_offset >= end) {
+        for (id, known) in later.producers.iter().filter(|(_, known)| known.marker_offset >= end) {
             if let Some(producer) =
                 self.get_or_insert(*id, || Producer::new(known.epoch, known.last_append_ms))
             {
@@ -521,7 +522,9 @@ impl ProducerStateMap {
     /// transaction. Returns their number.
     pub fn expire(&mut self, now: impl Into<Now>, expiration_ms: i64) -> usize {
         let now = now.into();
-        self.remove_where(|_, it| it.ongoing.is_none() && now.age_ms(it.last_append_ms) >= expiration_ms)
+        self.remove_where(|_, producer| {
+            producer.ongoing.is_none() && now.age_ms(producer.last_append_ms) >= expiration_ms
+        })
     }
 
     /// Removes the producers that a `later` state of the same log has forgotten, except those in a transaction. That takes a search, so it
@@ -573,6 +576,51 @@ impl Producer {
             coordinator_epoch,
             ..*self
         }))
+    }
+
+    /// Rejects the marker of a coordinator that another one has replaced.
+    fn check_marker(&self, id: ProducerId, marker: &EndMarker) -> Result<(), ProducerError> {
+        if marker.coordinator_epoch < self.coordinator_epoch {
+            return Err(ProducerError::CoordinatorFenced {
+                id,
+                epoch: marker.coordinator_epoch,
+                current: self.coordinator_epoch,
+            });
+        }
+        Ok(())
+    }
+
+    /// Checks that a batch of records continues this producer's sequence, and its transaction if it has one.
+    fn check_next_batch(&self, header: &BatchHeader) -> Result<(), ProducerError> {
+        let BatchHeader { producer_id: id, base_sequence: sequence, .. } = *header;
+        // Each epoch begins with sequence 0.
+        let expected = match self.batches.back() {
+            Some(last) if header.producer_epoch == self.epoch => next_sequence(last.last_sequence),
+            _ => 0,
+        };
+        if sequence >= 0 && sequence != expected {
+            return Err(ProducerError::OutOfOrder { id, sequence, expected });
+        }
+
+        if self.ongoing.is_some() && !header.is_transactional() {
+            return Err(ProducerError::InTransaction { id });
+        }
+        Ok(())
+    }
+
+    /// Keeps what is needed to recognise a retry of this batch.
+    fn remember(&mut self, stored: &BatchHeader) {
+        if self.batches.len() == BATCHES_KEPT {
+            self.batches.pop_front();
+        }
+        self.batches.push_back(Batch {
+            base_sequence: stored.base_sequence,
+            last_sequence: stored.last_sequence(),
+            base_offset: stored.base_offset,
+            last_offset: stored.last_offset(),
+            append_time_ms: stored.max_timestamp,
+            crc: KnownCrc(stored.is_unchanged().then_some(stored.crc)),
+        });
     }
 
     fn duplicate_of(&self, header: &BatchHeader) -> Option<&Batch> {

@@ -100,6 +100,7 @@ pub fn find_timestamp(
     for (header, range) in late {
         let leader_epoch = header.leader_epoch;
         let Ok(records) = RecordIter::new(bytes.get(range)?) else {
+            // The batch is compressed. Its base timestamp is that of its first record, unless a cleaner has put a deadline there.
             let timestamp = match header.delete_horizon_ms() {
                 None if header.base_timestamp >= target_ms => header.base_timestamp,
                 _ => header.max_timestamp,
@@ -110,6 +111,7 @@ pub fn find_timestamp(
                 leader_epoch,
             });
         };
+
         let mut records = records.map_while(Result::ok);
         if let Some(record) = records.find(|record| record.offset >= from && record.timestamp >= target_ms) {
             return Some(TimestampAndOffset {

@@ -132,9 +132,10 @@ impl<W> Replica<W> {
 
     /// Recounts the bytes that are only in the WAL, since a deletion may have removed some of them.
     fn count_wal_only_bytes(&mut self) {
-        self.wal_only_bytes = match self.is_deleted() {
-            true => 0,
-            false => self.log.wal_only_runs().map(|run| u64::from(run.span.len)).sum(),
+        self.wal_only_bytes = if self.is_deleted() {
+            0
+        } else {
+            self.log.wal_only_runs().map(|run| u64::from(run.span.len)).sum()
         };
     }
 
@@ -198,12 +199,12 @@ impl<W> Replica<W> {
     /// Whether the batch that ends at `last_offset` is durable or committed already, so that it may be acknowledged
     /// (invariant 1). Otherwise, [`wait`](Self::wait) for it.
     pub fn has_reached(&self, last_offset: Offset, until: Until) -> bool {
-        last_offset
-            < match until {
-                Until::Durable => self.log.durable_end(),
-                Until::Committed => self.log.high_watermark(),
-                Until::Acknowledged => self.log.acknowledged_end(),
-            }
+        let end = match until {
+            Until::Durable => self.log.durable_end(),
+            Until::Committed => self.log.high_watermark(),
+            Until::Acknowledged => self.log.acknowledged_end(),
+        };
+        last_offset < end
     }
 
     /// Answers `waiter` when the batch that ends at `last_offset` [has reached](Self::has_reached) `until`, which it must
@@ -212,9 +213,12 @@ impl<W> Replica<W> {
         if until == Until::Acknowledged || last_offset < self.log.durable_end() {
             let queue =
                 if until == Until::Acknowledged { &mut self.unacknowledged } else { &mut self.uncommitted };
-            return queue
-                .insert(queue.partition_point(|(offset, _)| *offset <= last_offset), (last_offset, waiter));
+            let at = queue.partition_point(|(offset, _)| *offset <= last_offset);
+            queue.insert(at, (last_offset, waiter));
+            return;
         }
+
+        // The batch is still being written, and is usually the newest one.
         let newest = self.written.back().filter(|newest| newest.last_offset == last_offset);
         let at = match newest {
             Some(_) => self.written.len() - 1,
@@ -262,12 +266,11 @@ impl<W> Replica<W> {
         self.answer_deleters(answer);
     }
 
-    fn answer_deleters(&mut self, answer: impl FnMut(W)) {
+    fn answer_deleters(&mut self, mut answer: impl FnMut(W)) {
         let start = self.committed_start();
-        self.deleters
-            .extract_if(.., |(offset, _)| *offset <= start)
-            .map(|(_, waiter)| waiter)
-            .for_each(answer);
+        for (_, waiter) in self.deleters.extract_if(.., |(offset, _)| *offset <= start) {
+            answer(waiter);
+        }
     }
 
     /// Where the log starts once all deletions are durable.
@@ -326,12 +329,16 @@ impl<W> Replica<W> {
         bytes: Bytes,
         mut answer: impl FnMut(W),
     ) -> Result<Effect, LogError> {
-        let (mut max_timestamp, mut completed) = (NO_TIMESTAMP, 0);
+        // The WAL combines consecutive batches of a partition into one item.
+        let mut max_timestamp = NO_TIMESTAMP;
+        let mut completed = 0;
         for written in self.written.iter().take_while(|written| written.last_offset <= item.last) {
             max_timestamp = max_timestamp.max(written.max_timestamp);
             completed += 1;
         }
-        let (len, before) = (bytes.len() as u64, self.log.readable_end());
+
+        let len = bytes.len() as u64;
+        let readable_before = self.log.readable_end();
         self.log.durable(Run {
             base_offset: item.first,
             last_offset: item.last,
@@ -339,20 +346,26 @@ impl<W> Replica<W> {
             max_timestamp,
             bytes: Some(bytes),
         })?;
+
         if !self.is_deleted() {
             self.wal_only_bytes += len;
         }
-        let high_watermark = self.log.high_watermark();
-        match (before, self.log.readable_end()) == (item.first, item.last + 1) {
-            true => self.committed_bytes += len,
-            false => self.count_readable(before),
+        // With a single replica, exactly this run has become readable, and no search is needed.
+        if readable_before == item.first && self.log.readable_end() == item.last + 1 {
+            self.committed_bytes += len;
+        } else {
+            self.count_readable(readable_before);
         }
+
+        // Requests for earlier batches are answered first. Those that need other replicas continue to wait.
+        let high_watermark = self.log.high_watermark();
         self.answer_committed(&mut answer);
         for written in self.written.drain(..completed) {
             for (until, waiter) in written.waiter.into_iter().chain(written.duplicates) {
-                match until == Until::Durable || written.last_offset < high_watermark {
-                    true => answer(waiter),
-                    false => self.uncommitted.push_back((written.last_offset, waiter)),
+                if until == Until::Durable || written.last_offset < high_watermark {
+                    answer(waiter);
+                } else {
+                    self.uncommitted.push_back((written.last_offset, waiter));
                 }
             }
         }

@@ -85,6 +85,7 @@ impl SegmentWriteProgress {
         if run.base_offset > self.next {
             self.producers = producers_at(run.base_offset);
         }
+
         let mut end = 0;
         for (header, range) in Batches::new(&bytes, Crc::Skip).flatten() {
             if header.last_offset() > run.last_offset {
@@ -95,6 +96,7 @@ impl SegmentWriteProgress {
             let marker = bytes.get(range).and_then(|batch| EndMarker::of(&header, batch));
             self.producers.apply(&header, marker.as_ref(), header.max_timestamp);
         }
+
         self.next = run.next_offset();
         if run.base_offset >= self.synced_end {
             batches.first.get_or_insert(run.base_offset);

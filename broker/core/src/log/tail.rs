@@ -146,14 +146,15 @@ impl Tail {
     /// # Errors
     /// `WithinBatch` when no batch begins at `offset`, as far as the bytes are in memory. Nothing has changed then.
     pub fn truncate(&mut self, offset: Offset) -> Result<(), TailError> {
-        let cut = self.find(offset).filter(|run| run.base_offset < offset).and_then(|run| run.bytes.as_ref());
-        let cut = cut.map(|bytes| trim_run(bytes, Offset::MIN, usize::MAX, false, offset));
+        let split_run = self.find(offset).filter(|run| run.base_offset < offset);
+        let split_bytes = split_run.and_then(|run| run.bytes.as_ref());
+        let cut = split_bytes.map(|bytes| trim_run(bytes, Offset::MIN, usize::MAX, false, offset));
         if let Some(kept) = &cut
-            && Batches::new(kept, Crc::Skip).last().and_then(Result::ok).map(|last| last.0.next_offset())
-                != Some(offset)
+            && end_of_batches(kept) != Some(offset)
         {
             return Err(TailError::WithinBatch(offset));
         }
+
         while let Some(run) = self.runs.pop_back_if(|run| run.base_offset >= offset) {
             self.memory_bytes -= cached_bytes(&run);
         }
@@ -199,6 +200,12 @@ pub(super) fn visible(
         .map_while(Result::ok)
         .skip_while(move |(header, _)| header.last_offset() < from)
         .take_while(move |(header, _)| header.next_offset() <= up_to)
+}
+
+/// The offset after the last batch; `None` if there is none, or it is invalid.
+fn end_of_batches(bytes: &[u8]) -> Option<Offset> {
+    let (last, _) = Batches::new(bytes, Crc::Skip).last()?.ok()?;
+    Some(last.next_offset())
 }
 
 fn cached_bytes(run: &Run) -> usize {

@@ -71,8 +71,10 @@ impl UndoLog {
                 Before::Continued(displaced) => {
                     // It may have expired since.
                     let Some(producer) = producers.producers.get_mut(id) else { continue };
-                    if producer.batches.pop_back_if(|batch| batch.base_offset == *offset).is_some() {
-                        displaced.iter().for_each(|batch| producer.batches.push_front(*batch));
+                    if producer.batches.pop_back_if(|batch| batch.base_offset == *offset).is_some()
+                        && let Some(displaced) = displaced
+                    {
+                        producer.batches.push_front(*displaced);
                     }
                 }
             }
@@ -97,10 +99,12 @@ impl UndoLog {
         if self.0.is_empty() {
             return Vec::new();
         }
+
         let batches = self.0.iter().flat_map(|(.., before)| before.batches());
         let version = version_for(feature_level, batches);
         let mut out = Writer::new(version);
         out.put((self.0.len() as i32).to_be_bytes());
+
         for (offset, id, before) in &self.0 {
             out.put(offset.to_be_bytes());
             out.put(id.0.to_be_bytes());

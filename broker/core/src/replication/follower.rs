@@ -99,12 +99,14 @@ impl Follower {
             return None;
         }
         self.truncating_to = None;
+
         let fetch = Fetch { leader_epoch: self.epoch, is_full: self.is_full, ..Fetch::default() };
         if log.is_incomplete() {
             let may_count = self.is_candidate || log.is_withdrawn_in(self.epoch);
             // `flushed: -1` keeps the replica out of the ISR, even if the leader's log is empty.
             return (!may_count).then_some(Fetch { flushed: -1, high_watermark: Some(0), ..fetch });
         }
+
         let mut flushed = log.durable_end();
         plant!(UnflushedEndsCounted => flushed = log.log_end());
         Some(Fetch {
@@ -128,40 +130,50 @@ impl Follower {
         log: &mut PartitionLog,
         now_ms: i64,
     ) -> Result<Step, FollowError> {
-        // The log may have been flushed further meanwhile, and old records deleted, but its end must not have changed.
-        let end_of = |fetch: &Fetch| (fetch.leader_epoch, fetch.from, fetch.last_epoch, fetch.flushed < 0);
-        let to = &answer.to;
-        let is_same_copy =
-            |now: &Fetch| to.high_watermark.is_none() || now.copy_of.is_none_or(|id| to.copy_of == Some(id));
-        if !self.next(log).is_some_and(|now| end_of(&now) == end_of(to) && is_same_copy(&now)) {
+        let is_current = self.next(log).is_some_and(|now| asks_for_the_same(&answer.to, &now));
+        if !is_current {
             return Ok(Step::Ignore);
         }
-        let end = match &answer.found {
+
+        match &answer.found {
             FetchResult::Deleted { begins, restart: Some(restart) } => {
                 if let RestartReason::Unproven { known_from } = restart.why {
                     self.check_cut(known_from, log)?;
                 }
-                log.replace_at(*begins, &restart.state, now_ms)?;
-                *begins
+                self.replace(log, *begins, &restart.state, now_ms)
             }
-            _ if log.is_incomplete() => log.replace_at(0, &StartState::default(), now_ms).map(|()| 0)?,
+            // A leader of an earlier version does not tell an incomplete log to resynchronize.
+            _ if log.is_incomplete() => self.replace(log, 0, &StartState::default(), now_ms),
             FetchResult::Deleted { begins, restart: None } => {
-                log.replace_at(*begins, &StartState::default(), now_ms).map(|()| *begins)?
+                self.replace(log, *begins, &StartState::default(), now_ms)
             }
             FetchResult::Records { high_watermark, held_from, .. } => {
                 plant!(TruncatedByHighWatermark
                     if log.last_epoch() < Some(self.epoch) && log.high_watermark() < log.log_end()
                     => return Ok(self.truncate(log.high_watermark())));
                 log.set_held_from(held_from.unwrap_or(*high_watermark));
-                return Ok(Step::Append);
+                Ok(Step::Append)
             }
             FetchResult::Diverges { epoch, end } => {
+                // The logs can be the same only as far as both have this epoch.
                 let own = log.leader_epochs().end_offset_for(*epoch, log.log_end());
                 let end = own.map_or(log.log_end(), |(_, own_end)| own_end).min(*end);
-                self.check_cut(end, log).map(|()| end)?
+                self.check_cut(end, log)?;
+                Ok(self.truncate(end))
             }
-        };
-        Ok(self.truncate(end))
+        }
+    }
+
+    /// Begins to replace the log by an empty one that starts at `offset`.
+    fn replace(
+        &mut self,
+        log: &mut PartitionLog,
+        offset: Offset,
+        state: &StartState,
+        now_ms: i64,
+    ) -> Result<Step, FollowError> {
+        log.replace_at(offset, state, now_ms)?;
+        Ok(self.truncate(offset))
     }
 
     fn truncate(&mut self, end: Offset) -> Step {
@@ -189,4 +201,17 @@ impl Follower {
         }
         Ok(())
     }
+}
+
+/// Whether a response to the request `sent` also answers the one that the follower would send `now`. The log may have been
+/// flushed further meanwhile, and old records deleted, but its end must not have changed.
+fn asks_for_the_same(sent: &Fetch, now: &Fetch) -> bool {
+    let is_incomplete = |fetch: &Fetch| fetch.flushed < 0;
+    let has_same_end = sent.leader_epoch == now.leader_epoch
+        && sent.from == now.from
+        && sent.last_epoch == now.last_epoch
+        && is_incomplete(sent) == is_incomplete(now);
+    // A leader of an earlier version returns the request without its optional fields.
+    let is_same_copy = sent.high_watermark.is_none() || now.copy_of.is_none_or(|id| sent.copy_of == Some(id));
+    has_same_end && is_same_copy
 }

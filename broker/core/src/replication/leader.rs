@@ -179,9 +179,11 @@ impl Leader {
     /// Lets those of `followers` that are not in the ISR join only after another fetch. They may be down, and commits
     /// would wait for them if they were proposed.
     fn require_new_fetch(&mut self, followers: &BTreeSet<BrokerId>) {
-        let out =
-            self.followers.iter_mut().filter(|(id, _)| followers.contains(id) && !self.isr.contains(id));
-        out.for_each(|(_, progress)| progress.may_join = false);
+        for (id, progress) in &mut self.followers {
+            if followers.contains(id) && !self.isr.contains(id) {
+                progress.may_join = false;
+            }
+        }
     }
 
     /// How many records the slowest other replica has not flushed yet.
@@ -208,9 +210,12 @@ impl Leader {
         if fetch.leader_epoch != self.epoch || !self.replicas.contains(&follower) {
             return None;
         }
+        // A log that cannot be compared must not count as progress. The response tells it to resynchronize.
         if fetch.unproven_from(log).is_some() {
             return Some(Ok(log.log_start()));
         }
+
+        // The logs are the same if the follower's last epoch exists here, and reaches at least as far.
         let log_end = log.log_end();
         let (epoch, end) = match fetch.last_epoch {
             Some(last) => log.leader_epochs().end_offset_for(last, log_end)?,
@@ -219,35 +224,11 @@ impl Leader {
         if fetch.last_epoch.is_some_and(|last| last != epoch) || fetch.from > end {
             return Some(Err(FetchResult::Diverges { epoch, end }));
         }
+
         // From here on, the follower's log is a prefix of the leader's.
-        let (flushed, durable_end) = (fetch.flushed.min(fetch.from), log.durable_end());
-        let progress = self.followers.entry(follower).or_insert(Progress {
-            log_start: fetch.log_start,
-            flushed,
-            may_join: true,
-            is_full: false,
-            end: fetch.from,
-            end_changed_ms: now_ms,
-            in_sync_ms: self.elected_ms,
-            marks: VecDeque::new(),
-        });
-        while let Some((_, then_ms)) = progress.marks.pop_front_if(|(end, _)| *end <= flushed) {
-            progress.in_sync_ms = progress.in_sync_ms.max(then_ms);
-        }
-        if flushed >= durable_end {
-            progress.in_sync_ms = now_ms;
-        } else if progress.marks.back().is_none_or(|(_, last_ms)| now_ms - last_ms >= MARK_MS)
-            && progress.marks.len() < MARKS_MAX
-        {
-            progress.marks.push_back((durable_end, now_ms));
-        }
-        if progress.end != fetch.from {
-            (progress.end, progress.end_changed_ms) = (fetch.from, now_ms);
-        }
-        (progress.may_join, progress.is_full) = (true, fetch.is_full);
-        // It is lower than before if the log was replaced.
-        progress.log_start = fetch.log_start;
-        progress.flushed = progress.flushed.max(flushed);
+        let progress =
+            self.followers.entry(follower).or_insert(Progress::new(fetch, self.elected_ms, now_ms));
+        progress.fetched(fetch, log.durable_end(), now_ms);
         Some(Ok(fetch.from.max(log.log_start())))
     }
 
@@ -325,16 +306,19 @@ impl Leader {
     /// Commits the records and deletions that the followers allow, and answers the requests that waited for them.
     /// Returns whether more can be read.
     pub fn commit<W>(&self, replica: &mut Replica<W>, mut answer: impl FnMut(W)) -> bool {
-        let has_moved = replica.set_commit_limit(self.commit_limit(&replica.log), &mut answer)
-            | replica.set_early_limit(self.early_limit(), &mut answer);
+        let has_committed = replica.set_commit_limit(self.commit_limit(&replica.log), &mut answer);
+        let has_more_to_read = replica.set_early_limit(self.early_limit(), &mut answer);
+
         let mut start_limit = if self.can_commit() { self.lowest(|progress| progress.log_start) } else { 0 };
         plant!(DeletionNotReplicated => start_limit = Offset::MAX);
         replica.set_start_limit(start_limit, answer);
+
+        // Compaction keeps tombstones for all replicas, also for those outside the ISR.
         let others = self.replicas.iter().filter(|id| **id != self.id);
         let needed =
             others.map(|id| self.followers.get(id).map_or(0, |known| known.needs_from(&replica.log)));
         replica.log.set_held_from(needed.min().unwrap_or(Offset::MAX));
-        has_moved
+        has_committed || has_more_to_read
     }
 
     /// The first offset from which followers that are not idle still need all tombstones and markers.
@@ -355,33 +339,52 @@ impl Leader {
         lag_max_ms: i64,
         draining: &BTreeSet<BrokerId>,
     ) -> Option<IsrProposal> {
-        if self.proposed.is_none() {
-            let stays_out =
-                |id: &BrokerId| draining.contains(id) && !self.isr.contains(id) && self.can_commit();
-            let in_sync = |id: &BrokerId| {
-                *id == self.id || !stays_out(id) && self.is_in_sync(*id, log, now_ms - lag_max_ms)
-            };
-            let mut wanted: BTreeSet<BrokerId> = self.replicas.iter().copied().filter(in_sync).collect();
-            // Replicas outside the ISR are dropped first, so that two full replicas do not take turns.
-            for id in self.replicas.difference(&self.isr).chain(&self.isr) {
-                if wanted.len() > self.min_in_sync && self.is_full(*id) {
-                    wanted.remove(id);
-                }
-            }
-            for (id, joining) in self.followers.iter_mut().filter(|(id, _)| !self.isr.contains(id)) {
-                // It may be gone by the time that it is wanted.
-                joining.may_join &= wanted.contains(id);
-                // Once it is in the ISR, it has the whole time to fetch what is not committed yet.
-                joining.in_sync_ms = now_ms;
-            }
-            let flushed = self.lowest(|progress| progress.flushed).min(log.durable_end());
-            let acks = self.ack_rules.change(flushed, log).filter(|_| wanted == self.isr);
-            let (leader_epoch, partition_epoch) = (self.epoch, self.partition_epoch);
-            let is_change = wanted != self.isr || acks.is_some();
-            self.proposed =
-                is_change.then_some(IsrProposal { leader_epoch, partition_epoch, isr: wanted, acks });
+        if self.proposed.is_some() {
+            return self.proposed.clone();
+        }
+
+        let wanted = self.wanted_isr(log, now_ms - lag_max_ms, draining);
+        for (id, joining) in self.followers.iter_mut().filter(|(id, _)| !self.isr.contains(id)) {
+            // It may be gone by the time that it is wanted.
+            joining.may_join &= wanted.contains(id);
+            // Once it is in the ISR, it has the whole time to fetch what is not committed yet.
+            joining.in_sync_ms = now_ms;
+        }
+
+        // Another rule for acknowledgements depends on what this ISR has flushed, so it is not proposed with another ISR.
+        let flushed = self.lowest(|progress| progress.flushed).min(log.durable_end());
+        let acks = self.ack_rules.change(flushed, log).filter(|_| wanted == self.isr);
+
+        if wanted != self.isr || acks.is_some() {
+            self.proposed = Some(IsrProposal {
+                leader_epoch: self.epoch,
+                partition_epoch: self.partition_epoch,
+                isr: wanted,
+                acks,
+            });
         }
         self.proposed.clone()
+    }
+
+    /// The replicas that belong in the ISR by the rules of [`Leader::proposal`], if members must have caught up at `since_ms` or later.
+    fn wanted_isr(
+        &self,
+        log: &PartitionLog,
+        since_ms: i64,
+        draining: &BTreeSet<BrokerId>,
+    ) -> BTreeSet<BrokerId> {
+        let stays_out = |id: &BrokerId| draining.contains(id) && !self.isr.contains(id) && self.can_commit();
+        let is_wanted =
+            |id: &BrokerId| *id == self.id || (!stays_out(id) && self.is_in_sync(*id, log, since_ms));
+        let mut wanted: BTreeSet<BrokerId> = self.replicas.iter().copied().filter(is_wanted).collect();
+
+        // Replicas outside the ISR are dropped first, so that two full replicas do not take turns.
+        for id in self.replicas.difference(&self.isr).chain(&self.isr) {
+            if wanted.len() > self.min_in_sync && self.is_full(*id) {
+                wanted.remove(id);
+            }
+        }
+        wanted
     }
 
     fn is_in_sync(&self, follower: BrokerId, log: &PartitionLog, since_ms: i64) -> bool {
@@ -399,6 +402,50 @@ impl Leader {
 }
 
 impl Progress {
+    /// For a follower's first request in this epoch. Its lag counts from the election.
+    fn new(fetch: &Fetch, elected_ms: i64, now_ms: i64) -> Progress {
+        Progress {
+            log_start: fetch.log_start,
+            flushed: fetch.flushed.min(fetch.from),
+            may_join: true,
+            is_full: false,
+            end: fetch.from,
+            end_changed_ms: now_ms,
+            in_sync_ms: elected_ms,
+            marks: VecDeque::new(),
+        }
+    }
+
+    /// Takes over what a request says. `durable_end` is the leader's.
+    fn fetched(&mut self, fetch: &Fetch, durable_end: Offset, now_ms: i64) {
+        let flushed = fetch.flushed.min(fetch.from);
+
+        // Under load, a follower never has everything. It is in sync as of the last mark that it has reached.
+        while let Some((_, then_ms)) = self.marks.pop_front_if(|(end, _)| *end <= flushed) {
+            self.in_sync_ms = self.in_sync_ms.max(then_ms);
+        }
+        if flushed >= durable_end {
+            self.in_sync_ms = now_ms;
+        } else if self.is_mark_due(now_ms) {
+            self.marks.push_back((durable_end, now_ms));
+        }
+
+        if self.end != fetch.from {
+            self.end = fetch.from;
+            self.end_changed_ms = now_ms;
+        }
+        self.may_join = true;
+        self.is_full = fetch.is_full;
+        // It is lower than before if the log was replaced.
+        self.log_start = fetch.log_start;
+        self.flushed = self.flushed.max(flushed);
+    }
+
+    fn is_mark_due(&self, now_ms: i64) -> bool {
+        self.marks.back().is_none_or(|(_, last_ms)| now_ms - last_ms >= MARK_MS)
+            && self.marks.len() < MARKS_MAX
+    }
+
     /// From where the follower needs all tombstones and markers. Until it has reached the exact part of the log, any
     /// removal restarts its resynchronization.
     fn needs_from(&self, log: &PartitionLog) -> Offset {

@@ -142,28 +142,39 @@ impl FetchResult {
         is_verified: bool,
     ) -> FetchResult {
         let tiered_end = log.tiered_end().filter(|_| is_verified);
-        let (log_start, removals) = (log.log_start(), log.removals());
+        let log_start = log.log_start();
+        let removals = log.removals();
         // The log may start within a batch.
         let first = BatchHeader::parse(&batches).ok().map(|first| first.base_offset);
         let begins = first.unwrap_or(log_start);
         let lacks_deleted = log_start > to.from && begins > to.from;
-        let why = match to.unproven_from(log) {
-            _ if to.high_watermark.is_none() && lacks_deleted => {
-                return FetchResult::Deleted { begins, restart: None };
-            }
-            _ if to.high_watermark.is_none() => None,
-            _ if to.flushed < 0 => Some(RestartReason::Incomplete),
-            Some(known_from) => Some(RestartReason::Unproven { known_from }),
-            None if lacks_deleted => Some(RestartReason::Deleted),
-            None if to.from == 0 && tiered_end.is_some() => Some(RestartReason::Deleted),
-            None if removals.exact_from > to.from && to.copy_of != Some(removals.id) => {
-                Some(RestartReason::Compacted)
-            }
-            None => first.filter(|first| *first < to.from).map(|_| RestartReason::WithinBatch),
+
+        // A follower of an earlier version cannot take a start state. It only skips what is deleted.
+        let supports_restart = to.high_watermark.is_some();
+        if !supports_restart && lacks_deleted {
+            return FetchResult::Deleted { begins, restart: None };
+        }
+
+        let why = if !supports_restart {
+            None
+        } else if to.flushed < 0 {
+            Some(RestartReason::Incomplete)
+        } else if let Some(known_from) = to.unproven_from(log) {
+            Some(RestartReason::Unproven { known_from })
+        } else if lacks_deleted || (to.from == 0 && tiered_end.is_some()) {
+            Some(RestartReason::Deleted)
+        } else if removals.exact_from > to.from && to.copy_of != Some(removals.id) {
+            Some(RestartReason::Compacted)
+        } else if first.is_some_and(|first| first < to.from) {
+            Some(RestartReason::WithinBatch)
+        } else {
+            None
         };
         let Some(why) = why else {
             return FetchResult::bounds(log.leader_epochs().mark_starts(batches, to.from), log);
         };
+
+        // The follower begins again, with what this log knows about the records before that offset.
         let begins = tiered_end.unwrap_or(begins.min(log_start));
         let mut state = log.start_state(begins, feature_level);
         plant!(TieredReplicaWithoutProducers if tiered_end.is_some() => state.producers.clear());

@@ -299,63 +299,46 @@ impl Checkpoint {
         if crc32c::crc32c(json) != crc {
             return Err(CheckpointError::Crc);
         }
-        let file = serde_json::from_slice::<File>(json);
-        // A newer version may have another structure.
-        let version = file.as_ref().map_or_else(
-            |_| serde_json::from_slice::<Versioned>(json).map_or(0, |it| it.version),
-            |file| file.version,
-        );
-        if version > VERSION_OF_CHANGES {
-            return Err(CheckpointError::Newer(version));
-        }
-        let file = file?;
-        let mut partitions = BTreeMap::new();
-        if let Some(wanted) = file.base {
-            let name = base_name(wanted);
-            let bytes = read_base(&name).filter(|bytes| split(bytes).is_some_and(|(crc, _)| crc == wanted));
-            let base = bytes.and_then(|bytes| Checkpoint::decode(&bytes, &mut |_| None).ok());
-            partitions = base.ok_or(CheckpointError::Base(name))?.partitions;
-        }
+        let file = parse(json)?;
+
+        let mut partitions = match file.base {
+            Some(base_crc) => Checkpoint::decode_base(base_crc, read_base)?.partitions,
+            None => BTreeMap::new(),
+        };
         for (topic_id, partition) in file.removed {
             partitions.remove(&TopicIdPartition { topic_id, partition });
         }
         for row in file.partitions {
             let id = TopicIdPartition { topic_id: row.topic_id, partition: row.partition };
-            let mut leader_epochs = LeaderEpochs::default();
-            for (epoch, start) in row.leader_epochs {
-                leader_epochs.assign(LeaderEpoch(epoch), start);
-            }
-            let undo = from_hex(&row.undo).ok_or(CheckpointError::Hex(id))?;
-            let producers = from_hex(&row.producers).ok_or(CheckpointError::Hex(id))?;
-            let producers = (!producers.is_empty()).then(|| ProducerStateMap::decode(&producers, usize::MAX));
-            let mut producers = producers.transpose().map_err(|e| CheckpointError::Producers(id, e))?;
-            if let (Some(changes), Some(gone)) = (&producers, &row.producers_gone) {
-                let before = partitions.remove(&id).and_then(|base| base.producers);
-                let before = before.ok_or(CheckpointError::Producers(id, SnapshotError::Malformed))?;
-                producers = Some(before.with_changes(changes, gone));
-            }
-            // Without a record of the removals, any compacted offset may have been one.
-            let id_of_unknown = if row.cleaned_to > 0 { u64::from(crc) } else { 0 };
-            let state = PartitionState {
-                log_start: row.log_start,
-                segment_end: row.segment_end,
-                segments: row.segments,
-                leader_epochs,
-                producers,
-                aborted: row.aborted.into_iter().map(aborted).collect(),
-                cleaned_to: row.cleaned_to,
-                fenced: row.fenced,
-                high_watermark: row.high_watermark,
-                uncommitted: row.uncommitted.into_iter().map(uncommitted).collect(),
-                truncated_at: WalPosition(row.truncated_at),
-                incomplete: row.incomplete,
-                undo: UndoLog::decode(&undo).map_err(|e| CheckpointError::Producers(id, e))?,
-                removals: row.removals.unwrap_or(Removals { exact_from: row.cleaned_to, id: id_of_unknown }),
-            };
+            let state = row.into_state(id, partitions.remove(&id), crc)?;
             partitions.insert(id, state);
         }
         Ok(Checkpoint { position: WalPosition(file.position), partitions })
     }
+
+    /// The base with this checksum. It is complete: a base has no base of its own.
+    fn decode_base(
+        crc: u32,
+        read_base: &mut dyn FnMut(&str) -> Option<Vec<u8>>,
+    ) -> Result<Checkpoint, CheckpointError> {
+        let name = base_name(crc);
+        let bytes = read_base(&name).filter(|bytes| split(bytes).is_some_and(|(stated, _)| stated == crc));
+        let base = bytes.and_then(|bytes| Checkpoint::decode(&bytes, &mut |_| None).ok());
+        base.ok_or(CheckpointError::Base(name))
+    }
+}
+
+/// Parses a checkpoint's JSON. That of a newer version is reported as such, even if it has another structure.
+fn parse(json: &[u8]) -> Result<File, CheckpointError> {
+    let file = serde_json::from_slice::<File>(json);
+    let version = match &file {
+        Ok(file) => file.version,
+        Err(_) => serde_json::from_slice::<Versioned>(json).map_or(0, |versioned| versioned.version),
+    };
+    if version > VERSION_OF_CHANGES {
+        return Err(CheckpointError::Newer(version));
+    }
+    Ok(file?)
 }
 
 impl Base {
@@ -387,14 +370,75 @@ fn split(bytes: &[u8]) -> Option<(u32, &[u8])> {
 }
 
 impl Row {
+    /// The reverse of [`Row::of`]. `base` is the partition's state in the base, and `crc` the checksum of this row's file.
+    fn into_state(
+        self,
+        id: TopicIdPartition,
+        base: Option<PartitionState>,
+        crc: u32,
+    ) -> Result<PartitionState, CheckpointError> {
+        let undo = from_hex(&self.undo).ok_or(CheckpointError::Hex(id))?;
+        let producers = self.decode_producers(id, base)?;
+
+        let mut leader_epochs = LeaderEpochs::default();
+        for (epoch, start) in self.leader_epochs {
+            leader_epochs.assign(LeaderEpoch(epoch), start);
+        }
+
+        // Without a record of the removals, any compacted offset may have been one.
+        let id_of_unknown = if self.cleaned_to > 0 { u64::from(crc) } else { 0 };
+        let removals = self.removals.unwrap_or(Removals { exact_from: self.cleaned_to, id: id_of_unknown });
+
+        Ok(PartitionState {
+            log_start: self.log_start,
+            segment_end: self.segment_end,
+            segments: self.segments,
+            leader_epochs,
+            producers,
+            aborted: self.aborted.into_iter().map(aborted).collect(),
+            cleaned_to: self.cleaned_to,
+            fenced: self.fenced,
+            high_watermark: self.high_watermark,
+            uncommitted: self.uncommitted.into_iter().map(uncommitted).collect(),
+            truncated_at: WalPosition(self.truncated_at),
+            incomplete: self.incomplete,
+            undo: UndoLog::decode(&undo).map_err(|e| CheckpointError::Producers(id, e))?,
+            removals,
+        })
+    }
+
+    /// All producers of the partition. The row may have only those that differ from `base`.
+    fn decode_producers(
+        &self,
+        id: TopicIdPartition,
+        base: Option<PartitionState>,
+    ) -> Result<Option<ProducerStateMap>, CheckpointError> {
+        let bytes = from_hex(&self.producers).ok_or(CheckpointError::Hex(id))?;
+        if bytes.is_empty() {
+            return Ok(None);
+        }
+        let stored =
+            ProducerStateMap::decode(&bytes, usize::MAX).map_err(|e| CheckpointError::Producers(id, e))?;
+        let Some(gone) = &self.producers_gone else { return Ok(Some(stored)) };
+
+        let before = base.and_then(|base| base.producers);
+        let before = before.ok_or(CheckpointError::Producers(id, SnapshotError::Malformed))?;
+        Ok(Some(before.with_changes(&stored, gone)))
+    }
+
+    /// The row for a partition. `base` is its state in the base, if the checkpoint has one.
     fn of(
         id: &TopicIdPartition,
         p: &PartitionState,
         base: Option<&PartitionState>,
         feature_level: u16,
     ) -> Row {
-        let changes = p.producers.as_ref().zip(base.and_then(|base| base.producers.as_ref()));
-        let (changed, producers_gone) = changes.map(|(now, before)| now.changes_since(before)).unzip();
+        // Producers are most of a checkpoint, so only their changes are stored where that is possible.
+        let now_and_before = p.producers.as_ref().zip(base.and_then(|base| base.producers.as_ref()));
+        let (changed, producers_gone) = now_and_before.map(|(now, before)| now.changes_since(before)).unzip();
+        let stored = changed.as_ref().or(p.producers.as_ref());
+        let producers = stored.map(|producers| to_hex(&producers.encode(feature_level))).unwrap_or_default();
+
         Row {
             topic_id: id.topic_id,
             partition: id.partition,
@@ -402,11 +446,7 @@ impl Row {
             segment_end: p.segment_end,
             segments: p.segments.clone(),
             leader_epochs: p.leader_epochs.entries().iter().map(|e| (e.epoch.0, e.start_offset)).collect(),
-            producers: changed
-                .as_ref()
-                .or(p.producers.as_ref())
-                .map(|it| to_hex(&it.encode(feature_level)))
-                .unwrap_or_default(),
+            producers,
             producers_gone,
             aborted: p
                 .aborted
@@ -435,8 +475,9 @@ impl PartitionState {
         cleaned_to: Offset,
     ) -> PartitionState {
         let end = producers.end_offset();
-        let mut aborted = Vec::from_iter(log.transactions().aborted_below(end));
+        let mut aborted: Vec<_> = log.transactions().aborted_below(end).collect();
         plant!(AbortIndexDropped => aborted.clear());
+
         PartitionState {
             log_start: log.log_start(),
             segment_end: end.max(log.log_start()),

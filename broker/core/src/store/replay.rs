@@ -40,7 +40,8 @@ pub struct Replayed {
 impl Replayed {
     /// Lowers the high watermark for a partition with other replicas, whose log may not be fully committed.
     pub fn with_other_replicas(mut self) -> Replayed {
-        (self.log.high_watermark, self.log.has_other_replicas) = (self.committed, true);
+        self.log.high_watermark = self.committed;
+        self.log.has_other_replicas = true;
         self
     }
 }
@@ -82,8 +83,10 @@ impl Replay {
 
     /// Forgets the least recent producers if the partitions know too many.
     pub fn limit_producers(&mut self, budget: ProducerBudget) {
-        if let Some(limit) = budget.limit(self.partitions.values().map(|it| it.producers.len()).collect()) {
-            self.partitions.values_mut().for_each(|it| _ = it.producers.keep_most_recent(limit));
+        let counts = self.partitions.values().map(|partition| partition.producers.len()).collect();
+        let Some(limit) = budget.limit(counts) else { return };
+        for partition in self.partitions.values_mut() {
+            partition.producers.keep_most_recent(limit);
         }
     }
 
@@ -96,6 +99,12 @@ impl Replay {
             fresh.possible_loss = unknown_loss.clone();
             fresh
         })
+    }
+
+    /// Forgets a partition, and ignores its later entries.
+    fn delete(&mut self, id: TopicIdPartition) {
+        self.partitions.remove(&id);
+        self.deleted.insert(id);
     }
 
     /// Applies a complete group. `keep` is called with the bytes of each run, and returns them if they are to stay in
@@ -116,13 +125,11 @@ impl Replay {
                 }
                 // The checkpoint says what was truncated.
                 EntryKind::Truncate => {}
+                // What was lost before a partition was created cannot have been its records.
                 EntryKind::PartitionCreated => {
                     self.partition(item.tp).possible_loss = None;
                 }
-                EntryKind::PartitionDeleted => {
-                    self.partitions.remove(&item.tp);
-                    self.deleted.insert(item.tp);
-                }
+                EntryKind::PartitionDeleted => self.delete(item.tp),
                 // The metadata quorum has a log of its own.
                 EntryKind::QuorumEntry
                 | EntryKind::QuorumVote
@@ -138,37 +145,46 @@ impl Replay {
             Some((slot, at)) => format!("WAL file {slot} at byte {at}"),
             None => "a missing WAL file".to_string(),
         };
-        let Some(named) = &hole.named else {
-            let why = format!(
-                "{place}: {} bytes from position {} are damaged, and it is unknown what they held",
-                hole.end.0 - hole.start.0,
-                hole.start
-            );
-            for p in self.partitions.values_mut().filter(|p| hole.end > p.state.truncated_at) {
-                p.possible_loss.get_or_insert_with(|| why.clone());
-            }
-            self.unknown_loss.get_or_insert(why);
-            return;
-        };
-        for item in named {
+        match &hole.named {
+            Some(items) => self.lose_items(items, hole, &place),
+            None => self.lose_unknown(hole, &place),
+        }
+    }
+
+    /// Without a directory, any partition may have lost records, until a later entry of it continues without a gap.
+    fn lose_unknown(&mut self, hole: &Hole, place: &str) {
+        let why = format!(
+            "{place}: {} bytes from position {} are damaged, and it is unknown what they held",
+            hole.end.0 - hole.start.0,
+            hole.start
+        );
+        // Entries from before a partition's last truncation do not count.
+        for partition in
+            self.partitions.values_mut().filter(|partition| hole.end > partition.state.truncated_at)
+        {
+            partition.possible_loss.get_or_insert_with(|| why.clone());
+        }
+        self.unknown_loss.get_or_insert(why);
+    }
+
+    /// Fences the partitions that had records among the `items` of a damaged group.
+    fn lose_items(&mut self, items: &[Item], hole: &Hole, place: &str) {
+        for item in items {
             if self.deleted.contains(&item.tp) {
                 continue;
             }
-            let row = hole.row;
+
             let p = self.partition(item.tp);
             match item.kind {
                 // What is in segments already is not lost.
                 EntryKind::Append if item.last >= p.next && hole.start >= p.state.truncated_at => {
-                    let why = lost(row, &place, item);
+                    let why = lost(hole.row, place, item);
                     p.fenced.get_or_insert(why);
                     p.next = item.last + 1;
                 }
                 // A log start and a deletion are fully described by the directory, so they still apply.
                 EntryKind::LogStart => p.start_at(item.first, hole.end),
-                EntryKind::PartitionDeleted => {
-                    self.partitions.remove(&item.tp);
-                    self.deleted.insert(item.tp);
-                }
+                EntryKind::PartitionDeleted => self.delete(item.tp),
                 _ => {}
             }
         }
@@ -221,6 +237,7 @@ impl Partition {
         body: &[u8],
         keep: &mut dyn FnMut(&[u8]) -> Option<Bytes>,
     ) {
+        // The checkpoint has what is left of the entries from before the last truncation.
         if position < self.state.truncated_at {
             return;
         }
@@ -229,6 +246,7 @@ impl Partition {
             self.apply(body);
             return;
         }
+
         // `item.first` may be below `next`: the log start may lie within a run.
         if item.first > self.next {
             let why = self.possible_loss.take().unwrap_or_else(|| {
@@ -238,10 +256,12 @@ impl Partition {
         }
         // A continuous offset proves that nothing of this partition was lost before.
         self.possible_loss = None;
+
         // What a follower has appended may begin after a part that was compacted.
         let first_batch = Batches::new(body, Crc::Skip).flatten().next();
         let begins = first_batch.map_or(item.first, |(header, _)| header.base_offset);
         self.epochs.assign(item.leader_epoch, begins);
+
         let max_timestamp = self.apply(body);
         self.runs.push(Run {
             base_offset: item.first,
@@ -268,13 +288,20 @@ impl Partition {
     }
 
     fn finish(self) -> Replayed {
-        let is_damaged =
-            self.possible_loss.is_some() || (self.fenced.is_some() && self.state.fenced.is_none());
-        let went_back = self.state.high_watermark.is_some_and(|committed| committed > self.next);
+        // Damage that the checkpoint knows already is covered by its `incomplete`.
+        let is_newly_fenced = self.fenced.is_some() && self.state.fenced.is_none();
+        let is_damaged = self.possible_loss.is_some() || is_newly_fenced;
+        let ends_below_committed = self.state.high_watermark.is_some_and(|committed| committed > self.next);
         let fenced = self.fenced.or(self.possible_loss);
+
         let log_start = self.log_start.min(self.next);
+        let checkpointed = self.state.high_watermark.unwrap_or(self.state.segment_end);
+        let committed = checkpointed.min(self.next).max(log_start);
+
+        // A log's tail has no gaps. So the runs of a fenced partition go to segments first, and its log continues after them.
         let is_complete = fenced.is_none();
         let segment_end = if is_complete { self.state.segment_end.max(log_start) } else { self.next };
+
         // Needed because the last batches may have had no producer.
         let producers = self.producers.reaching(self.next);
         Replayed {
@@ -292,15 +319,10 @@ impl Partition {
                 removals: self.state.removals,
                 runs: if is_complete { self.runs.clone() } else { Vec::new() },
             },
-            committed: self
-                .state
-                .high_watermark
-                .unwrap_or(self.state.segment_end)
-                .min(self.next)
-                .max(log_start),
+            committed,
             segments: self.state.segments,
             cleaned_to: self.state.cleaned_to,
-            is_incomplete: is_damaged || went_back || self.state.incomplete,
+            is_incomplete: is_damaged || ends_below_committed || self.state.incomplete,
             segment_producers: self.segment_producers,
             fenced,
             salvaged: if is_complete { Vec::new() } else { self.runs },

@@ -114,6 +114,14 @@ struct Waiting<C> {
     arrived_us: u64,
 }
 
+/// The totals of the entries that were taken for a group.
+struct Dequeued {
+    tallies: Vec<Tally>,
+    bytes: u64,
+    /// When the oldest one arrived.
+    oldest_us: u64,
+}
+
 struct InFlight<C, B> {
     sequence: u64,
     position: WalPosition,
@@ -280,6 +288,8 @@ impl<C: Clone, B> GroupCommit<C, B> {
         let Some(first) = self.queue.front() else {
             return self.poll_seal(now_us, stopping);
         };
+
+        // The adaptive policy may keep the group open for entries that it expects soon.
         let queued = Queued {
             entries: self.queue.len() as u64,
             bytes: self.waiting_bytes(),
@@ -288,6 +298,8 @@ impl<C: Clone, B> GroupCommit<C, B> {
         let open =
             self.adaptive_profile().and_then(|_| self.adaptive.delay(queued, self.workers_are_busy, now_us));
         let open_until_us = open.map_or(0, |(until_us, _)| until_us);
+
+        // The group is due as soon as the policy of any profile with waiting entries says so.
         let due_us = self
             .lanes
             .iter()
@@ -302,6 +314,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
             self.first_delay = self.first_delay.or(self.delay);
             return Step::Wait { until_us: Some(due_us) };
         }
+
         self.write_if_it_fits(group_bound(1, first.entry.body.len() as u64))
     }
 
@@ -352,38 +365,9 @@ impl<C: Clone, B> GroupCommit<C, B> {
     /// left in the file; or a seal when nothing is waiting. Call it only when [`GroupCommit::poll`] returned
     /// [`Step::Write`]. `alloc` returns an empty buffer of a capacity.
     pub fn take<A: GroupBuffer>(&mut self, now_us: u64, alloc: impl FnOnce(usize) -> A) -> Submission<A> {
-        let space_left = self.file.end() - self.next.0;
-        let mut tallies: Vec<Tally> = Vec::with_capacity(1);
         let mut entries = std::mem::take(&mut self.forming);
-        let mut bytes = 0;
-        let mut oldest_us = now_us;
-        while let Some(waiting) = self.queue.front() {
-            let (len, records) = (waiting.entry.body.len() as u64, u64::from(waiting.entry.records));
-            let profile = waiting.entry.profile;
-            let at = tallies.iter().position(|t| t.profile == profile).unwrap_or_else(|| {
-                tallies.push(Tally { profile, entries: 0, records: 0, bytes: 0 });
-                tallies.len() - 1
-            });
-            let tally = &mut tallies[at];
-            let limits = &self.lanes[profile].limits;
-            let over = tally.records + records > limits.max_group_records
-                || tally.bytes + len > limits.max_group_bytes;
-            // An entry larger than a limit forms a group of its own.
-            if (over && tally.entries > 0) || group_bound(entries.len() as u64 + 1, bytes + len) > space_left
-            {
-                break;
-            }
-            tally.entries += 1;
-            tally.records += records;
-            tally.bytes += len;
-            bytes += len;
-            let Some(waiting) = self.queue.pop_front() else { break };
-            oldest_us = oldest_us.min(waiting.arrived_us);
-            entries.push(waiting.entry);
-        }
-        tallies.retain(|t| t.entries > 0);
-        self.forget_waiting(&tallies);
-
+        let Dequeued { tallies, bytes, oldest_us } = self.dequeue(&mut entries, now_us);
+        let is_seal = entries.is_empty();
         let is_lone = entries.len() <= 1 && bytes <= LONE_BYTES_MAX && !self.is_contended();
         self.lone_groups = if is_lone { self.lone_groups.saturating_add(1) } else { 0 };
 
@@ -391,21 +375,14 @@ impl<C: Clone, B> GroupCommit<C, B> {
         layout.plan(&entries);
         let mut buf = alloc(layout.group_len);
         layout.encode(&entries, self.file.generation, self.next, self.durable, &mut buf);
-        let (position, len) = (self.next, layout.group_len);
+        let position = self.next;
+        let len = layout.group_len;
         let end = WalPosition(position.0 + len as u64);
         assert!(end.0 <= self.file.end(), "a commit group must fit into its WAL file");
-        let is_seal = entries.is_empty();
         let padding = layout.padding();
-        let runs = layout
-            .items
-            .iter()
-            .zip(&layout.ends)
-            .map(|(item, (first, _))| DoneRun {
-                item: *item,
-                position: WalPosition(position.0 + u64::from(item.body_at)),
-                client: entries[*first].client.clone(),
-            })
-            .collect();
+        let runs = runs_of(layout, &entries, position);
+
+        // The bodies are in `buf` now. Only the list's memory is kept, for the next group.
         entries.clear();
         self.forming = entries;
 
@@ -423,12 +400,15 @@ impl<C: Clone, B> GroupCommit<C, B> {
             is_seal,
             done: None,
         });
+
         self.next = end;
+        // The group's header has the durable position.
         self.recorded = self.durable;
         if !is_seal {
             self.data_end = end;
             self.adaptive.taken(now_us);
         }
+
         Submission {
             sequence: self.sequence,
             slot: self.file.slot,
@@ -437,6 +417,42 @@ impl<C: Clone, B> GroupCommit<C, B> {
             has_lone_producer: self.lone_groups >= LONE_GROUPS_MIN,
             buf,
         }
+    }
+
+    /// Moves as many entries from the front of the queue to `entries` as one group may have.
+    fn dequeue(&mut self, entries: &mut Vec<Entry<C>>, now_us: u64) -> Dequeued {
+        let space_left = self.file.end() - self.next.0;
+        let mut tallies: Vec<Tally> = Vec::with_capacity(1);
+        let mut bytes = 0;
+        let mut oldest_us = now_us;
+        while let Some(waiting) = self.queue.front() {
+            let len = waiting.entry.body.len() as u64;
+            let records = u64::from(waiting.entry.records);
+            let profile = waiting.entry.profile;
+            let tally = tally_of(&mut tallies, profile);
+
+            // Each profile limits its own entries. An entry larger than a limit forms a group of its own.
+            let limits = &self.lanes[profile].limits;
+            let exceeds_limit = tally.records + records > limits.max_group_records
+                || tally.bytes + len > limits.max_group_bytes;
+            let exceeds_file = group_bound(entries.len() as u64 + 1, bytes + len) > space_left;
+            if (exceeds_limit && tally.entries > 0) || exceeds_file {
+                break;
+            }
+
+            tally.entries += 1;
+            tally.records += records;
+            tally.bytes += len;
+            bytes += len;
+            let Some(waiting) = self.queue.pop_front() else { break };
+            oldest_us = oldest_us.min(waiting.arrived_us);
+            entries.push(waiting.entry);
+        }
+
+        // The entry that did not fit may have been the first of its profile.
+        tallies.retain(|tally| tally.entries > 0);
+        self.forget_waiting(&tallies);
+        Dequeued { tallies, bytes, oldest_us }
     }
 
     /// The runs of the group that was formed last, and that is not durable yet.
@@ -470,6 +486,8 @@ impl<C: Clone, B> GroupCommit<C, B> {
         if self.failed {
             return durable; // Nothing is acknowledged after a failed write or flush (invariant 12).
         }
+
+        // A group that has overtaken an earlier one waits for it: recovery would stop at the hole.
         while let Some(group) = self.in_flight.pop_front_if(|g| g.done.is_some()) {
             let Some((buf, done_us)) = group.done else { break };
             let flush_us = done_us.saturating_sub(group.submitted_us);
@@ -479,6 +497,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
                 self.adaptive
                     .flushed(Flushed { entries, flush_us, at_us: now_us, is_serial }, !self.queue.is_empty());
             }
+
             assert_eq!(
                 group.position, self.durable,
                 "commit groups must become durable in order, without gaps"
@@ -497,6 +516,8 @@ impl<C: Clone, B> GroupCommit<C, B> {
                 is_seal: group.is_seal,
             });
         }
+
+        // The wait for a seal begins.
         if self.in_flight.is_empty() {
             self.idle_since_us = now_us;
         }
@@ -530,6 +551,26 @@ impl<C, B> GroupCommit<C, B> {
             self.lanes[profile].oldest_us = Some(waiting.arrived_us);
         }
     }
+}
+
+/// The tally of a profile, which is added if there is none yet.
+#[inline]
+fn tally_of(tallies: &mut Vec<Tally>, profile: usize) -> &mut Tally {
+    let at = tallies.iter().position(|tally| tally.profile == profile).unwrap_or_else(|| {
+        tallies.push(Tally { profile, entries: 0, records: 0, bytes: 0 });
+        tallies.len() - 1
+    });
+    &mut tallies[at]
+}
+
+/// The runs of the group at `position`, each with the client of its first entry.
+fn runs_of<C: Clone>(layout: &Layout, entries: &[Entry<C>], position: WalPosition) -> Vec<DoneRun<C>> {
+    let runs = layout.items.iter().zip(&layout.ends).map(|(item, (first, _))| DoneRun {
+        item: *item,
+        position: WalPosition(position.0 + u64::from(item.body_at)),
+        client: entries[*first].client.clone(),
+    });
+    runs.collect()
 }
 
 /// An upper bound for the length of a group with this many entries and body bytes.

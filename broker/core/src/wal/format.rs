@@ -263,6 +263,7 @@ fn decode_fields(b: &[u8], magic: u32) -> Result<GroupHeader, FormatError> {
     if u32_at(b, 0)? != magic {
         return Err(FormatError::Magic);
     }
+
     let h = GroupHeader {
         generation: u64_at(b, 8)?,
         position: WalPosition(u64_at(b, 16)?),
@@ -272,6 +273,7 @@ fn decode_fields(b: &[u8], magic: u32) -> Result<GroupHeader, FormatError> {
         items: u32_at(b, 40)?,
         payload_crc: u32_at(b, 44)?,
     };
+
     let needed = GroupHeader::needed(h.items, h.payload_len).ok_or(FormatError::Lengths)?;
     if h.group_len as usize != round_up(needed) {
         return Err(FormatError::Lengths);
@@ -398,6 +400,14 @@ pub struct Entry<C> {
     pub client: C,
 }
 
+impl<C> Entry<C> {
+    /// Whether this entry can join `run`, which is of the same partition.
+    fn continues(&self, run: &Item) -> bool {
+        let both_append = self.kind == EntryKind::Append && run.kind == EntryKind::Append;
+        both_append && run.last + 1 == self.first && run.leader_epoch == self.leader_epoch
+    }
+}
+
 /// Memory that a group is written into from its start to its end, so that it need not be initialized first.
 pub trait GroupBuffer: AsMut<[u8]> {
     fn append(&mut self, bytes: &[u8]);
@@ -438,52 +448,60 @@ impl Layout {
     /// Combines the appends of each partition into one run, so that a reader gets them as one slice. The order of a
     /// partition's entries is preserved, the order between partitions is not.
     pub fn plan<C>(&mut self, entries: &[Entry<C>]) {
-        let Layout { items, ends, next, latest, payload_len, group_len } = self;
+        self.form_runs(entries);
+
+        // The bodies follow the directory, in the order of the runs.
+        let directory_len = self.items.len() * ITEM_LEN;
+        let payload_at = (GROUP_HEADER_LEN + directory_len) as u32;
+        let mut at = payload_at;
+        for item in &mut self.items {
+            item.body_at = at;
+            at += item.body_len;
+        }
+        self.payload_len = at - payload_at;
+        self.group_len = round_up(at as usize + directory_len + GROUP_HEADER_LEN);
+    }
+
+    /// Makes an item for each run, still without the position of its body, and links the entries of each run.
+    fn form_runs<C>(&mut self, entries: &[Entry<C>]) {
+        let Layout { items, ends, next, latest, .. } = self;
         items.clear();
         ends.clear();
         latest.clear();
         next.clear();
         next.resize(entries.len(), None);
 
-        for (n, e) in entries.iter().enumerate() {
-            let joined = latest.get(&e.tp).copied().filter(|run| {
-                let run = &items[*run];
-                let both_appends = e.kind == EntryKind::Append && run.kind == EntryKind::Append;
-                both_appends && run.last + 1 == e.first && run.leader_epoch == e.leader_epoch
-            });
-            if let Some(run) = joined {
-                next[std::mem::replace(&mut ends[run].1, n)] = Some(n);
+        for (n, entry) in entries.iter().enumerate() {
+            if let Some(&run) = latest.get(&entry.tp)
+                && entry.continues(&items[run])
+            {
+                let (_, last_entry) = &mut ends[run];
+                next[*last_entry] = Some(n);
+                *last_entry = n;
+
                 let item = &mut items[run];
-                item.last = e.last;
-                item.body_len += e.body.len() as u32;
-                item.records += e.records;
+                item.last = entry.last;
+                item.body_len += entry.body.len() as u32;
+                item.records += entry.records;
                 continue;
             }
-            // So a group of one entry does not use the map.
+
+            // Nothing can join the last entry, so a group of one entry does not use the map.
             if n + 1 < entries.len() {
-                latest.insert(e.tp, items.len());
+                latest.insert(entry.tp, items.len());
             }
             ends.push((n, n));
             items.push(Item {
-                kind: e.kind,
-                tp: e.tp,
-                first: e.first,
-                last: e.last,
-                leader_epoch: e.leader_epoch,
+                kind: entry.kind,
+                tp: entry.tp,
+                first: entry.first,
+                last: entry.last,
+                leader_epoch: entry.leader_epoch,
                 body_at: 0,
-                body_len: e.body.len() as u32,
-                records: e.records,
+                body_len: entry.body.len() as u32,
+                records: entry.records,
             });
         }
-
-        let mut at = (GROUP_HEADER_LEN + items.len() * ITEM_LEN) as u32;
-        let payload_at = at;
-        for item in items.iter_mut() {
-            item.body_at = at;
-            at += item.body_len;
-        }
-        *payload_len = at - payload_at;
-        *group_len = round_up(at as usize + items.len() * ITEM_LEN + GROUP_HEADER_LEN);
     }
 
     /// Bytes of padding in the group.
@@ -503,13 +521,20 @@ impl Layout {
     ) -> GroupHeader {
         let directory_len = self.items.len() * ITEM_LEN;
         let payload_at = GROUP_HEADER_LEN + directory_len;
+
+        // The payload comes first, because header and trailer contain its checksum. Zeros keep their places.
         out.append_zeros(payload_at);
         let payload_crc = self.append_payload(entries, out);
         out.append_zeros(self.group_len - payload_at - self.payload_len as usize);
+
+        // The directory is stored at both ends, so that a damaged group can still show what was lost.
         let out = out.as_mut();
         for (n, item) in self.items.iter().enumerate() {
             encode_item(&mut out[GROUP_HEADER_LEN + n * ITEM_LEN..], item);
         }
+        let tail_at = self.group_len - GROUP_HEADER_LEN;
+        out.copy_within(GROUP_HEADER_LEN..payload_at, tail_at - directory_len);
+
         let header = GroupHeader {
             generation,
             position,
@@ -519,8 +544,7 @@ impl Layout {
             items: self.items.len() as u32,
             payload_crc,
         };
-        let tail_at = self.group_len - GROUP_HEADER_LEN;
-        out.copy_within(GROUP_HEADER_LEN..payload_at, tail_at - directory_len);
+        // The last four bytes of header and trailer are the checksum of their other bytes and the directory.
         for (at, magic) in [(0, HEAD_MAGIC), (tail_at, TAIL_MAGIC)] {
             encode_header(&mut out[at..at + GROUP_HEADER_LEN], magic, &header);
             let crc = directory_crc(&out[at..at + GROUP_HEADER_LEN - 4], &out[GROUP_HEADER_LEN..payload_at]);

@@ -130,7 +130,9 @@ impl Pool {
     pub fn remove_surplus(&mut self) -> Vec<u32> {
         let mut surplus: Vec<u32> = self.free_slots().skip(1).collect();
         surplus.drain(..surplus.len().saturating_sub(self.usable_files().saturating_sub(self.max_files)));
-        surplus.iter().for_each(|slot| _ = self.slots.remove(slot));
+        for slot in &surplus {
+            self.slots.remove(slot);
+        }
         surplus
     }
 

@@ -107,6 +107,7 @@ pub fn built_in() -> BTreeMap<&'static str, (WalProfile, &'static str)> {
         max_queue_bytes: 64 * MIB,
         ack: AckMode::Durable,
     };
+
     let low = WalProfile {
         policy: PolicyKind::Pipelined,
         max_delay_us: 2_000,
@@ -116,6 +117,7 @@ pub fn built_in() -> BTreeMap<&'static str, (WalProfile, &'static str)> {
         max_queue_bytes: 8 * MIB,
         ..high.clone()
     };
+
     let medium = WalProfile {
         max_delay_us: 10_000,
         max_group_records: 5_000,
@@ -124,6 +126,7 @@ pub fn built_in() -> BTreeMap<&'static str, (WalProfile, &'static str)> {
         max_queue_bytes: 32 * MIB,
         ..high.clone()
     };
+
     let ultra = WalProfile {
         policy: PolicyKind::Hybrid,
         max_delay_us: 5_000,
@@ -133,6 +136,7 @@ pub fn built_in() -> BTreeMap<&'static str, (WalProfile, &'static str)> {
         max_queue_bytes: 128 * MIB,
         ..high.clone()
     };
+
     BTreeMap::from([
         ("low", (low, "small groups, short queue: the least waiting under load")),
         ("medium", (medium, "adapts to load and disk; medium limits")),
@@ -190,6 +194,7 @@ impl WalProfile {
             let n: u64 = value.trim().parse().map_err(|_| bad("not a whole number".to_string()))?;
             if n < min || n > max { Err(bad(format!("must be from {min} to {max}"))) } else { Ok(n) }
         };
+
         match field {
             "policy" => {
                 let known = PolicyKind::ALL.into_iter().find(|p| p.name() == value);

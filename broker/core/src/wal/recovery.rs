@@ -100,16 +100,26 @@ struct Evidence {
     complete: bool,
 }
 
+/// Which copy of a group's directory can be read. The one at the head is tried first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Directory {
+    AtHead,
+    AtTail,
+    Lost,
+}
+
 /// The decision table.
-fn decide(at: WalPosition, found: Found, evidence: Evidence, head: bool, tail: bool) -> Row {
+fn decide(at: WalPosition, found: Found, evidence: Evidence, directory: Directory) -> Row {
     let was_durable = evidence.durable > at;
     match (found, was_durable) {
         (Found::Whole { entries: true }, _) => Row::Replay,
         (Found::Whole { entries: false }, _) => Row::Seal,
         (Found::OutsideFile, true) => Row::LostFile,
-        (_, true) if head => Row::CorruptNamedByHead,
-        (_, true) if tail => Row::CorruptNamedByTail,
-        (_, true) => Row::CorruptUnnamed,
+        (_, true) => match directory {
+            Directory::AtHead => Row::CorruptNamedByHead,
+            Directory::AtTail => Row::CorruptNamedByTail,
+            Directory::Lost => Row::CorruptUnnamed,
+        },
         (_, false) if evidence.complete => Row::TornInFlight,
         (Found::Damaged, false) => Row::TornTail,
         (_, false) => Row::CleanEnd,
@@ -215,6 +225,30 @@ pub fn recover(
     Ok(walk.finish())
 }
 
+/// Reads both copies of a file's header, with `block` as the buffer.
+///
+/// The copies differ if the write of a header was torn. The newer one counts: its generation has been used and must not
+/// be assigned to another file.
+fn read_file_header(media: &mut dyn Media, slot: u32, block: &mut [u8]) -> Result<FileHeader, FormatError> {
+    let mut found: Result<FileHeader, FormatError> = Err(FormatError::Blank);
+    for copy in 0..2 {
+        if media.read(slot, copy * BLOCK as u64, block).is_err() {
+            continue;
+        }
+
+        let decoded = FileHeader::decode(block);
+        let is_better = match (&found, &decoded) {
+            (Ok(before), Ok(header)) => header.generation > before.generation,
+            (Ok(_), Err(_)) => false,
+            (Err(_), _) => true,
+        };
+        if is_better {
+            found = decoded;
+        }
+    }
+    found
+}
+
 #[derive(Clone, Copy)]
 struct WalkFile {
     slot: u32,
@@ -247,42 +281,35 @@ impl<'a> Walk<'a> {
     ) -> Result<Walk<'a>, RecoveryError> {
         let mut files = Vec::new();
         let mut blank = Vec::new();
-        let mut header = vec![0; BLOCK];
+        let mut block = vec![0; BLOCK];
         for (slot, file_bytes) in media.files() {
-            // The copies differ if the write of a header was torn. The newer one counts: its generation has been used
-            // and must not be assigned to another file.
-            let mut found = Err(FormatError::Blank);
-            for copy in 0..2 {
-                if media.read(slot, copy * BLOCK as u64, &mut header).is_ok() {
-                    let newer = |f: &FileHeader, h: &FileHeader| f.generation < h.generation;
-                    match FileHeader::decode(&header) {
-                        Ok(h) if found.as_ref().is_ok_and(|f| !newer(f, &h)) => {}
-                        Err(_) if found.is_ok() => {}
-                        decoded => found = decoded,
-                    }
-                }
-            }
-            match found {
+            match read_file_header(media, slot, &mut block) {
                 Ok(h) if h.wal != wal => return Err(RecoveryError::Foreign { slot, found: h.wal, wal }),
-                Ok(mut h) => {
-                    h.file_bytes = file_bytes;
-                    files.push(WalkFile { slot, header: h, limit: h.base });
+                Ok(h) => {
+                    // What can be read depends on the file's real length, not on the one that it should have.
+                    files.push(WalkFile { slot, header: FileHeader { file_bytes, ..h }, limit: h.base });
                 }
                 Err(FormatError::Version(version)) => return Err(RecoveryError::Newer { slot, version }),
                 Err(_) => blank.push(slot),
             }
         }
+
         files.sort_by_key(|f| f.header.generation);
         let mut window = Window::new(media);
         if bugs.parse_stale_groups {
-            files.iter_mut().for_each(|f| f.limit = f.capacity_end());
+            for file in &mut files {
+                file.limit = file.capacity_end();
+            }
         } else {
             window.limit(&mut files);
         }
-        let oldest = || files.iter().filter(|f| f.limit > f.header.base).map(|f| f.header.base).min();
+
+        // A checkpoint may point into a group, but groups are read as a whole.
+        let oldest = || files.iter().filter(|f| f.has_content()).map(|f| f.header.base).min();
         let start = checkpoint.or_else(oldest).unwrap_or_default();
-        let covers = files.iter().find(|f| f.header.base <= start && start < f.limit);
-        let at = covers.copied().and_then(|f| window.group_containing(&f, start)).unwrap_or(start);
+        let first_file = files.iter().find(|f| f.header.base <= start && start < f.limit);
+        let at = first_file.and_then(|f| window.group_containing(f, start)).unwrap_or(start);
+
         let durable = files.iter().map(|f| f.header.durable).fold(start, WalPosition::max);
         Ok(Walk {
             window,
@@ -324,54 +351,65 @@ impl<'a> Walk<'a> {
         if file.header.base == at && self.rows.last().is_some_and(|(row, _)| *row != Row::NextFile) {
             return Row::NextFile;
         }
-        let place = file.place(at);
-        let found = self.window.group(&file, at);
-        if let Ok((header, items, bytes)) = &found {
-            self.durable = self.durable.max(header.durable);
-            let row =
-                decide(at, Found::Whole { entries: !header.is_seal() }, Evidence::default(), true, true);
-            if !header.is_seal() {
-                self.replayed_bytes += u64::from(header.group_len);
-                let group = FoundGroup { header: *header, items, bytes, slot: file.slot, file_offset: place };
-                sink(Event::Group(group));
-            }
-            self.at = header.end();
-            return row;
-        }
-        let found = match found {
-            Err(Damage::Nothing) => Found::Nothing,
-            _ => Found::Damaged,
+
+        let (header, items, bytes) = match self.window.group(&file, at) {
+            Ok(group) => group,
+            Err(Damage::Nothing) => return self.step_over_damage(&file, Found::Nothing, sink),
+            Err(Damage::Broken) => return self.step_over_damage(&file, Found::Damaged, sink),
         };
-        let evidence = self.evidence_after(&file, at);
-        let head = self.window.head(&file, at);
-        let tail = if head.is_none() { self.window.tail_of(&file, at) } else { None };
-        let row = decide(at, found, evidence, head.is_some(), tail.is_some());
-        let (end, named) = match row {
-            Row::CorruptNamedByHead | Row::CorruptNamedByTail => match head.or(tail) {
-                Some((h, items)) => (h.end(), Some(items)),
-                None => return row,
-            },
-            Row::CorruptUnnamed => (self.window.next_group(&file, at).unwrap_or(file.limit), None),
+
+        self.durable = self.durable.max(header.durable);
+        if !header.is_seal() {
+            self.replayed_bytes += u64::from(header.group_len);
+            let group =
+                FoundGroup { header, items: &items, bytes, slot: file.slot, file_offset: file.place(at) };
+            sink(Event::Group(group));
+        }
+        self.at = header.end();
+        decide(at, Found::Whole { entries: !header.is_seal() }, Evidence::default(), Directory::AtHead)
+    }
+
+    /// Handles a position in `file` without a complete group: the end of the log, or a hole in what was durable.
+    fn step_over_damage(&mut self, file: &WalkFile, found: Found, sink: &mut dyn FnMut(Event<'_>)) -> Row {
+        let at = self.at;
+        let evidence = self.evidence_after(file, at);
+        let (directory, listed) = if let Some(head) = self.window.head(file, at) {
+            (Directory::AtHead, Some(head))
+        } else if let Some(tail) = self.window.tail_of(file, at) {
+            (Directory::AtTail, Some(tail))
+        } else {
+            (Directory::Lost, None)
+        };
+
+        let row = decide(at, found, evidence, directory);
+        let (end, named) = match (row, listed) {
+            (Row::CorruptNamedByHead | Row::CorruptNamedByTail, Some((header, items))) => {
+                (header.end(), Some(items))
+            }
+            // The length of the group is lost, too.
+            (Row::CorruptUnnamed, _) => (self.window.next_group(file, at).unwrap_or(file.limit), None),
+            // The log ends here.
             _ => return row,
         };
-        self.hole(Hole { start: at, end, named, row, place: Some((file.slot, place)) }, sink);
+        self.hole(Hole { start: at, end, named, row, place: Some((file.slot, file.place(at))) }, sink);
         row
     }
 
     /// Handles a position that no file covers: the end of the log, or a lost file.
     fn step_outside_files(&mut self, sink: &mut dyn FnMut(Event<'_>)) -> Row {
         let at = self.at;
-        let later = self.files.iter().filter(|f| f.header.base > at && f.limit > f.header.base);
+        let later = self.files.iter().filter(|f| f.header.base > at && f.has_content());
         let next = later.map(|f| f.header.base).min();
         let complete = next.is_some();
         let mut evidence = Evidence { durable: self.durable, complete };
         for f in self.files.clone() {
-            if f.header.base > at && f.limit > f.header.base {
+            if f.header.base > at && f.has_content() {
                 let there = self.window.scan(&f, f.header.base);
                 evidence.durable = evidence.durable.max(there.durable);
             }
         }
-        let row = decide(at, Found::OutsideFile, evidence, false, false);
+
+        let row = decide(at, Found::OutsideFile, evidence, Directory::Lost);
         if row == Row::LostFile {
             let end = next.unwrap_or(evidence.durable);
             self.hole(Hole { start: at, end, named: None, row, place: None }, sink);
@@ -394,9 +432,11 @@ impl<'a> Walk<'a> {
         if self.evidence_to <= at {
             for f in self.files.clone() {
                 let from = if f.slot == file.slot { WalPosition(at.0 + BLOCK as u64) } else { f.header.base };
-                if f.limit <= f.header.base || from <= at && f.slot != file.slot || f.limit <= from {
+                let is_earlier_file = f.slot != file.slot && from <= at;
+                if !f.has_content() || is_earlier_file || f.limit <= from {
                     continue;
                 }
+
                 let there = self.window.scan(&f, from);
                 self.durable = self.durable.max(there.durable);
                 if there.complete || f.header.base > at {
@@ -417,7 +457,7 @@ impl<'a> Walk<'a> {
             end: f.limit.min(end).max(f.header.base),
         };
         let named = self.files.iter().filter_map(|f| f.header.previous);
-        let held = self.files.iter().filter(|f| f.limit > f.header.base);
+        let held = self.files.iter().filter(|f| f.has_content());
         let held = held.map(|f| PreviousFile { generation: f.header.generation, base: f.header.base });
         let previous = held.chain(named).filter(|p| p.base < end).max_by_key(|p| p.generation);
         Recovered {
@@ -433,6 +473,10 @@ impl<'a> Walk<'a> {
 }
 
 impl WalkFile {
+    fn has_content(&self) -> bool {
+        self.limit > self.header.base
+    }
+
     /// Where the content of a full file ends.
     fn capacity_end(&self) -> WalPosition {
         WalPosition(self.header.base.0.saturating_add(FileHeader::capacity(self.header.file_bytes)))
@@ -509,11 +553,13 @@ impl<'a> Window<'a> {
             let named = || files[n + 1..].iter().filter_map(|f| f.header.previous);
             let lost = named().filter(|lost| lost.generation > generation).map(|lost| lost.base);
             let limit = lost.fold(files[n].capacity_end().min(next_base), WalPosition::min);
+
             let later = files[n + 1..].iter().map(|f| f.header.generation);
-            let behind = later.chain(named().map(|p| p.generation)).filter(|g| *g >= generation).min();
+            let next_generation =
+                later.chain(named().map(|p| p.generation)).filter(|g| *g >= generation).min();
             next_base = next_base.min(base);
             files[n].limit = limit;
-            if behind.is_some_and(|next| next > generation + 1) {
+            if next_generation.is_some_and(|next| next > generation + 1) {
                 // The next file is lost, and with it the record of where it began. Nothing is ever truncated below a
                 // durable position, so that much is valid, and the rest may have been truncated.
                 let durable = self.scan(&files[n], base).durable;

@@ -61,7 +61,8 @@ struct Comparison {
     won_clearly: u32,
     lost: u32,
     /// The sums of the rates of the current and of the other way.
-    rates: [f64; 2],
+    current_rates: f64,
+    other_rates: f64,
 }
 
 #[derive(Debug, Default)]
@@ -159,10 +160,12 @@ impl Comparison {
             won: 0,
             won_clearly: 0,
             lost: 0,
-            rates: [0.0; 2],
+            current_rates: 0.0,
+            other_rates: 0.0,
         }
     }
 
+    /// Counts a group for the current turn. Returns the outcome if that ends the comparison.
     fn wrote(&mut self, bytes: u64, busy: bool, now_us: u64) -> Option<Outcome> {
         let turn = &mut self.turn;
         if turn.settled < SETTLE_GROUPS {
@@ -170,9 +173,12 @@ impl Comparison {
             turn.from_us = now_us;
             return None;
         }
+
         turn.groups += 1;
         turn.busy_groups += u32::from(busy);
         turn.bytes += bytes;
+
+        // The first turn sets the length of all others, if the log was busy for three quarters of it.
         let elapsed_us = now_us.saturating_sub(turn.from_us).max(1);
         match self.turn_us {
             Some(turn_us) if elapsed_us < turn_us => return None,
@@ -181,9 +187,15 @@ impl Comparison {
             _ => {}
         }
         self.turn_us.get_or_insert(elapsed_us);
+
         let rate = turn.bytes as f64 / elapsed_us as f64;
         self.turn = Turn::default();
-        self.rates[usize::from(self.is_other)] += rate;
+        if self.is_other {
+            self.other_rates += rate;
+        } else {
+            self.current_rates += rate;
+        }
+
         let Some(first) = self.first.take() else {
             self.first = Some(rate);
             self.is_other = !self.is_other;
@@ -205,10 +217,10 @@ impl Comparison {
         if self.lost > 1 {
             return Some(Outcome::Worse);
         }
-        let [current, other] = self.rates;
+
         let pairs = self.won + self.lost;
-        (pairs == PAIRS || pairs == CLEAR_PAIRS && self.won_clearly == pairs)
-            .then(|| Outcome::Better(other / current.max(f64::MIN_POSITIVE)))
+        let is_decided = pairs == PAIRS || (pairs == CLEAR_PAIRS && self.won_clearly == pairs);
+        is_decided.then(|| Outcome::Better(self.other_rates / self.current_rates.max(f64::MIN_POSITIVE)))
     }
 }
 

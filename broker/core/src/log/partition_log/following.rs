@@ -98,18 +98,39 @@ impl PartitionLog {
         crc: Crc,
         now_ms: i64,
     ) -> Result<Vec<Replicated>, ReplicationError> {
+        // All batches are checked before the first one is applied, so that an error changes nothing.
+        let (entries, log_end) = self.check_stored(batches, crc)?;
+
+        for (header, range) in Batches::new(batches, Crc::Skip).flatten() {
+            // The leader sends a batch at the start of each epoch, even if compaction has removed its records.
+            self.leader_epochs.assign(header.leader_epoch, header.base_offset);
+            let marker = batches.get(range).and_then(|batch| EndMarker::of(&header, batch));
+            self.apply(&header, marker.as_ref(), now_ms);
+        }
+        self.log_end = log_end;
+        self.assert_order();
+        Ok(entries)
+    }
+
+    /// Checks that the batches continue this log. Returns a WAL entry for each of their leader epochs, and the offset after them.
+    fn check_stored(&self, batches: &[u8], crc: Crc) -> Result<(Vec<Replicated>, Offset), ReplicationError> {
         let mut entries: Vec<Replicated> = Vec::new();
-        let (mut next, mut epoch) = (self.log_end(), self.last_epoch().unwrap_or(NO_EPOCH));
+        let mut next = self.log_end();
+        let mut epoch = self.last_epoch().unwrap_or(NO_EPOCH);
         for batch in Batches::new(batches, crc) {
             let (header, range) = batch?;
+
+            // Offsets may be skipped, because of compaction, but neither they nor the epochs may go back.
             if header.base_offset < next {
                 return Err(ReplicationError::Offset { found: header.base_offset, expected: next });
             }
-            let (found, max) = (header.leader_epoch, self.epoch());
-            if found < epoch || found > max {
-                return Err(ReplicationError::Epoch { found, min: epoch, max });
+            let found = header.leader_epoch;
+            if found < epoch || found > self.epoch() {
+                return Err(ReplicationError::Epoch { found, min: epoch, max: self.epoch() });
             }
             epoch = found;
+
+            // An entry of the WAL has a single epoch, from which recovery learns where that epoch begins.
             if entries.last().is_none_or(|entry| entry.leader_epoch != epoch) {
                 entries.push(Replicated {
                     first: next,
@@ -128,15 +149,7 @@ impl PartitionLog {
             }
             next = header.next_offset();
         }
-        for (header, range) in Batches::new(batches, Crc::Skip).flatten() {
-            // The leader sends a batch at the start of each epoch, even if compaction has removed its records.
-            self.leader_epochs.assign(header.leader_epoch, header.base_offset);
-            let marker = batches.get(range).and_then(|batch| EndMarker::of(&header, batch));
-            self.apply(&header, marker.as_ref(), now_ms);
-        }
-        self.log_end = next;
-        self.assert_order();
-        Ok(entries)
+        Ok((entries, next))
     }
 
     /// The state for a replica that begins at `offset`.
@@ -178,6 +191,8 @@ impl PartitionLog {
         for EpochStart { epoch, start_offset } in &state.epochs {
             replacement.epochs.assign(*epoch, *start_offset);
         }
+
+        // The state comes from another broker, and must describe only what is before the new log.
         if replacement.producers.end_offset() != offset
             || state.epochs.iter().any(|e| e.start_offset >= offset)
         {
@@ -254,7 +269,9 @@ impl PartitionLog {
     /// Makes the log incomplete while its broker runs. The leader may still count the offsets that it has reported, so
     /// the log is kept until the controller has begun another leader epoch, in which this replica cannot be elected.
     pub fn withdraw(&mut self) {
-        (self.incomplete, self.withdrawn_in, self.replacement) = (true, Some(self.epoch), None);
+        self.incomplete = true;
+        self.withdrawn_in = Some(self.epoch);
+        self.replacement = None;
     }
 
     /// Lets a follower remove the records from `offset` on, although they were committed before an unclean election. There must be no

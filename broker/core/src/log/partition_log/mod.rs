@@ -208,6 +208,8 @@ impl PartitionLog {
             removals,
             runs,
         } = recovered;
+
+        // All of this comes from the disk, so a contradiction is an error here, and not left to `assert_order`.
         check_offset_in(log_start, 0, segment_end)?;
         check_offset_in(segment_end, log_start, log_end)?;
         check_offset_in(high_watermark, log_start, log_end)?;
@@ -219,6 +221,7 @@ impl PartitionLog {
         check_offset_in(tail.end(), log_end, log_end)?;
         check_offset_in(leader_epochs.entries().last().map_or(0, |entry| entry.start_offset), 0, log_end)?;
         check_producers_end(&producers, log_end)?;
+
         let epoch = leader_epochs.latest().unwrap_or(NO_EPOCH);
         let mut log = PartitionLog {
             log_start,
@@ -246,6 +249,8 @@ impl PartitionLog {
             writers: Writers::Clients,
             truncated_at,
         };
+
+        // Replay also brings back transactions that are deleted, or can no longer be truncated.
         log.transactions.start_at(log_start);
         log.forget_stable_transactions();
         log.assert_order();
@@ -378,10 +383,8 @@ impl PartitionLog {
     /// The producers' state at the end of the segments, and that end. `written` is the segment writer's state, which
     /// lacks records that were deleted before they reached a segment.
     pub fn producers_at_segment_end(&self, written: ProducerStateMap) -> (ProducerStateMap, Offset) {
-        let producers = match written.end_offset() >= self.segment_end {
-            true => written,
-            false => self.producers_at(self.segment_end),
-        };
+        let is_current = written.end_offset() >= self.segment_end;
+        let producers = if is_current { written } else { self.producers_at(self.segment_end) };
         (producers, self.segment_end)
     }
 
@@ -422,10 +425,15 @@ impl PartitionLog {
         if self.is_truncating() {
             return Err(LogError::Truncating);
         }
+
         self.leader_epochs.assign(epoch, self.log_end);
-        (self.epoch, self.leads) = (epoch, true);
+        self.epoch = epoch;
+        self.leads = true;
+
         // From now on, the followers replicate this log as it is.
-        (self.incomplete, self.withdrawn_in, self.replacement) = (false, None, None);
+        self.incomplete = false;
+        self.withdrawn_in = None;
+        self.replacement = None;
         self.removals.exact_from = self.removals.exact_from.min(self.log_end);
         self.assert_order();
         Ok(())
@@ -433,7 +441,8 @@ impl PartitionLog {
 
     /// Ends this broker's leadership: later appends are rejected.
     pub fn resign(&mut self) {
-        (self.leads, self.early) = (false, Early::default());
+        self.leads = false;
+        self.early = Early::default();
     }
 
     /// Assigns offsets to a batch that [`chronik_protocol::record_batch::check_produced`] has accepted. Nothing is visible
@@ -448,6 +457,7 @@ impl PartitionLog {
         {
             return Ok(Appended::Duplicate { base_offset, last_offset, append_time_ms, crc });
         }
+
         let base_offset = self.log_end;
         let next = base_offset.checked_add(i64::from(batch.record_count));
         self.log_end = next.ok_or(AppendError::NoOffsetsLeft)?;
@@ -455,6 +465,7 @@ impl PartitionLog {
             BatchHeader { base_offset, leader_epoch, max_timestamp: batch.max_timestamp, ..batch.header };
         self.apply(&stored, batch.marker.as_ref(), now_ms);
         self.assert_order();
+
         let append_time_ms = batch.log_append_time_ms();
         Ok(Appended::New { base_offset, last_offset: self.log_end - 1, leader_epoch, append_time_ms })
     }
@@ -473,7 +484,8 @@ impl PartitionLog {
     fn own_start(&self) -> Offset {
         let Writers::ClientsSince(first) = self.writers else { return 0 };
         let epochs = self.leader_epochs.entries();
-        epochs.get(epochs.partition_point(|it| it.epoch < first)).map_or(self.log_end, |it| it.start_offset)
+        let first_own = epochs.partition_point(|entry| entry.epoch < first);
+        epochs.get(first_own).map_or(self.log_end, |entry| entry.start_offset)
     }
 
     fn check_producer(&self, batch: &BatchSummary) -> Result<Checked, ProducerError> {
@@ -516,7 +528,8 @@ impl PartitionLog {
     /// lowest end offset that the other in-sync replicas have flushed; at a follower, the leader's high watermark. What
     /// is also flushed here is then committed. The high watermark never decreases, whatever the limit.
     pub fn set_commit_limit(&mut self, limit: Offset) {
-        (self.commit_limit, self.has_other_replicas) = (limit, true);
+        self.commit_limit = limit;
+        self.has_other_replicas = true;
         self.advance_high_watermark();
     }
 
@@ -585,6 +598,7 @@ impl PartitionLog {
         if let Some(epoch) = self.leading() {
             return Err(LogError::Leading(epoch));
         }
+
         self.tail.truncate(offset)?;
         self.sealed.clear();
         self.log_end = offset;

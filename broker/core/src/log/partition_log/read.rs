@@ -17,6 +17,7 @@ impl PartitionLog {
         if from < log_start || from > log_end {
             return Err(OffsetOutOfRange { offset: from, log_start, log_end });
         }
+
         let limit = self.limit(up_to);
         if from >= limit {
             return Ok(ReadPlan::Empty);
@@ -24,8 +25,10 @@ impl PartitionLog {
         if from < self.tail.start() {
             return Ok(ReadPlan::Segment { from, up_to: limit.min(self.segment_end()) });
         }
+
+        // As many runs from memory as fit. A plan has a single source, so an evicted run ends it.
         let mut slices = Vec::new();
-        let mut left = max_bytes;
+        let mut bytes_left = max_bytes;
         for run in self.tail.from(from).chain(self.sealed_from(from)) {
             let Some(bytes) = &run.bytes else {
                 if slices.is_empty() {
@@ -33,28 +36,35 @@ impl PartitionLog {
                 }
                 break;
             };
-            let slice = match from <= run.base_offset && run.next_offset() <= limit && bytes.len() <= left {
-                true => bytes.clone(),
-                false => trim_run(bytes, from, left, at_least_one && slices.is_empty(), limit),
+
+            // Most runs are wanted as a whole, and their batches need not be parsed.
+            let fits = from <= run.base_offset && run.next_offset() <= limit && bytes.len() <= bytes_left;
+            let slice = if fits {
+                bytes.clone()
+            } else {
+                trim_run(bytes, from, bytes_left, at_least_one && slices.is_empty(), limit)
             };
             if slice.is_empty() {
                 break;
             }
-            left = left.saturating_sub(slice.len());
+            bytes_left = bytes_left.saturating_sub(slice.len());
+
             // After a run that is cut short nothing may follow, or there would be a gap.
-            let whole = slice.as_ptr_range().end == bytes.as_ptr_range().end;
+            let reaches_run_end = slice.as_ptr_range().end == bytes.as_ptr_range().end;
             slices.push(slice);
-            if !whole || left == 0 {
+            if !reaches_run_end || bytes_left == 0 {
                 break;
             }
         }
         Ok(if slices.is_empty() { ReadPlan::Empty } else { ReadPlan::Memory(slices) })
     }
 
+    /// A run that is in segments is read from there, since its WAL file may have been reused.
     fn plan_evicted(&self, run: &Run, from: Offset, limit: Offset) -> ReadPlan {
-        match run.last_offset < self.segment_end() {
-            true => ReadPlan::Segment { from, up_to: limit.min(self.segment_end()) },
-            false => ReadPlan::Wal { span: run.span, up_to: limit.min(run.next_offset()) },
+        if run.last_offset < self.segment_end() {
+            ReadPlan::Segment { from, up_to: limit.min(self.segment_end()) }
+        } else {
+            ReadPlan::Wal { span: run.span, up_to: limit.min(run.next_offset()) }
         }
     }
 
@@ -69,6 +79,8 @@ impl PartitionLog {
         if from < self.tail.start() {
             return TimestampPlan::Segment { from, up_to: self.tail.start().min(limit) };
         }
+
+        // A run's timestamp is only an upper bound, so the search continues if none of its records matches.
         let runs = self.tail.from(from).take_while(|run| run.base_offset < limit);
         for run in runs.filter(|run| run.max_timestamp >= target_ms) {
             let (from, up_to) = (from.max(run.base_offset), run.next_offset().min(limit));

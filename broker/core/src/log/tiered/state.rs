@@ -142,69 +142,92 @@ impl TierState {
     /// The state after `op`. `None` if `op` is based on another state; `Some(None)` if the partition has no state any
     /// more. `generation` must be greater than all earlier ones.
     pub fn after(&self, op: &TierOp, generation: u64) -> Option<Option<TierState>> {
+        if !self.is_base_of(op) {
+            return None;
+        }
+
+        // For the operations that can leave garbage, which needs another mark.
         let changed = TierState { is_marked: false, ..self.clone() };
         let mut next = match op {
-            TierOp::Start { offset, .. } if *offset < self.start => self.clone(),
-            TierOp::Start { offset, .. } if *offset == self.start && self.head.is_none() => self.clone(),
-            TierOp::Start { offset, .. } if *offset >= self.end() => {
-                // Uploads that were refused may have left objects even if there is no head.
-                TierState { start: *offset, generation, head: None, ..changed }
-            }
-            TierOp::Start { offset, position } => {
-                let mut next = TierState { start: *offset, ..changed };
-                if let Some((head, position)) = next.head.as_mut().zip(*position) {
-                    head.page.extent.base_position = head.page.extent.base_position.max(position);
-                }
-                next
-            }
+            TierOp::Start { offset, position } => self.starting_at(*offset, *position, generation),
             TierOp::Hide { offset, .. } => {
                 TierState { pending_start: self.pending_start.max(Some(*offset)), ..self.clone() }
             }
-            TierOp::Append { generation: base, head } => {
-                let end = head.page.extent.end;
-                (*base == self.generation && end > self.start && end >= self.end()).then_some(())?;
-                TierState { generation, head: Some(Head::clone(head)), ..changed }
-            }
-            TierOp::Clear { generation: base, start } => {
-                (*base == self.generation).then_some(())?;
+            TierOp::Append { head, .. } => TierState { generation, head: Some(Head::clone(head)), ..changed },
+            TierOp::Clear { start, .. } => {
                 TierState { start: self.first_offset().max(*start), generation, head: None, ..changed }
             }
-            TierOp::Mark { swept_ms, now_ms } => {
-                (*swept_ms == self.mark.as_ref().map(|mark| mark.at_ms)).then_some(())?;
-                let mark = (!self.is_marked).then(|| Mark {
-                    at_ms: *now_ms,
-                    offset: generation,
-                    start: self.start,
-                    generation: self.generation,
-                    page: self.head.as_ref().map(|head| head.page.clone()),
-                    copied: self.copied.clone(),
-                    is_copying: self.copy_until.is_some(),
-                });
+            TierOp::Mark { now_ms, .. } => {
+                let mark = (!self.is_marked).then(|| self.mark_at(*now_ms, generation));
                 TierState { mark, is_marked: true, ..self.clone() }
             }
-            TierOp::Copied { objects, is_complete } => {
-                (self.copy_until == Some(objects.end)).then_some(())?;
-                TierState {
-                    copy_until: self.copy_until.filter(|_| !is_complete),
-                    copied: Some(objects.clone()),
-                    ..changed
-                }
-            }
+            TierOp::Copied { objects, is_complete } => TierState {
+                copy_until: if *is_complete { None } else { self.copy_until },
+                copied: Some(objects.clone()),
+                ..changed
+            },
             TierOp::Gap(lost) => {
                 let known = self.gap.as_ref().unwrap_or(lost);
                 TierState { gap: Some(known.start.min(lost.start)..known.end.max(lost.end)), ..self.clone() }
             }
-            TierOp::Remove { generation: base } => {
-                return (*base == self.generation && self.is_unused()).then_some(None);
-            }
+            TierOp::Remove { .. } => return Some(None),
         };
+
+        // Forget what refers only to records that are gone.
         if next.head.is_none() {
             // New objects may get the same offsets.
-            (next.copy_until, next.copied) = (None, None);
+            next.copy_until = None;
+            next.copied = None;
         }
         next.pending_start.take_if(|offset| *offset <= next.start);
         next.gap.take_if(|gap| gap.end <= next.start);
         Some(Some(next))
+    }
+
+    /// Whether `op` fits this state. A leader may have asked for it before another change was committed.
+    fn is_base_of(&self, op: &TierOp) -> bool {
+        match op {
+            TierOp::Start { .. } | TierOp::Hide { .. } | TierOp::Gap(_) => true,
+            TierOp::Append { generation, head } => {
+                let end = head.page.extent.end;
+                *generation == self.generation && end > self.start && end >= self.end()
+            }
+            TierOp::Clear { generation, .. } => *generation == self.generation,
+            TierOp::Mark { swept_ms, .. } => *swept_ms == self.mark.as_ref().map(|mark| mark.at_ms),
+            TierOp::Copied { objects, .. } => self.copy_until == Some(objects.end),
+            TierOp::Remove { generation } => *generation == self.generation && self.is_unused(),
+        }
+    }
+
+    /// The state after [`TierOp::Start`].
+    fn starting_at(&self, offset: Offset, position: Option<u64>, generation: u64) -> TierState {
+        let deletes_nothing = offset < self.start || (offset == self.start && self.head.is_none());
+        if deletes_nothing {
+            return self.clone();
+        }
+
+        // Uploads that were refused may have left objects even if there is no head.
+        let mut next = TierState { start: offset, is_marked: false, ..self.clone() };
+        if offset >= self.end() {
+            next.generation = generation;
+            next.head = None;
+        } else if let Some((head, position)) = next.head.as_mut().zip(position) {
+            head.page.extent.base_position = head.page.extent.base_position.max(position);
+        }
+        next
+    }
+
+    /// A mark of this state, taken at `offset` of the metadata.
+    fn mark_at(&self, now_ms: i64, offset: u64) -> Mark {
+        Mark {
+            at_ms: now_ms,
+            offset,
+            start: self.start,
+            generation: self.generation,
+            page: self.head.as_ref().map(|head| head.page.clone()),
+            copied: self.copied.clone(),
+            is_copying: self.copy_until.is_some(),
+        }
     }
 
     /// Whether it has no records, no garbage and no pending deletion.
