@@ -70,6 +70,40 @@ pub enum Cleaned {
     Rewritten(BatchRewriter),
 }
 
+/// What happens to a record.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    Stays,
+    /// It was aborted, has no key, or its key has a newer record.
+    Obsolete,
+    /// It is the newest record of its key, but has no value, and its time is over.
+    ExpiredTombstone,
+}
+
+/// Decides on the records of one batch.
+struct RecordRules<'a> {
+    keys: &'a KeyOffsets,
+    keys_end: Offset,
+    is_aborted: bool,
+    tombstones_stay: bool,
+}
+
+impl RecordRules<'_> {
+    fn fate_of(&self, record: &Record<'_>) -> Fate {
+        let is_newest_of = |key| {
+            record.offset >= self.keys_end
+                || self.keys.latest(key).is_none_or(|newest| record.offset >= newest)
+        };
+        if self.is_aborted || !record.key.is_some_and(is_newest_of) {
+            Fate::Obsolete
+        } else if record.value.is_none() && !self.tombstones_stay {
+            Fate::ExpiredTombstone
+        } else {
+            Fate::Stays
+        }
+    }
+}
+
 impl Pass<'_> {
     /// Decides on the next batch of the log. `records` are its records, decompressed. With `must_stay` the
     /// batch is kept even if no record is left in it.
@@ -89,43 +123,57 @@ impl Pass<'_> {
         if header.base_offset >= self.keys_end {
             return Ok(Cleaned::Kept);
         }
-        let aborted = self.transactions.is_aborted(header);
+
+        // A deadline counts only if this log's cleaner has seen the batch before, and not just another replica's.
         let own_horizon = header.delete_horizon_ms().filter(|_| header.base_offset < self.cleaned_to);
-        let tombstones_stay = own_horizon.is_none_or(|horizon| !self.is_over(header, horizon));
-        let (keys, keys_end) = (self.keys, self.keys_end);
-        let is_newest = |record: &Record<'_>| {
-            let is_latest =
-                |key| record.offset >= keys_end || keys.latest(key).is_none_or(|n| record.offset >= n);
-            !aborted && record.key.is_some_and(is_latest)
+        let rules = RecordRules {
+            keys: self.keys,
+            keys_end: self.keys_end,
+            is_aborted: self.transactions.is_aborted(header),
+            tombstones_stay: own_horizon.is_none_or(|horizon| !self.is_over(header, horizon)),
         };
-        let stays = |record: &Record<'_>| is_newest(record) && (record.value.is_some() || tombstones_stay);
-        let (mut all_stay, mut some_stay, mut tombstones) = (true, false, false);
+
+        // A first look at the records, since most batches need not be rewritten.
+        let mut all_stay = true;
+        let mut some_stay = false;
+        let mut keeps_tombstone = false;
         for record in in_order(header, records) {
             let record = record?;
-            let stay = stays(&record);
-            if !stay && record.value.is_none() && is_newest(&record) {
-                self.removed_below = Some(header.next_offset());
+            match rules.fate_of(&record) {
+                Fate::Stays => {
+                    some_stay = true;
+                    keeps_tombstone |= record.value.is_none();
+                }
+                Fate::Obsolete => all_stay = false,
+                Fate::ExpiredTombstone => {
+                    all_stay = false;
+                    self.removed_below = Some(header.next_offset());
+                }
             }
-            all_stay &= stay;
-            some_stay |= stay;
-            tombstones |= stay && record.value.is_none();
         }
-        let horizon = (tombstones && own_horizon.is_none())
-            .then(|| self.now.clock_ms.saturating_add(self.delete_retention_ms));
+
+        // Tombstones that are seen for the first time get their deadline, which is stored in the batch.
+        let new_horizon = (keeps_tombstone && own_horizon.is_none()).then(|| self.new_horizon_ms());
         if !some_stay && !must_stay {
             return Ok(Cleaned::Removed);
         }
-        if all_stay && horizon.is_none() {
+        if all_stay && new_horizon.is_none() {
             return Ok(Cleaned::Kept);
         }
-        let mut rewriter = BatchRewriter::new(header, horizon);
+
+        let mut rewriter = BatchRewriter::new(header, new_horizon);
         for (index, record) in (0..).zip(RecordIter::decompressed(header, records)) {
             let record = record?;
-            if stays(&record) {
+            if rules.fate_of(&record) == Fate::Stays {
                 rewriter.push(&record).map_err(|error| BatchError::Record { index, error })?;
             }
         }
         Ok(Cleaned::Rewritten(rewriter))
+    }
+
+    /// The deadline for a tombstone or marker whose `delete.retention.ms` begins now.
+    fn new_horizon_ms(&self) -> i64 {
+        self.now.clock_ms.saturating_add(self.delete_retention_ms)
     }
 
     /// Whether `delete.retention.ms` has passed since a cleaner first saw this tombstone or marker. The batch stores
@@ -143,6 +191,7 @@ impl Pass<'_> {
         self.transactions.saw_batch(header);
     }
 
+    /// Decides on a control batch, as [`Pass::clean`] does.
     fn clean_marker(
         &mut self,
         header: &BatchHeader,
@@ -153,16 +202,18 @@ impl Pass<'_> {
         if header.base_offset >= self.keys_end {
             return Ok(Cleaned::Kept);
         }
+        // An earlier pass has removed the marker, but had to keep its batch.
         if header.record_count == 0 {
             return Ok(if must_stay { Cleaned::Kept } else { Cleaned::Removed });
         }
         if EndMarker::of_decompressed(header, records).is_none() || !has_no_records_left {
             return Ok(Cleaned::Kept);
         }
+
+        // No record of its transaction is left. One pass gives the marker a deadline, and a later one removes it.
         let rewriter = match header.delete_horizon_ms() {
             None => {
-                let horizon = self.now.clock_ms.saturating_add(self.delete_retention_ms);
-                let mut rewriter = BatchRewriter::new(header, Some(horizon));
+                let mut rewriter = BatchRewriter::new(header, Some(self.new_horizon_ms()));
                 for (index, record) in (0..).zip(RecordIter::decompressed(header, records)) {
                     rewriter.push(&record?).map_err(|error| BatchError::Record { index, error })?;
                 }

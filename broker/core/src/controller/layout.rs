@@ -235,8 +235,9 @@ impl<'a> Layout<'a> {
         topics: impl IntoIterator<Item = (&'a str, &'r [String])>,
     ) -> Layout<'a> {
         let number = |name: &String| self.racks.get(&Some(name.clone())).copied();
-        let topics =
-            topics.into_iter().map(|(topic, racks)| (topic, Vec::from_iter(racks.iter().filter_map(number))));
+        let topics = topics
+            .into_iter()
+            .map(|(topic, racks)| (topic, racks.iter().filter_map(number).collect::<Vec<_>>()));
         self.leader_racks = topics.filter(|(_, racks)| !racks.is_empty()).collect();
         self
     }
@@ -272,12 +273,14 @@ impl<'a> Layout<'a> {
         except: Option<BrokerId>,
     ) -> impl Fn(Location) -> Overlap + use<'_, 'a> {
         let others = replicas.iter().filter(|id| Some(**id) != except).map(|id| self.location(*id));
-        let others = Vec::from_iter(others);
-        let wanted =
-            self.leader_racks.get(topic).filter(|racks| !others.iter().any(|it| racks.contains(&it.rack)));
+        let others: Vec<Location> = others.collect();
+        let wanted = self
+            .leader_racks
+            .get(topic)
+            .filter(|racks| !others.iter().any(|other| racks.contains(&other.rack)));
         move |Location { rack, node }| Overlap {
-            on_node: others.iter().filter(|it| node.is_some() && it.node == node).count(),
-            in_rack: others.iter().filter(|it| rack != NO_RACK && it.rack == rack).count(),
+            on_node: others.iter().filter(|other| node.is_some() && other.node == node).count(),
+            in_rack: others.iter().filter(|other| rack != NO_RACK && other.rack == rack).count(),
             lacks_leader_rack: wanted.is_some_and(|racks| !racks.contains(&rack)),
         }
     }
@@ -369,7 +372,7 @@ impl<'a> Layout<'a> {
     ) -> Vec<BrokerId> {
         self.replicas.add(topic, from, -1);
         self.add(topic, to, bytes);
-        let mut replicas = Vec::from_iter(replicas.iter().map(|id| if *id == from { to } else { *id }));
+        let mut replicas: Vec<_> = replicas.iter().map(|id| if *id == from { to } else { *id }).collect();
         replicas.sort_by_key(|id| !self.is_near_clients(topic, *id));
         replicas
     }
@@ -414,19 +417,18 @@ impl<'a> Layout<'a> {
             self.add(topic, new, bytes);
             replicas.push(new);
         }
+
         while replicas.len() > factor {
+            // The worst replica is removed. Its reasons are compared in this order.
             let overlap = |id: &BrokerId| self.overlap("", &replicas, Some(*id))(self.location(*id));
             let surplus = replicas.iter().copied().max_by_key(|id| {
-                let (is_far, is_crowded) =
-                    (!self.is_near_clients(topic, *id), !self.fits(*id, 0, DISK_TARGET_PERCENT));
-                (
-                    Reverse(self.takes_replicas(*id)),
-                    overlap(id),
-                    is_far,
-                    is_crowded,
-                    self.replicas.of(topic)(*id),
-                )
+                let is_far = !self.is_near_clients(topic, *id);
+                let is_crowded = !self.fits(*id, 0, DISK_TARGET_PERCENT);
+                let load = self.replicas.of(topic)(*id);
+                (Reverse(self.takes_replicas(*id)), overlap(id), is_far, is_crowded, load)
             })?;
+
+            // Rather wait for an absent broker than keep replicas that are closer together.
             if self.absent.contains(&surplus) && replicas.iter().any(|id| overlap(id) > overlap(&surplus)) {
                 return None;
             }

@@ -14,7 +14,7 @@ pub struct SourceCompaction {
 impl SourceCompaction {
     /// `None` if the source does not show these settings.
     pub fn of(settings: &[SourceSetting]) -> Option<SourceCompaction> {
-        let value = |name: &str| Some(&settings.iter().find(|it| it.name == name)?.value);
+        let value = |name: &str| Some(&settings.iter().find(|setting| setting.name == name)?.value);
         let ms: i64 = value("delete.retention.ms")?.parse().ok()?;
         // Redpanda has -1 for no limit.
         let delete_retention_ms = if ms < 0 { i64::MAX } else { ms };

@@ -38,44 +38,74 @@ pub fn producers_with_gap(
 /// An abort that finds no free offset before its producer's next batch replaces that batch if it is a marker. Otherwise the result
 /// is `None`.
 pub fn with_aborts(batches: &[u8], mut end: Offset, aborts: Vec<EndMarker>) -> Option<(Bytes, usize)> {
-    let parsed = || Batches::new(batches, Crc::Skip).flatten();
-    let mut aborts = BTreeMap::from_iter(aborts.into_iter().map(|abort| (abort.producer_id, abort)));
-    // `waiting` is in the order of the producers' next batches.
-    let (mut replacing, mut waiting) = (BTreeMap::new(), VecDeque::new());
-    for (header, range) in parsed() {
-        let Some(abort) = aborts.remove(&header.producer_id) else { continue };
-        if !header.is_control() {
-            waiting.push_back(abort);
-        } else if EndMarker::of(&header, &batches[range]).is_none_or(|marker| marker.commit) {
-            replacing
-                .insert(header.base_offset, EndMarker { producer_epoch: header.producer_epoch, ..abort });
-        }
-    }
-    waiting.extend(aborts.into_values());
+    let mut pending = PendingAborts::new(batches, aborts);
     let mut result = Vec::with_capacity(batches.len());
-    for (header, range) in parsed() {
+    for (header, range) in Batches::new(batches, Crc::Skip).flatten() {
         let encode = |abort: EndMarker, offset: Offset| {
             let mut batch = abort.batch(NO_TIMESTAMP);
             patch_base(&mut batch, offset, header.leader_epoch).ok().map(|()| batch)
         };
+
+        // The offsets that compaction has freed before this batch.
         for offset in end..header.base_offset {
-            let Some(abort) = waiting.pop_front().or_else(|| Some(replacing.pop_first()?.1)) else { break };
+            let Some(abort) = pending.take_most_urgent() else { break };
             result.extend(encode(abort, offset)?);
         }
-        if waiting.front().is_some_and(|abort| abort.producer_id == header.producer_id) {
+
+        // The producer's next records would become part of the transaction that must be aborted.
+        if pending.waiting.front().is_some_and(|abort| abort.producer_id == header.producer_id) {
             return None;
         }
-        match if is_placeholder(&header) {
-            waiting.pop_front().or_else(|| Some(replacing.pop_first()?.1))
+
+        // The offset of a placeholder is free, too.
+        let replacement = if is_placeholder(&header) {
+            pending.take_most_urgent()
         } else {
-            replacing.remove(&header.base_offset)
-        } {
+            pending.replacing.remove(&header.base_offset)
+        };
+        match replacement {
             Some(abort) => result.extend(encode(abort, header.base_offset)?),
             None => result.extend_from_slice(&batches[range]),
         }
         end = header.next_offset();
     }
-    Some((result.into(), waiting.len()))
+    Some((result.into(), pending.waiting.len()))
+}
+
+/// The aborts that have no offset yet.
+struct PendingAborts {
+    /// Those that need a free offset, in the order of their producers' next batches.
+    waiting: VecDeque<EndMarker>,
+    /// Those that can also replace their producer's next batch, a marker, by its offset.
+    replacing: BTreeMap<Offset, EndMarker>,
+}
+
+impl PendingAborts {
+    /// Sorts `aborts` by what their producers do next in `batches`. An abort is dropped if that is an abort as well.
+    fn new(batches: &[u8], aborts: Vec<EndMarker>) -> PendingAborts {
+        let mut by_producer: BTreeMap<_, _> =
+            aborts.into_iter().map(|abort| (abort.producer_id, abort)).collect();
+        let mut waiting = VecDeque::new();
+        let mut replacing = BTreeMap::new();
+        for (header, range) in Batches::new(batches, Crc::Skip).flatten() {
+            let Some(abort) = by_producer.remove(&header.producer_id) else { continue };
+            if !header.is_control() {
+                waiting.push_back(abort);
+            } else if EndMarker::of(&header, &batches[range]).is_none_or(|marker| marker.commit) {
+                replacing
+                    .insert(header.base_offset, EndMarker { producer_epoch: header.producer_epoch, ..abort });
+            }
+        }
+
+        // The other producers have no batch here.
+        waiting.extend(by_producer.into_values());
+        PendingAborts { waiting, replacing }
+    }
+
+    /// The abort that gets the next free offset.
+    fn take_most_urgent(&mut self) -> Option<EndMarker> {
+        self.waiting.pop_front().or_else(|| self.replacing.pop_first().map(|(_, abort)| abort))
+    }
 }
 
 #[cfg(test)]

@@ -114,12 +114,12 @@ fn compile(what: &str, expression: &str) -> Result<Regex, String> {
 /// Why a link cannot have this name.
 pub fn check_name(name: &str) -> Result<(), String> {
     let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
-    match is_plain && name.len() <= NAME_LENGTH_MAX && name.starts_with(char::is_alphanumeric) {
-        true => Ok(()),
-        false => Err(format!(
-            "The name of a link begins with a letter or digit, and has up to {NAME_LENGTH_MAX} letters, digits, '.', '_' and '-'."
-        )),
+    if is_plain && name.len() <= NAME_LENGTH_MAX && name.starts_with(char::is_alphanumeric) {
+        return Ok(());
     }
+    Err(format!(
+        "The name of a link begins with a letter or digit, and has up to {NAME_LENGTH_MAX} letters, digits, '.', '_' and '-'."
+    ))
 }
 
 /// Whether a setting of topics depends on the brokers, disks or store of its cluster. Links leave those alone.

@@ -101,7 +101,9 @@ impl LinkStatus {
     ) -> impl Iterator<Item = String> {
         let mut topics: BTreeMap<&String, Vec<&str>> = BTreeMap::new();
         for topic in &self.topics {
-            text(topic).into_iter().for_each(|text| topics.entry(text).or_default().push(&topic.name));
+            if let Some(text) = text(topic) {
+                topics.entry(text).or_default().push(&topic.name);
+            }
         }
         topics.into_iter().map(|(text, names)| format!("Topic {}: {text}", some_of(names)))
     }
@@ -161,7 +163,7 @@ pub struct Selection {
 /// At most three names, for a message.
 pub fn some_of<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let mut names = names.into_iter();
-    let first = Vec::from_iter(names.by_ref().take(3)).join(", ");
+    let first = names.by_ref().take(3).collect::<Vec<_>>().join(", ");
     match names.count() {
         0 => first,
         more => format!("{first} and {more} more"),

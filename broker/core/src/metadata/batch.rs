@@ -85,17 +85,22 @@ impl MetadataImage {
     ) -> Result<(MetadataImage, Changes, Applied), MetadataError> {
         let mut base = self.clone();
         let begun = base.unfinished.take().filter(|begun| begun.term == term);
+        // The result for a batch that changes nothing but the offset, and which parts wait for their last one.
         let skip = |mut base: MetadataImage, unfinished, applied| {
-            (base.offset, base.unfinished) = (offset, unfinished);
+            base.offset = offset;
+            base.unfinished = unfinished;
             Ok((base, Changes::default(), applied))
         };
         if records.is_empty() {
             return skip(base, begun, Applied::Whole);
         }
+
+        // A decision from an earlier term may not have seen what another controller has decided since.
         let decided_in = decided_in(records);
         if decided_in.is_some_and(|decided| decided != term) {
             return skip(base, None, Applied::Overtaken);
         }
+
         // Any other batch than the next part means that the controller has abandoned the unfinished decision.
         let (number, is_last) = match records.get(1) {
             Some(MetadataRecord::Part { number, is_last }) => (*number, *is_last),
@@ -114,6 +119,8 @@ impl MetadataImage {
             batches.push(records.into());
             return skip(base, Some(Unfinished { term, batches }), Applied::Whole);
         }
+
+        // The decision is complete. Its records are applied to a copy, so that either all take effect or none.
         let mut delta = MetadataDelta::new(&base);
         for record in batches.iter().flat_map(|batch| batch.iter()).chain(records) {
             match delta.replay(record) {

@@ -66,18 +66,23 @@ impl Changes {
             }
         }
         changes.topic_configs_changed.sort_by(|a, b| a.name.cmp(&b.name));
+
         let resources = base.configs().chain(next.configs()).map(|(resource, _)| resource);
         let changed = resources.filter(|resource| base.config(resource) != next.config(resource));
         changes.configs_changed = changed.cloned().collect();
+
         let names = base.wal_profiles().keys().chain(next.wal_profiles().keys());
         let changed = names.filter(|name| base.wal_profile(name) != next.wal_profile(name));
         changes.wal_profiles_changed = changed.map(|name| name.to_string()).collect();
+
         let brokers = base.brokers().keys().chain(next.brokers().keys());
         changes.brokers_changed =
             brokers.filter(|id| base.broker(**id) != next.broker(**id)).copied().collect();
+
         let tiered = base.tier.states.keys().chain(next.tier.states.keys());
         changes.tiers_changed =
             tiered.filter(|id| base.tier.states.get(id) != next.tier.states.get(id)).copied().collect();
+
         changes.restore_changed = base.tier.restore != next.tier.restore;
         changes.feature_level_changed = base.feature_level() != next.feature_level();
         changes.acls_changed = base.acls() != next.acls();
@@ -132,6 +137,7 @@ impl<'a> MetadataDelta<'a> {
     }
 
     /// Applies a record. Effective configurations are resolved by [`MetadataDelta::finish`].
+    #[expect(clippy::too_many_lines, reason = "a flat match with one arm for each kind of record")]
     pub fn replay(&mut self, record: &MetadataRecord) -> Result<(), MetadataError> {
         use MetadataRecord as R;
         match record {
@@ -163,7 +169,8 @@ impl<'a> MetadataDelta<'a> {
             }
             R::FenceBroker { broker_id, broker_epoch } => {
                 self.edit_broker(*broker_id, *broker_epoch, |broker| {
-                    (broker.fenced, broker.leaving) = (true, false);
+                    broker.fenced = true;
+                    broker.leaving = false;
                 })?;
             }
             R::UnfenceBroker { broker_id, broker_epoch } => {
@@ -235,6 +242,8 @@ impl<'a> MetadataDelta<'a> {
     pub fn finish(self, offset: u64) -> (MetadataImage, Changes) {
         let MetadataDelta { base, mut next, topics_touched, resolve_all, mut changes } = self;
         next.offset = offset;
+
+        // Settings are resolved once for all records, since several of them may affect the same topic.
         let resolve: Vec<Arc<TopicImage>> = if resolve_all {
             next.topics.values().cloned().collect()
         } else {
@@ -248,6 +257,7 @@ impl<'a> MetadataDelta<'a> {
                 (config != topic.config).then(|| Arc::new(TopicImage { config, ..TopicImage::clone(&topic) }))
             })
             .collect();
+
         for topic in resolved {
             if base.topic_by_id(topic.id).is_some() {
                 changes.topic_configs_changed.push(topic.clone());
@@ -255,6 +265,7 @@ impl<'a> MetadataDelta<'a> {
             next.topics.insert_mut(topic.name.clone(), topic);
         }
         changes.topic_configs_changed.sort_by(|a, b| a.name.cmp(&b.name));
+
         for id in topics_touched {
             changes.compare_topic(base.topic_by_id(id), next.topic_by_id(id));
         }
@@ -333,6 +344,8 @@ impl MetadataDelta<'_> {
         else {
             unreachable!("called only for RegisterBroker records")
         };
+
+        // Each registration has a higher epoch, by which requests of earlier incarnations are rejected.
         if let Some(before) = self.next.brokers.get(broker_id)
             && before.broker_epoch >= *broker_epoch
         {
@@ -341,6 +354,8 @@ impl MetadataDelta<'_> {
                 before.broker_epoch
             ));
         }
+
+        // The broker begins fenced. Only its state of maintenance outlasts a restart.
         let registration = BrokerRegistration {
             broker_id: *broker_id,
             broker_epoch: *broker_epoch,
@@ -420,6 +435,7 @@ impl MetadataDelta<'_> {
         if let Some(linked) = link.as_ref().filter(|linked| linked.state == State::Promoted) {
             self.next.links.set_copied(&linked.link, Copied::Topic(name.to_string()), true);
         }
+
         self.next.tier.topic_removed(id, || DeletedTopic {
             name: name.to_string(),
             partitions: partitions.len(),
@@ -430,6 +446,7 @@ impl MetadataDelta<'_> {
             deleted_ms: None,
             is_expired: false,
         });
+
         self.next.topic_names.remove_mut(&id);
         self.next.topics.remove_mut(&name);
         self.next.wanted_replicas.remove_mut(&id);
@@ -472,6 +489,7 @@ impl MetadataDelta<'_> {
         else {
             unreachable!("called only for Partition records")
         };
+
         let added = PartitionImage {
             replicas: replicas.clone(),
             reassignment: reassignment.clone(),
@@ -485,6 +503,8 @@ impl MetadataDelta<'_> {
             unclean_epoch: None,
             is_manual: false,
         };
+
+        // A partition's number is its index, so partitions must be added in order.
         self.edit_topic(*topic_id, |topic| {
             if usize::try_from(*partition) != Ok(topic.partitions.len()) {
                 return inconsistent(format!(
@@ -513,38 +533,38 @@ impl MetadataDelta<'_> {
         else {
             unreachable!("called only for PartitionChange records")
         };
+
         // Older versions could not read a last leader in a snapshot.
         let keeps_last_leader = self.next.feature_level >= SAFE_DEFAULTS_LEVEL;
         self.edit_topic(*topic_id, |topic| {
             let name = topic.name.clone();
-            let at = usize::try_from(*partition).ok();
-            let Some(p) = at.and_then(|at| topic.partitions.get_mut(at)) else {
-                return inconsistent(format!("{name} has no partition {partition}"));
-            };
-            let stale = *leader_epoch < p.leader_epoch
-                || Some(partition_epoch.0) != p.partition_epoch.0.checked_add(1);
-            let same_term = *leader_epoch == p.leader_epoch;
-            if stale || (same_term && leader.is_some_and(|l| l != p.leader)) {
+            let p = partition_of(topic, *partition)?;
+
+            // Each change has the next partition epoch, and another leader needs a higher leader epoch (invariant 5).
+            let is_stale = *leader_epoch < p.leader_epoch || Some(partition_epoch.0) != p.partition_epoch.0.checked_add(1);
+            let new_leader = leader.filter(|leader| *leader != p.leader);
+            if is_stale || (new_leader.is_some() && *leader_epoch == p.leader_epoch) {
                 return inconsistent(format!(
                     "{name}-{partition}: a change with leader epoch {leader_epoch} and partition epoch {partition_epoch} cannot follow {} and {}",
                     p.leader_epoch, p.partition_epoch
                 ));
             }
-            let set = |to: &mut Vec<BrokerId>, from: &Option<Vec<BrokerId>>| {
-                if let Some(from) = from {
-                    to.clone_from(from);
-                }
-            };
-            set(&mut p.replicas, replicas);
-            if replicas.is_some() {
+
+            // The record has only what changes. A reassignment is always recorded together with the replicas.
+            if let Some(replicas) = replicas {
+                p.replicas.clone_from(replicas);
                 p.reassignment.clone_from(reassignment);
             }
-            set(&mut p.isr, isr);
-            set(&mut p.elr, elr);
+            if let Some(isr) = isr {
+                p.isr.clone_from(isr);
+            }
+            if let Some(elr) = elr {
+                p.elr.clone_from(elr);
+            }
             if let Some(early_acks) = early_acks {
                 p.early_acks.clone_from(early_acks);
             }
-            if let Some(leader) = leader.filter(|leader| *leader != p.leader) {
+            if let Some(leader) = new_leader {
                 p.last_leader = (keeps_last_leader && leader == NO_LEADER).then_some(p.leader);
                 p.leader = leader;
             }
@@ -575,13 +595,17 @@ impl MetadataDelta<'_> {
         edit: impl FnOnce(&mut PartitionImage),
     ) -> Result<(), MetadataError> {
         self.edit_topic(topic_id, |topic| {
-            let at = usize::try_from(partition).ok();
-            let Some(p) = at.and_then(|at| topic.partitions.get_mut(at)) else {
-                return inconsistent(format!("{} has no partition {partition}", topic.name));
-            };
-            edit(p);
+            edit(partition_of(topic, partition)?);
             Ok(())
         })
+    }
+}
+
+fn partition_of(topic: &mut TopicImage, partition: i32) -> Result<&mut PartitionImage, MetadataError> {
+    let at = usize::try_from(partition).ok();
+    match at.and_then(|at| topic.partitions.get_mut(at)) {
+        Some(found) => Ok(found),
+        None => inconsistent(format!("{} has no partition {partition}", topic.name)),
     }
 }
 
@@ -603,6 +627,7 @@ impl MetadataDelta<'_> {
             ConfigResource::Broker(_) | ConfigResource::BrokerDefault => self.resolve_all = true,
             ConfigResource::Group(_) | ConfigResource::ClientMetrics(_) => {}
         }
+
         let mut settings = self.next.configs.get(resource).map(|c| ConfigMap::clone(c)).unwrap_or_default();
         match value {
             Some(value) => settings.insert(name.to_string(), value.to_string()),
@@ -614,6 +639,8 @@ impl MetadataDelta<'_> {
             self.next.configs.insert_mut(resource.clone(), Arc::new(settings));
         }
         self.changes.configs_changed.insert(resource.clone());
+
+        // This must happen with the same record, before any election can use the ELR.
         match resource {
             ConfigResource::Topic(topic) if name == MIN_IN_SYNC => {
                 self.clear_elr_where_min_isr_is_met(&[Arc::from(&**topic)])
@@ -636,8 +663,9 @@ impl MetadataDelta<'_> {
             let is_released = |p: &PartitionImage| !p.elr.is_empty() && p.has_min_isr(min);
             if topic.partitions.iter().any(is_released) {
                 self.edit_topic(topic.id, |topic| {
-                    let released = topic.partitions.iter_mut().filter(|p| is_released(p));
-                    released.for_each(|p| p.elr.clear());
+                    for partition in topic.partitions.iter_mut().filter(|p| is_released(p)) {
+                        partition.elr.clear();
+                    }
                     Ok(())
                 })?;
             }

@@ -450,6 +450,7 @@ impl MetadataImage {
         records.extend(
             self.expected_brokers.map(|expected_brokers| MetadataRecord::SafeDefaults { expected_brokers }),
         );
+
         self.push_disk_records(&mut records);
         self.push_broker_records(&mut records);
         if self.lease.is_some() {
@@ -459,6 +460,7 @@ impl MetadataImage {
         if self.chosen_voters.is_some() {
             records.push(MetadataRecord::Voters { brokers: self.chosen_voters().cloned() });
         }
+
         self.push_wal_profile_records(&mut records);
         self.push_topic_records(&mut records);
         // Before the partitions: `min.insync.replicas` determines who is eligible to lead them.
@@ -466,6 +468,7 @@ impl MetadataImage {
         self.push_partition_records(&mut records);
         records.extend(self.tier.to_records());
         records.extend(self.links.to_records());
+
         if self.next_producer_id > ProducerId(0) {
             records.push(MetadataRecord::ProducerIds {
                 broker_id: BrokerId(-1),
@@ -473,6 +476,7 @@ impl MetadataImage {
                 next_producer_id: self.next_producer_id,
             });
         }
+
         // Everything from the first `DecidedIn` on has no effect yet.
         records.extend(self.unfinished.iter().flat_map(Unfinished::records).cloned());
         records
@@ -501,7 +505,9 @@ impl MetadataImage {
                 listeners: b.listeners.clone(),
                 rack: b.rack.clone(),
             });
-            let (broker_id, broker_epoch) = (b.broker_id, b.broker_epoch);
+
+            // A registration leaves the broker fenced, and without any of the rest.
+            let BrokerRegistration { broker_id, broker_epoch, .. } = **b;
             if !b.fenced {
                 records.push(MetadataRecord::UnfenceBroker { broker_id, broker_epoch });
             }

@@ -107,9 +107,10 @@ impl LinksImage {
     pub(super) fn set_copied(&mut self, link: &str, item: Copied, exists: bool) {
         let items = self.copied.get(link).cloned().unwrap_or_default();
         let items = if exists { items.insert(item) } else { items.remove(&item) };
-        match self.links.contains_key(link) && !items.is_empty() {
-            true => self.copied.insert_mut(link.to_owned(), items),
-            false => _ = self.copied.remove_mut(link),
+        if self.links.contains_key(link) && !items.is_empty() {
+            self.copied.insert_mut(link.to_owned(), items);
+        } else {
+            self.copied.remove_mut(link);
         }
     }
 
@@ -190,7 +191,8 @@ impl TopicImage {
     }
 
     pub fn writers(&self, partition: i32) -> Writers {
-        let epoch = self.link.as_ref().and_then(|it| it.own_epochs.get(usize::try_from(partition).ok()?));
+        let epoch =
+            self.link.as_ref().and_then(|linked| linked.own_epochs.get(usize::try_from(partition).ok()?));
         match (self.active_link(), epoch) {
             (Some(_), _) => Writers::Link,
             (None, Some(epoch)) => Writers::ClientsSince(*epoch),
@@ -227,7 +229,8 @@ impl MetadataImage {
         &'a self,
         name: &'a str,
     ) -> impl Iterator<Item = (&'a TopicImage, &'a LinkedTopic)> {
-        self.topics()
-            .filter_map(move |topic| Some((&**topic, topic.link.as_deref().filter(|it| it.link == name)?)))
+        self.topics().filter_map(move |topic| {
+            Some((&**topic, topic.link.as_deref().filter(|linked| linked.link == name)?))
+        })
     }
 }

@@ -27,7 +27,9 @@ pub fn apply(image: &MetadataImage, records: &[MetadataRecord]) -> MetadataImage
 
 pub fn apply_with_changes(image: &MetadataImage, records: &[MetadataRecord]) -> (MetadataImage, Changes) {
     let mut delta = MetadataDelta::new(image);
-    records.iter().for_each(|record| delta.replay(record).unwrap());
+    for record in records {
+        delta.replay(record).unwrap();
+    }
     delta.finish(image.offset() + 1)
 }
 

@@ -150,7 +150,9 @@ fn of_topic<V>(
 
 fn remove_topic<V>(map: &mut RedBlackTreeMapSync<TopicIdPartition, V>, topic_id: TopicId) {
     let ids: Vec<TopicIdPartition> = of_topic(map, topic_id).map(|(id, _)| *id).collect();
-    ids.iter().for_each(|id| _ = map.remove_mut(id));
+    for id in &ids {
+        map.remove_mut(id);
+    }
 }
 
 impl TierImage {
@@ -173,7 +175,7 @@ impl TierImage {
         self.restore.as_ref()?.at_ms?;
         let is_uncopied = |state: &TierState| {
             state.copy_until.is_some()
-                || state.head.as_ref().is_some_and(|it| it.is_backup && *it.page.object.cluster != *own)
+                || state.head.as_ref().is_some_and(|head| head.is_backup && *head.page.object.cluster != *own)
         };
         Some(
             self.states

@@ -165,11 +165,14 @@ impl Clients {
         if now_ms - self.searched_ms >= SEARCH_EVERY_MS {
             self.forget_gone(now_ms);
         }
+
+        // Clients choose their ids, so the number of states must be limited.
         let id = client.instance_id;
         if self.known.len() >= CLIENTS_MAX && !self.known.contains_key(&id) {
             // It asks again after an interval.
             return Err(ResponseError::ThrottlingQuotaExceeded);
         }
+
         let assignment = self.subscriptions.of(&client);
         let known = self.known.entry(id).or_insert_with(|| ClientState {
             client: Arc::new(client.clone()),
@@ -182,12 +185,15 @@ impl Clients {
             values: Arc::default(),
             bytes: 0,
         });
+
         // With another subscription or connection, the client's timing is reset, but its pushed metrics stay valid.
         if known.assignment != assignment || *known.client != client {
             known.client = Arc::new(client);
             known.assignment = assignment;
-            (known.requested_ms, known.pushed_ms) = (None, None);
-            (known.may_request_early, known.terminated) = (false, false);
+            known.requested_ms = None;
+            known.pushed_ms = None;
+            known.may_request_early = false;
+            known.terminated = false;
         }
         known.seen_ms = now_ms;
         Ok(known)

@@ -163,8 +163,11 @@ struct Reader {
 }
 
 impl Reader {
+    /// Reads an OTLP `Metric`, by the numbers of its fields. Only gauges and sums are kept.
     fn metric(&mut self, metric: &[u8], labels: &Labels) -> Result<(), Malformed> {
-        let (mut name, mut gauge, mut sum) = ("", None, None);
+        let mut name = "";
+        let mut gauge = None;
+        let mut sum = None;
         for field in Fields(metric) {
             match field? {
                 (1, value) => name = value.text()?,
@@ -175,17 +178,27 @@ impl Reader {
                 _ => {}
             }
         }
+
+        // A client must not add series to the broker's own metrics.
         let name = name_of(name);
-        // The broker's own names.
         if name.is_empty() || ["chronik_", "kafka_consumergroup_"].iter().any(|own| name.starts_with(own)) {
             self.readings.dropped += 1;
             return Ok(());
         }
+
         if let Some(gauge) = gauge {
             submessages(gauge, 1, |point| self.point(&name, point, labels))?;
         }
-        let Some(sum) = sum else { return Ok(()) };
-        let (mut temporality, mut monotonic) = (CUMULATIVE, false);
+        if let Some(sum) = sum {
+            self.sum(name, sum, labels)?;
+        }
+        Ok(())
+    }
+
+    /// Reads the `Sum` of the metric with this name.
+    fn sum(&mut self, name: String, sum: &[u8], labels: &Labels) -> Result<(), Malformed> {
+        let mut temporality = CUMULATIVE;
+        let mut monotonic = false;
         for field in Fields(sum) {
             match field? {
                 (2, value) => temporality = value.number()?,
@@ -198,6 +211,8 @@ impl Reader {
             self.readings.dropped += 1;
             return Ok(());
         }
+
+        // Prometheus recognises a counter by its suffix.
         let name = if monotonic && !name.ends_with(TOTAL) { name + TOTAL } else { name };
         submessages(sum, 1, |point| self.point(&name, point, labels))
     }

@@ -36,47 +36,51 @@ pub struct BackupDetails {
     pub name: Option<String>,
 }
 
+/// Whether a record of a snapshot is of use to a cluster with other brokers. All kinds are listed, so that a new one needs a decision.
+fn belongs_in_backup(record: &MetadataRecord) -> bool {
+    use MetadataRecord::*;
+    match record {
+        // They name files and passwords of one machine.
+        Config { resource: ConfigResource::Broker(_), .. } => false,
+        Cluster { .. } | FeatureLevel { .. } | ProducerIds { .. } | Config { .. } | WalProfile { .. } => true,
+        Acl { .. } | Quota { .. } | ScramCredential { .. } => true,
+        Topic { .. } | KafkaPlacement { .. } | Partition { .. } | Tier { .. } | DeletedTopic { .. } => true,
+        WantedReplicas { .. } | ManualAssignment { .. } => true,
+        Link { .. } | LinkedTopic { .. } | Copied { .. } | Restore { .. } | RestoredEnd { .. } => true,
+        // These describe brokers, or work in progress. Records of changes, such as `PartitionChange`, never occur
+        // in a snapshot.
+        SafeDefaults { .. }
+        | DecidedIn { .. }
+        | Part { .. }
+        | DiskGeneration { .. }
+        | DiskStart { .. }
+        | RegisterBroker { .. }
+        | BeginFencing { .. }
+        | FenceBroker { .. }
+        | UnfenceBroker { .. }
+        | BrokerRegistrationChange { .. }
+        | UnregisterBroker { .. }
+        | LogDir { .. }
+        | Maintenance { .. }
+        | Impairment { .. }
+        | DisruptionLease { .. }
+        | Voters { .. }
+        | RetireDisk { .. }
+        | RemoveTopic { .. }
+        | PartitionChange { .. }
+        | UncleanElection { .. }
+        | LastLeader { .. }
+        | TierOwner { .. } => false,
+    }
+}
+
 impl Backup {
     pub fn of(image: &MetadataImage, taken_ms: i64, recovery_point_ms: Option<i64>) -> Backup {
-        use MetadataRecord::*;
-        let decided = image.to_records().into_iter().take_while(|record| !matches!(record, DecidedIn { .. }));
-        let is_kept = |record: &MetadataRecord| match record {
-            // They name files and passwords of one machine.
-            Config { resource: ConfigResource::Broker(_), .. } => false,
-            Cluster { .. } | FeatureLevel { .. } | ProducerIds { .. } | Config { .. } | WalProfile { .. } => {
-                true
-            }
-            Acl { .. } | Quota { .. } | ScramCredential { .. } => true,
-            Topic { .. } | KafkaPlacement { .. } | Partition { .. } | Tier { .. } | DeletedTopic { .. } => {
-                true
-            }
-            WantedReplicas { .. } | ManualAssignment { .. } => true,
-            Link { .. } | LinkedTopic { .. } | Copied { .. } | Restore { .. } | RestoredEnd { .. } => true,
-            // These describe brokers, or work in progress. Records of changes, such as `PartitionChange`, never occur
-            // in a snapshot.
-            SafeDefaults { .. }
-            | DecidedIn { .. }
-            | Part { .. }
-            | DiskGeneration { .. }
-            | DiskStart { .. }
-            | RegisterBroker { .. }
-            | BeginFencing { .. }
-            | FenceBroker { .. }
-            | UnfenceBroker { .. }
-            | BrokerRegistrationChange { .. }
-            | UnregisterBroker { .. }
-            | LogDir { .. }
-            | Maintenance { .. }
-            | Impairment { .. }
-            | DisruptionLease { .. }
-            | Voters { .. }
-            | RetireDisk { .. }
-            | RemoveTopic { .. }
-            | PartitionChange { .. }
-            | UncleanElection { .. }
-            | LastLeader { .. }
-            | TierOwner { .. } => false,
-        };
+        // The records from the first `DecidedIn` on are parts of a decision that is not complete.
+        let decided = image
+            .to_records()
+            .into_iter()
+            .take_while(|record| !matches!(record, MetadataRecord::DecidedIn { .. }));
         let defaults = TOPIC_SETTINGS.iter().filter_map(|setting| match setting.fallback {
             Fallback::Broker(name) => Some((name.to_string(), image.local().settings.get(name)?.clone())),
             _ => None,
@@ -86,7 +90,7 @@ impl Backup {
             offset: image.offset(),
             taken_ms,
             recovery_point_ms,
-            records: decided.filter(is_kept).collect(),
+            records: decided.filter(belongs_in_backup).collect(),
             details: None,
         }
     }

@@ -48,9 +48,9 @@ impl RecoveryPoints {
         &self,
         image: &'a MetadataImage,
     ) -> impl Iterator<Item = (&'a TopicImage, Option<i64>)> {
-        let counted = image
-            .topics()
-            .filter(|it| it.config.tier.has_recovery_point() || self.counted_ms.contains_key(&it.id));
+        let counted = image.topics().filter(|topic| {
+            topic.config.tier.has_recovery_point() || self.counted_ms.contains_key(&topic.id)
+        });
         counted.map(|topic| (&**topic, self.ms_of(topic.id)))
     }
 
@@ -62,7 +62,7 @@ impl RecoveryPoints {
     /// The names of the topics whose points are too old, or unknown.
     pub fn topics_behind<'a>(&self, image: &'a MetadataImage) -> Vec<&'a str> {
         let limit_ms = Some(self.asked_ms.saturating_sub_unsigned(self.age_max_ms));
-        let mut behind = Vec::from_iter(self.of_topics(image).filter(|(_, ms)| *ms < limit_ms));
+        let mut behind: Vec<_> = self.of_topics(image).filter(|(_, ms)| *ms < limit_ms).collect();
         // Internal topics come last: the positions of groups are only behind because they wait for other topics.
         behind.sort_by_key(|(topic, _)| topic.is_internal);
         behind.into_iter().map(|(topic, _)| &*topic.name).collect()

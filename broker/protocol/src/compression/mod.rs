@@ -70,41 +70,49 @@ impl Codec {
     pub fn compress_at(self, level: i32, records: &[u8]) -> io::Result<Vec<u8>> {
         match self {
             Codec::None => Ok(records.to_vec()),
-            Codec::Gzip => {
-                let level =
-                    u32::try_from(level).map_or_else(|_| Default::default(), flate2::Compression::new);
-                let mut gzip = flate2::write::GzEncoder::new(Vec::new(), level);
-                gzip.write_all(records)?;
-                gzip.finish()
-            }
-            Codec::Snappy => {
-                let mut out = [XERIAL_MAGIC, &1u32.to_be_bytes(), &1u32.to_be_bytes()].concat();
-                for block in records.chunks(XERIAL_BLOCK_BYTES) {
-                    let block = snap::raw::Encoder::new().compress_vec(block).map_err(io::Error::other)?;
-                    out.extend_from_slice(&(block.len() as u32).to_be_bytes());
-                    out.extend_from_slice(&block);
-                }
-                Ok(out)
-            }
-            Codec::Lz4 => {
-                // As in Kafka, the default level stands for the fast mode, and all others for the high compression.
-                let level = if level == self.default_level() { 0 } else { level.unsigned_abs() };
-                let mut lz4 = lz4::EncoderBuilder::new()
-                    .level(level)
-                    .block_size(lz4::BlockSize::Max64KB)
-                    // Kafka's Java client reads no linked blocks.
-                    .block_mode(lz4::BlockMode::Independent)
-                    .block_checksum(lz4::liblz4::BlockChecksum::NoBlockChecksum)
-                    .checksum(lz4::ContentChecksum::NoChecksum)
-                    .build(Vec::new())?;
-                lz4.write_all(records)?;
-                let (packed, finished) = lz4.finish();
-                finished.map(|()| packed)
-            }
+            Codec::Gzip => compress_gzip(records, level),
+            Codec::Snappy => compress_snappy(records),
+            Codec::Lz4 => compress_lz4(records, level),
             // The size is known, so that high levels need no more memory than the records.
             Codec::Zstd => zstd::bulk::compress(records, level),
         }
     }
+}
+
+/// A negative level stands for the default one.
+fn compress_gzip(records: &[u8], level: i32) -> io::Result<Vec<u8>> {
+    let level = u32::try_from(level).map_or_else(|_| Default::default(), flate2::Compression::new);
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), level);
+    gzip.write_all(records)?;
+    gzip.finish()
+}
+
+/// Xerial framing: the magic bytes and two version numbers, then blocks with their lengths.
+fn compress_snappy(records: &[u8]) -> io::Result<Vec<u8>> {
+    let mut out = [XERIAL_MAGIC, &1u32.to_be_bytes(), &1u32.to_be_bytes()].concat();
+    for block in records.chunks(XERIAL_BLOCK_BYTES) {
+        let block = snap::raw::Encoder::new().compress_vec(block).map_err(io::Error::other)?;
+        out.extend_from_slice(&(block.len() as u32).to_be_bytes());
+        out.extend_from_slice(&block);
+    }
+    Ok(out)
+}
+
+fn compress_lz4(records: &[u8], level: i32) -> io::Result<Vec<u8>> {
+    // As in Kafka, the default level stands for the fast mode, and all others for the high compression.
+    let level = if level == Codec::Lz4.default_level() { 0 } else { level.unsigned_abs() };
+    let mut lz4 = lz4::EncoderBuilder::new()
+        .level(level)
+        .block_size(lz4::BlockSize::Max64KB)
+        // Kafka's Java client reads no linked blocks.
+        .block_mode(lz4::BlockMode::Independent)
+        .block_checksum(lz4::liblz4::BlockChecksum::NoBlockChecksum)
+        .checksum(lz4::ContentChecksum::NoChecksum)
+        .build(Vec::new())?;
+
+    lz4.write_all(records)?;
+    let (packed, finished) = lz4.finish();
+    finished.map(|()| packed)
 }
 
 /// Decompresses the records of a batch with the codec in the batch's attributes.

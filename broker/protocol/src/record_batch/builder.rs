@@ -91,6 +91,8 @@ impl BatchBuilder {
         if self.attributes & LOG_APPEND_TIME_BIT == 0 {
             self.max_timestamp = self.max_timestamp.max(timestamp);
         }
+
+        // A record begins with its length, which is known only after the rest is encoded.
         let body = &mut self.scratch;
         body.clear();
         body.push(0); // attributes
@@ -103,6 +105,7 @@ impl BatchBuilder {
             put_bytes(body, Some(key));
             put_bytes(body, *value);
         }
+
         put_varint(&mut self.records, body.len() as i64);
         self.records.extend_from_slice(body);
         self.count += 1;

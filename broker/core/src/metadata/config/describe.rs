@@ -100,7 +100,7 @@ pub fn describe_group(image: &MetadataImage, group: &str) -> Vec<ConfigEntry> {
     let own = image.config(&ConfigResource::Group(group.to_string()));
     let described = GROUP_SETTINGS.iter().filter_map(|s| {
         let set = own.and_then(|c| c.get(s.name)).map(|v| synonym(s.name, v, ConfigSource::Group));
-        let mut synonyms = Vec::from_iter(set);
+        let mut synonyms: Vec<_> = set.into_iter().collect();
         match s.default {
             GroupDefault::Broker { name, .. } => {
                 synonyms.extend(
@@ -180,7 +180,9 @@ fn describe_fixed(local: &LocalConfig, setting: &FixedSetting) -> ConfigEntry {
     let mut synonyms: Vec<ConfigSynonym> = set.into_iter().chain(default).collect();
     let sensitive = kind == ConfigKind::Password;
     if sensitive {
-        synonyms.iter_mut().for_each(|s| s.value = None);
+        for synonym in &mut synonyms {
+            synonym.value = None;
+        }
     }
     let first = synonyms.first();
     let value = first.and_then(|s| s.value.clone());

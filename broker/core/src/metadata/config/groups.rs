@@ -203,7 +203,7 @@ pub fn check(name: &str, value: &str) -> Result<String, ConfigError> {
 pub fn check_together(image: &MetadataImage, own: &ConfigMap) -> Result<(), ConfigError> {
     let broker = |name: &str| parse(broker_value_of(image, name));
     check_bounds(
-        |name, of_broker| (name, own.get(name).map_or_else(|| broker(of_broker), |it| parse(it))),
+        |name, of_broker| (name, own.get(name).map_or_else(|| broker(of_broker), |value| parse(value))),
         broker,
     )
 }

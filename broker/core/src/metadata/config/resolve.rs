@@ -116,12 +116,12 @@ pub struct Compaction {
 impl TopicConfig {
     /// What is kept on the brokers and in the tier together.
     pub fn retention(&self) -> Retention {
-        match self.cleanup.delete {
-            true => Retention {
-                max_age_ms: (self.retention_ms >= 0).then_some(self.retention_ms),
-                max_bytes: u64::try_from(self.retention_bytes).ok(),
-            },
-            false => Retention::default(),
+        if !self.cleanup.delete {
+            return Retention::default();
+        }
+        Retention {
+            max_age_ms: (self.retention_ms >= 0).then_some(self.retention_ms),
+            max_bytes: u64::try_from(self.retention_bytes).ok(),
         }
     }
 
@@ -267,6 +267,18 @@ pub fn topic_fallbacks<'a>(
     of_brokers.chain(default)
 }
 
+/// The codec that a value of `compression.type` names; `None` for `producer`, which keeps that of each batch.
+fn codec_of(compression_type: &str) -> Option<Compression> {
+    match compression_type {
+        "uncompressed" => Some(Compression::None),
+        "gzip" => Some(Compression::Gzip),
+        "snappy" => Some(Compression::Snappy),
+        "lz4" => Some(Compression::Lz4),
+        "zstd" => Some(Compression::Zstd),
+        _ => None,
+    }
+}
+
 impl<'a> Resolver<'a> {
     pub fn new(image: &'a MetadataImage) -> Resolver<'a> {
         Resolver { image, plain: None, filters: BTreeMap::new() }
@@ -277,7 +289,9 @@ impl<'a> Resolver<'a> {
         let mut config = self.by_settings(name);
         // A linked topic follows the source's log start instead of applying retention, because the source's retention
         // may have grown since the setting was copied.
-        if let Some(filters) = self.link_filters(name).filter(|it| it.follows_setting("retention.ms")) {
+        if let Some(filters) =
+            self.link_filters(name).filter(|filters| filters.follows_setting("retention.ms"))
+        {
             let config = Arc::make_mut(&mut config);
             config.retention_ms = -1;
             if filters.follows_setting("retention.bytes") {
@@ -301,7 +315,8 @@ impl<'a> Resolver<'a> {
                 // As in Kafka. A coordinator that has forgotten a transaction blocks the consumers of topics that have lost nothing.
                 config.unclean_election &= own.is_none_or(|own| own.contains_key(UNCLEAN_ELECTION));
                 // A restored cluster has no open transactions.
-                (config.tier.is_enabled, config.tier.uploads) = (false, false);
+                config.tier.is_enabled = false;
+                config.tier.uploads = false;
                 Arc::new(config)
             }
             // A restore needs the offsets of groups, whichever topics have the tier.
@@ -321,32 +336,28 @@ impl<'a> Resolver<'a> {
 
     /// The effective configuration of a topic with these settings of its own.
     pub fn resolve(&self, own: Option<&ConfigMap>) -> TopicConfig {
+        // Values were checked when they were set, so those that cannot be parsed need no error here.
         let values: BTreeMap<&str, &str> =
             TOPIC_SETTINGS.iter().map(|s| (s.name, self.value(own, s))).collect();
         let text = |name: &str| values.get(name).copied().unwrap_or_default();
         let long = |name: &str| text(name).parse::<i64>().unwrap_or_default();
         let int = |name: &str| text(name).parse::<i32>().unwrap_or_default();
         let throttled = |name: &str| ThrottledPartitions::parse(text(name), self.image.local().broker_id);
-        let named = text("chronik.wal.profile");
-        let (wal_profile_name, wal_profile) = self.wal_profile(named);
-        let codec = match text("compression.type") {
-            "uncompressed" => Some(Compression::None),
-            "gzip" => Some(Compression::Gzip),
-            "snappy" => Some(Compression::Snappy),
-            "lz4" => Some(Compression::Lz4),
-            "zstd" => Some(Compression::Zstd),
-            _ => None,
-        };
+
+        let (wal_profile_name, wal_profile) = self.wal_profile(text("chronik.wal.profile"));
+        let compression_type = text("compression.type");
+        let compression = codec_of(compression_type).map(|codec| StoredCompression {
+            codec,
+            level: int(&format!("compression.{compression_type}.level")),
+        });
+
         TopicConfig {
             wal_profile_name,
             wal_profile,
             max_message_bytes: int("max.message.bytes"),
             max_decompressed_bytes: Some(int("max.decompressed.message.bytes"))
                 .filter(|max| *max < super::table::RECORD_BYTES_MAX),
-            compression: codec.map(|codec| StoredCompression {
-                codec,
-                level: int(&format!("compression.{}.level", text("compression.type"))),
-            }),
+            compression,
             limits_unflushed: ["flush.messages", "flush.ms"].iter().any(|name| long(name) != i64::MAX),
             timestamp_type: match text("message.timestamp.type") {
                 "LogAppendTime" => TimestampType::LogAppendTime,

@@ -158,6 +158,8 @@ pub(super) fn describe(image: &MetadataImage, dynamic_only: bool) -> Vec<ConfigE
             if dynamic_only && source == ConfigSource::Default {
                 continue;
             }
+
+            // The value that was set comes first, then the built-in one that it overrides.
             let mut synonyms = Vec::new();
             if source != ConfigSource::Default {
                 synonyms.push(ConfigSynonym { name: name.clone(), value: value.clone(), source });
@@ -166,6 +168,7 @@ pub(super) fn describe(image: &MetadataImage, dynamic_only: bool) -> Vec<ConfigE
                 let (name, source) = (name.clone(), ConfigSource::Default);
                 synonyms.push(ConfigSynonym { name, value: Some(default), source });
             }
+
             entries.push(ConfigEntry {
                 name,
                 value,

@@ -27,10 +27,12 @@ pub struct Policy {
 
 impl Policy {
     pub fn standing_of(&self, user: &str) -> Standing {
-        match (self.super_users.contains(user), self.open_without_rules) {
-            (true, _) => Standing::SuperUser,
-            (false, true) => Standing::OpenWithoutRules,
-            (false, false) => Standing::OnlyByRules,
+        if self.super_users.contains(user) {
+            Standing::SuperUser
+        } else if self.open_without_rules {
+            Standing::OpenWithoutRules
+        } else {
+            Standing::OnlyByRules
         }
     }
 }
@@ -79,11 +81,15 @@ impl Acls {
     pub fn set(&mut self, acl: &Acl, exists: bool) {
         let acl = Arc::new(acl.clone());
         let set = |principals: &mut ByPrincipal| {
-            edit(principals, &acl.principal, |rules| match exists {
-                true => rules.insert_mut(acl.clone(), Hosts::parse(&acl.host)),
-                false => _ = rules.remove_mut(&acl),
+            edit(principals, &acl.principal, |rules| {
+                if exists {
+                    rules.insert_mut(acl.clone(), Hosts::parse(&acl.host));
+                } else {
+                    rules.remove_mut(&acl);
+                }
             });
         };
+
         edit(&mut self.by_resource, &(acl.resource_type, acl.pattern_type), |names| {
             edit(names, &acl.name, set)
         });
@@ -112,12 +118,16 @@ impl Acls {
         named.flat_map(|(_, principals)| rules_in(principals)).filter(|acl| filter.matches(acl))
     }
 
+    /// Decides by the rules for the name of the resource, for the wildcard, and for prefixes of the name.
     pub fn allows(&self, subject: &Subject, operation: Operation, resource: Resource<'_>) -> bool {
         let (resource_type, name) = resource.type_and_name();
         let names = |pattern| self.by_resource.get(&(resource_type, pattern));
         let literal = [name, WILDCARD].into_iter().filter_map(|name| names(PatternType::Literal)?.get(name));
         let prefixed = names(PatternType::Prefixed).into_iter().flat_map(|names| prefixes_of(name, names));
-        let (mut has_rules, mut allowed) = (false, false);
+
+        // One rule that denies outweighs all that allow. A resource counts as having rules even if none is for this client.
+        let mut has_rules = false;
+        let mut allowed = false;
         for principals in literal.chain(prefixed) {
             has_rules = true;
             for acl in rules_for(subject, principals).filter(|acl| acl.covers_operation(operation)) {

@@ -33,7 +33,8 @@ impl Filter {
         strict: bool,
     ) -> Result<Filter, ControllerError> {
         let invalid = |why: String| ControllerError::new(ResponseError::InvalidRequest, why);
-        let (mut required, mut named) = ([false; 3], Vec::new());
+        let mut required = [false; 3];
+        let mut named = Vec::new();
         for (entity_type, match_type, name) in components {
             let at = type_index(entity_type).map_err(|why| match entity_type {
                 "" => invalid(why),
@@ -42,6 +43,7 @@ impl Filter {
             if std::mem::replace(&mut required[at], true) {
                 return Err(invalid(format!("The filter has the entity type {entity_type} twice.")));
             }
+
             match (match_type, name) {
                 (EXACT, Some(_)) | (DEFAULT, None) => named.push((entity_type, name)),
                 (ANY, None) => {}
@@ -52,7 +54,9 @@ impl Filter {
                 }
             }
         }
-        if let [true, _, true] | [_, true, true] = required {
+
+        let [has_user, has_client_id, has_ip] = required;
+        if has_ip && (has_user || has_client_id) {
             return Err(invalid(
                 "A filter cannot combine ip with user or client-id. Use separate requests.".into(),
             ));
