@@ -5,6 +5,7 @@
 //! effect: the topic's own, else this broker's dynamic one, else the cluster-wide dynamic one, else the one in the static
 //! configuration, else the default. [`describe`] reports where each value comes from, for DescribeConfigs.
 
+mod check;
 pub mod client_metrics;
 mod cordon;
 pub mod describe;
