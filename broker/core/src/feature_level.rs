@@ -54,7 +54,8 @@ pub const BACKUP_DETAILS_LEVEL: u16 = 11;
 /// From this feature level on, links delete the offsets that their sources no longer have.
 pub const DELETED_OFFSETS_LEVEL: u16 = 11;
 
-/// From this feature level on, links store their sources' leader epochs, deadlines of promotions, and which ACLs were removed here.
+/// From this feature level on, links store their sources' leader epochs, deadlines of promotions, and which ACLs were
+/// removed here.
 pub const LINK_DETAILS_LEVEL: u16 = 11;
 
 /// From this feature level on, share coordinators remind other brokers of waiting dead letters.

@@ -1,6 +1,7 @@
 //! Deliberate bugs, which prove that the simulator can fail (ADR 0006).
 
-/// `plant!(Bug => statement)` or `plant!(Bug if condition => statement)`: runs the statement if the simulator has planted the bug.
+/// `plant!(Bug => statement)` or `plant!(Bug if condition => statement)`: runs the statement if the simulator has
+/// planted the bug.
 ///
 /// Read the code as if these lines were not there. Without debug assertions, the compiler removes them.
 #[macro_export]

@@ -90,7 +90,8 @@ pub struct TopicIdPartition {
     pub partition: i32,
 }
 
-/// A fast hash for keys that clients do not choose, such as existing partitions. Its seed is fixed, so that simulations can be repeated.
+/// A fast hash for keys that clients do not choose, such as existing partitions. Its seed is fixed, so that simulations
+/// can be repeated.
 pub type IdHasher = foldhash::fast::FixedState;
 pub type ByPartition<T> = HashMap<TopicIdPartition, T, IdHasher>;
 pub type PartitionSet = HashSet<TopicIdPartition, IdHasher>;

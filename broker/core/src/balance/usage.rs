@@ -145,8 +145,9 @@ impl Usage {
         self.with_idle_copies.extend(report.has_idle_copies.then_some(id));
     }
 
-    /// The times for which brokers have led a partition add up to the whole, except after an outage: a broker that is down reports
-    /// nothing, and one that has restarted reports its short time as the whole. The sums of the rates are wrong by the same factor.
+    /// The times for which brokers have led a partition add up to the whole, except after an outage: a broker that is
+    /// down reports nothing, and one that has restarted reports its short time as the whole. The sums of the rates are
+    /// wrong by the same factor.
     fn scale_to_whole_time(&mut self, reports: &[(BrokerId, LoadReport)]) {
         let mut led_permille = BTreeMap::<TopicId, BTreeMap<i32, u64>>::new();
         for (_, report) in reports {

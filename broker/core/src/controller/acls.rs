@@ -57,7 +57,8 @@ fn check_size(count: usize, bytes: usize) -> Result<(), ControllerError> {
         return Ok(());
     }
     let why = format!(
-        "One request can change at most {RULES_MAX} ACLs with {TEXT_BYTES_MAX} bytes of text. Nothing was changed; use several requests."
+        "One request can change at most {RULES_MAX} ACLs with {TEXT_BYTES_MAX} bytes of text. Nothing was changed; \
+         use several requests."
     );
     Err(ControllerError::new(ResponseError::InvalidRequest, why))
 }

@@ -84,8 +84,8 @@ impl<'a> Counts<'a> {
     }
 }
 
-/// How much a shift between brokers with these [counts](Counts::of) improves the balance of the topic, and of all topics together. Zero if
-/// they only swap their counts.
+/// How much a shift between brokers with these [counts](Counts::of) improves the balance of the topic, and of all
+/// topics together. Zero if they only swap their counts.
 fn gain(from: (i64, i64), to: (i64, i64)) -> (i64, i64) {
     (from.0 - to.0 - 1, from.1 - to.1 - 1)
 }
@@ -332,8 +332,9 @@ impl<'a> Layout<'a> {
         self.free(replicas).map(|(id, _)| id).filter(|id| conflict_on(*id).is_none()).collect()
     }
 
-    /// The best of the `allowed` brokers for one more replica of `bytes`, or for one instead of `leaving`. It may lack the room, if
-    /// all do that keep the replicas apart. `None` if there is no broker, or one is [awaited](Layout::awaited).
+    /// The best of the `allowed` brokers for one more replica of `bytes`, or for one instead of `leaving`. It may lack
+    /// the room, if all do that keep the replicas apart. `None` if there is no broker, or one is
+    /// [awaited](Layout::awaited).
     pub fn best_host(
         &self,
         (topic, replicas): (&str, &[BrokerId]),
@@ -541,8 +542,8 @@ impl<'a> Layout<'a> {
         self.spread_leaders_if(partitions, |_, _, _| true);
     }
 
-    /// Like [`Layout::spread_leaders`]. A change is made if `accept` returns true for the index of its partition, and the old and the
-    /// new leader.
+    /// Like [`Layout::spread_leaders`]. A change is made if `accept` returns true for the index of its partition, and
+    /// the old and the new leader.
     pub fn spread_leaders_if(
         &self,
         partitions: &mut [Assignment<'a>],

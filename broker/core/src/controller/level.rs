@@ -18,7 +18,8 @@ pub fn require_level(image: &MetadataImage, level: u16, action: &str) -> Result<
         return Ok(());
     }
     let why = format!(
-        "{action} needs feature level {level}, but the cluster has level {current}. Run `chronik cluster upgrade` when all brokers have the new version."
+        "{action} needs feature level {level}, but the cluster has level {current}. Run `chronik cluster upgrade` \
+         when all brokers have the new version."
     );
     Err(ControllerError::new(ResponseError::UnsupportedVersion, why))
 }

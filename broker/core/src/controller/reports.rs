@@ -21,7 +21,8 @@ pub struct IsrChange {
     pub acks: Option<AckChange>,
 }
 
-/// A leader reports that the ISR has flushed all records that were acknowledged by another rule, or with the help of former members.
+/// A leader reports that the ISR has flushed all records that were acknowledged by another rule, or with the help of
+/// former members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AckChange {
     /// The rule from now on.

@@ -1,7 +1,8 @@
 //! Ends the transactions of a copy whose markers the source's compaction may have removed.
 //!
-//! Otherwise the producer's next marker would decide them, and could commit aborted records. Compaction removes a marker only after
-//! all batches of its transaction. No reader of the source gets those records any more, so the copy can abort the transaction.
+//! Otherwise the producer's next marker would decide them, and could commit aborted records. Compaction removes a
+//! marker only after all batches of its transaction. No reader of the source gets those records any more, so the copy
+//! can abort the transaction.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -35,8 +36,8 @@ pub fn producers_with_gap(
 /// Inserts `aborts` at the first free offsets of `batches`, which follow `end`. Returns the result, and the number of
 /// aborts that are left for later batches.
 ///
-/// An abort that finds no free offset before its producer's next batch replaces that batch if it is a marker. Otherwise the result
-/// is `None`.
+/// An abort that finds no free offset before its producer's next batch replaces that batch if it is a marker. Otherwise
+/// the result is `None`.
 pub fn with_aborts(batches: &[u8], mut end: Offset, aborts: Vec<EndMarker>) -> Option<(Bytes, usize)> {
     let mut pending = PendingAborts::new(batches, aborts);
     let mut result = Vec::with_capacity(batches.len());

@@ -1,7 +1,8 @@
 //! Links: copying topics from another cluster with the same offsets (ADR 0014).
 //!
-//! This module has what a user asks for ([`LinkSpec`]), what is known of the source ([`Source`]), which fetched batches continue a
-//! log ([`new_batches`]), and what is reported ([`status`]). The controller's decisions are in `controller/links`.
+//! This module has what a user asks for ([`LinkSpec`]), what is known of the source ([`Source`]), which fetched batches
+//! continue a log ([`new_batches`]), and what is reported ([`status`]). The controller's decisions are in
+//! `controller/links`.
 
 mod batches;
 mod compaction;

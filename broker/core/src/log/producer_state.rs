@@ -55,7 +55,8 @@ pub enum ProducerError {
     SharedId { id: ProducerId },
     /// The batch has the sequence of an earlier batch that is deleted or compacted, and two producers may share the id.
     #[error(
-        "producer id {id} may be in use by two producers, and the earlier batch with this sequence is deleted or compacted; this batch is not stored, unless it is a retry of that one. If this repeats, restart the producer"
+        "producer id {id} may be in use by two producers, and the earlier batch with this sequence is deleted or \
+         compacted; this batch is not stored, unless it is a retry of that one. If this repeats, restart the producer"
     )]
     UnverifiedRetry { id: ProducerId },
     /// The transaction was not verified with its coordinator, or has ended since.
@@ -66,7 +67,8 @@ pub enum ProducerError {
     InTransaction { id: ProducerId },
     /// A newer coordinator has ended a transaction of this producer.
     #[error(
-        "stale coordinator epoch: the transaction marker of producer {id} has coordinator epoch {epoch}, but the current one is {current}"
+        "stale coordinator epoch: the transaction marker of producer {id} has coordinator epoch {epoch}, but the \
+         current one is {current}"
     )]
     CoordinatorFenced { id: ProducerId, epoch: i32, current: i32 },
 }
@@ -527,8 +529,8 @@ impl ProducerStateMap {
         })
     }
 
-    /// Removes the producers that a `later` state of the same log has forgotten, except those in a transaction. That takes a search, so it
-    /// is done only when this state is the larger one.
+    /// Removes the producers that a `later` state of the same log has forgotten, except those in a transaction. That
+    /// takes a search, so it is done only when this state is the larger one.
     pub fn forget_all_but(&mut self, later: &ProducerStateMap) {
         if self.len() > later.len() {
             self.remove_where(|id, producer| producer.ongoing.is_none() && !later.producers.contains_key(id));
@@ -542,8 +544,8 @@ impl ProducerStateMap {
         }
     }
 
-    /// Removes all but `count` producers, except those in a transaction, and returns their number. The order follows offsets, since
-    /// clocks may go backwards.
+    /// Removes all but `count` producers, except those in a transaction, and returns their number. The order follows
+    /// offsets, since clocks may go backwards.
     pub fn keep_most_recent(&mut self, count: usize) -> usize {
         let Some(surplus) = self.len().checked_sub(count).filter(|surplus| *surplus > 0) else { return 0 };
         let idle = self.producers.iter().filter(|(_, producer)| producer.ongoing.is_none());

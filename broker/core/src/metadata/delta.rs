@@ -541,11 +541,13 @@ impl MetadataDelta<'_> {
             let p = partition_of(topic, *partition)?;
 
             // Each change has the next partition epoch, and another leader needs a higher leader epoch (invariant 5).
-            let is_stale = *leader_epoch < p.leader_epoch || Some(partition_epoch.0) != p.partition_epoch.0.checked_add(1);
+            let is_stale = *leader_epoch < p.leader_epoch
+                || Some(partition_epoch.0) != p.partition_epoch.0.checked_add(1);
             let new_leader = leader.filter(|leader| *leader != p.leader);
             if is_stale || (new_leader.is_some() && *leader_epoch == p.leader_epoch) {
                 return inconsistent(format!(
-                    "{name}-{partition}: a change with leader epoch {leader_epoch} and partition epoch {partition_epoch} cannot follow {} and {}",
+                    "{name}-{partition}: a change with leader epoch {leader_epoch} and partition epoch \
+                     {partition_epoch} cannot follow {} and {}",
                     p.leader_epoch, p.partition_epoch
                 ));
             }

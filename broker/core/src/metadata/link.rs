@@ -47,8 +47,8 @@ pub struct LinkedTopic {
     pub warning: Option<String>,
     /// Once it is promoted: for each partition that it had then, the first epoch with records of this cluster's clients.
     pub own_epochs: Vec<LeaderEpoch>,
-    /// By partition: the source may delete the records before this offset without waiting for the first copy. `Offset::MAX` if it is
-    /// unknown, and 0 if it is missing.
+    /// By partition: the source may delete the records before this offset without waiting for the first copy.
+    /// `Offset::MAX` if it is unknown, and 0 if it is missing.
     pub source_starts: Vec<Offset>,
     /// Once it is promoted, by partition: records on the source from this offset on were not copied, and cause a
     /// warning. After a forced promotion, it is empty until the leaders have reported where the copy ended.
@@ -61,8 +61,8 @@ pub struct LinkedTopic {
     pub source_epochs: Vec<i32>,
     #[serde(default, skip_serializing_if = "TombstoneRetention::is_default")]
     pub source_tombstones: TombstoneRetention,
-    /// The transactions that leaders have decided to abort, by partition and first offset. None is forgotten before the promotion,
-    /// because an unclean election or a restore can undo its marker.
+    /// The transactions that leaders have decided to abort, by partition and first offset. None is forgotten before the
+    /// promotion, because an unclean election or a restore can undo its marker.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub aborts: BTreeSet<(i32, Offset)>,
 }
@@ -179,7 +179,8 @@ impl LinkedTopic {
     pub fn refusal(&self) -> String {
         let link = &self.link;
         format!(
-            "The topic is a read-only copy made by the link {link}. Change it on the source, or run `chronik link promote {link}`."
+            "The topic is a read-only copy made by the link {link}. Change it on the source, or run `chronik link \
+             promote {link}`."
         )
     }
 }

@@ -68,8 +68,8 @@ pub enum ConfigResource {
 pub struct Reassignment {
     pub original: Vec<BrokerId>,
     pub target: Vec<BrokerId>,
-    /// If the move has changed the partition's [`MetadataRecord::ManualAssignment`], the earlier value, which cancelling restores. From
-    /// [`crate::feature_level::MANUAL_MARKS_LEVEL`] on.
+    /// If the move has changed the partition's [`MetadataRecord::ManualAssignment`], the earlier value, which
+    /// cancelling restores. From [`crate::feature_level::MANUAL_MARKS_LEVEL`] on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub was_manual: Option<bool>,
 }
@@ -159,8 +159,8 @@ pub enum MetadataRecord {
     FeatureLevel {
         level: u16,
     },
-    /// Written when a cluster is founded: where nothing is set, topics get up to three replicas, and two of three must be in sync.
-    /// `expected_brokers` is the size that the cluster was meant to have then.
+    /// Written when a cluster is founded: where nothing is set, topics get up to three replicas, and two of three must
+    /// be in sync. `expected_brokers` is the size that the cluster was meant to have then.
     SafeDefaults {
         expected_brokers: u16,
     },

@@ -170,7 +170,8 @@ impl TierImage {
         self.restore.as_ref().filter(|restore| !restore.is_complete).map(|restore| &*restore.cluster_id)
     }
 
-    /// After a restore to an earlier time: how many partitions of existing topics still need objects of another cluster than `own`.
+    /// After a restore to an earlier time: how many partitions of existing topics still need objects of another cluster
+    /// than `own`.
     pub fn uncopied_partitions(&self, own: &str) -> Option<usize> {
         self.restore.as_ref()?.at_ms?;
         let is_uncopied = |state: &TierState| {

@@ -366,7 +366,8 @@ impl Leader {
         self.proposed.clone()
     }
 
-    /// The replicas that belong in the ISR by the rules of [`Leader::proposal`], if members must have caught up at `since_ms` or later.
+    /// The replicas that belong in the ISR by the rules of [`Leader::proposal`], if members must have caught up at
+    /// `since_ms` or later.
     fn wanted_isr(
         &self,
         log: &PartitionLog,

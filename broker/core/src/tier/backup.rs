@@ -20,7 +20,8 @@ pub struct Backup {
     pub taken_ms: i64,
     /// All records that topics with the tier had at this time are covered. `None` if that is unknown.
     pub recovery_point_ms: Option<i64>,
-    /// The defaults of topics in the controller's own configuration. Without them, a restored cluster could delete what this one keeps.
+    /// The defaults of topics in the controller's own configuration. Without them, a restored cluster could delete what
+    /// this one keeps.
     defaults: BTreeMap<String, String>,
     records: Vec<MetadataRecord>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -36,7 +37,8 @@ pub struct BackupDetails {
     pub name: Option<String>,
 }
 
-/// Whether a record of a snapshot is of use to a cluster with other brokers. All kinds are listed, so that a new one needs a decision.
+/// Whether a record of a snapshot is of use to a cluster with other brokers. All kinds are listed, so that a new one
+/// needs a decision.
 fn belongs_in_backup(record: &MetadataRecord) -> bool {
     use MetadataRecord::*;
     match record {

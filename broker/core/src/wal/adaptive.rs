@@ -1,9 +1,10 @@
 //! The `adaptive` policy: keeps a group open only while that saves processor time or a flush.
 //!
-//! - **While all workers are busy**, the processors limit the rate, and each group costs them a fixed amount of time. More entries
-//!   are about to join, and nobody could send the responses any sooner.
-//! - **After a slow flush**, the producers that it has released are about to send again. If the disk takes one group at a time and
-//!   the next one starts without them, two halves of the producers alternate, and each waits for two flushes.
+//! - **While all workers are busy**, the processors limit the rate, and each group costs them a fixed amount of time.
+//!   More entries are about to join, and nobody could send the responses any sooner.
+//! - **After a slow flush**, the producers that it has released are about to send again. If the disk takes one group at
+//!   a time and the next one starts without them, two halves of the producers alternate, and each waits for two
+//!   flushes.
 //!
 //! Neither applies to a lone producer with one batch in flight.
 

@@ -174,7 +174,8 @@ pub struct GroupCommit<C, B> {
 /// An idle log records its durable position after this time.
 pub const SEAL_AFTER_US: u64 = 10_000;
 
-/// A producer is alone after this many groups of up to [`LONE_BYTES_MAX`]. Among several producers, some groups have one entry, too.
+/// A producer is alone after this many groups of up to [`LONE_BYTES_MAX`]. Among several producers, some groups have
+/// one entry, too.
 const LONE_GROUPS_MIN: u32 = 16;
 const LONE_BYTES_MAX: u64 = 32 << 10;
 

@@ -392,7 +392,8 @@ pub struct Entry<C> {
     pub last: i64,
     pub leader_epoch: LeaderEpoch,
     pub records: u32,
-    /// The body is a single batch with a verified checksum. Its base offset (`first`) and leader epoch are set in the group's copy.
+    /// The body is a single batch with a verified checksum. Its base offset (`first`) and leader epoch are set in the
+    /// group's copy.
     pub patch: bool,
     pub body: Bytes,
     /// Index of the WAL profile that determines how long the entry may wait.

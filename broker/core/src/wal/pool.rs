@@ -83,8 +83,8 @@ impl Pool {
         self.free_slots().count()
     }
 
-    /// Whether a file should be created in advance. A large pool grows for long, so it keeps several ready: zeroing one can take longer
-    /// than filling one.
+    /// Whether a file should be created in advance. A large pool grows for long, so it keeps several ready: zeroing one
+    /// can take longer than filling one.
     pub fn needs_spare(&self) -> bool {
         let (used, _) = self.fill();
         self.free() < used.min(self.max_files / FILES_PER_SPARE).max(1)

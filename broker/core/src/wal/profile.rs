@@ -149,7 +149,8 @@ pub fn built_in() -> BTreeMap<&'static str, (WalProfile, &'static str)> {
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum ProfileError {
     #[error(
-        "unknown WAL profile field {0:?}; known: policy, max.delay.us, max.group.records, max.group.bytes, max.queue.records, max.queue.bytes, ack"
+        "unknown WAL profile field {0:?}; known: policy, max.delay.us, max.group.records, max.group.bytes, \
+         max.queue.records, max.queue.bytes, ack"
     )]
     UnknownField(String),
     #[error("{field}={value:?}: {why}")]

@@ -75,8 +75,8 @@ struct Turn {
 }
 
 impl<W: Copy> Tuner<W> {
-    /// Starts with `current`, and compares it with the first of the `others` as soon as the log is busy. Without `others`, it never
-    /// changes.
+    /// Starts with `current`, and compares it with the first of the `others` as soon as the log is busy. Without
+    /// `others`, it never changes.
     pub fn new(current: W, others: Vec<W>) -> Tuner<W> {
         let state = State::Resting { until_us: 0 };
         Tuner { current, others, next: 0, rest_us: REST_US, restart_at_us: 0, state }

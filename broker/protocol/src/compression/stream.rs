@@ -4,8 +4,8 @@ use std::io::{self, Read};
 
 use super::{Codec, XERIAL_HEADER_BYTES, XERIAL_MAGIC, invalid};
 
-/// Reads `data`, decompressed with the codec in a batch's attributes. Reading fails with `FileTooLarge` after `max` bytes, and with
-/// another error if the data is damaged or incomplete.
+/// Reads `data`, decompressed with the codec in a batch's attributes. Reading fails with `FileTooLarge` after `max`
+/// bytes, and with another error if the data is damaged or incomplete.
 ///
 /// # Errors
 /// For an unknown codec, and as reading.

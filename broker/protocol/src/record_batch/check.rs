@@ -249,7 +249,8 @@ fn check_codec(codec: Compression, records: &[u8]) -> Result<(), BatchError> {
     if is_valid { Ok(()) } else { Err(BatchError::NotOfCodec(codec)) }
 }
 
-/// Checks the records of a compressed batch that [`check_produced`] has accepted. Returns its summary with their latest timestamp.
+/// Checks the records of a compressed batch that [`check_produced`] has accepted. Returns its summary with their latest
+/// timestamp.
 ///
 /// # Errors
 /// As [`check_produced`] for uncompressed records, and if they cannot be decompressed within the limits of the stream.

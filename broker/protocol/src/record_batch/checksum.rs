@@ -1,7 +1,7 @@
 //! Continues a CRC32C over a batch without reading its records, by combining it with the batch's own checksum.
 //!
-//! A checksum is a polynomial, with x^0 in the highest bit. Appending `n` bytes multiplies it by x^(8n), and adds their checksum. The
-//! function of the crate `crc32c` for this takes longer than summing a large batch.
+//! A checksum is a polynomial, with x^0 in the highest bit. Appending `n` bytes multiplies it by x^(8n), and adds their
+//! checksum. The function of the crate `crc32c` for this takes longer than summing a large batch.
 
 use super::error::BatchError;
 use super::header::{BatchHeader, CRC_COVERS_FROM};

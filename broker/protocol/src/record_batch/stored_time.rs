@@ -1,7 +1,7 @@
 //! The latest timestamp of a stored batch.
 //!
-//! Some producers leave it out of the header. The broker fills it in, but earlier versions did not do that for compressed batches.
-//! Those remain in logs, and reach other brokers by replication and links.
+//! Some producers leave it out of the header. The broker fills it in, but earlier versions did not do that for
+//! compressed batches. Those remain in logs, and reach other brokers by replication and links.
 
 use super::header::{BatchHeader, COMPRESSION_MASK, NO_TIMESTAMP, TimestampType};
 use super::outline::{Outlines, RecordStream};

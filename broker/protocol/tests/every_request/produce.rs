@@ -6,7 +6,8 @@ use chronik_protocol::wire::guard::{Limits, ProducedBatch, TopicRef, check_body,
 use kafka_protocol::messages::ProduceRequest;
 use kafka_protocol::protocol::Decodable;
 
-/// Panics unless the parser has the guard's error, or else its cost and the decoder's values. Returns whether the body is accepted.
+/// Panics unless the parser has the guard's error, or else its cost and the decoder's values. Returns whether the body
+/// is accepted.
 pub fn compare(version: i16, body: &[u8], limits: &Limits) -> bool {
     let mut batches = Vec::new();
     let parsed = parse_produce(version, body, limits, &mut |batch| batches.push(batch));

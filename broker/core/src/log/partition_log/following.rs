@@ -274,8 +274,9 @@ impl PartitionLog {
         self.replacement = None;
     }
 
-    /// Lets a follower remove the records from `offset` on, although they were committed before an unclean election. There must be no
-    /// markers among them: transactions that have ended cannot be opened again. Returns whether the log reaches back that far.
+    /// Lets a follower remove the records from `offset` on, although they were committed before an unclean election.
+    /// There must be no markers among them: transactions that have ended cannot be opened again. Returns whether the
+    /// log reaches back that far.
     pub fn uncommit_from(&mut self, offset: Offset) -> bool {
         let is_possible = offset >= self.log_start && self.leading().is_none();
         if is_possible {

@@ -70,7 +70,8 @@ impl PartitionLog {
         self.differs_from_tier() || lacks_markers
     }
 
-    /// Whether readers would miss records that the tier has: the log awaits the tier, or has not flushed all that it has got from there.
+    /// Whether readers would miss records that the tier has: the log awaits the tier, or has not flushed all that it
+    /// has got from there.
     pub fn lacks_tiered_records(&self) -> bool {
         plant!(TierEndIgnored => return false);
         self.awaits_tier() || self.tier.as_ref().is_some_and(|tier| self.durable_end() < tier.used_end())

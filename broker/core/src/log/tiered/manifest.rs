@@ -1,7 +1,7 @@
 //! The manifest of a partition in the tier: which object has which offsets. The public path of its types is [`crate::tier`].
 //!
-//! Each object lists all earlier ones. To keep that list short, [`PAGE_ENTRIES`] entries of one level are merged into a *page*: one
-//! entry of the next level, which names the last of these objects, since its manifest lists them.
+//! Each object lists all earlier ones. To keep that list short, [`PAGE_ENTRIES`] entries of one level are merged into a
+//! *page*: one entry of the next level, which names the last of these objects, since its manifest lists them.
 
 use std::sync::Arc;
 
@@ -70,8 +70,9 @@ impl Extent {
         self.end_position.saturating_sub(self.base_position)
     }
 
-    /// Whether a record may be later than `newest_ms`. Earlier versions believed the headers of compressed batches. Their objects are
-    /// recognized by having `max_timestamp` itself there; a new field would keep those versions from reading newer objects.
+    /// Whether a record may be later than `newest_ms`. Earlier versions believed the headers of compressed batches.
+    /// Their objects are recognized by having `max_timestamp` itself there; a new field would keep those versions from
+    /// reading newer objects.
     pub fn may_have_later_records(&self) -> bool {
         self.newest_ms == self.max_timestamp
     }

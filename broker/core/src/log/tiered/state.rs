@@ -17,8 +17,9 @@ pub struct TierState {
     pub directory: TopicId,
     /// The log start offset in the tier. It never decreases.
     pub start: Offset,
-    /// DeleteRecords has hidden the records from `start` to here. They are kept and uploaded until the tier has all that was written
-    /// before their deletion, and a restore brings them back. It is greater than `start`, and may be beyond the end.
+    /// DeleteRecords has hidden the records from `start` to here. They are kept and uploaded until the tier has all
+    /// that was written before their deletion, and a restore brings them back. It is greater than `start`, and may be
+    /// beyond the end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_start: Option<Offset>,
     /// The offset of the metadata at which `head` has last changed.

@@ -34,13 +34,16 @@ pub const SUBSCRIPTION_SETTINGS: [SubscriptionSetting; 3] = [
         name: MATCH,
         kind: ConfigKind::List,
         default: "",
-        doc: "Which clients are to push metrics, as ATTRIBUTE=REGEX, separated by commas; all must match. The attributes are client_instance_id, client_id, client_software_name, client_software_version, client_source_address and client_source_port. An empty value matches every client.",
+        doc: "Which clients are to push metrics, as ATTRIBUTE=REGEX, separated by commas; all must match. The \
+              attributes are client_instance_id, client_id, client_software_name, client_software_version, \
+              client_source_address and client_source_port. An empty value matches every client.",
     },
     SubscriptionSetting {
         name: METRICS,
         kind: ConfigKind::List,
         default: "",
-        doc: "Which metrics they are to push, as prefixes of names, separated by commas. * stands for all, an empty value for none.",
+        doc: "Which metrics they are to push, as prefixes of names, separated by commas. * stands for all, an empty \
+              value for none.",
     },
 ];
 

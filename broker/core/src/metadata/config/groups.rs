@@ -78,7 +78,8 @@ pub const GROUP_SETTINGS: [GroupSetting; 14] = [
         kind: ConfigKind::String,
         check: Check::TopicName,
         default: GroupDefault::Value(""),
-        doc: "The dead-letter topic for records that this share group has rejected, or that have reached the delivery count limit. Empty for none.",
+        doc: "The dead-letter topic for records that this share group has rejected, or that have reached the delivery \
+              count limit. Empty for none.",
     },
     GroupSetting {
         name: "share.assignment.interval.ms",

@@ -177,7 +177,8 @@ pub fn overruled_settings(image: &MetadataImage) -> Vec<String> {
         };
         (value != configured).then(|| {
             format!(
-                "{name}={configured} in the configuration has no effect, because {value} is set for {scope}. To use it, run `chronik configs alter {flag} --config {name}={configured}`"
+                "{name}={configured} in the configuration has no effect, because {value} is set for {scope}. To use \
+                 it, run `chronik configs alter {flag} --config {name}={configured}`"
             )
         })
     };
@@ -312,7 +313,8 @@ impl<'a> Resolver<'a> {
         match self.image.config(&ConfigResource::Topic(name.to_string())) {
             own if name == TRANSACTIONS_TOPIC => {
                 let mut config = self.resolve(own);
-                // As in Kafka. A coordinator that has forgotten a transaction blocks the consumers of topics that have lost nothing.
+                // As in Kafka. A coordinator that has forgotten a transaction blocks the consumers of topics that have
+                // lost nothing.
                 config.unclean_election &= own.is_none_or(|own| own.contains_key(UNCLEAN_ELECTION));
                 // A restored cluster has no open transactions.
                 config.tier.is_enabled = false;

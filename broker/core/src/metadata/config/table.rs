@@ -82,63 +82,72 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
         kind: ConfigKind::Boolean,
         fallback: Fallback::Default("false"),
         check: Check::Bool,
-        doc: "Whether requests to delete this topic are refused. Retention, compaction and DeleteRecords still delete its records.",
+        doc: "Whether requests to delete this topic are refused. Retention, compaction and DeleteRecords still delete \
+              its records.",
     },
     TopicSetting {
         name: crate::balance::LEADER_RACKS,
         kind: ConfigKind::List,
         fallback: Fallback::Default(""),
         check: Check::Racks,
-        doc: "The racks that this topic's leaders should be in, separated by commas. If no replica there can lead, another one does.",
+        doc: "The racks that this topic's leaders should be in, separated by commas. If no replica there can lead, \
+              another one does.",
     },
     TopicSetting {
         name: "chronik.wal.profile",
         kind: ConfigKind::String,
         fallback: Fallback::Broker("chronik.wal.profile"),
         check: Check::WalProfileName,
-        doc: "The WAL profile that controls how this topic's records are written and acknowledged: a built-in one, or one defined with chronik.wal.profile.NAME.FIELD.",
+        doc: "The WAL profile that controls how this topic's records are written and acknowledged: a built-in one, or \
+              one defined with chronik.wal.profile.NAME.FIELD.",
     },
     TopicSetting {
         name: "cleanup.policy",
         kind: ConfigKind::List,
         fallback: Fallback::Broker("log.cleanup.policy"),
         check: CLEANUP,
-        doc: "What happens to old records: delete removes them by age and size, compact keeps only the newest record of each key. Both can be combined; an empty value keeps everything.",
+        doc: "What happens to old records: delete removes them by age and size, compact keeps only the newest record \
+              of each key. Both can be combined; an empty value keeps everything.",
     },
     TopicSetting {
         name: "compression.gzip.level",
         kind: ConfigKind::Int,
         fallback: Fallback::Broker("compression.gzip.level"),
         check: GZIP_LEVEL,
-        doc: "The level of compression.type=gzip: 1 (fastest) to 9 (smallest), or -1 for the default. Batches that come in this codec keep the level of their producer.",
+        doc: "The level of compression.type=gzip: 1 (fastest) to 9 (smallest), or -1 for the default. Batches that \
+              come in this codec keep the level of their producer.",
     },
     TopicSetting {
         name: "compression.lz4.level",
         kind: ConfigKind::Int,
         fallback: Fallback::Broker("compression.lz4.level"),
         check: LZ4_LEVEL,
-        doc: "The level of compression.type=lz4: 1 to 17 (smallest). 9, the default, is the fastest. Batches that come in this codec keep the level of their producer.",
+        doc: "The level of compression.type=lz4: 1 to 17 (smallest). 9, the default, is the fastest. Batches that \
+              come in this codec keep the level of their producer.",
     },
     TopicSetting {
         name: "compression.type",
         kind: ConfigKind::String,
         fallback: Fallback::Broker("compression.type"),
         check: COMPRESSION,
-        doc: "How batches are stored: as their producer compressed them (producer), in one codec whatever the producer uses, or uncompressed.",
+        doc: "How batches are stored: as their producer compressed them (producer), in one codec whatever the \
+              producer uses, or uncompressed.",
     },
     TopicSetting {
         name: "compression.zstd.level",
         kind: ConfigKind::Int,
         fallback: Fallback::Broker("compression.zstd.level"),
         check: ZSTD_LEVEL,
-        doc: "The level of compression.type=zstd: -131072 (fastest) to 22 (smallest). Batches that come in this codec keep the level of their producer.",
+        doc: "The level of compression.type=zstd: -131072 (fastest) to 22 (smallest). Batches that come in this codec \
+              keep the level of their producer.",
     },
     TopicSetting {
         name: "delete.retention.ms",
         kind: ConfigKind::Long,
         fallback: Fallback::Broker("log.cleaner.delete.retention.ms"),
         check: NOT_NEGATIVE_LONG,
-        doc: "How long a compacted topic keeps a tombstone after the cleaner first processed it, in milliseconds. A consumer that reads the log from the start must finish within this time to see every deletion.",
+        doc: "How long a compacted topic keeps a tombstone after the cleaner first processed it, in milliseconds. A \
+              consumer that reads the log from the start must finish within this time to see every deletion.",
     },
     TopicSetting {
         name: "errors.deadletterqueue.group.enable",
@@ -159,14 +168,16 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
         kind: ConfigKind::Long,
         fallback: Fallback::Broker("log.flush.interval.messages"),
         check: POSITIVE_LONG,
-        doc: "In Kafka, the number of records after which a log is flushed. Chronik flushes records before it acknowledges them. If this is set, WAL profiles with ack=buffered do so, too.",
+        doc: "In Kafka, the number of records after which a log is flushed. Chronik flushes records before it \
+              acknowledges them. If this is set, WAL profiles with ack=buffered do so, too.",
     },
     TopicSetting {
         name: "flush.ms",
         kind: ConfigKind::Long,
         fallback: Fallback::Broker("log.flush.interval.ms"),
         check: NOT_NEGATIVE_LONG,
-        doc: "In Kafka, the time after which a log is flushed, in milliseconds. Chronik flushes records before it acknowledges them. If this is set, WAL profiles with ack=buffered do so, too.",
+        doc: "In Kafka, the time after which a log is flushed, in milliseconds. Chronik flushes records before it \
+              acknowledges them. If this is set, WAL profiles with ack=buffered do so, too.",
     },
     TopicSetting {
         name: "follower.replication.throttled.replicas",
@@ -187,35 +198,40 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
         kind: ConfigKind::List,
         fallback: Fallback::Default(""),
         check: Check::Replicas,
-        doc: "The replicas from which others catch up no faster than leader.replication.throttled.rate, as PARTITION:BROKER, or * for all.",
+        doc: "The replicas from which others catch up no faster than leader.replication.throttled.rate, as \
+              PARTITION:BROKER, or * for all.",
     },
     TopicSetting {
         name: "local.retention.bytes",
         kind: ConfigKind::Long,
         fallback: Fallback::Broker("log.local.retention.bytes"),
         check: LOCAL_RETENTION,
-        doc: "How many bytes of a partition the brokers keep once they are in the tier. -1 means no limit, -2 the same as retention.bytes.",
+        doc: "How many bytes of a partition the brokers keep once they are in the tier. -1 means no limit, -2 the \
+              same as retention.bytes.",
     },
     TopicSetting {
         name: "local.retention.ms",
         kind: ConfigKind::Long,
         fallback: Fallback::Broker("log.local.retention.ms"),
         check: LOCAL_RETENTION,
-        doc: "How long the brokers keep records that are in the tier, in milliseconds. -1 means no limit, -2 the same as retention.ms.",
+        doc: "How long the brokers keep records that are in the tier, in milliseconds. -1 means no limit, -2 the same \
+              as retention.ms.",
     },
     TopicSetting {
         name: "max.compaction.lag.ms",
         kind: ConfigKind::Long,
         fallback: Fallback::Broker("log.cleaner.max.compaction.lag.ms"),
         check: POSITIVE_LONG,
-        doc: "The maximum time a record may stay uncompacted, in milliseconds. After it, the log is compacted whatever min.cleanable.dirty.ratio says.",
+        doc: "The maximum time a record may stay uncompacted, in milliseconds. After it, the log is compacted \
+              whatever min.cleanable.dirty.ratio says.",
     },
     TopicSetting {
         name: "max.decompressed.message.bytes",
         kind: ConfigKind::Int,
         fallback: Fallback::Broker("max.decompressed.message.bytes"),
         check: RECORD_BYTES,
-        doc: "The largest record that a compressed batch may contain, in bytes. If it is below the default, it applies even with chronik.check.compressed.records=false.",
+        doc: "The largest record that a compressed batch may contain, in bytes. If it is below the default, it \
+              applies even with chronik.check.compressed.records=false.",
     },
     TopicSetting {
         name: "max.message.bytes",
@@ -229,42 +245,48 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
         kind: ConfigKind::Boolean,
         fallback: Fallback::Unset,
         check: Check::Bool,
-        doc: "Whether Kafka 3 converts records for old consumers. Without effect: every client that can connect reads the stored format.",
+        doc: "Whether Kafka 3 converts records for old consumers. Without effect: every client that can connect reads \
+              the stored format.",
     },
     TopicSetting {
         name: "message.format.version",
         kind: ConfigKind::String,
         fallback: Fallback::Unset,
         check: Check::FormatVersion,
-        doc: "The version of Kafka in whose format version 3 stores records. Without effect: it is always that of 0.11.0 and later.",
+        doc: "The version of Kafka in whose format version 3 stores records. Without effect: it is always that of \
+              0.11.0 and later.",
     },
     TopicSetting {
         name: "message.timestamp.after.max.ms",
         kind: ConfigKind::Long,
         fallback: Fallback::Broker("log.message.timestamp.after.max.ms"),
         check: NOT_NEGATIVE_LONG,
-        doc: "The maximum time by which a record's timestamp may be ahead of the broker's clock, in milliseconds. Ignored if message.timestamp.type is LogAppendTime.",
+        doc: "The maximum time by which a record's timestamp may be ahead of the broker's clock, in milliseconds. \
+              Ignored if message.timestamp.type is LogAppendTime.",
     },
     TopicSetting {
         name: "message.timestamp.before.max.ms",
         kind: ConfigKind::Long,
         fallback: Fallback::Broker("log.message.timestamp.before.max.ms"),
         check: NOT_NEGATIVE_LONG,
-        doc: "The maximum time by which a record's timestamp may be behind the broker's clock, in milliseconds. Ignored if message.timestamp.type is LogAppendTime.",
+        doc: "The maximum time by which a record's timestamp may be behind the broker's clock, in milliseconds. \
+              Ignored if message.timestamp.type is LogAppendTime.",
     },
     TopicSetting {
         name: "message.timestamp.type",
         kind: ConfigKind::String,
         fallback: Fallback::Broker("log.message.timestamp.type"),
         check: TIMESTAMP_TYPE,
-        doc: "Whether records keep the timestamp set by the producer (CreateTime) or get the time at which the broker appended them (LogAppendTime).",
+        doc: "Whether records keep the timestamp set by the producer (CreateTime) or get the time at which the broker \
+              appended them (LogAppendTime).",
     },
     TopicSetting {
         name: "min.cleanable.dirty.ratio",
         kind: ConfigKind::Double,
         fallback: Fallback::Broker("log.cleaner.min.cleanable.ratio"),
         check: Check::Ratio,
-        doc: "The share of a log, from 0 to 1, that must have been written since its last compaction before the cleaner compacts it again.",
+        doc: "The share of a log, from 0 to 1, that must have been written since its last compaction before the \
+              cleaner compacts it again.",
     },
     TopicSetting {
         name: "min.compaction.lag.ms",
@@ -278,28 +300,32 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
         kind: ConfigKind::Int,
         fallback: Fallback::Broker("min.insync.replicas"),
         check: REPLICAS,
-        doc: "The minimum number of in-sync replicas required to accept a produce request with acks=all. If it is not set: 2 with three or more replicas, otherwise 1; always 1 in clusters founded below feature level 6.",
+        doc: "The minimum number of in-sync replicas required to accept a produce request with acks=all. If it is not \
+              set: 2 with three or more replicas, otherwise 1; always 1 in clusters founded below feature level 6.",
     },
     TopicSetting {
         name: "preallocate",
         kind: ConfigKind::Boolean,
         fallback: Fallback::Broker("log.preallocate"),
         check: Check::Bool,
-        doc: "Whether Kafka preallocates segment files. Without effect: the write-ahead log, to which records are written first, is always preallocated.",
+        doc: "Whether Kafka preallocates segment files. Without effect: the write-ahead log, to which records are \
+              written first, is always preallocated.",
     },
     TopicSetting {
         name: "remote.copy.lag.bytes",
         kind: ConfigKind::Long,
         fallback: Fallback::Broker("log.remote.copy.lag.bytes"),
         check: RETENTION,
-        doc: "Delays uploads to the tier until this many newer bytes follow, or until remote.copy.lag.ms has passed. 0 means no delay, -1 the same as local.retention.bytes.",
+        doc: "Delays uploads to the tier until this many newer bytes follow, or until remote.copy.lag.ms has passed. \
+              0 means no delay, -1 the same as local.retention.bytes.",
     },
     TopicSetting {
         name: "remote.copy.lag.ms",
         kind: ConfigKind::Long,
         fallback: Fallback::Broker("log.remote.copy.lag.ms"),
         check: RETENTION,
-        doc: "Delays uploads to the tier until the records are this old, in milliseconds, or until remote.copy.lag.bytes follow. 0 means no delay, -1 the same as local.retention.ms.",
+        doc: "Delays uploads to the tier until the records are this old, in milliseconds, or until \
+              remote.copy.lag.bytes follow. 0 means no delay, -1 the same as local.retention.ms.",
     },
     TopicSetting {
         name: "remote.log.copy.disable",
@@ -320,14 +346,16 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
         kind: ConfigKind::Boolean,
         fallback: Fallback::Broker("chronik.tier.all.topics"),
         check: Check::Bool,
-        doc: "Whether the topic's records are uploaded to the tier. Compacted topics are backed up there, and stay whole on the brokers.",
+        doc: "Whether the topic's records are uploaded to the tier. Compacted topics are backed up there, and stay \
+              whole on the brokers.",
     },
     TopicSetting {
         name: "retention.bytes",
         kind: ConfigKind::Long,
         fallback: Fallback::Broker("log.retention.bytes"),
         check: RETENTION,
-        doc: "The size above which the oldest segments of a partition are deleted, in bytes, if cleanup.policy includes delete. -1 means no limit.",
+        doc: "The size above which the oldest segments of a partition are deleted, in bytes, if cleanup.policy \
+              includes delete. -1 means no limit.",
     },
     TopicSetting {
         name: "retention.ms",
@@ -355,21 +383,24 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
         kind: ConfigKind::Long,
         fallback: Fallback::Broker("log.roll.jitter.ms"),
         check: NOT_NEGATIVE_LONG,
-        doc: "The maximum random time by which Kafka closes segments early, so that not all are closed at once, in milliseconds. Without effect: Chronik processes one partition after the other.",
+        doc: "The maximum random time by which Kafka closes segments early, so that not all are closed at once, in \
+              milliseconds. Without effect: Chronik processes one partition after the other.",
     },
     TopicSetting {
         name: "segment.ms",
         kind: ConfigKind::Long,
         fallback: Fallback::Broker("log.roll.ms"),
         check: POSITIVE_LONG,
-        doc: "The age at which a segment file is closed even if it is not full, in milliseconds. Only closed segments are compacted, or deleted because of retention.bytes.",
+        doc: "The age at which a segment file is closed even if it is not full, in milliseconds. Only closed segments \
+              are compacted, or deleted because of retention.bytes.",
     },
     TopicSetting {
         name: "unclean.leader.election.enable",
         kind: ConfigKind::Boolean,
         fallback: Fallback::Broker("unclean.leader.election.enable"),
         check: Check::Bool,
-        doc: "Whether a replica that is not in sync becomes leader when no other one runs. Acknowledged records may be lost then. From feature level 6 on.",
+        doc: "Whether a replica that is not in sync becomes leader when no other one runs. Acknowledged records may \
+              be lost then. From feature level 6 on.",
     },
 ];
 
@@ -405,7 +436,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "30000",
         update: Update::Dynamic,
         check: Check::Number { min: 100, max: 3_600_000 },
-        doc: "How often the active controller collects the sizes and rates of all replicas, in milliseconds. All other times of balancing are multiples of it.",
+        doc: "How often the active controller collects the sizes and rates of all replicas, in milliseconds. All \
+              other times of balancing are multiples of it.",
     },
     BrokerSetting {
         name: "chronik.balance.traffic.min.bytes.per.second",
@@ -413,7 +445,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "1048576",
         update: Update::Dynamic,
         check: NOT_NEGATIVE_LONG,
-        doc: "Balancing takes no traffic off a broker that has less than this, in bytes per second, however little the others have.",
+        doc: "Balancing takes no traffic off a broker that has less than this, in bytes per second, however little \
+              the others have.",
     },
     BrokerSetting {
         name: "chronik.compaction.replica.wait.ms",
@@ -421,7 +454,9 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "86400000",
         update: Update::Dynamic,
         check: Check::Number { min: 0, max: i64::MAX },
-        doc: "How much longer than delete.retention.ms compaction keeps tombstones and transaction markers that a replica has not received, in milliseconds. A replica that has missed one is resynchronized from its leader.",
+        doc: "How much longer than delete.retention.ms compaction keeps tombstones and transaction markers that a \
+              replica has not received, in milliseconds. A replica that has missed one is resynchronized from its \
+              leader.",
     },
     BrokerSetting {
         name: "chronik.metrics.lag.series.max",
@@ -429,7 +464,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "20000",
         update: Update::Dynamic,
         check: Check::Number { min: 0, max: 500_000 },
-        doc: "The most series that a broker exports about the lag of the groups that it coordinates. Groups that do not fit are left out. 0 turns these metrics off.",
+        doc: "The most series that a broker exports about the lag of the groups that it coordinates. Groups that do \
+              not fit are left out. 0 turns these metrics off.",
     },
     BrokerSetting {
         name: "chronik.partitions.per.broker.max",
@@ -437,7 +473,9 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "100000",
         update: Update::Dynamic,
         check: Check::Number { min: 1, max: i32::MAX as i64 },
-        doc: "New topics and partitions are refused if the brokers would then have more replicas than this on average. Internal topics and partitions that exist are not affected. The value of the active controller counts.",
+        doc: "New topics and partitions are refused if the brokers would then have more replicas than this on \
+              average. Internal topics and partitions that exist are not affected. The value of the active controller \
+              counts.",
     },
     BrokerSetting {
         name: "chronik.reassignment.bytes.per.second",
@@ -445,7 +483,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "104857600",
         update: Update::Dynamic,
         check: POSITIVE_LONG,
-        doc: "The maximum rate at which a broker fetches the replicas that reassignments add to it, in bytes per second, unless follower.replication.throttled.rate applies to them.",
+        doc: "The maximum rate at which a broker fetches the replicas that reassignments add to it, in bytes per \
+              second, unless follower.replication.throttled.rate applies to them.",
     },
     BrokerSetting {
         name: "chronik.scrub.bytes.per.second",
@@ -453,7 +492,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "16777216",
         update: Update::Dynamic,
         check: Check::Number { min: 1 << 16, max: i64::MAX },
-        doc: "The maximum rate at which the scrub reads segments to verify them, in bytes per second. It reads no faster than chronik.scrub.interval.ms requires, but at least 1 MiB per second.",
+        doc: "The maximum rate at which the scrub reads segments to verify them, in bytes per second. It reads no \
+              faster than chronik.scrub.interval.ms requires, but at least 1 MiB per second.",
     },
     BrokerSetting {
         name: "chronik.scrub.interval.ms",
@@ -461,7 +501,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "604800000",
         update: Update::Dynamic,
         check: RETENTION,
-        doc: "The time within which the scrub reads and verifies all closed segments once, in milliseconds. 0 or -1 turns it off.",
+        doc: "The time within which the scrub reads and verifies all closed segments once, in milliseconds. 0 or -1 \
+              turns it off.",
     },
     BrokerSetting {
         name: "chronik.tier.adopted.clusters",
@@ -469,7 +510,9 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "",
         update: Update::Dynamic,
         check: Check::ClusterIds,
-        doc: "The ids of clusters that this one was restored from, and that are gone. Their backups are deleted after the grace period, and their objects when no cluster in the store needs them. An id that another cluster has adopted has no effect.",
+        doc: "The ids of clusters that this one was restored from, and that are gone. Their backups are deleted after \
+              the grace period, and their objects when no cluster in the store needs them. An id that another cluster \
+              has adopted has no effect.",
     },
     BrokerSetting {
         name: "chronik.tier.all.topics",
@@ -485,7 +528,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "86400000",
         update: Update::Dynamic,
         check: NOT_NEGATIVE_LONG,
-        doc: "How long objects stay in the tier after their records or their topic were deleted, in milliseconds. Until then, a deleted topic can be brought back.",
+        doc: "How long objects stay in the tier after their records or their topic were deleted, in milliseconds. \
+              Until then, a deleted topic can be brought back.",
     },
     BrokerSetting {
         name: "chronik.tier.upload.interval.ms",
@@ -493,7 +537,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "300000",
         update: Update::Dynamic,
         check: Check::Number { min: 100, max: i64::MAX },
-        doc: "The longest time for which records wait for their upload to the tier, in milliseconds. It determines the recovery point, and the number of requests to the store.",
+        doc: "The longest time for which records wait for their upload to the tier, in milliseconds. It determines \
+              the recovery point, and the number of requests to the store.",
     },
     BrokerSetting {
         name: "chronik.wal.profile",
@@ -509,7 +554,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "-1",
         update: Update::Dynamic,
         check: GZIP_LEVEL,
-        doc: "The level of compression.type=gzip: 1 (fastest) to 9 (smallest), or -1 for the default. Batches that come in this codec keep the level of their producer.",
+        doc: "The level of compression.type=gzip: 1 (fastest) to 9 (smallest), or -1 for the default. Batches that \
+              come in this codec keep the level of their producer.",
     },
     BrokerSetting {
         name: "compression.lz4.level",
@@ -517,7 +563,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "9",
         update: Update::Dynamic,
         check: LZ4_LEVEL,
-        doc: "The level of compression.type=lz4: 1 to 17 (smallest). 9, the default, is the fastest. Batches that come in this codec keep the level of their producer.",
+        doc: "The level of compression.type=lz4: 1 to 17 (smallest). 9, the default, is the fastest. Batches that \
+              come in this codec keep the level of their producer.",
     },
     BrokerSetting {
         name: "compression.type",
@@ -525,7 +572,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "producer",
         update: Update::Dynamic,
         check: COMPRESSION,
-        doc: "How batches are stored: as their producer compressed them (producer), in one codec whatever the producer uses, or uncompressed.",
+        doc: "How batches are stored: as their producer compressed them (producer), in one codec whatever the \
+              producer uses, or uncompressed.",
     },
     BrokerSetting {
         name: "compression.zstd.level",
@@ -533,7 +581,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "3",
         update: Update::Dynamic,
         check: ZSTD_LEVEL,
-        doc: "The level of compression.type=zstd: -131072 (fastest) to 22 (smallest). Batches that come in this codec keep the level of their producer.",
+        doc: "The level of compression.type=zstd: -131072 (fastest) to 22 (smallest). Batches that come in this codec \
+              keep the level of their producer.",
     },
     BrokerSetting {
         name: "cordoned.log.dirs",
@@ -549,7 +598,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "1",
         update: Update::ReadOnly,
         check: Check::Number { min: 1, max: i16::MAX as i64 },
-        doc: "The replication factor of topics that are created without one. If it is not set: 3, or as many as there are brokers; 1 in clusters founded below feature level 6.",
+        doc: "The replication factor of topics that are created without one. If it is not set: 3, or as many as there \
+              are brokers; 1 in clusters founded below feature level 6.",
     },
     BrokerSetting {
         name: "errors.deadletterqueue.auto.create.topics.enable",
@@ -573,7 +623,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "9223372036854775807",
         update: Update::Dynamic,
         check: NOT_NEGATIVE_LONG,
-        doc: "The limit of the rate at which throttled replicas are fetched, in bytes per second. Replicas in sync are never throttled.",
+        doc: "The limit of the rate at which throttled replicas are fetched, in bytes per second. Replicas in sync \
+              are never throttled.",
     },
     BrokerSetting {
         name: "group.consumer.assignment.interval.ms",
@@ -581,7 +632,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "1000",
         update: Update::Dynamic,
         check: NOT_NEGATIVE_INT,
-        doc: "The minimum time between two assignments of partitions in a group of the consumer protocol (KIP-848), in milliseconds. A group can override it with consumer.assignment.interval.ms.",
+        doc: "The minimum time between two assignments of partitions in a group of the consumer protocol (KIP-848), \
+              in milliseconds. A group can override it with consumer.assignment.interval.ms.",
     },
     BrokerSetting {
         name: "group.consumer.assignors",
@@ -589,7 +641,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "uniform,range",
         update: Update::ReadOnly,
         check: ASSIGNORS,
-        doc: "The assignors available to groups of the consumer protocol (KIP-848). The first one is used when the members of a group name none.",
+        doc: "The assignors available to groups of the consumer protocol (KIP-848). The first one is used when the \
+              members of a group name none.",
     },
     BrokerSetting {
         name: "group.consumer.heartbeat.interval.ms",
@@ -597,7 +650,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "5000",
         update: Update::ReadOnly,
         check: POSITIVE_INT,
-        doc: "The interval at which members of groups of the consumer protocol (KIP-848) are asked to send heartbeats, in milliseconds. A group can override it with consumer.heartbeat.interval.ms.",
+        doc: "The interval at which members of groups of the consumer protocol (KIP-848) are asked to send \
+              heartbeats, in milliseconds. A group can override it with consumer.heartbeat.interval.ms.",
     },
     BrokerSetting {
         name: "group.consumer.max.assignment.interval.ms",
@@ -637,7 +691,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "bidirectional",
         update: Update::ReadOnly,
         check: MIGRATION_POLICY,
-        doc: "Whether a group with members may switch between the classic and the consumer protocol (KIP-848): upgrade to it, downgrade from it, bidirectional, or disabled. A group without members may always switch.",
+        doc: "Whether a group with members may switch between the classic and the consumer protocol (KIP-848): \
+              upgrade to it, downgrade from it, bidirectional, or disabled. A group without members may always switch.",
     },
     BrokerSetting {
         name: "group.consumer.min.assignment.interval.ms",
@@ -669,7 +724,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "600000",
         update: Update::ReadOnly,
         check: Check::Number { min: 10_000, max: INT_MAX },
-        doc: "The maximum time before the topics that match a regular expression of a group of the consumer protocol (KIP-848) are looked up again, in milliseconds.",
+        doc: "The maximum time before the topics that match a regular expression of a group of the consumer protocol \
+              (KIP-848) are looked up again, in milliseconds.",
     },
     BrokerSetting {
         name: "group.consumer.session.timeout.ms",
@@ -677,7 +733,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "45000",
         update: Update::ReadOnly,
         check: POSITIVE_INT,
-        doc: "How long a member of a group of the consumer protocol (KIP-848) may go without a heartbeat before it is removed from the group, in milliseconds. A group can override it with consumer.session.timeout.ms.",
+        doc: "How long a member of a group of the consumer protocol (KIP-848) may go without a heartbeat before it is \
+              removed from the group, in milliseconds. A group can override it with consumer.session.timeout.ms.",
     },
     BrokerSetting {
         name: "group.coordinator.rebalance.protocols",
@@ -685,7 +742,9 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "classic,consumer",
         update: Update::ReadOnly,
         check: REBALANCE_PROTOCOLS,
-        doc: "The rebalance protocols that consumer groups may use. consumer is the protocol of KIP-848; without it in the list, its requests are rejected. share and streams are accepted without effect: share groups are always available, and streams groups are not.",
+        doc: "The rebalance protocols that consumer groups may use. consumer is the protocol of KIP-848; without it \
+              in the list, its requests are rejected. share and streams are accepted without effect: share groups are \
+              always available, and streams groups are not.",
     },
     BrokerSetting {
         name: "group.initial.rebalance.delay.ms",
@@ -693,7 +752,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "3000",
         update: Update::ReadOnly,
         check: NOT_NEGATIVE_INT,
-        doc: "How long an empty group waits after its first member joined for more members before it assigns partitions, in milliseconds.",
+        doc: "How long an empty group waits after its first member joined for more members before it assigns \
+              partitions, in milliseconds.",
     },
     BrokerSetting {
         name: "group.max.session.timeout.ms",
@@ -725,7 +785,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "1000",
         update: Update::Dynamic,
         check: NOT_NEGATIVE_INT,
-        doc: "The minimum time between two assignments of partitions in a share group, in milliseconds. A group can override it with share.assignment.interval.ms.",
+        doc: "The minimum time between two assignments of partitions in a share group, in milliseconds. A group can \
+              override it with share.assignment.interval.ms.",
     },
     BrokerSetting {
         name: "group.share.delivery.count.limit",
@@ -733,7 +794,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "5",
         update: Update::ReadOnly,
         check: Check::Number { min: 2, max: 10 },
-        doc: "How many times a record is delivered to a share group before it is archived. A group can override it with share.delivery.count.limit.",
+        doc: "How many times a record is delivered to a share group before it is archived. A group can override it \
+              with share.delivery.count.limit.",
     },
     BrokerSetting {
         name: "group.share.heartbeat.interval.ms",
@@ -741,7 +803,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "5000",
         update: Update::ReadOnly,
         check: POSITIVE_INT,
-        doc: "The interval at which members of share groups are asked to send heartbeats, in milliseconds. A group can override it with share.heartbeat.interval.ms.",
+        doc: "The interval at which members of share groups are asked to send heartbeats, in milliseconds. A group \
+              can override it with share.heartbeat.interval.ms.",
     },
     BrokerSetting {
         name: "group.share.max.assignment.interval.ms",
@@ -861,7 +924,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "2000",
         update: Update::ReadOnly,
         check: Check::Number { min: 100, max: 10_000 },
-        doc: "How many offsets of a partition a share group may have in flight, counted from the oldest unfinished record. A group can override it with share.partition.max.record.locks.",
+        doc: "How many offsets of a partition a share group may have in flight, counted from the oldest unfinished \
+              record. A group can override it with share.partition.max.record.locks.",
     },
     BrokerSetting {
         name: "group.share.record.lock.duration.ms",
@@ -869,7 +933,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "30000",
         update: Update::ReadOnly,
         check: Check::Number { min: 1_000, max: 3_600_000 },
-        doc: "How long a member of a share group may hold a record before it is released, in milliseconds. A group can override it with share.record.lock.duration.ms.",
+        doc: "How long a member of a share group may hold a record before it is released, in milliseconds. A group \
+              can override it with share.record.lock.duration.ms.",
     },
     BrokerSetting {
         name: "group.share.session.timeout.ms",
@@ -877,7 +942,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "45000",
         update: Update::ReadOnly,
         check: POSITIVE_INT,
-        doc: "How long a member of a share group may go without a heartbeat before it is removed, in milliseconds. A group can override it with share.session.timeout.ms.",
+        doc: "How long a member of a share group may go without a heartbeat before it is removed, in milliseconds. A \
+              group can override it with share.session.timeout.ms.",
     },
     BrokerSetting {
         name: "leader.replication.throttled.rate",
@@ -885,7 +951,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "9223372036854775807",
         update: Update::Dynamic,
         check: NOT_NEGATIVE_LONG,
-        doc: "The limit of the rate at which throttled replicas are sent, in bytes per second. Replicas in sync are never throttled.",
+        doc: "The limit of the rate at which throttled replicas are sent, in bytes per second. Replicas in sync are \
+              never throttled.",
     },
     BrokerSetting {
         name: "log.cleaner.backoff.ms",
@@ -901,7 +968,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "134217728",
         update: Update::Dynamic,
         check: Check::Number { min: 1 << 20, max: 1 << 40 },
-        doc: "The memory each of the two cleaners may use for record keys in one pass, in bytes. Records whose keys do not fit are compacted by the next pass.",
+        doc: "The memory each of the two cleaners may use for record keys in one pass, in bytes. Records whose keys \
+              do not fit are compacted by the next pass.",
     },
     BrokerSetting {
         name: "log.cleaner.delete.retention.ms",
@@ -909,7 +977,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "86400000",
         update: Update::Dynamic,
         check: NOT_NEGATIVE_LONG,
-        doc: "How long compacted topics keep a tombstone after the cleaner first processed it, in milliseconds. Topics can override it with delete.retention.ms.",
+        doc: "How long compacted topics keep a tombstone after the cleaner first processed it, in milliseconds. \
+              Topics can override it with delete.retention.ms.",
     },
     BrokerSetting {
         name: "log.cleaner.io.max.bytes.per.second",
@@ -925,7 +994,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "9223372036854775807",
         update: Update::Dynamic,
         check: POSITIVE_LONG,
-        doc: "The maximum time a record may stay uncompacted, in milliseconds. Topics can override it with max.compaction.lag.ms.",
+        doc: "The maximum time a record may stay uncompacted, in milliseconds. Topics can override it with \
+              max.compaction.lag.ms.",
     },
     BrokerSetting {
         name: "log.cleaner.min.cleanable.ratio",
@@ -933,7 +1003,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "0.5",
         update: Update::Dynamic,
         check: Check::Ratio,
-        doc: "The share of a log, from 0 to 1, that must have been written since its last compaction before the cleaner compacts it again. Topics can override it with min.cleanable.dirty.ratio.",
+        doc: "The share of a log, from 0 to 1, that must have been written since its last compaction before the \
+              cleaner compacts it again. Topics can override it with min.cleanable.dirty.ratio.",
     },
     BrokerSetting {
         name: "log.cleaner.min.compaction.lag.ms",
@@ -949,7 +1020,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "delete",
         update: Update::Dynamic,
         check: CLEANUP,
-        doc: "What happens to old records: delete removes them by age and size, compact keeps only the newest record of each key. Topics can override it with cleanup.policy.",
+        doc: "What happens to old records: delete removes them by age and size, compact keeps only the newest record \
+              of each key. Topics can override it with cleanup.policy.",
     },
     BrokerSetting {
         name: "log.flush.interval.messages",
@@ -957,7 +1029,9 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "9223372036854775807",
         update: Update::Dynamic,
         check: POSITIVE_LONG,
-        doc: "In Kafka, the number of records after which a log is flushed. Chronik flushes records before it acknowledges them. If this is set, WAL profiles with ack=buffered do so, too. Topics can override it with flush.messages.",
+        doc: "In Kafka, the number of records after which a log is flushed. Chronik flushes records before it \
+              acknowledges them. If this is set, WAL profiles with ack=buffered do so, too. Topics can override it \
+              with flush.messages.",
     },
     BrokerSetting {
         name: "log.flush.interval.ms",
@@ -965,7 +1039,9 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "9223372036854775807",
         update: Update::Dynamic,
         check: NOT_NEGATIVE_LONG,
-        doc: "In Kafka, the time after which a log is flushed, in milliseconds. Chronik flushes records before it acknowledges them. If this is set, WAL profiles with ack=buffered do so, too. Topics can override it with flush.ms.",
+        doc: "In Kafka, the time after which a log is flushed, in milliseconds. Chronik flushes records before it \
+              acknowledges them. If this is set, WAL profiles with ack=buffered do so, too. Topics can override it \
+              with flush.ms.",
     },
     BrokerSetting {
         name: "log.index.interval.bytes",
@@ -989,7 +1065,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "-2",
         update: Update::Dynamic,
         check: LOCAL_RETENTION,
-        doc: "How many bytes of a partition the brokers keep once they are in the tier. -1 means no limit, -2 the same as retention.bytes.",
+        doc: "How many bytes of a partition the brokers keep once they are in the tier. -1 means no limit, -2 the \
+              same as retention.bytes.",
     },
     BrokerSetting {
         name: "log.local.retention.ms",
@@ -997,7 +1074,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "-2",
         update: Update::Dynamic,
         check: LOCAL_RETENTION,
-        doc: "How long the brokers keep records that are in the tier, in milliseconds. -1 means no limit, -2 the same as retention.ms.",
+        doc: "How long the brokers keep records that are in the tier, in milliseconds. -1 means no limit, -2 the same \
+              as retention.ms.",
     },
     BrokerSetting {
         name: "log.message.timestamp.after.max.ms",
@@ -1005,7 +1083,9 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "3600000",
         update: Update::Dynamic,
         check: NOT_NEGATIVE_LONG,
-        doc: "The maximum time by which a record's timestamp may be ahead of the broker's clock, in milliseconds. Ignored if log.message.timestamp.type is LogAppendTime. Topics can override it with message.timestamp.after.max.ms.",
+        doc: "The maximum time by which a record's timestamp may be ahead of the broker's clock, in milliseconds. \
+              Ignored if log.message.timestamp.type is LogAppendTime. Topics can override it with \
+              message.timestamp.after.max.ms.",
     },
     BrokerSetting {
         name: "log.message.timestamp.before.max.ms",
@@ -1013,7 +1093,9 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "9223372036854775807",
         update: Update::Dynamic,
         check: NOT_NEGATIVE_LONG,
-        doc: "The maximum time by which a record's timestamp may be behind the broker's clock, in milliseconds. Ignored if log.message.timestamp.type is LogAppendTime. Topics can override it with message.timestamp.before.max.ms.",
+        doc: "The maximum time by which a record's timestamp may be behind the broker's clock, in milliseconds. \
+              Ignored if log.message.timestamp.type is LogAppendTime. Topics can override it with \
+              message.timestamp.before.max.ms.",
     },
     BrokerSetting {
         name: "log.message.timestamp.type",
@@ -1021,7 +1103,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "CreateTime",
         update: Update::Dynamic,
         check: TIMESTAMP_TYPE,
-        doc: "Whether records keep the timestamp set by the producer (CreateTime) or get the time at which the broker appended them (LogAppendTime). Topics can override it with message.timestamp.type.",
+        doc: "Whether records keep the timestamp set by the producer (CreateTime) or get the time at which the broker \
+              appended them (LogAppendTime). Topics can override it with message.timestamp.type.",
     },
     BrokerSetting {
         name: "log.preallocate",
@@ -1029,7 +1112,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "false",
         update: Update::Dynamic,
         check: Check::Bool,
-        doc: "Whether Kafka preallocates segment files. Without effect: the write-ahead log, to which records are written first, is always preallocated.",
+        doc: "Whether Kafka preallocates segment files. Without effect: the write-ahead log, to which records are \
+              written first, is always preallocated.",
     },
     BrokerSetting {
         name: "log.remote.copy.lag.bytes",
@@ -1037,7 +1121,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "-1",
         update: Update::Dynamic,
         check: RETENTION,
-        doc: "Delays uploads to the tier until this many newer bytes follow, or until remote.copy.lag.ms has passed. 0 means no delay, -1 the same as local.retention.bytes.",
+        doc: "Delays uploads to the tier until this many newer bytes follow, or until remote.copy.lag.ms has passed. \
+              0 means no delay, -1 the same as local.retention.bytes.",
     },
     BrokerSetting {
         name: "log.remote.copy.lag.ms",
@@ -1045,7 +1130,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "0",
         update: Update::Dynamic,
         check: RETENTION,
-        doc: "Delays uploads to the tier until the records are this old, in milliseconds, or until remote.copy.lag.bytes follow. 0 means no delay, -1 the same as local.retention.ms.",
+        doc: "Delays uploads to the tier until the records are this old, in milliseconds, or until \
+              remote.copy.lag.bytes follow. 0 means no delay, -1 the same as local.retention.ms.",
     },
     BrokerSetting {
         name: "log.retention.bytes",
@@ -1053,7 +1139,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "-1",
         update: Update::Dynamic,
         check: RETENTION,
-        doc: "The size above which the oldest segments of a partition are deleted, in bytes. -1 means no limit. Topics can override it with retention.bytes.",
+        doc: "The size above which the oldest segments of a partition are deleted, in bytes. -1 means no limit. \
+              Topics can override it with retention.bytes.",
     },
     BrokerSetting {
         name: "log.retention.check.interval.ms",
@@ -1061,7 +1148,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "300000",
         update: Update::Dynamic,
         check: POSITIVE_LONG,
-        doc: "The interval at which the broker checks for records to delete, in milliseconds. At the same interval, records that are only in the write-ahead log are moved into segments.",
+        doc: "The interval at which the broker checks for records to delete, in milliseconds. At the same interval, \
+              records that are only in the write-ahead log are moved into segments.",
     },
     BrokerSetting {
         name: "log.retention.ms",
@@ -1069,7 +1157,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "604800000",
         update: Update::Dynamic,
         check: RETENTION,
-        doc: "How long records are kept before they are deleted, in milliseconds. -1 means no limit. Topics can override it with retention.ms.",
+        doc: "How long records are kept before they are deleted, in milliseconds. -1 means no limit. Topics can \
+              override it with retention.ms.",
     },
     BrokerSetting {
         name: "log.roll.jitter.ms",
@@ -1077,7 +1166,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "0",
         update: Update::Dynamic,
         check: NOT_NEGATIVE_LONG,
-        doc: "The maximum random time by which Kafka closes segments early, so that not all are closed at once, in milliseconds. Without effect: Chronik processes one partition after the other.",
+        doc: "The maximum random time by which Kafka closes segments early, so that not all are closed at once, in \
+              milliseconds. Without effect: Chronik processes one partition after the other.",
     },
     BrokerSetting {
         name: "log.roll.ms",
@@ -1085,7 +1175,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "604800000",
         update: Update::Dynamic,
         check: POSITIVE_LONG,
-        doc: "The age at which a segment file is closed even if it is not full, in milliseconds. Only closed segments are compacted, or deleted because of log.retention.bytes. Topics can override it with segment.ms.",
+        doc: "The age at which a segment file is closed even if it is not full, in milliseconds. Only closed segments \
+              are compacted, or deleted because of log.retention.bytes. Topics can override it with segment.ms.",
     },
     BrokerSetting {
         name: "log.segment.bytes",
@@ -1093,7 +1184,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "1073741824",
         update: Update::Dynamic,
         check: SEGMENT_BYTES,
-        doc: "The size at which a partition's segment file is closed and a new one started, in bytes. Topics can override it with segment.bytes.",
+        doc: "The size at which a partition's segment file is closed and a new one started, in bytes. Topics can \
+              override it with segment.bytes.",
     },
     BrokerSetting {
         name: "log.segment.delete.delay.ms",
@@ -1101,7 +1193,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "60000",
         update: Update::Dynamic,
         check: NOT_NEGATIVE_LONG,
-        doc: "How long the file of a deleted segment stays on the disk, in milliseconds. Topics can override it with file.delete.delay.ms.",
+        doc: "How long the file of a deleted segment stays on the disk, in milliseconds. Topics can override it with \
+              file.delete.delay.ms.",
     },
     BrokerSetting {
         name: "max.connection.creation.rate",
@@ -1117,7 +1210,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "10000",
         update: Update::Dynamic,
         check: POSITIVE_INT,
-        doc: "The maximum number of open connections on all Kafka listeners together. Further connections are closed immediately.",
+        doc: "The maximum number of open connections on all Kafka listeners together. Further connections are closed \
+              immediately.",
     },
     BrokerSetting {
         name: "max.connections.per.ip",
@@ -1133,7 +1227,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "2147483639",
         update: Update::Dynamic,
         check: RECORD_BYTES,
-        doc: "The largest record that a compressed batch may contain, in bytes. If it is below the default, it applies even with chronik.check.compressed.records=false.",
+        doc: "The largest record that a compressed batch may contain, in bytes. If it is below the default, it \
+              applies even with chronik.check.compressed.records=false.",
     },
     BrokerSetting {
         name: "message.max.bytes",
@@ -1141,7 +1236,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "1048588",
         update: Update::Dynamic,
         check: NOT_NEGATIVE_INT,
-        doc: "The largest record batch accepted, in bytes, after compression by the producer. Topics can override it with max.message.bytes.",
+        doc: "The largest record batch accepted, in bytes, after compression by the producer. Topics can override it \
+              with max.message.bytes.",
     },
     BrokerSetting {
         name: "min.insync.replicas",
@@ -1149,7 +1245,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "1",
         update: Update::Dynamic,
         check: REPLICAS,
-        doc: "The minimum number of in-sync replicas required to accept a produce request with acks=all. If it is not set: 2 with three or more replicas, otherwise 1; always 1 in clusters founded below feature level 6.",
+        doc: "The minimum number of in-sync replicas required to accept a produce request with acks=all. If it is not \
+              set: 2 with three or more replicas, otherwise 1; always 1 in clusters founded below feature level 6.",
     },
     BrokerSetting {
         name: "num.partitions",
@@ -1173,7 +1270,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "5000",
         update: Update::ReadOnly,
         check: POSITIVE_INT,
-        doc: "How long requests to a coordinator of groups or transactions wait for the other replicas of its internal topic, in milliseconds. Then they get an error, and clients try again.",
+        doc: "How long requests to a coordinator of groups or transactions wait for the other replicas of its \
+              internal topic, in milliseconds. Then they get an error, and clients try again.",
     },
     BrokerSetting {
         name: "offsets.retention.check.interval.ms",
@@ -1189,7 +1287,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "10080",
         update: Update::ReadOnly,
         check: POSITIVE_INT,
-        doc: "How long committed offsets are kept, in minutes: counted from when the group became empty, or from the commit if the group never had members.",
+        doc: "How long committed offsets are kept, in minutes: counted from when the group became empty, or from the \
+              commit if the group never had members.",
     },
     BrokerSetting {
         name: "offsets.topic.num.partitions",
@@ -1205,7 +1304,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "3",
         update: Update::ReadOnly,
         check: Check::Number { min: 1, max: i16::MAX as i64 },
-        doc: "The replication factor of the internal topic __consumer_offsets. Used only when the topic is created. If it is not set, fewer brokers are enough, and the topic gets the other replicas as brokers join.",
+        doc: "The replication factor of the internal topic __consumer_offsets. Used only when the topic is created. \
+              If it is not set, fewer brokers are enough, and the topic gets the other replicas as brokers join.",
     },
     BrokerSetting {
         name: "offsets.topic.segment.bytes",
@@ -1221,7 +1321,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "600000",
         update: Update::ReadOnly,
         check: POSITIVE_INT,
-        doc: "The interval at which the broker checks for idle producers, in milliseconds. It checks more often if producer.id.expiration.ms is shorter.",
+        doc: "The interval at which the broker checks for idle producers, in milliseconds. It checks more often if \
+              producer.id.expiration.ms is shorter.",
     },
     BrokerSetting {
         name: "producer.id.expiration.ms",
@@ -1253,7 +1354,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "9223372036854775807",
         update: Update::Dynamic,
         check: NOT_NEGATIVE_LONG,
-        doc: "The limit of the rate at which replicas move between log directories, in bytes per second. Without effect: there is one log directory.",
+        doc: "The limit of the rate at which replicas move between log directories, in bytes per second. Without \
+              effect: there is one log directory.",
     },
     BrokerSetting {
         name: "share.coordinator.state.topic.num.partitions",
@@ -1269,7 +1371,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "3",
         update: Update::ReadOnly,
         check: Check::Number { min: 1, max: i16::MAX as i64 },
-        doc: "The replication factor of the internal topic __share_group_state. Used only when the topic is created. If it is not set, fewer brokers are enough, and the topic gets the other replicas as brokers join.",
+        doc: "The replication factor of the internal topic __share_group_state. Used only when the topic is created. \
+              If it is not set, fewer brokers are enough, and the topic gets the other replicas as brokers join.",
     },
     BrokerSetting {
         name: "share.coordinator.state.topic.segment.bytes",
@@ -1301,7 +1404,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "10000",
         update: Update::ReadOnly,
         check: POSITIVE_INT,
-        doc: "The interval at which the broker checks for transactions that exceeded their timeout and aborts them, in milliseconds.",
+        doc: "The interval at which the broker checks for transactions that exceeded their timeout and aborts them, \
+              in milliseconds.",
     },
     BrokerSetting {
         name: "transaction.max.timeout.ms",
@@ -1333,7 +1437,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "3",
         update: Update::ReadOnly,
         check: Check::Number { min: 1, max: i16::MAX as i64 },
-        doc: "The replication factor of the internal topic __transaction_state. Used only when the topic is created. If it is not set, fewer brokers are enough, and the topic gets the other replicas as brokers join.",
+        doc: "The replication factor of the internal topic __transaction_state. Used only when the topic is created. \
+              If it is not set, fewer brokers are enough, and the topic gets the other replicas as brokers join.",
     },
     BrokerSetting {
         name: "transaction.state.log.segment.bytes",
@@ -1357,7 +1462,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "false",
         update: Update::Dynamic,
         check: Check::Bool,
-        doc: "Whether a replica that is not in sync becomes leader when no other one runs. Acknowledged records may be lost then. From feature level 6 on.",
+        doc: "Whether a replica that is not in sync becomes leader when no other one runs. Acknowledged records may \
+              be lost then. From feature level 6 on.",
     },
 ];
 

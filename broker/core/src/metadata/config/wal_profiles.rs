@@ -187,19 +187,24 @@ pub(super) fn describe(image: &MetadataImage, dynamic_only: bool) -> Vec<ConfigE
 fn field_doc(field: &str) -> &'static str {
     match field {
         "policy" => {
-            "The policy that decides when waiting records are written to the WAL as one group: pipelined, adaptive, adaptive-thresholds, hybrid or fixed."
+            "The policy that decides when waiting records are written to the WAL as one group: pipelined, adaptive, \
+             adaptive-thresholds, hybrid or fixed."
         }
         "max.delay.us" => "The maximum time records wait for others to form a group, in microseconds.",
         "max.group.records" => "The maximum number of records written to the WAL as one group.",
         "max.group.bytes" => "The maximum size of one group of records, in bytes.",
         "max.queue.records" => {
-            "The maximum number of records waiting for the WAL. At the limit, the broker stops reading from the connections that send them."
+            "The maximum number of records waiting for the WAL. At the limit, the broker stops reading from the \
+             connections that send them."
         }
         "max.queue.bytes" => {
-            "The maximum size of all records waiting for the WAL, in bytes. At the limit, the broker stops reading from the connections that send them."
+            "The maximum size of all records waiting for the WAL, in bytes. At the limit, the broker stops reading \
+             from the connections that send them."
         }
         "ack" => {
-            "What an acknowledgement waits for. durable: the flush, with acks=all of all in-sync replicas. quorum: with acks=all, the flush of a majority. replicated: with acks=all, until all in-sync replicas have the record in memory. buffered: with acks=1, nothing, so that a crash can lose acknowledged records."
+            "What an acknowledgement waits for. durable: the flush, with acks=all of all in-sync replicas. quorum: \
+             with acks=all, the flush of a majority. replicated: with acks=all, until all in-sync replicas have the \
+             record in memory. buffered: with acks=1, nothing, so that a crash can lose acknowledged records."
         }
         _ => "",
     }

@@ -1,4 +1,5 @@
-//! Parses a Produce request in place, since it is by far the most frequent one. Its limits and errors are those of [`check_body`].
+//! Parses a Produce request in place, since it is by far the most frequent one. Its limits and errors are those of
+//! [`check_body`].
 //!
 //! [`check_body`]: super::check_body
 
