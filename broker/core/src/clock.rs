@@ -101,7 +101,8 @@ impl Clock {
             let mut spans = self.earlier.to_vec();
             spans.push(Span { from_ms: self.from_ms, to_ms: expected_ms.saturating_sub(unseen_ms) });
             self.store(spans);
-            (self.from_ms, self.from_steady_ms) = (clock_ms.saturating_sub(unseen_ms), self.seen_steady_ms);
+            self.from_ms = clock_ms.saturating_sub(unseen_ms);
+            self.from_steady_ms = self.seen_steady_ms;
         }
         self.seen_steady_ms = steady_ms;
         let now = Now { clock_ms, steady_ms, from_ms: self.from_ms, earlier: self.earlier.clone() };
@@ -154,7 +155,8 @@ impl Now {
     pub fn age_ms(&self, stored_ms: i64) -> i64 {
         plant!(ClockBelieved => return self.clock_ms.saturating_sub(stored_ms));
         let mut later_ms: i64 = 0;
-        let (mut before_a_kill, mut between_spans) = (None, None);
+        let mut before_a_kill = None;
+        let mut between_spans = None;
         for (n, span) in self.newest_first().enumerate() {
             if (span.from_ms..=span.to_ms).contains(&stored_ms) {
                 return later_ms.saturating_add(span.to_ms.saturating_sub(stored_ms));
@@ -184,7 +186,8 @@ impl Now {
     /// long stop, only after the broker has run for an hour: until then, a wrong clock can be corrected before it costs
     /// records.
     pub fn confirmed_ms(&self) -> i64 {
-        let (mut confirmed_ms, mut later_ms) = (self.clock_ms, 0);
+        let mut confirmed_ms = self.clock_ms;
+        let mut later_ms = 0;
         for span in self.newest_first() {
             confirmed_ms = confirmed_ms.min(span.to_ms.saturating_add(later_ms));
             later_ms = span.len_ms().saturating_add(later_ms);

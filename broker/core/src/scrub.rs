@@ -127,7 +127,8 @@ impl Patch {
     /// More bytes could bring back a key whose tombstone is gone here. Fewer could lack a tombstone or marker whose records
     /// are still here, and so could any gap in a range that was not compacted here.
     pub fn fits(&self, cleaned_to: Option<Offset>) -> bool {
-        let (is_complete, has_same_size) = (self.missing.is_empty(), self.bytes == self.damaged_bytes);
+        let is_complete = self.missing.is_empty();
+        let has_same_size = self.bytes == self.damaged_bytes;
         match cleaned_to {
             None => is_complete || has_same_size,
             Some(cleaned_to) => has_same_size && (is_complete || cleaned_to >= self.missing.end),

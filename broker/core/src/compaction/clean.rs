@@ -264,7 +264,8 @@ fn in_order<'a>(
     header: &BatchHeader,
     records: &'a [u8],
 ) -> impl Iterator<Item = Result<Record<'a>, BatchError>> {
-    let (base, last) = (header.base_offset, header.last_offset());
+    let base = header.base_offset;
+    let last = header.last_offset();
     let mut next = base;
     (0..).zip(RecordIter::decompressed(header, records)).map(move |(index, record)| {
         let record = record?;

@@ -76,13 +76,17 @@ pub fn plan(
     };
     let cleanable: Vec<&ClosedSegment> = closed.iter().take_while(old_enough).collect();
     let end = cleanable.last()?.end_offset;
+
+    // Cleaning rewrites all of these segments, so it pays only if enough of them is new, or a record has waited too long.
     let size = |of: &[&ClosedSegment]| of.iter().map(|s| s.bytes).sum::<u64>();
     let dirty: Vec<&ClosedSegment> =
         cleanable.iter().filter(|s| s.end_offset > cleaned_to).copied().collect();
     let dirty_ratio = size(&dirty) as f64 / size(&cleanable).max(1) as f64;
+
     // Timestamps do not always ascend with offsets.
     let oldest = dirty.iter().map(|s| s.first_timestamp).filter(|time| *time > 0).min();
     let overdue = oldest.is_some_and(|time| now_ms.saturating_sub(time) > policy.max_lag_ms);
+
     let worth = size(&dirty) > 0 && (overdue || dirty_ratio > policy.min_dirty_ratio);
     worth.then(|| Plan { dirty_from: cleaned_to.max(cleanable[0].base_offset), end, dirty_ratio, overdue })
 }
@@ -91,13 +95,15 @@ pub fn plan(
 /// A larger segment forms a group of its own.
 pub fn groups(segments: &[ClosedSegment], segment_bytes: u64) -> Vec<&[ClosedSegment]> {
     let mut groups = Vec::new();
-    let (mut from, mut bytes) = (0, 0);
+    let mut from = 0;
+    let mut bytes = 0;
     for (at, segment) in segments.iter().enumerate() {
         // Kafka stores a batch's offset relative to its segment in 32 bits.
         let span = segment.end_offset.saturating_sub(segments[from].base_offset);
         if at > from && (bytes + segment.bytes > segment_bytes || span > i64::from(i32::MAX)) {
             groups.push(&segments[from..at]);
-            (from, bytes) = (at, 0);
+            from = at;
+            bytes = 0;
         }
         bytes += segment.bytes;
     }

@@ -33,9 +33,11 @@ pub fn create_acls(image: &MetadataImage, acls: &[Acl]) -> Decided<Result<(), Co
 /// # Errors
 /// If there are too many.
 pub fn delete_acls(image: &MetadataImage, filters: &[Filter]) -> Decided<Vec<Acl>> {
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     let mut take = |acl: &Acl| {
-        (count, bytes) = (count + 1, bytes + text_bytes(acl));
+        count += 1;
+        bytes += text_bytes(acl);
         check_size(count, bytes).map(|()| acl.clone())
     };
     let selected = filters.iter().map(|filter| image.acls().select(filter).map(&mut take).collect());

@@ -49,7 +49,8 @@ struct Counts<'a> {
 impl<'a> Counts<'a> {
     /// Fast if the partitions of a topic follow each other.
     fn of_all<'b>(partitions: impl IntoIterator<Item = (&'a str, &'b [BrokerId])>) -> Counts<'a> {
-        let (mut counts, mut partitions) = (Counts::default(), partitions.into_iter().peekable());
+        let mut counts = Counts::default();
+        let mut partitions = partitions.into_iter().peekable();
         let mut ids: Vec<BrokerId> = Vec::new();
         while let Some(&(topic, _)) = partitions.peek() {
             ids.clear();
@@ -345,11 +346,15 @@ impl<'a> Layout<'a> {
         if self.awaited(replicas, leaving).is_some() {
             return None;
         }
-        let (overlap, counts) = (self.overlap(topic, replicas, leaving), self.replicas.of(topic));
+
+        // Keeping replicas apart counts most, then room on the disk, then the number of replicas. Lower is better.
+        let overlap = self.overlap(topic, replicas, leaving);
+        let counts = self.replicas.of(topic);
         let ranked = self.free(replicas).map(|(id, slot)| {
             let crowded = slot.disk.filter(|disk| !disk.fits(bytes, DISK_TARGET_PERCENT));
             ((overlap(slot.location), crowded.map(|disk| disk.permille_with(bytes))), id)
         });
+
         let mut best: Option<(_, (i64, i64), BrokerId)> = None;
         for (rank, id) in ranked {
             // Most brokers are ruled out before their counts are looked up.
@@ -486,7 +491,8 @@ impl<'a> Layout<'a> {
 
         // Those that gain enough are few, and often have a replica in their rack already.
         let can_move = |source: &BrokerId| {
-            let (own, conflict_on) = (counts(*source), self.conflicts(topic, replicas, *source));
+            let own = counts(*source);
+            let conflict_on = self.conflicts(topic, replicas, *source);
             emptier.iter().any(|to| gain(own, counts(*to)) > least && conflict_on(*to).is_none())
         };
         if emptier.is_empty() || !replicas.iter().any(can_move) {
@@ -563,6 +569,8 @@ impl<'a> Layout<'a> {
                     .filter(|(gain, _)| *gain > (0, 0))
                     .collect()
             };
+
+            // Of the followers that would even out the leaders, the best one that is accepted.
             gains.retain(|(_, to)| self.takes_replicas(*to) && self.is_in_best_rack(topic, replicas, *to));
             gains.sort_unstable();
             let (_, to) = gains.into_iter().rev().find(|(_, to)| accept(index, from, *to))?;
@@ -590,7 +598,8 @@ fn repeat<'a>(
     while std::mem::take(&mut has_changed) {
         for (index, (topic, replicas)) in partitions.iter_mut().enumerate() {
             if let Some(better) = improve(index, topic, replicas) {
-                (*replicas, has_changed) = (better, true);
+                *replicas = better;
+                has_changed = true;
             }
         }
     }

@@ -47,11 +47,13 @@ pub fn alter(quotas: &Quotas, changes: &[Change], validate_only: bool) -> (Vec<M
 fn records(quotas: &Quotas, change: &Change) -> Result<Vec<MetadataRecord>, String> {
     let entity = entity(&change.entity)?;
     let fits = |kind: &Kind| (*kind == Kind::ConnectionCreationRate) == entity.ip.is_some();
-    let (mut keys, mut records) = (BTreeSet::new(), Vec::new());
+    let mut keys = BTreeSet::new();
+    let mut records = Vec::new();
     for (key, value) in &change.values {
         if !keys.insert(key) {
             return Err(format!("The request changes '{key:.64}' more than once."));
         }
+
         match Kind::of_key(key).filter(fits) {
             Some(kind) => {
                 let rate = value.map(|value| rate(kind, value)).transpose()?;

@@ -54,7 +54,8 @@ pub struct LogReport {
 
 impl LogReport {
     pub fn of((broker_id, broker_epoch): (BrokerId, BrokerEpoch), log: &PartitionLog) -> LogReport {
-        let (first, end) = (log.leader_epochs().epoch_for(log.high_watermark() - 1), log.log_end());
+        let first = log.leader_epochs().epoch_for(log.high_watermark() - 1);
+        let end = log.log_end();
         let is_needed = |entry: &&EpochStart| Some(entry.epoch) >= first && entry.start_offset < end;
         let epochs = log.leader_epochs().entries().iter().filter(is_needed).copied().collect();
         LogReport { broker_id, broker_epoch, log_start: log.log_start(), end, epochs }

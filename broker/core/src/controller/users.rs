@@ -60,7 +60,8 @@ impl Change {
     /// Kafka's error for it.
     pub fn record(&self, image: &MetadataImage) -> Result<MetadataRecord, ControllerError> {
         require_level(image, SECURITY_LEVEL, "Changing users")?;
-        let (user, mechanism) = (self.user.clone(), self.check()?);
+        let user = self.user.clone();
+        let mechanism = self.check()?;
         if self.credential.is_none() && image.users().get(&user, mechanism).is_none() {
             let why = format!("This user has no password for {}", mechanism.name());
             return Err(ControllerError::new(ResponseError::ResourceNotFound, why));

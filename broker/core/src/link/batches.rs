@@ -37,19 +37,25 @@ pub struct NewBatches {
 /// # Errors
 /// See [`Mismatch`]. Valid batches before the error are returned first.
 pub fn new_batches(fetched: &Bytes, end: Offset, last: Option<&BatchHeader>) -> Result<NewBatches, Mismatch> {
-    let (mut new, mut next, mut from) = (NewBatches::default(), end, 0);
+    let mut new = NewBatches::default();
+    let mut next = end;
+    let mut from = 0;
     for batch in Batches::new(fetched, Crc::Check) {
         let (header, range) = match batch {
             Ok((header, range)) if is_plausible(&header) => (header, range),
+            // A response may end within a batch.
             Err(BatchError::Truncated { .. }) => break,
+            // The next fetch begins with this batch, and reports it.
             _ if new.ends.is_some() => break,
             Err(BatchError::OldMagic(magic)) => return Err(Mismatch::OldFormat(end, magic)),
             _ => return Err(Mismatch::Damaged(end)),
         };
+
         if header.base_offset >= next {
             new.is_compacted |= header.base_offset > next || header.record_count <= header.last_offset_delta;
             new.ends = Some([new.ends.map_or(header, |[first, _]| first), header]);
-            (new.bytes, next) = (fetched.slice(from..range.end), header.next_offset());
+            new.bytes = fetched.slice(from..range.end);
+            next = header.next_offset();
         } else if new.ends.is_some() {
             break;
         } else if header.next_offset() > end && last.is_some_and(is_placeholder) {
@@ -59,6 +65,7 @@ pub fn new_batches(fetched: &Bytes, end: Offset, last: Option<&BatchHeader>) -> 
         } else if header.next_offset() > end || last.is_some_and(|last| differ(last, &header)) {
             return Err(Mismatch::Differs(header.base_offset));
         } else {
+            // The copy has this batch already.
             from = range.end;
         }
         new.is_verified |= header.next_offset() >= end;

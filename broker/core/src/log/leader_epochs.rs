@@ -105,7 +105,8 @@ impl LeaderEpochs {
         plant!(EpochStartsNotSent => return batches);
         let later = self.entries.partition_point(|entry| entry.start_offset < from);
         let mut starts = self.entries.iter().skip(later).peekable();
-        let (mut marked, mut copied) = (Vec::new(), 0);
+        let mut marked = Vec::new();
+        let mut copied = 0;
         for (header, range) in Batches::new(&batches, Crc::Skip).map_while(Result::ok) {
             if starts.peek().is_none() {
                 break;
@@ -157,7 +158,8 @@ impl LeaderEpochs {
         let (_, mut reader) = Reader::open(bytes, VERSION)?;
         let mut epochs = LeaderEpochs::default();
         for count in 0..reader.i32()? {
-            let (epoch, start_offset) = (LeaderEpoch(reader.i32()?), reader.i64()?);
+            let epoch = LeaderEpoch(reader.i32()?);
+            let start_offset = reader.i64()?;
             let grown = epochs.assign(epoch, start_offset) && epochs.entries.len() == count as usize + 1;
             if !grown {
                 return Err(SnapshotError::Malformed);

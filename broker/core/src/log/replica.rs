@@ -238,7 +238,8 @@ impl<W> Replica<W> {
     /// # Errors
     /// `Offset` beyond the high watermark.
     pub fn delete_before(&mut self, offset: Offset) -> Result<bool, LogError> {
-        let (min, max) = (0, self.log.high_watermark());
+        let min = 0;
+        let max = self.log.high_watermark();
         if !(min..=max).contains(&offset) {
             return Err(LogError::Offset { offset, min, max });
         }
@@ -400,7 +401,8 @@ impl<W> Replica<W> {
     }
 
     fn advance(&mut self, change: impl FnOnce(&mut PartitionLog), mut answer: impl FnMut(W)) -> bool {
-        let (committed, readable) = (self.log.high_watermark(), self.log.readable_end());
+        let committed = self.log.high_watermark();
+        let readable = self.log.readable_end();
         change(&mut self.log);
         self.count_readable(readable);
         self.answer_committed(&mut answer);

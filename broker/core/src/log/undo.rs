@@ -133,7 +133,8 @@ impl UndoLog {
         }
         let (version, mut reader) = Reader::open(bytes, VERSION)?;
         for _ in 0..reader.i32()? {
-            let (offset, id) = (reader.i64()?, ProducerId(reader.i64()?));
+            let offset = reader.i64()?;
+            let id = ProducerId(reader.i64()?);
             let before = match reader.u8()? {
                 0 => Before::Unknown,
                 1 => Before::Continued(None),

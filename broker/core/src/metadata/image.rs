@@ -586,7 +586,8 @@ impl MetadataImage {
     fn push_partition_records(&self, records: &mut Vec<MetadataRecord>) {
         for topic in self.topics.values() {
             for (number, p) in topic.partitions.iter().enumerate() {
-                let (topic_id, partition) = (topic.id, i32::try_from(number).unwrap_or(i32::MAX));
+                let topic_id = topic.id;
+                let partition = i32::try_from(number).unwrap_or(i32::MAX);
                 records.push(MetadataRecord::Partition {
                     topic_id,
                     partition,

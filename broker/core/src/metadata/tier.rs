@@ -41,7 +41,8 @@ impl MetadataImage {
     /// For each partition whose records in the tier have a gap, a sentence that says so.
     pub fn tier_gaps(&self) -> impl Iterator<Item = String> {
         self.tier().states.iter().filter_map(|(id, state)| {
-            let (gap, topic) = (state.gap.as_ref()?, self.topic_by_id(id.topic_id)?);
+            let gap = state.gap.as_ref()?;
+            let topic = self.topic_by_id(id.topic_id)?;
             Some(format!(
                 "{}-{} lacks records within the offsets {} to {}, which were lost before their upload",
                 topic.name,

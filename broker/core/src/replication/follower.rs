@@ -191,7 +191,8 @@ impl Follower {
 
     /// Checks that the records from `end` on, which the leader lacks, were never committed.
     fn check_cut(&self, end: Offset, log: &PartitionLog) -> Result<(), FollowError> {
-        let (high_watermark, last) = (log.high_watermark(), log.log_end() - 1);
+        let high_watermark = log.high_watermark();
+        let last = log.log_end() - 1;
         let is_saved = self.saved_from.is_some_and(|saved_from| saved_from <= end);
         if end <= last && !is_saved && log.leader_epochs().epoch_for(end) < self.unclean_epoch {
             return Err(FollowError::UncleanElection { end, last });

@@ -183,7 +183,8 @@ impl FetchResult {
 
     /// A response with these batches, and the leader's high watermark, log start and [`PartitionLog::held_from`].
     pub fn bounds(batches: Bytes, log: &PartitionLog) -> FetchResult {
-        let (high_watermark, log_start) = (log.high_watermark(), log.log_start());
+        let high_watermark = log.high_watermark();
+        let log_start = log.log_start();
         let held_from = Some(log.held_from()).filter(|held_from| *held_from < high_watermark);
         FetchResult::Records { batches, high_watermark, log_start, held_from }
     }

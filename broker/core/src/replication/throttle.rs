@@ -72,7 +72,8 @@ impl Throttles {
         let elapsed_ms = now_ms.saturating_sub(self.refilled_ms).max(0);
         self.refilled_ms = now_ms;
         for throttle in [Throttle::Leader, Throttle::Follower, Throttle::Reassignment] {
-            let (rate, credit) = (throttle.bytes_per_second(image), &mut self.credits[throttle as usize]);
+            let rate = throttle.bytes_per_second(image);
+            let credit = &mut self.credits[throttle as usize];
             *credit = credit.saturating_add(rate.saturating_mul(elapsed_ms)).min(rate.saturating_mul(1000));
         }
     }

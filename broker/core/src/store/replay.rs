@@ -288,7 +288,7 @@ impl Partition {
     }
 
     fn finish(self) -> Replayed {
-        // Damage that the checkpoint knows already is covered by its `incomplete`.
+        // A fence from the checkpoint is not new damage: the checkpoint says itself whether the log is incomplete.
         let is_newly_fenced = self.fenced.is_some() && self.state.fenced.is_none();
         let is_damaged = self.possible_loss.is_some() || is_newly_fenced;
         let ends_below_committed = self.state.high_watermark.is_some_and(|committed| committed > self.next);

@@ -143,7 +143,8 @@ impl Clients {
         let (kept, left_out) =
             if fits { (readings, 0) } else { (Readings::default(), readings.values.len()) };
         self.bytes = others + kept.bytes;
-        (known.bytes, known.values) = (kept.bytes, Arc::new(kept.values));
+        known.bytes = kept.bytes;
+        known.values = Arc::new(kept.values);
         left_out as u64
     }
 

@@ -217,6 +217,7 @@ impl Reader {
         submessages(sum, 1, |point| self.point(&name, point, labels))
     }
 
+    /// Reads a `NumberDataPoint`, whose value is a double or an integer, and keeps it if there is room.
     fn point(&mut self, name: &str, point: &[u8], of_resource: &Labels) -> Result<(), Malformed> {
         let mut measured = None;
         for field in Fields(point) {
@@ -226,15 +227,18 @@ impl Reader {
                 _ => {}
             }
         }
+
         // Java's clients send NaN for what has not been measured yet.
         let Some(measured) = measured.filter(|value| value.is_finite()) else { return Ok(()) };
         if self.full {
             self.readings.dropped += 1;
             return Ok(());
         }
+
         let mut labels = of_resource.clone();
         submessages(point, 7, |attribute| labels.add(attribute))?;
         let series = Series { name: name.to_string(), labels: labels.0.into_iter().collect() };
+
         let bytes = self.readings.bytes + series.bytes();
         if bytes > self.bytes_max {
             self.full = true;
@@ -258,12 +262,14 @@ struct Labels(BTreeMap<String, String>);
 impl Labels {
     /// Adds a `KeyValue`. Lists, maps and bytes are no labels.
     fn add(&mut self, attribute: &[u8]) -> Result<(), Malformed> {
-        let (mut key, mut text) = ("", None);
+        let mut key = "";
+        let mut text = None;
         for field in Fields(attribute) {
             match field? {
                 (1, value) => key = value.text()?,
                 (2, any) => {
                     for field in Fields(any.bytes()?) {
+                        // The kinds of an `AnyValue`: string, boolean, integer and double.
                         text = match field? {
                             (1, value) => Some(value.text()?.to_string()),
                             (2, value) => Some((value.number()? != 0).to_string()),
@@ -276,6 +282,7 @@ impl Labels {
                 _ => {}
             }
         }
+
         let name = name_of(key);
         if let Some(text) = text
             && !name.is_empty()

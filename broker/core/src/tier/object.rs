@@ -44,7 +44,7 @@ impl Chunk {
     /// # Errors
     /// If these are not its bytes.
     pub fn check(&self, bytes: &[u8]) -> Result<(), FormatError> {
-        (crc32c::crc32c(bytes) == self.crc).then_some(()).ok_or(FormatError::Checksum)
+        if crc32c::crc32c(bytes) == self.crc { Ok(()) } else { Err(FormatError::Checksum) }
     }
 }
 
@@ -147,7 +147,8 @@ impl ObjectBuilder {
                 self.close_chunk();
             }
             if self.open.is_empty() {
-                let (base, position) = (header.base_offset, self.extent.bytes());
+                let base = header.base_offset;
+                let position = self.extent.bytes();
                 self.chunks.push(Chunk {
                     base,
                     end: base,
@@ -158,6 +159,7 @@ impl ObjectBuilder {
                 });
                 self.open.reserve((batches.len() - range.start).min(CHUNK_BYTES));
             }
+
             let latest = latest_timestamp(&header, &batches[range.clone()]);
             self.extent.end = header.next_offset();
             self.extent.end_position += range.len() as u64;
@@ -172,7 +174,8 @@ impl ObjectBuilder {
 
     fn close_chunk(&mut self) {
         if let Some(chunk) = self.chunks.last_mut().filter(|_| !self.open.is_empty()) {
-            (chunk.len, chunk.crc) = (self.open.len() as u32, crc32c::crc32c(&self.open));
+            chunk.len = self.open.len() as u32;
+            chunk.crc = crc32c::crc32c(&self.open);
             self.parts.push(std::mem::take(&mut self.open).freeze());
         }
     }

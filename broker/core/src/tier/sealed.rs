@@ -32,7 +32,8 @@ pub(super) fn seal(value: &impl Serialize) -> Vec<u8> {
     // Encoding plain data into memory cannot fail.
     let json = serde_json::to_vec(value).unwrap_or_default();
     let mut bytes = zstd::bulk::compress(&json, 1).unwrap_or_default();
-    let (len, crc) = (bytes.len() as u32, crc32c::crc32c(&bytes));
+    let len = bytes.len() as u32;
+    let crc = crc32c::crc32c(&bytes);
     bytes.extend([&len.to_be_bytes()[..], &crc.to_be_bytes(), &VERSION.to_be_bytes(), MAGIC].concat());
     bytes
 }

@@ -66,7 +66,9 @@ impl Adaptive {
     pub fn flushed(&mut self, group: Flushed, has_queue: bool) {
         self.flush_us = group.flush_us.min(self.last.flush_us);
         self.is_contended = has_queue || self.has_gathered && group.entries > 1;
-        (self.last, self.returned, self.has_gathered) = (group, 0, false);
+        self.last = group;
+        self.returned = 0;
+        self.has_gathered = false;
     }
 
     /// An entry has arrived at this time, which may be before the last flush has ended.

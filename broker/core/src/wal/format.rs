@@ -219,10 +219,12 @@ impl FileHeader {
         if crc32c::crc32c(used) != u32_at(b, FILE_HEADER_USED)? {
             return Err(FormatError::Crc);
         }
+
         let version = u16::from_le_bytes(get(b, 8)?);
         if version != VERSION {
             return Err(FormatError::Version(version));
         }
+
         let previous = PreviousFile { generation: u64_at(b, 60)?, base: WalPosition(u64_at(b, 68)?) };
         Ok(FileHeader {
             wal: DiskUuid(Uuid::from_bytes(get(b, 12)?)),
@@ -556,12 +558,14 @@ impl Layout {
 
     /// Returns the checksum of what it has appended.
     fn append_payload<C>(&self, entries: &[Entry<C>], out: &mut impl GroupBuffer) -> u32 {
-        let (mut crc, mut checked) = (0, out.as_mut().len());
+        let mut crc = 0;
+        let mut checked = out.as_mut().len();
         for (first, _) in &self.ends {
             for e in std::iter::successors(Some(*first), |n| self.next[*n]).map(|n| &entries[n]) {
                 out.append(&e.body);
                 let filled = out.as_mut();
-                let (start, end) = (filled.len() - e.body.len(), filled.len());
+                let start = filled.len() - e.body.len();
+                let end = filled.len();
                 if e.patch {
                     // Fails only for a body shorter than a batch header, and such a body is never accepted.
                     let patched = patch_base(&mut filled[start..], e.first, e.leader_epoch);
@@ -573,7 +577,8 @@ impl Layout {
                     crc = append_verified_crc(crc, &filled[start..]).expect("a verified batch has a header");
                     checked = end;
                 } else if end - checked >= CHECKSUM_STEP_BYTES {
-                    (crc, checked) = (crc32c::crc32c_append(crc, &filled[checked..]), end);
+                    crc = crc32c::crc32c_append(crc, &filled[checked..]);
+                    checked = end;
                 }
             }
         }

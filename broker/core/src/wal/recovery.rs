@@ -535,7 +535,8 @@ impl<'a> Window<'a> {
         let kept = (self.buf.len() - kept_from).min(len);
         self.buf.copy_within(kept_from..kept_from + kept, 0);
         self.buf.resize(len, 0);
-        (self.slot, self.start) = (file.slot, at);
+        self.slot = file.slot;
+        self.start = at;
 
         let is_read = self.media.read(file.slot, at + kept as u64, &mut self.buf[kept..]).is_ok();
         if !is_read {
@@ -548,7 +549,8 @@ impl<'a> Window<'a> {
     fn limit(&mut self, files: &mut [WalkFile]) {
         let mut next_base = WalPosition(u64::MAX);
         for n in (0..files.len()).rev() {
-            let (generation, base) = (files[n].header.generation, files[n].header.base);
+            let generation = files[n].header.generation;
+            let base = files[n].header.base;
             // Lost files are known by the headers of the files after them.
             let named = || files[n + 1..].iter().filter_map(|f| f.header.previous);
             let lost = named().filter(|lost| lost.generation > generation).map(|lost| lost.base);

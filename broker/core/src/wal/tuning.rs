@@ -84,7 +84,8 @@ impl<W: Copy> Tuner<W> {
 
     /// Like [`Tuner::new`], but with a short rest after the last comparison, in case this happens often.
     pub fn restart(&mut self, current: W, others: Vec<W>) {
-        let (restart_at_us, state) = (self.restart_at_us, State::Resting { until_us: self.restart_at_us });
+        let restart_at_us = self.restart_at_us;
+        let state = State::Resting { until_us: self.restart_at_us };
         *self = Tuner { restart_at_us, state, ..Tuner::new(current, others) };
     }
 
@@ -131,10 +132,12 @@ impl<W: Copy> Tuner<W> {
             }
             Outcome::Better(gain) => {
                 std::mem::swap(&mut self.current, &mut self.others[self.next]);
-                (self.next, self.rest_us) = (0, REST_US);
+                self.next = 0;
+                self.rest_us = REST_US;
                 Some(gain)
             }
         };
+
         self.restart_at_us = now_us + took_us.saturating_mul(RESTART_FACTOR);
         let rest_us = self.rest_us.max(took_us.saturating_mul(REST_FACTOR));
         self.state = State::Resting { until_us: now_us + rest_us };

@@ -47,12 +47,15 @@ impl BatchBuilder {
 
     /// The batch's position in the log; a producer sends 0 and no epoch.
     pub fn at(mut self, base_offset: Offset, leader_epoch: LeaderEpoch) -> Self {
-        (self.base_offset, self.leader_epoch) = (base_offset, leader_epoch);
+        self.base_offset = base_offset;
+        self.leader_epoch = leader_epoch;
         self
     }
 
     pub fn producer(mut self, id: ProducerId, epoch: ProducerEpoch, base_sequence: i32) -> Self {
-        (self.producer_id, self.producer_epoch, self.base_sequence) = (id, epoch, base_sequence);
+        self.producer_id = id;
+        self.producer_epoch = epoch;
+        self.base_sequence = base_sequence;
         self
     }
 

@@ -97,7 +97,8 @@ impl BatchSummary {
 
     /// Whether the header of a compressed batch has timestamps that the topic accepts. If not, only the records can tell.
     pub fn has_plausible_timestamps(&self, limits: &BatchLimits) -> bool {
-        let (header, rules) = (&self.header, RecordRules::of(limits, &self.header));
+        let header = &self.header;
+        let rules = RecordRules::of(limits, &self.header);
         !header.may_hide_timestamps()
             && header.base_timestamp <= header.max_timestamp
             && rules.check_type().is_ok()
@@ -129,7 +130,8 @@ impl BatchSummary {
         packed: &[u8],
         limits: &BatchLimits,
     ) -> Result<(BatchSummary, Vec<u8>), BatchError> {
-        let (size, max) = (HEADER_LEN + packed.len(), limits.max_message_bytes);
+        let size = HEADER_LEN + packed.len();
+        let max = limits.max_message_bytes;
         if size > max {
             return Err(BatchError::TooLarge { size, max });
         }

@@ -80,7 +80,8 @@ impl<'a> RecordStream<'a> {
     /// If the batch is incomplete, or its codec is unknown.
     pub fn open(batch: &'a [u8], bytes_max: u64) -> Result<RecordStream<'a>, BatchError> {
         let header = BatchHeader::parse(batch)?;
-        let (codec, want) = (header.compression()?, header.size_in_bytes());
+        let codec = header.compression()?;
+        let want = header.size_in_bytes();
         let records = batch.get(HEADER_LEN..want).ok_or(BatchError::Truncated { have: batch.len(), want })?;
         let input = decompressor(bytes_max, header.attributes, records);
         Ok(RecordStream::new(Box::new(input.map_err(|error| BatchError::of_input(codec, &error))?), codec))

@@ -41,7 +41,8 @@ pub fn patch_max_timestamp(buf: &mut [u8], timestamp_ms: i64) -> Result<(), Batc
 
 fn patch_timestamp(buf: &mut [u8], timestamp_ms: i64, set_bits: i16) -> Result<(), BatchError> {
     let header = BatchHeader::parse(buf)?;
-    let (have, want) = (buf.len(), header.size_in_bytes());
+    let have = buf.len();
+    let want = header.size_in_bytes();
     let batch = buf.get_mut(..want).ok_or(BatchError::Truncated { have, want })?;
     let attributes = (header.attributes & PRODUCER_BITS) | set_bits;
     batch[ATTRIBUTES_AT..ATTRIBUTES_AT + 2].copy_from_slice(&attributes.to_be_bytes());

@@ -630,7 +630,8 @@ impl PartitionLog {
     /// The inequalities in the type's documentation, also in releases. [`PartitionLog::new`] has checked what came from the disk.
     fn assert_order(&self) {
         let &PartitionLog { log_start, segment_end, high_watermark, log_end, .. } = self;
-        let (tail_start, durable_end) = (self.tail.start(), self.durable_end());
+        let tail_start = self.tail.start();
+        let durable_end = self.durable_end();
         let epoch_start = self.leader_epochs.entries().last().map_or(0, |entry| entry.start_offset);
         let producers_end = self.producers.end_offset();
         let is_in_order = 0 <= log_start

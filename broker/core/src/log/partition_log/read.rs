@@ -13,7 +13,8 @@ impl PartitionLog {
     /// [`OffsetOutOfRange`] below the log's start or beyond its end. Between limit and end the plan is `Empty`.
     pub fn read(&self, request: &ReadRequest) -> Result<ReadPlan, OffsetOutOfRange> {
         let ReadRequest { from, max_bytes, at_least_one, up_to } = *request;
-        let (log_start, log_end) = (self.log_start(), self.log_end());
+        let log_start = self.log_start();
+        let log_end = self.log_end();
         if from < log_start || from > log_end {
             return Err(OffsetOutOfRange { offset: from, log_start, log_end });
         }
@@ -83,7 +84,8 @@ impl PartitionLog {
         // A run's timestamp is only an upper bound, so the search continues if none of its records matches.
         let runs = self.tail.from(from).take_while(|run| run.base_offset < limit);
         for run in runs.filter(|run| run.max_timestamp >= target_ms) {
-            let (from, up_to) = (from.max(run.base_offset), run.next_offset().min(limit));
+            let from = from.max(run.base_offset);
+            let up_to = run.next_offset().min(limit);
             match &run.bytes {
                 Some(bytes) => {
                     if let Some(found) = find_timestamp(bytes, target_ms, from, up_to) {

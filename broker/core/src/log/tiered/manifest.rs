@@ -176,14 +176,16 @@ impl Manifest {
     /// pages are merged.
     pub fn continued(&self, start: Offset) -> Manifest {
         let live = Manifest(self.from(start).to_vec());
-        let (mut first, mut level) = (live.0.len(), 0);
+        let mut first = live.0.len();
+        let mut level = 0;
         loop {
             let same = live.0[..first].iter().rev().take_while(|entry| entry.level == level).count();
             // Above level 0, the page that was just merged counts, too.
             if same + usize::from(level > 0) < PAGE_ENTRIES {
                 break;
             }
-            (first, level) = (first - same, level + 1);
+            first -= same;
+            level += 1;
         }
         Manifest(live.0[..first].iter().cloned().chain(live.page_from(first, level)).collect())
     }

@@ -96,12 +96,15 @@ pub fn check(name: &str, value: &str) -> Result<String, SubscriptionError> {
     let Some(setting) = subscription_setting(name) else {
         return Err(SubscriptionError::Unknown(name.to_string()));
     };
+
     if setting.name == INTERVAL {
         let whole = Check::Number { min: i64::from(i32::MIN), max: i64::from(i32::MAX) };
         let value = whole.check(name, value)?;
         let in_range = value.parse().is_ok_and(|ms: i32| (100..=3_600_000).contains(&ms));
         return if in_range { Ok(value) } else { Err(SubscriptionError::Interval(value)) };
     }
+
+    // The other settings are lists, which are stored without duplicates.
     let mut list: Vec<&str> = Vec::new();
     for item in items(value) {
         if item.is_empty() {

@@ -49,7 +49,8 @@ fn entry(
     doc: &'static str,
 ) -> Option<ConfigEntry> {
     let first = synonyms.first()?;
-    let (value, source) = (first.value.clone(), first.source);
+    let value = first.value.clone();
+    let source = first.source;
     Some(ConfigEntry {
         name: name.to_string(),
         value,
@@ -91,7 +92,8 @@ fn describe_min_in_sync(image: &MetadataImage, topic: &str, described: &mut Conf
     {
         let value = default_min_in_sync(first.original().len()).to_string();
         described.synonyms = vec![synonym(MIN_IN_SYNC, &value, ConfigSource::Default)];
-        (described.value, described.source) = (Some(value), ConfigSource::Default);
+        described.value = Some(value);
+        described.source = ConfigSource::Default;
     }
 }
 

@@ -37,7 +37,8 @@ impl Tiering {
         // Each kind of retention has a special value, `inherits`, that stands for the value of `other`.
         let retention = |prefix: &str, inherits: i64, other: Retention| {
             let number = |unit: &str| value(&format!("{prefix}.{unit}")).parse::<i64>().unwrap_or(-1);
-            let (ms, bytes) = (number("ms"), number("bytes"));
+            let ms = number("ms");
+            let bytes = number("bytes");
             Retention {
                 max_age_ms: if ms == inherits { other.max_age_ms } else { (ms >= 0).then_some(ms) },
                 max_bytes: if bytes == inherits { other.max_bytes } else { u64::try_from(bytes).ok() },

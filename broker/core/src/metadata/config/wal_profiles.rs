@@ -62,6 +62,7 @@ impl ProfileEdits {
         let unknown = || ConfigError::Unknown { scope: "broker", name: setting.to_string() };
         let (name, field) = parse(setting).ok_or_else(unknown)?;
         profile::check_name(name).map_err(|e| bad(e.to_string()))?;
+
         match (field, value) {
             (None, None) => self.edits.entry(name.to_string()).or_default().remove = true,
             (None, Some(_)) => {
@@ -135,6 +136,7 @@ pub fn check_in_use(image: &MetadataImage, removed: &BTreeSet<&str>) -> Result<(
             return Err(ConfigError::ProfileInUse { profile, by });
         }
     }
+
     match removed_profile(image.local().settings.get(PROFILE_SETTING)) {
         Some(profile) => {
             let by = format!("the static configuration of broker {}", image.local().broker_id);
@@ -165,7 +167,8 @@ pub(super) fn describe(image: &MetadataImage, dynamic_only: bool) -> Vec<ConfigE
                 synonyms.push(ConfigSynonym { name: name.clone(), value: value.clone(), source });
             }
             if let Some(default) = default.filter(|_| !dynamic_only) {
-                let (name, source) = (name.clone(), ConfigSource::Default);
+                let name = name.clone();
+                let source = ConfigSource::Default;
                 synonyms.push(ConfigSynonym { name, value: Some(default), source });
             }
 

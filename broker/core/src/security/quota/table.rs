@@ -92,7 +92,8 @@ impl Quotas {
     /// `entities` are in the order of precedence, so the first one has all names of the client.
     fn first(&self, entities: &[Entity], kind: Kind, hasher: &impl BuildHasher) -> Option<Limit> {
         let (entity, rate) = entities.iter().find_map(|entity| Some((entity, self.get(entity, kind)?)))?;
-        let (parts, own) = (entity.names(), entities.first()?.names());
+        let parts = entity.names();
+        let own = entities.first()?.names();
         // Clients share a bucket if they agree in the parts that the entity has.
         let sharing = [0, 1, 2].map(|at| parts[at].and(own[at]));
         let [bucket, common_bucket] = [sharing, parts].map(|names| hasher.hash_one((kind, names)));

@@ -20,7 +20,8 @@ pub fn options(text: &str) -> Result<BTreeMap<String, String>, &'static str> {
 }
 
 fn parse(mut rest: &str) -> Option<(String, BTreeMap<String, String>)> {
-    let (module, flag) = (word(&mut rest)?, word(&mut rest)?.to_lowercase());
+    let module = word(&mut rest)?;
+    let flag = word(&mut rest)?.to_lowercase();
     let mut options = BTreeMap::new();
     while !blanks_skipped(rest)?.starts_with(';') {
         let name = word(&mut rest)?;
@@ -53,6 +54,7 @@ fn word(rest: &mut &str) -> Option<String> {
         *rest = after;
         return (!word.is_empty()).then(|| word.to_owned());
     };
+
     let mut word = String::new();
     loop {
         word.push(match chars.next()? {

@@ -18,15 +18,20 @@ impl MappingRules {
     /// # Errors
     /// What is wrong, for users.
     pub fn parse(text: &str) -> Result<MappingRules, String> {
-        const FORM: &str = "must be a list of DEFAULT and RULE:pattern/replacement/, optionally followed by L (lower case) or U (upper case)";
-        let (mut rules, mut rest) = (Vec::new(), text.trim());
+        const FORM: &str = "must be a list of DEFAULT and RULE:pattern/replacement/, optionally \
+                            followed by L (lower case) or U (upper case)";
+        let mut rules = Vec::new();
+        let mut rest = text.trim();
         while !rest.is_empty() {
+            // The pattern and the replacement may contain commas, so they are taken before the next comma is searched.
             let mut parts = None;
             if let Some(rule) = rest.strip_prefix("RULE:") {
                 let (pattern, after) = until_slash(rule).ok_or(FORM)?;
                 let (replacement, after) = until_slash(after).ok_or(FORM)?;
-                (parts, rest) = (Some((pattern::compile(pattern)?, replacement.to_owned())), after);
+                parts = Some((pattern::compile(pattern)?, replacement.to_owned()));
+                rest = after;
             }
+
             let (end, after) = rest.split_once(',').unwrap_or((rest, ""));
             let replace = |(pattern, replacement), case| Rule::Replace { pattern, replacement, case };
             rules.push(match (parts, end.trim()) {
@@ -64,7 +69,8 @@ fn until_slash(text: &str) -> Option<(&str, &str)> {
 
 /// As in Java, where `$1_a` is the first group and `_a`. The regex library would look for a group `1_a`.
 fn expand(replacement: &str, groups: &Captures<'_>) -> String {
-    let (mut name, mut chars) = (String::new(), replacement.chars().peekable());
+    let mut name = String::new();
+    let mut chars = replacement.chars().peekable();
     while let Some(c) = chars.next() {
         match c {
             '\\' => name.extend(chars.next()),
@@ -72,6 +78,7 @@ fn expand(replacement: &str, groups: &Captures<'_>) -> String {
                 let group: String = chars.by_ref().take_while(|c| *c != '}').collect();
                 name.extend(groups.name(&group).map(|found| found.as_str()));
             }
+            // As many digits as still are the number of a group.
             '$' => {
                 let mut group = None;
                 while let Some(digit) = chars.peek().and_then(|c| c.to_digit(10))

@@ -79,7 +79,8 @@ fn topic<'a>(walk: &mut Walk<'a>, version: i16) -> Checked<TopicRef<'a>> {
         let id = walk.input.array("Produce.TopicData.TopicId")?;
         return Ok(TopicRef::Id(TopicId(Uuid::from_bytes(id))));
     }
-    let (field, at) = ("Produce.TopicData.Name", walk.input.at);
+    let field = "Produce.TopicData.Name";
+    let at = walk.input.at;
     walk.string(field)?.map(TopicRef::Name).ok_or(GuardError::Malformed { field, at, flaw: Flaw::Null })
 }
 

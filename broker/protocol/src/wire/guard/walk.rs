@@ -125,7 +125,8 @@ impl<'a> Input<'a> {
 
     /// Checks that the remaining input can hold `count` elements of at least `size` bytes each.
     fn check_remaining(&self, count: usize, size: usize, at: usize, path: &'static str) -> Checked {
-        let (needs, left) = (count.saturating_mul(size), self.left());
+        let needs = count.saturating_mul(size);
+        let left = self.left();
         if needs > left {
             return Err(GuardError::Malformed { field: path, at, flaw: Flaw::Truncated { needs, left } });
         }
@@ -300,16 +301,21 @@ impl<'a> Walk<'a> {
             let at = self.input.at;
             let tag = self.input.varint(path)?;
             let claimed = self.input.varint(path)? as usize;
+
+            // The decoder keeps unknown tags in a map, which costs memory.
             let Some(tagged) = known.iter().find(|tagged| tagged.tag == tag) else {
                 self.charge(entry_memory, at, path)?;
                 entry_memory = TAG_MAP_ENTRY;
                 self.input.take(claimed, path)?;
                 continue;
             };
+
             let path = tagged.field.path;
             if !tagged.field.versions.contain(self.version) {
                 return self.malformed(path, at, Flaw::TagNotInVersion(tag));
             }
+
+            // A size that differs from the field's real one would let two readers disagree on where the next field begins.
             let start = self.input.at;
             self.field(&tagged.field)?;
             let actual = self.input.at - start;
