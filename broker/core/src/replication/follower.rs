@@ -159,6 +159,10 @@ impl Follower {
                 let own = log.leader_epochs().end_offset_for(*epoch, log.log_end());
                 let end = own.map_or(log.log_end(), |(_, own_end)| own_end).min(*end);
                 self.check_cut(end, log)?;
+                assert!(
+                    (log.high_watermark()..=log.log_end()).contains(&end),
+                    "a truncation must be within the uncommitted records (invariant 7)"
+                );
                 Ok(self.truncate(end))
             }
         }

@@ -88,6 +88,11 @@ impl Leader {
         log: &PartitionLog,
         now_ms: i64,
     ) -> Leader {
+        assert_eq!(
+            log.leading(),
+            Some(partition.leader_epoch),
+            "a leader and its log must have the same epoch (invariant 5)"
+        );
         Leader {
             id,
             epoch: partition.leader_epoch,
@@ -226,6 +231,10 @@ impl Leader {
         }
 
         // From here on, the follower's log is a prefix of the leader's.
+        assert!(
+            fetch.from <= log_end,
+            "a follower must not count for records that its leader lacks (invariant 6)"
+        );
         let progress =
             self.followers.entry(follower).or_insert(Progress::new(fetch, self.elected_ms, now_ms));
         progress.fetched(fetch, log.durable_end(), now_ms);
@@ -306,7 +315,14 @@ impl Leader {
     /// Commits the records and deletions that the followers allow, and answers the requests that waited for them.
     /// Returns whether more can be read.
     pub fn commit<W>(&self, replica: &mut Replica<W>, mut answer: impl FnMut(W)) -> bool {
-        let has_committed = replica.set_commit_limit(self.commit_limit(&replica.log), &mut answer);
+        let before = replica.log.high_watermark();
+        let limit = self.commit_limit(&replica.log);
+        let has_committed = replica.set_commit_limit(limit, &mut answer);
+        let after = replica.log.high_watermark();
+        assert!(
+            before <= after && after <= before.max(limit),
+            "the high watermark has moved from {before} to {after}, but the followers allow {limit} (invariant 4)"
+        );
         let has_more_to_read = replica.set_early_limit(self.early_limit(), &mut answer);
 
         let mut start_limit = if self.can_commit() { self.lowest(|progress| progress.log_start) } else { 0 };

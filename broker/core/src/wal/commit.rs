@@ -358,6 +358,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
     /// The header of the new file is durable. It contains `recorded` as the durable position.
     pub fn rolled(&mut self, file: ActiveFile, recorded: WalPosition) {
         assert_eq!(file.base, self.next, "the next WAL file must begin where the log ends");
+        assert!(recorded <= self.durable, "a WAL file must not record a position that is not durable");
         self.file = file;
         self.recorded = self.recorded.max(recorded);
     }
@@ -380,6 +381,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
         let len = layout.group_len;
         let end = WalPosition(position.0 + len as u64);
         assert!(end.0 <= self.file.end(), "a commit group must fit into its WAL file");
+        assert!(self.durable <= position && position < end, "the positions of the WAL must only grow");
         let padding = layout.padding();
         let runs = runs_of(layout, &entries, position);
 
@@ -503,6 +505,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
                 group.position, self.durable,
                 "commit groups must become durable in order, without gaps"
             );
+            assert!(group.end <= self.next, "only what was submitted can become durable");
             self.durable = group.end;
             durable.push(Done {
                 position: group.position,

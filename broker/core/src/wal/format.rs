@@ -532,6 +532,7 @@ impl Layout {
 
         // The directory is stored at both ends, so that a damaged group can still show what was lost.
         let out = out.as_mut();
+        assert_eq!(out.len(), self.group_len, "a commit group must have the length that its header states");
         for (n, item) in self.items.iter().enumerate() {
             encode_item(&mut out[GROUP_HEADER_LEN + n * ITEM_LEN..], item);
         }

@@ -71,6 +71,7 @@ impl PartitionLog {
         }
         // This broker may have led in an epoch without records.
         self.leader_epochs.truncate_from_end(self.log_end());
+        self.assert_order();
         Ok(())
     }
 
@@ -282,6 +283,7 @@ impl PartitionLog {
         if is_possible {
             self.high_watermark = self.high_watermark.min(offset);
             self.commit_limit = self.commit_limit.min(offset);
+            self.assert_order();
         }
         is_possible
     }
