@@ -49,7 +49,8 @@ struct Counts<'a> {
 impl<'a> Counts<'a> {
     /// Fast if the partitions of a topic follow each other.
     fn of_all<'b>(partitions: impl IntoIterator<Item = (&'a str, &'b [BrokerId])>) -> Counts<'a> {
-        let (mut counts, mut partitions) = (Counts::default(), partitions.into_iter().peekable());
+        let mut counts = Counts::default();
+        let mut partitions = partitions.into_iter().peekable();
         let mut ids: Vec<BrokerId> = Vec::new();
         while let Some(&(topic, _)) = partitions.peek() {
             ids.clear();
@@ -84,8 +85,8 @@ impl<'a> Counts<'a> {
     }
 }
 
-/// How much a shift between brokers with these [counts](Counts::of) improves the balance of the topic, and of all topics together. Zero if
-/// they only swap their counts.
+/// How much a shift between brokers with these [counts](Counts::of) improves the balance of the topic, and of all
+/// topics together. Zero if they only swap their counts.
 fn gain(from: (i64, i64), to: (i64, i64)) -> (i64, i64) {
     (from.0 - to.0 - 1, from.1 - to.1 - 1)
 }
@@ -235,8 +236,9 @@ impl<'a> Layout<'a> {
         topics: impl IntoIterator<Item = (&'a str, &'r [String])>,
     ) -> Layout<'a> {
         let number = |name: &String| self.racks.get(&Some(name.clone())).copied();
-        let topics =
-            topics.into_iter().map(|(topic, racks)| (topic, Vec::from_iter(racks.iter().filter_map(number))));
+        let topics = topics
+            .into_iter()
+            .map(|(topic, racks)| (topic, racks.iter().filter_map(number).collect::<Vec<_>>()));
         self.leader_racks = topics.filter(|(_, racks)| !racks.is_empty()).collect();
         self
     }
@@ -272,12 +274,14 @@ impl<'a> Layout<'a> {
         except: Option<BrokerId>,
     ) -> impl Fn(Location) -> Overlap + use<'_, 'a> {
         let others = replicas.iter().filter(|id| Some(**id) != except).map(|id| self.location(*id));
-        let others = Vec::from_iter(others);
-        let wanted =
-            self.leader_racks.get(topic).filter(|racks| !others.iter().any(|it| racks.contains(&it.rack)));
+        let others: Vec<Location> = others.collect();
+        let wanted = self
+            .leader_racks
+            .get(topic)
+            .filter(|racks| !others.iter().any(|other| racks.contains(&other.rack)));
         move |Location { rack, node }| Overlap {
-            on_node: others.iter().filter(|it| node.is_some() && it.node == node).count(),
-            in_rack: others.iter().filter(|it| rack != NO_RACK && it.rack == rack).count(),
+            on_node: others.iter().filter(|other| node.is_some() && other.node == node).count(),
+            in_rack: others.iter().filter(|other| rack != NO_RACK && other.rack == rack).count(),
             lacks_leader_rack: wanted.is_some_and(|racks| !racks.contains(&rack)),
         }
     }
@@ -329,8 +333,9 @@ impl<'a> Layout<'a> {
         self.free(replicas).map(|(id, _)| id).filter(|id| conflict_on(*id).is_none()).collect()
     }
 
-    /// The best of the `allowed` brokers for one more replica of `bytes`, or for one instead of `leaving`. It may lack the room, if
-    /// all do that keep the replicas apart. `None` if there is no broker, or one is [awaited](Layout::awaited).
+    /// The best of the `allowed` brokers for one more replica of `bytes`, or for one instead of `leaving`. It may lack
+    /// the room, if all do that keep the replicas apart. `None` if there is no broker, or one is
+    /// [awaited](Layout::awaited).
     pub fn best_host(
         &self,
         (topic, replicas): (&str, &[BrokerId]),
@@ -341,11 +346,15 @@ impl<'a> Layout<'a> {
         if self.awaited(replicas, leaving).is_some() {
             return None;
         }
-        let (overlap, counts) = (self.overlap(topic, replicas, leaving), self.replicas.of(topic));
+
+        // Keeping replicas apart counts most, then room on the disk, then the number of replicas. Lower is better.
+        let overlap = self.overlap(topic, replicas, leaving);
+        let counts = self.replicas.of(topic);
         let ranked = self.free(replicas).map(|(id, slot)| {
             let crowded = slot.disk.filter(|disk| !disk.fits(bytes, DISK_TARGET_PERCENT));
             ((overlap(slot.location), crowded.map(|disk| disk.permille_with(bytes))), id)
         });
+
         let mut best: Option<(_, (i64, i64), BrokerId)> = None;
         for (rank, id) in ranked {
             // Most brokers are ruled out before their counts are looked up.
@@ -369,7 +378,7 @@ impl<'a> Layout<'a> {
     ) -> Vec<BrokerId> {
         self.replicas.add(topic, from, -1);
         self.add(topic, to, bytes);
-        let mut replicas = Vec::from_iter(replicas.iter().map(|id| if *id == from { to } else { *id }));
+        let mut replicas: Vec<_> = replicas.iter().map(|id| if *id == from { to } else { *id }).collect();
         replicas.sort_by_key(|id| !self.is_near_clients(topic, *id));
         replicas
     }
@@ -414,19 +423,18 @@ impl<'a> Layout<'a> {
             self.add(topic, new, bytes);
             replicas.push(new);
         }
+
         while replicas.len() > factor {
+            // The worst replica is removed. Its reasons are compared in this order.
             let overlap = |id: &BrokerId| self.overlap("", &replicas, Some(*id))(self.location(*id));
             let surplus = replicas.iter().copied().max_by_key(|id| {
-                let (is_far, is_crowded) =
-                    (!self.is_near_clients(topic, *id), !self.fits(*id, 0, DISK_TARGET_PERCENT));
-                (
-                    Reverse(self.takes_replicas(*id)),
-                    overlap(id),
-                    is_far,
-                    is_crowded,
-                    self.replicas.of(topic)(*id),
-                )
+                let is_far = !self.is_near_clients(topic, *id);
+                let is_crowded = !self.fits(*id, 0, DISK_TARGET_PERCENT);
+                let load = self.replicas.of(topic)(*id);
+                (Reverse(self.takes_replicas(*id)), overlap(id), is_far, is_crowded, load)
             })?;
+
+            // Rather wait for an absent broker than keep replicas that are closer together.
             if self.absent.contains(&surplus) && replicas.iter().any(|id| overlap(id) > overlap(&surplus)) {
                 return None;
             }
@@ -483,7 +491,8 @@ impl<'a> Layout<'a> {
 
         // Those that gain enough are few, and often have a replica in their rack already.
         let can_move = |source: &BrokerId| {
-            let (own, conflict_on) = (counts(*source), self.conflicts(topic, replicas, *source));
+            let own = counts(*source);
+            let conflict_on = self.conflicts(topic, replicas, *source);
             emptier.iter().any(|to| gain(own, counts(*to)) > least && conflict_on(*to).is_none())
         };
         if emptier.is_empty() || !replicas.iter().any(can_move) {
@@ -539,8 +548,8 @@ impl<'a> Layout<'a> {
         self.spread_leaders_if(partitions, |_, _, _| true);
     }
 
-    /// Like [`Layout::spread_leaders`]. A change is made if `accept` returns true for the index of its partition, and the old and the
-    /// new leader.
+    /// Like [`Layout::spread_leaders`]. A change is made if `accept` returns true for the index of its partition, and
+    /// the old and the new leader.
     pub fn spread_leaders_if(
         &self,
         partitions: &mut [Assignment<'a>],
@@ -560,6 +569,8 @@ impl<'a> Layout<'a> {
                     .filter(|(gain, _)| *gain > (0, 0))
                     .collect()
             };
+
+            // Of the followers that would even out the leaders, the best one that is accepted.
             gains.retain(|(_, to)| self.takes_replicas(*to) && self.is_in_best_rack(topic, replicas, *to));
             gains.sort_unstable();
             let (_, to) = gains.into_iter().rev().find(|(_, to)| accept(index, from, *to))?;
@@ -587,7 +598,8 @@ fn repeat<'a>(
     while std::mem::take(&mut has_changed) {
         for (index, (topic, replicas)) in partitions.iter_mut().enumerate() {
             if let Some(better) = improve(index, topic, replicas) {
-                (*replicas, has_changed) = (better, true);
+                *replicas = better;
+                has_changed = true;
             }
         }
     }

@@ -4,10 +4,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use chronik_protocol::ids::{Offset, WalPosition};
-use chronik_protocol::record_batch::{Batches, Crc};
+use chronik_protocol::record_batch::{BatchHeader, Batches, Crc};
 use thiserror::Error;
-
-use super::read::trim_run;
 
 /// A range of the WAL: `len` bytes from `position` on. This is the position of a [`crate::wal`] run, not of its
 /// group.
@@ -148,14 +146,15 @@ impl Tail {
     /// # Errors
     /// `WithinBatch` when no batch begins at `offset`, as far as the bytes are in memory. Nothing has changed then.
     pub fn truncate(&mut self, offset: Offset) -> Result<(), TailError> {
-        let cut = self.find(offset).filter(|run| run.base_offset < offset).and_then(|run| run.bytes.as_ref());
-        let cut = cut.map(|bytes| trim_run(bytes, Offset::MIN, usize::MAX, false, offset));
+        let split_run = self.find(offset).filter(|run| run.base_offset < offset);
+        let split_bytes = split_run.and_then(|run| run.bytes.as_ref());
+        let cut = split_bytes.map(|bytes| trim_run(bytes, Offset::MIN, usize::MAX, false, offset));
         if let Some(kept) = &cut
-            && Batches::new(kept, Crc::Skip).last().and_then(Result::ok).map(|last| last.0.next_offset())
-                != Some(offset)
+            && end_of_batches(kept) != Some(offset)
         {
             return Err(TailError::WithinBatch(offset));
         }
+
         while let Some(run) = self.runs.pop_back_if(|run| run.base_offset >= offset) {
             self.memory_bytes -= cached_bytes(&run);
         }
@@ -171,6 +170,42 @@ impl Tail {
         self.end = self.end.min(offset);
         Ok(())
     }
+}
+
+/// Selects whole batches from a run's bytes: from the batch that contains `from`, as many as fit into `max_bytes`
+/// (the first regardless, if `at_least_one`), and none that ends after `up_to`.
+///
+/// The reader of the WAL or segment has checked the bytes; the result ends before anything that is not a batch.
+pub fn trim_run(bytes: &Bytes, from: Offset, max_bytes: usize, at_least_one: bool, up_to: Offset) -> Bytes {
+    let mut cut = 0..0;
+    for (header, range) in visible(bytes, from, up_to) {
+        let first = cut.is_empty();
+        let start = if first { range.start } else { cut.start };
+        if range.end - start > max_bytes && !(first && at_least_one) {
+            break;
+        }
+        assert!(header.next_offset() <= up_to, "a read returns records beyond its limit");
+        cut = start..range.end;
+    }
+    bytes.slice(cut)
+}
+
+/// The batches that contain offsets in `from..up_to`, and none beyond.
+pub(super) fn visible(
+    bytes: &[u8],
+    from: Offset,
+    up_to: Offset,
+) -> impl Iterator<Item = (BatchHeader, std::ops::Range<usize>)> {
+    Batches::new(bytes, Crc::Skip)
+        .map_while(Result::ok)
+        .skip_while(move |(header, _)| header.last_offset() < from)
+        .take_while(move |(header, _)| header.next_offset() <= up_to)
+}
+
+/// The offset after the last batch; `None` if there is none, or it is invalid.
+fn end_of_batches(bytes: &[u8]) -> Option<Offset> {
+    let (last, _) = Batches::new(bytes, Crc::Skip).last()?.ok()?;
+    Some(last.next_offset())
 }
 
 fn cached_bytes(run: &Run) -> usize {

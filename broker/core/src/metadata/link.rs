@@ -47,8 +47,8 @@ pub struct LinkedTopic {
     pub warning: Option<String>,
     /// Once it is promoted: for each partition that it had then, the first epoch with records of this cluster's clients.
     pub own_epochs: Vec<LeaderEpoch>,
-    /// By partition: the source may delete the records before this offset without waiting for the first copy. `Offset::MAX` if it is
-    /// unknown, and 0 if it is missing.
+    /// By partition: the source may delete the records before this offset without waiting for the first copy.
+    /// `Offset::MAX` if it is unknown, and 0 if it is missing.
     pub source_starts: Vec<Offset>,
     /// Once it is promoted, by partition: records on the source from this offset on were not copied, and cause a
     /// warning. After a forced promotion, it is empty until the leaders have reported where the copy ended.
@@ -61,8 +61,8 @@ pub struct LinkedTopic {
     pub source_epochs: Vec<i32>,
     #[serde(default, skip_serializing_if = "TombstoneRetention::is_default")]
     pub source_tombstones: TombstoneRetention,
-    /// The transactions that leaders have decided to abort, by partition and first offset. None is forgotten before the promotion,
-    /// because an unclean election or a restore can undo its marker.
+    /// The transactions that leaders have decided to abort, by partition and first offset. None is forgotten before the
+    /// promotion, because an unclean election or a restore can undo its marker.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub aborts: BTreeSet<(i32, Offset)>,
 }
@@ -107,9 +107,10 @@ impl LinksImage {
     pub(super) fn set_copied(&mut self, link: &str, item: Copied, exists: bool) {
         let items = self.copied.get(link).cloned().unwrap_or_default();
         let items = if exists { items.insert(item) } else { items.remove(&item) };
-        match self.links.contains_key(link) && !items.is_empty() {
-            true => self.copied.insert_mut(link.to_owned(), items),
-            false => _ = self.copied.remove_mut(link),
+        if self.links.contains_key(link) && !items.is_empty() {
+            self.copied.insert_mut(link.to_owned(), items);
+        } else {
+            self.copied.remove_mut(link);
         }
     }
 
@@ -178,7 +179,8 @@ impl LinkedTopic {
     pub fn refusal(&self) -> String {
         let link = &self.link;
         format!(
-            "The topic is a read-only copy made by the link {link}. Change it on the source, or run `chronik link promote {link}`."
+            "The topic is a read-only copy made by the link {link}. Change it on the source, or run `chronik link \
+             promote {link}`."
         )
     }
 }
@@ -190,7 +192,8 @@ impl TopicImage {
     }
 
     pub fn writers(&self, partition: i32) -> Writers {
-        let epoch = self.link.as_ref().and_then(|it| it.own_epochs.get(usize::try_from(partition).ok()?));
+        let epoch =
+            self.link.as_ref().and_then(|linked| linked.own_epochs.get(usize::try_from(partition).ok()?));
         match (self.active_link(), epoch) {
             (Some(_), _) => Writers::Link,
             (None, Some(epoch)) => Writers::ClientsSince(*epoch),
@@ -227,7 +230,8 @@ impl MetadataImage {
         &'a self,
         name: &'a str,
     ) -> impl Iterator<Item = (&'a TopicImage, &'a LinkedTopic)> {
-        self.topics()
-            .filter_map(move |topic| Some((&**topic, topic.link.as_deref().filter(|it| it.link == name)?)))
+        self.topics().filter_map(move |topic| {
+            Some((&**topic, topic.link.as_deref().filter(|linked| linked.link == name)?))
+        })
     }
 }

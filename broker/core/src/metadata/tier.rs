@@ -41,7 +41,8 @@ impl MetadataImage {
     /// For each partition whose records in the tier have a gap, a sentence that says so.
     pub fn tier_gaps(&self) -> impl Iterator<Item = String> {
         self.tier().states.iter().filter_map(|(id, state)| {
-            let (gap, topic) = (state.gap.as_ref()?, self.topic_by_id(id.topic_id)?);
+            let gap = state.gap.as_ref()?;
+            let topic = self.topic_by_id(id.topic_id)?;
             Some(format!(
                 "{}-{} lacks records within the offsets {} to {}, which were lost before their upload",
                 topic.name,
@@ -150,7 +151,9 @@ fn of_topic<V>(
 
 fn remove_topic<V>(map: &mut RedBlackTreeMapSync<TopicIdPartition, V>, topic_id: TopicId) {
     let ids: Vec<TopicIdPartition> = of_topic(map, topic_id).map(|(id, _)| *id).collect();
-    ids.iter().for_each(|id| _ = map.remove_mut(id));
+    for id in &ids {
+        map.remove_mut(id);
+    }
 }
 
 impl TierImage {
@@ -168,12 +171,13 @@ impl TierImage {
         self.restore.as_ref().filter(|restore| !restore.is_complete).map(|restore| &*restore.cluster_id)
     }
 
-    /// After a restore to an earlier time: how many partitions of existing topics still need objects of another cluster than `own`.
+    /// After a restore to an earlier time: how many partitions of existing topics still need objects of another cluster
+    /// than `own`.
     pub fn uncopied_partitions(&self, own: &str) -> Option<usize> {
         self.restore.as_ref()?.at_ms?;
         let is_uncopied = |state: &TierState| {
             state.copy_until.is_some()
-                || state.head.as_ref().is_some_and(|it| it.is_backup && *it.page.object.cluster != *own)
+                || state.head.as_ref().is_some_and(|head| head.is_backup && *head.page.object.cluster != *own)
         };
         Some(
             self.states

@@ -163,8 +163,11 @@ struct Reader {
 }
 
 impl Reader {
+    /// Reads an OTLP `Metric`, by the numbers of its fields. Only gauges and sums are kept.
     fn metric(&mut self, metric: &[u8], labels: &Labels) -> Result<(), Malformed> {
-        let (mut name, mut gauge, mut sum) = ("", None, None);
+        let mut name = "";
+        let mut gauge = None;
+        let mut sum = None;
         for field in Fields(metric) {
             match field? {
                 (1, value) => name = value.text()?,
@@ -175,17 +178,27 @@ impl Reader {
                 _ => {}
             }
         }
+
+        // A client must not add series to the broker's own metrics.
         let name = name_of(name);
-        // The broker's own names.
         if name.is_empty() || ["chronik_", "kafka_consumergroup_"].iter().any(|own| name.starts_with(own)) {
             self.readings.dropped += 1;
             return Ok(());
         }
+
         if let Some(gauge) = gauge {
             submessages(gauge, 1, |point| self.point(&name, point, labels))?;
         }
-        let Some(sum) = sum else { return Ok(()) };
-        let (mut temporality, mut monotonic) = (CUMULATIVE, false);
+        if let Some(sum) = sum {
+            self.sum(name, sum, labels)?;
+        }
+        Ok(())
+    }
+
+    /// Reads the `Sum` of the metric with this name.
+    fn sum(&mut self, name: String, sum: &[u8], labels: &Labels) -> Result<(), Malformed> {
+        let mut temporality = CUMULATIVE;
+        let mut monotonic = false;
         for field in Fields(sum) {
             match field? {
                 (2, value) => temporality = value.number()?,
@@ -198,10 +211,13 @@ impl Reader {
             self.readings.dropped += 1;
             return Ok(());
         }
+
+        // Prometheus recognises a counter by its suffix.
         let name = if monotonic && !name.ends_with(TOTAL) { name + TOTAL } else { name };
         submessages(sum, 1, |point| self.point(&name, point, labels))
     }
 
+    /// Reads a `NumberDataPoint`, whose value is a double or an integer, and keeps it if there is room.
     fn point(&mut self, name: &str, point: &[u8], of_resource: &Labels) -> Result<(), Malformed> {
         let mut measured = None;
         for field in Fields(point) {
@@ -211,15 +227,18 @@ impl Reader {
                 _ => {}
             }
         }
+
         // Java's clients send NaN for what has not been measured yet.
         let Some(measured) = measured.filter(|value| value.is_finite()) else { return Ok(()) };
         if self.full {
             self.readings.dropped += 1;
             return Ok(());
         }
+
         let mut labels = of_resource.clone();
         submessages(point, 7, |attribute| labels.add(attribute))?;
         let series = Series { name: name.to_string(), labels: labels.0.into_iter().collect() };
+
         let bytes = self.readings.bytes + series.bytes();
         if bytes > self.bytes_max {
             self.full = true;
@@ -243,12 +262,14 @@ struct Labels(BTreeMap<String, String>);
 impl Labels {
     /// Adds a `KeyValue`. Lists, maps and bytes are no labels.
     fn add(&mut self, attribute: &[u8]) -> Result<(), Malformed> {
-        let (mut key, mut text) = ("", None);
+        let mut key = "";
+        let mut text = None;
         for field in Fields(attribute) {
             match field? {
                 (1, value) => key = value.text()?,
                 (2, any) => {
                     for field in Fields(any.bytes()?) {
+                        // The kinds of an `AnyValue`: string, boolean, integer and double.
                         text = match field? {
                             (1, value) => Some(value.text()?.to_string()),
                             (2, value) => Some((value.number()? != 0).to_string()),
@@ -261,6 +282,7 @@ impl Labels {
                 _ => {}
             }
         }
+
         let name = name_of(key);
         if let Some(text) = text
             && !name.is_empty()

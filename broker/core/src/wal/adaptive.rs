@@ -1,9 +1,10 @@
 //! The `adaptive` policy: keeps a group open only while that saves processor time or a flush.
 //!
-//! - **While all workers are busy**, the processors limit the rate, and each group costs them a fixed amount of time. More entries
-//!   are about to join, and nobody could send the responses any sooner.
-//! - **After a slow flush**, the producers that it has released are about to send again. If the disk takes one group at a time and
-//!   the next one starts without them, two halves of the producers alternate, and each waits for two flushes.
+//! - **While all workers are busy**, the processors limit the rate, and each group costs them a fixed amount of time.
+//!   More entries are about to join, and nobody could send the responses any sooner.
+//! - **After a slow flush**, the producers that it has released are about to send again. If the disk takes one group at
+//!   a time and the next one starts without them, two halves of the producers alternate, and each waits for two
+//!   flushes.
 //!
 //! Neither applies to a lone producer with one batch in flight.
 
@@ -65,7 +66,9 @@ impl Adaptive {
     pub fn flushed(&mut self, group: Flushed, has_queue: bool) {
         self.flush_us = group.flush_us.min(self.last.flush_us);
         self.is_contended = has_queue || self.has_gathered && group.entries > 1;
-        (self.last, self.returned, self.has_gathered) = (group, 0, false);
+        self.last = group;
+        self.returned = 0;
+        self.has_gathered = false;
     }
 
     /// An entry has arrived at this time, which may be before the last flush has ended.

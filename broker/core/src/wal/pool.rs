@@ -83,8 +83,8 @@ impl Pool {
         self.free_slots().count()
     }
 
-    /// Whether a file should be created in advance. A large pool grows for long, so it keeps several ready: zeroing one can take longer
-    /// than filling one.
+    /// Whether a file should be created in advance. A large pool grows for long, so it keeps several ready: zeroing one
+    /// can take longer than filling one.
     pub fn needs_spare(&self) -> bool {
         let (used, _) = self.fill();
         self.free() < used.min(self.max_files / FILES_PER_SPARE).max(1)
@@ -130,7 +130,9 @@ impl Pool {
     pub fn remove_surplus(&mut self) -> Vec<u32> {
         let mut surplus: Vec<u32> = self.free_slots().skip(1).collect();
         surplus.drain(..surplus.len().saturating_sub(self.usable_files().saturating_sub(self.max_files)));
-        surplus.iter().for_each(|slot| _ = self.slots.remove(slot));
+        for slot in &surplus {
+            self.slots.remove(slot);
+        }
         surplus
     }
 

@@ -61,7 +61,8 @@ struct Comparison {
     won_clearly: u32,
     lost: u32,
     /// The sums of the rates of the current and of the other way.
-    rates: [f64; 2],
+    current_rates: f64,
+    other_rates: f64,
 }
 
 #[derive(Debug, Default)]
@@ -74,8 +75,8 @@ struct Turn {
 }
 
 impl<W: Copy> Tuner<W> {
-    /// Starts with `current`, and compares it with the first of the `others` as soon as the log is busy. Without `others`, it never
-    /// changes.
+    /// Starts with `current`, and compares it with the first of the `others` as soon as the log is busy. Without
+    /// `others`, it never changes.
     pub fn new(current: W, others: Vec<W>) -> Tuner<W> {
         let state = State::Resting { until_us: 0 };
         Tuner { current, others, next: 0, rest_us: REST_US, restart_at_us: 0, state }
@@ -83,7 +84,8 @@ impl<W: Copy> Tuner<W> {
 
     /// Like [`Tuner::new`], but with a short rest after the last comparison, in case this happens often.
     pub fn restart(&mut self, current: W, others: Vec<W>) {
-        let (restart_at_us, state) = (self.restart_at_us, State::Resting { until_us: self.restart_at_us });
+        let restart_at_us = self.restart_at_us;
+        let state = State::Resting { until_us: self.restart_at_us };
         *self = Tuner { restart_at_us, state, ..Tuner::new(current, others) };
     }
 
@@ -130,10 +132,12 @@ impl<W: Copy> Tuner<W> {
             }
             Outcome::Better(gain) => {
                 std::mem::swap(&mut self.current, &mut self.others[self.next]);
-                (self.next, self.rest_us) = (0, REST_US);
+                self.next = 0;
+                self.rest_us = REST_US;
                 Some(gain)
             }
         };
+
         self.restart_at_us = now_us + took_us.saturating_mul(RESTART_FACTOR);
         let rest_us = self.rest_us.max(took_us.saturating_mul(REST_FACTOR));
         self.state = State::Resting { until_us: now_us + rest_us };
@@ -159,10 +163,12 @@ impl Comparison {
             won: 0,
             won_clearly: 0,
             lost: 0,
-            rates: [0.0; 2],
+            current_rates: 0.0,
+            other_rates: 0.0,
         }
     }
 
+    /// Counts a group for the current turn. Returns the outcome if that ends the comparison.
     fn wrote(&mut self, bytes: u64, busy: bool, now_us: u64) -> Option<Outcome> {
         let turn = &mut self.turn;
         if turn.settled < SETTLE_GROUPS {
@@ -170,9 +176,12 @@ impl Comparison {
             turn.from_us = now_us;
             return None;
         }
+
         turn.groups += 1;
         turn.busy_groups += u32::from(busy);
         turn.bytes += bytes;
+
+        // The first turn sets the length of all others, if the log was busy for three quarters of it.
         let elapsed_us = now_us.saturating_sub(turn.from_us).max(1);
         match self.turn_us {
             Some(turn_us) if elapsed_us < turn_us => return None,
@@ -181,9 +190,15 @@ impl Comparison {
             _ => {}
         }
         self.turn_us.get_or_insert(elapsed_us);
+
         let rate = turn.bytes as f64 / elapsed_us as f64;
         self.turn = Turn::default();
-        self.rates[usize::from(self.is_other)] += rate;
+        if self.is_other {
+            self.other_rates += rate;
+        } else {
+            self.current_rates += rate;
+        }
+
         let Some(first) = self.first.take() else {
             self.first = Some(rate);
             self.is_other = !self.is_other;
@@ -205,10 +220,10 @@ impl Comparison {
         if self.lost > 1 {
             return Some(Outcome::Worse);
         }
-        let [current, other] = self.rates;
+
         let pairs = self.won + self.lost;
-        (pairs == PAIRS || pairs == CLEAR_PAIRS && self.won_clearly == pairs)
-            .then(|| Outcome::Better(other / current.max(f64::MIN_POSITIVE)))
+        let is_decided = pairs == PAIRS || (pairs == CLEAR_PAIRS && self.won_clearly == pairs);
+        is_decided.then(|| Outcome::Better(self.other_rates / self.current_rates.max(f64::MIN_POSITIVE)))
     }
 }
 

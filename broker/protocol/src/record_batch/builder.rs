@@ -47,12 +47,15 @@ impl BatchBuilder {
 
     /// The batch's position in the log; a producer sends 0 and no epoch.
     pub fn at(mut self, base_offset: Offset, leader_epoch: LeaderEpoch) -> Self {
-        (self.base_offset, self.leader_epoch) = (base_offset, leader_epoch);
+        self.base_offset = base_offset;
+        self.leader_epoch = leader_epoch;
         self
     }
 
     pub fn producer(mut self, id: ProducerId, epoch: ProducerEpoch, base_sequence: i32) -> Self {
-        (self.producer_id, self.producer_epoch, self.base_sequence) = (id, epoch, base_sequence);
+        self.producer_id = id;
+        self.producer_epoch = epoch;
+        self.base_sequence = base_sequence;
         self
     }
 
@@ -91,6 +94,8 @@ impl BatchBuilder {
         if self.attributes & LOG_APPEND_TIME_BIT == 0 {
             self.max_timestamp = self.max_timestamp.max(timestamp);
         }
+
+        // A record begins with its length, which is known only after the rest is encoded.
         let body = &mut self.scratch;
         body.clear();
         body.push(0); // attributes
@@ -103,6 +108,7 @@ impl BatchBuilder {
             put_bytes(body, Some(key));
             put_bytes(body, *value);
         }
+
         put_varint(&mut self.records, body.len() as i64);
         self.records.extend_from_slice(body);
         self.count += 1;

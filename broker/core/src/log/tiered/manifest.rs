@@ -1,14 +1,14 @@
 //! The manifest of a partition in the tier: which object has which offsets. The public path of its types is [`crate::tier`].
 //!
-//! Each object lists all earlier ones. To keep that list short, [`PAGE_ENTRIES`] entries of one level are merged into a *page*: one
-//! entry of the next level, which names the last of these objects, since its manifest lists them.
+//! Each object lists all earlier ones. To keep that list short, [`PAGE_ENTRIES`] entries of one level are merged into a
+//! *page*: one entry of the next level, which names the last of these objects, since its manifest lists them.
 
 use std::sync::Arc;
 
 use chronik_protocol::ids::Offset;
 use serde::{Deserialize, Serialize};
 
-use crate::log::retention::Stretch;
+use crate::log::stretch::Stretch;
 
 pub const PAGE_ENTRIES: usize = 32;
 /// The level of an entry for a whole manifest.
@@ -70,8 +70,9 @@ impl Extent {
         self.end_position.saturating_sub(self.base_position)
     }
 
-    /// Whether a record may be later than `newest_ms`. Earlier versions believed the headers of compressed batches. Their objects are
-    /// recognized by having `max_timestamp` itself there; a new field would keep those versions from reading newer objects.
+    /// Whether a record may be later than `newest_ms`. Earlier versions believed the headers of compressed batches.
+    /// Their objects are recognized by having `max_timestamp` itself there; a new field would keep those versions from
+    /// reading newer objects.
     pub fn may_have_later_records(&self) -> bool {
         self.newest_ms == self.max_timestamp
     }
@@ -175,14 +176,16 @@ impl Manifest {
     /// pages are merged.
     pub fn continued(&self, start: Offset) -> Manifest {
         let live = Manifest(self.from(start).to_vec());
-        let (mut first, mut level) = (live.0.len(), 0);
+        let mut first = live.0.len();
+        let mut level = 0;
         loop {
             let same = live.0[..first].iter().rev().take_while(|entry| entry.level == level).count();
             // Above level 0, the page that was just merged counts, too.
             if same + usize::from(level > 0) < PAGE_ENTRIES {
                 break;
             }
-            (first, level) = (first - same, level + 1);
+            first -= same;
+            level += 1;
         }
         Manifest(live.0[..first].iter().cloned().chain(live.page_from(first, level)).collect())
     }

@@ -34,13 +34,16 @@ pub const SUBSCRIPTION_SETTINGS: [SubscriptionSetting; 3] = [
         name: MATCH,
         kind: ConfigKind::List,
         default: "",
-        doc: "Which clients are to push metrics, as ATTRIBUTE=REGEX, separated by commas; all must match. The attributes are client_instance_id, client_id, client_software_name, client_software_version, client_source_address and client_source_port. An empty value matches every client.",
+        doc: "Which clients are to push metrics, as ATTRIBUTE=REGEX, separated by commas; all must match. The \
+              attributes are client_instance_id, client_id, client_software_name, client_software_version, \
+              client_source_address and client_source_port. An empty value matches every client.",
     },
     SubscriptionSetting {
         name: METRICS,
         kind: ConfigKind::List,
         default: "",
-        doc: "Which metrics they are to push, as prefixes of names, separated by commas. * stands for all, an empty value for none.",
+        doc: "Which metrics they are to push, as prefixes of names, separated by commas. * stands for all, an empty \
+              value for none.",
     },
 ];
 
@@ -93,12 +96,15 @@ pub fn check(name: &str, value: &str) -> Result<String, SubscriptionError> {
     let Some(setting) = subscription_setting(name) else {
         return Err(SubscriptionError::Unknown(name.to_string()));
     };
+
     if setting.name == INTERVAL {
         let whole = Check::Number { min: i64::from(i32::MIN), max: i64::from(i32::MAX) };
         let value = whole.check(name, value)?;
         let in_range = value.parse().is_ok_and(|ms: i32| (100..=3_600_000).contains(&ms));
         return if in_range { Ok(value) } else { Err(SubscriptionError::Interval(value)) };
     }
+
+    // The other settings are lists, which are stored without duplicates.
     let mut list: Vec<&str> = Vec::new();
     for item in items(value) {
         if item.is_empty() {

@@ -49,7 +49,8 @@ fn entry(
     doc: &'static str,
 ) -> Option<ConfigEntry> {
     let first = synonyms.first()?;
-    let (value, source) = (first.value.clone(), first.source);
+    let value = first.value.clone();
+    let source = first.source;
     Some(ConfigEntry {
         name: name.to_string(),
         value,
@@ -91,7 +92,8 @@ fn describe_min_in_sync(image: &MetadataImage, topic: &str, described: &mut Conf
     {
         let value = default_min_in_sync(first.original().len()).to_string();
         described.synonyms = vec![synonym(MIN_IN_SYNC, &value, ConfigSource::Default)];
-        (described.value, described.source) = (Some(value), ConfigSource::Default);
+        described.value = Some(value);
+        described.source = ConfigSource::Default;
     }
 }
 
@@ -100,7 +102,7 @@ pub fn describe_group(image: &MetadataImage, group: &str) -> Vec<ConfigEntry> {
     let own = image.config(&ConfigResource::Group(group.to_string()));
     let described = GROUP_SETTINGS.iter().filter_map(|s| {
         let set = own.and_then(|c| c.get(s.name)).map(|v| synonym(s.name, v, ConfigSource::Group));
-        let mut synonyms = Vec::from_iter(set);
+        let mut synonyms: Vec<_> = set.into_iter().collect();
         match s.default {
             GroupDefault::Broker { name, .. } => {
                 synonyms.extend(
@@ -180,7 +182,9 @@ fn describe_fixed(local: &LocalConfig, setting: &FixedSetting) -> ConfigEntry {
     let mut synonyms: Vec<ConfigSynonym> = set.into_iter().chain(default).collect();
     let sensitive = kind == ConfigKind::Password;
     if sensitive {
-        synonyms.iter_mut().for_each(|s| s.value = None);
+        for synonym in &mut synonyms {
+            synonym.value = None;
+        }
     }
     let first = synonyms.first();
     let value = first.and_then(|s| s.value.clone());

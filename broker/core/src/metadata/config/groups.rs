@@ -78,7 +78,8 @@ pub const GROUP_SETTINGS: [GroupSetting; 14] = [
         kind: ConfigKind::String,
         check: Check::TopicName,
         default: GroupDefault::Value(""),
-        doc: "The dead-letter topic for records that this share group has rejected, or that have reached the delivery count limit. Empty for none.",
+        doc: "The dead-letter topic for records that this share group has rejected, or that have reached the delivery \
+              count limit. Empty for none.",
     },
     GroupSetting {
         name: "share.assignment.interval.ms",
@@ -203,7 +204,7 @@ pub fn check(name: &str, value: &str) -> Result<String, ConfigError> {
 pub fn check_together(image: &MetadataImage, own: &ConfigMap) -> Result<(), ConfigError> {
     let broker = |name: &str| parse(broker_value_of(image, name));
     check_bounds(
-        |name, of_broker| (name, own.get(name).map_or_else(|| broker(of_broker), |it| parse(it))),
+        |name, of_broker| (name, own.get(name).map_or_else(|| broker(of_broker), |value| parse(value))),
         broker,
     )
 }

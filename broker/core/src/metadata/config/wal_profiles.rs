@@ -62,6 +62,7 @@ impl ProfileEdits {
         let unknown = || ConfigError::Unknown { scope: "broker", name: setting.to_string() };
         let (name, field) = parse(setting).ok_or_else(unknown)?;
         profile::check_name(name).map_err(|e| bad(e.to_string()))?;
+
         match (field, value) {
             (None, None) => self.edits.entry(name.to_string()).or_default().remove = true,
             (None, Some(_)) => {
@@ -135,6 +136,7 @@ pub fn check_in_use(image: &MetadataImage, removed: &BTreeSet<&str>) -> Result<(
             return Err(ConfigError::ProfileInUse { profile, by });
         }
     }
+
     match removed_profile(image.local().settings.get(PROFILE_SETTING)) {
         Some(profile) => {
             let by = format!("the static configuration of broker {}", image.local().broker_id);
@@ -158,14 +160,18 @@ pub(super) fn describe(image: &MetadataImage, dynamic_only: bool) -> Vec<ConfigE
             if dynamic_only && source == ConfigSource::Default {
                 continue;
             }
+
+            // The value that was set comes first, then the built-in one that it overrides.
             let mut synonyms = Vec::new();
             if source != ConfigSource::Default {
                 synonyms.push(ConfigSynonym { name: name.clone(), value: value.clone(), source });
             }
             if let Some(default) = default.filter(|_| !dynamic_only) {
-                let (name, source) = (name.clone(), ConfigSource::Default);
+                let name = name.clone();
+                let source = ConfigSource::Default;
                 synonyms.push(ConfigSynonym { name, value: Some(default), source });
             }
+
             entries.push(ConfigEntry {
                 name,
                 value,
@@ -184,19 +190,24 @@ pub(super) fn describe(image: &MetadataImage, dynamic_only: bool) -> Vec<ConfigE
 fn field_doc(field: &str) -> &'static str {
     match field {
         "policy" => {
-            "The policy that decides when waiting records are written to the WAL as one group: pipelined, adaptive, adaptive-thresholds, hybrid or fixed."
+            "The policy that decides when waiting records are written to the WAL as one group: pipelined, adaptive, \
+             adaptive-thresholds, hybrid or fixed."
         }
         "max.delay.us" => "The maximum time records wait for others to form a group, in microseconds.",
         "max.group.records" => "The maximum number of records written to the WAL as one group.",
         "max.group.bytes" => "The maximum size of one group of records, in bytes.",
         "max.queue.records" => {
-            "The maximum number of records waiting for the WAL. At the limit, the broker stops reading from the connections that send them."
+            "The maximum number of records waiting for the WAL. At the limit, the broker stops reading from the \
+             connections that send them."
         }
         "max.queue.bytes" => {
-            "The maximum size of all records waiting for the WAL, in bytes. At the limit, the broker stops reading from the connections that send them."
+            "The maximum size of all records waiting for the WAL, in bytes. At the limit, the broker stops reading \
+             from the connections that send them."
         }
         "ack" => {
-            "What an acknowledgement waits for. durable: the flush, with acks=all of all in-sync replicas. quorum: with acks=all, the flush of a majority. replicated: with acks=all, until all in-sync replicas have the record in memory. buffered: with acks=1, nothing, so that a crash can lose acknowledged records."
+            "What an acknowledgement waits for. durable: the flush, with acks=all of all in-sync replicas. quorum: \
+             with acks=all, the flush of a majority. replicated: with acks=all, until all in-sync replicas have the \
+             record in memory. buffered: with acks=1, nothing, so that a crash can lose acknowledged records."
         }
         _ => "",
     }

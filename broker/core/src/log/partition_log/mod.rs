@@ -1,4 +1,21 @@
 //! The state machine of one partition's log.
+//!
+//! This file has the state, and what every log does: it appends, flushes, commits and deletes. Each of the other files
+//! adds the methods for one task, and uses only this file and those before it in the list:
+//!
+//! 1. `leading`: records that are sent or acknowledged before they are committed.
+//! 2. `read`: where the records for a fetch are.
+//! 3. `compaction`: what may be removed, and what was.
+//! 4. `following`: appending the leader's batches, and truncation.
+//! 5. `linked`: appending the batches of another cluster.
+//! 6. `tiered`: the older records in the tier.
+
+mod compaction;
+mod following;
+mod leading;
+mod linked;
+mod read;
+mod tiered;
 
 use std::sync::Arc;
 
@@ -7,18 +24,19 @@ use chronik_protocol::record_batch::{BatchHeader, BatchSummary, EndMarker, Verif
 use kafka_protocol::error::ResponseError;
 use thiserror::Error;
 
+pub use self::following::{Replicated, ReplicationError};
 use super::early::Early;
-use super::following::{Replacement, Truncation};
 use super::leader_epochs::LeaderEpochs;
-use super::linked::Writers;
 use super::producer_state::{Checked, KnownCrc, ProducerError, ProducerStateMap};
 use super::removals::Removals;
 use super::sealed::Sealed;
 use super::tail::{Run, Tail, TailError};
+use super::tiered::state::TierState;
 use super::transactions::{AbortedTransaction, EndedTransactions};
+use super::truncation::{Replacement, Truncation};
 use super::undo::UndoLog;
+use super::writers::Writers;
 use crate::clock::Now;
-use crate::log::tiered::state::TierState;
 use crate::plant;
 
 /// The result of recovery. All of it is durable, because recovery flushes the data again.
@@ -134,41 +152,41 @@ pub struct Advanced {
 /// - below `log_end`: assigned to batches that are being written (invariant 9: dense, never twice).
 #[derive(Clone, Debug)]
 pub struct PartitionLog {
-    pub(super) log_start: Offset,
-    pub(super) segment_end: Offset,
-    pub(super) high_watermark: Offset,
+    log_start: Offset,
+    segment_end: Offset,
+    high_watermark: Offset,
     /// The offset up to which the other replicas allow a commit; see [`PartitionLog::set_commit_limit`].
-    pub(super) commit_limit: Offset,
-    pub(super) early: Early,
+    commit_limit: Offset,
+    early: Early,
     has_other_replicas: bool,
-    pub(super) log_end: Offset,
+    log_end: Offset,
     /// Ends at `durable_end`.
-    pub(super) tail: Tail,
-    pub(super) sealed: Sealed,
-    pub(super) leader_epochs: LeaderEpochs,
-    pub(super) producers: ProducerStateMap,
-    pub(super) transactions: EndedTransactions,
-    pub(super) undo: UndoLog,
-    pub(super) removals: Removals,
+    tail: Tail,
+    sealed: Sealed,
+    leader_epochs: LeaderEpochs,
+    producers: ProducerStateMap,
+    transactions: EndedTransactions,
+    undo: UndoLog,
+    removals: Removals,
     /// See [`PartitionLog::held_from`].
-    pub(super) held_from: Option<Offset>,
+    held_from: Option<Offset>,
     /// The highest leader epoch that this log has seen, even if its records were truncated.
-    pub(super) epoch: LeaderEpoch,
+    epoch: LeaderEpoch,
     leads: bool,
     /// See [`PartitionLog::is_incomplete`].
-    pub(super) incomplete: bool,
+    incomplete: bool,
     /// See [`PartitionLog::withdraw`].
-    pub(super) withdrawn_in: Option<LeaderEpoch>,
+    withdrawn_in: Option<LeaderEpoch>,
     /// The empty log that replaces this one when its `Truncate` entry is durable.
-    pub(super) replacement: Option<Box<Replacement>>,
-    pub(super) truncation: Option<Truncation>,
+    replacement: Option<Box<Replacement>>,
+    truncation: Option<Truncation>,
     /// The WAL position of the last truncation that is in a checkpoint.
-    pub(super) truncated_at: WalPosition,
-    pub(super) tier: Option<Arc<TierState>>,
-    pub(super) writers: Writers,
+    truncated_at: WalPosition,
+    tier: Option<Arc<TierState>>,
+    writers: Writers,
 }
 
-pub(super) const NO_EPOCH: LeaderEpoch = LeaderEpoch(-1);
+const NO_EPOCH: LeaderEpoch = LeaderEpoch(-1);
 /// The commit limit of a partition with one replica: whatever is flushed is committed.
 const ALONE: Offset = Offset::MAX;
 
@@ -190,6 +208,8 @@ impl PartitionLog {
             removals,
             runs,
         } = recovered;
+
+        // All of this comes from the disk, so a contradiction is an error here, and not left to `assert_order`.
         check_offset_in(log_start, 0, segment_end)?;
         check_offset_in(segment_end, log_start, log_end)?;
         check_offset_in(high_watermark, log_start, log_end)?;
@@ -201,6 +221,7 @@ impl PartitionLog {
         check_offset_in(tail.end(), log_end, log_end)?;
         check_offset_in(leader_epochs.entries().last().map_or(0, |entry| entry.start_offset), 0, log_end)?;
         check_producers_end(&producers, log_end)?;
+
         let epoch = leader_epochs.latest().unwrap_or(NO_EPOCH);
         let mut log = PartitionLog {
             log_start,
@@ -228,6 +249,8 @@ impl PartitionLog {
             writers: Writers::Clients,
             truncated_at,
         };
+
+        // Replay also brings back transactions that are deleted, or can no longer be truncated.
         log.transactions.start_at(log_start);
         log.forget_stable_transactions();
         log.assert_order();
@@ -330,12 +353,6 @@ impl PartitionLog {
         self.transactions.aborted_between(from, to)
     }
 
-    /// Removes transactions whose markers, at these ascending offsets, are about to be compacted away, since no other
-    /// records of them are left.
-    pub fn remove_markers(&mut self, offsets: &[Offset]) {
-        self.transactions.remove_markers(offsets);
-    }
-
     pub fn durable_end(&self) -> Offset {
         self.tail.end()
     }
@@ -366,10 +383,8 @@ impl PartitionLog {
     /// The producers' state at the end of the segments, and that end. `written` is the segment writer's state, which
     /// lacks records that were deleted before they reached a segment.
     pub fn producers_at_segment_end(&self, written: ProducerStateMap) -> (ProducerStateMap, Offset) {
-        let producers = match written.end_offset() >= self.segment_end {
-            true => written,
-            false => self.producers_at(self.segment_end),
-        };
+        let is_current = written.end_offset() >= self.segment_end;
+        let producers = if is_current { written } else { self.producers_at(self.segment_end) };
         (producers, self.segment_end)
     }
 
@@ -391,6 +406,11 @@ impl PartitionLog {
         self.leads.then_some(self.epoch)
     }
 
+    /// Whether a truncation has begun that is not in a durable checkpoint. Until then, nothing can be appended.
+    pub fn is_truncating(&self) -> bool {
+        self.truncation.is_some()
+    }
+
     /// Makes this broker the leader; the epoch starts at the log's end. Repeating the current epoch changes nothing.
     ///
     /// # Errors
@@ -405,10 +425,15 @@ impl PartitionLog {
         if self.is_truncating() {
             return Err(LogError::Truncating);
         }
+
         self.leader_epochs.assign(epoch, self.log_end);
-        (self.epoch, self.leads) = (epoch, true);
+        self.epoch = epoch;
+        self.leads = true;
+
         // From now on, the followers replicate this log as it is.
-        (self.incomplete, self.withdrawn_in, self.replacement) = (false, None, None);
+        self.incomplete = false;
+        self.withdrawn_in = None;
+        self.replacement = None;
         self.removals.exact_from = self.removals.exact_from.min(self.log_end);
         self.assert_order();
         Ok(())
@@ -416,7 +441,8 @@ impl PartitionLog {
 
     /// Ends this broker's leadership: later appends are rejected.
     pub fn resign(&mut self) {
-        (self.leads, self.early) = (false, Early::default());
+        self.leads = false;
+        self.early = Early::default();
     }
 
     /// Assigns offsets to a batch that [`chronik_protocol::record_batch::check_produced`] has accepted. Nothing is visible
@@ -431,6 +457,7 @@ impl PartitionLog {
         {
             return Ok(Appended::Duplicate { base_offset, last_offset, append_time_ms, crc });
         }
+
         let base_offset = self.log_end;
         let next = base_offset.checked_add(i64::from(batch.record_count));
         self.log_end = next.ok_or(AppendError::NoOffsetsLeft)?;
@@ -438,8 +465,27 @@ impl PartitionLog {
             BatchHeader { base_offset, leader_epoch, max_timestamp: batch.max_timestamp, ..batch.header };
         self.apply(&stored, batch.marker.as_ref(), now_ms);
         self.assert_order();
+
         let append_time_ms = batch.log_append_time_ms();
         Ok(Appended::New { base_offset, last_offset: self.log_end - 1, leader_epoch, append_time_ms })
+    }
+
+    /// The epoch in which this broker appends the batches of clients and coordinators.
+    fn writable_epoch(&self) -> Result<LeaderEpoch, AppendError> {
+        match (self.leading(), self.writers) {
+            (Some(epoch), Writers::Clients) => Ok(epoch),
+            (Some(epoch), Writers::ClientsSince(first)) if epoch >= first => Ok(epoch),
+            // A client gets here only if the broker's metadata has the promotion, and this log is about to learn of it.
+            _ => Err(AppendError::NotLeader),
+        }
+    }
+
+    /// The first offset written by this cluster's clients. Earlier batches were copied from another cluster.
+    fn own_start(&self) -> Offset {
+        let Writers::ClientsSince(first) = self.writers else { return 0 };
+        let epochs = self.leader_epochs.entries();
+        let first_own = epochs.partition_point(|entry| entry.epoch < first);
+        epochs.get(first_own).map_or(self.log_end, |entry| entry.start_offset)
     }
 
     fn check_producer(&self, batch: &BatchSummary) -> Result<Checked, ProducerError> {
@@ -449,7 +495,7 @@ impl PartitionLog {
     }
 
     /// Applies a stored batch to the state of producers and transactions.
-    pub(super) fn apply(&mut self, stored: &BatchHeader, marker: Option<&EndMarker>, now_ms: i64) {
+    fn apply(&mut self, stored: &BatchHeader, marker: Option<&EndMarker>, now_ms: i64) {
         self.undo.record(&self.producers, stored);
         if let Some(ended) = self.producers.apply(stored, marker, now_ms) {
             self.transactions.push(ended);
@@ -482,7 +528,8 @@ impl PartitionLog {
     /// lowest end offset that the other in-sync replicas have flushed; at a follower, the leader's high watermark. What
     /// is also flushed here is then committed. The high watermark never decreases, whatever the limit.
     pub fn set_commit_limit(&mut self, limit: Offset) {
-        (self.commit_limit, self.has_other_replicas) = (limit, true);
+        self.commit_limit = limit;
+        self.has_other_replicas = true;
         self.advance_high_watermark();
     }
 
@@ -493,7 +540,7 @@ impl PartitionLog {
 
     fn advance_high_watermark(&mut self) {
         self.high_watermark = self.high_watermark.max(self.commit_limit.min(self.durable_end()));
-        self.advance_early();
+        self.early.advance(self.durable_end());
         self.forget_stable_transactions();
         self.assert_order();
     }
@@ -509,18 +556,6 @@ impl PartitionLog {
         self.tail.drop_below(self.log_start, self.segment_end);
         self.assert_order();
         Ok(())
-    }
-
-    /// The batch that ends here is kept by compaction, even without records. So no truncation leaves a log that ends in a gap,
-    /// whose end no reader could reach.
-    pub fn compactable_end(&self) -> Offset {
-        self.segment_end.min(self.high_watermark)
-    }
-
-    /// The segments below `offset` were compacted: the copies in memory no longer match the log, and are dropped.
-    pub fn compacted_to(&mut self, offset: Offset) {
-        self.tail.drop_below(offset.min(self.segment_end), self.segment_end);
-        self.assert_order();
     }
 
     /// Evicts the oldest bytes from memory until `wanted` are free, and returns how many are. They are then read from
@@ -563,6 +598,7 @@ impl PartitionLog {
         if let Some(epoch) = self.leading() {
             return Err(LogError::Leading(epoch));
         }
+
         self.tail.truncate(offset)?;
         self.sealed.clear();
         self.log_end = offset;
@@ -592,9 +628,10 @@ impl PartitionLog {
     }
 
     /// The inequalities in the type's documentation, also in releases. [`PartitionLog::new`] has checked what came from the disk.
-    pub(super) fn assert_order(&self) {
+    fn assert_order(&self) {
         let &PartitionLog { log_start, segment_end, high_watermark, log_end, .. } = self;
-        let (tail_start, durable_end) = (self.tail.start(), self.durable_end());
+        let tail_start = self.tail.start();
+        let durable_end = self.durable_end();
         let epoch_start = self.leader_epochs.entries().last().map_or(0, |entry| entry.start_offset);
         let producers_end = self.producers.end_offset();
         let is_in_order = 0 <= log_start

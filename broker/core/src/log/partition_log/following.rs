@@ -13,20 +13,19 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
 use chronik_protocol::ids::{LeaderEpoch, Offset, WalPosition};
 use chronik_protocol::record_batch::{BatchError, Batches, Crc, EndMarker, NO_TIMESTAMP};
-use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::codec::SnapshotError;
-use super::leader_epochs::{EpochStart, LeaderEpochs};
-use super::partition_log::{LogError, NO_EPOCH, PartitionLog};
-use super::producer_state::ProducerStateMap;
-use super::removals::Removals;
-use super::tail::Tail;
-use super::transactions::EndedTransactions;
-use super::undo::UndoLog;
+use super::{LogError, NO_EPOCH, PartitionLog};
+use crate::log::codec::SnapshotError;
+use crate::log::leader_epochs::{EpochStart, LeaderEpochs};
+use crate::log::producer_state::ProducerStateMap;
+use crate::log::removals::Removals;
+use crate::log::tail::Tail;
+use crate::log::transactions::EndedTransactions;
+use crate::log::truncation::{Replacement, StartState, Truncation};
+use crate::log::undo::UndoLog;
 use crate::plant;
 
 /// Batches of one leader epoch, to be written to the WAL as one entry, unchanged.
@@ -57,36 +56,6 @@ pub enum ReplicationError {
     NotCopying,
 }
 
-/// A truncation that is not in a checkpoint yet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Truncation {
-    /// Earlier entries of the partition in the WAL do not count any more.
-    at: WalPosition,
-    /// The log end after the truncation.
-    end: Offset,
-    /// Whether the whole log was replaced by an empty one.
-    replaces: bool,
-}
-
-/// What a log knows about the records before an offset. A replica that begins there starts with it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StartState {
-    pub epochs: Vec<EpochStart>,
-    pub removals: Removals,
-    /// A snapshot of the producers; empty for none. It is sent as raw bytes, outside of the serialized message.
-    #[serde(skip)]
-    pub producers: Bytes,
-}
-
-/// An empty log that is about to replace another.
-#[derive(Clone, Debug)]
-pub(super) struct Replacement {
-    offset: Offset,
-    epochs: LeaderEpochs,
-    removals: Removals,
-    producers: ProducerStateMap,
-}
-
 impl PartitionLog {
     /// Follows the leader of this epoch.
     ///
@@ -102,6 +71,7 @@ impl PartitionLog {
         }
         // This broker may have led in an epoch without records.
         self.leader_epochs.truncate_from_end(self.log_end());
+        self.assert_order();
         Ok(())
     }
 
@@ -129,18 +99,39 @@ impl PartitionLog {
         crc: Crc,
         now_ms: i64,
     ) -> Result<Vec<Replicated>, ReplicationError> {
+        // All batches are checked before the first one is applied, so that an error changes nothing.
+        let (entries, log_end) = self.check_stored(batches, crc)?;
+
+        for (header, range) in Batches::new(batches, Crc::Skip).flatten() {
+            // The leader sends a batch at the start of each epoch, even if compaction has removed its records.
+            self.leader_epochs.assign(header.leader_epoch, header.base_offset);
+            let marker = batches.get(range).and_then(|batch| EndMarker::of(&header, batch));
+            self.apply(&header, marker.as_ref(), now_ms);
+        }
+        self.log_end = log_end;
+        self.assert_order();
+        Ok(entries)
+    }
+
+    /// Checks that the batches continue this log. Returns a WAL entry for each of their leader epochs, and the offset after them.
+    fn check_stored(&self, batches: &[u8], crc: Crc) -> Result<(Vec<Replicated>, Offset), ReplicationError> {
         let mut entries: Vec<Replicated> = Vec::new();
-        let (mut next, mut epoch) = (self.log_end(), self.last_epoch().unwrap_or(NO_EPOCH));
+        let mut next = self.log_end();
+        let mut epoch = self.last_epoch().unwrap_or(NO_EPOCH);
         for batch in Batches::new(batches, crc) {
             let (header, range) = batch?;
+
+            // Offsets may be skipped, because of compaction, but neither they nor the epochs may go back.
             if header.base_offset < next {
                 return Err(ReplicationError::Offset { found: header.base_offset, expected: next });
             }
-            let (found, max) = (header.leader_epoch, self.epoch());
-            if found < epoch || found > max {
-                return Err(ReplicationError::Epoch { found, min: epoch, max });
+            let found = header.leader_epoch;
+            if found < epoch || found > self.epoch() {
+                return Err(ReplicationError::Epoch { found, min: epoch, max: self.epoch() });
             }
             epoch = found;
+
+            // An entry of the WAL has a single epoch, from which recovery learns where that epoch begins.
             if entries.last().is_none_or(|entry| entry.leader_epoch != epoch) {
                 entries.push(Replicated {
                     first: next,
@@ -159,21 +150,27 @@ impl PartitionLog {
             }
             next = header.next_offset();
         }
-        for (header, range) in Batches::new(batches, Crc::Skip).flatten() {
-            // The leader sends a batch at the start of each epoch, even if compaction has removed its records.
-            self.leader_epochs.assign(header.leader_epoch, header.base_offset);
-            let marker = batches.get(range).and_then(|batch| EndMarker::of(&header, batch));
-            self.apply(&header, marker.as_ref(), now_ms);
-        }
-        self.log_end = next;
-        self.assert_order();
-        Ok(entries)
+        Ok((entries, next))
     }
 
     /// The state for a replica that begins at `offset`.
     pub fn start_state(&self, offset: Offset, feature_level: u16) -> StartState {
         let (state, producers) = self.state_at(offset);
         StartState { producers: producers.encode(feature_level).into(), ..state }
+    }
+
+    /// Like [`PartitionLog::start_state`], but returns the producers separately, so that they can be encoded without a lock.
+    pub fn state_at(&self, offset: Offset) -> (StartState, ProducerStateMap) {
+        let before = self.leader_epochs.entries().iter().take_while(|entry| entry.start_offset < offset);
+        let state = StartState {
+            epochs: before.copied().collect(),
+            removals: self.removals,
+            ..StartState::default()
+        };
+        // Otherwise a log that begins here would not know what their markers abort.
+        let mut aborted = self.aborted_between(offset, offset);
+        plant!(SpanningAbortsForgotten => aborted.clear());
+        (state, self.producers_at(offset).reopened(&aborted))
     }
 
     /// Makes the next `Truncate` entry for `offset` replace this log by an empty one with this state.
@@ -195,6 +192,8 @@ impl PartitionLog {
         for EpochStart { epoch, start_offset } in &state.epochs {
             replacement.epochs.assign(*epoch, *start_offset);
         }
+
+        // The state comes from another broker, and must describe only what is before the new log.
         if replacement.producers.end_offset() != offset
             || state.epochs.iter().any(|e| e.start_offset >= offset)
         {
@@ -205,7 +204,7 @@ impl PartitionLog {
     }
 
     /// Makes the next `Truncate` entry for offset 0 remove everything.
-    pub(super) fn replace_by_nothing(&mut self) {
+    pub(in crate::log) fn replace_by_nothing(&mut self) {
         self.replacement = Some(Box::new(self.empty_at(0)));
     }
 
@@ -230,7 +229,7 @@ impl PartitionLog {
     ///
     /// # Errors
     /// As [`PartitionLog::truncate_to`].
-    pub(super) fn truncate(&mut self, end: Offset, at: WalPosition) -> Result<bool, LogError> {
+    pub(in crate::log) fn truncate(&mut self, end: Offset, at: WalPosition) -> Result<bool, LogError> {
         let replacement = self.replacement.take_if(|replacement| replacement.offset == end);
         let replaces = replacement.is_some();
         match replacement {
@@ -271,16 +270,20 @@ impl PartitionLog {
     /// Makes the log incomplete while its broker runs. The leader may still count the offsets that it has reported, so
     /// the log is kept until the controller has begun another leader epoch, in which this replica cannot be elected.
     pub fn withdraw(&mut self) {
-        (self.incomplete, self.withdrawn_in, self.replacement) = (true, Some(self.epoch), None);
+        self.incomplete = true;
+        self.withdrawn_in = Some(self.epoch);
+        self.replacement = None;
     }
 
-    /// Lets a follower remove the records from `offset` on, although they were committed before an unclean election. There must be no
-    /// markers among them: transactions that have ended cannot be opened again. Returns whether the log reaches back that far.
+    /// Lets a follower remove the records from `offset` on, although they were committed before an unclean election.
+    /// There must be no markers among them: transactions that have ended cannot be opened again. Returns whether the
+    /// log reaches back that far.
     pub fn uncommit_from(&mut self, offset: Offset) -> bool {
         let is_possible = offset >= self.log_start && self.leading().is_none();
         if is_possible {
             self.high_watermark = self.high_watermark.min(offset);
             self.commit_limit = self.commit_limit.min(offset);
+            self.assert_order();
         }
         is_possible
     }
@@ -293,11 +296,6 @@ impl PartitionLog {
     /// Whether the log was replaced by an empty one, and no durable checkpoint says so yet.
     pub fn is_being_replaced(&self) -> bool {
         self.truncation.is_some_and(|truncation| truncation.replaces)
-    }
-
-    /// Whether a truncation has begun that is not in a durable checkpoint. Until then, nothing can be appended.
-    pub fn is_truncating(&self) -> bool {
-        self.truncation.is_some()
     }
 
     /// Step 2: for the checkpoint, the position in the WAL before which entries of this partition do not count.
