@@ -102,21 +102,26 @@ struct Keys<'a> {
 }
 
 impl<'a> Keys<'a> {
+    /// Adds how the clients of one listener authenticate to `found`.
     fn listener(&mut self, name: &str, protocol: SecurityProtocol, found: &mut Authentication) -> Result<()> {
         if protocol == SecurityProtocol::Plaintext {
             return Ok(());
         }
+
         let prefix = format!("listener.name.{}.", name.to_lowercase());
         self.prefixes = vec![String::new(), prefix.clone()];
         self.check_class(BUILDER)?;
         if protocol != SecurityProtocol::SaslPlaintext {
             self.check_class(ENGINE)?;
         }
+
         if protocol == SecurityProtocol::Ssl {
             let rules = MappingRules::parse(self.get(RULES)?.unwrap_or("DEFAULT"));
             found.certificates.insert(name.to_owned(), rules.map_err(|why| anyhow!("{RULES}: {why}"))?);
             return Ok(());
         }
+
+        // A key for one mechanism of the listener overrides the others.
         let mut mechanisms = Vec::new();
         for mechanism in self.list(MECHANISMS)? {
             self.prefixes.push(format!("{prefix}{}.", mechanism.to_lowercase()));
@@ -124,6 +129,7 @@ impl<'a> Keys<'a> {
             self.prefixes.pop();
         }
         ensure!(!mechanisms.is_empty(), "set {MECHANISMS} to some of {SUPPORTED}");
+
         let sasl = Sasl {
             mechanisms,
             failure_delay: Duration::from_millis(self.number(DELAY, 100, 0..=5000)?),
@@ -133,6 +139,7 @@ impl<'a> Keys<'a> {
         Ok(())
     }
 
+    /// Reads the keys of one SASL mechanism of the current listener.
     fn mechanism(&mut self, name: String) -> Result<Mechanism> {
         let scram = ScramMechanism::named(&name);
         ensure!(
@@ -140,11 +147,13 @@ impl<'a> Keys<'a> {
             "remove {name} from {MECHANISMS}: only {SUPPORTED} are supported"
         );
         self.check_class(HANDLER)?;
+
         let options = self.get(JAAS)?.map(jaas::options).transpose();
         let options = options.map_err(|why| anyhow!("{JAAS} for {name} {why}"))?.unwrap_or_default();
         let verifier = match scram {
             Some(scram) => Verifier::Scram(scram),
             None if name == PLAIN => {
+                // As in Kafka, each option `user_NAME` has a password. Without any, the users in the metadata count.
                 let user = |(option, password): (String, String)| {
                     Some((option.strip_prefix("user_")?.to_owned(), password))
                 };
@@ -153,6 +162,7 @@ impl<'a> Keys<'a> {
             }
             None => Verifier::OAuth(Arc::new(self.oauth(&options)?)),
         };
+
         let session_ms = self.number(SESSION, 0, 0..=u64::MAX)?;
         Ok(Mechanism {
             name,
@@ -170,6 +180,7 @@ impl<'a> Keys<'a> {
                 "{KEY_SET} does not use HTTPS: anyone who can tamper with its response can act as any user"
             ));
         }
+
         let expected = Expected {
             issuer: self
                 .get(ISSUER)?
@@ -179,6 +190,7 @@ impl<'a> Keys<'a> {
             skew_ms: self.number(SKEW, 30, 0..=86_400)? as i64 * 1000,
             user_claim: self.get(USER_CLAIM)?.unwrap_or("sub").to_owned(),
         };
+
         let interval = Duration::from_millis(self.number(REFRESH, 3_600_000, 0..=u64::MAX)?);
         let token_file = self.get(TOKEN_FILE)?.map(Into::into);
         let keys = KeySet::new(url, Settings::new(options, ""), token_file, interval).context(KEY_SET)?;

@@ -17,6 +17,7 @@ pub fn check_file(file: PathBuf, process: &ProcessContext) -> (String, Result<()
     {
         errors.push(ConfigError::File { path: file.clone(), why: e.to_string() });
     }
+
     let mut report = String::new();
     let mut line = |text: String| _ = writeln!(report, "{text}");
     if errors.is_empty() {
@@ -25,6 +26,7 @@ pub fn check_file(file: PathBuf, process: &ProcessContext) -> (String, Result<()
         line(format!("clients connect to: {}", listeners.collect::<Vec<_>>().join(", ")));
         line(format!("data directory: {}", config.data_dir.display()));
     }
+
     for (name, key) in &config.other_names {
         line(format!("{name} sets {key}={}", config.value_of(key).unwrap_or_default()));
     }
@@ -32,6 +34,8 @@ pub fn check_file(file: PathBuf, process: &ProcessContext) -> (String, Result<()
         let names: Vec<&str> = config.without_effect.keys().map(String::as_str).collect();
         line(format!("without effect: {}", names.join(", ")));
     }
-    config.warnings.into_iter().for_each(line);
+    for warning in config.warnings {
+        line(warning);
+    }
     (report, if errors.is_empty() { Ok(()) } else { Err(ConfigErrors(errors)) })
 }

@@ -60,6 +60,7 @@ impl ClientConfig {
                     );
                 }
             };
+
         match load(Settings::new(all, "")) {
             Err(why) if uses_tls => Err(why),
             tls => Ok(ClientConfig { uses_tls, tls: Some(tls), login }),
@@ -84,19 +85,20 @@ fn check_credential_files(all: &BTreeMap<String, String>) -> Result<(), String> 
         let mut files = KEYS.into_iter().flatten().filter(|key| key.ends_with(".location"));
         files.any(|key| !TRUST_FILES.contains(key) && key.eq_ignore_ascii_case(name))
     };
+
     // The options have the TLS keys for a token's issuer. If they are invalid, nothing uses them.
     let options = all.get("sasl.jaas.config").and_then(|text| jaas::options(text).ok()).unwrap_or_default();
     for (name, value) in all.iter().chain(&options) {
         let value = value.trim();
-        let file = match name == TOKEN_URL {
-            true => value.strip_prefix("file://").or(value.strip_prefix("file:")),
+        let file = if name == TOKEN_URL {
+            value.strip_prefix("file://").or(value.strip_prefix("file:"))
+        } else {
             // PEM text may stand in the place of its file.
-            false => {
-                (is_identity_file(name) && !value.is_empty() && !value.contains("-----")).then_some(value)
-            }
+            (is_identity_file(name) && !value.is_empty() && !value.contains("-----")).then_some(value)
         };
+
         let is_inside =
-            |path: &Path| path.starts_with(dir) && path.components().all(|it| it != Component::ParentDir);
+            |path: &Path| path.starts_with(dir) && path.components().all(|part| part != Component::ParentDir);
         if file.is_some_and(|file| !is_inside(Path::new(file))) {
             return Err(format!("{name} may only name a file in {dir}"));
         }
@@ -109,11 +111,14 @@ fn login(all: &BTreeMap<String, String>) -> Result<Credentials, String> {
     let options = all.get("sasl.jaas.config").map(|text| jaas::options(text)).transpose();
     let options = options.map_err(|why| format!("sasl.jaas.config {why}"))?.unwrap_or_default();
     let get = |name: &str| options.get(name).or(all.get(&format!("sasl.{name}"))).map_or("", String::as_str);
+
     let mechanism = all.get("sasl.mechanism").map_or(get("mechanisms"), String::as_str).trim().to_uppercase();
     if mechanism == OAUTHBEARER {
         return TokenLogin::new(all, &options).map(Credentials::Token).map_err(|e| format!("{e:#}"));
     }
-    let (user, password) = (get("username"), get("password"));
+
+    let user = get("username");
+    let password = get("password");
     let login = PasswordLogin::new(&mechanism, user, password)
         .ok_or("set sasl.mechanism to PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER")?;
     if user.is_empty() || password.is_empty() {

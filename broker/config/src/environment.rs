@@ -22,50 +22,33 @@ const BITNAMI: &str = "KAFKA_CFG_";
 
 type Environment = BTreeMap<String, String>;
 
-/// Adds the settings in the environment to `values`. Returns warnings about the variables that are ignored.
-///
 /// Kafka's variables apply only on request: a broker that has always ignored `KAFKA_LOG_DIRS` must not change its directory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum KafkaVariables {
+    Applied,
+    Ignored,
+}
+
+/// A variable of Kafka's images, and the broker key that it sets.
+struct Setting<'a> {
+    key: String,
+    name: &'a str,
+    value: &'a str,
+}
+
+/// Adds the settings in the environment to `values`. Returns warnings about the variables that are ignored.
 pub(super) fn apply(
     environment: &Environment,
-    uses_kafka_variables: bool,
+    kafka_variables: KafkaVariables,
     values: &mut Values,
     errors: &mut Vec<ConfigError>,
 ) -> Vec<String> {
-    let mut warnings = Vec::new();
-    let of_kafka = environment
-        .iter()
-        .filter(|(name, value)| name.starts_with("KAFKA_") && !is_from_kubernetes(name, value));
-    let (mut settings, mut others) = (Vec::new(), Vec::new());
-    for (name, value) in
-        of_kafka.chain(environment.get_key_value("CLUSTER_ID").filter(|_| uses_kafka_variables))
-    {
-        match kafka_key(name) {
-            Some(key) => settings.push((key, name, value)),
-            None => others.push(name.as_str()),
-        }
-    }
-    if uses_kafka_variables {
-        // An environment with both prefixes was made for Bitnami's image, which reads only its own.
-        settings.sort_by_key(|(key, name, _)| (kafka::precedence(key), name.starts_with(BITNAMI)));
-        warnings.extend(overridden(&settings));
-        if let Some((_, name, _)) = settings.iter().find(|(key, ..)| key == "zookeeper.connect") {
-            warnings.push(format!(
-                "{name} has no effect: brokers do not find each other through ZooKeeper. Several brokers need controller.quorum.voters to form one cluster"
-            ));
-        }
-        for (key, name, value) in settings {
-            values.add(vec![(key, value.clone())], &Source::Environment(name.clone()), errors);
-        }
-        if !others.is_empty() {
-            warnings.push(format!(
-                "these environment variables are not broker settings, and are ignored: {}",
-                others.join(", ")
-            ));
-        }
-    } else if !settings.is_empty() {
-        let names = Vec::from_iter(settings.iter().map(|(_, name, _)| name.as_str())).join(", ");
-        warnings.push(format!("these environment variables are ignored unless the broker is started with --kafka-environment: {names}"));
-    }
+    let mut warnings = match kafka_variables {
+        KafkaVariables::Applied => apply_kafka_variables(environment, values, errors),
+        KafkaVariables::Ignored => ignored_kafka_variables(environment).into_iter().collect(),
+    };
+
+    // Chronik's own variables come later, and so take precedence.
     for key in KEYS.iter() {
         let name = key.env_name();
         if let Some(value) = environment.get(&name) {
@@ -77,15 +60,72 @@ pub(super) fn apply(
             values.add(vec![(key.to_string(), value.clone())], &Source::Environment(name), errors);
         }
     }
+
     warnings.extend(unknown_variables(environment));
     warnings
 }
 
-/// Warnings about variables whose key a later one sets to another value. `settings` has each one's key, name and value.
-fn overridden(settings: &[(String, &String, &String)]) -> Vec<String> {
-    let (mut latest, mut warnings) = (BTreeMap::new(), Vec::new());
-    for (key, name, value) in settings {
-        let (key, value) = (find(key).map_or(key.as_str(), |known| known.name), value.trim());
+fn with_kafka_prefix(environment: &Environment) -> impl Iterator<Item = (&String, &String)> {
+    environment.iter().filter(|(name, value)| name.starts_with("KAFKA_") && !is_from_kubernetes(name, value))
+}
+
+/// Adds the settings in the variables of Kafka's images to `values`. Returns warnings about those that have no effect.
+fn apply_kafka_variables(
+    environment: &Environment,
+    values: &mut Values,
+    errors: &mut Vec<ConfigError>,
+) -> Vec<String> {
+    let mut settings = Vec::new();
+    let mut others = Vec::new();
+    for (name, value) in with_kafka_prefix(environment).chain(environment.get_key_value("CLUSTER_ID")) {
+        match kafka_key(name) {
+            Some(key) => settings.push(Setting { key, name, value }),
+            None => others.push(name.as_str()),
+        }
+    }
+    // An environment with both prefixes was made for Bitnami's image, which reads only its own.
+    settings.sort_by_key(|setting| (kafka::precedence(&setting.key), setting.name.starts_with(BITNAMI)));
+
+    let mut warnings = overridden(&settings);
+    if let Some(Setting { name, .. }) = settings.iter().find(|setting| setting.key == "zookeeper.connect") {
+        warnings.push(format!(
+            "{name} has no effect: brokers do not find each other through ZooKeeper. Several brokers need controller.quorum.voters to form one cluster"
+        ));
+    }
+    if !others.is_empty() {
+        warnings.push(format!(
+            "these environment variables are not broker settings, and are ignored: {}",
+            others.join(", ")
+        ));
+    }
+
+    for Setting { key, name, value } in settings {
+        values.add(vec![(key, value.to_string())], &Source::Environment(name.to_string()), errors);
+    }
+    warnings
+}
+
+/// A warning about the variables that would set a key if those of Kafka's images were applied.
+fn ignored_kafka_variables(environment: &Environment) -> Option<String> {
+    let names = with_kafka_prefix(environment).map(|(name, _)| name.as_str());
+    let settings: Vec<&str> = names.filter(|name| kafka_key(name).is_some()).collect();
+    if settings.is_empty() {
+        return None;
+    }
+
+    let names = settings.join(", ");
+    Some(format!(
+        "these environment variables are ignored unless the broker is started with --kafka-environment: {names}"
+    ))
+}
+
+/// Warnings about variables whose key a later one sets to another value.
+fn overridden(settings: &[Setting<'_>]) -> Vec<String> {
+    let mut latest = BTreeMap::new();
+    let mut warnings = Vec::new();
+    for Setting { key, name, value } in settings {
+        let key = find(key).map_or(key.as_str(), |known| known.name);
+        let value = value.trim();
         // This id means that none is set.
         if (key, value) != ("broker.id", "-1")
             && let Some((earlier, other)) = latest.insert(key, (name, value))
@@ -102,15 +142,17 @@ fn kafka_key(variable: &str) -> Option<String> {
     if let Some((_, key)) = ALIASES.iter().find(|(name, _)| *name == variable) {
         return Some((*key).to_string());
     }
+
     let rest = variable.strip_prefix(BITNAMI).or_else(|| variable.strip_prefix("KAFKA_"))?;
     let parts = rest.to_lowercase().replace("___", "-");
-    let mut key = Vec::from_iter(parts.split("__").map(|part| part.replace('_', "."))).join("_");
+    let mut key = parts.split("__").map(|part| part.replace('_', ".")).collect::<Vec<_>>().join("_");
     if variable.starts_with(BITNAMI) {
         // It knows these two names of listeners, and needs no `__` in them.
         key = key
             .replace(".name.sasl.ssl.", ".name.sasl_ssl.")
             .replace(".name.sasl.plaintext.", ".name.sasl_plaintext.");
     }
+
     let is_known = find(&key).is_some()
         || tls::is_key(&key)
         || authentication::is_key(&key)
@@ -161,7 +203,7 @@ mod tests {
         let environment =
             variables.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
         let (mut values, mut errors) = (Values::default(), Vec::new());
-        let warnings = apply(&environment, true, &mut values, &mut errors);
+        let warnings = apply(&environment, KafkaVariables::Applied, &mut values, &mut errors);
         assert!(errors.is_empty(), "{errors:?}");
         (values, warnings)
     }

@@ -42,20 +42,29 @@ pub(super) enum EscapeError {
     TrailingBackslash,
 }
 
-/// Parses a file into key-value pairs, in order. Unless its name says that it has Java properties, its text decides.
-pub(super) fn parse(bytes: &[u8], is_properties: bool) -> Result<Vec<(String, String)>, ParseError> {
+/// What the name of a file says about its format.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Format {
+    Properties,
+    /// Its text decides between YAML and Java properties.
+    Unknown,
+}
+
+/// Parses a file into key-value pairs, in order.
+pub(super) fn parse(bytes: &[u8], format: Format) -> Result<Vec<(String, String)>, ParseError> {
     if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
         return Err(ParseError::Utf16);
     }
     let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-    let (text, foreign) = match std::str::from_utf8(bytes) {
+    let (text, not_utf8_at) = match std::str::from_utf8(bytes) {
         Ok(text) => (Cow::Borrowed(text), None),
         // Java reads properties as Latin-1, which has a character for every byte.
         Err(e) => (Cow::Owned(bytes.iter().copied().map(char::from).collect()), Some(e.valid_up_to())),
     };
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    if !is_properties && !has_equals_signs(&text) {
-        if let Some(at) = foreign {
+
+    if format == Format::Unknown && !has_equals_signs(&text) {
+        if let Some(at) = not_utf8_at {
             let line = 1 + bytes.iter().take(at).filter(|byte| **byte == b'\n').count();
             return Err(ParseError::NotUtf8 { line });
         }
@@ -63,15 +72,16 @@ pub(super) fn parse(bytes: &[u8], is_properties: bool) -> Result<Vec<(String, St
             return Ok(pairs);
         }
     }
+
     let pairs = parse_properties(&text)?;
     // The lines of a private key would be reported as unknown keys.
     let is_cut = |(name, value): &(String, String)| {
         name.starts_with("-----") || value.matches("-----BEGIN").count() > value.matches("-----END").count()
     };
-    match pairs.iter().any(is_cut) {
-        true => Err(ParseError::CutPem),
-        false => Ok(pairs),
+    if pairs.iter().any(is_cut) {
+        return Err(ParseError::CutPem);
     }
+    Ok(pairs)
 }
 
 /// Whether a line has `=` after its key. YAML has that only within a block of text, such as PEM.
@@ -86,6 +96,7 @@ fn has_equals_signs(text: &str) -> bool {
             .is_some_and(|(key, value)| !key.contains('#') && value.trim_start().starts_with(['|', '>']));
         true
     });
+
     let lines = outside_blocks.map(|line| line.trim_start_matches(BLANKS));
     let mut settings = lines.filter(|line| !line.starts_with(['#', '!']));
     settings.any(|line| {
@@ -102,6 +113,7 @@ fn parse_yaml(text: &str) -> Result<Option<Vec<(String, String)>>, ParseError> {
         Value::String(_) => return Ok(None),
         _ => return Err(ParseError::NotAMap),
     };
+
     let is_scalar = |value: &Value| matches!(value, Value::String(_) | Value::Number(_) | Value::Bool(_));
     for (name, value) in &map {
         let name = name.as_str().ok_or_else(|| ParseError::KeyNotText(format!("{name:?}")))?;
@@ -114,6 +126,7 @@ fn parse_yaml(text: &str) -> Result<Option<Vec<(String, String)>>, ParseError> {
             return Err(ParseError::NestedValue(name.to_string()));
         }
     }
+
     let document = serde_yaml::Deserializer::from_str(text);
     document.deserialize_map(AsWritten(&map)).map(Some).map_err(|e| ParseError::Yaml(e.to_string()))
 }
@@ -156,6 +169,8 @@ fn parse_properties(text: &str) -> Result<Vec<(String, String)>, ParseError> {
         if logical.is_empty() || logical.starts_with(['#', '!']) {
             continue;
         }
+
+        // An even number of backslashes at the end are escaped ones.
         while logical.chars().rev().take_while(|c| *c == '\\').count() % 2 == 1 {
             logical.pop();
             match lines.next() {
@@ -163,6 +178,7 @@ fn parse_properties(text: &str) -> Result<Vec<(String, String)>, ParseError> {
                 None => break,
             }
         }
+
         let (key, value) = property(&logical).map_err(|why| ParseError::Escape { line: number + 1, why })?;
         match pairs.iter_mut().find(|(earlier, _)| *earlier == key) {
             Some(earlier) => earlier.1 = value,
@@ -175,8 +191,10 @@ fn parse_properties(text: &str) -> Result<Vec<(String, String)>, ParseError> {
 /// What Java's properties take for white space within a line.
 const BLANKS: [char; 3] = [' ', '\t', '\u{c}'];
 
+/// Splits a line into its key and its value, and replaces the escapes in both.
 fn property(line: &str) -> Result<(String, String), EscapeError> {
-    let (mut key, mut value) = (String::new(), String::new());
+    let mut key = String::new();
+    let mut value = String::new();
     let mut in_value = false;
     let mut chars = line.chars().peekable();
     while let Some(c) = chars.next() {
@@ -250,8 +268,8 @@ mod tests {
             ("log.cleaner.min.cleanable.ratio", ".5"),
             ("chronik.cluster.id", "0x10"),
         ];
-        assert_eq!(parse(text.as_bytes(), false).unwrap(), pairs(&want));
-        assert_eq!(parse(b"# nothing\n", false).unwrap(), vec![]);
+        assert_eq!(parse(text.as_bytes(), Format::Unknown).unwrap(), pairs(&want));
+        assert_eq!(parse(b"# nothing\n", Format::Unknown).unwrap(), vec![]);
         for (bad, word) in [
             (&b"- 1"[..], "map"),
             (b"broker: {id: 3}", "in full"),
@@ -261,7 +279,7 @@ mod tests {
             (b"a: 1\r\nbroker.rack: Z\xfcrich", "line 2 is not UTF-8"),
             (b"\xff\xfea\0", "UTF-16"),
         ] {
-            assert!(parse(bad, false).unwrap_err().to_string().contains(word), "{bad:?}");
+            assert!(parse(bad, Format::Unknown).unwrap_err().to_string().contains(word), "{bad:?}");
         }
     }
 
@@ -281,10 +299,10 @@ mod tests {
         ];
         for ends in ["\n", "\r\n", "\r"] {
             let text = text.replace('\n', ends);
-            assert_eq!(parse(text.as_bytes(), true).unwrap(), pairs(&want), "{ends:?}");
+            assert_eq!(parse(text.as_bytes(), Format::Properties).unwrap(), pairs(&want), "{ends:?}");
         }
         for bad in [&b"\na=\\u00"[..], b"\na=\\udc00", b"\na=\\ud83dx"] {
-            assert!(parse(bad, true).unwrap_err().to_string().contains("line 2"), "{bad:?}");
+            assert!(parse(bad, Format::Properties).unwrap_err().to_string().contains("line 2"), "{bad:?}");
         }
     }
 
@@ -298,12 +316,18 @@ mod tests {
             "\u{feff}broker.id: 7\r\nbroker.rack: 'a=b: c'\r\n",
             "{broker.id: 7, broker.rack: 'a=b: c'}",
         ] {
-            assert_eq!(parse(text.as_bytes(), false).as_ref(), Ok(&want), "{text:?}");
+            assert_eq!(parse(text.as_bytes(), Format::Unknown).as_ref(), Ok(&want), "{text:?}");
         }
-        assert_eq!(parse(b"broker.id 7", false), Ok(pairs(&[("broker.id", "7")])));
+        assert_eq!(parse(b"broker.id 7", Format::Unknown), Ok(pairs(&[("broker.id", "7")])));
         let blocks = b"a: |\n  cGVt==\nb: >-\n  required\n  user_a=x;\n";
-        assert_eq!(parse(blocks, false), Ok(pairs(&[("a", "cGVt==\n"), ("b", "required user_a=x;")])));
+        assert_eq!(
+            parse(blocks, Format::Unknown),
+            Ok(pairs(&[("a", "cGVt==\n"), ("b", "required user_a=x;")]))
+        );
         // Latin-1, as Java reads it.
-        assert_eq!(parse(b"broker.rack=Z\xfcrich", false), Ok(pairs(&[("broker.rack", "Z\u{fc}rich")])));
+        assert_eq!(
+            parse(b"broker.rack=Z\xfcrich", Format::Unknown),
+            Ok(pairs(&[("broker.rack", "Z\u{fc}rich")]))
+        );
     }
 }

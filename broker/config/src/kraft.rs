@@ -32,6 +32,8 @@ pub(super) fn apply(
     if config.raw.peer_listener.is_some() {
         return;
     }
+
+    // Kafka's voters take precedence over its bootstrap servers. Both count as without effect until they are followed.
     let seeds = values.set.remove(SEEDS).map(|(seeds, _)| seeds);
     values.without_effect.extend(seeds.map(|seeds| (SEEDS.to_string(), seeds)));
     let list = |key: &'static str| Some((key, values.without_effect.get(key)?.clone()));
@@ -40,6 +42,7 @@ pub(super) fn apply(
     else {
         return;
     };
+
     match derive(config, values, process, &text) {
         Ok(derived) if derived.is_empty() => {}
         Ok(derived) => {
@@ -47,19 +50,29 @@ pub(super) fn apply(
             values.without_effect.remove(key);
             values.other_names.insert(key.to_string(), PEER_LISTENER);
             for (name, value) in derived {
-                if values.set.contains_key(name) {
-                    continue;
-                }
-                let origin = Source::Derived(key);
-                match find(name).map_or(Ok(()), |row| row.apply(config, &value)) {
-                    Ok(()) => _ = values.set.insert(name.to_string(), (value, origin)),
-                    Err(allowed) => errors.push(ConfigError::BadValue { key: name.into(), value, origin, allowed }),
-                }
-            }
-        }
-        Err(why) => config.warnings.push(format!(
+    set_unless_set(config, values, name, value, Source::Derived(key), errors);
+}
+}
+Err(why) => config.warnings.push(format!(
             "{key} has no effect, so this broker is a cluster of its own: {why}. To form one cluster, set {PEER_LISTENER} on all brokers, and {SEEDS} on all but the first"
         )),
+    }
+}
+
+fn set_unless_set(
+    config: &mut Config,
+    values: &mut Values,
+    name: &str,
+    value: String,
+    origin: Source,
+    errors: &mut Vec<ConfigError>,
+) {
+    if values.set.contains_key(name) {
+        return;
+    }
+    match find(name).map_or(Ok(()), |key| key.apply(config, &value)) {
+        Ok(()) => _ = values.set.insert(name.to_string(), (value, origin)),
+        Err(allowed) => errors.push(ConfigError::BadValue { key: name.into(), value, origin, allowed }),
     }
 }
 
@@ -73,6 +86,7 @@ fn derive(
     let voters = parse(text)?;
     let names = values.without_effect.get(CONTROLLER_LISTENERS).map_or("", String::as_str);
     let listener = listeners::first_of(&config.raw.listeners, names);
+
     let is_this = |voter: &&Voter| match voter.id {
         Some(id) => id == config.broker_id.0,
         None => listener.as_ref().is_some_and(|(_, bind)| is_own(&voter.address, bind, config, process)),
@@ -85,24 +99,26 @@ fn derive(
     }
     let this = this.ok_or("it does not name this broker")?;
     let (name, bind) = listener.ok_or_else(|| format!("no listener is in {CONTROLLER_LISTENERS}"))?;
+
     // The peer port gives access to all records, so it must not be less protected than the file asks for.
     if config.protocol_of(&name) != SecurityProtocol::Plaintext
         && config.raw.peer_tls != Some(TlsMode::Required)
     {
         return Err(format!("listener {name} is secured, which needs chronik.peer.tls=required"));
     }
-    if let Some(dir) =
-        config.raw.data_dir.clone().or_else(|| default_data_dir(process)).filter(|dir| has_own_cluster(dir))
-    {
+    let data_dir = config.raw.data_dir.clone().or_else(|| default_data_dir(process));
+    if let Some(dir) = data_dir.filter(|dir| has_own_cluster(dir)) {
         return Err(format!("{} holds a cluster that was created without these voters", dir.display()));
     }
+
     let others = voters.iter().filter(|voter| voter.address != this.address);
+    let seeds: Vec<String> = others.map(|voter| voter.address.to_string()).collect();
     // Without a host, the listener accepts IPv4 and IPv6.
     let bind = if bind.host.is_empty() { format!(":{}", bind.port) } else { bind.to_string() };
     Ok(vec![
         (PEER_LISTENER, bind),
         ("chronik.peer.advertised", this.address.to_string()),
-        (SEEDS, Vec::from_iter(others.map(|voter| voter.address.to_string())).join(",")),
+        (SEEDS, seeds.join(",")),
         ("chronik.expected.brokers", voters.len().to_string()),
     ])
 }

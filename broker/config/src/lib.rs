@@ -1,12 +1,17 @@
-//! The broker's static configuration: typed and validated once. Each error names the key, its value, the source of the
-//! value and what is accepted.
+//! The broker's static configuration, and the [`sasl`] mechanisms that it sets up. It is typed and validated once. Each error
+//! names the key, its value, the source of the value and what is accepted.
 //!
 //! Sources, from the lowest to the highest precedence: defaults, the file of `--config`, the environment, flags, `--set`.
 //! Dynamic settings are metadata and are not read here. A key that can be set in both ways is defined in the table of
 //! the metadata and resolved there ([`Config::local`]).
+//!
+//! This is the inside of the program `chronik`, not a stable interface.
 
 // `println!` and `eprintln!` panic when the output is closed.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
+// For readable functions: see CONTRIBUTING.md.
+#![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::fn_params_excessive_bools, clippy::match_bool))]
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::from_iter_instead_of_collect))]
 
 mod args;
 mod authentication;
@@ -21,6 +26,7 @@ mod keys;
 mod kraft;
 mod listeners;
 mod memory;
+mod resolve;
 mod restore;
 pub mod sasl;
 mod tier;
@@ -38,22 +44,23 @@ pub use check::check_file;
 use chronik_common::audit::AuditConfig;
 use chronik_core::metadata::LocalConfig;
 use chronik_core::metadata::config::table::broker_setting;
-use chronik_core::metadata::config::{CORDONED, ConfigError as SettingError, check_cordoned, groups};
 use chronik_core::security::acl::Policy;
 use chronik_core::security::quota::Windows;
-use chronik_core::wal::profile::{self, WalProfile};
+use chronik_core::wal::profile::WalProfile;
 use chronik_peer::TlsMode;
 use chronik_protocol::ids::BrokerId;
 use chronik_storage::wal::FlushMode;
 pub use client::ClientConfig;
 pub use data_dir::default_data_dir;
+use environment::KafkaVariables;
+use file::Format;
 use keys::optional;
 pub use keys::{KEYS, Key, find, listing};
 pub use listeners::{AddressError, HostPort, Listener, PeerListener};
 pub use restore::{Choice, RestoreSettings};
 use thiserror::Error;
 pub use tls::{TlsPorts, altered_tls};
-use values::{Values, has_placeholder, profile_key};
+use values::{Values, profile_key};
 
 /// Whether the WAL uses io_uring.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -79,7 +86,7 @@ pub struct Config {
     /// At least one; names are unique.
     pub listeners: Vec<Listener>,
     /// The name of one of `listeners`.
-    pub inter_broker_listener: String,
+    pub(crate) inter_broker_listener: String,
     /// `None`: this broker is alone in its cluster.
     pub peer_listener: Option<PeerListener>,
     /// Peer addresses of other brokers.
@@ -143,9 +150,9 @@ pub struct Config {
     /// The name of the machine that this directory is for.
     pub placement_node: Option<String>,
     /// Every key that was set, with its value and its source; without defaults.
-    pub set_keys: BTreeMap<String, (String, Source)>,
+    pub(crate) set_keys: BTreeMap<String, (String, Source)>,
     /// Keys of Kafka that set another key, by that key.
-    pub other_names: BTreeMap<String, &'static str>,
+    pub(crate) other_names: BTreeMap<String, &'static str>,
     /// Keys of Kafka that were set and have no effect, with their values.
     pub without_effect: BTreeMap<String, String>,
     /// Warnings to log at startup, one sentence each.
@@ -294,14 +301,19 @@ impl Config {
     fn read(args: &BrokerArgs, process: &ProcessContext) -> (Config, Vec<ConfigError>) {
         let mut errors = Vec::new();
         let mut values = Values::default();
+
+        // A later source overrides an earlier one.
         if let Some(path) = &args.config {
             match read_file(path) {
                 Ok(pairs) => values.add(pairs, &Source::File(path.clone()), &mut errors),
                 Err(why) => errors.push(ConfigError::File { path: path.clone(), why }),
             }
         }
-        let warnings =
-            environment::apply(&process.environment, args.kafka_environment, &mut values, &mut errors);
+
+        let kafka_variables =
+            if args.kafka_environment { KafkaVariables::Applied } else { KafkaVariables::Ignored };
+        let warnings = environment::apply(&process.environment, kafka_variables, &mut values, &mut errors);
+
         for (flag, name, value) in args.keys() {
             values.add(vec![(name.to_string(), value)], &Source::Flag(flag), &mut errors);
         }
@@ -313,6 +325,7 @@ impl Config {
                 None => errors.push(ConfigError::BadSet(pair.clone())),
             }
         }
+
         Config { warnings, ..Config::default() }.build(values, process, errors)
     }
 
@@ -328,12 +341,13 @@ impl Config {
         ];
         let known = known.map(|(name, value)| (name.to_string(), value));
         values.add(known.to_vec(), &Source::RunningBroker, &mut errors);
-        match file::parse(text.as_bytes(), false) {
+        match file::parse(text.as_bytes(), Format::Unknown) {
             Ok(pairs) => values.add(pairs, &Source::File(PathBuf::from("broker.yaml")), &mut errors),
             Err(why) => {
                 errors.push(ConfigError::File { path: PathBuf::from("broker.yaml"), why: why.to_string() })
             }
         }
+
         let process = ProcessContext::without_environment();
         let (next, mut errors) = Config::default().build(values, &process, errors);
         if errors.is_empty() {
@@ -373,47 +387,59 @@ impl Config {
                 errors.push(ConfigError::BadValue { key: key.name.into(), value, origin: source, allowed });
             }
         }
+
         kraft::apply(config, &mut values, process, &mut errors);
+
+        // Keys that were not set follow those that were, and the machine.
         config.raise(&mut values);
         if let Some(limit) = process.memory_limit {
             memory::fit(config, &mut values, limit);
         }
+
+        // The size of the WAL may depend on its disk, which is known only when its directory is.
         config.resolve(&values, process, &mut errors);
         if let Some(disk_bytes) = process.disk_bytes.and_then(|disk_bytes| disk_bytes(&config.wal_dir)) {
             memory::fit_wal(config, &mut values, disk_bytes);
         }
+
         if config.is_kraft_voter {
             values.without_effect.remove(kraft::CONTROLLER_LISTENERS);
         }
         tier::check(config, &mut values, &mut errors);
         config.tls = tls::load(config, &mut values, &mut errors);
         config.warnings.extend(tls::open_peer_port(config));
+
+        // Connections with TLS take more memory.
         if let Some(limit) = process.memory_limit {
             memory::fit_connections(config, &mut values, limit);
         }
         authentication::load(config, &mut values, &mut errors);
-        (config.set_keys, config.without_effect, config.other_names) =
-            (values.set, values.without_effect, values.other_names);
+
+        config.set_keys = values.set;
+        config.without_effect = values.without_effect;
+        config.other_names = values.other_names;
         (self, errors)
     }
 
     /// Raises limits that were not set to what other keys need.
     fn raise(&mut self, values: &mut Values) {
+        // WAL files have whole MiB.
         self.wal_file_bytes &= !((1 << 20) - 1);
-        let (requests, wal) = ("chronik.request.memory.bytes", "chronik.wal.size.bytes");
-        for (name, limit, needed, by) in [
-            (
-                requests,
-                self.request_memory_bytes as u64,
-                self.request_bytes_max as u64,
-                "socket.request.max.bytes",
-            ),
-            (wal, self.wal_size_bytes, 4 * self.wal_file_bytes, "chronik.wal.file.bytes"),
-        ] {
-            let key = find(name).filter(|_| limit < needed && !values.set.contains_key(name));
-            if key.is_some_and(|key| key.apply(self, &needed.to_string()).is_ok()) {
-                values.set.insert(name.to_string(), (needed.to_string(), Source::Raised(by)));
-            }
+
+        if self.request_memory_bytes < self.request_bytes_max {
+            let needed = self.request_bytes_max as u64;
+            self.raise_unless_set(values, "chronik.request.memory.bytes", needed, "socket.request.max.bytes");
+        }
+        let needed = 4 * self.wal_file_bytes;
+        if self.wal_size_bytes < needed {
+            self.raise_unless_set(values, "chronik.wal.size.bytes", needed, "chronik.wal.file.bytes");
+        }
+    }
+
+    fn raise_unless_set(&mut self, values: &mut Values, name: &str, needed: u64, needed_by: &'static str) {
+        let Some(key) = find(name).filter(|_| !values.set.contains_key(name)) else { return };
+        if key.apply(self, &needed.to_string()).is_ok() {
+            values.set.insert(name.to_string(), (needed.to_string(), Source::Raised(needed_by)));
         }
     }
 
@@ -479,131 +505,14 @@ impl Config {
         let key = find(name)?;
         Some(self.set_keys.get(key.name).map_or(key.default, |(value, _)| value.as_str()))
     }
-
-    /// Checks keys that depend on each other, and sets the fields that are derived from several keys.
-    fn resolve(&mut self, values: &Values, process: &ProcessContext, errors: &mut Vec<ConfigError>) {
-        let mut reject = |key: &str, why: String| {
-            let (value, origin) = values.get(key);
-            errors.push(ConfigError::BadValue { key: key.into(), value, origin, allowed: why });
-        };
-        let controllers = values.without_effect.get(kraft::CONTROLLER_LISTENERS).map_or("", String::as_str);
-        let mut wrong = Vec::new();
-        let binds = listeners::binds(&self.raw.listeners, &self.raw.protocols, controllers, &mut wrong);
-        self.listeners = match &self.placement_dir {
-            None => {
-                let (advertised, host) = (&self.raw.advertised, process.host_name.as_deref());
-                listeners::advertise(binds, advertised, controllers, host, &mut wrong)
-            }
-            Some(_) => {
-                let unplaced = |(name, bind): listeners::Bind| {
-                    let advertised = bind.clone();
-                    Listener { name, bind, advertised }
-                };
-                binds.into_iter().map(unplaced).collect()
-            }
-        };
-        wrong.into_iter().for_each(|invalid| reject(invalid.key, invalid.why));
-        if self.placement_dir.is_some() {
-            for (key, set) in [
-                ("advertised.listeners", !self.raw.advertised.is_empty()),
-                ("broker.rack", self.rack.is_some()),
-            ] {
-                if set {
-                    reject(
-                        key,
-                        "must not be set together with chronik.placement.dir, which provides it".to_string(),
-                    );
-                }
-            }
-        }
-        let inter_broker = self.raw.inter_broker.to_uppercase();
-        if let Some(first) = self.listeners.first() {
-            self.inter_broker_listener =
-                if inter_broker.is_empty() { first.name.clone() } else { inter_broker };
-            if !self.listeners.iter().any(|l| l.name == self.inter_broker_listener) {
-                let names: Vec<&str> = self.listeners.iter().map(|l| l.name.as_str()).collect();
-                reject(
-                    "inter.broker.listener.name",
-                    format!("must be one of the listeners: {}", names.join(", ")),
-                );
-            }
-        }
-        match listeners::peers(&self.raw, &self.listeners, process.host_name.as_deref()) {
-            Ok((listener, seeds)) => (self.peer_listener, self.seeds) = (listener, seeds),
-            Err(invalid) => reject(invalid.key, invalid.why),
-        }
-        if self.wal_size_bytes < 4 * self.wal_file_bytes {
-            let why = format!("must be at least four WAL files of {} bytes", self.wal_file_bytes);
-            reject("chronik.wal.size.bytes", why);
-        }
-        // A value that is not a number has already been rejected.
-        let number = |name: &str| values.get(name).0.trim().parse().unwrap_or_default();
-        if number("log.cleaner.min.compaction.lag.ms") > number("log.cleaner.max.compaction.lag.ms") {
-            self.warnings.push(
-                "log.cleaner.min.compaction.lag.ms is above log.cleaner.max.compaction.lag.ms, so compaction may come late"
-                    .to_string(),
-            );
-        }
-        for of in ["default", "offsets.topic", "transaction.state.log"] {
-            let key = format!("{of}.replication.factor");
-            let factor = number(&key);
-            if factor > 1 && values.set.contains_key(&key) && self.peer_listener.is_none() {
-                self.warnings.push(format!(
-                    "{key}={factor}: topics with this replication factor cannot be created, because this broker is alone (chronik.peer.listener is not set)"
-                ));
-            }
-        }
-        let directories = values.set.iter().filter(|(key, _)| key.ends_with(".dir"));
-        for (key, (value, _)) in directories.filter(|(_, (value, _))| value.starts_with(['"', '\''])) {
-            self.warnings.push(format!("{key}={value}: the quotes are part of the directory's name"));
-        }
-        if let Err(SettingError::OutOfBounds { name, relation, other }) = groups::check_brokers(number) {
-            reject(name, format!("must be {relation} {other}"));
-        }
-        self.wal_profiles =
-            profile::built_in().into_iter().map(|(name, (p, _))| (name.to_string(), p)).collect();
-        for (key, (value, _)) in &values.set {
-            // Kafka would replace the placeholder. Here, a key that takes any text would accept it literally.
-            if has_placeholder(value) {
-                reject(key, "write the value itself: config.providers have no effect".to_string());
-            }
-            let Some((name, field)) = profile_key(key) else { continue };
-            // A new profile is a copy of the default one; `add` has already checked the name.
-            let template = profile::built_in().remove(profile::DEFAULT_PROFILE).map(|(p, _)| p);
-            let entry = match template {
-                Some(template) => self.wal_profiles.entry(name.to_string()).or_insert(template),
-                None => continue,
-            };
-            if let Err(e) = entry.set(field, value.trim()) {
-                reject(key, e.to_string());
-            }
-        }
-        if !self.wal_profiles.contains_key(&self.wal_profile) {
-            let names: Vec<&str> = self.wal_profiles.keys().map(String::as_str).collect();
-            reject("chronik.wal.profile", format!("must be one of the WAL profiles: {}", names.join(", ")));
-        }
-        match self.raw.data_dir.clone().or_else(|| default_data_dir(process)) {
-            Some(dir) => {
-                self.metadata_dir = self.raw.metadata_dir.clone().unwrap_or_else(|| dir.join("metadata"));
-                self.wal_dir = self.raw.wal_dir.clone().unwrap_or_else(|| dir.join("wal"));
-                if [&dir, &self.wal_dir].contains(&&self.metadata_dir) {
-                    reject("chronik.metadata.dir", "must be a directory of its own".to_string());
-                }
-                if let Err(SettingError::BadValue { why, .. }) = check_cordoned(&values.get(CORDONED).0, &dir)
-                {
-                    reject(CORDONED, why);
-                }
-                self.data_dir = dir;
-            }
-            None => errors.push(ConfigError::NoDataDir),
-        }
-    }
 }
 
 /// The keys and values of a file with Java properties or YAML.
-pub fn read_file(path: &Path) -> Result<Vec<(String, String)>, String> {
+fn read_file(path: &Path) -> Result<Vec<(String, String)>, String> {
     let bytes = std::fs::read(path).map_err(|e| e.to_string())?;
-    file::parse(&bytes, path.extension().is_some_and(|e| e == "properties")).map_err(|e| e.to_string())
+    let is_properties = path.extension().is_some_and(|extension| extension == "properties");
+    let format = if is_properties { Format::Properties } else { Format::Unknown };
+    file::parse(&bytes, format).map_err(|e| e.to_string())
 }
 
 #[cfg(test)]

@@ -137,6 +137,7 @@ pub(super) fn binds(
             return Vec::new();
         }
     };
+
     let all = binds.len();
     binds.retain(|(name, _)| !is_in(name, controllers));
     if binds.is_empty() {
@@ -144,30 +145,40 @@ pub(super) fn binds(
             if all == 0 { "is needed" } else { "must be for clients, and not in controller.listener.names" };
         reject("listeners", format!("at least one listener {why}"));
     }
+
     for (at, (name, bind)) in binds.iter().enumerate() {
-        let mapped = protocols.as_ref().map(|map| map.get(name).map(String::as_str));
-        match (mapped, protocol_named(name)) {
-            (None, _) | (Some(None), Some(_)) => {}
-            (Some(Some(known)), _) if protocol_named(known).is_some() => {}
-            (Some(Some(other)), _) => reject(
-                "listener.security.protocol.map",
-                format!(
-                    "listener {name} is mapped to {other}, but the protocols are PLAINTEXT, SSL, SASL_PLAINTEXT and SASL_SSL"
-                ),
-            ),
-            (Some(None), None) => reject(
-                "listeners",
-                format!(
-                    "listener {name} has no security protocol; add {name}:PLAINTEXT to listener.security.protocol.map"
-                ),
-            ),
+        // A map that cannot be parsed has been rejected above.
+        if let Some(protocols) = &protocols
+            && let Err(e) = check_protocol(name, protocols)
+        {
+            reject(e.key, e.why);
         }
+
         let same = |(_, other): &&Bind| bind.port != 0 && other.to_string() == bind.to_string();
         if let Some((taken, _)) = binds.iter().take(at).find(same) {
             reject("listeners", format!("{taken} and {name} have the same address {bind}"));
         }
     }
     binds
+}
+
+/// Checks that a listener has a security protocol: by the map, or else by its name.
+fn check_protocol(name: &str, protocols: &BTreeMap<String, String>) -> Result<(), InvalidKey> {
+    match protocols.get(name) {
+        Some(other) if protocol_named(other).is_none() => Err(invalid(
+            "listener.security.protocol.map",
+            format!(
+                "listener {name} is mapped to {other}, but the protocols are PLAINTEXT, SSL, SASL_PLAINTEXT and SASL_SSL"
+            ),
+        )),
+        None if protocol_named(name).is_none() => Err(invalid(
+            "listeners",
+            format!(
+                "listener {name} has no security protocol; add {name}:PLAINTEXT to listener.security.protocol.map"
+            ),
+        )),
+        _ => Ok(()),
+    }
 }
 
 impl Config {
@@ -223,6 +234,7 @@ pub(super) fn advertise(
             BTreeMap::new()
         }
     };
+
     let mut resolved: Vec<Listener> = Vec::new();
     for (name, bind) in binds {
         let given = advertised.remove(&name);
@@ -231,6 +243,8 @@ pub(super) fn advertise(
         if let Some(host) = this_host.filter(|_| address.host.is_empty()) {
             address.host = host.to_string();
         }
+
+        // If `advertised` cannot be parsed, the address may be missing only because of that.
         if address.is_wildcard() && is_given {
             let why = format!(
                 "no client can connect to {address}; advertise an address of this machine for listener {name}"
@@ -245,6 +259,8 @@ pub(super) fn advertise(
         }
         resolved.push(Listener { name, bind, advertised: address });
     }
+
+    // What is left is advertised for a listener that does not exist.
     if let Some(name) = advertised.keys().next().filter(|_| !resolved.is_empty()) {
         reject("advertised.listeners", format!("there is no listener {name}"));
     }
@@ -266,6 +282,7 @@ pub(super) fn peers(
     if let Some(taken) = clients.iter().find(|l| bind.port != 0 && l.bind == bind) {
         return Err(invalid(key, format!("listener {} has the same address", taken.name)));
     }
+
     let mut advertised = raw.peer_advertised.clone().unwrap_or_else(|| bind.clone());
     if let Some(host) = this_host.filter(|_| advertised.host.is_empty()) {
         advertised.host = host.to_string();
@@ -276,25 +293,38 @@ pub(super) fn peers(
         );
         return Err(invalid(key, why));
     }
-    let is_here = |address: &HostPort| {
-        address.is_loopback()
-            || this_host == Some(&address.host)
-            || address.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
-    };
-    // Loopback has many addresses: several brokers on one machine can use the same port.
-    let differs = |host: &str| match (host.parse::<IpAddr>(), bind.host.parse::<IpAddr>()) {
-        (Ok(ip), Ok(bound)) => ip != bound && !ip.is_unspecified() && !bound.is_unspecified(),
-        _ => false,
-    };
-    let is_this = |seed: &HostPort| {
-        let same_port = seed.port == bind.port && is_here(seed) && !differs(&seed.host);
-        *seed == advertised || *seed == bind || (same_port && (bind.host.is_empty() || is_here(&bind)))
-    };
+
+    // All brokers may have the same seeds, so each leaves itself out.
     let seeds = raw.seeds.split(',').map(str::trim).filter(|seed| !seed.is_empty());
     let seeds: Result<Vec<HostPort>, AddressError> = seeds.map(HostPort::parse).collect();
     let seeds = seeds.map_err(|why| invalid(keys::SEEDS, why.to_string()))?;
-    let others = seeds.into_iter().filter(|seed| !is_this(seed)).collect();
-    Ok((Some(PeerListener { bind, advertised }), others))
+
+    let listener = PeerListener { bind, advertised };
+    let others = seeds.into_iter().filter(|seed| !listener.is_reached_at(seed, this_host)).collect();
+    Ok((Some(listener), others))
+}
+
+impl PeerListener {
+    /// Whether an address leads to this listener, on the machine with the name `this_host`.
+    fn is_reached_at(&self, address: &HostPort, this_host: Option<&str>) -> bool {
+        let bind = &self.bind;
+        if *address == self.advertised || address == bind {
+            return true;
+        }
+
+        let is_here = |address: &HostPort| {
+            address.is_loopback()
+                || this_host == Some(&address.host)
+                || address.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
+        };
+        // Loopback has many addresses: several brokers on one machine can use the same port.
+        let is_other_ip = match (address.host.parse::<IpAddr>(), bind.host.parse::<IpAddr>()) {
+            (Ok(ip), Ok(bound)) => ip != bound && !ip.is_unspecified() && !bound.is_unspecified(),
+            _ => false,
+        };
+        let is_bound_here = bind.host.is_empty() || is_here(bind);
+        address.port == bind.port && is_here(address) && !is_other_ip && is_bound_here
+    }
 }
 
 /// The listener with the first of the `names`, which are separated by commas. [`binds`] reports invalid `listeners`.

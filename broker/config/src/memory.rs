@@ -50,6 +50,7 @@ pub(super) fn limit(root: &Path) -> Option<u64> {
         .map(|group| mount.join("memory").join(group).join("memory.limit_in_bytes"));
     let files = version_2.chain(version_1);
     let limit = files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).min()?;
+
     let info = fs::read_to_string(root.join("proc/meminfo")).unwrap_or_default();
     let total_kib: Option<u64> =
         info.strip_prefix("MemTotal:").and_then(|rest| rest.split_whitespace().next()?.parse().ok());

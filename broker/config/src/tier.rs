@@ -26,7 +26,7 @@ pub(super) static KEYS: &[Key] = &[
         URL,
         "",
         text(Location::RULE, |c, v| {
-            parsed(v, Location::parse, Location::RULE).map(|it| c.tier.location = it)
+            parsed(v, Location::parse, Location::RULE).map(|location| c.tier.location = location)
         }),
         "The object store of the tier. It must be the same on all brokers, and a directory must be shared by them.",
     ),
@@ -34,7 +34,8 @@ pub(super) static KEYS: &[Key] = &[
         "chronik.tier.credentials",
         "",
         text(Credentials::RULE, |c, v| {
-            parsed(v, Credentials::parse, Credentials::RULE).map(|it| c.tier.credentials = it)
+            parsed(v, Credentials::parse, Credentials::RULE)
+                .map(|credentials| c.tier.credentials = credentials)
         }),
         "Where the credentials for the store come from. A directory has a file for each variable, such as AWS_ACCESS_KEY_ID; a change takes effect within seconds.",
     ),
@@ -42,14 +43,15 @@ pub(super) static KEYS: &[Key] = &[
         URLS[1],
         "",
         text(Settings::ENDPOINT_RULE, |c, v| {
-            parsed(v, Settings::parse_endpoint, Settings::ENDPOINT_RULE).map(|it| c.tier.endpoint = it)
+            parsed(v, Settings::parse_endpoint, Settings::ENDPOINT_RULE)
+                .map(|endpoint| c.tier.endpoint = endpoint)
         }),
         "The address of the object store, if it is not the cloud provider's default endpoint.",
     ),
     key(
         "chronik.tier.region",
         "",
-        text(NAME_RULE, |c, v| optional_name(v).map(|it| c.tier.region = it)),
+        text(NAME_RULE, |c, v| optional_name(v).map(|region| c.tier.region = region)),
         "The region of an S3 bucket. If not set, AWS_REGION of the environment is used, or else us-east-1.",
     ),
     key(
@@ -61,7 +63,7 @@ pub(super) static KEYS: &[Key] = &[
     key(
         "chronik.tier.azure.account",
         "",
-        text(NAME_RULE, |c, v| optional_name(v).map(|it| c.tier.azure_account = it)),
+        text(NAME_RULE, |c, v| optional_name(v).map(|account| c.tier.azure_account = account)),
         "The storage account of an Azure container.",
     ),
     key(
@@ -89,7 +91,7 @@ pub(super) static KEYS: &[Key] = &[
     key(
         RESTORE_FROM,
         "",
-        text(NAME_RULE, |c, v| optional_name(v).map(|it| c.restore.from = it)),
+        text(NAME_RULE, |c, v| optional_name(v).map(|cluster| c.restore.from = cluster)),
         "The id of a cluster in the tier. A new cluster gets its topics, records, settings, users, ACLs and committed offsets. It has no effect on a cluster that exists.",
     ),
     key(
@@ -97,7 +99,7 @@ pub(super) static KEYS: &[Key] = &[
         "",
         text("a time such as 2026-11-23T15:04:05Z", |c, v| {
             let at_ms = optional(v).map(|v| time::parse(&v)).transpose();
-            at_ms.map(|it| c.restore.at_ms = it).map_err(|why| format!("a time ({why})"))
+            at_ms.map(|at_ms| c.restore.at_ms = at_ms).map_err(|why| format!("a time ({why})"))
         }),
         "Restores the newest backup at or before this time, which must be within the grace period. The new cluster copies the objects that it needs.",
     ),
@@ -124,10 +126,10 @@ pub(super) static KEYS: &[Key] = &[
     ),
 ];
 
-/// Checks the keys against each other.
-pub(super) fn check(config: &Config, values: &mut Values, errors: &mut Vec<ConfigError>) {
+/// Takes what may be a secret out of the errors about keys of the tier. Returns whether there are any such errors.
+fn hide_secrets(errors: &mut [ConfigError]) -> bool {
     let mut has_wrong_value = false;
-    for error in errors.iter_mut() {
+    for error in errors {
         if let ConfigError::BadValue { key, value, .. } = error
             && key.starts_with("chronik.tier.")
         {
@@ -137,10 +139,23 @@ pub(super) fn check(config: &Config, values: &mut Values, errors: &mut Vec<Confi
             }
         }
     }
+    has_wrong_value
+}
+
+/// Checks the keys against each other.
+pub(super) fn check(config: &Config, values: &mut Values, errors: &mut Vec<ConfigError>) {
+    let has_wrong_value = hide_secrets(errors);
+
     let has_store = config.tier.location.is_some();
     if has_store {
         values.set.entry(SYSTEM_ENABLE.to_string()).or_insert(("true".to_string(), Source::Raised(URL)));
     }
+
+    // A key with a wrong value counts as not set, which would break rules that the user has kept.
+    if has_wrong_value {
+        return;
+    }
+
     let is_true = |key: &str| values.get(key).0.trim().eq_ignore_ascii_case("true");
     let is_newest = config.restore.choice == Some(Choice::Newest);
     let has_source = config.restore.from.is_some() || is_newest;
@@ -163,8 +178,9 @@ pub(super) fn check(config: &Config, values: &mut Values, errors: &mut Vec<Confi
             "must differ from chronik.cluster.id: a restored cluster writes under an id of its own",
         ),
     ];
+
     let broken = rules.into_iter().filter(|(is_wrong, ..)| *is_wrong).map(|(_, key, why)| (key, why));
-    for (key, why) in broken.chain(config.tier.contradiction()).filter(|_| !has_wrong_value) {
+    for (key, why) in broken.chain(config.tier.contradiction()) {
         let (value, origin) = values.get(key);
         errors.push(ConfigError::BadValue { key: key.to_string(), value, origin, allowed: why.to_string() });
     }

@@ -11,7 +11,7 @@ use chronik_peer::{PEER_LISTENER, PeerTls, TlsMode};
 use chronik_tls::{KEYS, Role, Settings, Tls};
 
 use super::values::Values;
-use super::{Config, ConfigError, authentication, kafka};
+use super::{Config, ConfigError, Listener, authentication, kafka};
 
 /// The admin server's name in `listener.name.NAME.ssl.*`.
 const ADMIN: &str = "ADMIN";
@@ -56,43 +56,80 @@ pub(super) fn variables() -> impl Iterator<Item = (String, &'static str)> {
 
 /// Reads the certificates of all ports. Keys that none of them uses have no effect.
 pub(super) fn load(config: &Config, values: &mut Values, errors: &mut Vec<ConfigError>) -> TlsPorts {
-    let mut unused: BTreeSet<&str> = values.tls.keys().map(String::as_str).collect();
-    let has_two_admins = config.raw.admin_tls && config.listeners.iter().any(|l| l.name == ADMIN);
-    let mut load = |listener: &str, role: Role| {
+    let unused = values.tls.keys().map(String::as_str).collect();
+    let mut loader = Loader { config, keys: &values.tls, unused, errors };
+    let mut ports = TlsPorts::default();
+
+    for Listener { name, .. } in &config.listeners {
+        if matches!(config.protocol_of(name), SecurityProtocol::Ssl | SecurityProtocol::SaslSsl)
+            && let Some(tls) = loader.load(name, Role::Server)
+        {
+            ports.clients.insert(name.clone(), tls);
+        }
+    }
+    if let Some(mode) = config.raw.peer_tls
+        && config.peer_listener.is_some()
+    {
+        ports.peer = loader.load(PEER_LISTENER, Role::Peer).map(|tls| PeerTls { mode, tls });
+    }
+    if config.raw.admin_tls && config.admin_listen.is_some() {
+        ports.admin = loader.load(ADMIN, Role::Server);
+    }
+
+    values.without_effect.extend(loader.unused.into_iter().map(|name| (name.to_string(), String::new())));
+    ports
+}
+
+/// Reads the certificates of one port after another.
+struct Loader<'a> {
+    config: &'a Config,
+    /// The `ssl.*` keys, also those of one listener.
+    keys: &'a BTreeMap<String, String>,
+    /// Those that no port has used so far.
+    unused: BTreeSet<&'a str>,
+    errors: &'a mut Vec<ConfigError>,
+}
+
+impl Loader<'_> {
+    /// `None` after an error, which is added to the others.
+    fn load(&mut self, listener: &str, role: Role) -> Option<Arc<Tls>> {
+        match self.try_load(listener, role) {
+            Ok(tls) => Some(Arc::new(tls)),
+            Err(why) => {
+                self.errors.push(ConfigError::Tls { listener: listener.to_string(), why });
+                None
+            }
+        }
+    }
+
+    fn try_load(&mut self, listener: &str, role: Role) -> Result<Tls, String> {
+        let config = self.config;
         let prefix = prefix_of(listener);
-        let mut all = values.tls.clone();
+        let mut keys = self.keys.clone();
         // As in Kafka (KIP-684), a listener with SASL asks for certificates only by a key of its own.
         if config.protocol_of(listener) == SecurityProtocol::SaslSsl {
-            all.remove("ssl.client.auth");
+            keys.remove("ssl.client.auth");
         }
-        let settings = Settings::new(&all, &prefix);
-        settings.names().for_each(|name| _ = unused.remove(name));
-        let loaded = match role {
-            // Otherwise each client with a certificate could act as a broker.
-            Role::Peer if !settings.has_own_trust() => Err(format!(
+        let settings = Settings::new(&keys, &prefix);
+        for name in settings.names() {
+            self.unused.remove(name);
+        }
+
+        // Otherwise each client with a certificate could act as a broker.
+        if matches!(role, Role::Peer) && !settings.has_own_trust() {
+            return Err(format!(
                 "set {prefix}ssl.truststore.location to an authority that signs only the brokers of this cluster"
-            )),
-            _ if listener == ADMIN && has_two_admins => Err(format!(
+            ));
+        }
+        let has_two_admins = config.raw.admin_tls && config.listeners.iter().any(|other| other.name == ADMIN);
+        if listener == ADMIN && has_two_admins {
+            return Err(format!(
                 "the keys {prefix}* are those of the admin server; give the listener another name"
-            )),
-            _ => Tls::new(settings, role).map_err(|e| format!("{e:#}")),
-        };
-        loaded
-            .map(Arc::new)
-            .map_err(|why| errors.push(ConfigError::Tls { listener: listener.to_string(), why }))
-            .ok()
-    };
-    let encrypted = config
-        .listeners
-        .iter()
-        .filter(|l| matches!(config.protocol_of(&l.name), SecurityProtocol::Ssl | SecurityProtocol::SaslSsl));
-    let clients = encrypted.filter_map(|l| Some((l.name.clone(), load(&l.name, Role::Server)?))).collect();
-    let mode = config.raw.peer_tls.filter(|_| config.peer_listener.is_some());
-    let peer = mode.and_then(|mode| Some(PeerTls { mode, tls: load(PEER_LISTENER, Role::Peer)? }));
-    let admin =
-        config.admin_listen.as_ref().filter(|_| config.raw.admin_tls).and_then(|_| load(ADMIN, Role::Server));
-    values.without_effect.extend(unused.into_iter().map(|name| (name.to_string(), String::new())));
-    TlsPorts { clients, peer, admin }
+            ));
+        }
+
+        Tls::new(settings, role).map_err(|e| format!("{e:#}"))
+    }
 }
 
 /// A warning if clients are checked, but whoever reaches the port between brokers is not.

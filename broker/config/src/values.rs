@@ -33,12 +33,10 @@ impl Values {
 
     /// Adds what one source sets, and what is wrong with it to `errors`.
     pub fn add(&mut self, mut pairs: Vec<(String, String)>, source: &Source, errors: &mut Vec<ConfigError>) {
+        // Several keys of Kafka may set the same one here, and the last wins.
         pairs.sort_by_key(|(name, _)| kafka::precedence(name));
+
         for (name, value) in pairs {
-            let reject = |allowed: String| {
-                let (key, value) = (name.clone(), value.clone());
-                ConfigError::BadValue { key, value, origin: source.clone(), allowed }
-            };
             if let Some(key) = find(&name) {
                 self.put(key, &name, &value, source, errors);
             } else if tls::is_key(&name) {
@@ -48,28 +46,33 @@ impl Values {
             } else if let Some((profile_name, _)) = profile_key(&name) {
                 match profile::check_name(profile_name) {
                     Ok(()) => drop(self.set.insert(name, (value, source.clone()))),
-                    Err(e) => errors.push(reject(e.to_string())),
+                    Err(e) => errors.push(bad_value(name, value, source, e.to_string())),
                 }
             } else {
-                match kafka::meaning(&name) {
-                    Some(Meaning::Sets(key, convert)) => {
-                        match convert(&value).and_then(|v| checked(key, v)) {
-                            Ok(converted) => {
-                                self.set.insert(key.to_string(), (converted, source.clone()));
-                                self.other_names.insert(name, key);
-                            }
-                            Err(why) => errors.push(reject(why)),
-                        }
+                self.add_kafka_key(name, value, source, errors);
+            }
+        }
+    }
+
+    /// Adds a key that Chronik does not have under this name: it sets another one, has no effect, or is refused.
+    fn add_kafka_key(&mut self, name: String, value: String, source: &Source, errors: &mut Vec<ConfigError>) {
+        match kafka::meaning(&name) {
+            Some(Meaning::Sets(key, convert)) => {
+                match convert(&value).and_then(|converted| checked(key, converted)) {
+                    Ok(converted) => {
+                        self.set.insert(key.to_string(), (converted, source.clone()));
+                        self.other_names.insert(name, key);
                     }
-                    Some(Meaning::Unsupported { harmless, instead }) if !is_harmless(&value, harmless) => {
-                        errors.push(reject(instead.to_string()));
-                    }
-                    Some(_) => drop(self.without_effect.insert(name, value)),
-                    None => {
-                        let hint = keys::nearest(&name);
-                        errors.push(ConfigError::UnknownKey { key: name, origin: source.clone(), hint });
-                    }
+                    Err(why) => errors.push(bad_value(name, value, source, why)),
                 }
+            }
+            Some(Meaning::Unsupported { harmless, instead }) if !is_harmless(&value, harmless) => {
+                errors.push(bad_value(name, value, source, instead.to_string()));
+            }
+            Some(_) => drop(self.without_effect.insert(name, value)),
+            None => {
+                let hint = keys::nearest(&name);
+                errors.push(ConfigError::UnknownKey { key: name, origin: source.clone(), hint });
             }
         }
     }
@@ -87,24 +90,30 @@ impl Values {
         if key.name == "broker.id" && value.trim() == "-1" {
             return;
         }
+
         let value = kafka::adapted(key.name, value.to_string());
         if let (Some((earlier, from)), Some(alias)) = (self.set.get(key.name), key.alias)
             && from == source
             && *source != Source::Set
             && *earlier != value
         {
-            let name = if used_name == alias { key.name } else { alias };
+            let (used, other_name) = if used_name == alias { (alias, key.name) } else { (key.name, alias) };
             errors.push(ConfigError::Contradiction {
-                key: if used_name == alias { alias } else { key.name },
+                key: used,
                 value,
                 origin: source.clone(),
-                name,
+                name: other_name,
                 other: earlier.clone(),
             });
             return;
         }
+
         self.set.insert(key.name.to_string(), (value, source.clone()));
     }
+}
+
+fn bad_value(key: String, value: String, source: &Source, allowed: String) -> ConfigError {
+    ConfigError::BadValue { key, value, origin: source.clone(), allowed }
 }
 
 /// The value, if the key with this name accepts it.

@@ -24,12 +24,14 @@ impl Endpoint {
         if let Some(path) = url.strip_prefix("file://").or(url.strip_prefix("file:")) {
             return Ok(Endpoint::File(path.into()));
         }
+
         let url = Url::parse(url).ok().filter(|url| matches!(url.scheme(), "https" | "http"));
         let url = url.context("must be a URL that begins with https://, http:// or file:")?;
         ensure!(
             url.username().is_empty() && url.password().is_none(),
             "must not contain a user name or password"
         );
+
         let tls = Tls::new(tls, Role::Client);
         // Plain HTTP needs TLS only if it is redirected to HTTPS.
         let tls = if url.scheme() == "https" { Some(tls?) } else { tls.ok() };
@@ -86,6 +88,7 @@ async fn call(
     let address = url.authority();
     let response = http_client::send(request(client, url.clone()), BYTES_MAX).await;
     let (status, body) = response.with_context(|| format!("no answer from {address}"))?;
+
     if !status.is_success() {
         // The error code of RFC 6749, such as `invalid_client`.
         let said: Value = serde_json::from_slice(&body).unwrap_or_default();

@@ -66,6 +66,7 @@ impl KeySet {
         if let Some((_, succeeded)) = last.filter(|(at, _)| at.elapsed() < PAUSE) {
             return succeeded;
         }
+
         // Recorded in advance, because the connection that waits for the refresh may be closed before it ends.
         *last = Some((Instant::now(), false));
         let read = self.fetch().await.and_then(|text| parse(&text));
@@ -77,6 +78,7 @@ impl KeySet {
                 self.current().len()
             ),
         }
+
         *last = Some((Instant::now(), succeeded));
         succeeded
     }

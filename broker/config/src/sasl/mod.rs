@@ -17,8 +17,8 @@ use aws_lc_rs::hmac;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::security::users::{ScramMechanism, messages};
 
-pub const PLAIN: &str = "PLAIN";
-pub const OAUTHBEARER: &str = "OAUTHBEARER";
+pub(crate) const PLAIN: &str = "PLAIN";
+pub(crate) const OAUTHBEARER: &str = "OAUTHBEARER";
 
 /// Why a mechanism has rejected a client. It is for the log only: it tells whether the user exists.
 #[derive(Debug, thiserror::Error)]
@@ -104,15 +104,14 @@ impl Exchange<'_> {
         image: &MetadataImage,
     ) -> Result<(String, Option<AuthenticatedUser>), AuthError> {
         let message = str::from_utf8(message).map_err(|_| AuthError::Malformed)?;
+
+        // SCRAM takes two messages, and keeps its challenge between them. The other mechanisms take one.
         let (answer, user) = match (&self.mechanism.verifier, self.challenge.take()) {
             (Verifier::Plain(passwords), _) => {
                 let (user, password) = messages::plain(message).ok_or(AuthError::Malformed)?;
                 let known = passwords.get(user).map(String::as_bytes);
-                password_result(
-                    user,
-                    known.is_some(),
-                    constant_time_eq(password.as_bytes(), known.unwrap_or_default()),
-                )?;
+                let is_right = constant_time_eq(password.as_bytes(), known.unwrap_or_default());
+                password_result(user, Account::of(known), is_right)?;
                 (String::new(), user.to_owned())
             }
             (Verifier::PlainStored, _) => {
@@ -132,13 +131,26 @@ impl Exchange<'_> {
     }
 }
 
+/// Whether there is a user of the name that a client has given.
+#[derive(Clone, Copy)]
+enum Account {
+    Known,
+    Unknown,
+}
+
+impl Account {
+    fn of<T>(secret: Option<T>) -> Account {
+        if secret.is_some() { Account::Known } else { Account::Unknown }
+    }
+}
+
 /// The result of a password check. Callers do the same work for an unknown user as for a wrong password, and tell them
 /// apart only here.
-fn password_result(user: &str, exists: bool, is_right: bool) -> Result<(), AuthError> {
-    match (exists, is_right) {
-        (true, true) => Ok(()),
-        (true, false) => Err(AuthError::WrongPassword(user.to_owned())),
-        (false, _) => Err(AuthError::UnknownUser),
+fn password_result(user: &str, account: Account, is_right: bool) -> Result<(), AuthError> {
+    match account {
+        Account::Known if is_right => Ok(()),
+        Account::Known => Err(AuthError::WrongPassword(user.to_owned())),
+        Account::Unknown => Err(AuthError::UnknownUser),
     }
 }
 

@@ -25,6 +25,7 @@ pub fn add(data_dir: &Path, changes: &[Change]) -> Result<()> {
         change.check()?;
         lines += &(serde_json::to_string(change)? + "\n");
     }
+
     let write = || {
         chronik_storage::directory::durable::create_dir(data_dir)?;
         let mut file = File::options().append(true).create(true).mode(0o600).open(data_dir.join(FILE))?;
@@ -40,28 +41,31 @@ pub fn add(data_dir: &Path, changes: &[Change]) -> Result<()> {
 /// # Errors
 /// If the file cannot be read, or the controller refuses the changes.
 pub async fn apply(data_dir: &Path, metadata: &MetadataStore, seeds: &[String]) -> Result<()> {
-    let path = data_dir.join(FILE);
-    let apply = async {
-        let text = match fs::read_to_string(&path) {
-            Err(e) if e.kind() == ErrorKind::NotFound => return anyhow::Ok(()),
-            text => text?,
-        };
-        let changes: Vec<Change> = text.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
-        // An older controller would not understand the request.
-        require_level(&metadata.image(), SECURITY_LEVEL, "Changing users")?;
-        let mut users: Vec<String> = changes.iter().map(|change| change.user.clone()).collect();
-        users.dedup();
-        metadata.request_with_retries(&BrokerRequest::SetUsers(changes), seeds).await?;
-        // If the file came back after a crash, it would undo later changes of these passwords.
-        fs::remove_file(&path)?;
-        File::open(data_dir)?.sync_all()?;
-        tracing::info!("set the passwords of {users:?}");
-        Ok(())
-    };
-    apply.await.with_context(|| {
+    apply_file(data_dir, metadata, seeds).await.with_context(|| {
         format!(
             "cannot set the passwords of the users in {} (remove the file to start without them)",
-            path.display()
+            data_dir.join(FILE).display()
         )
     })
+}
+
+async fn apply_file(data_dir: &Path, metadata: &MetadataStore, seeds: &[String]) -> Result<()> {
+    let path = data_dir.join(FILE);
+    let text = match fs::read_to_string(&path) {
+        Err(e) if e.kind() == ErrorKind::NotFound => return Ok(()),
+        text => text?,
+    };
+    let changes: Vec<Change> = text.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
+
+    // An older controller would not understand the request.
+    require_level(&metadata.image(), SECURITY_LEVEL, "Changing users")?;
+    let mut users: Vec<String> = changes.iter().map(|change| change.user.clone()).collect();
+    users.dedup();
+    metadata.request_with_retries(&BrokerRequest::SetUsers(changes), seeds).await?;
+
+    // If the file came back after a crash, it would undo later changes of these passwords.
+    fs::remove_file(&path)?;
+    File::open(data_dir)?.sync_all()?;
+    tracing::info!("set the passwords of {users:?}");
+    Ok(())
 }

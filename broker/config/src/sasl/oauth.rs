@@ -22,6 +22,7 @@ impl OAuth {
     pub(super) async fn verify(&self, message: &str) -> Result<AuthenticatedUser, AuthError> {
         let (acts_as, token) = messages::bearer(message).ok_or(AuthError::Malformed)?;
         let token = Token::parse(token).ok_or(AuthError::NotSignedJwt)?;
+
         let is_signed = || self.keys.current().iter().any(|key| token.verify(key).is_some());
         if !is_signed() {
             // The issuer may have a new key.
@@ -30,6 +31,7 @@ impl OAuth {
                 return Err(AuthError::UnknownSigningKey);
             }
         }
+
         let checked = self.expected.check(&token.claims, now_ms());
         let (user, left_ms) = checked.map_err(|why| AuthError::Claims(why.to_string()))?;
         if acts_as.is_some_and(|name| name != user) {
@@ -77,6 +79,7 @@ impl Token<'_> {
         if differs("kid") || differs("alg") {
             return None;
         }
+
         let part = |name: &str| decode(key[name].as_str()?);
         let rsa = |algorithm| {
             // Some issuers put a zero sign byte before the modulus.
@@ -87,6 +90,8 @@ impl Token<'_> {
             UnparsedPublicKey::new(algorithm, point).verify(self.signed, &self.signature).ok()
         };
         let point = || Some([vec![4], part("x")?, part("y")?].concat());
+
+        // The algorithm must fit the type of the key, so that a token cannot choose how a key is interpreted.
         match (self.header["alg"].as_str()?, key["crv"].as_str().or(key["kty"].as_str())?) {
             ("RS256", "RSA") => rsa(&signature::RSA_PKCS1_2048_8192_SHA256),
             ("RS384", "RSA") => rsa(&signature::RSA_PKCS1_2048_8192_SHA384),

@@ -39,7 +39,8 @@ impl PasswordLogin {
     /// `None` if the mechanism is not one for passwords.
     pub fn new(mechanism: &str, user: &str, password: &str) -> Option<PasswordLogin> {
         let scram = if mechanism == PLAIN { None } else { Some(ScramMechanism::named(mechanism)?) };
-        let (user, password) = (user.to_owned(), password.to_owned());
+        let user = user.to_owned();
+        let password = password.to_owned();
         Some(PasswordLogin {
             scram,
             user,
@@ -54,11 +55,13 @@ impl PasswordLogin {
         format!("n={},r={}", escape(&self.user), self.nonce)
     }
 
+    /// The client's final message for the server's challenge; `None` if that is not acceptable. Notes what the server must answer.
     fn prove(&mut self, mechanism: ScramMechanism, answer: &str) -> Option<String> {
         // With too few iterations, a fake server could guess the password faster.
         let first = ServerFirst::parse(answer)
             .filter(|first| first.nonce.starts_with(&self.nonce) && ITERATIONS.contains(&first.iterations))?;
         let salt = BASE64_STANDARD.decode(first.salt).ok()?;
+
         let hash = || scram::salted_password(mechanism, &self.password, &salt, first.iterations);
         let known = self.first_hash.get_or_init(|| Hashed {
             salt: salt.clone(),
@@ -70,11 +73,14 @@ impl PasswordLogin {
         } else {
             hash()
         };
+
+        // `biws` is the header of the first message, `n,,`, in Base64.
         let credential = scram::credential(mechanism, &salted, &salt, first.iterations);
         let without_proof = format!("c=biws,r={}", first.nonce);
         let transcript = format!("{},{answer},{without_proof}", self.bare());
         let signature = scram::sign(mechanism, &credential.stored_key, &transcript);
         let proof = scram::xor(&scram::sign(mechanism, &salted, scram::CLIENT_KEY), &signature);
+
         self.server_final = Some(scram::server_final(mechanism, &credential, &transcript));
         Some(format!("{without_proof},p={}", BASE64_STANDARD.encode(proof)))
     }
@@ -86,7 +92,8 @@ impl Login for PasswordLogin {
     }
 
     fn begin(&mut self) -> Beginning<'_> {
-        (self.nonce, self.server_final) = (scram::nonce(), None);
+        self.nonce = scram::nonce();
+        self.server_final = None;
         let message = match self.scram {
             Some(_) => format!("n,,{}", self.bare()),
             None => format!("\0{}\0{}", self.user, self.password),

@@ -10,7 +10,7 @@ use chronik_core::security::users::{Credential, ITERATIONS, ScramMechanism};
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
-use super::{AuthError, constant_time_eq, password_result};
+use super::{Account, AuthError, constant_time_eq, password_result};
 
 pub(super) const CLIENT_KEY: &str = "Client Key";
 
@@ -45,13 +45,15 @@ pub fn new_salt() -> Vec<u8> {
 /// 130 bits in base 36, which is how the salts of Kafka's tools look. The invented salt of an unknown user must not
 /// stand out among them.
 fn salt_from(random: &[u8]) -> Vec<u8> {
+    // The number has 26 places in base 32. Each long division by 36 gives one digit, the last one first.
     let mut number: Vec<u32> = random.iter().take(26).map(|byte| u32::from(byte % 32)).collect();
     let mut digits = Vec::new();
     while number.iter().any(|place| *place != 0) {
         let mut rest = 0;
         for place in &mut number {
             let value = rest * 32 + *place;
-            (*place, rest) = (value / 36, value % 36);
+            *place = value / 36;
+            rest = value % 36;
         }
         digits.extend(char::from_digit(rest, 36));
     }
@@ -82,12 +84,13 @@ pub(super) fn server_final(mechanism: ScramMechanism, credential: &Credential, t
 }
 
 /// The credential of a user, and whether it exists. If not, one is invented, the same on all brokers and at all times.
-fn look_up(mechanism: ScramMechanism, user: &str, image: &MetadataImage) -> (Credential, bool) {
+fn look_up(mechanism: ScramMechanism, user: &str, image: &MetadataImage) -> (Credential, Account) {
     let key = sign(mechanism, image.cluster_id().as_bytes(), user);
     let iterations = image.users().iter().next().map_or(*ITERATIONS.start(), |(.., first)| first.iterations);
     let invented = Credential { salt: salt_from(&key), iterations, stored_key: key.clone(), server_key: key };
+
     let known = image.users().get(user, mechanism);
-    (known.unwrap_or(&invented).clone(), known.is_some())
+    (known.unwrap_or(&invented).clone(), Account::of(known))
 }
 
 /// Checks a plain-text password, as PLAIN sends it, against the user's credential.
@@ -98,20 +101,22 @@ pub(super) async fn verify_password(
 ) -> Result<(), AuthError> {
     // Hashing is slow on purpose. Clients that are not authenticated must not get more than one processor with it.
     static HASHING: Semaphore = Semaphore::const_new(1);
+
     let stored =
         ScramMechanism::ALL.into_iter().find(|mechanism| image.users().get(user, *mechanism).is_some());
     let mechanism = stored.unwrap_or(ScramMechanism::Sha256);
-    let (known, exists) = look_up(mechanism, user, image);
-    let (turn, password) = (HASHING.acquire().await, password.to_owned());
-    let is_right = tokio::task::spawn_blocking(move || {
+    let (known, account) = look_up(mechanism, user, image);
+
+    // The thread holds the permit, since it continues if the client disconnects.
+    let turn = HASHING.acquire().await;
+    let password = password.to_owned();
+    let checking = tokio::task::spawn_blocking(move || {
         let salted = salted_password(mechanism, &password, &known.salt, known.iterations);
         drop(turn);
-        constant_time_eq(
-            &credential(mechanism, &salted, &known.salt, known.iterations).stored_key,
-            &known.stored_key,
-        )
+        let given = credential(mechanism, &salted, &known.salt, known.iterations);
+        constant_time_eq(&given.stored_key, &known.stored_key)
     });
-    password_result(user, exists, is_right.await.unwrap_or(false))
+    password_result(user, account, checking.await.unwrap_or(false))
 }
 
 /// What the server remembers between the client's two messages.
@@ -132,9 +137,12 @@ impl Challenge {
         image: &MetadataImage,
     ) -> Result<(Challenge, String), AuthError> {
         let first = ClientFirst::parse(message).ok_or(AuthError::Malformed)?;
+
+        // An unknown user gets a challenge, too, and is rejected only after its proof.
         let (Credential { salt, iterations, .. }, _) = look_up(mechanism, &first.user, image);
         let nonce = format!("{}{}", first.nonce, nonce());
         let answer = format!("r={nonce},s={},i={iterations}", BASE64_STANDARD.encode(salt));
+
         let challenge = Challenge {
             mechanism,
             user: first.user,
@@ -151,24 +159,22 @@ impl Challenge {
         let last = ClientFinal::parse(message)
             .filter(|last| last.header == self.header)
             .ok_or(AuthError::Malformed)?;
+
         // Older versions of librdkafka repeat their own nonce in front.
-        if !last
-            .nonce
-            .strip_suffix(&self.nonce)
-            .is_some_and(|front| ["", &self.client_nonce].contains(&front))
-        {
+        let front = last.nonce.strip_suffix(&self.nonce).ok_or(AuthError::WrongNonce)?;
+        if !front.is_empty() && front != self.client_nonce {
             return Err(AuthError::WrongNonce);
         }
-        let (credential, exists) = look_up(self.mechanism, &self.user, image);
+
+        // The proof is the client's key XOR a signature of the transcript, and the stored key is the hash of the client's key.
+        let (credential, account) = look_up(self.mechanism, &self.user, image);
         let transcript = format!("{},{}", self.transcript, last.without_proof);
         let signature = sign(self.mechanism, &credential.stored_key, &transcript);
         let proof = BASE64_STANDARD.decode(last.proof).ok().filter(|proof| proof.len() == signature.len());
         let client_key = xor(&proof.ok_or(AuthError::Malformed)?, &signature);
-        password_result(
-            &self.user,
-            exists,
-            constant_time_eq(&hash(self.mechanism, &client_key), &credential.stored_key),
-        )?;
+        let is_right = constant_time_eq(&hash(self.mechanism, &client_key), &credential.stored_key);
+        password_result(&self.user, account, is_right)?;
+
         Ok(server_final(self.mechanism, &credential, &transcript))
     }
 }

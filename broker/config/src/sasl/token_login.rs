@@ -51,6 +51,7 @@ impl TokenLogin {
             format!("set {URL} to the issuer's token endpoint, or to the file: URL of a token")
         })?;
         let endpoint = Endpoint::new(url.trim(), Settings::new(options, "")).context(URL)?;
+
         let id = key("client.credentials.client.id").or(key("client.id")).or(options.get("clientId"));
         let secret =
             key("client.credentials.client.secret").or(key("client.secret")).or(options.get("clientSecret"));
@@ -58,12 +59,14 @@ impl TokenLogin {
             matches!(endpoint, Endpoint::File(_)) || (id.is_some() && secret.is_some()),
             "set clientId and clientSecret in sasl.jaas.config, or sasl.oauthbearer.client.credentials.client.id and .secret"
         );
+
         let is_encoded =
             key("header.urlencode").is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
         let [id, secret] = [id, secret].map(|part| match part.map_or("", |part| part.trim()) {
             part if is_encoded => form_urlencoded::byte_serialize(part.as_bytes()).collect(),
             part => part.to_owned(),
         });
+
         let scope = key("scope").or(options.get("scope")).map(|scope| ("scope", scope.trim()));
         let fields = [("grant_type", "client_credentials")].into_iter().chain(scope);
         let extension = |(name, value): (&String, &String)| {
@@ -84,10 +87,12 @@ impl Issuer {
         if let Endpoint::File(_) = self.endpoint {
             return Ok(String::from_utf8_lossy(&self.endpoint.get().await?).trim().to_owned());
         }
+
         let mut last = self.token.lock().await;
         if let Some((token, _)) = last.as_ref().filter(|(_, due)| Instant::now() < *due) {
             return Ok(token.clone());
         }
+
         let request = |client: Client, url: Url| {
             client
                 .post(url)
@@ -98,6 +103,7 @@ impl Issuer {
         let response = self.endpoint.read(request).await?;
         let response: Value = serde_json::from_slice(&response).unwrap_or_default();
         let token = response["access_token"].as_str().context("the response has no access_token")?;
+
         let half = Duration::from_secs(response["expires_in"].as_u64().unwrap_or(0)) / 2;
         *last = Instant::now().checked_add(half).map(|due| (token.to_owned(), due));
         Ok(token.to_owned())
