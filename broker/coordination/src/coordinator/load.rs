@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chronik_protocol::compression;
 use chronik_protocol::ids::{LeaderEpoch, Offset};
-use chronik_protocol::record_batch::{Batches, Crc, EndMarker, HEADER_LEN, RecordIter};
+use chronik_protocol::record_batch::{BatchHeader, Batches, Crc, EndMarker, HEADER_LEN, RecordIter};
 use chronik_storage::handle::PartitionHandle;
 use chronik_storage::partition::ReadError;
 use tokio::sync::Notify;
@@ -42,7 +42,8 @@ pub async fn load<M: Machine>(
     times: impl Fn(LeaderEpoch) -> Option<i64> + Clone + Send + 'static,
 ) -> Result<(M, LoadStats), ReadError> {
     let stats = LoadStats { began: Instant::now(), records: 0, unreadable: 0 };
-    let (mut loaded, mut from) = ((machine, stats), reader.offsets().log_start);
+    let mut loaded = (machine, stats);
+    let mut from = reader.offsets().log_start;
     for (later_restores, end) in restored_ends.iter().copied().enumerate().rev() {
         loaded = replay_range(reader, loaded, from..end.min(to), times.clone()).await?;
         loaded.0.replayed_restored(later_restores);
@@ -51,6 +52,7 @@ pub async fn load<M: Machine>(
     replay_range(reader, loaded, from..to, times).await
 }
 
+/// Replays a range of offsets, a chunk at a time. The machine is passed by value, because it moves to another thread and back.
 async fn replay_range<M: Machine>(
     reader: &Arc<dyn PartitionHandle>,
     (mut machine, mut stats): (M, LoadStats),
@@ -63,6 +65,7 @@ async fn replay_range<M: Machine>(
             // Compaction has removed the rest.
             break;
         }
+
         let times = times.clone();
         // Decoding may take long, and must not block the runtime's threads.
         let replayed = tokio::task::spawn_blocking(move || {
@@ -75,6 +78,7 @@ async fn replay_range<M: Machine>(
         let next;
         (machine, stats, next) =
             replayed.await.map_err(|e| ReadError::Storage(format!("loading was cancelled: {e}")))?;
+
         if next <= from {
             return Err(ReadError::Storage(format!("no records could be read after offset {from}")));
         }
@@ -91,16 +95,19 @@ pub async fn committed(
     reader: &Arc<dyn PartitionHandle>,
     is_needed: impl Fn() -> bool,
 ) -> Result<Offset, ReadError> {
+    // After a restore, the log's end is known only when the log has caught up with the tier.
     while reader.awaits_tier() {
         if !is_needed() {
             return Err(ReadError::NotLeader);
         }
         tokio::time::sleep(TIER_CHECKED_EVERY).await;
     }
+
     let to = reader.offsets().log_end;
     if reader.offsets().high_watermark >= to {
         return Ok(to);
     }
+
     let notify = Arc::new(Notify::new());
     let listeners = reader.listeners();
     let listener = listeners.add(notify.clone());
@@ -141,57 +148,70 @@ fn replay<M: Machine>(
             }
         };
         next = header.next_offset();
+
         if header.is_control() {
-            match EndMarker::of(&header, &piece[range]) {
-                Some(marker) => {
-                    machine.replay_end(marker);
-                    stats.records += 1;
-                }
-                // Compaction has removed the marker.
-                None if header.record_count == 0 => {}
-                None => {
-                    let offset = header.base_offset;
-                    tracing::error!(offset, "skipping an unknown control batch of {}", M::TOPIC);
-                    stats.unreadable += 1;
-                }
-            }
-            continue;
-        }
-        let origin = Origin { producer_id: header.producer_id, producer_epoch: header.producer_epoch };
-        let at_ms = times(header.leader_epoch);
-        let body = piece.slice(range.start + HEADER_LEN..range.end);
-        let opened = match compression::decompress(header.attributes, &body) {
-            Ok(opened) => opened,
-            Err(e) => {
-                tracing::error!(
-                    offset = header.base_offset,
-                    "skipping a batch of {} that cannot be decompressed: {e}",
-                    M::TOPIC
-                );
-                stats.unreadable += 1;
-                continue;
-            }
-        };
-        for record in RecordIter::decompressed(&header, &opened) {
-            let replayed = match &record {
-                Ok(record) if record.offset < from => continue,
-                Ok(record) => machine
-                    .replay(at_ms, origin, record.key.unwrap_or_default(), record.value)
-                    .map_err(|why| (record.offset, why.to_string())),
-                Err(e) => Err((header.base_offset, e.to_string())),
-            };
-            match replayed {
-                Ok(()) => stats.records += 1,
-                Err((offset, why)) => {
-                    tracing::error!(
-                        offset,
-                        "skipping a record of {} that cannot be decoded: {why}",
-                        M::TOPIC
-                    );
-                    stats.unreadable += 1;
-                }
-            }
+            replay_control(machine, &header, &piece[range], stats);
+        } else {
+            let body = piece.slice(range.start + HEADER_LEN..range.end);
+            replay_records(machine, &header, &body, from, times(header.leader_epoch), stats);
         }
     }
     next
+}
+
+/// Replays a control batch, which ends a producer's transaction.
+fn replay_control<M: Machine>(machine: &mut M, header: &BatchHeader, batch: &[u8], stats: &mut LoadStats) {
+    match EndMarker::of(header, batch) {
+        Some(marker) => {
+            machine.replay_end(marker);
+            stats.records += 1;
+        }
+        // Compaction has removed the marker.
+        None if header.record_count == 0 => {}
+        None => {
+            let offset = header.base_offset;
+            tracing::error!(offset, "skipping an unknown control batch of {}", M::TOPIC);
+            stats.unreadable += 1;
+        }
+    }
+}
+
+/// Replays the records in the `body` of a batch, from the offset `from` on. For `at_ms`, see [`Machine::replay`].
+fn replay_records<M: Machine>(
+    machine: &mut M,
+    header: &BatchHeader,
+    body: &Bytes,
+    from: Offset,
+    at_ms: Option<i64>,
+    stats: &mut LoadStats,
+) {
+    let records = match compression::decompress(header.attributes, body) {
+        Ok(records) => records,
+        Err(e) => {
+            let offset = header.base_offset;
+            tracing::error!(offset, "skipping a batch of {} that cannot be decompressed: {e}", M::TOPIC);
+            stats.unreadable += 1;
+            return;
+        }
+    };
+
+    let origin = Origin { producer_id: header.producer_id, producer_epoch: header.producer_epoch };
+    for record in RecordIter::decompressed(header, &records) {
+        let replayed = match &record {
+            // A read may begin in the middle of a batch.
+            Ok(record) if record.offset < from => continue,
+            Ok(record) => machine
+                .replay(at_ms, origin, record.key.unwrap_or_default(), record.value)
+                .map_err(|why| (record.offset, why.to_string())),
+            Err(e) => Err((header.base_offset, e.to_string())),
+        };
+
+        match replayed {
+            Ok(()) => stats.records += 1,
+            Err((offset, why)) => {
+                tracing::error!(offset, "skipping a record of {} that cannot be decoded: {why}", M::TOPIC);
+                stats.unreadable += 1;
+            }
+        }
+    }
 }

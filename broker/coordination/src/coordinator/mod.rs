@@ -28,7 +28,7 @@ use chronik_quorum::MetadataStore;
 use chronik_storage::handle::Logs;
 use chronik_storage::handle::led::LedPartition;
 use kafka_protocol::error::ResponseError;
-pub use machine::{Machine, Origin, Outcome, Record, Transactional};
+pub(crate) use machine::{Machine, Origin, Outcome, Record, Transactional};
 use slot::Slot;
 use timer::Timer;
 use tokio::sync::{Semaphore, oneshot};
@@ -42,7 +42,7 @@ const MAX_CONCURRENT_LOADS: usize = 2;
 const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The dependencies of a coordinator.
-pub struct Setup<M: Machine> {
+pub(crate) struct Setup<M: Machine> {
     pub broker_id: BrokerId,
     pub metadata: Arc<MetadataStore>,
     pub logs: Arc<dyn Logs>,
@@ -92,7 +92,7 @@ impl<M: Machine> Clone for Parts<M> {
 
 impl<M: Machine> Coordinator<M> {
     /// Starts the coordinator: loads the partitions led by this broker, and follows changes of the metadata.
-    pub fn start(setup: Setup<M>) -> Arc<Coordinator<M>> {
+    pub(crate) fn start(setup: Setup<M>) -> Arc<Coordinator<M>> {
         let loads = Arc::new(Semaphore::new(MAX_CONCURRENT_LOADS));
         // The value was validated when it was set.
         let limit_ms = setting!("offsets.commit.timeout.ms").value(&setup.metadata.image()).parse();
@@ -100,6 +100,7 @@ impl<M: Machine> Coordinator<M> {
         let parts = Parts { setup: Arc::new(setup), timer: Arc::default(), loads, commit_limit };
         let coordinator =
             Arc::new(Coordinator { parts, shards: ArcSwap::default(), stopping: AtomicBool::new(false) });
+
         let weak = Arc::downgrade(&coordinator);
         let image = coordinator.metadata().subscribe(Box::new(move |image, changes| {
             if let Some(coordinator) = weak.upgrade() {
@@ -107,6 +108,7 @@ impl<M: Machine> Coordinator<M> {
             }
         }));
         coordinator.apply(&image, &Changes::default());
+
         let timer = coordinator.parts.timer.clone();
         tokio::spawn(run_timer(Arc::downgrade(&coordinator), timer));
         coordinator
@@ -128,7 +130,7 @@ impl<M: Machine> Coordinator<M> {
     ///
     /// A broker that is behind in the metadata may have been deposed, and knows nothing of what its successor has done. It finds
     /// that out when it writes, but a refusal writes nothing. The call is made at once, before the future is polled.
-    pub fn call_confirmed(
+    pub(crate) fn call_confirmed(
         &self,
         key: &str,
         call: M::Call,
@@ -148,7 +150,11 @@ impl<M: Machine> Coordinator<M> {
     }
 
     /// Passes a request to the shard of a partition.
-    pub fn call_partition(&self, partition: i32, call: M::Call) -> oneshot::Receiver<Answered<M::Answer>> {
+    pub(crate) fn call_partition(
+        &self,
+        partition: i32,
+        call: M::Call,
+    ) -> oneshot::Receiver<Answered<M::Answer>> {
         match self.shards.load().get(&partition) {
             Some(shard) => shard.call(call),
             None => refused(ResponseError::NotCoordinator),
@@ -200,6 +206,7 @@ impl<M: Machine> Coordinator<M> {
         if let Some(topic) = self.metadata().image().topic(M::TOPIC) {
             return Ok(topic.clone());
         }
+
         // The creation continues even if the request is cancelled.
         let metadata = self.metadata().clone();
         let request = BrokerRequest::CreateInternalTopic { name: M::TOPIC.to_string() };
@@ -210,6 +217,7 @@ impl<M: Machine> Coordinator<M> {
             Ok(Err(e)) => tracing::error!("cannot create {}: {e}", M::TOPIC),
             Err(_) => tracing::warn!("{} is still being created", M::TOPIC),
         }
+
         let image = self.metadata().image();
         image.topic(M::TOPIC).cloned().ok_or(ResponseError::CoordinatorNotAvailable)
     }
@@ -219,34 +227,41 @@ impl<M: Machine> Coordinator<M> {
         if self.stopping.load(Ordering::SeqCst) {
             return;
         }
+
+        // The clock keeps who has led in which epoch, which tells a load whose times are in the records.
         let clock = self.parts.setup.logs.clock();
-        changes.topics_deleted.iter().for_each(|topic| clock.forget_terms(topic.id));
+        for topic in &changes.topics_deleted {
+            clock.forget_terms(topic.id);
+        }
         if let Some(topic) = image.topic(M::TOPIC) {
             clock.see_terms(topic);
         }
+
         let current = self.shards.load_full();
         if !changes.is_empty() {
-            current.values().for_each(|shard| shard.metadata_changed());
+            for shard in current.values() {
+                shard.metadata_changed();
+            }
         }
-        let led = self.led(image);
-        let same =
-            |shard: &Slot<M>, led: &LedPartition<'_>| shard.id == led.id && shard.epoch == led.leader_epoch;
+        self.follow_leadership(image, &current);
+    }
+
+    /// Opens a shard for each partition that this broker has begun to lead, and closes those whose leader epoch has ended.
+    fn follow_leadership(&self, image: &MetadataImage, current: &BTreeMap<i32, Arc<Slot<M>>>) {
         let mut next = BTreeMap::new();
         let mut opened = Vec::new();
-        for led in &led {
-            let known = current.get(&led.id.partition).filter(|shard| same(shard, led));
-            let shard = match known {
-                Some(shard) => shard.clone(),
-                None => match Slot::new(led, self.parts.clone()) {
-                    Some(shard) => {
-                        opened.push(shard.clone());
-                        shard
-                    }
-                    None => continue,
-                },
-            };
-            next.insert(led.id.partition, shard);
+        for led in &self.led(image) {
+            let partition = led.id.partition;
+            let known =
+                current.get(&partition).filter(|shard| shard.id == led.id && shard.epoch == led.leader_epoch);
+            if let Some(shard) = known {
+                next.insert(partition, shard.clone());
+            } else if let Some(shard) = Slot::new(led, self.parts.clone()) {
+                opened.push(shard.clone());
+                next.insert(partition, shard);
+            }
         }
+
         let closed: Vec<Arc<Slot<M>>> = current
             .iter()
             .filter(|(partition, shard)| next.get(partition).is_none_or(|kept| !Arc::ptr_eq(kept, shard)))
@@ -255,9 +270,15 @@ impl<M: Machine> Coordinator<M> {
         if opened.is_empty() && closed.is_empty() {
             return;
         }
+
+        // An old shard stops writing before its successor begins to load.
         self.shards.store(Arc::new(next));
-        closed.iter().for_each(|shard| shard.close());
-        opened.into_iter().for_each(Slot::open);
+        for shard in &closed {
+            shard.close();
+        }
+        for shard in opened {
+            shard.open();
+        }
     }
 
     /// The partitions of the topic that this broker leads.
@@ -273,7 +294,9 @@ impl<M: Machine> Coordinator<M> {
     pub fn stop(&self) {
         self.stopping.store(true, Ordering::SeqCst);
         let shards = self.shards.swap(Arc::default());
-        shards.values().for_each(|shard| shard.close());
+        for shard in shards.values() {
+            shard.close();
+        }
     }
 }
 

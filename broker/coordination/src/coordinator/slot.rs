@@ -10,17 +10,18 @@ use chronik_coordinators::coordinator::Subject;
 use chronik_core::clock::Now;
 use chronik_core::log::AppendError;
 use chronik_core::plant;
-use chronik_protocol::ids::{LeaderEpoch, ProducerEpoch, ProducerId, TopicIdPartition};
+use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicIdPartition};
 use chronik_protocol::record_batch::Verified;
 use chronik_storage::clock::steady_ms;
 use chronik_storage::handle::PartitionHandle;
 use chronik_storage::handle::led::LedPartition;
 use chronik_storage::lock;
-use chronik_storage::partition::Refused;
 use chronik_storage::partition::waiting::Confirmation;
+use chronik_storage::partition::{ReadError, Refused};
 use kafka_protocol::error::ResponseError;
 use tokio::sync::{mpsc, oneshot};
 
+use super::load::LoadStats;
 use super::uncommitted::Uncommitted;
 use super::{Answered, Machine, Origin, Outcome, Parts, Record, Setup, Term, Transactional, load};
 
@@ -90,7 +91,8 @@ struct Release<M: Machine> {
 impl<M: Machine> Slot<M> {
     /// `None` if this broker does not serve the partition.
     pub fn new(led: &LedPartition<'_>, parts: Parts<M>) -> Option<Arc<Slot<M>>> {
-        let (id, epoch) = (led.id, led.leader_epoch);
+        let id = led.id;
+        let epoch = led.leader_epoch;
         let log = led.unfinished_log()?;
         let state = Mutex::new(Loading::begin());
         let next_tick_ms = AtomicI64::new(i64::MAX);
@@ -127,49 +129,28 @@ impl<M: Machine> Slot<M> {
         tokio::spawn(self.load());
     }
 
+    /// Loads the machine, and tries again until that succeeds or the slot is closed.
     async fn load(self: Arc<Self>) {
         loop {
             let loaded = match load::committed(&self.log, || !self.is_closed()).await {
-                Ok(to) => {
+                Ok(end) => {
                     // Acquired only now, since waiting for other replicas may take long. The semaphore is never closed.
                     let _permit = self.parts.loads.acquire().await;
                     if self.is_closed() {
                         return;
                     }
-                    let (terms, me) =
-                        (self.parts.setup.logs.clock().terms(self.id), self.parts.setup.broker_id);
-                    let now_ms = self.parts.setup.logs.clock().now().clock_ms;
-                    let times = move |epoch| {
-                        plant!(ForeignClockBelieved => return None);
-                        terms.replacement_ms(epoch, me, now_ms)
-                    };
-                    let restored_ends =
-                        self.parts.setup.metadata.image().tier().restored_ends(self.id).to_vec();
-                    load::load(&self.log, self.empty(), &restored_ends, to, times).await
+                    self.replay(end).await
                 }
                 Err(closed) => Err(closed),
             };
+
             match loaded {
                 Ok((machine, stats)) => {
-                    let metrics = &self.parts.setup.metrics;
-                    metrics.load.observe_since(stats.began);
-                    metrics.unreadable.inc_by(stats.unreadable);
-                    if stats.records > 0 {
-                        tracing::info!(
-                            partition = self.id.partition,
-                            records = stats.records,
-                            unreadable = stats.unreadable,
-                            "loaded {} in {} ms",
-                            M::MANAGES,
-                            stats.began.elapsed().as_millis()
-                        );
-                    }
+                    self.report_load(&stats);
                     return self.loaded(machine);
                 }
+                Err(_) if self.is_closed() => return,
                 Err(why) => {
-                    if self.is_closed() {
-                        return;
-                    }
                     tracing::error!(
                         partition = self.id.partition,
                         "cannot load {}, retrying: {why}",
@@ -178,6 +159,40 @@ impl<M: Machine> Slot<M> {
                     tokio::time::sleep(RETRY_LOAD_AFTER).await;
                 }
             }
+        }
+    }
+
+    /// Builds a machine from the records below `end`.
+    async fn replay(&self, end: Offset) -> Result<(M, LoadStats), ReadError> {
+        let setup = &self.parts.setup;
+
+        // Another broker's clock may be wrong, so the times in its records are replaced.
+        let terms = setup.logs.clock().terms(self.id);
+        let now_ms = setup.logs.clock().now().clock_ms;
+        let me = setup.broker_id;
+        let times = move |epoch| {
+            plant!(ForeignClockBelieved => return None);
+            terms.replacement_ms(epoch, me, now_ms)
+        };
+
+        let restored_ends = setup.metadata.image().tier().restored_ends(self.id).to_vec();
+        load::load(&self.log, self.empty(), &restored_ends, end, times).await
+    }
+
+    fn report_load(&self, stats: &LoadStats) {
+        let metrics = &self.parts.setup.metrics;
+        metrics.load.observe_since(stats.began);
+        metrics.unreadable.inc_by(stats.unreadable);
+
+        if stats.records > 0 {
+            tracing::info!(
+                partition = self.id.partition,
+                records = stats.records,
+                unreadable = stats.unreadable,
+                "loaded {} in {} ms",
+                M::MANAGES,
+                stats.began.elapsed().as_millis()
+            );
         }
     }
 
@@ -198,6 +213,7 @@ impl<M: Machine> Slot<M> {
         // Otherwise, it was closed meanwhile.
         let State::Loading(loading) = std::mem::replace(&mut *state, State::Closed) else { return };
         let Loading { calls } = loading;
+
         let (release, released) = mpsc::unbounded_channel();
         let uncommitted = Arc::new(Uncommitted::default());
         tokio::spawn(release_in_order(self.term(), self.parts.setup.clone(), uncommitted.clone(), released));
@@ -210,6 +226,7 @@ impl<M: Machine> Slot<M> {
             uncommitted,
         };
         *state = State::Active(Box::new(active));
+
         self.pass_metadata(&mut state);
         self.act(&mut state, |active, now| active.machine.loaded(now));
         for (_, call, sender) in calls {
@@ -224,6 +241,7 @@ impl<M: Machine> Slot<M> {
         receiver
     }
 
+    /// Passes a call to the machine, queues it while that is being loaded, or refuses it.
     fn enter(
         self: &Arc<Self>,
         state: &mut MutexGuard<'_, State<M>>,
@@ -232,6 +250,7 @@ impl<M: Machine> Slot<M> {
     ) {
         // The handler may have seen a change of which this slot has not been told yet.
         self.pass_metadata(state);
+
         let is_answered_at_once = M::is_answered_at_once(&call);
         let refusal = match &mut **state {
             State::Loading(loading) if !is_answered_at_once => {
@@ -255,14 +274,18 @@ impl<M: Machine> Slot<M> {
             let _ = sender.send(Err(error));
             return;
         }
+
         self.act(state, |active, now| {
             let shows_only_committed =
                 M::shown(&call).is_some_and(|shown| !active.uncommitted.has_any(&shown));
             let (mut outcome, ticket) = active.handle(now, call);
+
+            // An answer waits until this step and all earlier ones are committed, unless it depends on none of them.
             let own = outcome.answers.iter().position(|(answered, _)| *answered == ticket);
             let mut needs_commit = !outcome.records.is_empty();
             plant!(EpochsBeforeDurable => needs_commit = false);
-            match own.filter(|_| (is_answered_at_once || shows_only_committed) && !needs_commit) {
+            let may_answer_now = (is_answered_at_once || shows_only_committed) && !needs_commit;
+            match own.filter(|_| may_answer_now) {
                 // Fails if the request was cancelled.
                 Some(own) => _ = sender.send(Ok(outcome.answers.remove(own).1)),
                 None => _ = active.waiting.insert(ticket, sender),
@@ -322,43 +345,60 @@ impl<M: Machine> Slot<M> {
     ) {
         let State::Active(active) = &mut **state else { return };
         let outcome = change(active, self.parts.setup.logs.clock().now());
-        let appended = self.append(&outcome);
-        let Outcome { answers, effects, expired, changed, .. } = outcome;
-        match appended {
+
+        match self.append(&outcome) {
             Ok(committed) => {
-                for expired in expired {
-                    tracing::info!(partition = self.id.partition, "{expired}");
-                }
-                let waiting = &mut active.waiting;
-                let answers: Vec<_> =
-                    answers.into_iter().filter_map(|(t, a)| Some((waiting.remove(&t)?, a))).collect();
-                if committed.is_some() || !answers.is_empty() || !effects.is_empty() {
-                    let until = Instant::now() + self.parts.commit_limit;
-                    active.uncommitted.add(&changed);
-                    // Cannot fail: the receiving task ends only after this sender is dropped.
-                    let _ = active.release.send(Release { committed, changed, until, answers, effects });
-                }
+                self.release_when_committed(active, outcome, committed);
                 self.tick_at(active.machine.next_tick_ms());
             }
             Err(why) => {
-                // The machine's state is ahead of the log and cannot be undone, so load it again from the log.
-                tracing::error!(
-                    partition = self.id.partition,
-                    "loading {} again because a change could not be written: {why}",
-                    M::MANAGES
-                );
                 let waiting = std::mem::take(&mut active.waiting);
-                **state = Loading::begin();
-                self.tick_at(None);
-                refuse_all(waiting, error_of(&why));
-                let slot = self.clone();
-                tokio::spawn(async move {
-                    // Loading may write, too, and fail for the same reason.
-                    tokio::time::sleep(RELOAD_AFTER).await;
-                    slot.load().await;
-                });
+                self.reload(state, waiting, &why);
             }
         }
+    }
+
+    /// Hands the answers and effects of a step to [`release_in_order`].
+    fn release_when_committed(
+        &self,
+        active: &mut Active<M>,
+        outcome: Outcome<M>,
+        committed: Option<Confirmation>,
+    ) {
+        let Outcome { answers, effects, expired, changed, .. } = outcome;
+        for expired in expired {
+            tracing::info!(partition = self.id.partition, "{expired}");
+        }
+
+        let answers: Vec<_> = answers
+            .into_iter()
+            .filter_map(|(ticket, answer)| Some((active.waiting.remove(&ticket)?, answer)))
+            .collect();
+        if committed.is_some() || !answers.is_empty() || !effects.is_empty() {
+            let until = Instant::now() + self.parts.commit_limit;
+            active.uncommitted.add(&changed);
+            // Cannot fail: the receiving task ends only after this sender is dropped.
+            let _ = active.release.send(Release { committed, changed, until, answers, effects });
+        }
+    }
+
+    /// Discards the machine after a failed append, and loads it again: its state is ahead of the log, and cannot be undone.
+    fn reload(self: &Arc<Self>, state: &mut State<M>, waiting: Waiting<M::Answer>, why: &Refused) {
+        tracing::error!(
+            partition = self.id.partition,
+            "loading {} again because a change could not be written: {why}",
+            M::MANAGES
+        );
+        *state = Loading::begin();
+        self.tick_at(None);
+        refuse_all(waiting, error_of(why));
+
+        let slot = self.clone();
+        tokio::spawn(async move {
+            // Loading may write, too, and fail for the same reason.
+            tokio::time::sleep(RELOAD_AFTER).await;
+            slot.load().await;
+        });
     }
 
     fn tick_at(&self, at_ms: Option<i64>) {
@@ -399,9 +439,11 @@ impl<M: Machine> Slot<M> {
         self.next_tick_ms.store(i64::MAX, Ordering::SeqCst);
         match before {
             State::Active(active) => refuse_all(active.waiting, ResponseError::NotCoordinator),
-            State::Loading(loading) => loading.calls.into_iter().for_each(|(.., sender)| {
-                let _ = sender.send(Err(ResponseError::NotCoordinator));
-            }),
+            State::Loading(loading) => {
+                for (.., sender) in loading.calls {
+                    let _ = sender.send(Err(ResponseError::NotCoordinator));
+                }
+            }
             State::Closed => {}
         }
     }
@@ -461,8 +503,11 @@ async fn release_in_order<M: Machine>(
     mut released: mpsc::UnboundedReceiver<Release<M>>,
 ) {
     // The steps that are not committed yet, and how many of them have timed out.
-    let (mut steps, mut late) = (VecDeque::<Release<M>>::new(), 0);
+    let mut steps: VecDeque<Release<M>> = VecDeque::new();
+    let mut late = 0;
+    // Whether all steps so far were committed.
     let mut written = true;
+
     loop {
         let next_late = steps.get(late).map(|step| step.until);
         let Some(first) = steps.front_mut() else {
@@ -472,6 +517,8 @@ async fn release_in_order<M: Machine>(
             }
             continue;
         };
+
+        // Only a wait for other replicas times out. The clients of such a step try again, while the step stays in the queue.
         let waits_for_others = first.waits_for_others();
         let too_long = tokio::time::sleep_until(next_late.unwrap_or_else(Instant::now).into());
         tokio::select! {
@@ -485,11 +532,14 @@ async fn release_in_order<M: Machine>(
                     step.refuse(ResponseError::NotCoordinator);
                     continue;
                 }
+
                 uncommitted.remove(step.changed);
                 for (sender, answer) in step.answers {
                     let _ = sender.send(Ok(answer));
                 }
-                step.effects.into_iter().for_each(|effect| (setup.effects)(term, effect));
+                for effect in step.effects {
+                    (setup.effects)(term, effect);
+                }
             }
             () = too_long, if waits_for_others && next_late.is_some() => {
                 steps[late].refuse(ResponseError::CoordinatorNotAvailable);
@@ -510,6 +560,7 @@ fn error_of(refused: &Refused) -> ResponseError {
     }
 }
 
+/// Packs records into as few batches of at most `bytes_max` as their order allows. A batch has at least one record.
 fn batches(records: &[Record], origin: Origin, bytes_max: usize, now_ms: i64) -> Vec<Bytes> {
     let size = |r: &Record| r.key.len() + r.value.as_ref().map_or(0, Bytes::len) + RECORD_OVERHEAD;
     let mut batches = Vec::new();
@@ -524,6 +575,7 @@ fn batches(records: &[Record], origin: Origin, bytes_max: usize, now_ms: i64) ->
             }
             count += 1;
         }
+
         let (batch, after) = rest.split_at(count);
         rest = after;
         let builder = batch.iter().fold(origin.batch(), |builder, record| {

@@ -1,6 +1,7 @@
 //! Writes the records that a share group could not process to its dead-letter topic. They stay in the window until that is committed.
 
-use std::ops::Range;
+use std::iter::Peekable;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,12 +12,12 @@ use chronik_controller::{BrokerRequest, ControllerError, dead_letter_topic};
 use chronik_coordinators::share::config::ShareConfig;
 use chronik_coordinators::share::dead_letter::DeadLetterBatch;
 use chronik_coordinators::share::window::Delivery;
-use chronik_core::metadata::TopicImage;
 use chronik_core::metadata::config::TimestampType;
+use chronik_core::metadata::{MetadataImage, TopicImage};
 use chronik_peer::message::share::ShareRequest;
 use chronik_peer::{PeerRequest, PeerResponse};
 use chronik_protocol::compression;
-use chronik_protocol::ids::{Offset, TopicIdPartition};
+use chronik_protocol::ids::{BrokerId, Offset, TopicIdPartition};
 use chronik_protocol::record_batch::{
     self, BatchLimits, Batches, Crc, HEADER_LEN, Origin, RecordIter, check_produced,
 };
@@ -42,78 +43,105 @@ const BATCH_BYTES_MAX: usize = 32 << 20;
 
 static WARNINGS: LineLimit = LineLimit::new();
 
+/// Where a group's dead letters go. A change ends the pause after a failure.
+#[derive(PartialEq)]
+struct Destination {
+    config: ShareConfig,
+    /// `None` unless the group has a dead-letter topic that can be used.
+    topic: Option<Arc<TopicImage>>,
+}
+
 /// Runs as long as the share-partition is open.
 pub(super) async fn run(shares: &Shares, partition: &SharePartition) {
-    let (mut stored, mut failures) = (partition.stored.subscribe(), 0);
+    let mut stored = partition.stored.subscribe();
+    let mut failures = 0;
     loop {
-        let waiting = partition
-            .state()
-            .window
-            .as_ref()
-            .map(|window| (Vec::from_iter(window.archiving()), window.version()));
-        let Some((waiting, version)) = waiting else { return };
+        let (waiting, version): (Vec<Delivery>, _) = match &partition.state().window {
+            Some(window) => (window.archiving().collect(), window.version()),
+            None => return,
+        };
         if waiting.is_empty() {
             // The partition has the sender.
             let _ = stored.changed().await;
             continue;
         }
+
         // Otherwise the next leader might deliver a record that has a letter.
         if partition.until_stored(version).await.is_err() {
             return;
         }
         // The letters may have waited since before a reset of the group.
         partition.until_leased().await;
+
         let tried = destination(shares, partition);
-        let config = tried.0.clone();
-        // A group that reads its own dead letters would multiply them.
-        let is_source = |name: &&String| {
-            shares.metadata.image().topic(name).is_some_and(|it| it.id == partition.key.partition.topic_id)
-        };
-        let done = match config.dead_letter_topic.as_ref().filter(|name| !is_source(name)) {
-            None => Ok(waiting.into_iter().map(|it| it.offsets).collect()),
-            Some(topic) => {
-                let written = timeout(WRITE_LIMIT, write(shares, partition, topic, &config, waiting)).await;
-                written
-                    .unwrap_or_else(|_| Err(anyhow!("the write timed out")))
-                    .with_context(|| format!("cannot write to {topic}"))
-            }
-        };
-        match done {
+        match dispose_of(shares, partition, &tried.config, waiting).await {
             Ok(done) => {
                 failures = 0;
-                partition.change(&config, |window| done.iter().for_each(|offsets| window.archived(offsets)));
+                partition.change(&tried.config, |window| {
+                    for offsets in &done {
+                        window.archived(offsets);
+                    }
+                });
             }
             Err(e) => {
                 shares.metrics.dead_letter_failures.inc();
                 failures += 1;
-                let line = || {
-                    format!(
-                        "the dead letters of share group {:?} are not written yet, retrying: {e:#}",
-                        partition.key.group
-                    )
-                };
-                if let Some(line) = (failures >= WARN_FROM).then(|| WARNINGS.admit(line)).flatten() {
-                    tracing::warn!("{line}");
+                if failures >= WARN_FROM {
+                    warn_of_failure(partition, &e);
                 }
-                for _ in 0..1_u32 << (failures - 1).min(DOUBLINGS_MAX) {
-                    sleep(RETRY).await;
-                    if destination(shares, partition) != tried {
-                        break;
-                    }
-                }
+                pause(shares, partition, &tried, failures).await;
             }
         }
     }
 }
 
-/// The group's settings, and its dead-letter topic if that can be used.
-fn destination(shares: &Shares, partition: &SharePartition) -> (ShareConfig, Option<Arc<TopicImage>>) {
+/// Writes letters for the first waiting records, or drops all if the group has no topic for them. Returns their offsets.
+async fn dispose_of(
+    shares: &Shares,
+    partition: &SharePartition,
+    config: &ShareConfig,
+    waiting: Vec<Delivery>,
+) -> Result<Vec<Range<Offset>>> {
+    // A group that reads its own dead letters would multiply them.
+    let is_source = |name: &&String| {
+        shares.metadata.image().topic(name).is_some_and(|topic| topic.id == partition.key.partition.topic_id)
+    };
+    let Some(topic) = config.dead_letter_topic.as_ref().filter(|name| !is_source(name)) else {
+        return Ok(waiting.into_iter().map(|delivery| delivery.offsets).collect());
+    };
+
+    let written = timeout(WRITE_LIMIT, write(shares, partition, topic, config, waiting)).await;
+    written
+        .unwrap_or_else(|_| Err(anyhow!("the write timed out")))
+        .with_context(|| format!("cannot write to {topic}"))
+}
+
+fn warn_of_failure(partition: &SharePartition, error: &anyhow::Error) {
+    let group = &partition.key.group;
+    let line =
+        || format!("the dead letters of share group {group:?} are not written yet, retrying: {error:#}");
+    if let Some(line) = WARNINGS.admit(line) {
+        tracing::warn!("{line}");
+    }
+}
+
+/// Waits longer after each failure in a row, but only until the destination changes: somebody may have mended it.
+async fn pause(shares: &Shares, partition: &SharePartition, tried: &Destination, failures: u64) {
+    for _ in 0..1_u32 << (failures - 1).min(DOUBLINGS_MAX) {
+        sleep(RETRY).await;
+        if destination(shares, partition) != *tried {
+            break;
+        }
+    }
+}
+
+fn destination(shares: &Shares, partition: &SharePartition) -> Destination {
     let image = shares.metadata.image();
     let config = ShareConfig::of(&image, &partition.key.group);
     let name =
         config.dead_letter_topic.as_ref().filter(|name| dead_letter_topic::topic(&image, name).is_ok());
     let topic = name.and_then(|name| image.topic(name).cloned());
-    (config, topic)
+    Destination { config, topic }
 }
 
 /// Writes one batch with the first of the waiting records, and returns their offsets.
@@ -124,102 +152,165 @@ async fn write(
     config: &ShareConfig,
     waiting: Vec<Delivery>,
 ) -> Result<Vec<Range<Offset>>> {
-    let (image, source) = (shares.metadata.image(), partition.key.partition);
+    let image = shares.metadata.image();
     let Some(topic) = dead_letter_topic::topic(&image, name).map_err(|why| anyhow!(why))? else {
+        // The next attempt writes the letters.
         shares.metadata.request(BrokerRequest::CreateDeadLetterTopic { name: name.to_owned() }).await?;
         return shares.metadata.image().topic(name).map(|_| Vec::new()).context("it cannot be created");
     };
-    let index =
-        source.partition.checked_rem(topic.partitions.len() as i32).context("it has no partitions")?;
-    let (id, leader) = (
-        TopicIdPartition { topic_id: topic.id, partition: index },
-        topic.partition(index).context("no partition")?.leader,
-    );
-    let (from, end) =
-        (waiting.first().map_or(0, |first| first.offsets.start), partition.log.offsets().high_watermark);
-    let pieces = match config.copies_dead_letters {
-        false => Vec::new(),
-        true => match partition.log.read(from, end, BYTES_MAX, true).await {
+
+    // All letters of one partition go to the same one.
+    let index = partition
+        .key
+        .partition
+        .partition
+        .checked_rem(topic.partitions.len() as i32)
+        .context("it has no partitions")?;
+    let id = TopicIdPartition { topic_id: topic.id, partition: index };
+    let leader = topic.partition(index).context("no partition")?.leader;
+
+    let (batch, done) = read_and_compose(shares, partition, &image, topic, config, waiting).await?;
+    send(shares, leader, id, batch).await?;
+    shares.metrics.dead_letters.inc_by(done.len() as u64);
+    Ok(done)
+}
+
+/// Builds a batch of dead letters for `topic`, with copies of the records if the group asks for them. See [`compose`].
+async fn read_and_compose(
+    shares: &Shares,
+    partition: &SharePartition,
+    image: &MetadataImage,
+    topic: &TopicImage,
+    config: &ShareConfig,
+    waiting: Vec<Delivery>,
+) -> Result<(Bytes, Vec<Range<Offset>>)> {
+    let from = waiting.first().map_or(0, |first| first.offsets.start);
+    let end = partition.log.offsets().high_watermark;
+    let (pieces, copied_from) = if config.copies_dead_letters {
+        let pieces = match partition.log.read(from, end, BYTES_MAX, true).await {
             // Retention has deleted it.
             Err(ReadError::OutOfRange { .. }) => Vec::new(),
             read => read.context("the records cannot be read")?.pieces,
-        },
+        };
+        (pieces, partition.log.committed_start())
+    } else {
+        (Vec::new(), Offset::MAX)
     };
-    let copied_from = if config.copies_dead_letters { partition.log.committed_start() } else { Offset::MAX };
+
+    let source = partition.key.partition;
     let source_name =
         image.topic_by_id(source.topic_id).context("the records' topic was deleted")?.name.clone();
     let bytes_max = usize::try_from(topic.config.max_message_bytes).unwrap_or(0).min(BATCH_BYTES_MAX);
-    let (group, config) = (partition.key.group.clone(), config.clone());
-    let (needs_keys, turn) = (topic.config.cleanup.compact, shares.composing.clone().lock_owned().await);
+    let needs_keys = topic.config.cleanup.compact;
+    let group = partition.key.group.clone();
+    let config = config.clone();
+
     // Decompressing may take long.
-    let (batch, done) = tokio::task::spawn_blocking(move || {
+    let turn = shares.composing.clone().lock_owned().await;
+    let composing = tokio::task::spawn_blocking(move || {
         let _turn = turn;
-        let letters = DeadLetterBatch::new(
-            &group,
-            (&source_name, source.partition),
-            &config,
-            bytes_max,
-            needs_keys,
-            now_ms(),
-        );
+        let source = (&*source_name, source.partition);
+        let letters = DeadLetterBatch::new(&group, source, &config, bytes_max, needs_keys, now_ms());
         compose(letters, &waiting, &pieces, copied_from)
-    })
-    .await?;
+    });
+    Ok(composing.await?)
+}
+
+/// Has the leader of a partition [`append`] a batch of dead letters.
+async fn send(shares: &Shares, leader: BrokerId, id: TopicIdPartition, batch: Bytes) -> Result<()> {
     if leader == shares.broker_id {
-        append(shares, id, batch).await?;
-    } else {
-        let request = PeerRequest::Share(ShareRequest::DeadLetters(id, Blob(batch)));
-        match shares.metadata.peers().context("it has no leader")?.call(leader, request).await? {
-            PeerResponse::Share(appended) => _ = appended?,
-            _ => bail!("its leader gave an unexpected answer"),
-        }
+        return Ok(append(shares, id, batch).await?);
     }
-    shares.metrics.dead_letters.inc_by(done.len() as u64);
-    Ok(done)
+
+    let request = PeerRequest::Share(ShareRequest::DeadLetters(id, Blob(batch)));
+    match shares.metadata.peers().context("it has no leader")?.call(leader, request).await? {
+        PeerResponse::Share(appended) => _ = appended?,
+        _ => bail!("its leader gave an unexpected answer"),
+    }
+    Ok(())
 }
 
 /// Builds one batch of dead letters, and returns it with the offsets that it covers. From `copied_from` on, only offsets up to
 /// the end of the `pieces` get letters, and at least one.
 fn compose(
-    mut letters: DeadLetterBatch<'_>,
+    letters: DeadLetterBatch<'_>,
     waiting: &[Delivery],
     pieces: &[Bytes],
     copied_from: Offset,
 ) -> (Bytes, Vec<Range<Offset>>) {
-    let mut offsets =
-        waiting.iter().flat_map(|it| it.offsets.clone().map(|offset| (offset, it.deliveries))).peekable();
-    let mut done = Vec::new();
-    let mut add = |(offset, deliveries): (Offset, i16), key: Option<&[u8]>, value: Option<&[u8]>| {
-        letters.add(offset, deliveries, key, value).then(|| done.push(offset..offset + 1))
-    };
-    let mut copy = || {
-        let first = offsets.peek().copied();
-        for (piece, (header, range)) in pieces
-            .iter()
-            .flat_map(|piece| Batches::new(piece, Crc::Skip).flatten().map(move |it| (piece, it)))
-        {
-            if offsets.peek()?.0 >= header.next_offset() {
-                continue;
-            }
-            // The broker does not check the content of every compressed batch. The letters of a bad one have only headers.
-            let body =
-                compression::decompress(header.attributes, &piece.slice(range.start + HEADER_LEN..range.end))
-                    .unwrap_or_default();
-            let mut records = RecordIter::decompressed(&header, &body).map_while(Result::ok).peekable();
-            while let Some(next) = offsets.next_if(|(offset, _)| *offset < header.next_offset()) {
-                while records.next_if(|record| record.offset < next.0).is_some() {}
-                let record = records.next_if(|record| record.offset == next.0);
-                add(next, record.as_ref().and_then(|it| it.key), record.as_ref().and_then(|it| it.value))?;
+    let mut dead = waiting
+        .iter()
+        .flat_map(|delivery| {
+            delivery.offsets.clone().map(|offset| Dead { offset, deliveries: delivery.deliveries })
+        })
+        .peekable();
+    let first = dead.peek().copied();
+    let mut draft = Draft { letters, done: Vec::new() };
+
+    if draft.add_copies(&mut dead, pieces).is_continue() {
+        // These have no record to copy. The first one gets its letter in any case, so that each batch makes progress.
+        for next in dead.take_while(|next| next.offset < copied_from || Some(*next) == first) {
+            if draft.add(next, None, None).is_break() {
+                break;
             }
         }
-        offsets
-            .by_ref()
-            .take_while(|next| next.0 < copied_from || Some(*next) == first)
-            .try_for_each(|next| add(next, None, None))
-    };
-    // It ends early when the batch is full.
-    let _ = copy();
-    (letters.finish().into(), done)
+    }
+    (draft.letters.finish().into(), draft.done)
+}
+
+/// A record that waits for its letter.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Dead {
+    offset: Offset,
+    deliveries: i16,
+}
+
+/// A batch of dead letters, and the offsets that it covers so far.
+struct Draft<'a> {
+    letters: DeadLetterBatch<'a>,
+    done: Vec<Range<Offset>>,
+}
+
+impl Draft<'_> {
+    /// Breaks if the batch is full.
+    fn add(&mut self, dead: Dead, key: Option<&[u8]>, value: Option<&[u8]>) -> ControlFlow<()> {
+        if !self.letters.add(dead.offset, dead.deliveries, key, value) {
+            return ControlFlow::Break(());
+        }
+        self.done.push(dead.offset..dead.offset + 1);
+        ControlFlow::Continue(())
+    }
+
+    /// Adds the letters up to the end of `pieces`, with the keys and values of their records. Breaks if the batch is full, or
+    /// no record waits any more.
+    fn add_copies(
+        &mut self,
+        dead: &mut Peekable<impl Iterator<Item = Dead>>,
+        pieces: &[Bytes],
+    ) -> ControlFlow<()> {
+        for piece in pieces {
+            for (header, range) in Batches::new(piece, Crc::Skip).flatten() {
+                let Some(first) = dead.peek() else { return ControlFlow::Break(()) };
+                if first.offset >= header.next_offset() {
+                    continue;
+                }
+
+                // The broker does not check the content of every compressed batch. The letters of a bad one have only headers.
+                let body = piece.slice(range.start + HEADER_LEN..range.end);
+                let body = compression::decompress(header.attributes, &body).unwrap_or_default();
+                let mut records = RecordIter::decompressed(&header, &body).map_while(Result::ok).peekable();
+
+                while let Some(next) = dead.next_if(|next| next.offset < header.next_offset()) {
+                    while records.next_if(|record| record.offset < next.offset).is_some() {}
+                    match records.next_if(|record| record.offset == next.offset) {
+                        Some(record) => self.add(next, record.key, record.value)?,
+                        None => self.add(next, None, None)?,
+                    }
+                }
+            }
+        }
+        ControlFlow::Continue(())
+    }
 }
 
 /// Appends a batch of dead letters, as the leader of their partition. Resolves when the batch is committed.
@@ -230,8 +321,12 @@ pub(super) async fn append(
 ) -> Result<(), ControllerError> {
     let failed = |e: ResponseError| ControllerError::new(e, e.to_string());
     let led = shares.led(id).map_err(failed)?;
-    let log =
-        if led.can_commit() { led.log() } else { Err(ResponseError::NotEnoughReplicas) }.map_err(failed)?;
+    if !led.can_commit() {
+        return Err(failed(ResponseError::NotEnoughReplicas));
+    }
+    let log = led.log().map_err(failed)?;
+
+    // The batch is checked like a producer's.
     let config = log.config();
     let limits = BatchLimits {
         max_message_bytes: usize::try_from(config.max_message_bytes).unwrap_or(0),
@@ -247,8 +342,10 @@ pub(super) async fn append(
     };
     let summary = check_produced(&batch, &limits)
         .map_err(|e| ControllerError::new(e.response_error(), e.to_string()))?;
+
     let accepted = log.produce(&summary, batch, Acks::All, limits.now_ms).finish().await.result;
     let accepted = accepted.map_err(|e| ControllerError::new(e.response_error(), e.to_string()))?;
+
     let until = Instant::now() + WRITE_LIMIT;
     if let Acknowledge::When(mut stored) = accepted.acknowledge {
         stored.until(until).await.map_err(|e| failed(e.response_error()))?;

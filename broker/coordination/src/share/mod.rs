@@ -70,7 +70,7 @@ impl Shares {
     /// The share-partition, if it is in use in this leader epoch.
     pub fn find(&self, group: &str, led: &LedPartition<'_>) -> Option<Arc<SharePartition>> {
         let key = ShareKey { group: group.to_owned(), partition: led.id };
-        lock(&self.partitions).get(&key).filter(|it| it.epoch == led.leader_epoch).cloned()
+        lock(&self.partitions).get(&key).filter(|partition| partition.epoch == led.leader_epoch).cloned()
     }
 
     /// The share-partition, which may have to be loaded first.
@@ -82,8 +82,8 @@ impl Shares {
         group: &str,
         led: &LedPartition<'_>,
     ) -> Result<Arc<SharePartition>, ResponseError> {
-        let (key, mut all) =
-            (ShareKey { group: group.to_owned(), partition: led.id }, lock(&self.partitions));
+        let key = ShareKey { group: group.to_owned(), partition: led.id };
+        let mut all = lock(&self.partitions);
         match all.get(&key) {
             Some(known) if known.epoch == led.leader_epoch => {
                 known.state().used = Instant::now();
@@ -92,6 +92,7 @@ impl Shares {
             Some(known) if known.epoch > led.leader_epoch => return Err(ResponseError::NotLeaderOrFollower),
             _ => {}
         }
+
         let partition =
             Arc::new(SharePartition::new(key.clone(), led.leader_epoch, led.log()?, self.metrics.clone()));
         all.insert(key, partition.clone());
@@ -101,14 +102,18 @@ impl Shares {
 
     /// Opens those of these share-partitions that this broker leads.
     fn open_led(self: &Arc<Self>, keys: &[ShareKey]) {
-        keys.iter().for_each(|key| _ = self.led(key.partition).and_then(|led| self.open(&key.group, &led)));
+        for key in keys {
+            _ = self.led(key.partition).and_then(|led| self.open(&key.group, &led));
+        }
     }
 
     /// Renews the leases when a member begins to read these partitions. The group may have been empty, and its offsets reset.
     pub fn revalidate(&self, group: &str, ids: &[TopicIdPartition]) {
         let all = lock(&self.partitions);
         let open = ids.iter().filter_map(|id| all.get(&ShareKey { group: group.to_owned(), partition: *id }));
-        open.for_each(|partition| partition.renew_lease());
+        for partition in open {
+            partition.renew_lease();
+        }
     }
 
     fn remove(&self, partition: &Arc<SharePartition>) {
@@ -142,7 +147,9 @@ impl Shares {
     /// Ends the sessions of a connection.
     pub fn disconnected(&self, connection: u64) {
         let closed = self.sessions().disconnect(connection);
-        closed.iter().for_each(|key| self.release(key));
+        for key in &closed {
+            self.release(key);
+        }
     }
 
     /// Answers a request of another broker.

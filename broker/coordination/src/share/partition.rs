@@ -78,6 +78,11 @@ impl Fetched {
     pub fn bytes(&self) -> usize {
         self.batches.iter().map(Bytes::len).sum()
     }
+
+    /// Whether all acquired records are below this offset.
+    fn ends_before(&self, offset: Offset) -> bool {
+        self.acquired.last().is_none_or(|last| last.offsets.end <= offset)
+    }
 }
 
 impl SharePartition {
@@ -118,7 +123,8 @@ impl SharePartition {
         let mut state = self.state();
         let window = state.window.as_mut()?;
         let next = |window: &Window| window.next_offset(config).unwrap_or(Offset::MAX);
-        let (version, next_before) = (window.version(), next(window));
+        let version = window.version();
+        let next_before = next(window);
         let result = change(window);
         self.metrics.count(window.take_counts());
         if window.version() != version {
@@ -137,7 +143,7 @@ impl SharePartition {
     pub async fn until_stored(&self, version: u64) -> Result<(), ResponseError> {
         let is_over = |stored: &Option<u64>| {
             plant!(ShareAckBeforeCommit => return true);
-            stored.is_none_or(|it| it >= version)
+            stored.is_none_or(|stored| stored >= version)
         };
         let stored = self.stored.subscribe().wait_for(is_over).await.ok().and_then(|stored| *stored);
         stored.map(drop).ok_or(ResponseError::NotLeaderOrFollower)
@@ -155,75 +161,89 @@ impl SharePartition {
         (min_bytes, max_bytes): (usize, usize),
         may_renew: bool,
     ) -> Result<Fetched, ResponseError> {
-        let (_turn, mut fetched) = (timeout(TURN_LIMIT, self.turn.lock()).await, Fetched::default());
+        let _turn = timeout(TURN_LIMIT, self.turn.lock()).await;
         if self.state().is_unknown {
             return Err(ResponseError::UnknownTopicOrPartition);
         }
+
+        let mut fetched = Fetched::default();
+        // The size of the next batch, if the last read was too small for it.
         let mut first_batch_bytes = 0;
         for _ in 0..READS_MAX {
-            let (offsets, is_first) = (self.log.offsets(), fetched.acquired.is_empty());
+            let offsets = self.log.offsets();
             let end = readable_end(&offsets, config);
+            let is_first = fetched.acquired.is_empty();
             if demand.records <= 0 || !is_first && fetched.bytes() >= max_bytes {
                 return Ok(fetched);
             }
+
             // Clients need the offsets in order, although earlier ones may have been released meanwhile.
-            let is_later = |(from, _): &(Offset, usize)| {
-                fetched.acquired.last().is_none_or(|last| last.offsets.end <= *from)
-            };
-            let Some((from, bytes_per_offset)) = self.next_read(config, end).filter(is_later) else {
-                return Ok(fetched);
-            };
+            let next = self.next_read(config, end).filter(|(from, _)| fetched.ends_before(*from));
+            let Some((from, bytes_per_offset)) = next else { return Ok(fetched) };
             if !self.has_lease(may_renew) {
                 return Ok(Fetched { awaits_lease: true, ..fetched });
             }
-            let useful = bytes_per_offset
-                .saturating_mul(demand.records.min(config.window) as usize)
-                .max(min_bytes)
-                .max(first_batch_bytes);
-            let (log, limit) = (self.log.clone(), useful.min(max_bytes.saturating_sub(fetched.bytes())));
-            let is_committed = config.reads_committed;
-            let mut read = async move {
-                match is_committed {
-                    true => log.read_committed(from, end, limit, false).await,
-                    false => log.read(from, end, limit, false).await,
-                }
-            }
-            .boxed();
-            // Other partitions and members do not wait for the tier.
-            let read = if from < offsets.local_start {
-                (&mut read).now_or_never().ok_or(read)
+
+            // No more is read than the member can probably acquire.
+            let estimate = bytes_per_offset.saturating_mul(demand.records.min(config.window) as usize);
+            let useful = estimate.max(min_bytes).max(first_batch_bytes);
+            let limit = useful.min(max_bytes.saturating_sub(fetched.bytes()));
+            let mut reading = self.read(from, end, limit, config);
+            let result = if from >= offsets.local_start {
+                reading.await
+            } else if let Some(cached) = (&mut reading).now_or_never() {
+                cached
             } else {
-                Ok(read.await)
+                // Other partitions and members do not wait for the tier.
+                return Ok(Fetched { pending: Some(reading.map(drop).boxed()), ..fetched });
             };
-            let read = match read {
-                Err(download) => return Ok(Fetched { pending: Some(download.map(drop).boxed()), ..fetched }),
-                Ok(Ok(read)) if !read.is_empty() => read,
-                Ok(Ok(ReadBytes { rest: Rest::TooLarge(bytes), .. })) if is_first => {
+
+            let read = match result {
+                Ok(read) if !read.is_empty() => read,
+                Ok(ReadBytes { rest: Rest::TooLarge(bytes), .. }) if is_first => {
                     if bytes > max_bytes {
                         return Ok(Fetched { oversized_batch: Some(bytes), ..fetched });
                     }
                     first_batch_bytes = bytes;
                     continue;
                 }
-                // A deletion that is not committed yet is out of range, too.
-                Ok(
-                    Ok(_)
-                    | Err(ReadError::Repairing | ReadError::TierUnavailable | ReadError::OutOfRange { .. }),
-                ) => return Ok(fetched),
-                Ok(Err(_)) if !is_first => return Ok(fetched),
-                Ok(Err(e)) => return Err(e.respond(self.key.partition, Some(from))),
+                Err(e) if is_first && !is_temporary(&e) => {
+                    return Err(e.respond(self.key.partition, Some(from)));
+                }
+                Ok(_) | Err(_) => return Ok(fetched),
             };
             first_batch_bytes = 0;
+
             let (batches, bytes) = split(&read);
             let read_end = batches.last().map_or(from, |batch| batch.offsets.end);
             if is_first && read.len() < min_bytes && read_end >= end {
                 return Ok(Fetched { withheld: read.len(), ..fetched });
             }
+
             let covered: i64 = batches.iter().map(|batch| batch.offsets.end - batch.offsets.start).sum();
             self.state().bytes_per_offset = read.len().div_ceil(covered.max(1) as usize);
-            self.acquire(from, (batches, bytes), demand, config, &mut fetched);
+            self.acquire(from, &batches, bytes, demand, config, &mut fetched);
         }
         Ok(Fetched { pending: Some(tokio::task::yield_now().boxed()), ..fetched })
+    }
+
+    /// A read at the group's isolation level. It borrows nothing, so that a download can outlast the fetch.
+    fn read(
+        &self,
+        from: Offset,
+        end: Offset,
+        bytes_max: usize,
+        config: &ShareConfig,
+    ) -> BoxFuture<'static, Result<ReadBytes, ReadError>> {
+        let log = self.log.clone();
+        let reads_committed = config.reads_committed;
+        Box::pin(async move {
+            if reads_committed {
+                log.read_committed(from, end, bytes_max, false).await
+            } else {
+                log.read(from, end, bytes_max, false).await
+            }
+        })
     }
 
     /// Where to read, if there is something below `end` to deliver, and the size of a record.
@@ -264,16 +284,18 @@ impl SharePartition {
     }
 
     /// Requests a write of the state, after which the listeners are woken. If the state was reset or deleted meanwhile, it is loaded again.
-    pub fn renew_lease(&self) {
+    pub(super) fn renew_lease(&self) {
         if !std::mem::replace(&mut self.state().needs_lease, true) {
             self.write_needed.notify_one();
         }
     }
 
+    /// Locks records of these batches for the member, and adds the `bytes` of the batches that have some to `fetched`.
     fn acquire(
         &self,
         from: Offset,
-        (batches, bytes): (Vec<Batch>, Vec<Bytes>),
+        batches: &[Batch],
+        bytes: Vec<Bytes>,
         demand: &mut Demand,
         config: &ShareConfig,
         fetched: &mut Fetched,
@@ -282,19 +304,28 @@ impl SharePartition {
         if !self.has_lease(true) {
             return;
         }
+
         let acquired =
-            self.change(config, |window| window.acquire(from, &batches, demand, config, steady_ms()));
+            self.change(config, |window| window.acquire(from, batches, demand, config, steady_ms()));
         let acquired = acquired.unwrap_or_default();
+
+        // A batch may have been added for earlier records of it.
         let sent_end = fetched.acquired.last().map(|last| last.offsets.end);
         for (batch, bytes) in batches.iter().zip(bytes) {
-            let next = acquired.get(acquired.partition_point(|it| it.offsets.end <= batch.offsets.start));
+            let next = acquired
+                .get(acquired.partition_point(|delivery| delivery.offsets.end <= batch.offsets.start));
             let is_sent = sent_end.is_some_and(|end| batch.offsets.start < end);
-            if !is_sent && next.is_some_and(|it| it.offsets.start < batch.offsets.end) {
+            if !is_sent && next.is_some_and(|delivery| delivery.offsets.start < batch.offsets.end) {
                 fetched.batches.push(bytes);
             }
         }
         fetched.acquired.extend(acquired);
     }
+}
+
+/// Whether a later fetch may succeed. A deletion that is not committed yet is out of range, too.
+fn is_temporary(error: &ReadError) -> bool {
+    matches!(error, ReadError::Repairing | ReadError::TierUnavailable | ReadError::OutOfRange { .. })
 }
 
 /// The offset up to which the group may read, by its isolation level.

@@ -24,7 +24,9 @@ pub(super) async fn run(shares: Weak<Shares>) {
     loop {
         sleep(INTERVAL).await;
         let Some(shares) = shares.upgrade() else { return };
-        let (image, mut by_leader) = (shares.metadata.image(), BTreeMap::<BrokerId, Vec<ShareKey>>::new());
+
+        let image = shares.metadata.image();
+        let mut by_leader: BTreeMap<BrokerId, Vec<ShareKey>> = BTreeMap::new();
         for key in shares.store.coordinator.inspect(Shard::with_dead_letters).concat() {
             if let Some(p) = image
                 .topic_by_id(key.partition.topic_id)
@@ -33,6 +35,7 @@ pub(super) async fn run(shares: Weak<Shares>) {
                 by_leader.entry(p.leader).or_default().push(key);
             }
         }
+
         shares.open_led(&by_leader.remove(&shares.broker_id).unwrap_or_default());
         let Some(peers) = shares.metadata.peers().filter(|_| image.feature_level() >= REMINDERS_LEVEL) else {
             continue;

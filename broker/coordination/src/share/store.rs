@@ -124,7 +124,8 @@ impl StateStore {
     }
 
     fn enqueue(self: &Arc<Self>, partition: i32, request: StateRequest) -> oneshot::Receiver<StateResponse> {
-        let ((sender, receiver), mut queues) = (oneshot::channel(), lock(&self.queues));
+        let (sender, receiver) = oneshot::channel();
+        let mut queues = lock(&self.queues);
         let queue = queues.entry(partition).or_default();
         queue.waiting.push_back((request, sender));
         if queue.senders < MESSAGES_MAX {
@@ -143,29 +144,39 @@ impl StateStore {
                 peers.call_within(ANSWER_LIMIT, leader, request).await
             {
                 // Fails if the request was cancelled.
-                senders.into_iter().zip(responses).for_each(|(sender, response)| _ = sender.send(response));
+                for (sender, response) in senders.into_iter().zip(responses) {
+                    _ = sender.send(response);
+                }
             }
         }
     }
 
+    /// Takes the requests for one message, and where their answers go. If none waits, the calling task no longer counts as a sender.
     fn next_message(
         &self,
         partition: i32,
     ) -> Option<(Vec<StateRequest>, Vec<oneshot::Sender<StateResponse>>)> {
         let mut queues = lock(&self.queues);
         let queue = queues.get_mut(&partition)?;
-        let waiting =
-            std::iter::from_fn(|| queue.waiting.pop_front()).filter(|(_, sender)| !sender.is_closed());
-        let (mut message, mut bytes) = ((Vec::new(), Vec::new()), 0);
-        for (request, sender) in waiting {
-            bytes += bytes_max(&request);
-            message.extend([(request, sender)]);
-            if bytes >= MESSAGE_BYTES {
-                break;
+
+        let mut requests = Vec::new();
+        let mut senders = Vec::new();
+        let mut bytes = 0;
+        while bytes < MESSAGE_BYTES
+            && let Some((request, sender)) = queue.waiting.pop_front()
+        {
+            if !sender.is_closed() {
+                bytes += bytes_max(&request);
+                requests.push(request);
+                senders.push(sender);
             }
         }
-        queue.senders -= usize::from(message.0.is_empty());
-        Some(message).filter(|(requests, _)| !requests.is_empty())
+
+        if requests.is_empty() {
+            queue.senders -= 1;
+            return None;
+        }
+        Some((requests, senders))
     }
 }
 

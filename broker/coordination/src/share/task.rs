@@ -65,42 +65,43 @@ async fn request_with_retries<T>(
             Err(ResponseError::CoordinatorNotAvailable) => sleep(RETRY).await,
             result => return Some((result, context)),
         }
+
         let line = || {
             format!(
                 "share group {:?} gets no records while its partition of __share_group_state cannot be written",
                 partition.key.group
             )
         };
-        if let Some(line) = (began.elapsed() >= WARN_AFTER).then(|| WARNINGS.admit(line)).flatten() {
+        if began.elapsed() >= WARN_AFTER
+            && let Some(line) = WARNINGS.admit(line)
+        {
             tracing::warn!("{line}");
         }
     }
 }
 
+/// Takes the stored state over, and fits it to this leader's log. `None` if that fails, or the leader has changed.
 async fn load(shares: &Shares, partition: &SharePartition) -> Option<Stored> {
     let log = &*partition.log;
     // The log gets its role a moment after the metadata has changed. Until then it does not know its epochs.
     while log.offsets().leader_epoch != partition.epoch {
         sleep(RETRY / 10).await;
     }
+
     let mut stored = take_over(shares, partition).await?;
     if stored.snapshot.start < 0 {
+        // The group has not read this partition yet.
         let reset = ShareConfig::of(&shares.metadata.image(), &partition.key.group).reset;
         stored.snapshot.start = first_offset(log, reset).await?;
     } else if stored.leader_epoch != NO_WRITER && stored.leader_epoch != partition.epoch {
+        // Another leader has written it. Its log may have had other records, and its lease may still last.
         stored.snapshot.truncate(stored.agreed_end(|epoch| log.end_offset_for_epoch(epoch))?);
         sleep(LEASE).await;
     }
     stored.snapshot.truncate(log.offsets().log_end);
-    let start_of =
-        |epoch: LeaderEpoch| log.end_offset_for_epoch(LeaderEpoch(epoch.0 - 1)).map_or(0, |(_, end)| end);
-    let ending_at = |end: Offset| Some((log.epoch_at(end - 1)?, end));
-    let previous = |&(epoch, end): &(LeaderEpoch, Offset)| {
-        ending_at(start_of(epoch)).filter(|(_, earlier)| *earlier < end)
-    };
-    let epoch_start = start_of(partition.epoch);
-    let earlier_epochs =
-        std::iter::successors(ending_at(epoch_start), previous).take(EPOCHS_STORED).collect();
+
+    let epoch_start = start_of(log, partition.epoch);
+    let earlier_epochs = epochs_before(log, epoch_start);
     // The epochs read from the log are valid only while it is still the leader.
     (log.offsets().leader_epoch == partition.epoch).then_some(Stored {
         leader_epoch: partition.epoch,
@@ -108,6 +109,20 @@ async fn load(shares: &Shares, partition: &SharePartition) -> Option<Stored> {
         earlier_epochs,
         ..stored
     })
+}
+
+fn start_of(log: &dyn PartitionHandle, epoch: LeaderEpoch) -> Offset {
+    log.end_offset_for_epoch(LeaderEpoch(epoch.0 - 1)).map_or(0, |(_, end)| end)
+}
+
+/// The last epochs of the log below `offset`, with their ends, the newest first. With them, the next leader finds how far its log
+/// agrees with this one.
+fn epochs_before(log: &dyn PartitionHandle, offset: Offset) -> Vec<(LeaderEpoch, Offset)> {
+    let ending_at = |end: Offset| Some((log.epoch_at(end - 1)?, end));
+    let previous = |&(epoch, end): &(LeaderEpoch, Offset)| {
+        ending_at(start_of(log, epoch)).filter(|(_, earlier)| *earlier < end)
+    };
+    std::iter::successors(ending_at(offset), previous).take(EPOCHS_STORED).collect()
 }
 
 /// A request to load the state. The state epoch is random, so that none repeats after the state was deleted. Each attempt has its
@@ -155,6 +170,7 @@ async fn write(
 ) {
     let mut slow_since: Option<Instant> = None;
     loop {
+        // Each attempt takes the newest window, and notes its version and when it was sent.
         let next = || {
             let (snapshot, version) =
                 partition.state().window.as_ref().map(|window| (window.snapshot(), window.version()))?;
@@ -172,18 +188,17 @@ async fn write(
         let Some((Ok(_), (version, sent))) = request_with_retries(shares, partition, next).await else {
             return;
         };
+
+        // A write that takes longer than the lease that it gives is of no use to fetches.
         if sent.elapsed() >= LEASE {
-            let line = || {
-                format!(
-                    "share group {:?} gets no records while writes to __share_group_state take over {LEASE:?}",
-                    partition.key.group
-                )
-            };
-            let is_long = slow_since.get_or_insert(sent).elapsed() >= WARN_AFTER;
-            is_long.then(|| WARNINGS.admit(line)).flatten().iter().for_each(|line| tracing::warn!("{line}"));
+            if slow_since.get_or_insert(sent).elapsed() >= WARN_AFTER {
+                warn_of_slow_writes(partition);
+            }
         } else {
             slow_since = None;
         }
+
+        // The lease counts from the sending, since a successor may have taken over at any time after it.
         let was_needed = {
             let mut state = partition.state();
             state.lease_until = sent + LEASE;
@@ -193,6 +208,7 @@ async fn write(
         if was_needed {
             partition.listeners.wake();
         }
+
         let is_current = || {
             let state = partition.state();
             !state.needs_lease && state.window.as_ref().is_some_and(|window| window.version() == version)
@@ -203,10 +219,23 @@ async fn write(
     }
 }
 
+fn warn_of_slow_writes(partition: &SharePartition) {
+    let group = &partition.key.group;
+    let line = || {
+        format!(
+            "share group {group:?} gets no records while writes to __share_group_state take over {LEASE:?}"
+        )
+    };
+    if let Some(line) = WARNINGS.admit(line) {
+        tracing::warn!("{line}");
+    }
+}
+
 /// Releases records whose locks have expired. Ends when the share-partition is not needed any more.
 async fn expire_locks(shares: &Shares, partition: &SharePartition) {
     while shares.led(partition.key.partition).is_ok_and(|led| led.leader_epoch == partition.epoch) {
-        let (now_ms, stored) = (steady_ms(), *partition.stored.borrow());
+        let now_ms = steady_ms();
+        let stored = *partition.stored.borrow();
         let (expiry_ms, is_idle) = {
             let state = partition.state();
             let is_settled =
@@ -215,6 +244,7 @@ async fn expire_locks(shares: &Shares, partition: &SharePartition) {
                 state.used.elapsed() >= UNLOAD_AFTER && state.window.as_ref().is_none_or(is_settled);
             (state.window.as_ref().and_then(Window::next_expiry_ms), is_idle)
         };
+
         match expiry_ms {
             None if is_idle => return,
             Some(at_ms) if at_ms <= now_ms => {
@@ -222,10 +252,8 @@ async fn expire_locks(shares: &Shares, partition: &SharePartition) {
                 partition.change(&config, |window| window.release(&config, |_, until_ms| until_ms <= now_ms));
             }
             _ => {
-                sleep(Duration::from_millis(
-                    expiry_ms.map_or(CHECK_MS, |at_ms| CHECK_MS.min(at_ms - now_ms)).unsigned_abs(),
-                ))
-                .await
+                let pause_ms = expiry_ms.map_or(CHECK_MS, |at_ms| CHECK_MS.min(at_ms - now_ms));
+                sleep(Duration::from_millis(pause_ms.unsigned_abs())).await;
             }
         }
     }

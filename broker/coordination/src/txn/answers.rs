@@ -46,12 +46,14 @@ impl Sessions {
         } else if session.id != batch.session {
             return Err(Unanswered::UnknownSession);
         }
+
         // All begin before the first wait, so that what they write shares a flush.
         let begun: Vec<_> =
             batch.requests.into_iter().map(|(number, request)| (number, begin(request))).collect();
         for (number, answer) in begun {
             session.begun.spawn(async move { (number, answer.await) });
         }
+
         let Ok(Some(first)) = timeout(WAIT_MAX, session.begun.join_next()).await else {
             return Ok(Vec::new());
         };

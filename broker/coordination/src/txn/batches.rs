@@ -118,13 +118,16 @@ impl PeerSession {
         if self.missing.is_empty() {
             return None;
         }
-        let (mut requests, mut partitions) = (Vec::new(), 0);
+
+        let mut requests = Vec::new();
+        let mut partitions = 0;
         while let Some(next) = self.waiting.pop_front_if(|(_, next)| {
             partitions += next.partitions();
             requests.is_empty() || partitions <= PARTITIONS_MAX
         }) {
             requests.push(next);
         }
+
         let is_first = !std::mem::replace(&mut self.is_begun, true);
         Some(TransactionBatch { session: self.session, is_first, requests })
     }
@@ -140,12 +143,14 @@ impl PeerSession {
                 }
             }
             Err(why) => {
+                // The requests that were sent fail. The others go into a new session.
                 let first_unsent = self.waiting.front().map_or(self.next, |(number, _)| *number);
                 let unsent = self.missing.split_off(&first_unsent);
                 for to in std::mem::replace(&mut self.missing, unsent).into_values() {
                     let _ = to.send(Err(why.clone()));
                 }
-                (self.session, self.is_begun) = (Uuid::new_v4(), false);
+                self.session = Uuid::new_v4();
+                self.is_begun = false;
             }
         }
     }

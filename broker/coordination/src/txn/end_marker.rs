@@ -55,6 +55,7 @@ impl MarkerLog {
             return Err(ResponseError::NotEnoughReplicas);
         }
         let log = led.log()?;
+
         // A transaction that is ongoing in the marker's own epoch is the next one, so this marker is late. As in Kafka, the
         // highest epoch is an exception, since there is no next one.
         if own_epoch
@@ -63,6 +64,7 @@ impl MarkerLog {
         {
             return Err(ResponseError::InvalidProducerEpoch);
         }
+
         if &*topic.name == OFFSETS_TOPIC {
             // The same step commits or discards the offsets that the producer has sent for groups.
             return Ok(Box::pin(self.groups.write_marker(partition, marker)));

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use chronik_coordinators::txn::{Call, Markers};
 use chronik_core::log::EndMarker;
+use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::plant;
 use chronik_peer::message::transactions::{TransactionAnswer, TransactionRequest};
@@ -62,6 +63,15 @@ struct Decision {
 struct Attempt {
     leader_epoch: LeaderEpoch,
     appended: Appended,
+}
+
+/// How the attempts to write one marker have ended.
+#[derive(PartialEq, Eq)]
+enum Written {
+    /// It is committed, or not needed any more.
+    Done,
+    /// Another task or broker has taken over.
+    Superseded,
 }
 
 impl Decision {
@@ -130,20 +140,24 @@ impl Writer {
 
     /// Writes all markers of a transaction, and notifies the coordinator.
     async fn end(self: Arc<Self>, decision: Decision) {
-        let (decision, mut writing) = (Arc::new(decision), JoinSet::new());
+        let decision = Arc::new(decision);
+        let mut writing = JoinSet::new();
         let Decision { coordinator, term, markers, task } = &*decision;
         for (topic, index) in markers.partitions.clone() {
             // All markers are appended before the first wait, so that they share a flush.
             let first = self.attempt(&decision, &topic, index);
             writing.spawn(self.clone().write(decision.clone(), topic, index, first));
         }
+
         let id = &markers.transactional_id;
         plant!(CompleteBeforeMarkers => writing.detach_all());
         while let Some(written) = writing.join_next().await {
-            if !written.unwrap_or(false) {
+            if !matches!(written, Ok(Written::Done)) {
                 return self.cancel(&decision);
             }
         }
+
+        // The lock is held during the call, so that no other task begins between the check and the completion.
         let Some(coordinator) = coordinator.upgrade() else { return };
         let call = Call::MarkersWritten { transactional_id: id.clone(), producer: markers.producer };
         let completed = {
@@ -158,19 +172,20 @@ impl Writer {
         let _ = completed.await;
     }
 
-    /// Retries until the marker is committed in one partition, across changes of its leader. Returns false if another task
-    /// or broker has taken over.
+    /// Retries until the marker is committed in one partition, across changes of its leader.
     async fn write(
         self: Arc<Self>,
         decision: Arc<Decision>,
         topic: TopicName,
         index: i32,
         first: Option<Attempt>,
-    ) -> bool {
+    ) -> Written {
         let id = decision.markers.transactional_id.as_str();
-        let (mut attempt, mut pause) = (first, FIRST_PAUSE);
+        let mut attempt = first;
+        let mut pause = FIRST_PAUSE;
+
         for attempts in 1_u32.. {
-            let Some(appended) = attempt else { return false };
+            let Some(appended) = attempt else { return Written::Superseded };
             match self.committed(&topic, index, appended).await {
                 Ok(()) => {
                     self.written.inc();
@@ -183,7 +198,6 @@ impl Writer {
                     tracing::warn!(transactional_id = id, "a transaction marker was rejected: {e}");
                     break;
                 }
-
                 Err(why) if attempts >= LOGGED_ATTEMPT && attempts.is_power_of_two() => {
                     tracing::warn!(
                         transactional_id = id,
@@ -193,12 +207,13 @@ impl Writer {
                 }
                 Err(_) => {}
             }
+
             plant!(MarkerGivenUp => break);
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(LONGEST_PAUSE);
             attempt = self.attempt(&decision, &topic, index);
         }
-        true
+        Written::Done
     }
 
     /// Waits for the marker, but no longer than the partition has this leader. A leader that is cut off cannot answer, and may
@@ -223,39 +238,54 @@ impl Writer {
 
     /// Has the marker appended by the current leader of the partition. `None` if another task or broker has taken over.
     fn attempt(&self, decision: &Decision, topic: &TopicName, index: i32) -> Option<Attempt> {
-        let Decision { term, markers, task, .. } = decision;
+        let Decision { markers, task, .. } = decision;
         if !decision.is_pending() {
             return None;
         }
         let image = self.metadata.image();
+
+        // Held until the marker is appended, so that no other task can begin before.
+        let current = self.current();
+        if current.by_id.get(&markers.transactional_id) != Some(task) {
+            return None;
+        }
+        Some(self.append_at_leader(&image, decision, topic, index))
+    }
+
+    fn append_at_leader(
+        &self,
+        image: &MetadataImage,
+        decision: &Decision,
+        topic: &TopicName,
+        index: i32,
+    ) -> Attempt {
+        let Decision { term, markers, .. } = decision;
+        let own_epoch = markers.own_epoch;
         let marker = EndMarker {
             producer_id: markers.producer.id,
             producer_epoch: markers.producer.epoch,
             coordinator_epoch: term.epoch.0,
             commit: markers.commit,
         };
-        // Held until the marker is appended, so that no other task can begin before.
-        let current = self.current();
-        if current.by_id.get(&markers.transactional_id) != Some(task) {
-            return None;
-        }
+
         let led = image
             .topic(topic)
             .filter(|topic| topic.active_link().is_none())
             .and_then(|topic| topic.partition(index));
         let leader_epoch = led.map(|led| led.leader_epoch).unwrap_or_default();
+
         let appended: Appended = match led.map(|led| led.leader) {
             // The partition was deleted, or is in a linked topic, in which a marker would take an offset of the source.
             None => Box::pin(std::future::ready(Ok(()))),
             Some(NO_LEADER) => Box::pin(std::future::ready(Err(ResponseError::LeaderNotAvailable))),
             Some(leader) if leader == self.log.broker_id => {
-                self.log.append(&image, (topic, index), marker, markers.own_epoch)
+                self.log.append(image, (topic, index), marker, own_epoch)
             }
             Some(leader) => {
-                let (own_epoch, topic) = (markers.own_epoch, topic.to_string());
+                let topic = topic.to_string();
                 let request =
                     TransactionRequest::End { marker, own_epoch, topic, partition: index, leader_epoch };
-                let answered = self.others.ask(leader, request.by_id(&image));
+                let answered = self.others.ask(leader, request.by_id(image));
                 Box::pin(async move {
                     match answered.await {
                         Ok(TransactionAnswer::End(written)) => written.map_err(error_of),
@@ -265,6 +295,6 @@ impl Writer {
                 })
             }
         };
-        Some(Attempt { leader_epoch, appended })
+        Attempt { leader_epoch, appended }
     }
 }

@@ -72,6 +72,7 @@ impl Transactions {
         let others = Arc::new(Batches::default());
         let written = metrics.markers.clone();
         let writer = Arc::new(Writer::new(metadata.clone(), markers.clone(), others.clone(), written));
+
         let (sender, decisions) = mpsc::unbounded_channel();
         // Sending fails only after the coordinator has ended.
         let effects = Arc::new(move |term, markers: Markers| drop(sender.send((term, markers))));
@@ -196,10 +197,12 @@ impl Transactions {
         if coordinator == self.markers.broker_id {
             return self.include_here(id, producer, partitions, add).await;
         }
+
         let unavailable = ResponseError::CoordinatorNotAvailable;
         if coordinator == NO_LEADER {
             return Err(unavailable);
         }
+
         let partitions = partitions.into_iter().map(|(topic, index)| (topic.to_string(), index)).collect();
         let request =
             TransactionRequest::Include { transactional_id: id.to_string(), producer, partitions, add };
@@ -223,12 +226,11 @@ impl Transactions {
         add: bool,
     ) -> impl Future<Output = Result<Vec<bool>, ResponseError>> + Send + use<> {
         let (id, all) = (transactional_id.clone(), vec![true; partitions.len()]);
-        let call = match add {
-            true => {
-                let version = TransactionVersion::V2;
-                Call::AddPartitions { transactional_id: id, producer, partitions, version }
-            }
-            false => Call::Verify { transactional_id: id, producer, partitions },
+        let call = if add {
+            let version = TransactionVersion::V2;
+            Call::AddPartitions { transactional_id: id, producer, partitions, version }
+        } else {
+            Call::Verify { transactional_id: id, producer, partitions }
         };
         let called = self.coordinator.call_confirmed(transactional_id, call, is_fatal);
         async move {
@@ -252,10 +254,13 @@ impl Transactions {
         self.peer_sessions.answer(from, batch, |request| self.begin(request)).await
     }
 
+    /// Begins one request of another broker at once, before the future is polled. One with topic ids is translated to names first.
     pub fn begin(&self, request: TransactionRequest) -> BoxFuture<'static, TransactionAnswer> {
-        let (image, text) = (self.metadata.image(), StrBytes::from_string);
+        let image = self.metadata.image();
+        let text = StrBytes::from_string;
         // No topic has the empty name.
         let name_of = |id| image.topic_by_id(id).map(|topic| topic.name.to_string()).unwrap_or_default();
+
         match request {
             TransactionRequest::IncludeById { transactional_id, producer, partitions, add } => {
                 let partitions = partitions.into_iter().map(|(id, index)| (name_of(id), index)).collect();
@@ -276,17 +281,20 @@ impl Transactions {
                     let unavailable = ResponseError::CoordinatorNotAvailable.code();
                     return Box::pin(std::future::ready(TransactionAnswer::Include(Err(unavailable))));
                 }
+
                 let partitions =
                     partitions.into_iter().map(|(topic, index)| (TopicName(text(topic)), index)).collect();
                 let included = self.include_here(&text(transactional_id), producer, partitions, add);
                 Box::pin(async { TransactionAnswer::Include(included.await.map_err(|e| e.code())) })
             }
             TransactionRequest::End { marker, own_epoch, topic, partition, leader_epoch } => {
+                // A request that was held up until there is another leader must not end a later transaction.
                 let known = image.topic(&topic).and_then(|topic| topic.partition(partition));
                 if known.is_some_and(|known| known.leader_epoch != leader_epoch) {
                     let not_leader = ResponseError::NotLeaderOrFollower.code();
                     return Box::pin(std::future::ready(TransactionAnswer::End(Err(not_leader))));
                 }
+
                 let appended = self.markers.append(&image, (&topic, partition), marker, own_epoch);
                 Box::pin(async { TransactionAnswer::End(appended.await.map_err(|e| e.code())) })
             }
