@@ -100,7 +100,8 @@ impl Adoptions {
             }
             let state = self.advance(adopter, cluster).await?;
             if state == Adoption::Retired && self.states.get(cluster) != Some(&state) {
-                (self.retired_ms, self.swept_ms) = (adopter.steady_ms, None);
+                self.retired_ms = adopter.steady_ms;
+                self.swept_ms = None;
             }
             self.states.insert(cluster.clone(), state);
         }
@@ -114,7 +115,9 @@ impl Adoptions {
 
     async fn advance(&mut self, adopter: &Adopter, cluster: &str) -> Result<Adoption, TierError> {
         let store = &adopter.reader.store;
-        let (owners, backups) = (store.owners(cluster).await?, store.backups(cluster).await?);
+        let owners = store.owners(cluster).await?;
+        let backups = store.backups(cluster).await?;
+
         if !owners.has_adopter(&adopter.id) && !adopter.descends_from(cluster).await? {
             return Ok(Adoption::Unrelated);
         }

@@ -28,7 +28,8 @@ pub struct BackupKey {
 ///
 /// Backups are thinned out by their number, not by the length of the grace period. So raising that deletes none.
 pub fn expired_backups(earlier: &[BackupKey], is_grace_over: impl Fn(i64) -> bool) -> Vec<String> {
-    let (mut expired, mut older) = (Vec::new(), Vec::new());
+    let mut expired = Vec::new();
+    let mut older = Vec::new();
     for (index, backup) in earlier.iter().enumerate() {
         let newer = earlier.len() - index;
         if newer >= BACKUPS_KEPT && is_grace_over(backup.taken_ms) {
@@ -50,11 +51,13 @@ impl Store {
     /// Lists a cluster's backups, the oldest first.
     pub async fn backups(&self, cluster: &str) -> Result<Vec<BackupKey>, TierError> {
         let listed = self.list(&backups_key(cluster)).await?.into_iter();
-        let backups = listed.filter_map(|it| {
-            let mut parts = it.name().split('-');
-            let (offset, token) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok());
-            let taken_ms = it.name().rsplit('-').next()?.parse().ok()?;
-            Some(BackupKey { offset, token, taken_ms, key: it.key })
+        // A name is OFFSET-TIME, or OFFSET-TOKEN-TIME.
+        let backups = listed.filter_map(|object| {
+            let mut parts = object.name().split('-');
+            let offset = parts.next()?.parse().ok()?;
+            let token = parts.next()?.parse().ok();
+            let taken_ms = object.name().rsplit('-').next()?.parse().ok()?;
+            Some(BackupKey { offset, token, taken_ms, key: object.key })
         });
         Ok(backups.collect())
     }

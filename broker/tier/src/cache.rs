@@ -37,8 +37,20 @@ struct Slot<V> {
     need: Need,
     /// The slot's key in `read` or `unread`.
     turn: u64,
-    /// When the download has ended, and whether it has failed.
-    ended: Option<(Instant, bool)>,
+    ended: Option<Ended>,
+}
+
+/// The end of a download.
+#[derive(Clone, Copy)]
+struct Ended {
+    at: Instant,
+    has_failed: bool,
+}
+
+/// Which of the two queues of [`Slots`] a download is in.
+enum Queue {
+    Read,
+    Unread,
 }
 
 struct Slots<K, V> {
@@ -70,11 +82,18 @@ impl<K: Ord + Clone, V> Slots<K, V> {
         Some(slot)
     }
 
-    fn insert(&mut self, key: K, slot: Slot<V>, is_read: bool) {
+    fn insert(&mut self, key: K, slot: Slot<V>, queue: Queue) {
         self.turns += 1;
         self.bytes += slot.bytes;
-        self.unread_bytes += if is_read { 0 } else { slot.bytes };
-        if is_read { &mut self.read } else { &mut self.unread }.insert(self.turns, key.clone());
+        match queue {
+            Queue::Read => {
+                self.read.insert(self.turns, key.clone());
+            }
+            Queue::Unread => {
+                self.unread.insert(self.turns, key.clone());
+                self.unread_bytes += slot.bytes;
+            }
+        }
         self.slots.insert(key, Slot { turn: self.turns, ..slot });
     }
 
@@ -82,7 +101,7 @@ impl<K: Ord + Clone, V> Slots<K, V> {
     fn make_room(&mut self, bytes: usize, unread_limit: usize, need: Need) -> bool {
         let can_go = |slot: &Slot<V>| {
             let yields = (slot.need, need) == (Need::Ahead, Need::Reader);
-            slot.ended.is_some_and(|(at, _)| yields || at.elapsed() >= UNREAD_LIMIT)
+            slot.ended.is_some_and(|ended| yields || ended.at.elapsed() >= UNREAD_LIMIT)
         };
         while self.unread_bytes + bytes > unread_limit && !self.unread.is_empty() {
             let Some(key) = self.unread.values().find(|key| self.slots.get(key).is_some_and(can_go)) else {
@@ -124,7 +143,9 @@ impl<K: Ord + Clone + Send + 'static, V: Clone + Send + Sync + 'static> Cache<K,
     ) -> Option<Download<V>> {
         let mut slots = lock(&self.slots);
         match slots.slots.get_mut(key) {
-            Some(Slot { ended: Some((at, true)), .. }) if at.elapsed() >= FAILURE_KEPT => {
+            Some(Slot { ended: Some(Ended { at, has_failed: true }), .. })
+                if at.elapsed() >= FAILURE_KEPT =>
+            {
                 _ = slots.remove(key)
             }
             Some(slot) => {
@@ -133,30 +154,44 @@ impl<K: Ord + Clone + Send + 'static, V: Clone + Send + Sync + 'static> Cache<K,
             }
             None => {}
         }
+
+        // A read-ahead leaves room for readers.
         let unread_limit = if need == Need::Reader { self.limit / 4 * 3 } else { self.limit / 2 };
         if !slots.make_room(bytes, unread_limit, need) {
             return None;
         }
-        let (shared, own_key, weigh, download) = (self.slots.clone(), key.clone(), self.weigh, download());
+
+        let download = self.spawn(key.clone(), download());
+        let slot = Slot { download: download.clone(), bytes, need, turn: 0, ended: None };
+        slots.insert(key.clone(), slot, Queue::Unread);
+        slots.evict(self.limit);
+        Some(download)
+    }
+
+    /// Runs a download as a task, which at its end replaces the estimated size in its slot by the real one.
+    fn spawn(
+        &self,
+        key: K,
+        download: impl Future<Output = Result<V, TierError>> + Send + 'static,
+    ) -> Download<V> {
+        let shared = self.slots.clone();
+        let weigh = self.weigh;
         let task = self.runtime.spawn(async move {
             let result = download.await;
+
             let mut slots = lock(&shared);
-            if let Some(slot) = slots.remove(&own_key) {
+            if let Some(slot) = slots.remove(&key) {
                 let bytes = result.as_ref().map_or(size_of::<Slot<V>>() + size_of::<K>(), weigh);
-                let ended = Some((Instant::now(), result.is_err()));
-                slots.insert(own_key, Slot { bytes, ended, ..slot }, result.is_err());
+                let ended = Some(Ended { at: Instant::now(), has_failed: result.is_err() });
+                // A failure is not worth keeping for its reader, so it may be evicted at once.
+                let queue = if result.is_err() { Queue::Read } else { Queue::Unread };
+                slots.insert(key, Slot { bytes, ended, ..slot }, queue);
             }
             result
         });
+
         let stopped = |e: tokio::task::JoinError| Err(TierError::Unavailable(e.to_string()));
-        let download = task.map(move |ended| ended.unwrap_or_else(stopped)).boxed().shared();
-        slots.insert(
-            key.clone(),
-            Slot { download: download.clone(), bytes, need, turn: 0, ended: None },
-            false,
-        );
-        slots.evict(self.limit);
-        Some(download)
+        task.map(move |ended| ended.unwrap_or_else(stopped)).boxed().shared()
     }
 
     /// Waits for memory, and for the download. The download continues if this future is dropped.
@@ -172,11 +207,13 @@ impl<K: Ord + Clone + Send + 'static, V: Clone + Send + Sync + 'static> Cache<K,
                 None => tokio::time::sleep(MEMORY_POLL).await,
             }
         };
+
+        // A reader has received it now, so it may be evicted.
         let mut slots = lock(&self.slots);
         if slots.slots.get(&key).is_some_and(|slot| slot.ended.is_some())
             && let Some(slot) = slots.remove(&key)
         {
-            slots.insert(key, slot, true);
+            slots.insert(key, slot, Queue::Read);
             slots.evict(self.limit);
         }
         Ok(value)

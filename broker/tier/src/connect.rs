@@ -65,6 +65,7 @@ pub fn variables(settings: &Settings) -> Result<Variables, TierError> {
     let credentials = settings.credentials.as_ref();
     let credentials =
         credentials.ok_or_else(|| TierError::Settings("chronik.tier.credentials is not set".into()))?;
+
     let read = |name: &&'static str| {
         let text = match credentials {
             Credentials::Directory(dir) => std::fs::read_to_string(dir.join(name)).ok()?,
@@ -73,6 +74,7 @@ pub fn variables(settings: &Settings) -> Result<Variables, TierError> {
         let value = text.trim_start_matches('\u{feff}').trim();
         (!value.is_empty()).then(|| (*name, value.to_string()))
     };
+
     let (alternatives, optional) = needs(*kind, credentials);
     let found =
         alternatives.iter().find_map(|names| names.iter().map(read).collect::<Option<BTreeMap<_, _>>>());
@@ -88,6 +90,7 @@ pub fn variables(settings: &Settings) -> Result<Variables, TierError> {
         )));
     };
     found.extend(optional.iter().filter_map(read));
+
     // These values become HTTP headers, and the library panics if a header is invalid.
     let is_header = |name: &str| name.starts_with("AWS_") || name.starts_with("AZURE_STORAGE_");
     if let Some((name, _)) =
@@ -144,73 +147,120 @@ pub(crate) fn is_path_style(settings: &Settings, bucket: &str) -> bool {
     settings.path_style.unwrap_or(settings.endpoint.is_some() || !is_host_name)
 }
 
-/// Blocks.
+/// Builds the clients, and sends no request. Blocks.
 pub fn connect(settings: &Settings, variables: &Variables) -> Result<Clients, TierError> {
-    let (kind, bucket, prefix) = match &settings.location {
+    let (kind, name, prefix) = match &settings.location {
         Some(Location::Bucket { kind, name, prefix }) => (kind, name, prefix),
         Some(Location::Directory(path)) => return Ok(Clients { usual: directory(path)?, fallback: None }),
         None => return Err(TierError::NoStore),
     };
-    let (http, endpoint) = (transport(settings)?, settings.endpoint.as_ref());
-    let text = |url: &reqwest::Url| url.as_str().trim_end_matches('/').to_string();
-    let build = |is_fallback: bool| -> object_store::Result<Arc<dyn ObjectStore>> {
-        let retry =
-            RetryConfig { max_retries: RETRIES, retry_timeout: RETRY_LIMIT, ..RetryConfig::default() };
-        let (http, pairs) =
-            (http.clone(), variables.0.iter().map(|(name, value)| (name.to_ascii_lowercase(), value)));
-        Ok(match kind {
-            Kind::S3 => {
-                let path_style = is_path_style(settings, bucket);
-                let region = settings.region.clone().or_else(|| std::env::var("AWS_REGION").ok());
-                let mut s3 = AmazonS3Builder::new()
-                    .with_bucket_name(bucket)
-                    .with_region(region.as_deref().unwrap_or("us-east-1"))
-                    .with_virtual_hosted_style_request(!path_style);
-                if is_fallback {
-                    s3 = s3.with_checksum_algorithm(Checksum::SHA256).with_disable_bulk_delete(true);
-                }
-                if let Some(endpoint) = endpoint.map(text) {
-                    let of_bucket = || endpoint.replacen("://", &format!("://{bucket}."), 1);
-                    s3 = s3.with_endpoint(if path_style { endpoint.clone() } else { of_bucket() });
-                }
-                for (name, value) in pairs {
-                    s3 = s3.with_config(name.parse::<AmazonS3ConfigKey>()?, value);
-                }
-                Arc::new(s3.with_retry(retry).with_http_connector(http).build()?)
-            }
-            Kind::Google => {
-                let mut google = GoogleCloudStorageBuilder::new().with_bucket_name(bucket);
-                if let Some(endpoint) = endpoint {
-                    google = google.with_base_url(&text(endpoint));
-                }
-                for (name, value) in pairs {
-                    google = google.with_config(name.parse::<GoogleConfigKey>()?, value);
-                }
-                Arc::new(google.with_retry(retry).with_http_connector(http).build()?)
-            }
-            Kind::Azure => {
-                let account = settings.azure_account.clone().unwrap_or_default();
-                let mut azure =
-                    MicrosoftAzureBuilder::new().with_account(account).with_container_name(bucket);
-                if let Some(endpoint) = endpoint {
-                    azure = azure.with_endpoint(text(endpoint));
-                }
-                for (name, value) in pairs {
-                    azure = azure.with_config(name.parse::<AzureConfigKey>()?, value);
-                }
-                Arc::new(azure.with_retry(retry).with_http_connector(http).build()?)
-            }
-        })
-    };
-    // The library's message may quote a key that it cannot parse.
-    let names = || variables.0.keys().copied().collect::<Vec<_>>().join(", ");
+
+    let bucket = Bucket { name, settings, variables, http: transport(settings)? };
     let prefix = object_store::path::Path::parse(prefix).map_err(|e| TierError::Settings(e.to_string()))?;
-    let client = |is_fallback: bool| -> Result<Arc<dyn ObjectStore>, TierError> {
-        let store = build(is_fallback).map_err(|e| match variables.0.is_empty() {
-            true => TierError::Settings(e.to_string()),
-            false => TierError::Settings(format!("the credentials in {} are malformed", names())),
-        })?;
+    let within_prefix = |built: Built| -> Result<Arc<dyn ObjectStore>, TierError> {
+        let store = built.map_err(|e| variables.explain(&e))?;
         Ok(Arc::new(PrefixStore::new(store, prefix.clone())))
     };
-    Ok(Clients { usual: client(false)?, fallback: (*kind == Kind::S3).then(|| client(true)).transpose()? })
+
+    Ok(match kind {
+        Kind::S3 => Clients {
+            usual: within_prefix(bucket.s3(S3Client::Usual))?,
+            fallback: Some(within_prefix(bucket.s3(S3Client::Fallback))?),
+        },
+        Kind::Google => Clients { usual: within_prefix(bucket.google())?, fallback: None },
+        Kind::Azure => Clients { usual: within_prefix(bucket.azure())?, fallback: None },
+    })
+}
+
+impl Variables {
+    /// The variables by the library's names for them.
+    fn as_config(&self) -> impl Iterator<Item = (String, &String)> {
+        self.0.iter().map(|(name, value)| (name.to_ascii_lowercase(), value))
+    }
+
+    /// Why no client can be built. The library's message may quote a key that it cannot parse, so it is shown only without any.
+    fn explain(&self, error: &object_store::Error) -> TierError {
+        if self.0.is_empty() {
+            return TierError::Settings(error.to_string());
+        }
+        let names: Vec<&str> = self.0.keys().copied().collect();
+        TierError::Settings(format!("the credentials in {} are malformed", names.join(", ")))
+    }
+}
+
+type Built = object_store::Result<Arc<dyn ObjectStore>>;
+
+/// See [`Clients`].
+#[derive(PartialEq, Eq)]
+enum S3Client {
+    Usual,
+    Fallback,
+}
+
+/// What the client of a bucket is built from.
+struct Bucket<'a> {
+    name: &'a str,
+    settings: &'a Settings,
+    variables: &'a Variables,
+    http: Transport,
+}
+
+fn retry_config() -> RetryConfig {
+    RetryConfig { max_retries: RETRIES, retry_timeout: RETRY_LIMIT, ..RetryConfig::default() }
+}
+
+impl Bucket<'_> {
+    fn endpoint(&self) -> Option<String> {
+        self.settings.endpoint.as_ref().map(|url| url.as_str().trim_end_matches('/').to_string())
+    }
+
+    fn s3(&self, client: S3Client) -> Built {
+        let path_style = is_path_style(self.settings, self.name);
+        let region = self.settings.region.clone().or_else(|| std::env::var("AWS_REGION").ok());
+        let mut s3 = AmazonS3Builder::new()
+            .with_bucket_name(self.name)
+            .with_region(region.as_deref().unwrap_or("us-east-1"))
+            .with_virtual_hosted_style_request(!path_style);
+        if client == S3Client::Fallback {
+            s3 = s3.with_checksum_algorithm(Checksum::SHA256).with_disable_bulk_delete(true);
+        }
+
+        if let Some(mut endpoint) = self.endpoint() {
+            // The library does not add the bucket to the host of an endpoint that it is given.
+            if !path_style {
+                endpoint = endpoint.replacen("://", &format!("://{}.", self.name), 1);
+            }
+            s3 = s3.with_endpoint(endpoint);
+        }
+
+        for (name, value) in self.variables.as_config() {
+            s3 = s3.with_config(name.parse::<AmazonS3ConfigKey>()?, value);
+        }
+        Ok(Arc::new(s3.with_retry(retry_config()).with_http_connector(self.http.clone()).build()?))
+    }
+
+    fn google(&self) -> Built {
+        let mut google = GoogleCloudStorageBuilder::new().with_bucket_name(self.name);
+        if let Some(endpoint) = self.endpoint() {
+            google = google.with_base_url(&endpoint);
+        }
+
+        for (name, value) in self.variables.as_config() {
+            google = google.with_config(name.parse::<GoogleConfigKey>()?, value);
+        }
+        Ok(Arc::new(google.with_retry(retry_config()).with_http_connector(self.http.clone()).build()?))
+    }
+
+    fn azure(&self) -> Built {
+        let account = self.settings.azure_account.clone().unwrap_or_default();
+        let mut azure = MicrosoftAzureBuilder::new().with_account(account).with_container_name(self.name);
+        if let Some(endpoint) = self.endpoint() {
+            azure = azure.with_endpoint(endpoint);
+        }
+
+        for (name, value) in self.variables.as_config() {
+            azure = azure.with_config(name.parse::<AzureConfigKey>()?, value);
+        }
+        Ok(Arc::new(azure.with_retry(retry_config()).with_http_connector(self.http.clone()).build()?))
+    }
 }

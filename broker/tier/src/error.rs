@@ -67,13 +67,11 @@ impl TierError {
         let response = Response::within(&cause);
         let first_line = || cause.split(['\n', '"']).next().unwrap_or_default().trim_end().to_string();
         let why = response.text().unwrap_or_else(first_line);
-        let is_refused_by_directory = causes().filter_map(|it| it.downcast_ref::<io::Error>()).any(|e| {
-            use io::ErrorKind::*;
-            matches!(
-                e.kind(),
-                PermissionDenied | ReadOnlyFilesystem | StorageFull | QuotaExceeded | Unsupported
-            )
-        });
+
+        let is_refused_by_directory =
+            causes().filter_map(|cause| cause.downcast_ref()).any(needs_administrator);
+
+        // The order matters: a missing bucket is also "not found", and most errors below are also rejections.
         match error {
             _ if response.is_any(&["NoSuchBucket", "ContainerNotFound"]) => TierError::NoBucket,
             object_store::Error::NotFound { .. } => TierError::Missing(key.to_string()),
@@ -95,6 +93,12 @@ impl TierError {
     }
 }
 
+/// Whether waiting does not help against this error of a directory.
+fn needs_administrator(error: &io::Error) -> bool {
+    use io::ErrorKind::*;
+    matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | StorageFull | QuotaExceeded | Unsupported)
+}
+
 /// The service's error response, parsed from the library's error text.
 struct Response<'a> {
     /// With its reason, as in `403 Forbidden`.
@@ -110,30 +114,34 @@ impl<'a> Response<'a> {
         let status = text.split_once("status code: ").and_then(|(_, rest)| rest.split(':').next());
         // One key of a bulk deletion. Azure gives a status as the code.
         match text.strip_suffix(')').and_then(|text| text.rsplit_once(" (code: ")) {
-            Some((before, code)) => {
-                Response { status, code: Some(code), message: before.split_once(": ").map(|(_, it)| it) }
-            }
+            Some((before, code)) => Response {
+                status,
+                code: Some(code),
+                message: before.split_once(": ").map(|(_, message)| message),
+            },
             None => Response { status, code: element("Code"), message: element("Message") },
         }
     }
 
     fn is_any(&self, statuses_and_codes: &[&str]) -> bool {
         self.status
-            .and_then(|it| it.get(..3))
+            .and_then(|status| status.get(..3))
             .iter()
             .chain(&self.code)
-            .any(|it| statuses_and_codes.contains(it))
+            .any(|found| statuses_and_codes.contains(found))
     }
 
     fn is_rejection(&self) -> bool {
-        let is_client_error = self.status.or(self.code).is_some_and(|it| !it.starts_with('5'));
+        let is_client_error = self.status.or(self.code).is_some_and(|status| !status.starts_with('5'));
         is_client_error && !self.is_any(&RETRIABLE) || self.is_any(&["501", "507"])
     }
 
     fn text(&self) -> Option<String> {
-        let text = Vec::from_iter(self.status.into_iter().chain(self.code)).join(", ");
-        let message =
-            self.message.filter(|it| !it.is_empty()).map(|it| format!(" ({it:.MESSAGE_CHARS_MAX$})"));
+        let text = self.status.into_iter().chain(self.code).collect::<Vec<_>>().join(", ");
+        let message = self
+            .message
+            .filter(|message| !message.is_empty())
+            .map(|message| format!(" ({message:.MESSAGE_CHARS_MAX$})"));
         (!text.is_empty()).then(|| text + &message.unwrap_or_default())
     }
 }

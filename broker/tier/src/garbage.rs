@@ -38,8 +38,8 @@ impl<'a> Garbage<'a> {
         prefix: &str,
         ownership: Ownership,
     ) -> Result<Self, TierError> {
-        let (listing, dir) =
-            (reader.store.listing(&dir.key(prefix))?, Directory { copied: mark.copied.clone(), ..*dir });
+        let listing = reader.store.listing(&dir.key(prefix))?;
+        let dir = Directory { copied: mark.copied.clone(), ..*dir };
         Ok(Garbage { reader, dir, mark, ownership, listing, pending: None, reached: 0 })
     }
 
@@ -48,10 +48,12 @@ impl<'a> Garbage<'a> {
         let Some(page) = self.listing.next_ordered_page().await? else {
             return Ok(self.judge_pending(None).await?.map(|key| vec![key]));
         };
+
         let mut garbage = Vec::new();
         for listed in page {
             // Objects of later generations may have been committed since the mark.
-            let (ownership, mark) = (self.ownership, self.mark);
+            let ownership = self.ownership;
+            let mark = self.mark;
             let is_old = |id: &ObjectId| ownership != Ownership::Own || id.generation < mark.generation;
             if let Some(id) = ObjectId::parse(Arc::default(), listed.name(), listed.size).filter(is_old) {
                 garbage.extend(self.judge_pending(Some((id, listed.key))).await?);
@@ -66,18 +68,23 @@ impl<'a> Garbage<'a> {
         let overlaps =
             id.base < self.reached || self.pending.as_ref().is_some_and(|(next, _)| next.base < id.end);
         self.reached = self.reached.max(id.end);
+
+        // An object outside the offsets that the tier had at the mark is garbage.
         let mark = self.mark;
         plant!(LiveObjectSwept if id.base <= mark.start => return Ok(Some(key)));
         let Some(page) = mark.page.as_ref().filter(|page| id.end > mark.start && id.base < page.extent.end)
         else {
             return Ok(Some(key));
         };
+
         // Usually there is only one object for an offset, and the manifest need not be read.
         if self.ownership == Ownership::Own && !overlaps || self.dir.object_key(&id) == key {
             return Ok(None);
         }
+
         // A copy also stays before it is committed.
-        let (dir, is_copy) = (&self.dir, self.ownership == Ownership::Copied);
+        let dir = &self.dir;
+        let is_copy = self.ownership == Ownership::Copied;
         let is_same =
             |live: &ObjectId| if is_copy { live.name() == id.name() } else { dir.object_key(live) == key };
         match self.reader.find(dir, page, id.base.max(mark.start), |_| true).await {

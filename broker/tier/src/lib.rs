@@ -1,6 +1,10 @@
 //! The inside of the program `chronik`, not a stable interface: the object store of the tier, the layout of its keys, and
 //! reading from it. Formats and decisions are in `chronik_core::tier`. It knows nothing of partitions on a broker.
 
+// For readable functions: see CONTRIBUTING.md.
+#![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::fn_params_excessive_bools, clippy::match_bool))]
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::from_iter_instead_of_collect))]
+
 mod adoption;
 mod backups;
 mod cache;

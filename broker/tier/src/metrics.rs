@@ -15,12 +15,15 @@ pub struct StoreMetrics {
 impl Default for StoreMetrics {
     /// Creates all series, so that the first error shows as an increase.
     fn default() -> StoreMetrics {
-        let (requests, errors, uploaded_bytes, downloaded_bytes) = Default::default();
-        let metrics = StoreMetrics { requests, errors, uploaded_bytes, downloaded_bytes };
+        let metrics = StoreMetrics {
+            requests: Family::default(),
+            errors: Family::default(),
+            uploaded_bytes: Counter::default(),
+            downloaded_bytes: Counter::default(),
+        };
         for labels in ["put", "get", "copy", "list", "delete"].map(|operation| [("operation", operation)]) {
-            [&metrics.requests, &metrics.errors]
-                .iter()
-                .for_each(|family| drop(family.get_or_create(&labels)));
+            drop(metrics.requests.get_or_create(&labels));
+            drop(metrics.errors.get_or_create(&labels));
         }
         metrics
     }

@@ -25,28 +25,38 @@ pub const UPLOADS_MAX: u32 = 32;
 /// When a request has last advanced, and the longest time for which it had not.
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
-    state: Arc<Mutex<(Instant, Duration)>>,
+    state: Arc<Mutex<Stalls>>,
     pub limit: Duration,
+}
+
+#[derive(Debug)]
+struct Stalls {
+    advanced_at: Instant,
+    longest: Duration,
 }
 
 impl Progress {
     /// For a request that may transfer this many bytes unnoticed.
     pub fn new(bytes: u64) -> Progress {
         let limit = STALL_LIMIT + Duration::from_secs(bytes.min(HIDDEN_BYTES_MAX) / BYTES_PER_SECOND_MIN);
-        Progress { state: Arc::new(Mutex::new((Instant::now(), Duration::ZERO))), limit }
+        Progress {
+            state: Arc::new(Mutex::new(Stalls { advanced_at: Instant::now(), longest: Duration::ZERO })),
+            limit,
+        }
     }
 
     /// Returns the longest stall so far.
     pub fn advance(&self) -> Duration {
         let mut state = lock(&self.state);
-        *state = (Instant::now(), state.1.max(state.0.elapsed()));
-        state.1
+        *state =
+            Stalls { advanced_at: Instant::now(), longest: state.longest.max(state.advanced_at.elapsed()) };
+        state.longest
     }
 
     /// `None` if the request stalls.
     pub async fn watch<T>(&self, request: impl Future<Output = T>) -> Option<T> {
         let mut request = std::pin::pin!(request);
-        let deadline = || lock(&self.state).0 + self.limit;
+        let deadline = || lock(&self.state).advanced_at + self.limit;
         while Instant::now() < deadline() {
             if let Ok(result) = timeout_at(deadline(), &mut request).await {
                 return Some(result);
@@ -79,8 +89,11 @@ impl UploadWindow {
         let paid = self.cost.load(Ordering::Relaxed);
         let _permits = self.permits.acquire_many(paid).await;
         drop(turn);
+
         let progress = Progress::new(bytes);
         let result = upload(progress.clone()).await;
+
+        // The longer the upload has stalled, the more the next ones cost, and the fewer run at once.
         let cost = match (progress.advance(), self.cost.load(Ordering::Relaxed)) {
             (stall, _) if stall >= progress.limit => UPLOADS_MAX,
             (stall, cost) if stall >= progress.limit / 2 => cost.max(paid * 2),
@@ -110,9 +123,11 @@ impl Transport {
             std::iter::from_fn(move || (!part.is_empty()).then(|| part.split_to(part.len().min(PIECE_BYTES))))
         });
         let body = stream::iter(pieces.inspect(move |_| _ = progress.advance()).map(Ok::<_, Infallible>));
+
         let (head, _) = request.into_parts();
         let request = self.0.request(head.method, head.uri.to_string()).headers(head.headers);
         let received = request.body(reqwest::Body::wrap_stream(body)).send().await?;
+
         let head = (received.status(), received.headers().clone());
         let mut response = HttpResponse::new(received.bytes().await?.into());
         (*response.status_mut(), *response.headers_mut()) = head;

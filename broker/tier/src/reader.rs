@@ -151,24 +151,21 @@ impl Reader {
         page: &Entry,
         offset: Offset,
     ) -> BoxStream<'static, (Entry, Result<(), TierError>)> {
-        let entries = stream::unfold(
-            (self.clone(), dir.clone(), vec![page.clone()]),
-            move |(reader, dir, mut left)| async move {
-                loop {
-                    let entry = left.pop()?;
-                    let result = match entry.is_page() {
-                        true => reader
-                            .expand(&dir, &entry)
-                            .await
-                            .map(|it| left.extend(it.from(offset).iter().rev().cloned())),
-                        false => Ok(()),
-                    };
-                    if !entry.is_page() || result.is_err() {
-                        return Some(((entry, result), (reader, dir, left)));
-                    }
+        // `left` is in reverse order.
+        let start = (self.clone(), dir.clone(), vec![page.clone()]);
+        let entries = stream::unfold(start, move |(reader, dir, mut left)| async move {
+            let next = loop {
+                let entry = left.pop()?;
+                if !entry.is_page() {
+                    break (entry, Ok(()));
                 }
-            },
-        );
+                match reader.expand(&dir, &entry).await {
+                    Ok(manifest) => left.extend(manifest.from(offset).iter().rev().cloned()),
+                    Err(e) => break (entry, Err(e)),
+                }
+            };
+            Some((next, (reader, dir, left)))
+        });
         entries.boxed()
     }
 
@@ -186,6 +183,7 @@ impl Reader {
 
     /// Begins the downloads of what follows `offset`, as far as there is memory. Footers that have not arrived are used by a later call.
     pub fn read_ahead(self: &Arc<Self>, dir: &Directory, located: &Located, offset: Offset) {
+        // Begins up to `count` chunks of one object. Returns how many more may begin; `None` for none, or without memory.
         let begin = |id: &ObjectId, chunks: &[Chunk], count: usize| {
             for chunk in chunks.iter().take(count) {
                 let download = || self.clone().download_chunk(dir.object_key(id), *chunk);
@@ -194,6 +192,7 @@ impl Reader {
             }
             count.checked_sub(chunks.len()).filter(|left| *left > 0)
         };
+
         let mut left = begin(&located.id, located.footer.chunks_from(offset), CHUNKS_AHEAD);
         for entry in &located.following {
             let Some(count) = left else { return };
@@ -211,7 +210,8 @@ impl Reader {
         mut entry: Entry,
     ) -> Option<(ObjectId, Arc<Footer>)> {
         loop {
-            let (id, key) = (&entry.object, dir.object_key(&entry.object));
+            let id = &entry.object;
+            let key = dir.object_key(&entry.object);
             let download = || self.clone().download_footer(key.clone(), id.clone());
             let footer =
                 self.footers.begin(&key, TAIL_BYTES as usize, Need::Ahead, download)?.now_or_never()?.ok()?;
@@ -250,13 +250,15 @@ impl Reader {
         page: &Entry,
         start: Offset,
     ) -> Result<(Offset, i64), TierError> {
-        let (mut first, mut latest) = (page.clone(), NO_TIMESTAMP);
+        let mut first = page.clone();
+        let mut latest = NO_TIMESTAMP;
         while first.is_page() {
             let manifest = self.expand(dir, &first).await?;
             let Some((entry, rest)) = manifest.from(start).split_first() else { return Ok((start, latest)) };
             latest = rest.iter().map(|entry| entry.extent.max_timestamp).fold(latest, i64::max);
             first = entry.clone();
         }
+
         let footer = self.footer(dir, &first.object).await?;
         let Some((chunk, rest)) = footer.chunks_from(start).split_first() else { return Ok((start, latest)) };
         Ok((chunk.end, rest.iter().map(|chunk| chunk.max_timestamp).fold(latest, i64::max)))

@@ -114,7 +114,9 @@ impl Settings {
             Some(Location::Bucket { kind, .. }) => Some(*kind),
             _ => None,
         };
-        let (is_s3, is_azure) = (kind == Some(Kind::S3), kind == Some(Kind::Azure));
+        let is_s3 = kind == Some(Kind::S3);
+        let is_azure = kind == Some(Kind::Azure);
+
         let needs_bucket = "has an effect only if chronik.tier.url names a bucket";
         let needs_s3 = "has an effect only if chronik.tier.url begins with s3://";
         let rules = [

@@ -91,6 +91,7 @@ impl Store {
         if read.as_ref().is_ok_and(|read| known.as_ref() == Some(read)) {
             return;
         }
+
         let client = read.as_ref().map_err(Clone::clone).and_then(|read| connect(&self.settings, read));
         *known = read.ok().filter(|_| client.is_ok());
         self.client.store(Arc::new(client));
@@ -131,6 +132,7 @@ impl Store {
     ) -> Result<(), TierError> {
         let Clients { usual, fallback } = self.client.load().as_ref().clone()?;
         let Some(fallback) = fallback else { return send(usual).await };
+
         let uses_fallback = falls_back.load(Ordering::Relaxed);
         let (first, second) = if uses_fallback { (fallback, usual) } else { (usual, fallback) };
         match send(first).await {
@@ -154,6 +156,7 @@ impl Store {
             None => Err(TierError::Unavailable(format!("no answer within {} s", progress.limit.as_secs()))),
         };
         self.metrics.count(operation, result.is_err());
+
         // Only a read can miss its object.
         result.map_err(|e| {
             if !["get", "copy"].contains(&operation) && matches!(e, TierError::Missing(_)) {
@@ -174,9 +177,11 @@ impl Store {
     }
 
     async fn send(&self, key: &str, parts: &[Bytes], progress: Progress) -> Result<(), TierError> {
-        let (path, progress) = (&Path::from(key), &progress);
+        let path = &Path::from(key);
+        let progress = &progress;
         let put = |client: Arc<dyn ObjectStore>| async move {
-            let (payload, mut options) = (PutPayload::from_iter(parts.to_vec()), PutOptions::default());
+            let payload: PutPayload = parts.iter().cloned().collect();
+            let mut options = PutOptions::default();
             options.extensions.insert(WatchedBody(parts.to_vec(), progress.clone()));
             self.request("put", key, progress, client.put_opts(path, payload, options)).await.map(drop)
         };
@@ -187,7 +192,8 @@ impl Store {
 
     /// Copies an object of `bytes` within the store. Its bytes do not pass through this broker.
     pub async fn copy(&self, from: &str, to: &str, bytes: u64) -> Result<(), TierError> {
-        let (client, path) = (self.client()?, Path::from(to));
+        let client = self.client()?;
+        let path = Path::from(to);
         self.request("copy", from, &Progress::new(bytes), client.copy(&Path::from(from), &path)).await?;
         // S3 reports some failures with status 200, and Azure may still be copying.
         match self.request("get", to, &Progress::new(0), client.head(&path)).await {
@@ -209,19 +215,21 @@ impl Store {
     pub async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Bytes, TierError> {
         let len = range.end.saturating_sub(range.start);
         let bytes = self.download(key, GetOptions::default().with_range(Some(range))).await?;
-        match bytes.len() as u64 == len {
-            true => Ok(bytes),
-            false => Err(TierError::Damaged(key.to_string(), FormatError::NoFooter)),
+        if bytes.len() as u64 != len {
+            return Err(TierError::Damaged(key.to_string(), FormatError::NoFooter));
         }
+        Ok(bytes)
     }
 
     async fn download(&self, key: &str, options: GetOptions) -> Result<Bytes, TierError> {
-        let (client, progress) = (self.client()?, Progress::new(0));
+        let client = self.client()?;
+        let progress = Progress::new(0);
         let get = async {
             let response = client.get_opts(&Path::from(key), options).await?;
             let GetResultPayload::Stream(mut pieces) = response.payload else {
                 return response.bytes().await;
             };
+
             let len = response.range.end.saturating_sub(response.range.start);
             let mut bytes = BytesMut::with_capacity(len.min(RESERVED_BYTES_MAX) as usize);
             while let Some(piece) = pieces.try_next().await? {
@@ -230,6 +238,7 @@ impl Store {
             }
             Ok(bytes.freeze())
         };
+
         let bytes = self.request("get", key, &progress, get).await?;
         self.metrics.downloaded_bytes.inc_by(bytes.len() as u64);
         Ok(bytes)
@@ -254,11 +263,14 @@ impl Store {
         dir: &Directory,
         mut visit: impl FnMut(ObjectId),
     ) -> Result<(), TierError> {
-        let (mut listing, cluster) = (self.listing(&dir.key(prefix))?, Arc::<str>::from(prefix));
+        let mut listing = self.listing(&dir.key(prefix))?;
+        let cluster = Arc::<str>::from(prefix);
         while let Some(page) = listing.next_page().await? {
-            page.iter()
-                .filter_map(|it| ObjectId::parse(cluster.clone(), it.name(), it.size))
-                .for_each(&mut visit);
+            for object in &page {
+                if let Some(id) = ObjectId::parse(cluster.clone(), object.name(), object.size) {
+                    visit(id);
+                }
+            }
         }
         Ok(())
     }
@@ -287,8 +299,8 @@ impl Store {
     async fn delete_page(&self, client: Arc<dyn ObjectStore>, keys: &[String]) -> Result<(), TierError> {
         let paths: Vec<_> = keys.iter().map(|key| Ok(Path::from(key.as_str()))).collect();
         // A server may take long for a thousand keys.
-        let (progress, mut results) =
-            (Progress::new((keys.len() as u64) << 12), client.delete_stream(stream::iter(paths).boxed()));
+        let progress = Progress::new((keys.len() as u64) << 12);
+        let mut results = client.delete_stream(stream::iter(paths).boxed());
         let delete = async {
             while let Some(result) = results.next().await {
                 match result {
@@ -328,7 +340,10 @@ impl Listing<'_> {
         let Some(objects) = &mut self.objects else { return Ok(None) };
         let page = objects.take(PAGE_KEYS).try_collect::<Vec<_>>();
         let page = self.store.request("list", "", &Progress::new(PAGE_BYTES), page).await?;
-        self.objects.take_if(|_| page.len() < PAGE_KEYS);
+        if page.len() < PAGE_KEYS {
+            self.objects = None;
+        }
+
         let listed = |object: ObjectMeta| Listed {
             key: object.location.to_string(),
             size: object.size,
