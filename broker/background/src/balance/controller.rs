@@ -52,8 +52,15 @@ struct Round {
     image: Arc<MetadataImage>,
     began_ms: i64,
     ended_ms: i64,
+    pace: Pace,
+}
+
+/// How soon a round should be followed by the next.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pace {
+    Normal,
     /// It has left moves to make.
-    is_busy: bool,
+    Busy,
 }
 
 impl Round {
@@ -61,10 +68,12 @@ impl Round {
         let mode = setting!("chronik.balance");
         let is_outdated =
             image.brokers() != self.image.brokers() || mode.value(image) != mode.value(&self.image);
-        let pause_ms = match (is_outdated, self.is_busy) {
-            (true, _) => FRESH_MS.min(balance_interval_ms(image)),
-            (false, true) => balance_interval_ms(image) / BUSY_SPEED_UP,
-            (false, false) => balance_interval_ms(image),
+        let pause_ms = if is_outdated {
+            FRESH_MS.min(balance_interval_ms(image))
+        } else if self.pace == Pace::Busy {
+            balance_interval_ms(image) / BUSY_SPEED_UP
+        } else {
+            balance_interval_ms(image)
         };
         now_ms - self.ended_ms >= pause_ms.max(DUTY_DIVISOR * (self.ended_ms - self.began_ms))
     }
@@ -79,23 +88,26 @@ impl Balance {
             let image = self.metadata.image();
             let is_useful = image.brokers().len() > 1 && image.feature_level() >= BALANCE_LEVEL;
             let leading = self.metadata.leading_term().filter(|_| is_useful);
+
+            // What was measured and planned in another term is out of date.
             if term.as_ref().map(|term| term.number) != leading {
                 self.metadata.set_usage(Usage::of([]));
                 self.publish(None);
                 term = leading.map(|number| Term { number, balancer: Balancer::default(), last_round: None });
             }
+
             let began_ms = steady_ms();
             if let Some(term) = &mut term
                 && term.last_round.as_ref().is_none_or(|last| last.is_next_due(&image, began_ms))
             {
-                let is_busy = self.round(&mut term.balancer).await;
-                term.last_round = Some(Round { image, began_ms, ended_ms: steady_ms(), is_busy });
+                let pace = self.round(&mut term.balancer).await;
+                term.last_round = Some(Round { image, began_ms, ended_ms: steady_ms(), pace });
             }
         }
     }
 
-    /// Returns whether the next round should follow soon.
-    async fn round(self: &Arc<Self>, kept: &mut Balancer) -> bool {
+    /// Collects the reports, renews the advice, and with `auto` starts its first moves.
+    async fn round(self: &Arc<Self>, kept: &mut Balancer) -> Pace {
         // Also with `off`: new partitions and decommissions use the reports.
         let image = self.collect().await;
         let mode = setting!("chronik.balance").value(&image);
@@ -104,19 +116,25 @@ impl Balance {
             // People and the operator still start moves.
             let stalled = spawn_blocking(move || stalled_moves(&image)).await.unwrap_or(0);
             self.publish(Some(BalancePlan { mode: "off".to_string(), stalled, ..BalancePlan::default() }));
-            return false;
+            return Pace::Normal;
         }
-        let (mut balancer, planned_on, is_auto) = (std::mem::take(kept), image.clone(), mode == "auto");
+
+        // Planning may take long, so the balancer goes to a thread that may block, and comes back with the result.
+        let mut balancer = std::mem::take(kept);
+        let planned_on = image.clone();
+        let is_auto = mode == "auto";
         let planned = spawn_blocking(move || {
             let advice = balancer.advise(&planned_on, steady_ms());
             let is_due = is_auto && advice.move_count > 0;
             let moves = if is_due { balancer.next_moves(&planned_on, steady_ms()) } else { Vec::new() };
             (balancer, advice, moves)
         });
-        let Ok((balancer, advice, moves)) = planned.await else { return false };
+        let Ok((balancer, advice, moves)) = planned.await else { return Pace::Normal };
         *kept = balancer;
-        let is_busy = is_auto && advice.move_count > 0;
+
+        let pace = if is_auto && advice.move_count > 0 { Pace::Busy } else { Pace::Normal };
         self.publish(Some(advice));
+
         if !moves.is_empty() {
             match self.metadata.change(|now| start_moves(now, &image, &moves)).await {
                 Ok(started) => {
@@ -126,20 +144,24 @@ impl Balance {
                 Err(e) => tracing::info!("balancing cannot start its moves now: {}", e.message),
             }
         }
-        is_busy
+        pace
     }
 
     fn publish(&self, mut advice: Option<BalancePlan>) {
         self.metrics.show(advice.as_ref());
-        advice.iter_mut().for_each(|advice| advice.moves.truncate(ADVICE_MOVES_MAX));
+        if let Some(advice) = &mut advice {
+            advice.moves.truncate(ADVICE_MOVES_MAX);
+        }
         *lock(&self.controller.advice) = advice;
     }
 
     fn log_started(&self, started: &[PlannedMove]) {
-        let ids = |ids: &[BrokerId]| Vec::from_iter(ids.iter().map(BrokerId::to_string)).join(",");
+        let ids = |ids: &[BrokerId]| ids.iter().map(BrokerId::to_string).collect::<Vec<_>>().join(",");
         let mut reorders = 0;
         for one @ PlannedMove { topic, partition, from, to, bytes_to_copy, goal } in started {
-            let (from, to, goal) = (ids(from), ids(to), goal.name());
+            let from = ids(from);
+            let to = ids(to);
+            let goal = goal.name();
             if one.is_withdrawal() {
                 tracing::warn!(
                     goal,
@@ -167,13 +189,19 @@ impl Balance {
     /// Asks the running brokers for their reports, unless these are fresh. Returns the image with them.
     async fn collect(self: &Arc<Self>) -> Arc<MetadataImage> {
         let mut fresh_until_ms = self.controller.fresh_until_ms.lock().await;
-        let (image, began_ms) = (self.metadata.image_with_usage(), steady_ms());
-        let running =
-            Vec::from_iter(image.brokers().values().filter(|it| it.is_active()).map(|it| it.broker_id));
+        let image = self.metadata.image_with_usage();
+        let began_ms = steady_ms();
+        let running: Vec<BrokerId> = image
+            .brokers()
+            .values()
+            .filter(|broker| broker.is_active())
+            .map(|broker| broker.broker_id)
+            .collect();
         let is_complete = running.iter().all(|id| image.usage().has_report(*id));
         if is_complete && fresh_until_ms.is_some_and(|until_ms| began_ms < until_ms) {
             return image;
         }
+
         let report = |id: BrokerId| async move {
             match self.call(id, BalanceRequest::Load, REPORT_LIMIT).await {
                 Ok(BalanceResponse::Load(report)) => Some((id, report)),
@@ -184,6 +212,8 @@ impl Balance {
         if let Ok(usage) = spawn_blocking(move || Usage::of(reports.into_iter().flatten())).await {
             self.metadata.set_usage(usage);
         }
+
+        // Reports that took long to collect serve for longer.
         let fresh_ms = FRESH_MS
             .min(balance_interval_ms(&image) / BUSY_SPEED_UP)
             .max(DUTY_DIVISOR * (steady_ms() - began_ms));
@@ -211,7 +241,13 @@ impl Balance {
         self.require_controller()?;
         let turn = self.controller.planning.clone().lock_owned().await;
         let image = self.collect().await;
-        spawn_blocking(move || (decide(&image), drop(turn)).0).await.map_err(unavailable)
+        let deciding = spawn_blocking(move || {
+            let decided = decide(&image);
+            // The thread holds the lock, since it continues if the caller stops waiting.
+            drop(turn);
+            decided
+        });
+        deciding.await.map_err(unavailable)
     }
 
     pub(super) async fn plan(

@@ -18,7 +18,8 @@ impl CopyWatch {
     /// Returns whether there are copies, and none has advanced for a long time. They share a throttle, so a single one may well wait.
     pub fn are_idle(&mut self, copies: Copies, interval_ms: i64, now_ms: i64) -> bool {
         if copies != self.last {
-            (self.last, self.changed_ms) = (copies, now_ms);
+            self.last = copies;
+            self.changed_ms = now_ms;
         }
         !self.last.is_empty() && now_ms - self.changed_ms >= IDLE_INTERVALS * interval_ms
     }

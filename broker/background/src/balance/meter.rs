@@ -84,6 +84,8 @@ impl Meter {
         let is_first = self.measured_ms.is_none();
         let (first_ms, last_ms) = self.measured_ms.unwrap_or((now_ms, now_ms));
         self.measured_ms = Some((first_ms, now_ms));
+
+        // The averages are exponential: the longer the time since the last measurement, the less of them is kept.
         let seconds = (now_ms - last_ms).max(1) as f64 / 1000.0;
         let kept = (-1000.0 * seconds / (AVERAGE_INTERVALS * interval_ms) as f64).exp();
         // A new broker has had no traffic. Its averages must rise only as fast as those of the old leaders fade.
@@ -96,12 +98,14 @@ impl Meter {
             let last = before.remove(&sample.id).unwrap_or(Average { counters, ..Average::default() });
             self.partitions.insert(sample.id, last.with(&sample, seconds, kept));
         }
+
         let left = before.into_iter().map(|(id, last)| (id, last.faded(kept)));
         self.partitions
             .extend(left.filter(|(_, average)| average.rates.written.max(average.rates.read) >= 1.0));
 
         self.capacities.retain(|(at_ms, _)| now_ms - at_ms <= CAPACITY_INTERVALS * interval_ms);
         self.capacities.push((now_ms, capacity_bytes));
+
         LoadReport {
             capacity_bytes: self.capacities.iter().filter_map(|(_, bytes)| *bytes).max(),
             has_rates: self.partitions.is_empty() || now_ms - first_ms >= WARM_UP_INTERVALS * interval_ms,

@@ -127,12 +127,14 @@ impl Balance {
         let mut meters = self.meters.clone().lock_owned().await;
         // A partition's segments are locked while they are written.
         let measuring = tokio::task::spawn_blocking(move || {
-            let ((meter, copy_watch), image) = (&mut *meters, self.metadata.image());
+            let (meter, copy_watch) = &mut *meters;
+            let image = self.metadata.image();
             let Replicas { samples, copies, segment_bytes, lacks_store } = self.replicas(&image);
             let capacity = Capacity::known(&self.data_dir)
                 .map(|disk| disk.free_bytes.saturating_add(segment_bytes).saturating_sub(self.reserve_bytes));
 
-            let (interval_ms, now_ms) = (balance_interval_ms(&image), steady_ms());
+            let interval_ms = balance_interval_ms(&image);
+            let now_ms = steady_ms();
             LoadReport {
                 file_system: file_system_id(&self.data_dir).map(|id| FileSystem { id, segment_bytes }),
                 lacks_store,
@@ -144,7 +146,8 @@ impl Balance {
     }
 
     fn replicas(&self, image: &MetadataImage) -> Replicas {
-        let (mut replicas, me) = (Replicas::default(), self.broker_id);
+        let mut replicas = Replicas::default();
+        let me = self.broker_id;
         for topic in image.topics() {
             for (partition, p) in (0..).zip(&topic.partitions).filter(|(_, p)| p.replicas.contains(&me)) {
                 let id = TopicIdPartition { topic_id: topic.id, partition };
@@ -156,8 +159,8 @@ impl Balance {
                 }
 
                 let Some(log) = log else { continue };
-                let (footprint, [written, read]) =
-                    (log.footprint(), log.traffic().map_or([0; 2], |it| it.bytes()));
+                let footprint = log.footprint();
+                let [written, read] = log.traffic().map_or([0; 2], |traffic| traffic.bytes());
                 replicas.segment_bytes += footprint.segment_bytes;
                 replicas.lacks_store |= footprint.lacks_store;
                 let counters = Traffic { written, read };

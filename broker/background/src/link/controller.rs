@@ -15,9 +15,10 @@ use chronik_storage::clock::now_ms;
 use chronik_storage::lock;
 use tokio::time::{Instant, timeout};
 
-use super::preview::share_groups_note;
+use super::preview::{Purpose, share_groups_note};
 use super::promotion::Promotion;
-use super::source::SourceClient;
+use super::source::{SourceClient, SourceOffsets, Topology};
+use super::status::Progress;
 use super::{LinkService, METADATA_UNAVAILABLE};
 
 /// The bounds of the pause between rounds. Rounds take at most a tenth of the time, so a large source is read less often.
@@ -29,71 +30,69 @@ const PROMOTION_INTERVAL: Duration = Duration::from_millis(100);
 const LOG_AFTER: Duration = Duration::from_secs(10);
 const LOG_EVERY: Duration = Duration::from_secs(300);
 
+/// What one link's rounds pass on to each other.
 struct Rounds {
     service: Arc<LinkService>,
     name: String,
     source: SourceClient,
     promotion: Promotion,
+    /// When a problem is logged next, if it lasts.
+    log_at: Option<Instant>,
+}
+
+fn client_for(link: &Link) -> SourceClient {
+    SourceClient::new(&link.spec, Some(&link.source_cluster_id))
 }
 
 /// Runs until it is aborted.
 pub(super) async fn run(service: Arc<LinkService>, name: String) {
     let mut changed = service.changed.subscribe();
-    let Some(link) = service.metadata.image().link(&name).cloned() else { return };
-    let client_for = |link: &Link| SourceClient::new(&link.spec, Some(&link.source_cluster_id));
+    let Some(mut link) = service.metadata.image().link(&name).cloned() else { return };
     let mut rounds = Rounds {
         service: service.clone(),
         name: name.clone(),
         source: client_for(&link),
         promotion: Promotion::default(),
+        log_at: None,
     };
-    let (mut known, mut log_at) = (link, None::<Instant>);
+
     loop {
         rounds.cancel_expired_promotions().await;
+
+        // A change from here on ends the pause after this round.
         changed.mark_unchanged();
-        let (image, began) = (service.metadata.image(), Instant::now());
-        if let Some(link) = image.link(&name).filter(|link| **link != known) {
-            (known, rounds.source) = (link.clone(), client_for(link));
+        let image = service.metadata.image();
+        let began = Instant::now();
+        if let Some(newer) = image.link(&name).filter(|newer| **newer != link) {
+            link = newer.clone();
+            rounds.source = client_for(newer);
         }
-        let has = |is: fn(State) -> bool| {
-            is(known.state) || image.topics_of_link(&name).any(|(_, it)| is(it.state))
-        };
-        let (is_active, is_promoting) = (has(State::is_active), has(|state| state == State::Promoting));
+
+        let states = || image.topics_of_link(&name).map(|(_, linked)| linked.state);
+        let is_active = link.state.is_active() || states().any(State::is_active);
+        let is_promoting = link.state == State::Promoting || states().any(|state| state == State::Promoting);
         let mut report = ControllerReport {
-            link: Link::clone(&known),
+            link: Link::clone(&link),
             problems: Vec::new(),
             topic_problems: Default::default(),
             notes: Vec::new(),
             waiting_for: Vec::new(),
         };
         let result = if is_active { rounds.run_round(is_promoting, &mut report).await } else { Ok(()) };
-        // After a promotion, the source may be gone.
-        match service.watch_promoted(&name, &mut rounds.source).await {
-            Ok(note) => report.notes.extend(note),
-            Err(e) => {
-                let why = rounds.source.failed(&e);
-                report.notes.push(format!("The promoted topics are not compared with the source. {why}"));
-            }
-        }
-        if !is_promoting || result.is_err() {
+        report.notes.extend(rounds.watch_promoted().await);
+
+        // A promotion needs an unbroken view of the source, so it begins anew after a failure.
+        let has_failed = result.is_err();
+        if !is_promoting || has_failed {
             rounds.promotion = Promotion::default();
         }
-        let has_failed = result.is_err();
         if let Err(e) = result {
             report.problems.push(rounds.source.failed(&e));
-            report.waiting_for = report.problems.iter().filter(|_| is_promoting).cloned().collect();
+            report.waiting_for = if is_promoting { report.problems.clone() } else { Vec::new() };
         }
-        let of_topic =
-            report.topic_problems.first_key_value().map(|(topic, why)| format!("Topic {topic}: {why}"));
-        match report.problems.first().or(of_topic.as_ref()) {
-            Some(problem) if *log_at.get_or_insert(began + LOG_AFTER) <= began => {
-                tracing::warn!(link = name, "{problem}");
-                log_at = Some(began + LOG_EVERY);
-            }
-            Some(_) => {}
-            None => log_at = None,
-        }
+        rounds.log_lasting_problem(&report, began);
         lock(&service.reports).insert(name.clone(), report);
+
         let pause = if is_promoting {
             PROMOTION_INTERVAL
         } else if has_failed {
@@ -109,8 +108,8 @@ pub(super) async fn run(service: Arc<LinkService>, name: String) {
 impl Rounds {
     /// Cancels the promotions whose timeout has passed. The client that requested one may no longer be there to cancel it.
     async fn cancel_expired_promotions(&self) {
-        let (metadata, decide) =
-            (&self.service.metadata, |image: &MetadataImage| expire_promotions(image, &self.name, now_ms()));
+        let metadata = &self.service.metadata;
+        let decide = |image: &MetadataImage| expire_promotions(image, &self.name, now_ms());
         if !decide(&metadata.image()).is_empty()
             && metadata.change(|image| Ok((decide(image), ()))).await.is_ok()
         {
@@ -118,53 +117,104 @@ impl Rounds {
         }
     }
 
-    async fn run_round(&mut self, is_promoting: bool, report: &mut ControllerReport) -> Result<()> {
-        let (service, name) = (self.service.clone(), self.name.as_str());
-        let filters = self.source.spec.check().map_err(anyhow::Error::msg)?;
-        let (topology, image) = (self.source.topology(None).await?, service.metadata.image());
-        let is_linked = |topic: &str| {
-            image.topic(topic).and_then(|it| it.active_link()).is_some_and(|it| it.link == name)
+    /// Compares the promoted topics with the source, which may be gone by now. So a failure gives a note, not a problem.
+    async fn watch_promoted(&mut self) -> Option<String> {
+        self.service.watch_promoted(&self.name, &mut self.source).await.unwrap_or_else(|e| {
+            let why = self.source.failed(&e);
+            Some(format!("The promoted topics are not compared with the source. {why}"))
+        })
+    }
+
+    /// Logs the report's first problem, once the link has had problems for [`LOG_AFTER`].
+    fn log_lasting_problem(&mut self, report: &ControllerReport, now: Instant) {
+        let of_topic =
+            report.topic_problems.first_key_value().map(|(topic, why)| format!("Topic {topic}: {why}"));
+        let Some(problem) = report.problems.first().or(of_topic.as_ref()) else {
+            self.log_at = None;
+            return;
         };
-        let mut source =
-            self.source.survey(&topology, |topic| filters.has_topic(topic) || is_linked(topic)).await?;
-        self.source
-            .read_starts(&topology, &mut source, filters.follows_setting("retention.ms"), |topic| {
-                image.topic(topic).is_none()
-            })
-            .await?;
+
+        if *self.log_at.get_or_insert(now + LOG_AFTER) <= now {
+            tracing::warn!(link = self.name, "{problem}");
+            self.log_at = Some(now + LOG_EVERY);
+        }
+    }
+
+    /// Follows the source's topics, settings, ACLs and quotas, then copies the offsets of its groups, and at last advances a promotion.
+    ///
+    /// # Errors
+    /// If the source cannot be read.
+    async fn run_round(&mut self, is_promoting: bool, report: &mut ControllerReport) -> Result<()> {
+        let filters = self.source.spec.check().map_err(anyhow::Error::msg)?;
+        let topology = self.source.topology(None).await?;
+        let source = self.read_source(&topology, &filters).await?;
+
         let Some(findings) = self.follow(&filters, &source).await else {
             report.problems.push(METADATA_UNAVAILABLE.to_owned());
             return Ok(());
         };
-        (report.problems, report.topic_problems, report.notes) =
-            (source.problems.clone(), findings.problems, findings.notes);
-        report.notes.extend(service.access_notes(&mut self.source, &source, false).await);
+        report.problems = source.problems.clone();
+        report.topic_problems = findings.problems;
+        report.notes = findings.notes;
+        report.notes.extend(self.service.access_notes(&mut self.source, &source, Purpose::Round).await);
 
         let progress_requested = Instant::now();
-        let progress = service.progress(name).await;
+        let progress = self.service.progress(&self.name).await;
         let mut offsets = self.source.group_offsets(&topology, &filters, is_promoting).await?;
-        let problem =
-            service.find_deleted_offsets((name, &filters), &mut self.source, &topology, &mut offsets).await;
-        // The other offsets are copied nevertheless.
-        let problem = problem.unwrap_or_else(|e| {
-            offsets.deleted.clear();
-            Some(self.source.failed(&e))
-        });
-        let (problems, notes) = service.copy_offsets(&offsets, &progress).await;
-        report.problems.extend(problems.into_iter().chain(problem));
-        report.notes.extend(notes.into_iter().chain(share_groups_note(&offsets.share_groups)));
+        self.follow_offsets(&topology, &filters, &mut offsets, &progress, report).await;
+
         if is_promoting {
             let round = super::promotion::Round {
-                name,
+                name: &self.name,
                 topology: &topology,
                 progress: &progress,
                 progress_requested,
                 offsets: &offsets,
                 report,
             };
-            report.waiting_for = self.promotion.advance(&service, &mut self.source, round).await?;
+            report.waiting_for = self.promotion.advance(&self.service, &mut self.source, round).await?;
         }
         Ok(())
+    }
+
+    /// Reads the topics that the link selects or already copies, and for the new ones, where their copies must begin.
+    async fn read_source(&mut self, topology: &Topology, filters: &Filters) -> Result<Source> {
+        let image = self.service.metadata.image();
+        let is_linked = |name: &str| {
+            image
+                .topic(name)
+                .and_then(|topic| topic.active_link())
+                .is_some_and(|linked| linked.link == self.name)
+        };
+        let mut source =
+            self.source.survey(topology, |topic| filters.has_topic(topic) || is_linked(topic)).await?;
+
+        let follows_retention = filters.follows_setting("retention.ms");
+        let is_new = |topic: &str| image.topic(topic).is_none();
+        self.source.read_starts(topology, &mut source, follows_retention, is_new).await?;
+        Ok(source)
+    }
+
+    /// Commits the source's offsets here, and deletes the copied ones that it no longer has.
+    async fn follow_offsets(
+        &mut self,
+        topology: &Topology,
+        filters: &Filters,
+        offsets: &mut SourceOffsets,
+        progress: &Progress,
+        report: &mut ControllerReport,
+    ) {
+        let searched =
+            self.service.find_deleted_offsets(&self.name, filters, &mut self.source, topology, offsets).await;
+        // The other offsets are copied nevertheless.
+        let search_problem = searched.unwrap_or_else(|e| {
+            offsets.deleted.clear();
+            Some(self.source.failed(&e))
+        });
+
+        self.service.copy_offsets(offsets, progress, report).await;
+        report.problems.extend(search_problem);
+        report.notes.extend(share_groups_note(&offsets.share_groups));
     }
 
     /// Changes the metadata until it matches the source. `None` if that fails.
@@ -178,10 +228,11 @@ impl Rounds {
             if records.is_empty() {
                 return Some(findings);
             }
-            let changed = self.service.metadata.change(|image| Ok((decide(image).0, ()))).await;
-            changed
-                .inspect_err(|e| tracing::debug!(link = self.name, "cannot follow the source: {e}"))
-                .ok()?;
+
+            if let Err(e) = self.service.metadata.change(|image| Ok((decide(image).0, ()))).await {
+                tracing::debug!(link = self.name, "cannot follow the source: {e}");
+                return None;
+            }
         }
     }
 }

@@ -75,13 +75,13 @@ impl Copier {
     pub fn update(&self, image: &MetadataImage, logs: &LogManager) {
         let mut partitions = lock(&self.partitions);
         let mut before = std::mem::take(&mut *partitions);
-        for (topic, linked) in
-            image.topics_of_link(&self.name).filter(|(topic, _)| topic.active_link().is_some())
-        {
-            for (partition, p) in
-                (0..).zip(&topic.partitions).filter(|(_, p)| p.leader == image.local().broker_id)
-            {
+
+        let copied = image.topics_of_link(&self.name).filter(|(topic, _)| topic.active_link().is_some());
+        for (topic, linked) in copied {
+            let led = (0..).zip(&topic.partitions).filter(|(_, p)| p.leader == image.local().broker_id);
+            for (partition, p) in led {
                 let id = TopicIdPartition { topic_id: topic.id, partition };
+                // A copy's state is valid for one leader epoch.
                 let known = before.remove(&id).filter(|copy| copy.epoch == p.leader_epoch);
                 let new = || Some(Arc::new(PartitionCopy::new(logs.get(id)?, p.leader_epoch, linked)));
                 if let Some(copy) = known.or_else(new) {
@@ -100,7 +100,7 @@ impl Copier {
         image
             .topic_by_id(id.topic_id)
             .and_then(|topic| topic.active_link())
-            .is_some_and(|it| it.state.is_active())
+            .is_some_and(|linked| linked.state.is_active())
     }
 
     pub fn partitions(&self) -> Vec<Arc<PartitionCopy>> {
@@ -108,10 +108,10 @@ impl Copier {
     }
 
     pub fn progress(&self) -> Vec<PartitionProgress> {
-        let mut all = Vec::from_iter(self.partitions().iter().filter_map(|copy| copy.progress()));
+        let mut all: Vec<_> = self.partitions().iter().filter_map(|copy| copy.progress()).collect();
         // A partition that has not received records yet does not know their size, so the average of the others is used.
-        let known: Lag = all.iter().map(|it| it.lag).filter(|lag| lag.bytes > 0).sum();
-        for lag in all.iter_mut().map(|it| &mut it.lag).filter(|lag| lag.bytes == 0) {
+        let known: Lag = all.iter().map(|progress| progress.lag).filter(|lag| lag.bytes > 0).sum();
+        for lag in all.iter_mut().map(|progress| &mut progress.lag).filter(|lag| lag.bytes == 0) {
             lag.bytes = lag.records.saturating_mul(known.bytes.checked_div(known.records).unwrap_or(0));
         }
         all
@@ -122,28 +122,34 @@ impl Copier {
         tokio::join!(self.route(), self.follow_log_starts());
     }
 
+    /// Sends the partitions' reports, opens those that are due, and keeps a fetcher for each source broker that leads some.
     async fn route(self: &Arc<Self>) {
         let mut source = SourceClient::new(&self.spec, Some(&self.source_cluster_id));
-        let (mut tasks, mut fetchers) = (JoinSet::new(), BTreeMap::<Arc<str>, AbortHandle>::new());
+        let mut tasks = JoinSet::new();
+        let mut fetchers: BTreeMap<Arc<str>, AbortHandle> = BTreeMap::new();
         let mut refreshed = Instant::now();
+
         loop {
+            // A partition with a pending report is not opened again.
             let all = self.partitions();
             for copy in &all {
                 self.send_report(copy).await;
             }
+
             let is_refresh = refreshed.elapsed() >= REFRESH;
             let due: Vec<_> =
-                all.iter().filter(|it| it.is_due() || is_refresh && it.address().is_some()).collect();
+                all.iter().filter(|copy| copy.is_due() || is_refresh && copy.address().is_some()).collect();
             if !due.is_empty() {
-                find_leaders(self, &mut source, &due).await;
+                open_at_leaders(self, &mut source, &due).await;
             }
             if is_refresh {
                 refreshed = Instant::now();
             }
+
             let addresses: BTreeSet<Arc<str>> = all.iter().filter_map(|copy| copy.address()).collect();
-            fetchers
-                .extract_if(.., |address, _| !addresses.contains(address))
-                .for_each(|(_, task)| task.abort());
+            for (_, task) in fetchers.extract_if(.., |address, _| !addresses.contains(address)) {
+                task.abort();
+            }
             for address in addresses {
                 fetchers
                     .entry(address.clone())
@@ -151,6 +157,7 @@ impl Copier {
             }
             self.fetchers.store(fetchers.len(), Ordering::Relaxed);
             while tasks.try_join_next().is_some() {}
+
             sleep(RETRY).await;
             if !all.iter().any(|copy| copy.is_waiting()) {
                 // An error means that it is time to refresh.
@@ -174,7 +181,8 @@ impl Copier {
             report: report.clone(),
         };
         if self.change(change).await {
-            let (link, topic) = (&self.name, &*copy.partition.topic);
+            let link = &self.name;
+            let topic = &*copy.partition.topic;
             match &report {
                 LinkReport::Failure(why) => tracing::error!(link, topic, "the copy has failed. {why}"),
                 LinkReport::Warning(why) => tracing::warn!(link, topic, "{why}"),
@@ -200,35 +208,41 @@ impl Copier {
     }
 }
 
-async fn find_leaders(copier: &Copier, source: &mut SourceClient, copies: &[&Arc<PartitionCopy>]) {
-    let topics = Vec::from_iter(BTreeSet::from_iter(copies.iter().map(|copy| &*copy.partition.topic)));
+/// Finds the leaders of these copies on the source, and opens the copies there. One that cannot be opened is told why.
+async fn open_at_leaders(copier: &Copier, source: &mut SourceClient, copies: &[&Arc<PartitionCopy>]) {
+    let topics: BTreeSet<&str> = copies.iter().map(|copy| &*copy.partition.topic).collect();
+    let topics: Vec<&str> = topics.into_iter().collect();
     let read = async {
         anyhow::Ok((source.topology(Some(topics.clone())).await?, source.compaction(&topics).await?))
     };
-    match read.await {
-        Ok((topology, compaction)) => {
-            let mut found: Vec<(&PartitionCopy, Leader)> = Vec::new();
-            for copy in copies {
-                let topic = &*copy.partition.topic;
-                if let Some(compaction) = compaction.get(topic) {
-                    copy.set_source_compaction(*compaction);
-                }
-                match topology.leader(topic, copy.source_id(), copy.partition.id.partition) {
-                    Ok(leader) => found.push((copy, leader)),
-                    Err(e) => copy.interrupt(Some(e.to_string())),
-                }
-            }
-            copier.advance_epochs(source, &found).await;
-            found.retain(|(copy, leader)| copier.outdated_epoch(copy, leader).is_none());
-            // Together, since each may wait for the tier.
-            join_all(found.into_iter().map(|(copy, leader)| copy.open(leader)).collect::<Vec<_>>()).await;
-        }
+    let (topology, compaction) = match read.await {
+        Ok(read) => read,
         Err(e) => {
+            // The copies that are being fetched continue with the leaders that they have.
             let why = source.failed(&e);
-            copies
-                .iter()
-                .filter(|copy| copy.address().is_none())
-                .for_each(|copy| copy.interrupt(Some(why.clone())));
+            for copy in copies.iter().filter(|copy| copy.address().is_none()) {
+                copy.interrupt(Some(why.clone()));
+            }
+            return;
+        }
+    };
+
+    let mut found: Vec<(&PartitionCopy, Leader)> = Vec::new();
+    for copy in copies {
+        let topic = &*copy.partition.topic;
+        if let Some(compaction) = compaction.get(topic) {
+            copy.set_source_compaction(*compaction);
+        }
+        match topology.leader(topic, copy.source_id(), copy.partition.id.partition) {
+            Ok(leader) => found.push((copy, leader)),
+            Err(e) => copy.interrupt(Some(e.to_string())),
         }
     }
+
+    // Nothing is copied from a leader before its epoch is stored.
+    copier.advance_epochs(source, &found).await;
+    found.retain(|(copy, leader)| copier.outdated_epoch(copy, leader).is_none());
+
+    // Together, since each may wait for the tier.
+    join_all(found.into_iter().map(|(copy, leader)| copy.open(leader)).collect::<Vec<_>>()).await;
 }

@@ -8,6 +8,7 @@ use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call, GroupPartitions};
 use chronik_core::feature_level::DELETED_OFFSETS_LEVEL;
 use chronik_core::link::Filters;
+use chronik_core::metadata::MetadataImage;
 use chronik_peer::message::link::{LinkRequest, LinkResponse};
 
 use super::LinkService;
@@ -15,24 +16,29 @@ use super::source::{SourceClient, SourceOffsets, Topology};
 
 const LIST_LIMIT: Duration = Duration::from_secs(5);
 
+/// Whether the link copies this partition now. A topic that was deleted on the source stays here, with its offsets.
+fn is_copied(image: &MetadataImage, topology: &Topology, topic: &str, partition: i32) -> bool {
+    let Some(linked) = image.topic(topic).and_then(|topic| topic.active_link()) else { return false };
+    linked.state.is_active() && topology.leader(topic, linked.source_id, partition).is_ok()
+}
+
 impl LinkService {
     /// Fills [`SourceOffsets::deleted`]. Returns a problem if not all coordinators here have answered.
     pub(super) async fn find_deleted_offsets(
         &self,
-        (link, filters): (&str, &Filters),
+        link: &str,
+        filters: &Filters,
         source: &mut SourceClient,
         topology: &Topology,
         offsets: &mut SourceOffsets,
     ) -> Result<Option<String>> {
-        let (image, mut problem) = (self.metadata.image(), None);
+        let image = self.metadata.image();
         if image.feature_level() < DELETED_OFFSETS_LEVEL || source.spec.groups.is_empty() {
             return Ok(None);
         }
-        // A topic that was deleted on the source stays here, with its offsets.
-        let is_copied = |topology: &Topology, topic: &str, partition: i32| {
-            let linked = image.topic(topic).and_then(|it| it.active_link()).filter(|it| it.state.is_active());
-            linked.is_some_and(|it| topology.leader(topic, it.source_id, partition).is_ok())
-        };
+
+        // An offset that is missing in the source's listing is only a suspect, about which the source is asked again.
+        let mut problem = None;
         for (broker, answer) in self.ask_all(LinkRequest::ListCopied(link.to_owned()), LIST_LIMIT).await {
             let Some(LinkResponse::Listed(Some(copied))) = answer else {
                 problem = Some(format!(
@@ -40,12 +46,14 @@ impl LinkService {
                 ));
                 continue;
             };
+
             for (group, mut topics) in copied.into_iter().filter(|(group, _)| filters.has_group(group)) {
                 let listed = offsets.committed.get(&group).into_iter().flatten();
-                let listed = BTreeSet::from_iter(listed.map(|it| (it.topic.as_str(), it.partition)));
+                let listed: BTreeSet<_> =
+                    listed.map(|offset| (offset.topic.as_str(), offset.partition)).collect();
                 topics.retain(|topic, partitions| {
                     partitions.retain(|index| {
-                        !listed.contains(&(topic, *index)) && is_copied(topology, topic, *index)
+                        !listed.contains(&(topic, *index)) && is_copied(&image, topology, topic, *index)
                     });
                     !partitions.is_empty()
                 });
@@ -54,12 +62,14 @@ impl LinkService {
                 }
             }
         }
-        let topics = BTreeSet::from_iter(offsets.deleted.values().flatten().map(|it| it.topic.as_str()));
+
+        let topics: BTreeSet<&str> =
+            offsets.deleted.values().flatten().map(|offset| offset.topic.as_str()).collect();
         if !topics.is_empty() {
             // Their topics may have been deleted meanwhile.
-            let topology = source.topology(Some(Vec::from_iter(topics))).await?;
+            let topology = source.topology(Some(topics.into_iter().collect())).await?;
             for of_group in offsets.deleted.values_mut() {
-                of_group.retain(|it| is_copied(&topology, &it.topic, it.partition));
+                of_group.retain(|offset| is_copied(&image, &topology, &offset.topic, offset.partition));
             }
         }
         Ok(problem)
@@ -69,9 +79,9 @@ impl LinkService {
     pub(super) async fn list_copied(&self, link: String) -> Option<GroupPartitions> {
         let listed =
             coordinator::gather(self.groups.call_all(&Call::ListCopied(link)), |answer| match answer {
-                Answer::ListCopied(groups) => Some(Vec::from_iter(groups)),
+                Answer::ListCopied(groups) => Some(groups.into_iter().collect()),
                 _ => None,
             });
-        listed.await.ok().map(GroupPartitions::from_iter)
+        listed.await.ok().map(|groups| groups.into_iter().collect())
     }
 }

@@ -15,16 +15,25 @@ use kafka_protocol::error::ResponseError;
 use super::METADATA_UNAVAILABLE;
 use super::copier::Copier;
 use super::partition::PartitionCopy;
-use super::source::{Leader, SourceClient, refusal};
+use super::source::{EpochQuery, Leader, SourceClient, refusal};
 
 /// The maximum number of partitions in one request to the controller.
 const PARTITIONS_MAX: usize = 1000;
 const PEEK_WAIT: Duration = Duration::from_millis(100);
 
+/// A copy whose leader on the source has a newer epoch than the stored one.
+struct Outdated<'a> {
+    copy: &'a PartitionCopy,
+    /// -1 if none is stored yet.
+    stored_epoch: i32,
+    current_epoch: i32,
+}
+
 impl Copier {
     /// The stored epoch (or -1) if it is older than the source leader's. Nothing may be copied from that leader yet.
     pub fn outdated_epoch(&self, copy: &PartitionCopy, leader: &Leader) -> Option<i32> {
-        let (image, id) = (self.metadata.image(), copy.partition.id);
+        let image = self.metadata.image();
+        let id = copy.partition.id;
         let linked = image.topic_by_id(id.topic_id)?.active_link()?;
         let stored = linked.source_epochs.get(usize::try_from(id.partition).ok()?).copied().unwrap_or(-1);
         (image.feature_level() >= LINK_DETAILS_LEVEL && stored < leader.epoch).then_some(stored)
@@ -32,17 +41,24 @@ impl Copier {
 
     /// Checks the copies whose source has a new leader epoch for truncation, and stores the new epoch.
     pub async fn advance_epochs(&self, source: &mut SourceClient, copies: &[(&PartitionCopy, Leader)]) {
-        let mut by_leader: BTreeMap<i32, Vec<(&PartitionCopy, i32, i32)>> = BTreeMap::new();
+        let mut by_leader: BTreeMap<i32, Vec<Outdated<'_>>> = BTreeMap::new();
         for (copy, leader) in copies {
-            if let Some(stored) = self.outdated_epoch(copy, leader) {
+            if let Some(stored_epoch) = self.outdated_epoch(copy, leader) {
                 copy.interrupt(None);
-                by_leader.entry(leader.id).or_default().push((copy, stored, leader.epoch));
+                by_leader.entry(leader.id).or_default().push(Outdated {
+                    copy,
+                    stored_epoch,
+                    current_epoch: leader.epoch,
+                });
             }
         }
+
         for (leader, copies) in by_leader {
             for copies in copies.chunks(PARTITIONS_MAX) {
                 if let Err(why) = self.advance_with(source, leader, copies).await {
-                    copies.iter().for_each(|(copy, ..)| copy.interrupt(Some(why.clone())));
+                    for outdated in copies {
+                        outdated.copy.interrupt(Some(why.clone()));
+                    }
                 }
             }
         }
@@ -67,9 +83,12 @@ impl Copier {
             Some(ResponseError::OffsetOutOfRange) => return Ok(()),
             Some(error) => return Err(refusal(error, "Read").to_string()),
         };
+
+        // A batch that compaction has left can be compared with the copy's when that is opened.
         if first.base_offset < end && (first.record_count > 0 || first.has_producer()) {
             return Ok(());
         }
+
         let why = "After a change of its leader, the source has compacted away the last records of the copy. If it has had an unclean election, \
                    the copy may have records that it has lost: delete the topic here to copy it anew.";
         let change = LinkChange::Report {
@@ -77,44 +96,71 @@ impl Copier {
             leader_epoch: copy.epoch,
             report: LinkReport::Warning(why.to_owned()),
         };
-        self.change(change).await.then_some(()).ok_or_else(|| METADATA_UNAVAILABLE.to_owned())
+        self.store(change).await
     }
 
-    /// Advances the epochs of the copies of one source leader. Each comes with its stored epoch and the leader's current one.
+    /// Advances the epochs of the copies of one source leader. A copy that fails its check keeps the stored epoch.
     async fn advance_with(
         &self,
         source: &mut SourceClient,
         leader: i32,
-        copies: &[(&PartitionCopy, i32, i32)],
+        copies: &[Outdated<'_>],
     ) -> Result<(), String> {
         let mut queries = Vec::new();
-        for (copy, stored, current) in copies.iter().filter(|(_, stored, _)| *stored >= 0) {
-            queries.push((&*copy.partition.topic, copy.partition.id.partition, *stored, *current));
-        }
-        let ends = source.epoch_ends(leader, &queries).await;
-        let (mut ends, mut checked) = (ends.map_err(|e| source.failed(&e))?, Vec::new());
-        for (copy, stored, current) in copies {
-            let (id, Some(log)) = (copy.partition.id, copy.partition.copied_log(copy.epoch)) else {
-                continue;
-            };
-            match ends.remove(&(copy.partition.topic.to_string(), id.partition)) {
-                Some(Err(e)) => copy.interrupt(Some(e.to_string())),
-                Some(Ok((_, end))) if (0..log.end).contains(&end) => copy.fail(
-                    format_args!("the source was truncated, and has no or other records at offset {end}, while the copy ends at {}", log.end),
-                    DIVERGED_ADVICE,
-                ),
-                Some(Ok((epoch, _))) if (0..*stored).contains(&epoch) && log.end > 0 && copy.source_compaction().is_enabled => {
-                    match self.warn_unless_comparable(source, leader, copy, log.end).await {
-                        Ok(()) => checked.push((id, copy.epoch, *current)),
-                        Err(why) => copy.interrupt(Some(why)),
-                    }
-                }
-                _ => checked.push((id, copy.epoch, *current)),
+        for &Outdated { copy, stored_epoch, current_epoch } in copies {
+            if stored_epoch >= 0 {
+                let partition = copy.partition.id.partition;
+                queries.push(EpochQuery {
+                    topic: &copy.partition.topic,
+                    partition,
+                    epoch: stored_epoch,
+                    current_epoch,
+                });
             }
         }
-        match checked.is_empty() || self.change(LinkChange::SourceEpochs(checked)).await {
-            true => Ok(()),
-            false => Err(METADATA_UNAVAILABLE.to_owned()),
+        let mut ends = source.epoch_ends(leader, &queries).await.map_err(|e| source.failed(&e))?;
+
+        let mut checked = Vec::new();
+        for &Outdated { copy, stored_epoch, current_epoch } in copies {
+            let id = copy.partition.id;
+            let Some(log) = copy.partition.copied_log(copy.epoch) else { continue };
+
+            // There is no answer if no epoch was stored, or if the source is too old for the request.
+            let verdict = match ends.remove(&(copy.partition.topic.to_string(), id.partition)) {
+                None => Ok(()),
+                Some(Err(e)) => Err(e.to_string()),
+                Some(Ok((_, end))) if (0..log.end).contains(&end) => {
+                    let why = format!(
+                        "the source was truncated, and has no or other records at offset {end}, while the copy ends at {}",
+                        log.end
+                    );
+                    copy.fail(why, DIVERGED_ADVICE);
+                    continue;
+                }
+                Some(Ok((epoch, _))) => {
+                    let lacks_stored_epoch = (0..stored_epoch).contains(&epoch);
+                    if lacks_stored_epoch && log.end > 0 && copy.source_compaction().is_enabled {
+                        self.warn_unless_comparable(source, leader, copy, log.end).await
+                    } else {
+                        Ok(())
+                    }
+                }
+            };
+
+            match verdict {
+                Ok(()) => checked.push((id, copy.epoch, current_epoch)),
+                Err(why) => copy.interrupt(Some(why)),
+            }
         }
+
+        if checked.is_empty() {
+            return Ok(());
+        }
+        self.store(LinkChange::SourceEpochs(checked)).await
+    }
+
+    /// Like [`Copier::change`], with the problem to show if the change is not accepted.
+    async fn store(&self, change: LinkChange) -> Result<(), String> {
+        if self.change(change).await { Ok(()) } else { Err(METADATA_UNAVAILABLE.to_owned()) }
     }
 }

@@ -61,7 +61,10 @@ impl Written {
 
 /// Runs until it is aborted.
 pub(super) async fn run(copier: Arc<Copier>, address: Arc<str>) {
-    let (mut connection, mut written, mut limits) = (None, Written::default(), FetchLimits::default());
+    let mut connection = None;
+    let mut written = Written::default();
+    let mut limits = FetchLimits::default();
+
     loop {
         let cursors = copier.partitions().into_iter().filter_map(|copy| Some((copy.cursor()?, copy)));
         let mut requested: Vec<Requested> = cursors
@@ -73,6 +76,8 @@ pub(super) async fn run(copier: Arc<Copier>, address: Arc<str>) {
             sleep(LINGER * 4).await;
             continue;
         }
+
+        // A response has limited room, so those that have waited longest come first.
         requested.sort_by_key(|(_, cursor)| cursor.served);
         let fetched = async {
             let open = match &mut connection {
@@ -86,15 +91,19 @@ pub(super) async fn run(copier: Arc<Copier>, address: Arc<str>) {
             Err(e) => {
                 connection = None;
                 let why = source::describe_failure(&e);
-                requested.iter().for_each(|(copy, _)| copy.interrupt(Some(why.clone())));
+                for (copy, _) in &requested {
+                    copy.interrupt(Some(why.clone()));
+                }
             }
         }
+
         if requested.iter().any(|(copy, _)| copy.is_waiting()) {
             copier.interrupted.notify_one();
         }
     }
 }
 
+/// Fetches once, and appends what arrives. Meanwhile it waits until the records of the round `before` are durable.
 async fn round(
     copier: &Copier,
     connection: &mut Connection,
@@ -102,37 +111,31 @@ async fn round(
     limits: &mut FetchLimits,
     before: Written,
 ) -> Result<Written> {
-    let share = LINK_BYTES_MAX / copier.fetchers.load(Ordering::Relaxed).max(1);
-    let share = share.min(copier.memory.response_bytes_max()).clamp(BYTES_MIN, BYTES_MAX);
-    let bytes_max =
-        copier.spec.throttle.map_or(share, |rate| share.min(usize::try_from(rate / 4).unwrap_or(share)));
+    let bytes_max = response_bytes_max(copier);
     let have_ids = requested.iter().all(|(copy, _)| copy.source_id().is_some());
-    let (versions, request) = (source::fetch_versions(have_ids), request(requested, bytes_max, limits));
-    let call = connection.call_admitted(versions, &request, |bytes| copier.memory.reserve(bytes));
+    let request = request(requested, bytes_max, limits);
+    let call = connection
+        .call_admitted(source::fetch_versions(have_ids), &request, |bytes| copier.memory.reserve(bytes));
     let (response, ()) = tokio::join!(call, before.wait_until_durable());
     let (response, memory) = response?;
     ensure!(response.error_code == 0, "it answers Fetch with {}", error_name(response.error_code));
+
     let throttle = Duration::from_millis(response.throttle_time_ms.try_into().unwrap_or(0)).min(THROTTLE_MAX);
     let answers = match_answers(requested, response);
+    let unserved = adapt_limits(limits, &answers);
     let bytes: usize =
         answers.iter().filter_map(|(_, data)| data.records.as_ref()).map(|records| records.len()).sum();
-    // Only the first partition that is behind is sure to fit into the response.
-    let first = answers
-        .iter()
-        .find(|((_, cursor), data)| data.error_code == 0 && data.high_watermark > cursor.offset());
-    let unserved = first
-        .filter(|(_, data)| data.records.as_ref().is_none_or(|it| it.is_empty()))
-        .map(|((copy, _), _)| copy.clone());
-    limits.observe(first.map(|_| unserved.is_none()));
     if bytes > 0 {
         copier.rate.admit(bytes as u64).await;
     }
-    let (began, mut out_of_range) = (Instant::now(), Vec::new());
+
+    let began = Instant::now();
+    let mut out_of_range = Vec::new();
     let mut written = Written { memory, ..Written::default() };
-    for ((copy, cursor), data) in answers {
+    for (partition @ (copy, cursor), data) in answers {
         match ResponseError::try_from_code(data.error_code) {
             None => written.durable.extend(copy.handle_response(copier, connection, cursor, data).await?),
-            Some(ResponseError::OffsetOutOfRange) => out_of_range.push((copy, cursor)),
+            Some(ResponseError::OffsetOutOfRange) => out_of_range.push(partition),
             Some(error) => copy.interrupt(Some(source::refusal(error, "Read").to_string())),
         }
     }
@@ -140,29 +143,68 @@ async fn round(
         copy.note_empty_response();
     }
     if !out_of_range.is_empty() {
-        let partitions = out_of_range
-            .iter()
-            .map(|(copy, cursor)| (&*copy.partition.topic, copy.partition.id.partition, cursor.leader.epoch));
-        let mut starts =
-            source::list_offsets(connection, Vec::from_iter(partitions), Position::Start).await?;
-        for (copy, cursor) in out_of_range {
-            match starts.remove(&(copy.partition.topic.to_string(), copy.partition.id.partition)) {
-                Some(Ok(start)) => copy.out_of_range(cursor, start),
-                other => copy.interrupt(other.and_then(Result::err).map(|e| e.to_string())),
-            }
-        }
+        handle_out_of_range(connection, &out_of_range).await?;
     }
+
+    // A backlog is copied at the pace that the disk allows. Otherwise the fetcher lingers, so that records collect.
     let is_backlog = bytes >= bytes_max / 2;
     written.paced = requested.first().filter(|_| is_backlog).map(|(copy, _)| (began, copy.clone()));
     let linger =
         if is_backlog { Duration::ZERO } else { LINGER + LINGER_PER_PARTITION * requested.len() as u32 };
+
+    // The source's quota may ask for a long pause, during which other links need the memory.
     if !throttle.is_zero() {
         std::mem::take(&mut written).wait_until_durable().await;
     }
-    if !throttle.max(linger).is_zero() {
-        sleep(throttle.max(linger)).await;
+    let pause = throttle.max(linger);
+    if !pause.is_zero() {
+        sleep(pause).await;
     }
     Ok(written)
+}
+
+/// This fetcher's share of the link's bytes. With a throttle, it is at most what that allows in a quarter of a second.
+fn response_bytes_max(copier: &Copier) -> usize {
+    let share = LINK_BYTES_MAX / copier.fetchers.load(Ordering::Relaxed).max(1);
+    let share = share.min(copier.memory.response_bytes_max()).clamp(BYTES_MIN, BYTES_MAX);
+    copier.spec.throttle.map_or(share, |rate| share.min(usize::try_from(rate / 4).unwrap_or(share)))
+}
+
+/// Tells `limits` whether the first partition that is behind has got records: only that one is sure to fit into the response.
+/// Returns it if it has got none.
+fn adapt_limits(
+    limits: &mut FetchLimits,
+    answers: &[(&Requested, PartitionData)],
+) -> Option<Arc<PartitionCopy>> {
+    let first_behind = answers
+        .iter()
+        .find(|((_, cursor), data)| data.error_code == 0 && data.high_watermark > cursor.offset());
+    let Some(((copy, _), data)) = first_behind else {
+        limits.observe(None);
+        return None;
+    };
+
+    let is_served = data.records.as_ref().is_some_and(|records| !records.is_empty());
+    limits.observe(Some(is_served));
+    (!is_served).then(|| copy.clone())
+}
+
+/// Asks where these partitions begin on the source. That tells deleted records from a source that is shorter than its copy.
+async fn handle_out_of_range(connection: &mut Connection, requested: &[&Requested]) -> Result<()> {
+    let partitions: Vec<_> = requested
+        .iter()
+        .map(|(copy, cursor)| (&*copy.partition.topic, copy.partition.id.partition, cursor.leader.epoch))
+        .collect();
+    let mut starts = source::list_offsets(connection, partitions, Position::Start).await?;
+
+    for (copy, cursor) in requested {
+        match starts.remove(&(copy.partition.topic.to_string(), copy.partition.id.partition)) {
+            Some(Ok(start)) => copy.out_of_range(cursor, start),
+            Some(Err(e)) => copy.interrupt(Some(e.to_string())),
+            None => copy.interrupt(None),
+        }
+    }
+    Ok(())
 }
 
 fn request(requested: &[Requested], bytes_max: usize, limits: &FetchLimits) -> FetchRequest {
@@ -185,6 +227,7 @@ fn match_answers(requested: &[Requested], response: FetchResponse) -> Vec<(&Requ
         let of_topic = answers.entry((topic.topic.to_string(), topic.topic_id)).or_default();
         of_topic.extend(topic.partitions.into_iter().map(|data| (data.partition_index, data)));
     }
+
     let by_id = answers.keys().any(|(_, id)| !id.is_nil());
     let answered = requested.iter().filter_map(|requested @ (copy, _)| {
         let key = if by_id {

@@ -37,7 +37,8 @@ type Starts = BTreeMap<ProducerId, Offset>;
 pub(super) async fn add_missing_aborts(
     copier: &Copier,
     connection: &mut Connection,
-    (copy, cursor): (&PartitionCopy, &Cursor),
+    copy: &PartitionCopy,
+    cursor: &Cursor,
     new: &NewBatches,
     data: &PartitionData,
 ) -> Result<Option<Bytes>> {
@@ -45,12 +46,16 @@ pub(super) async fn add_missing_aborts(
     let Some([_, last]) = new.ends.filter(|_| !markers.is_empty()) else {
         return Ok(Some(new.bytes.clone()));
     };
+
+    // A marker can only be missing where the offsets have a gap.
     let suspects =
-        producers_with_gap(&new.bytes, cursor.end, markers.iter().map(|it| it.producer_id).collect());
+        producers_with_gap(&new.bytes, cursor.end, markers.iter().map(|marker| marker.producer_id).collect());
     let stored = copy.stored_aborts();
     if suspects.is_empty() && stored.is_empty() {
         return Ok(Some(new.bytes.clone()));
     }
+
+    // The metadata has the transactions that were found to be aborted earlier. About the other suspects, the source is asked.
     let (mut aborts, mut unknown): (Starts, Starts) = PartitionHandle::producers(&*copy.partition)
         .into_iter()
         .filter_map(|producer| Some((producer.id, producer.transaction_start?)))
@@ -65,29 +70,37 @@ pub(super) async fn add_missing_aborts(
         return Ok(Some(new.bytes.clone()));
     }
     markers.retain(|marker| aborts.contains_key(&marker.producer_id));
+
     // Retention also deletes committed records that nothing has replaced, and this copy may be meant to keep those.
     let may_abort = copier.follows_retention || removed.values().all(|start| *start >= data.log_start_offset);
     // A single abort takes the gap's first offset. With several, an append that fails after the gap would leave no
     // sign that the other transactions must be aborted.
     let needs_storing = !removed.is_empty() && aborts.len() > 1;
     let can_store = copier.metadata.image().feature_level() >= LINK_DETAILS_LEVEL;
-    let batches = match with_aborts(&new.bytes, cursor.end, markers)
-        .filter(|_| may_abort && (can_store || !needs_storing))
-    {
-        Some((batches, left)) if left == 0 || last.next_offset() < data.high_watermark => batches,
+    let is_allowed = may_abort && (can_store || !needs_storing);
+
+    // Markers that find no gap among these batches may find one among later ones.
+    let has_more = last.next_offset() < data.high_watermark;
+    let batches = match with_aborts(&new.bytes, cursor.end, markers) {
+        Some((batches, unplaced)) if is_allowed && (unplaced == 0 || has_more) => batches,
         _ => {
             let why = "the source has removed records and markers before they were copied, and the outcome of a transaction is unknown";
             copy.fail(why, DIVERGED_ADVICE);
             return Ok(None);
         }
     };
+
+    // The batches are fetched again when the metadata has the aborts, or the warning.
     if needs_storing {
         copy.store_aborts(aborts.into_values().collect());
         return Ok(None);
     }
     // Compaction here would remove those records anyway.
     let hides_records = batches != new.bytes && !copy.partition.settings().topic.cleanup.compact;
-    Ok((!hides_records || copy.ensure_warning(RECORDS_HIDDEN)).then_some(batches))
+    if hides_records && !copy.ensure_warning(RECORDS_HIDDEN) {
+        return Ok(None);
+    }
+    Ok(Some(batches))
 }
 
 /// The transactions among `starts` of which the source has no batch any more; `None` if it does not answer.
@@ -100,15 +113,21 @@ async fn removed_at_source(
     mut starts: Starts,
     source_start: Offset,
 ) -> Result<Option<Starts>> {
-    let (mut from, mut bytes_max) = (source_start, FIRST_BYTES);
-    while let Some(offset) = starts.values().min().map(|start| from.max(*start)).filter(|it| *it < cursor.end)
-    {
+    let mut from = source_start;
+    let mut bytes_max = FIRST_BYTES;
+    while let Some(&first_start) = starts.values().min() {
+        let offset = from.max(first_start);
+        if offset >= cursor.end {
+            break;
+        }
+
         let topic = copy.fetch_topic(vec![copy.fetch_partition(cursor, bytes_max).with_fetch_offset(offset)]);
         let request = source::fetch_request(vec![topic], bytes_max, WAIT);
         let response =
             connection.call_in(source::fetch_versions(copy.source_id().is_some()), &request).await?;
         let data =
             response.responses.into_iter().flat_map(|topic| topic.partitions).next().unwrap_or_default();
+
         for (header, _) in Batches::new(&data.records.unwrap_or_default(), Crc::Check).map_while(Result::ok) {
             let start = starts.get(&header.producer_id).copied().unwrap_or(Offset::MAX);
             // An emptied batch keeps its marker, too.
@@ -117,12 +136,14 @@ async fn removed_at_source(
             }
             from = from.max(header.next_offset());
         }
+
+        // Without progress, the same request would be repeated forever.
         if from <= offset {
-            let unsent = || "The source does not send the records of an open transaction.".to_owned();
-            let error = ResponseError::try_from_code(data.error_code);
-            copy.interrupt(Some(
-                error.map_or_else(unsent, |error| source::refusal(error, "Read").to_string()),
-            ));
+            let why = match ResponseError::try_from_code(data.error_code) {
+                Some(error) => source::refusal(error, "Read").to_string(),
+                None => "The source does not send the records of an open transaction.".to_owned(),
+            };
+            copy.interrupt(Some(why));
             return Ok(None);
         }
         bytes_max = BYTES_MAX.min(bytes_max * 2);

@@ -78,6 +78,14 @@ pub struct LinkService {
     tasks: Mutex<JoinSet<()>>,
 }
 
+/// Whether topics or partitions have changed, so that this broker may lead other linked partitions than before.
+fn may_concern_copies(changes: &Changes) -> bool {
+    let of_topics = [&changes.topics_created, &changes.topics_deleted, &changes.topic_configs_changed];
+    let of_partitions = [&changes.partitions_created, &changes.partitions_changed];
+    of_topics.iter().any(|topics| !topics.is_empty())
+        || of_partitions.iter().any(|partitions| !partitions.is_empty())
+}
+
 impl LinkService {
     /// Must be called in a Tokio runtime.
     pub fn start(
@@ -88,7 +96,8 @@ impl LinkService {
         metrics: &Metrics,
     ) -> Arc<LinkService> {
         let memory = LinkMemory::new(config.request_memory_bytes / 8, metrics.network.memory_waits("links"));
-        let (changed, partitions_changed) = (watch::Sender::new(()), watch::Sender::new(()));
+        let changed = watch::Sender::new(());
+        let partitions_changed = watch::Sender::new(());
         let service = Arc::new(LinkService {
             broker_id: config.broker_id,
             authorizer: config.authorizer.clone(),
@@ -101,20 +110,17 @@ impl LinkService {
             reports: Mutex::default(),
             tasks: Mutex::default(),
         });
+
         let partitions = partitions_changed.subscribe();
         service.metadata.subscribe(Box::new(move |image, changes: &Changes| {
-            let of_topics =
-                [&changes.topics_created, &changes.topics_deleted, &changes.topic_configs_changed];
-            let of_partitions = [&changes.partitions_created, &changes.partitions_changed];
-            let may_concern_copies =
-                of_topics.iter().any(|it| !it.is_empty()) || of_partitions.iter().any(|it| !it.is_empty());
             if changes.links_changed {
                 changed.send_replace(());
             }
-            if changes.links_changed || may_concern_copies && !image.links().links.is_empty() {
+            if changes.links_changed || may_concern_copies(changes) && !image.links().links.is_empty() {
                 partitions_changed.send_replace(());
             }
         }));
+
         let mut tasks = lock(&service.tasks);
         tasks.spawn(supervisor::run_copiers(service.clone(), partitions));
         tasks.spawn(supervisor::run_controllers(service.clone()));

@@ -8,7 +8,7 @@ use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
 use chronik_core::link::status::some_of;
 use chronik_core::metadata::MetadataImage;
-use chronik_peer::message::link::{GroupOffset, GroupOffsets, LinkRequest, LinkResponse};
+use chronik_peer::message::link::{ControllerReport, GroupOffset, GroupOffsets, LinkRequest, LinkResponse};
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use futures::future::join_all;
 use kafka_protocol::error::ResponseError;
@@ -35,48 +35,60 @@ fn clamped(image: &MetadataImage, progress: &Progress, offset: &GroupOffset) -> 
 }
 
 impl LinkService {
-    /// Copies the offsets of the partitions in `progress`. Returns problems and notes.
+    /// Copies the offsets of the partitions in `progress`. Adds its problems and notes to `report`.
     pub(super) async fn copy_offsets(
         &self,
         source: &SourceOffsets,
         progress: &Progress,
-    ) -> (Vec<String>, Vec<String>) {
-        let (mut problems, mut notes) = (Vec::new(), Vec::new());
+        report: &mut ControllerReport,
+    ) {
         if source.may_be_incomplete {
             // If the source shows some groups, the link's user may probably describe the selected ones.
-            if source.committed.is_empty() { &mut problems } else { &mut notes }
-                .push(Groups::HIDDEN.to_owned());
+            if source.committed.is_empty() {
+                report.problems.push(Groups::HIDDEN.to_owned());
+            } else {
+                report.notes.push(Groups::HIDDEN.to_owned());
+            }
         }
         for (code, groups) in &source.refused {
-            let (groups, error) = (some_of(groups.iter().map(String::as_str)), error_name(*code));
-            problems.push(format!("The source answers {error} for the offsets of {groups}. The link's user needs Describe on the groups that it selects."));
+            let groups = some_of(groups.iter().map(String::as_str));
+            let error = error_name(*code);
+            report.problems.push(format!("The source answers {error} for the offsets of {groups}. The link's user needs Describe on the groups that it selects."));
         }
+
+        for (code, groups) in self.send_to_coordinators(source, progress).await {
+            let groups = some_of(groups.iter().map(String::as_str));
+            if code == ResponseError::NonEmptyGroup.code() {
+                report.notes.push(format!("The offsets of {groups} are not copied: consumers here use these groups. To copy them again, delete the groups here."));
+            } else {
+                report.problems.push(format!(
+                    "The offsets of {groups} cannot be committed here: {}. The link tries again.",
+                    error_name(code)
+                ));
+            }
+        }
+    }
+
+    /// Has the coordinators commit the offsets. Returns the groups for which that has failed, by error code.
+    async fn send_to_coordinators(
+        &self,
+        source: &SourceOffsets,
+        progress: &Progress,
+    ) -> BTreeMap<i16, BTreeSet<String>> {
         let mut failed: BTreeMap<i16, BTreeSet<String>> = BTreeMap::new();
         for (broker, batches) in self.by_coordinator(source, progress).await {
             for batches in batches.chunks(BATCHES_MAX) {
-                let codes =
-                    match self.ask(broker, LinkRequest::CopyOffsets(batches.to_vec()), COMMIT_LIMIT).await {
-                        Some(LinkResponse::Copied(codes)) => codes,
-                        _ => vec![ResponseError::CoordinatorNotAvailable.code(); batches.len()],
-                    };
+                let request = LinkRequest::CopyOffsets(batches.to_vec());
+                let codes = match self.ask(broker, request, COMMIT_LIMIT).await {
+                    Some(LinkResponse::Copied(codes)) => codes,
+                    _ => vec![ResponseError::CoordinatorNotAvailable.code(); batches.len()],
+                };
                 for (batch, code) in batches.iter().zip(codes).filter(|(_, code)| *code != 0) {
                     failed.entry(code).or_default().insert(batch.group.clone());
                 }
             }
         }
-        for (code, groups) in failed {
-            let groups = some_of(groups.iter().map(String::as_str));
-            match code == ResponseError::NonEmptyGroup.code() {
-                true => {
-                    notes.push(format!("The offsets of {groups} are not copied: consumers here use these groups. To copy them again, delete the groups here."))
-                }
-                false => problems.push(format!(
-                    "The offsets of {groups} cannot be committed here: {}. The link tries again.",
-                    error_name(code)
-                )),
-            }
-        }
-        (problems, notes)
+        failed
     }
 
     async fn by_coordinator(
@@ -84,7 +96,8 @@ impl LinkService {
         source: &SourceOffsets,
         progress: &Progress,
     ) -> BTreeMap<BrokerId, Vec<GroupOffsets>> {
-        let (image, mut batches) = (self.metadata.image(), Vec::new());
+        let image = self.metadata.image();
+        let mut batches = Vec::new();
         for (group, offsets) in source.committed.iter().chain(&source.deleted) {
             let offsets: Vec<_> =
                 offsets.iter().filter_map(|offset| clamped(&image, progress, offset)).collect();
@@ -94,6 +107,8 @@ impl LinkService {
                     .map(|some| GroupOffsets { group: group.clone(), offsets: some.to_vec() }),
             );
         }
+
+        // The topic of the offsets is created only when there are some.
         let topic = if batches.is_empty() { None } else { self.groups.ensure_topic().await.ok() };
         let mut by_coordinator: BTreeMap<BrokerId, Vec<GroupOffsets>> = BTreeMap::new();
         for batch in batches {
@@ -122,11 +137,11 @@ impl LinkService {
 /// The request has no leader epochs, since those of the source mean nothing here.
 fn commit_request(GroupOffsets { group, offsets }: &GroupOffsets) -> OffsetCommitRequest {
     let topics = offsets.chunk_by(|one, next| one.topic == next.topic).map(|of_topic| {
-        let partitions = of_topic.iter().map(|it| {
+        let partitions = of_topic.iter().map(|offset| {
             OffsetCommitRequestPartition::default()
-                .with_partition_index(it.partition)
-                .with_committed_offset(it.offset)
-                .with_committed_metadata(Some(it.metadata.clone().into()))
+                .with_partition_index(offset.partition)
+                .with_committed_offset(offset.offset)
+                .with_committed_metadata(Some(offset.metadata.clone().into()))
         });
         OffsetCommitRequestTopic::default()
             .with_name(topic_name(&of_topic[0].topic))

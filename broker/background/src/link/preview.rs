@@ -3,14 +3,89 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
+use chronik_client::Sizes;
 use chronik_controller::{LinkChange, preview_link};
 use chronik_core::link::status::{Preview, TopicPreview, some_of};
-use chronik_core::link::{LinkSpec, Source, SourceTopic};
+use chronik_core::link::{Filters, LinkSpec, Source, SourceTopic};
 use chronik_core::security::acl::Policy;
 use chronik_protocol::ids::{TopicId, Uuid};
 
 use super::LinkService;
-use super::source::{Groups, Offsets, Position, SourceClient};
+use super::source::{Groups, Offsets, Position, SourceClient, Topology};
+
+/// Why a source is read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// A round of an existing link.
+    Round,
+    Preview,
+}
+
+/// How much the source has in each partition.
+struct Volumes {
+    starts: Offsets,
+    ends: Offsets,
+    /// The bytes on the brokers' own disks, and the offsets at which those begin.
+    sizes: Sizes,
+    local_starts: Offsets,
+}
+
+impl Volumes {
+    async fn read(client: &mut SourceClient, topology: &Topology, topics: &[&str]) -> Result<Volumes> {
+        Ok(Volumes {
+            starts: client.offsets(topology, topics, Position::Start).await?,
+            ends: client.offsets(topology, topics, Position::End).await?,
+            sizes: client.sizes().await?,
+            local_starts: client.local_starts(topology, topics).await?,
+        })
+    }
+
+    fn records(&self, topic: &str, partition: i32) -> Option<u64> {
+        self.records_from(&self.starts, topic, partition)
+    }
+
+    fn records_from(&self, starts: &Offsets, topic: &str, partition: i32) -> Option<u64> {
+        let key = (topic.to_owned(), partition);
+        let start = starts.get(&key)?.as_ref().ok()?;
+        let end = self.ends.get(&key)?.as_ref().ok()?;
+        Some(end.abs_diff(*start))
+    }
+
+    /// The records in the source's tier are assumed to be as large as those on its disks.
+    fn bytes(&self, topic: &str, partition: i32) -> Option<u64> {
+        let on_disk = self.sizes.largest(topic, partition)?;
+        match self.records(topic, partition).zip(self.records_from(&self.local_starts, topic, partition)) {
+            Some((all, local)) if local < all => Some(on_disk.checked_div(local)?.saturating_mul(all)),
+            _ => Some(on_disk),
+        }
+    }
+}
+
+fn topic_preview(
+    name: &str,
+    topic: &SourceTopic,
+    volumes: &Volumes,
+    problem: Option<String>,
+) -> TopicPreview {
+    let partitions = || (0..).take(topic.partitions);
+    let old_format = has_old_format(topic).then(|| {
+        "Its message.format.version is older than 0.11, and Chronik stores only format v2.".to_owned()
+    });
+    TopicPreview {
+        name: name.to_owned(),
+        partitions: topic.partitions,
+        records: partitions().map(|partition| volumes.records(name, partition)).sum(),
+        bytes: partitions().map(|partition| volumes.bytes(name, partition)).sum(),
+        problem: problem.or(old_format),
+    }
+}
+
+fn vendor_topics_note(topology: &Topology, filters: &Filters) -> Option<String> {
+    let names =
+        some_of(topology.topics.keys().map(String::as_str).filter(|name| filters.skips_vendor_topic(name)));
+    (!names.is_empty())
+        .then(|| format!("The vendor's own topics are copied only if --topics names them: {names}."))
+}
 
 pub(super) fn share_groups_note(groups: &[String]) -> Option<String> {
     let groups = some_of(groups.iter().map(String::as_str));
@@ -20,7 +95,11 @@ pub(super) fn share_groups_note(groups: &[String]) -> Option<String> {
 fn tier_note(source: &Source) -> Option<String> {
     const TIERED: [&str; 3] = ["remote.storage.enable", "confluent.tier.enable", "redpanda.remote.write"];
     let is_tiered = |topic: &SourceTopic| {
-        topic.settings.iter().flatten().any(|it| TIERED.contains(&&*it.name) && it.value == "true")
+        topic
+            .settings
+            .iter()
+            .flatten()
+            .any(|setting| TIERED.contains(&&*setting.name) && setting.value == "true")
     };
     let names =
         some_of(source.topics.iter().filter(|(_, topic)| is_tiered(topic)).map(|(name, _)| name.as_str()));
@@ -29,10 +108,14 @@ fn tier_note(source: &Source) -> Option<String> {
 
 /// The clusters may differ in `allow.everyone.if.no.acl.found`, which Kafka does not show.
 fn without_acls_note(source: &Source, policy: &Policy) -> Option<String> {
-    let mut names = BTreeSet::from_iter(source.topics.keys().map(String::as_str));
+    let mut names: BTreeSet<&str> = source.topics.keys().map(String::as_str).collect();
     for acl in source.acls.as_ref()? {
-        Vec::from_iter(acl.topics_in(&names)).iter().for_each(|name| _ = names.remove(name));
+        let covered: Vec<&str> = acl.topics_in(&names).collect();
+        for name in covered {
+            names.remove(name);
+        }
     }
+
     let who = if policy.open_without_rules { "everybody" } else { "only super users" };
     (!names.is_empty()).then(|| {
         format!(
@@ -44,9 +127,9 @@ fn without_acls_note(source: &Source, policy: &Policy) -> Option<String> {
 
 fn has_old_format(topic: &SourceTopic) -> bool {
     let mut settings = topic.settings.iter().flatten();
-    settings.any(|it| {
-        it.name == "message.format.version"
-            && ["0.8", "0.9", "0.10"].iter().any(|old| it.value.starts_with(old))
+    settings.any(|setting| {
+        setting.name == "message.format.version"
+            && ["0.8", "0.9", "0.10"].iter().any(|old| setting.value.starts_with(old))
     })
 }
 
@@ -58,9 +141,12 @@ impl LinkService {
     pub async fn preview(&self, name: &str, spec: &LinkSpec) -> Result<Preview> {
         let filters = spec.check().map_err(anyhow::Error::msg)?;
         let mut client = SourceClient::new(spec, None);
-        let (source_cluster_id, topology) = (client.cluster_id().await?, client.topology(None).await?);
+        let source_cluster_id = client.cluster_id().await?;
+        let topology = client.topology(None).await?;
         let mut source = client.survey(&topology, |topic| filters.has_topic(topic)).await?;
         client.read_starts(&topology, &mut source, false, |_| true).await?;
+
+        // The controller's rules find the problems, as if the link were created now.
         let put =
             LinkChange::Put { spec: Box::new(spec.clone()), source_cluster_id: source_cluster_id.clone() };
         let mut findings =
@@ -69,51 +155,21 @@ impl LinkService {
             })?;
 
         let names: Vec<&str> = source.topics.keys().map(String::as_str).collect();
-        let starts = client.offsets(&topology, &names, Position::Start).await?;
-        let ends = client.offsets(&topology, &names, Position::End).await?;
-        let (sizes, local_starts) = (client.sizes().await?, client.local_starts(&topology, &names).await?);
-        findings.problems.extend(client.unreadable(&topology, &ends).await?);
-        findings.notes.extend(tier_note(&source));
-        let of_vendors = some_of(
-            topology.topics.keys().map(String::as_str).filter(|name| filters.skips_vendor_topic(name)),
-        );
-        findings.notes.extend((!of_vendors.is_empty()).then(|| {
-            format!("The vendor's own topics are copied only if --topics names them: {of_vendors}.")
-        }));
-        let topics = source.topics.iter().map(|(name, topic)| {
-            let partitions = || (0..).take(topic.partitions);
-            let records_from = |starts: &Offsets, partition: i32| {
-                let [start, end] =
-                    [starts, &ends].map(|all| all.get(&(name.clone(), partition))?.clone().ok());
-                Some(end?.abs_diff(start?))
-            };
-            let records = |partition: i32| records_from(&starts, partition);
-            let bytes = |partition: i32| {
-                let on_disk = sizes.largest(name, partition)?;
-                match records(partition).zip(records_from(&local_starts, partition)) {
-                    Some((all, local)) if local < all => {
-                        Some(on_disk.checked_div(local)?.saturating_mul(all))
-                    }
-                    _ => Some(on_disk),
-                }
-            };
-            let old_format = || {
-                "Its message.format.version is older than 0.11, and Chronik stores only format v2.".to_owned()
-            };
-            TopicPreview {
-                name: name.clone(),
-                partitions: topic.partitions,
-                records: partitions().map(records).sum(),
-                bytes: partitions().map(bytes).sum(),
-                problem: findings.problems.remove(name).or(has_old_format(topic).then(old_format)),
-            }
-        });
-        let topics = topics.collect();
+        let volumes = Volumes::read(&mut client, &topology, &names).await?;
+        findings.problems.extend(client.unreadable(&topology, &volumes.ends).await?);
+        let mut topics = Vec::new();
+        for (name, topic) in &source.topics {
+            topics.push(topic_preview(name, topic, &volumes, findings.problems.remove(name)));
+        }
+
         let groups = client.groups(&topology, &filters).await?;
-        findings.notes.extend(self.access_notes(&mut client, &source, true).await);
+        findings.notes.extend(tier_note(&source));
+        findings.notes.extend(vendor_topics_note(&topology, &filters));
+        findings.notes.extend(self.access_notes(&mut client, &source, Purpose::Preview).await);
         findings.notes.extend(source.problems.iter().cloned());
         findings.notes.extend(groups.may_be_incomplete.then(|| Groups::HIDDEN.to_owned()));
         findings.notes.extend(share_groups_note(&groups.share_groups));
+
         Ok(Preview {
             source_cluster_id,
             topics,
@@ -135,40 +191,52 @@ impl LinkService {
         &self,
         client: &mut SourceClient,
         source: &Source,
-        is_preview: bool,
+        purpose: Purpose,
     ) -> Vec<String> {
-        let (wants_acls, wants_quotas) = (!client.spec.acls.is_empty(), !client.spec.quotas.is_empty());
-        let mut notes =
-            Vec::from_iter(self.authorizer.as_ref().and_then(|policy| without_acls_note(source, policy)));
+        let is_preview = purpose == Purpose::Preview;
+        let mut notes = Vec::new();
+        if let Some(policy) = &self.authorizer {
+            notes.extend(without_acls_note(source, policy));
+        }
+
+        // Without a problem, ACLs or quotas that are wanted but missing are such that the source cannot list.
+        let wants_acls = !client.spec.acls.is_empty();
         if wants_acls && source.acls.is_none() && source.problems.is_empty() {
             notes.push("The source has no authorizer, and so no ACLs.".to_owned());
         } else if wants_acls && self.authorizer.is_none() {
             notes.push("The copied ACLs have no effect until this cluster has an authorizer.".to_owned());
         } else if !wants_acls
             && is_preview
-            && client.acls().await.is_ok_and(|acls| acls.is_some_and(|it| !it.is_empty()))
+            && client.acls().await.is_ok_and(|acls| acls.is_some_and(|acls| !acls.is_empty()))
         {
             notes.push("The source has ACLs, which are not copied. Select them with --acls.".to_owned());
         }
+
+        let wants_quotas = !client.spec.quotas.is_empty();
         if wants_quotas && source.quotas.is_none() && source.problems.is_empty() {
             notes.push("The source does not list its quotas; Kafka does so from 2.6 on.".to_owned());
         } else if !wants_quotas
             && is_preview
-            && client.quotas().await.is_ok_and(|quotas| quotas.is_some_and(|it| !it.is_empty()))
+            && client.quotas().await.is_ok_and(|quotas| quotas.is_some_and(|quotas| !quotas.is_empty()))
         {
             notes.push("The source has quotas, which are not copied. Select them with --quotas.".to_owned());
         }
+
         if wants_acls || is_preview {
-            let (users, image) = (client.users().await.unwrap_or_default(), self.metadata.image());
-            let known: BTreeSet<&str> = image.users().iter().map(|(user, ..)| user).collect();
-            let missing =
-                Vec::from_iter(users.iter().map(String::as_str).filter(|user| !known.contains(user)))
-                    .join(", ");
-            notes.extend(
-                (!missing.is_empty())
-                    .then(|| format!("Passwords cannot be copied. Run `chronik users set` for {missing}.")),
-            );
+            notes.extend(self.missing_users_note(client).await);
         }
         notes
+    }
+
+    async fn missing_users_note(&self, client: &mut SourceClient) -> Option<String> {
+        let users = client.users().await.unwrap_or_default();
+        let image = self.metadata.image();
+        let known: BTreeSet<&str> = image.users().iter().map(|(user, ..)| user).collect();
+
+        let missing: Vec<&str> =
+            users.iter().map(String::as_str).filter(|user| !known.contains(user)).collect();
+        let missing = missing.join(", ");
+        (!missing.is_empty())
+            .then(|| format!("Passwords cannot be copied. Run `chronik users set` for {missing}."))
     }
 }

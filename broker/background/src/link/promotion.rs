@@ -6,13 +6,15 @@ use std::time::Duration;
 use anyhow::Result;
 use chronik_controller::finish_promotion;
 use chronik_core::link::status::{State, some_of};
-use chronik_peer::message::link::{ControllerReport, GroupOffset};
-use chronik_protocol::ids::{Offset, TopicIdPartition};
+use chronik_core::metadata::link::LinkedTopic;
+use chronik_core::metadata::{MetadataImage, TopicImage};
+use chronik_peer::message::link::{ControllerReport, GroupOffset, PartitionProgress};
+use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
 use chronik_storage::clock::now_ms;
 use tokio::time::Instant;
 
 use super::LinkService;
-use super::source::{Leader, Position, SourceClient, SourceOffsets, TopicError, Topology};
+use super::source::{Leader, Offsets, Position, SourceClient, SourceOffsets, TopicError, Topology};
 use super::status::Progress;
 
 /// For this long, neither the ends of the source's partitions nor its groups' offsets may change.
@@ -40,12 +42,166 @@ struct Snapshot {
     offsets: BTreeMap<String, Vec<GroupOffset>>,
 }
 
+/// Compares the ends of the copies with those of the source.
+struct Comparison<'a> {
+    round: &'a Round<'a>,
+    stable_ends: Offsets,
+    ends: Offsets,
+    /// What it has seen of the source.
+    snapshot: Snapshot,
+    /// The partitions whose copies have all records, with their leader epochs here and their ends.
+    complete: BTreeMap<TopicIdPartition, (LeaderEpoch, Offset)>,
+}
+
 #[derive(Default)]
 pub(super) struct Promotion {
     /// The source as it was last seen, and since when it has been unchanged.
     seen: Option<(Snapshot, Instant)>,
     /// Describes the last change that was seen on the source.
     activity: Vec<String>,
+}
+
+impl Round<'_> {
+    /// What holds up the promotion of the topics with these sorted names, apart from records that are not copied yet.
+    fn obstacles(&self, image: &MetadataImage, names: &[&str]) -> Vec<String> {
+        let is_promoted = |topic: &str| names.binary_search(&topic).is_ok();
+        let is_whole_link = self.report.link.state == State::Promoting;
+
+        let mut obstacles = self.report.problems.clone();
+        for (topic, why) in &self.report.topic_problems {
+            if is_whole_link || is_promoted(topic) {
+                obstacles.push(format!("Topic {topic}: {why}"));
+            }
+        }
+
+        for (topic, linked) in image.topics_of_link(self.name) {
+            if is_whole_link && linked.state != State::Promoting && topic.active_link().is_some() {
+                let topic = &topic.name;
+                let state = linked.state.name();
+                obstacles.push(format!("Topic {topic} is {state}, and has to be promoted with the others."));
+            }
+        }
+
+        if let Some((group, _)) = self.offsets.unstable.iter().find(|(_, topic)| is_promoted(topic)) {
+            obstacles.push(format!("Group {group} has offsets in an open transaction on the source."));
+        }
+        obstacles
+    }
+}
+
+impl Snapshot {
+    /// Adds the groups' offsets in the topics with these sorted names.
+    fn add_offsets(&mut self, source: &SourceOffsets, names: &[&str]) {
+        let is_promoted = |offset: &&GroupOffset| names.binary_search(&offset.topic.as_str()).is_ok();
+        for (group, offsets) in &source.committed {
+            let offsets: Vec<_> = offsets.iter().filter(is_promoted).cloned().collect();
+            if !offsets.is_empty() {
+                self.offsets.insert(group.clone(), offsets);
+            }
+        }
+    }
+
+    /// How long the source has to stay unchanged, and the reason to show meanwhile. `in_use` are the groups that may have members.
+    fn quiet_period(&self, in_use: &BTreeSet<String>) -> (Duration, String) {
+        let has_unread_records = |position: &GroupOffset| {
+            self.ends.get(&(position.topic.clone(), position.partition)) > Some(&position.offset)
+        };
+        let reading = self
+            .offsets
+            .iter()
+            .filter(|(group, offsets)| in_use.contains(*group) && offsets.iter().any(has_unread_records));
+        let reading = some_of(reading.map(|(group, _)| group.as_str()));
+
+        if reading.is_empty() {
+            (QUIET_PERIOD, "Checking that the source has stopped receiving writes.".to_owned())
+        } else {
+            (
+                QUIET_PERIOD_WITH_MEMBERS,
+                format!("Checking that the members of {reading} on the source have stopped."),
+            )
+        }
+    }
+
+    /// Describes who has changed the source since `before`.
+    fn activity_since(&self, before: &Snapshot) -> Vec<String> {
+        let mut activity = Vec::new();
+
+        let grown =
+            self.ends.iter().filter(|(key, end)| before.ends.get(*key).is_some_and(|old| old != *end));
+        let topics: BTreeSet<&str> = grown.map(|((topic, _), _)| topic.as_str()).collect();
+        let topics = some_of(topics);
+        if !topics.is_empty() {
+            activity.push(format!("Producers still write to {topics} on the source. Stop them."));
+        }
+
+        let moved =
+            self.offsets.iter().filter(|(group, offsets)| before.offsets.get(*group) != Some(*offsets));
+        let groups = some_of(moved.map(|(group, _)| group.as_str()));
+        if !groups.is_empty() {
+            activity.push(format!("Consumers of {groups} still commit on the source. Stop them."));
+        }
+        activity
+    }
+}
+
+impl Comparison<'_> {
+    /// Compares all partitions of a topic. Returns why the first incomplete one is so.
+    fn add_topic(&mut self, topic: &TopicImage, linked: &LinkedTopic) -> Option<String> {
+        let mut first_reason = None;
+        for partition in (0..).take(topic.partitions.len()) {
+            if let Err(why) = self.add_partition(topic, linked, partition) {
+                first_reason.get_or_insert(why);
+            }
+        }
+        first_reason
+    }
+
+    /// Notes the partition's state on the source, and that its copy is complete. Otherwise, returns why it is not.
+    fn add_partition(
+        &mut self,
+        topic: &TopicImage,
+        linked: &LinkedTopic,
+        partition: i32,
+    ) -> Result<(), String> {
+        let key = (topic.name.to_string(), partition);
+        let offset_in = |all: &Offsets| all.get(&key).cloned().unwrap_or(Err(TopicError::UnknownEnd));
+        let leader = self
+            .round
+            .topology
+            .leader(&topic.name, linked.source_id, partition)
+            .map_err(|e| e.to_string())?;
+        let stable_end = offset_in(&self.stable_ends).map_err(|e| e.to_string())?;
+        let end = offset_in(&self.ends).map_err(|e| e.to_string())?;
+
+        self.snapshot.leaders.push(leader);
+        self.snapshot.ends.insert(key, end);
+        if stable_end < end {
+            return Err(format!("Partition {partition} has an open transaction on the source."));
+        }
+
+        let id = TopicIdPartition { topic_id: topic.id, partition };
+        let Some(copy) = self.round.progress.partitions.get(&id) else {
+            return Err(format!("Partition {partition} has no leader here."));
+        };
+        check_complete(copy, partition, end)?;
+        self.complete.insert(id, (copy.leader_epoch, end));
+        Ok(())
+    }
+}
+
+/// Whether a copy is committed up to the source's `end`, and knows the outcome of all transactions. If not, returns why.
+fn check_complete(copy: &PartitionProgress, partition: i32, end: Offset) -> Result<(), String> {
+    if !copy.is_verified || copy.high_watermark != end || copy.end != end {
+        let behind =
+            || format!("Partition {partition} is copied up to offset {} of {end}.", copy.high_watermark);
+        return Err(copy.problem.clone().unwrap_or_else(behind));
+    }
+    if copy.open_transactions > 0 {
+        return Err(format!(
+            "Partition {partition} lacks the end of a transaction. Delete the topic here to copy it again, or promote by force to abort the transaction."
+        ));
+    }
+    Ok(())
 }
 
 impl Promotion {
@@ -56,88 +212,45 @@ impl Promotion {
         source: &mut SourceClient,
         round: Round<'_>,
     ) -> Result<Vec<String>> {
-        let Round { name, topology, progress, progress_requested, offsets, report } = round;
-        let (image, began) = (service.metadata.image(), Instant::now());
-        let (topics, others): (Vec<_>, Vec<_>) =
-            image.topics_of_link(name).partition(|(_, it)| it.state == State::Promoting);
+        let Round { name, topology, progress, progress_requested, offsets, .. } = round;
+        let image = service.metadata.image();
+        let began = Instant::now();
+        let topics: Vec<_> =
+            image.topics_of_link(name).filter(|(_, linked)| linked.state == State::Promoting).collect();
         let names: Vec<&str> = topics.iter().map(|(topic, _)| &*topic.name).collect();
-        let is_promoted = |topic: &str| names.binary_search(&topic).is_ok();
-        let is_whole_link = report.link.state == State::Promoting;
-
-        let mut waiting = report.problems.clone();
-        let problems = report.topic_problems.iter().filter(|(topic, _)| is_whole_link || is_promoted(topic));
-        waiting.extend(problems.map(|(topic, why)| format!("Topic {topic}: {why}")));
-        let left_behind = others.iter().filter(|(topic, _)| is_whole_link && topic.active_link().is_some());
-        waiting.extend(left_behind.map(|(topic, it)| {
-            format!("Topic {} is {}, and has to be promoted with the others.", topic.name, it.state.name())
-        }));
-        let unstable = offsets.unstable.iter().find(|(_, topic)| is_promoted(topic));
-        waiting
-            .extend(unstable.map(|(group, _)| {
-                format!("Group {group} has offsets in an open transaction on the source.")
-            }));
+        let mut waiting = round.obstacles(&image, &names);
 
         // The end is read last, so that a record in between shows.
         let stable_ends = source.offsets(topology, &names, Position::StableEnd).await?;
         let ends = source.offsets(topology, &names, Position::End).await?;
-        let (mut now, mut complete) = (Snapshot::default(), BTreeMap::new());
-        for (topic, linked) in &topics {
-            let mut reason = None;
-            for (partition, _) in (0..).zip(&topic.partitions) {
-                let (key, id) =
-                    ((topic.name.to_string(), partition), TopicIdPartition { topic_id: topic.id, partition });
-                let leader = topology.leader(&topic.name, linked.source_id, partition);
-                let checked = leader.map_err(|e| e.to_string()).and_then(|leader| {
-                    let [stable_end, end] = [&stable_ends, &ends].map(|all| all.get(&key).cloned().unwrap_or(Err(TopicError::UnknownEnd)));
-                    let (stable_end, end) = (stable_end.map_err(|e| e.to_string())?, end.map_err(|e| e.to_string())?);
-                    now.leaders.push(leader);
-                    now.ends.insert(key, end);
-                    match progress.partitions.get(&id) {
-                        _ if stable_end < end => Err(format!("Partition {partition} has an open transaction on the source.")),
-                        None => Err(format!("Partition {partition} has no leader here.")),
-                        Some(copy) if !copy.is_verified || (copy.high_watermark, copy.end) != (end, end) => Err(copy.problem.clone().unwrap_or_else(|| {
-                            format!("Partition {partition} is copied up to offset {} of {end}.", copy.high_watermark)
-                        })),
-                        Some(copy) if copy.open_transactions > 0 => Err(format!(
-                            "Partition {partition} lacks the end of a transaction. Delete the topic here to copy it again, or promote by force to abort the transaction."
-                        )),
-                        Some(copy) => Ok((copy.leader_epoch, end)),
-                    }
-                });
-                match checked {
-                    Ok(found) => _ = complete.insert(id, found),
-                    Err(why) => _ = reason.get_or_insert(why),
-                }
-            }
-            waiting.extend(reason.map(|why| format!("Topic {}: {why}", topic.name)));
-        }
-        for (group, offsets) in &offsets.committed {
-            let offsets: Vec<_> =
-                offsets.iter().filter(|offset| is_promoted(&offset.topic)).cloned().collect();
-            now.offsets.extend((!offsets.is_empty()).then(|| (group.clone(), offsets)));
-        }
-
-        let is_unread = |it: &GroupOffset| now.ends.get(&(it.topic.clone(), it.partition)) > Some(&it.offset);
-        let reading = now
-            .offsets
-            .iter()
-            .filter(|(group, of_group)| offsets.in_use.contains(*group) && of_group.iter().any(is_unread));
-        let reading = some_of(reading.map(|(group, _)| group.as_str()));
-        let (time, check) = match reading.is_empty() {
-            true => (QUIET_PERIOD, "Checking that the source has stopped receiving writes.".to_owned()),
-            false => (
-                QUIET_PERIOD_WITH_MEMBERS,
-                format!("Checking that the members of {reading} on the source have stopped."),
-            ),
+        let mut comparison = Comparison {
+            round: &round,
+            stable_ends,
+            ends,
+            snapshot: Snapshot::default(),
+            complete: BTreeMap::new(),
         };
+        for (topic, linked) in &topics {
+            if let Some(why) = comparison.add_topic(topic, linked) {
+                waiting.push(format!("Topic {}: {why}", topic.name));
+            }
+        }
+        let Comparison { mut snapshot, complete, .. } = comparison;
+        snapshot.add_offsets(offsets, &names);
+
         // Each copy must have had a response since the source last changed. One that waits on a dead connection
         // has not seen a truncation, after which the source may have grown to the same end.
         let lag_ms = complete.keys().filter_map(|id| Some(progress.partitions.get(id)?.lag.ms)).max();
         let response_age = Duration::from_millis(lag_ms.unwrap_or(0)) + (began - progress_requested);
-        if !self.is_quiet(now, began, time.max(response_age)) {
+        let (quiet_period, checking) = snapshot.quiet_period(&offsets.in_use);
+        if !self.is_quiet(snapshot, began, quiet_period.max(response_age)) {
+            // Clients that still use the source come first: they cause most other reasons.
             waiting.splice(0..0, self.activity.clone());
-            waiting.extend(waiting.is_empty().then_some(check));
+            if waiting.is_empty() {
+                waiting.push(checking);
+            }
         }
+
         if waiting.is_empty() {
             let decide = |image: &_| {
                 finish_promotion(image, name, &complete, now_ms())
@@ -149,6 +262,7 @@ impl Promotion {
                 Err(e) => waiting.push(e.message),
             }
         }
+
         waiting.truncate(REASONS_MAX);
         Ok(waiting)
     }
@@ -159,26 +273,7 @@ impl Promotion {
             Some((before, since)) if *before == now => {
                 return began.saturating_duration_since(*since) >= time;
             }
-            Some((before, _)) => {
-                let grown =
-                    now.ends.iter().filter(|(key, end)| before.ends.get(*key).is_some_and(|old| old != *end));
-                let topics = some_of(BTreeSet::from_iter(grown.map(|((topic, _), _)| topic.as_str())));
-                let moved = now
-                    .offsets
-                    .iter()
-                    .filter(|(group, offsets)| before.offsets.get(*group) != Some(*offsets));
-                let groups = some_of(moved.map(|(group, _)| group.as_str()));
-                self.activity = Vec::from_iter(
-                    [
-                        (!topics.is_empty())
-                            .then(|| format!("Producers still write to {topics} on the source. Stop them.")),
-                        (!groups.is_empty())
-                            .then(|| format!("Consumers of {groups} still commit on the source. Stop them.")),
-                    ]
-                    .into_iter()
-                    .flatten(),
-                );
-            }
+            Some((before, _)) => self.activity = now.activity_since(before),
             None => {}
         }
         self.seen = Some((now, Instant::now()));

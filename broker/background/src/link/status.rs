@@ -28,19 +28,22 @@ pub(super) struct Progress {
 impl LinkService {
     /// Asks all brokers for the link's progress. Each answers only once its metadata is as new as this broker's.
     pub(super) async fn progress(&self, name: &str) -> Progress {
-        let (image, mut all) = (self.metadata.image(), Progress::default());
+        let image = self.metadata.image();
+        let mut all = Progress::default();
         let request = LinkRequest::Progress { link: name.to_owned(), offset: image.offset() };
         for (id, answer) in self.ask_all(request, ANSWER_LIMIT).await {
             let Some(LinkResponse::Progress(partitions, report)) = answer else {
                 all.unresponsive.push(id);
                 continue;
             };
-            let is_current = |it: &PartitionProgress| {
-                let partition =
-                    image.topic_by_id(it.id.topic_id).and_then(|topic| topic.partition(it.id.partition));
-                partition.is_some_and(|p| p.leader_epoch == it.leader_epoch)
+            let is_current = |progress: &PartitionProgress| {
+                let partition = image
+                    .topic_by_id(progress.id.topic_id)
+                    .and_then(|topic| topic.partition(progress.id.partition));
+                partition.is_some_and(|p| p.leader_epoch == progress.leader_epoch)
             };
-            all.partitions.extend(partitions.into_iter().filter(is_current).map(|it| (it.id, it)));
+            all.partitions
+                .extend(partitions.into_iter().filter(is_current).map(|progress| (progress.id, progress)));
             if self.metadata.leader() == Some(id) {
                 all.controller = report;
             }
@@ -53,20 +56,27 @@ impl LinkService {
         let image = self.metadata.image();
         let link = image.link(name)?;
         let Progress { partitions, controller, unresponsive } = self.progress(name).await;
+
+        // A report from before the link's last change says nothing about it.
         let report = controller.filter(|report| report.link == **link);
         let is_current = report.is_some() || link.state == State::Promoted;
-        let (mut problems, mut of_topics, notes, waiting_for) =
-            report.map(|it| (it.problems, it.topic_problems, it.notes, it.waiting_for)).unwrap_or_default();
+        let (mut problems, mut of_topics, notes, waiting_for) = report
+            .map(|report| (report.problems, report.topic_problems, report.notes, report.waiting_for))
+            .unwrap_or_default();
+
         let topics = image
             .topics_of_link(name)
             .map(|(topic, linked)| topic_status(topic, linked, &partitions, of_topics.remove(&*topic.name)));
         let topics: Vec<TopicStatus> = topics.collect();
+
+        // The problems that are left are those of topics that do not exist here.
         problems.extend(of_topics.iter().map(|(topic, why)| format!("Topic {topic} is not copied: {why}")));
         problems.extend(
             unresponsive
                 .iter()
                 .map(|id| format!("Broker {id} does not answer, so its partitions are not counted.")),
         );
+
         Some(LinkStatus {
             name: name.to_owned(),
             spec: link.spec.clone(),
@@ -94,18 +104,20 @@ impl LinkService {
         let of_link = |name: &String| {
             let copier = lock(&self.copiers).get(name).cloned();
             let partitions = copier.as_ref().map(|copier| copier.progress()).unwrap_or_default();
-            let of_controller =
-                lock(&self.reports).get(name).map_or(0, |it| it.problems.len() + it.topic_problems.len());
+            let of_controller = lock(&self.reports)
+                .get(name)
+                .map_or(0, |report| report.problems.len() + report.topic_problems.len());
             let topics: Vec<&LinkedTopic> = image.topics_of_link(name).map(|(_, linked)| linked).collect();
             LinkMetrics {
                 name: name.clone(),
-                lag: partitions.iter().map(|it| it.lag).sum(),
+                lag: partitions.iter().map(|progress| progress.lag).sum(),
                 copied_bytes: copier.map_or(0, |copier| copier.copied_bytes.load(Ordering::Relaxed)),
                 problems: of_controller
-                    + topics.iter().filter(|it| it.state == State::Failed).count()
-                    + partitions.iter().filter(|it| it.problem.is_some()).count(),
-                warnings: topics.iter().filter(|it| it.warning.is_some()).count(),
-                topics: State::ALL.map(|state| (state, topics.iter().filter(|it| it.state == state).count())),
+                    + topics.iter().filter(|linked| linked.state == State::Failed).count()
+                    + partitions.iter().filter(|progress| progress.problem.is_some()).count(),
+                warnings: topics.iter().filter(|linked| linked.warning.is_some()).count(),
+                topics: State::ALL
+                    .map(|state| (state, topics.iter().filter(|linked| linked.state == state).count())),
             }
         };
         image.links().links.keys().map(of_link).collect()
@@ -124,13 +136,13 @@ fn topic_status(
         .map(|partition| all.get(&TopicIdPartition { topic_id: topic.id, partition }))
         .collect();
     let unknown = Lag { unknown_partitions: 1, ..Lag::default() };
-    let of_leaders = partitions.iter().flatten().find_map(|it| it.problem.clone());
+    let of_leaders = partitions.iter().flatten().find_map(|progress| progress.problem.clone());
     TopicStatus {
         name: topic.name.to_string(),
         state: linked.state,
         partitions: topic.partitions.len(),
-        lag: partitions.iter().map(|it| it.map_or(unknown, |it| it.lag)).sum(),
-        open_transactions: partitions.iter().flatten().map(|it| it.open_transactions).sum(),
+        lag: partitions.iter().map(|reported| reported.map_or(unknown, |progress| progress.lag)).sum(),
+        open_transactions: partitions.iter().flatten().map(|progress| progress.open_transactions).sum(),
         problem: linked.failure.clone().or(of_controller.or(of_leaders).filter(|_| linked.state.is_active())),
         warning: linked.warning.clone(),
     }

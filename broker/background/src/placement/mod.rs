@@ -101,11 +101,13 @@ impl Placement {
     pub fn of(dir: &Path, files: &Files, config: &Config, is_used: bool) -> Result<Placement, NotPlaced> {
         let missing = |file| NotPlaced::Missing { file, dir: dir.to_path_buf() };
         let invalid = |file, why| NotPlaced::Invalid { file, dir: dir.to_path_buf(), why };
+
         match files.bootstrap.as_str() {
             "allowed" => {}
             "forbidden" if is_used => {}
             "forbidden" => {
-                let (data_dir, file) = (config.data_dir.clone(), dir.join(BOOTSTRAP));
+                let data_dir = config.data_dir.clone();
+                let file = dir.join(BOOTSTRAP);
                 return Err(NotPlaced::DiskLost { data_dir, file });
             }
             "" if is_used => {}
@@ -117,10 +119,12 @@ impl Placement {
                 }
             }
         }
+
         if files.listeners.is_empty() {
             return Err(missing(LISTENERS));
         }
         let listeners = config.advertise(&files.listeners).map_err(|why| invalid(LISTENERS, why))?;
+
         if files.rack.chars().any(char::is_control) {
             return Err(invalid(RACK, format!("{:?} is not one line of text", files.rack)));
         }

@@ -117,6 +117,7 @@ async fn read_placement(
             let placement = Placement::of(&dir, &files, &config, is_used)?;
             Ok((placement, files))
         });
+
         Ok::<_, IdentityError>(placed.or_else(|why| {
             let last = last::load(&config).filter(|_| takes_last && is_used && why.is_temporary());
             let placement = last.and_then(|last| Placement::of(&dir, &last, &config, is_used).ok());
@@ -190,11 +191,13 @@ impl PlacementWatcher {
         if files.listeners == self.files.listeners && files.rack == self.files.rack {
             return Ok(());
         }
+
         // A running broker holds data.
         let placement = Placement::of(&self.dir, &files, &self.config, true)?;
         let mut listeners = advertised(&placement.listeners, &self.bound);
         listeners.extend(self.peer_listener.clone());
         self.config.set_protocols(&mut listeners, self.metadata.image().feature_level());
+
         let rack = placement.rack.as_deref();
         let change = BrokerRequest::ChangeRegistration {
             broker_id: self.config.broker_id,
@@ -204,6 +207,7 @@ impl PlacementWatcher {
         };
         let changing = self.metadata.request(change);
         changing.await.map_err(UpdateError::Rejected)?;
+
         tracing::info!(
             "advertised listeners changed to {}{}",
             files.listeners,
@@ -219,7 +223,8 @@ impl PlacementWatcher {
         if self.files == Files::default() {
             return;
         }
-        let (config, files) = (self.config.clone(), self.files.clone());
+        let config = self.config.clone();
+        let files = self.files.clone();
         let kept = tokio::task::spawn_blocking(move || last::store(&config, &files)).await;
         if let Err(e) = kept.map_err(std::io::Error::other).and_then(|stored| stored) {
             tracing::warn!("cannot save the advertised listeners and the rack for the next start: {e}");

@@ -22,17 +22,30 @@ const TICK: Duration = Duration::from_millis(250);
 const CREDENTIALS_READ_EVERY: Duration = Duration::from_secs(10);
 const OWNER_CHECKED_EVERY: Duration = Duration::from_secs(600);
 
+/// What a check of the owner has found, unless it has failed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Claim {
+    /// The store is this cluster's.
+    Confirmed,
+    /// The active controller has not finished claiming the store.
+    Pending,
+}
+
 /// Keeps credentials and rate limits current, and checks the store. Runs until it is aborted.
 pub(super) async fn watch(tier: Arc<Tier>) {
-    let (mut retry, mut read, mut checked) = (Retry::new(), Instant::now(), Instant::now());
+    let mut retry = Retry::new();
+    let mut read = Instant::now();
+    let mut checked = Instant::now();
     loop {
         tier.upload_rate.set(tier.number(setting!("remote.log.manager.copy.max.bytes.per.second")));
         tier.reader.rate.set(tier.number(setting!("remote.log.manager.fetch.max.bytes.per.second")));
+
         if read.elapsed() >= CREDENTIALS_READ_EVERY {
             let store = tier.store.clone();
             let _ = tokio::task::spawn_blocking(move || store.refresh()).await;
             read = Instant::now();
         }
+
         let is_due = !tier.may_write() || checked.elapsed() >= OWNER_CHECKED_EVERY;
         if is_due && retry.check(&tier, "use the store", tier.check_store().await).await.is_some() {
             checked = Instant::now();
@@ -48,27 +61,36 @@ impl Tier {
     }
 
     async fn check_store(&self) -> Result<(), Failure> {
-        if self.check_owner().await? {
+        if self.check_owner().await? == Claim::Confirmed {
             self.own_backups().await?;
         }
         Ok(())
     }
 
-    /// Returns whether the store is known to be this cluster's.
-    pub(super) async fn check_owner(&self) -> Result<bool, Failure> {
+    /// Looks for this cluster's owner object, and remembers the result for [`Tier::may_write`].
+    ///
+    /// # Errors
+    /// If the object is missing, or another cluster has retired this one.
+    pub(super) async fn check_owner(&self) -> Result<Claim, Failure> {
         let image = self.metadata.image();
         if image.feature_level() < TIER_LEVEL {
             return Err(Failure::Other(format!(
                 "this needs feature level {TIER_LEVEL}: run `chronik cluster upgrade`"
             )));
         }
+
         let Some(owner) = image.tier().owner.filter(|owner| owner.is_stored) else {
-            return if self.metadata.leads() { self.claim(&image).await.map(|()| false) } else { Ok(false) };
+            if self.metadata.leads() {
+                self.claim(&image).await?;
+            }
+            return Ok(Claim::Pending);
         };
+
         let owners = self.store.owners(&self.cluster_id).await?;
         *lock(&self.adopted_by) = owners.adopters.first().cloned();
         let is_owner = owners.contains(owner.id);
         self.is_owner.store(is_owner, Ordering::Relaxed);
+
         let retirement = owners.is_retired.then(|| {
             format!(
                 "cluster {} has adopted this one, so the disks are an old copy. Nothing is uploaded or deleted, and uploaded records may be gone",
@@ -79,14 +101,16 @@ impl Tier {
         if let Some(retirement) = retirement {
             return Err(Failure::Other(retirement));
         }
-        is_owner.then_some(true).ok_or_else(|| {
-            Failure::Other(format!(
+
+        if !is_owner {
+            return Err(Failure::Other(format!(
                 "it lacks this cluster's objects. Correct chronik.tier.url, mount its volume, or copy them there. If they are lost, \
                  create the empty object {}/{} to continue without them",
                 owners_key(&self.cluster_id),
                 owner.id
-            ))
-        })
+            )));
+        }
+        Ok(Claim::Confirmed)
     }
 
     /// Fails if another cluster relies on this one's objects. To be called after [`Tier::own_backups`], before objects are deleted.
@@ -121,9 +145,11 @@ impl Tier {
                 TierOwner { id, is_stored: true, recovered_from: None, history: None }
             }
         };
+
+        // Another controller may have taken this step meanwhile.
         let record =
             |image: &MetadataImage| (image.tier().owner == known).then_some(MetadataRecord::TierOwner(owner));
-        Ok(self.metadata.change(|image| Ok((Vec::from_iter(record(image)), ()))).await?)
+        Ok(self.metadata.change(|image| Ok((record(image).into_iter().collect(), ()))).await?)
     }
 
     async fn check_no_other_owner(&self, id: Uuid) -> Result<(), Failure> {

@@ -16,7 +16,8 @@ use super::{FAILURE_SHOWN, Failure, Retry, Tier, lock};
 impl Tier {
     /// Runs until it is dropped.
     pub(super) async fn clean_up_adopted(&self) {
-        let (mut retry, mut adoptions) = (Retry::new(), Adoptions::default());
+        let mut retry = Retry::new();
+        let mut adoptions = Adoptions::default();
         loop {
             self.wait_until_active().await;
             let result = self.advance_adoptions(&mut adoptions).await;
@@ -44,7 +45,8 @@ impl Tier {
     }
 
     fn adopter(&self) -> Adopter {
-        let (image, logs) = (self.metadata.image(), self.logs.clone());
+        let image = self.metadata.image();
+        let logs = self.logs.clone();
         let ids = BrokerSetting::named(ADOPTED).value(&image).split(',');
         let ms = |setting| i64::try_from(self.number(setting)).unwrap_or(i64::MAX);
         Adopter {

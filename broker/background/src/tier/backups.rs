@@ -11,7 +11,7 @@ use chronik_tier::{BackupKey, backups_key, expired_backups};
 use tokio::time::{Instant, sleep};
 
 use super::deletions::PendingDeletions;
-use super::survey::Survey;
+use super::survey::{Flush, Survey};
 use super::{Failure, Retry, Tier, lock, millis};
 
 const TICK: Duration = Duration::from_millis(200);
@@ -61,11 +61,14 @@ impl Tier {
 
     /// Backs up the metadata whenever this broker is the active controller. Runs until it is dropped.
     pub(super) async fn back_up_regularly(&self) {
-        let (mut retry, mut last, mut chain) = (Retry::new(), None::<Instant>, BackupChain::default());
+        let mut retry = Retry::new();
+        let mut last: Option<Instant> = None;
+        let mut chain = BackupChain::default();
         loop {
             sleep(TICK).await;
             if !self.metadata.leads() {
-                (*lock(&self.newest_backup), last) = (None, None);
+                *lock(&self.newest_backup) = None;
+                last = None;
                 continue;
             }
             lock(&self.newest_backup).get_or_insert(NewestBackup {
@@ -73,11 +76,13 @@ impl Tier {
                 topics_behind: None,
                 uncopied_partitions: None,
             });
+
             let has_changed = self.metadata.applied_offset() > self.backed_up.load(Ordering::SeqCst);
             // Without a change, only the recovery point advances.
-            let pause = match has_changed || chain.has_unknown_lags() {
-                true => (self.current_interval() / BACKUPS_PER_INTERVAL).min(BACKUP_EVERY_MAX),
-                false => self.current_interval(),
+            let pause = if has_changed || chain.has_unknown_lags() {
+                (self.current_interval() / BACKUPS_PER_INTERVAL).min(BACKUP_EVERY_MAX)
+            } else {
+                self.current_interval()
             };
             if self.may_write() && last.is_none_or(|at| at.elapsed() >= pause) {
                 let result = self.back_up(&mut chain).await;
@@ -91,7 +96,7 @@ impl Tier {
         chain: &mut BackupChain,
         newest: Option<&BackupKey>,
     ) -> Result<(), Failure> {
-        if let Some(newest) = newest.filter(|it| it.offset > chain.offset) {
+        if let Some(newest) = newest.filter(|backup| backup.offset > chain.offset) {
             // Another controller has written it.
             chain.points = match self.store.backup(&newest.key).await {
                 Err(e) if e.is_lost_object() => None,
@@ -103,7 +108,7 @@ impl Tier {
         chain.deletions.observe(&self.metadata.image());
         // A topic whose lag is unknown both before and after an outage of the store need not have been stuck in between.
         let earlier = chain.survey.as_ref().filter(|earlier| earlier.started.elapsed() < self.lag_max());
-        let survey = self.survey(earlier, false).await?;
+        let survey = self.survey(earlier, Flush::WhenDue).await?;
         self.complete_deletions(&mut chain.deletions, &survey).await?;
 
         let Survey { started_ms, image, lags_ms, .. } = chain.survey.insert(survey);
@@ -117,33 +122,46 @@ impl Tier {
         Ok(())
     }
 
+    /// Writes one backup, and deletes the expired ones.
     async fn back_up(&self, chain: &mut BackupChain) -> Result<(), Failure> {
         let earlier = self.own_backups().await?;
         // Before the image is taken, which then has all commits that the brokers know.
         self.advance_recovery_points(chain, earlier.last()).await?;
         self.renew_history().await?;
-        let (image, points) = (self.metadata.image(), chain.points.as_ref());
+
+        let image = self.metadata.image();
+        let points = chain.points.as_ref();
         let mut backup = Backup::of(&image, now_ms(), points.and_then(|points| points.oldest_ms(&image)));
         backup.details = (image.feature_level() >= BACKUP_DETAILS_LEVEL)
             .then(|| BackupDetails { recovery_points: points.cloned(), name: self.name() });
-        self.store.add_backup(&self.cluster_id, &backup, image.backup_history().map(|it| it.token)).await?;
+        let token = image.backup_history().map(|history| history.token);
+        self.store.add_backup(&self.cluster_id, &backup, token).await?;
+
         self.backed_up.store(backup.offset, Ordering::SeqCst);
         chain.offset = backup.offset;
         if let Some(newest) = lock(&self.newest_backup).as_mut() {
-            newest.recovery_point =
-                backup.recovery_point_ms.ok_or(newest.recovery_point.err().unwrap_or_else(Instant::now));
+            let unknown_since = newest.recovery_point.err().unwrap_or_else(Instant::now);
+            newest.recovery_point = backup.recovery_point_ms.ok_or(unknown_since);
             newest.topics_behind =
-                points.map(|it| some_of(it.topics_behind(&image))).filter(|names| !names.is_empty());
+                points.map(|points| some_of(points.topics_behind(&image))).filter(|names| !names.is_empty());
             newest.uncopied_partitions = image.tier().uncopied_partitions(&self.cluster_id);
         }
-        // The backup counts even if this fails.
-        let mut expired = expired_backups(&earlier, |taken_ms| self.is_grace_over(taken_ms));
-        // Otherwise a missing permission would show only after the grace period.
-        expired.extend((!chain.can_delete).then(|| format!("{}/none", backups_key(&self.cluster_id))));
+
+        self.delete_expired_backups(chain, &earlier).await;
+        Ok(())
+    }
+
+    /// A failure is only reported: the new backup counts nevertheless.
+    async fn delete_expired_backups(&self, chain: &mut BackupChain, earlier: &[BackupKey]) {
+        let mut expired = expired_backups(earlier, |taken_ms| self.is_grace_over(taken_ms));
+        if !chain.can_delete {
+            // Otherwise a missing permission would show only after the grace period.
+            expired.push(format!("{}/none", backups_key(&self.cluster_id)));
+        }
+
         match self.store.delete(&expired).await {
             Ok(()) => chain.can_delete = true,
             Err(e) => self.failed("delete old backups", &e.into()),
         }
-        Ok(())
     }
 }

@@ -17,10 +17,25 @@ use super::leaders::PartitionLeader;
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 
+/// The tier's entries, as far as they are known without the store: the newest page, and before it the `oldest` object from the last
+/// check if that is still the first.
+fn known_entries(state: &TierState, oldest: Option<Entry>) -> Vec<Entry> {
+    let Some(page) = state.readable() else { return Vec::new() };
+    match oldest {
+        Some(first) if (state.start + 1..page.extent.end).contains(&first.extent.end) => {
+            let rest = Entry { extent: page.extent.after(&first.extent), ..page.clone() };
+            vec![first, rest]
+        }
+        Some(only) if only.object == page.object => vec![only],
+        _ => vec![page.clone()],
+    }
+}
+
 impl PartitionLeader {
     /// Applies retention and sweeps at intervals. Runs until it is dropped.
     pub(super) async fn clean_up(&self) {
-        let (mut oldest, mut checked) = (None, None::<Instant>);
+        let mut oldest = None;
+        let mut checked: Option<Instant> = None;
         loop {
             let every = Duration::from_millis(self.tier.number(setting!("log.retention.check.interval.ms")));
             sleep(every.clamp(PAUSE_MIN, PAUSE_MAX)).await;
@@ -29,6 +44,7 @@ impl PartitionLeader {
                 continue;
             }
             checked = Some(Instant::now());
+
             if let Err(e) = self.apply_retention(&mut oldest).await {
                 self.tier.failed(format_args!("apply retention to {}", self.partition.name()), &e);
             }
@@ -44,6 +60,8 @@ impl PartitionLeader {
         let Some(state) = self.partition.tier().filter(|_| retention != Retention::default()) else {
             return Ok(());
         };
+
+        // After a restore, retention is paused, unless a disk needs the space.
         let is_spared = self.partition.has_spared_records();
         if is_spared && !self.needs_retention_for_space() {
             return Ok(());
@@ -52,23 +70,20 @@ impl PartitionLeader {
         let page = state.readable();
         let readable_end = page.map_or(state.start, |page| page.extent.end);
         let local = self.partition.stretches_from(readable_end).await?;
-        let entries = match (page, oldest.take()) {
-            (Some(page), Some(first)) if (state.start + 1..page.extent.end).contains(&first.extent.end) => {
-                vec![first.clone(), Entry { extent: page.extent.after(&first.extent), ..page.clone() }]
-            }
-            (Some(page), Some(only)) if only.object == page.object => vec![only],
-            (page, _) => Vec::from_iter(page.cloned()),
-        };
+        let entries = known_entries(&state, oldest.take());
         let now_ms = self.tier.logs.clock().now().confirmed_ms();
         let mut expiry = Expiry { retention, now_ms, start: state.start, entries, local };
+        // The new start is valid also after an error, which is therefore returned last.
         let expanded = expiry.advance(&self.tier.reader, &self.directory(&state)).await;
 
-        let (start, first) = (expiry.start, expiry.entries.first());
+        let start = expiry.start;
+        let first = expiry.entries.first();
         if is_spared && start <= readable_end {
             // This would free nothing that eviction does not.
             return Ok(expanded?);
         }
         *oldest = first.filter(|first| !first.is_page()).cloned();
+
         let position = first.map(|first| first.extent.base_position);
         if start > state.start || position > page.map(|page| page.extent.base_position) {
             self.commit(TierOp::Start { offset: start, position }).await?;
@@ -88,7 +103,7 @@ impl PartitionLeader {
     /// Whether a disk is short of space, and the records are not about to be uploaded and evicted.
     fn needs_retention_for_space(&self) -> bool {
         let is_evictable = self.is_counted && !self.partition.settings().topic.cleanup.compact;
-        self.lacks_disk_space() && (!is_evictable || self.lag().0 > self.tier.lag_max())
+        self.lacks_disk_space() && (!is_evictable || self.lag().age > self.tier.lag_max())
     }
 
     /// Deletes the garbage of the last mark if its grace period is over, and takes the next mark.
@@ -102,21 +117,25 @@ impl PartitionLeader {
             }
             Some(_) => return Ok(()),
         }
+
         self.commit(TierOp::Mark { swept_ms: state.mark.as_ref().map(|mark| mark.at_ms), now_ms: now_ms() })
             .await
     }
 
     async fn delete_garbage(&self, state: &TierState, mark: &Mark) -> Result<(), Failure> {
-        let (tier, mut is_backed_up) = (&self.tier, false);
+        let tier = &self.tier;
+        let mut are_backups_checked = false;
         let _permit = tier.sweeps.acquire().await;
+
         for (prefix, ownership) in tier.own_prefixes() {
             let mut garbage = Garbage::new(&tier.reader, &self.directory(state), mark, &prefix, ownership)?;
             while let Some(keys) = garbage.next_page().await? {
-                if !keys.is_empty()
-                    && !std::mem::replace(&mut is_backed_up, true)
-                    && !tier.are_all_backups_since(mark.offset).await?
-                {
-                    return Err(Failure::Stale("a backup of the metadata may refer to them".to_string()));
+                // The check costs a listing of the backups, so it is made only if there is garbage, and once.
+                if !keys.is_empty() && !are_backups_checked {
+                    if !tier.are_all_backups_since(mark.offset).await? {
+                        return Err(Failure::Stale("a backup of the metadata may refer to them".to_string()));
+                    }
+                    are_backups_checked = true;
                 }
                 tier.store.delete(&keys).await?;
             }

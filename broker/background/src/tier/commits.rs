@@ -35,17 +35,18 @@ pub(super) async fn send(tier: Arc<Tier>, mut waiting: mpsc::UnboundedReceiver<C
     while waiting.recv_many(&mut commits, CHANGES_MAX).await > 0 {
         let is_full = commits.len() == CHANGES_MAX;
         let (changes, waiters): (Vec<_>, Vec<_>) =
-            commits.drain(..).filter(|(_, it)| !it.is_closed()).unzip();
-        let results = match tier
-            .metadata
-            .request(BrokerRequest::ChangeTiers { broker_id: tier.broker_id, changes })
-            .await
-        {
+            commits.drain(..).filter(|(_, waiter)| !waiter.is_closed()).unzip();
+
+        let request = BrokerRequest::ChangeTiers { broker_id: tier.broker_id, changes };
+        let results = match tier.metadata.request(request).await {
             Ok(BrokerAnswer::Isrs(results)) => results,
             Ok(_) => Vec::new(),
             Err(e) => vec![Err(e); waiters.len()],
         };
-        waiters.into_iter().zip(results).for_each(|(waiter, result)| _ = waiter.send(result));
+        for (waiter, result) in waiters.into_iter().zip(results) {
+            _ = waiter.send(result);
+        }
+
         if !is_full {
             tokio::time::sleep(PAUSE).await;
         }

@@ -62,37 +62,48 @@ impl Tier {
         aged.take(TOPICS_MAX).collect()
     }
 
+    /// Advances the grace periods of deleted topics, and deletes the objects of those whose period is over.
     async fn delete_expired_topics(&self) -> Result<(), Failure> {
         if !self.age_deleted_topics(&self.metadata.image()).is_empty() {
             self.metadata.change(|image| Ok((self.age_deleted_topics(image), ()))).await?;
         }
+
         let image = self.metadata.image();
         for (topic_id, topic) in image.tier().deleted_topics.iter().filter(|(_, topic)| topic.is_expired) {
-            // A cluster that is restored from an earlier backup would have the topic.
-            while self.backed_up.load(Ordering::SeqCst) < image.offset() {
-                self.wait_until_active().await;
-            }
-            let is_later =
-                |it: &BackupKey| it.offset >= image.offset() || Some(it.taken_ms) > topic.deleted_ms;
-            while !self.own_backups().await?.first().is_some_and(is_later) {
-                sleep(self.survey_pause()).await;
-                self.wait_until_active().await;
-            }
+            self.wait_for_backups_without(topic, image.offset()).await?;
             self.check_not_adopted()?;
 
             let directories: BTreeSet<TopicId> =
-                image.tier().states_of(*topic_id).map(|(_, it)| it.directory).collect();
+                image.tier().states_of(*topic_id).map(|(_, state)| state.directory).collect();
             for (prefix, _) in self.own_prefixes() {
                 for directory in &directories {
                     self.store.delete_below(&topic_key(&prefix, *directory)).await?;
                 }
             }
+
+            // The topic is forgotten last, so that a deletion that fails is repeated.
             let record = MetadataRecord::DeletedTopic { topic_id: *topic_id, topic: None };
             self.metadata.change(|_| Ok((vec![record.clone()], ()))).await?;
             tracing::info!(
                 topic = topic.name,
                 "the grace period of a deleted topic is over, and its objects are deleted"
             );
+        }
+        Ok(())
+    }
+
+    /// Waits until no restore can bring back a topic that has expired by this offset of the metadata: the newest backup has that
+    /// offset, and the oldest is from after the topic's deletion.
+    async fn wait_for_backups_without(&self, topic: &DeletedTopic, offset: u64) -> Result<(), Failure> {
+        while self.backed_up.load(Ordering::SeqCst) < offset {
+            self.wait_until_active().await;
+        }
+
+        let is_later =
+            |backup: &BackupKey| backup.offset >= offset || Some(backup.taken_ms) > topic.deleted_ms;
+        while !self.own_backups().await?.first().is_some_and(is_later) {
+            sleep(self.survey_pause()).await;
+            self.wait_until_active().await;
         }
         Ok(())
     }

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use chronik_core::tier::{CopiedObjects, Entry, TierOp};
+use chronik_core::tier::{CopiedObjects, Entry, TierOp, TierState};
+use chronik_protocol::ids::Offset;
 use chronik_tier::{Directory, TierError, copies_key};
 use futures::{StreamExt, future};
 
@@ -11,61 +12,91 @@ use super::{Failure, Retry};
 
 const COPIES_AHEAD: usize = 8;
 
+/// An object that is missing or damaged at the source.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct LostObject {
+    end: Offset,
+    why: String,
+}
+
 impl PartitionLeader {
     /// Copies the partition's objects from the restored cluster's prefix. Returns when there is nothing left to copy.
     pub(super) async fn copy_objects(&self) {
-        let (mut retry, what) = (Retry::new(), format!("copy the objects of {}", self.partition.name()));
+        let mut retry = Retry::new();
+        let what = format!("copy the objects of {}", self.partition.name());
         while retry.check(&self.tier, &what, self.copy_missing().await).await.is_none() {}
     }
 
+    /// One attempt: copies the objects that have no copy yet, and commits that the copies are read from now on.
     async fn copy_missing(&self) -> Result<(), Failure> {
-        let (tier, Some(state)) = (&self.tier, self.partition.tier()) else { return Ok(()) };
+        let tier = &self.tier;
+        let Some(state) = self.partition.tier() else { return Ok(()) };
         let Some((page, end)) = state.readable().zip(state.copy_until) else { return Ok(()) };
         if !tier.may_write() {
             return Err(Failure::Stale("the store is not verified yet".to_string()));
         }
+
         let _permit = tier.sweeps.acquire().await;
         tier.check_mounted().await?;
-        let (current, objects) =
-            (&self.directory(&state), CopiedObjects { cluster: tier.cluster_id.clone(), end });
-        let from = &Directory { copied: state.copied.clone().filter(|it| *it != objects), ..*current };
-        let (to, mut done) = (&Directory { copied: Some(objects.clone()), ..*current }, BTreeSet::new());
+        let objects = CopiedObjects { cluster: tier.cluster_id.clone(), end };
+        let lost = self.copy_page(&state, page, &objects).await?;
+        tier.check_mounted().await?;
+
+        // Even an incomplete copy is committed, once, so that the objects that it has are read from there.
+        if lost.is_none() || state.copied.as_ref() != Some(&objects) {
+            self.commit(TierOp::Copied { objects, is_complete: lost.is_none() }).await?;
+        }
+        match lost {
+            None => Ok(()),
+            Some(LostObject { end, why }) => {
+                Err(Failure::Other(format!("{why}. Put it back, or delete the records before offset {end}")))
+            }
+        }
+    }
+
+    /// Copies the objects that `page` lists to the place of `objects`. Returns the last one that is lost.
+    async fn copy_page(
+        &self,
+        state: &TierState,
+        page: &Entry,
+        objects: &CopiedObjects,
+    ) -> Result<Option<LostObject>, Failure> {
+        let tier = &self.tier;
+        let current = &self.directory(state);
+        // After an incomplete attempt, the state already points to the copies, while the rest is still at the source.
+        let from = &Directory { copied: state.copied.clone().filter(|copied| copied != objects), ..*current };
+        let to = &Directory { copied: Some(objects.clone()), ..*current };
+
         // This may not be the first attempt.
+        let mut done = BTreeSet::new();
         tier.store
             .visit_objects(&copies_key(&tier.cluster_id), to, |id| _ = done.insert((id.end, id.size)))
             .await?;
         let done = &done;
+
         let copy = |(Entry { object, extent, .. }, listed): (Entry, Result<(), TierError>)| async move {
             if done.contains(&(object.end, object.size)) {
                 return (extent, listed);
             }
             let _permit = tier.uploads.acquire().await;
-            (
-                extent,
-                tier.store
-                    .copy(&from.object_key(&object), &to.object_key(&object), object.size)
-                    .await
-                    .and(listed),
-            )
+            let copied =
+                tier.store.copy(&from.object_key(&object), &to.object_key(&object), object.size).await;
+            (extent, copied.and(listed))
         };
-        let entries = tier
-            .reader
-            .entries(current, page, state.start)
-            .take_while(|(it, _)| future::ready(it.extent.base < end));
-        let (mut copies, mut lost) = (entries.map(copy).buffer_unordered(COPIES_AHEAD).boxed(), None);
+        let entries = tier.reader.entries(current, page, state.start);
+        let entries = entries.take_while(|(entry, _)| future::ready(entry.extent.base < objects.end));
+        let mut copies = entries.map(copy).buffer_unordered(COPIES_AHEAD).boxed();
+
+        let mut lost = None;
         while let Some((extent, result)) = copies.next().await {
             match result {
                 // The other objects are still copied, so that they are not lost as well.
-                Err(e) if e.is_lost_object() => lost = lost.max(Some((extent.end, e.to_string()))),
+                Err(e) if e.is_lost_object() => {
+                    lost = lost.max(Some(LostObject { end: extent.end, why: e.to_string() }))
+                }
                 result => result?,
             }
         }
-        tier.check_mounted().await?;
-        if lost.is_none() || state.copied.as_ref() != Some(&objects) {
-            self.commit(TierOp::Copied { objects, is_complete: lost.is_none() }).await?;
-        }
-        lost.map_or(Ok(()), |(end, why)| {
-            Err(Failure::Other(format!("{why}. Put it back, or delete the records before offset {end}")))
-        })
+        Ok(lost)
     }
 }

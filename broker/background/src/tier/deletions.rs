@@ -50,7 +50,10 @@ impl PendingDeletions {
 /// The change that completes a deletion, and the leader in whose name it is made. That leader has reported its lag, so it is not in
 /// the middle of a takeover, which must not see the state change.
 fn completion(survey: &Survey, id: TopicIdPartition, offset: Offset) -> Option<(BrokerId, TierChange)> {
-    survey.lags_ms.get(&id.topic_id)?.as_ref()?;
+    if !matches!(survey.lags_ms.get(&id.topic_id), Some(Some(_))) {
+        return None;
+    }
+
     let partition = survey.image.topic_by_id(id.topic_id)?.partition(id.partition)?;
     let offset = survey.image.tier().states.get(&id)?.pending_start?.min(offset);
     let op = TierOp::Start { offset, position: None };
@@ -86,13 +89,16 @@ impl Tier {
 impl PartitionLeader {
     /// Completes the deletions that cannot wait for the recovery point. Runs until it is dropped.
     pub(super) async fn complete_urgent_deletions(&self) {
-        let (mut retry, mut oldest) = (Retry::new(), None::<(Offset, Instant)>);
+        let mut retry = Retry::new();
+        let mut oldest: Option<(Offset, Instant)> = None;
         let what = format!("delete records of {}", self.partition.name());
         loop {
             sleep(self.pause()).await;
             let Some(state) = self.partition.tier().filter(|state| state.pending_start.is_some()) else {
                 continue;
             };
+
+            // The wait is measured from the oldest deletion that is still pending.
             oldest.take_if(|(offset, _)| *offset <= state.start);
             let (offset, since) = *oldest.get_or_insert((state.first_offset(), Instant::now()));
             retry

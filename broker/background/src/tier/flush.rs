@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
+use super::survey::Flush;
 use super::{Tier, lock};
 
 /// When the brokers are asked to upload, in seconds after the start. Each round costs an object for each active partition. Group
@@ -28,13 +29,16 @@ impl Tier {
 
     /// Waits until a backup has all that was acknowledged so far, at most for `limit`.
     pub async fn flush(&self, limit: Duration) {
-        let (since, mut rounds) = (Instant::now(), ROUNDS.into_iter().peekable());
+        let since = Instant::now();
+        let mut rounds = ROUNDS.into_iter().peekable();
         let flushed = async {
-            // Without an active controller, nothing can be committed.
-            while let Ok(survey) =
-                self.survey(None, rounds.next_if(|at| *at <= since.elapsed().as_secs()).is_some()).await
-            {
-                let mut ages_ms = survey.settings.values().filter_map(|it| it.recovery_point_age_ms);
+            loop {
+                let is_round_due = rounds.next_if(|at| *at <= since.elapsed().as_secs()).is_some();
+                let flush = if is_round_due { Flush::Now } else { Flush::WhenDue };
+                // Without an active controller, nothing can be committed.
+                let Ok(survey) = self.survey(None, flush).await else { return false };
+
+                let mut ages_ms = survey.settings.values().filter_map(|lags| lags.recovery_point_age_ms);
                 // Older brokers mean an upgrade, during which the cluster keeps running anyway.
                 if survey.has_older_brokers
                     || ages_ms.any(|ms| u128::from(ms) < (survey.started - since).as_millis())
@@ -43,8 +47,8 @@ impl Tier {
                 }
                 sleep(POLL).await;
             }
-            false
         };
+
         if self.may_write() && timeout(limit, flushed).await != Ok(true) {
             tracing::warn!(
                 "tier: stopping although the newest records may not be backed up. They are still on the brokers' disks"

@@ -12,12 +12,14 @@ use super::Failure;
 use super::leaders::PartitionLeader;
 
 impl PartitionLeader {
-    /// Lets uploads continue after the records at `base`, if these are damaged.
+    /// Lets uploads continue after the records at `base`, if these are damaged. Returns whether they are.
     pub(super) async fn skip_damage(&self, base: Offset) -> Result<bool, Failure> {
-        let Some(damaged) = self.partition.damaged_offsets().await?.into_iter().find(|it| it.contains(&base))
+        let Some(damaged) =
+            self.partition.damaged_offsets().await?.into_iter().find(|range| range.contains(&base))
         else {
             return Ok(false);
         };
+
         self.record_gap(base..damaged.end).await?;
         tracing::error!(
             partition = self.partition.name(),
@@ -30,14 +32,19 @@ impl PartitionLeader {
 
     /// Handles a log that begins after the tier's end. If `chronik quorum recover` has lost commits, the store still has their objects.
     pub(super) async fn find_lost_objects(&self, state: &TierState, log: &Uploadable) -> Result<(), Failure> {
-        let (dir, generation) = (self.directory(state), state.generation);
-        let (_permit, mut newest) = (self.tier.sweeps.acquire().await, None);
+        let dir = self.directory(state);
+        let generation = state.generation;
+        let _permit = self.tier.sweeps.acquire().await;
+
+        // The newest object lists those before it, so one commit brings all of them back.
+        let mut newest = None;
         let visit = |id: ObjectId| {
             if id.generation >= generation && (state.end() + 1..=log.high_watermark).contains(&id.end) {
                 newest = newest.take().max(Some((id.generation, id.end, id)));
             }
         };
         self.tier.store.visit_objects(&self.tier.cluster_id, &dir, visit).await?;
+
         if let Some((.., id)) = newest {
             let footer = self.tier.reader.footer(&dir, &id).await?;
             if let Some(head) = Head::of(&id, &footer).filter(|head| !head.is_backup) {
@@ -49,6 +56,7 @@ impl PartitionLeader {
                 return self.commit(TierOp::Append { generation, head: Box::new(head) }).await;
             }
         }
+
         tracing::error!(
             partition = self.partition.name(),
             "the offsets {} to {} are neither in the tier nor on this broker. Consumers skip them",
@@ -59,9 +67,9 @@ impl PartitionLeader {
     }
 
     async fn record_gap(&self, offsets: Range<Offset>) -> Result<(), Failure> {
-        match self.tier.metadata.image().feature_level() >= BACKUP_DETAILS_LEVEL {
-            true => self.commit(TierOp::Gap(offsets)).await,
-            false => Ok(()),
+        if self.tier.metadata.image().feature_level() < BACKUP_DETAILS_LEVEL {
+            return Ok(());
         }
+        self.commit(TierOp::Gap(offsets)).await
     }
 }

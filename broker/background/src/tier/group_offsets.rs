@@ -27,13 +27,17 @@ fn topics_behind(
 impl Tier {
     /// Waits until the tier has all records that the topics of users have now, except for topics that are stuck.
     pub(super) async fn wait_for_records(&self) {
-        let (since, mut awaited) = (Instant::now(), None::<BTreeSet<TopicId>>);
+        let since = Instant::now();
+        let mut awaited: Option<BTreeSet<TopicId>> = None;
         loop {
             if let Some(survey) = self.recent_survey().await.ok().filter(|survey| survey.started >= since) {
                 let (behind, stuck) = topics_behind(&survey, since, self.stuck_after());
+
+                // A topic that has caught up once has these records, whatever a later survey says.
                 let awaited = awaited.get_or_insert_with(|| behind.clone());
                 awaited.retain(|id| behind.contains(id));
                 self.report_topics(&survey, &stuck, "the offsets no longer wait for");
+
                 if awaited.is_empty() {
                     return;
                 }
@@ -41,6 +45,7 @@ impl Tier {
                     self.report_topics(&survey, awaited, "the offsets wait for");
                 }
             }
+
             // A flush shortens the pause.
             sleep(self.survey_pause().min(Duration::from_secs(1))).await;
         }

@@ -41,22 +41,26 @@ impl Tier {
 
     /// Lists this cluster's backups, oldest first. If the cluster is fenced, it fails, and this broker stops changing the store.
     pub(super) async fn own_backups(&self) -> Result<Vec<BackupKey>, Failure> {
-        let (backups, mut image) = (self.store.backups(&self.cluster_id).await?, self.metadata.image());
+        let backups = self.store.backups(&self.cluster_id).await?;
+        let mut image = self.metadata.image();
         // The listing proves nothing if an adopter has emptied it, or a directory is not mounted.
         self.check_owner().await?;
 
-        if !backups.iter().all(|it| image.is_own_backup(it.offset, it.token)) {
+        // This broker's metadata may only be behind.
+        if !backups.iter().all(|backup| image.is_own_backup(backup.offset, backup.token)) {
             image = self.current_image().await?;
         }
+
         let mut check = lock(&self.history_check);
-        let is_foreign = |it: &&BackupKey| {
-            !image.is_own_backup(it.offset, it.token)
-                || matches!(&*check, HistoryCheck::Foreign(known) if known == *it)
+        let is_foreign = |backup: &&BackupKey| {
+            !image.is_own_backup(backup.offset, backup.token)
+                || matches!(&*check, HistoryCheck::Foreign(known) if known == *backup)
         };
         let Some(foreign) = backups.iter().rfind(is_foreign) else {
             *check = HistoryCheck::Passed;
             return Ok(backups);
         };
+
         *check = HistoryCheck::Foreign(foreign.clone());
         Err(Failure::Other(format!(
             "it has a newer backup than this cluster has written, so the disks are an old copy. Nothing is uploaded or deleted. Restore a \
@@ -71,7 +75,7 @@ impl Tier {
     pub(super) async fn are_all_backups_since(&self, offset: u64) -> Result<bool, Failure> {
         let mut oldest = self.oldest_backup.lock().await;
         if oldest.is_none_or(|(listed, _)| listed.elapsed() >= self.survey_pause()) {
-            *oldest = self.own_backups().await?.first().map(|it| (Instant::now(), it.offset));
+            *oldest = self.own_backups().await?.first().map(|backup| (Instant::now(), backup.offset));
         }
         self.check_not_adopted()?;
         Ok(self.may_write() && oldest.is_some_and(|(_, oldest)| oldest >= offset))
@@ -83,6 +87,6 @@ impl Tier {
             let history = Some(next_history(image.feature_level(), image.offset())?);
             Some(MetadataRecord::TierOwner(TierOwner { history, ..image.tier().owner? }))
         };
-        Ok(self.metadata.change(|image| Ok((Vec::from_iter(record(image)), ()))).await?)
+        Ok(self.metadata.change(|image| Ok((record(image).into_iter().collect(), ()))).await?)
     }
 }

@@ -29,10 +29,13 @@ impl Lag {
     pub fn observe(&mut self, uploaded: Offset, end: Offset, committed_bytes: u64, now: Instant) {
         let before = self.committed_bytes.replace(committed_bytes).unwrap_or(committed_bytes);
         self.bytes = if end > uploaded { self.bytes + committed_bytes.saturating_sub(before) } else { 0 };
+
         self.marks.retain(|(offset, _)| *offset > uploaded && end > uploaded);
         if end > self.marks.back().map_or(uploaded, |(last, _)| *last) {
             self.marks.push_back((end, self.seen));
         }
+
+        // The mark whose neighbours are closest in time goes, which adds the smallest error.
         if self.marks.len() > MARKS_MAX
             && let Some(at) = (1..MARKS_MAX).min_by_key(|at| self.marks[at + 1].1 - self.marks[at - 1].1)
             && let Some((offset, _)) = self.marks.remove(at)

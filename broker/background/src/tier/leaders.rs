@@ -42,78 +42,105 @@ pub(super) struct PartitionLeader {
     inherited_end: OnceLock<Offset>,
 }
 
-/// The partitions that need a task, with their epochs, and whether they count for the recovery point.
-fn wanted(tier: &Tier, image: &MetadataImage) -> BTreeMap<TopicIdPartition, (LeaderEpoch, bool)> {
-    let tiered = image
-        .topics()
-        .filter(|it| it.config.tier.is_enabled || image.tier().states_of(it.id).next().is_some());
-    let partitions = tiered.flat_map(|topic| {
-        let led = (0..).zip(&topic.partitions).filter(|(_, p)| p.leader == tier.broker_id);
-        led.map(|(partition, p)| {
-            (
-                TopicIdPartition { topic_id: topic.id, partition },
-                (p.leader_epoch, topic.config.tier.has_recovery_point()),
-            )
-        })
-    });
-    partitions.collect()
+/// What a partition's task is started with. When it changes, the task is replaced.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Leadership {
+    epoch: LeaderEpoch,
+    /// See [`PartitionLeader::is_counted`].
+    is_counted: bool,
 }
 
-/// Runs until it is aborted.
+/// The records of a partition that wait for their upload.
+pub(super) struct Backlog {
+    /// The age of the oldest.
+    pub age: Duration,
+    /// The approximate size of all.
+    pub bytes: u64,
+}
+
+/// The partitions that need a task: those that this broker leads, of topics that use the tier or still have a state in it.
+fn wanted(tier: &Tier, image: &MetadataImage) -> BTreeMap<TopicIdPartition, Leadership> {
+    let mut wanted = BTreeMap::new();
+    for topic in image.topics() {
+        if !topic.config.tier.is_enabled && image.tier().states_of(topic.id).next().is_none() {
+            continue;
+        }
+
+        let is_counted = topic.config.tier.has_recovery_point();
+        for (partition, p) in (0..).zip(&topic.partitions).filter(|(_, p)| p.leader == tier.broker_id) {
+            let id = TopicIdPartition { topic_id: topic.id, partition };
+            wanted.insert(id, Leadership { epoch: p.leader_epoch, is_counted });
+        }
+    }
+    wanted
+}
+
+/// Whether [`wanted`] may have another result after these changes.
+fn may_change_wanted(image: &MetadataImage, changes: &Changes) -> bool {
+    let of_topics = [&changes.topics_created, &changes.topics_deleted, &changes.topic_configs_changed];
+    let is_removed = |id| !image.tier().states.contains_key(id);
+    of_topics.iter().any(|topics| !topics.is_empty())
+        || !changes.partitions_created.is_empty()
+        || !changes.partitions_changed.is_empty()
+        || changes.tiers_changed.iter().any(is_removed)
+}
+
+/// Starts and ends the partitions' tasks as the metadata changes. Runs until it is aborted.
 pub(super) async fn supervise(tier: Arc<Tier>) {
     let changed = Arc::new(Notify::new());
     let notify = changed.clone();
     tier.metadata.subscribe(Box::new(move |image, changes: &Changes| {
-        let is_removed = |id| !image.tier().states.contains_key(id);
-        let of_topics = [&changes.topics_created, &changes.topics_deleted, &changes.topic_configs_changed];
-        if of_topics.iter().any(|topics| !topics.is_empty())
-            || !changes.partitions_created.is_empty()
-            || !changes.partitions_changed.is_empty()
-            || changes.tiers_changed.iter().any(is_removed)
-        {
+        if may_change_wanted(image, changes) {
             notify.notify_one();
         }
     }));
-    let (mut tasks, mut running) =
-        (JoinSet::new(), BTreeMap::<TopicIdPartition, ((LeaderEpoch, bool), AbortHandle)>::new());
+
+    let mut tasks = JoinSet::new();
+    let mut running: BTreeMap<TopicIdPartition, (Leadership, AbortHandle)> = BTreeMap::new();
     loop {
         let image = tier.metadata.image();
         // The image may be ahead of the partitions.
         tier.metadata.reached(image.offset()).await;
+
         let wanted = wanted(&tier, &image);
         for (id, (_, task)) in running.extract_if(.., |id, (known, _)| wanted.get(id) != Some(known)) {
             task.abort();
             lock(&tier.led).remove(&id);
         }
-        for (id, (epoch, is_counted)) in wanted {
+        for (id, leadership) in wanted {
             let Some(partition) = tier.logs.get(id).filter(|_| !running.contains_key(&id)) else { continue };
-            let (lag, eligible_end) = (Mutex::new(Lag::new(Instant::now())), AtomicI64::new(Offset::MAX));
-            let led = Arc::new(PartitionLeader {
-                tier: tier.clone(),
-                partition,
-                epoch,
-                is_counted,
-                lag,
-                eligible_end,
-                skipped_end: AtomicI64::new(0),
-                inherited_end: OnceLock::new(),
-            });
+            let led = Arc::new(PartitionLeader::new(tier.clone(), partition, leadership));
             lock(&tier.led).insert(id, led.clone());
-            running.insert(id, ((epoch, is_counted), tasks.spawn(led.run())));
+            running.insert(id, (leadership, tasks.spawn(led.run())));
         }
         while tasks.try_join_next().is_some() {}
+
         changed.notified().await;
         sleep(PAUSE).await;
     }
 }
 
 impl PartitionLeader {
+    fn new(tier: Arc<Tier>, partition: Arc<Partition>, leadership: Leadership) -> PartitionLeader {
+        PartitionLeader {
+            tier,
+            partition,
+            epoch: leadership.epoch,
+            is_counted: leadership.is_counted,
+            lag: Mutex::new(Lag::new(Instant::now())),
+            eligible_end: AtomicI64::new(Offset::MAX),
+            skipped_end: AtomicI64::new(0),
+            inherited_end: OnceLock::new(),
+        }
+    }
+
     async fn run(self: Arc<Self>) {
         tokio::join!(self.lead(), self.copy_objects());
     }
 
     async fn lead(&self) {
-        let (mut retry, mut wait) = (Retry::new(), PAUSE);
+        let mut retry = Retry::new();
+        let mut wait = PAUSE;
         while self.partition.uploadable(self.epoch).is_none() {
             if self.partition.awaits_tier_in(self.epoch) {
                 let what = format!("continue {} at the tier's end", self.partition.name());
@@ -122,6 +149,7 @@ impl PartitionLeader {
             sleep(wait).await;
             wait = (wait * 2).min(WAIT_MAX);
         }
+
         tokio::join!(self.upload(), self.clean_up(), self.complete_urgent_deletions());
     }
 
@@ -132,7 +160,8 @@ impl PartitionLeader {
 
     /// Whether this broker is short of disk space, or another replica's disk is full.
     pub fn lacks_disk_space(&self) -> bool {
-        let (image, id) = (self.tier.metadata.image(), self.partition.id);
+        let image = self.tier.metadata.image();
+        let id = self.partition.id;
         let is_full = |id: &BrokerId| {
             image
                 .broker(*id)
@@ -166,9 +195,10 @@ impl PartitionLeader {
         })
     }
 
-    /// The age of the oldest record that waits for its upload, and the approximate size of all that wait.
-    pub fn lag(&self) -> (Duration, u64) {
-        let (mut lag, now) = (lock(&self.lag), Instant::now());
+    /// Brings the upload lag up to date with the log, and returns it.
+    pub fn lag(&self) -> Backlog {
+        let mut lag = lock(&self.lag);
+        let now = Instant::now();
         if let Some(log) = self.partition.uploadable(self.epoch) {
             let uploaded = self.upload_start(self.partition.tier().as_deref(), &log);
             self.inherited_end.get_or_init(|| log.end);
@@ -177,6 +207,6 @@ impl PartitionLeader {
             let end = if self.partition.settings().topic.tier.uploads { end } else { uploaded };
             lag.observe(uploaded, end, log.committed_bytes, now);
         }
-        (lag.age(now), lag.bytes)
+        Backlog { age: lag.age(now), bytes: lag.bytes }
     }
 }

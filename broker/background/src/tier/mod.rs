@@ -180,9 +180,13 @@ impl Tier {
     ) -> io::Result<Arc<Tier>> {
         let has_store = store.settings().location.is_some();
         let runtime = if has_store { start_runtime()? } else { Handle::current() };
-        let (image, half_of_memory) = (metadata.image(), store.settings().memory_bytes / 2);
+
+        // Half of the memory is for uploads, and the other half for the reader's caches.
+        let image = metadata.image();
+        let half_of_memory = store.settings().memory_bytes / 2;
         let object_bytes_max =
             store.settings().object_bytes_max.unwrap_or(OBJECT_BYTES_MAX).min(half_of_memory / 4);
+
         let (commits, waiting) = mpsc::unbounded_channel();
         let tier = Arc::new(Tier {
             broker_id: image.local().broker_id,
@@ -211,18 +215,24 @@ impl Tier {
             failures: Mutex::default(),
             tasks: Mutex::default(),
         });
+
         let weak = Arc::downgrade(&tier);
         tier.logs.disk.set_tier(weak);
-        let mut tasks = lock(&tier.tasks);
-        tasks.spawn_on(commits::send(tier.clone(), waiting), &runtime);
-        tasks.spawn_on(leaders::supervise(tier.clone()), &runtime);
-        if has_store {
-            tasks.spawn_on(access::watch(tier.clone()), &runtime);
-            tasks.spawn_on(survey::compare_settings(tier.clone()), &runtime);
-            tasks.spawn_on(controller::run(tier.clone()), &runtime);
-        }
-        drop(tasks);
+
+        tier.spawn_tasks(waiting, &runtime);
         Ok(tier)
+    }
+
+    fn spawn_tasks(self: &Arc<Self>, commits: mpsc::UnboundedReceiver<Commit>, runtime: &Handle) {
+        let mut tasks = lock(&self.tasks);
+        tasks.spawn_on(commits::send(self.clone(), commits), runtime);
+        tasks.spawn_on(leaders::supervise(self.clone()), runtime);
+
+        if self.store.settings().location.is_some() {
+            tasks.spawn_on(access::watch(self.clone()), runtime);
+            tasks.spawn_on(survey::compare_settings(self.clone()), runtime);
+            tasks.spawn_on(controller::run(self.clone()), runtime);
+        }
     }
 
     /// Aborts all tasks, so that nothing more is uploaded or committed.
@@ -332,6 +342,7 @@ impl Retry {
             }
             Err(failure) => failure,
         };
+
         tier.failed(what, &failure);
         tokio::time::sleep(self.0).await;
         let is_transient = matches!(failure, Failure::Stale(_));

@@ -25,12 +25,15 @@ impl Tier {
             Ok(value) => return Ok(value),
             Err(e) => e,
         };
-        let (error, failure) = match e.is_lost_object() {
-            true => match self.check_mounted().await {
+
+        let (error, failure) = if e.is_lost_object() {
+            // A directory that is not mounted lacks all objects, without having lost any.
+            match self.check_mounted().await {
                 Ok(()) => (ReadError::Damaged(e.to_string()), e.into()),
                 Err(failure) => (ReadError::TierUnavailable, failure),
-            },
-            false => (ReadError::TierUnavailable, e.into()),
+            }
+        } else {
+            (ReadError::TierUnavailable, e.into())
         };
         self.failed(format_args!("read {}-{}", log.topic, log.partition), &failure);
         Err(error)
@@ -47,6 +50,7 @@ impl Tier {
             return Ok(ReadBytes::default());
         };
         let Some(chunk) = object.footer.chunks_from(from).first() else { return Ok(ReadBytes::default()) };
+
         let read_ahead = async { reads_ahead.then(|| self.reader.read_ahead(dir, &object, chunk.end)) };
         // In this order, so that the chunk that is needed now gets its memory first.
         let (bytes, _) = futures::future::join(self.reader.chunk(dir, &object.id, chunk), read_ahead).await;

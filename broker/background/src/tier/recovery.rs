@@ -30,34 +30,27 @@ pub async fn finish_recovery(store: &Store, metadata: &MetadataStore) {
     }
 }
 
+/// Takes over what the newest backup has beyond the recovered metadata, and marks the recovery as finished in the same change.
 async fn catch_up(store: &Store, metadata: &MetadataStore, owner: TierOwner) -> Result<()> {
-    let (image, mut newer) = (metadata.image(), None);
+    let image = metadata.image();
     let has_store = store.settings().location.is_some();
-    if has_store {
-        ensure!(
-            store.owners(image.cluster_id()).await?.contains(owner.id),
-            "it lacks this cluster's objects"
-        );
-        let newest = store.newest_backup(image.cluster_id()).await?.map(|(backup, _)| backup);
-        // A backup beyond the skipped offsets is from another recovery of these disks, which has used the same epochs. It fences
-        // this recovery.
-        newer = newest
-            .filter(|it| Some(it.offset) > owner.recovered_from && it.offset <= image.offset())
-            .map(|it| it.image())
-            .transpose()?;
-    }
+    let newer = if has_store { newer_metadata(store, &image, owner).await? } else { None };
+
     let decide = |image: &MetadataImage| -> Result<_, ControllerError> {
-        let host = image.local().broker_id;
-        let mut records =
-            newer.as_ref().map_or(Ok(Vec::new()), |newer| catch_up_with_backup(image, newer, host))?;
-        let level = newer.as_ref().map_or(0, MetadataImage::feature_level).max(image.feature_level());
+        let mut records = match &newer {
+            Some(newer) => catch_up_with_backup(image, newer, image.local().broker_id)?,
+            None => Vec::new(),
+        };
+
         // The backups of the lost voters are either adopted or abandoned.
+        let level = newer.as_ref().map_or(0, MetadataImage::feature_level).max(image.feature_level());
         let history =
             if newer.is_some() || !has_store { next_history(level, image.offset()) } else { owner.history };
         records.push(MetadataRecord::TierOwner(TierOwner { recovered_from: None, history, ..owner }));
         Ok((records, ()))
     };
     metadata.change(decide).await?;
+
     if let Some(backup) = newer {
         tracing::warn!(
             "the tier has newer metadata than this disk: tiered topics continue as of metadata offset {}",
@@ -65,4 +58,19 @@ async fn catch_up(store: &Store, metadata: &MetadataStore, owner: TierOwner) -> 
         );
     }
     Ok(())
+}
+
+/// The metadata of the newest backup, if the lost voters have written it after what this disk has.
+async fn newer_metadata(
+    store: &Store,
+    image: &MetadataImage,
+    owner: TierOwner,
+) -> Result<Option<MetadataImage>> {
+    ensure!(store.owners(image.cluster_id()).await?.contains(owner.id), "it lacks this cluster's objects");
+    let Some((backup, _)) = store.newest_backup(image.cluster_id()).await? else { return Ok(None) };
+
+    // A backup beyond the skipped offsets is from another recovery of these disks, which has used the same epochs. It fences
+    // this recovery.
+    let is_newer = Some(backup.offset) > owner.recovered_from && backup.offset <= image.offset();
+    Ok(if is_newer { Some(backup.image()?) } else { None })
 }

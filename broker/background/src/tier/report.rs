@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use chronik_common::metrics::TierReport;
 
+use super::leaders::Backlog;
 use super::{LAG_TOLERATED, Tier, lock, millis};
 
 const NAMED_MAX: usize = 20;
@@ -11,11 +12,12 @@ const NAMED_MAX: usize = 20;
 impl Tier {
     /// What this broker knows; `None` if it has nothing to do with the tier.
     pub fn report(&self) -> Option<TierReport> {
-        let (url, led) =
-            (self.store.settings().location.as_ref(), Vec::from_iter(lock(&self.led).values().cloned()));
+        let url = self.store.settings().location.as_ref();
+        let led: Vec<_> = lock(&self.led).values().cloned().collect();
         if url.is_none() && led.is_empty() {
             return None;
         }
+
         let mut report = TierReport {
             url: url.map(ToString::to_string),
             error: self.recent_failure(),
@@ -23,7 +25,7 @@ impl Tier {
             ..TierReport::default()
         };
         for led in led {
-            let (mut age, bytes) = led.lag();
+            let Backlog { mut age, bytes } = led.lag();
             if led.has_group_offsets() {
                 // Group offsets normally wait for up to one interval for the other topics.
                 age = age.saturating_sub(self.upload_interval());
@@ -31,22 +33,27 @@ impl Tier {
             report.lag_ms = report.lag_ms.max(millis(age));
             report.lag_bytes += bytes;
             report.size_bytes += led.partition.tier().map_or(0, |state| state.bytes());
+
             if led.partition.awaits_tier_in(led.epoch) {
                 report.waiting_partitions += 1;
-                report.waiting.extend((report.waiting.len() < NAMED_MAX).then(|| led.partition.name()));
+                if report.waiting.len() < NAMED_MAX {
+                    report.waiting.push(led.partition.name());
+                }
             }
         }
         report.is_behind = Duration::from_millis(report.lag_ms) > self.lag_max();
+
+        // Only the active controller knows of backups.
         if let Some(backup) = self.newest_backup() {
             report.adoptions = lock(&self.adoptions).clone();
             report.uncopied_partitions = backup.uncopied_partitions;
 
             // Group offsets wait for an interval after the records, and an idle cluster takes one backup in each.
             let is_old = backup.age() > self.upload_interval().saturating_mul(3) + 2 * LAG_TOLERATED;
-            (report.recovery_point_ms, report.recovery_point_age_ms) =
-                (backup.recovery_point.ok(), Some(millis(backup.age())));
-            (report.is_behind, report.topics_behind) =
-                (report.is_behind || is_old, backup.topics_behind.filter(|_| is_old));
+            report.recovery_point_ms = backup.recovery_point.ok();
+            report.recovery_point_age_ms = Some(millis(backup.age()));
+            report.is_behind |= is_old;
+            report.topics_behind = backup.topics_behind.filter(|_| is_old);
         }
         Some(report)
     }

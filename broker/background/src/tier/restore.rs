@@ -18,6 +18,10 @@ const PAUSE_CHECKED_EVERY: Duration = Duration::from_secs(1);
 /// The maximum number of steps in one entry of the metadata log.
 const STEPS_MAX: usize = 100;
 
+fn chosen_key(image: &MetadataImage) -> Option<String> {
+    image.tier().restore.as_ref()?.backup.clone()
+}
+
 impl Tier {
     /// What a restore is waiting for; `None` if none is in progress.
     pub fn restore_progress(&self) -> Option<String> {
@@ -70,40 +74,54 @@ impl Tier {
 
     /// The backup with which the restore has begun, or else the newest.
     async fn chosen_backup(&self, source: &str) -> Result<Backup, Failure> {
-        let chosen = |image: &MetadataImage| image.tier().restore.as_ref()?.backup.clone();
-        let key = match chosen(&self.metadata.image()) {
+        let key = match chosen_key(&self.metadata.image()) {
             Some(key) => key,
-            None => {
-                let newest = self.store.newest_backup(source).await?;
-                let (_, key) =
-                    newest.ok_or_else(|| Failure::Other("the store has no backup of it".to_string()))?;
-                let record =
-                    |it: Restore| MetadataRecord::Restore(Restore { backup: Some(key.clone()), ..it });
-                let choose = |image: &MetadataImage| match chosen(image) {
-                    Some(earlier) => Ok((Vec::new(), earlier)),
-                    None => Ok((Vec::from_iter(image.tier().restore.clone().map(record)), key.clone())),
-                };
-                self.metadata.change(choose).await?
-            }
+            None => self.choose_newest_backup(source).await?,
         };
-        self.store.backup(&key).await.map_err(|e| match e.is_lost_object() {
-            true => Failure::Other(format!(
+
+        match self.store.backup(&key).await {
+            Err(e) if e.is_lost_object() => Err(Failure::Other(format!(
                 "{e}. The restore has begun with this backup: start again with empty disks"
-            )),
-            false => e.into(),
-        })
+            ))),
+            read => Ok(read?),
+        }
+    }
+
+    /// Commits the key of the newest backup, so that all controllers restore the same one. An earlier choice stands.
+    async fn choose_newest_backup(&self, source: &str) -> Result<String, Failure> {
+        let Some((_, key)) = self.store.newest_backup(source).await? else {
+            return Err(Failure::Other("the store has no backup of it".to_string()));
+        };
+
+        let choose = |image: &MetadataImage| {
+            if let Some(earlier) = chosen_key(image) {
+                return Ok((Vec::new(), earlier));
+            }
+            let restore =
+                image.tier().restore.clone().map(|restore| Restore { backup: Some(key.clone()), ..restore });
+            Ok((restore.into_iter().map(MetadataRecord::Restore).collect(), key.clone()))
+        };
+        Ok(self.metadata.change(choose).await?)
     }
 
     async fn restore_metadata(&self, source: &str) -> Result<(), Failure> {
         let other = |why: &dyn std::fmt::Display| Failure::Other(why.to_string());
         let backup = self.chosen_backup(source).await?;
         let source = backup.image().map_err(|e| other(&e))?;
+
         let steps = restore_steps(&self.metadata.image(), &source, now_ms()).map_err(|e| other(&e))?;
         for steps in steps.chunks(STEPS_MAX) {
             // Another controller may have completed it meanwhile.
             let records = |image: &MetadataImage| image.tier().restoring_from().map(|_| steps.concat());
             self.metadata.change(|image| Ok((records(image).unwrap_or_default(), ()))).await?;
         }
+
+        self.log_restored(&backup, &source);
+        Ok(())
+    }
+
+    /// Says what was restored, and what a person should check. `source` is the metadata in the backup.
+    fn log_restored(&self, backup: &Backup, source: &MetadataImage) {
         tracing::info!(
             "restored {} topics of cluster {} from the backup of {}, with the recovery point {}",
             source.topics().filter(|topic| !topic.is_internal).count(),
@@ -111,20 +129,23 @@ impl Tier {
             show(backup.taken_ms),
             backup.recovery_point_ms.map_or("unknown".to_string(), show),
         );
+
         if self.metadata.image().tier().cleanup_paused_ms().is_some() {
             tracing::warn!(
                 "retention and compaction spare the restored records for the grace period. Check the topics' settings, and then run \
                  `chronik tier resume-cleanup`"
             );
         }
-        source.tier_gaps().for_each(|gap| tracing::warn!("{gap}"));
-        let behind = backup.recovery_points().map(|it| it.topics_behind(&source)).unwrap_or_default();
+
+        for gap in source.tier_gaps() {
+            tracing::warn!("{gap}");
+        }
+        let behind = backup.recovery_points().map(|points| points.topics_behind(source)).unwrap_or_default();
         if !behind.is_empty() {
             tracing::warn!(
                 "the uploads of {} were behind, so groups may be ahead of what they wrote there. `chronik tier topics` shows each recovery point",
                 some_of(behind)
             );
         }
-        Ok(())
     }
 }

@@ -23,6 +23,7 @@ pub async fn choose_source(
         settings.choice != Some(Choice::Newest) || settings.name.is_some(),
         "chronik.restore.choice=newest needs chronik.restore.name"
     );
+
     let wanted = match (&settings.from, &settings.name, settings.choice) {
         (Some(from), ..) => format!("cluster {from} (chronik.restore.from)"),
         (None, Some(name), Some(Choice::Newest)) => {
@@ -30,38 +31,46 @@ pub async fn choose_source(
         }
         _ => return Ok(None),
     };
-    let choose = async {
-        let cluster_id = match settings.choice == Some(Choice::Exact) || settings.name.is_none() {
-            true => settings.from.clone(),
-            false => choose_cluster(&stored_clusters(store).await?, settings)?,
-        };
-        let Some(cluster_id) = cluster_id else {
-            tracing::warn!("starting empty: the store has no backup with the name in chronik.restore.name");
-            return anyhow::Ok(None);
-        };
-        ensure!(
-            cluster_id != own_id,
-            "that backup has this cluster's id, and a restored cluster needs another. Change chronik.cluster.id, or on Kubernetes, \
-             delete the ChronikCluster and its claims, and create it again"
-        );
-        let (backup, key) = backup_at(store, &cluster_id, settings.at_ms).await?;
-        backup.image()?;
-        let (earlier, name, at_ms) = (backup.ancestors(), settings.name.clone(), settings.at_ms);
-        let was_paused = backup.origin().is_some_and(|origin| origin.cleanup_paused_ms.is_some());
-        let cleanup_paused_ms = (at_ms.is_some() || was_paused).then(now_ms);
-        // Otherwise the newest is chosen when all brokers have joined.
-        let backup = at_ms.map(|_| key);
-        anyhow::Ok(Some(Restore {
-            cluster_id,
-            backup,
-            is_complete: false,
-            earlier,
-            name,
-            at_ms,
-            cleanup_paused_ms,
-        }))
+
+    find_source(store, settings, own_id).await.with_context(|| format!("cannot restore {wanted}"))
+}
+
+/// Finds what the settings ask for in the store; `None` if the cluster is to start empty.
+async fn find_source(store: &Store, settings: &RestoreSettings, own_id: &str) -> Result<Option<Restore>> {
+    let cluster_id = if settings.choice == Some(Choice::Exact) || settings.name.is_none() {
+        settings.from.clone()
+    } else {
+        choose_cluster(&stored_clusters(store).await?, settings)?
     };
-    choose.await.with_context(|| format!("cannot restore {wanted}"))
+    let Some(cluster_id) = cluster_id else {
+        tracing::warn!("starting empty: the store has no backup with the name in chronik.restore.name");
+        return Ok(None);
+    };
+    ensure!(
+        cluster_id != own_id,
+        "that backup has this cluster's id, and a restored cluster needs another. Change chronik.cluster.id, or on Kubernetes, \
+         delete the ChronikCluster and its claims, and create it again"
+    );
+
+    // A backup that cannot be decoded is refused now, before a cluster is founded on it.
+    let at_ms = settings.at_ms;
+    let (backup, key) = backup_at(store, &cluster_id, at_ms).await?;
+    backup.image()?;
+
+    // After a restore to an earlier time, retention and compaction might at once delete the records that were wanted.
+    let was_paused = backup.origin().is_some_and(|origin| origin.cleanup_paused_ms.is_some());
+    let cleanup_paused_ms = (at_ms.is_some() || was_paused).then(now_ms);
+
+    Ok(Some(Restore {
+        cluster_id,
+        // Without a time, the newest is chosen when all brokers have joined.
+        backup: at_ms.map(|_| key),
+        is_complete: false,
+        earlier: backup.ancestors(),
+        name: settings.name.clone(),
+        at_ms,
+        cleanup_paused_ms,
+    }))
 }
 
 /// The clusters that have backups.
@@ -153,6 +162,7 @@ pub async fn backup_at(store: &Store, cluster_id: &str, at_ms: Option<i64>) -> R
         let others = if others.is_empty() { "It is empty".to_string() } else { format!("It has: {others}") };
         bail!("the store has no backup of cluster {cluster_id}. {others}");
     };
+
     let Some(at_ms) = at_ms else { return Ok(newest) };
     // Probably a local time, with which the mistake that is to be undone would be restored.
     ensure!(
@@ -160,9 +170,10 @@ pub async fn backup_at(store: &Store, cluster_id: &str, at_ms: Option<i64>) -> R
         "{} is in the future. Times are in UTC unless they have an offset",
         show(at_ms)
     );
+
     let mut backups = store.backups(cluster_id).await?;
-    let oldest_ms = backups.iter().map(|it| it.taken_ms).fold(newest.0.taken_ms, i64::min);
-    backups.retain(|it| it.taken_ms <= at_ms);
+    let oldest_ms = backups.iter().map(|backup| backup.taken_ms).fold(newest.0.taken_ms, i64::min);
+    backups.retain(|backup| backup.taken_ms <= at_ms);
     store.last_intact(backups).await?.with_context(|| {
         let [at, oldest, newest] = [at_ms, oldest_ms, newest.0.taken_ms].map(show);
         format!("cluster {cluster_id} has no backup at or before {at}, only from {oldest} to {newest} (UTC)")

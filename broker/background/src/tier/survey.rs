@@ -38,6 +38,20 @@ pub(super) struct Survey {
     pub has_older_brokers: bool,
 }
 
+/// When the brokers that a survey asks upload their waiting records.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Flush {
+    WhenDue,
+    Now,
+}
+
+/// From the flag in [`PeerRequest::UploadLag`].
+impl From<bool> for Flush {
+    fn from(is_requested: bool) -> Flush {
+        if is_requested { Flush::Now } else { Flush::WhenDue }
+    }
+}
+
 fn leaders(topic: &TopicImage) -> impl Iterator<Item = (BrokerId, LeaderEpoch)> {
     topic.partitions.iter().map(|p| (p.leader, p.leader_epoch))
 }
@@ -45,6 +59,27 @@ fn leaders(topic: &TopicImage) -> impl Iterator<Item = (BrokerId, LeaderEpoch)> 
 /// The largest of the lags; `None` if one of them is unknown.
 fn longest(mut lags_ms: impl Iterator<Item = Option<u64>>) -> Option<u64> {
     lags_ms.try_fold(0, |longest, ms| Some(ms?.max(longest)))
+}
+
+/// A topic's upload lag, from the answers of its leaders. `None` if one has not answered, or they have changed since the image
+/// `before` the survey.
+fn topic_lag_ms(
+    topic: &TopicImage,
+    before: &MetadataImage,
+    answers: &BTreeMap<BrokerId, UploadLag>,
+) -> Option<u64> {
+    if !leaders(before.topic_by_id(topic.id)?).eq(leaders(topic)) {
+        return None;
+    }
+
+    longest(leaders(topic).map(|(leader, _)| match answers.get(&leader)? {
+        UploadLag { by_topic: Some(topics), ms, .. } => {
+            plant!(OneBrokerDropsBackups if !topics.has_store => return Some(*ms));
+            *topics.counted_ms.get(&topic.id)?
+        }
+        // An older broker gives one lag for all topics.
+        all => Some(all.ms),
+    }))
 }
 
 impl Survey {
@@ -62,7 +97,7 @@ impl Survey {
     pub fn is_disabled_everywhere(&self, topic: TopicId) -> bool {
         plant!(OneBrokerDropsBackups => return true);
         let is_disabled =
-            |it: &TopicLags| !it.counted_ms.contains_key(&topic) && !it.uncounted.contains(&topic);
+            |lags: &TopicLags| !lags.counted_ms.contains_key(&topic) && !lags.uncounted.contains(&topic);
         self.image.brokers().keys().all(|id| self.settings.get(id).is_some_and(is_disabled))
     }
 
@@ -117,68 +152,78 @@ impl Tier {
         if let Some((survey, _)) = last.as_ref().filter(|(_, ended)| ended.elapsed() < self.survey_pause()) {
             return Ok(survey.clone());
         }
-        let survey = Arc::new(self.survey(last.as_ref().map(|(survey, _)| &**survey), false).await?);
+        let survey = Arc::new(self.survey(last.as_ref().map(|(survey, _)| &**survey), Flush::WhenDue).await?);
         *last = Some((survey.clone(), Instant::now()));
         Ok(survey)
     }
 
-    /// Asks all running brokers for their upload lag. With `flush`, they upload their waiting records at once.
-    pub(super) async fn survey(&self, earlier: Option<&Survey>, flush: bool) -> Result<Survey, Failure> {
-        let (before, started, started_ms) = (self.metadata.image(), Instant::now(), now_ms());
-        let ids = Vec::from_iter(before.brokers().values().filter(|it| !it.fenced).map(|it| it.broker_id));
+    /// Asks all running brokers for their upload lag.
+    pub(super) async fn survey(&self, earlier: Option<&Survey>, flush: Flush) -> Result<Survey, Failure> {
+        let before = self.metadata.image();
+        let started = Instant::now();
+        let started_ms = now_ms();
+
+        let ids: Vec<BrokerId> = before
+            .brokers()
+            .values()
+            .filter(|broker| !broker.fenced)
+            .map(|broker| broker.broker_id)
+            .collect();
         let answers = join_all(ids.iter().map(|id| self.upload_lag_of(*id, before.offset(), flush))).await;
-        let answers =
-            BTreeMap::from_iter(ids.into_iter().zip(answers).filter_map(|(id, lag)| Some((id, lag?))));
+        let answers: BTreeMap<_, _> =
+            ids.into_iter().zip(answers).filter_map(|(id, lag)| Some((id, lag?))).collect();
+
         // This also shows whether a broker that has answered was still the leader.
         let image = self.current_image().await?;
-        let lag_ms = |topic: &TopicImage| {
-            leaders(before.topic_by_id(topic.id)?).eq(leaders(topic)).then_some(())?;
-            longest(leaders(topic).map(|(leader, _)| match answers.get(&leader)? {
-                UploadLag { by_topic: Some(topics), ms, .. } => {
-                    plant!(OneBrokerDropsBackups if !topics.has_store => return Some(*ms));
-                    *topics.counted_ms.get(&topic.id)?
-                }
-                all => Some(all.ms),
-            }))
-        };
-        let counted = BTreeSet::from_iter(
-            answers.values().flat_map(|lag| &lag.by_topic).flat_map(|it| it.counted_ms.keys()),
-        );
-        let topics = image
+
+        // A topic counts if this broker's settings say so, or those of any other.
+        let counted: BTreeSet<&TopicId> = answers
+            .values()
+            .flat_map(|lag| &lag.by_topic)
+            .flat_map(|topics| topics.counted_ms.keys())
+            .collect();
+        let lags_ms: BTreeMap<_, _> = image
             .topics()
-            .filter(|topic| topic.config.tier.has_recovery_point() || counted.contains(&topic.id));
-        let lags_ms = BTreeMap::from_iter(topics.map(|topic| (topic.id, lag_ms(topic))));
-        let grown = |id: &TopicId| Some(*earlier?.waited.get(id)? + (started - earlier?.started));
+            .filter(|topic| topic.config.tier.has_recovery_point() || counted.contains(&topic.id))
+            .map(|topic| (topic.id, topic_lag_ms(topic, &before, &answers)))
+            .collect();
+
+        let estimate = |id: &TopicId| Some(*earlier?.waited.get(id)? + (started - earlier?.started));
         let waited = lags_ms
             .iter()
-            .map(|(id, ms)| (*id, ms.map(Duration::from_millis).or(grown(id)).unwrap_or_default()))
+            .map(|(id, ms)| (*id, ms.map(Duration::from_millis).or(estimate(id)).unwrap_or_default()))
             .collect();
+
         let has_older_brokers = answers.values().any(|lag| lag.by_topic.is_none());
         let settings = answers.into_iter().filter_map(|(id, lag)| Some((id, lag.by_topic?))).collect();
         Ok(Survey { started, started_ms, image, lags_ms, waited, settings, has_older_brokers })
     }
 
-    async fn upload_lag_of(&self, id: BrokerId, offset: u64, flush: bool) -> Option<UploadLag> {
+    async fn upload_lag_of(&self, id: BrokerId, offset: u64, flush: Flush) -> Option<UploadLag> {
+        let by_topic = true;
         if id == self.broker_id {
-            return self.upload_lag(offset, true, flush).await;
+            return self.upload_lag(offset, by_topic, flush).await;
         }
-        match self
-            .metadata
-            .peers()?
-            .call_within(ANSWER_LIMIT, id, PeerRequest::UploadLag { offset, by_topic: true, flush })
-            .await
-        {
+
+        let request = PeerRequest::UploadLag { offset, by_topic, flush: flush == Flush::Now };
+        match self.metadata.peers()?.call_within(ANSWER_LIMIT, id, request).await {
             Ok(PeerResponse::UploadLag(lag)) => lag,
             _ => None,
         }
     }
 
     /// The upload lag of this broker, once it has the metadata up to `offset`. `None` if it is unknown.
-    pub async fn upload_lag(&self, offset: u64, by_topic: bool, flush: bool) -> Option<UploadLag> {
-        if flush {
+    pub async fn upload_lag(
+        &self,
+        offset: u64,
+        by_topic: bool,
+        flush: impl Into<Flush>,
+    ) -> Option<UploadLag> {
+        if flush.into() == Flush::Now {
             *lock(&self.flush_requested) = Some(Instant::now());
         }
         timeout(ANSWER_LIMIT, self.metadata.reached(offset)).await.ok()?;
+
         let image = self.metadata.image();
         let enabled = image.topics().filter(|topic| topic.config.tier.is_enabled);
         let (counted, uncounted): (Vec<_>, Vec<_>) =
@@ -188,10 +233,12 @@ impl Tier {
             counted_ms: counted.iter().map(|topic| (topic.id, self.lag_ms(topic))).collect(),
             recovery_point_age_ms: self
                 .newest_backup()
-                .filter(|it| it.recovery_point.is_ok())
-                .map(|it| millis(it.age())),
+                .filter(|backup| backup.recovery_point.is_ok())
+                .map(|backup| millis(backup.age())),
             uncounted: uncounted.iter().map(|topic| topic.id).collect(),
         };
+
+        // An answer by topic shows which lags are unknown. Without that, a single one makes the whole lag unknown.
         let ms = longest(topics.counted_ms.values().copied().filter(|ms| ms.is_some() || !by_topic))?;
         Some(UploadLag { ms, offset: self.metadata.image().offset(), by_topic: by_topic.then_some(topics) })
     }
@@ -202,7 +249,7 @@ impl Tier {
         longest(led.map(|(partition, (_, epoch))| {
             let led = lock(&self.led).get(&TopicIdPartition { topic_id: topic.id, partition }).cloned();
             let led = led.filter(|led| led.epoch == epoch && led.is_counted && led.knows_lag())?;
-            led.lag().0.as_micros().div_ceil(1000).try_into().ok()
+            led.lag().age.as_micros().div_ceil(1000).try_into().ok()
         }))
     }
 }

@@ -10,6 +10,7 @@ use chronik_tier::TierError;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::Failure;
+use super::access::Claim;
 use super::leaders::PartitionLeader;
 
 /// The maximum number of footers, and of chunks, of one partition that are downloaded at the same time.
@@ -35,6 +36,7 @@ impl PartitionLeader {
                 .restart_at(state.start, &StartState::default())
                 .await?);
         };
+
         match self.continue_after(&state, head).await {
             Err(Failure::Store(e)) if self.can_do_without_footer(&state, head, &e).await? => {
                 tracing::error!(
@@ -60,16 +62,21 @@ impl PartitionLeader {
         // A new cluster has neither retries nor open transactions. An undeleted topic may, if this cluster has uploaded records to it.
         let restored_end = self.tier.metadata.image().tier().restored_end(self.partition.id, 0);
         let is_restored = restored_end == state.end() && head.page.object.cluster != self.tier.cluster_id;
+
         if !e.is_lost_object() {
             return Ok(is_turned_off && *e == TierError::NoStore);
         }
+
         // All objects may be missing only because this is another store.
-        Ok(self.tier.check_owner().await? && (is_turned_off || is_restored && !head.is_backup))
+        let is_own_store = self.tier.check_owner().await? == Claim::Confirmed;
+        Ok(is_own_store && (is_turned_off || is_restored && !head.is_backup))
     }
 
     async fn continue_after(&self, state: &TierState, head: &Head) -> Result<(), Failure> {
-        let (dir, end) = (self.directory(state), state.end());
+        let dir = self.directory(state);
+        let end = state.end();
         let footer = self.tier.reader.footer(&dir, &head.page.object).await?;
+
         if self.partition.differs_from_tier() {
             self.partition.takeover(self.epoch).save_if_divergent(&footer.state, end).await?;
             if head.is_backup {
@@ -87,6 +94,8 @@ impl PartitionLeader {
                 "continuing at offset {end}, the end of the tier"
             );
         }
+
+        // The footer has the outcome of the transactions that are open at the tier's end.
         let spanning = footer.aborted.iter().filter(|aborted| aborted.last_offset >= end);
         let aborted: Vec<ProducerId> = spanning.map(|aborted| aborted.producer_id).collect();
         self.partition.takeover(self.epoch).lead_after_tier(|producer| !aborted.contains(&producer));
@@ -97,7 +106,7 @@ impl PartitionLeader {
         if self.partition.differs_from_tier() {
             let end = state.end();
             let epochs = head.last_epoch.map(|epoch| EpochStart { epoch, start_offset: end - 1 });
-            let start = StartState { epochs: Vec::from_iter(epochs), ..StartState::default() };
+            let start = StartState { epochs: epochs.into_iter().collect(), ..StartState::default() };
             self.partition.takeover(self.epoch).save_if_divergent(&start, end).await?;
             self.partition.takeover(self.epoch).restart_at(end, &start).await?;
         }
@@ -107,28 +116,33 @@ impl PartitionLeader {
 
     /// Replaces the log by the backup, whose newest object has this footer.
     async fn download(&self, state: &TierState, head: &Head, newest: &Footer) -> Result<(), Failure> {
-        let (reader, dir) = (&self.tier.reader, &self.directory(state));
+        let reader = &self.tier.reader;
+        let dir = &self.directory(state);
         let ahead = (self.tier.object_bytes_max / CHUNK_BYTES).clamp(2, DOWNLOADS_AHEAD);
-        let _permit = self
-            .tier
-            .upload_memory
-            .acquire_many(state.bytes().min(((ahead + 1) * CHUNK_BYTES) as u64) as u32)
-            .await;
+        let memory_bytes = state.bytes().min(((ahead + 1) * CHUNK_BYTES) as u64);
+        let _permit = self.tier.upload_memory.acquire_many(memory_bytes as u32).await;
+
+        // The footers list the chunks. Both are downloaded ahead, and arrive in the order of their offsets.
         let objects = reader.entries(dir, &head.page, state.start).map(|(entry, listed)| async move {
             listed?;
-            let (footer, key) = (reader.footer(dir, &entry.object).await?, dir.object_key(&entry.object));
-            let chunks =
-                Vec::from_iter(footer.chunks_from(state.start).iter().map(|chunk| Ok((key.clone(), *chunk))));
+            let footer = reader.footer(dir, &entry.object).await?;
+            let key = dir.object_key(&entry.object);
+            let chunks: Vec<_> =
+                footer.chunks_from(state.start).iter().map(|chunk| Ok((key.clone(), *chunk))).collect();
             Ok::<_, TierError>(stream::iter(chunks))
         });
         let downloads = objects.buffered(DOWNLOADS_AHEAD).try_flatten().map_ok(|(key, chunk)| async move {
             Ok::<_, TierError>((chunk.base, reader.clone().download_chunk(key, chunk).await?))
         });
-        let (mut downloads, mut collected) = (downloads.try_buffered(ahead).boxed(), BytesMut::new());
+        let mut downloads = downloads.try_buffered(ahead).boxed();
+
+        // `collected` is empty only before the first chunk.
+        let mut collected = BytesMut::new();
         while let Some((base, batches)) = downloads.try_next().await? {
             if collected.is_empty() {
                 // The log may start within the first chunk. Its leader deletes the rest again.
-                let (offset, mut start) = (base.min(state.start), newest.state.clone());
+                let offset = base.min(state.start);
+                let mut start = newest.state.clone();
                 start.epochs.retain(|epoch| epoch.start_offset < offset);
                 self.partition.takeover(self.epoch).restart_at(offset, &start).await?;
             } else if collected.len() + batches.len() > CHUNK_BYTES.min(self.tier.object_bytes_max) {

@@ -19,7 +19,7 @@ use chronik_storage::partition::tier::Uploadable;
 use chronik_tier::TierError;
 use tokio::time::{Instant, sleep};
 
-use super::leaders::PartitionLeader;
+use super::leaders::{Backlog, PartitionLeader};
 use super::{Failure, Retry, lock};
 
 /// How often a leader looks at its log within the upload interval, and the bounds of the pause.
@@ -49,6 +49,23 @@ struct Progress {
     compared: Option<Instant>,
 }
 
+/// What a step of the uploads has done.
+#[derive(PartialEq, Eq)]
+enum Step {
+    /// It has uploaded or changed something, so more may be due at once.
+    Advanced,
+    Idle,
+}
+
+/// What objects are for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// Consumers read them, so the broker may delete its own copy of the records.
+    Reading,
+    /// They back up a compacted log, and only a takeover reads them.
+    Backup,
+}
+
 /// Where the next object begins, and what it continues.
 struct NextObject {
     base: Offset,
@@ -61,8 +78,16 @@ struct NextObject {
 impl NextObject {
     /// The object that follows this uncommitted one, in a log that begins at `start`.
     fn after(id: &ObjectId, footer: &Footer, start: Offset) -> NextObject {
-        let (position, earlier) = (footer.extent.end_position, footer.manifest(id).continued(start));
+        let position = footer.extent.end_position;
+        let earlier = footer.manifest(id).continued(start);
         NextObject { base: id.end, position, earlier, generation: id.generation, is_backup: footer.is_backup }
+    }
+}
+
+impl Progress {
+    /// What the next object lists, if this leader has uploaded the newest one.
+    fn manifest_after(&self, newest: &ObjectId) -> Option<&Manifest> {
+        self.manifest.as_ref().filter(|(id, _)| id == newest).map(|(_, manifest)| manifest)
     }
 }
 
@@ -73,10 +98,11 @@ fn stale(why: &str) -> Failure {
 impl PartitionLeader {
     /// Uploads the partition's records as they become due. Runs until it is dropped.
     pub(super) async fn upload(&self) {
-        let (mut retry, mut progress) = (Retry::new(), Progress::default());
+        let mut retry = Retry::new();
+        let mut progress = Progress::default();
         let what = format!("upload {}", self.partition.name());
         loop {
-            if retry.check(&self.tier, &what, self.step(&mut progress).await).await == Some(false) {
+            if retry.check(&self.tier, &what, self.step(&mut progress).await).await == Some(Step::Idle) {
                 sleep(self.pause()).await;
             }
         }
@@ -97,71 +123,99 @@ impl PartitionLeader {
             .head
             .as_ref()
             .is_some_and(|head| head.is_backup && head.page.object.cluster != self.tier.cluster_id);
-        match is_restored && self.partition.copied_log(self.epoch).is_some() {
-            true => log.last_stable.max(state.end().min(log.high_watermark)),
-            false => log.last_stable,
+        if is_restored && self.partition.copied_log(self.epoch).is_some() {
+            log.last_stable.max(state.end().min(log.high_watermark))
+        } else {
+            log.last_stable
         }
     }
 
-    /// Makes the next upload or change that is due. Returns whether there was one.
-    async fn step(&self, progress: &mut Progress) -> Result<bool, Failure> {
+    /// Makes the next upload or change that is due.
+    async fn step(&self, progress: &mut Progress) -> Result<Step, Failure> {
         // In this order: the log is never ahead of the settings and the state that are read after it.
         let config = self.partition.settings().topic.clone();
-        let (log, state) = (self.log()?, self.partition.tier());
+        let log = self.log()?;
+        let state = self.partition.tier();
         self.partition.follow_tier_start();
+
         if let Some(op) = self.change_without_upload(&config, &log, state.as_deref()) {
             if matches!(op, TierOp::Clear { .. })
                 && !config.tier.is_turned_off
                 && !self.tier.recent_survey().await?.is_disabled_everywhere(self.partition.id.topic_id)
             {
                 // Only this broker's file may lack a setting.
-                return Ok(false);
+                return Ok(Step::Idle);
             }
             self.skipped_end.store(0, Ordering::Relaxed);
-            return self.commit(op).await.map(|()| true);
+            self.commit(op).await?;
+            return Ok(Step::Advanced);
         }
-        let Some(state) = state else { return Ok(false) };
+        let Some(state) = state else { return Ok(Step::Idle) };
+
+        // Neither the log nor the tier has the records between them. The store is searched for them once in a generation.
         if log.start > state.end() && progress.searched != Some(state.generation) && self.tier.may_write() {
             self.find_lost_objects(&state, &log).await?;
             progress.searched = Some(state.generation);
-            return Ok(true);
+            return Ok(Step::Advanced);
         }
+
         if !config.tier.uploads {
-            return Ok(false);
+            return Ok(Step::Idle);
         }
-        let limit = self.eligible_end(&config, &state).await?.min(log.last_stable);
-        let base = self.upload_start(Some(&state), &log);
+        self.upload_if_due(progress, &config, &state, &log).await
+    }
+
+    /// Uploads the waiting records if they are due, or the whole log if its backup has to be replaced.
+    async fn upload_if_due(
+        &self,
+        progress: &mut Progress,
+        config: &TopicConfig,
+        state: &TierState,
+        log: &Uploadable,
+    ) -> Result<Step, Failure> {
+        let limit = self.eligible_end(config, state).await?.min(log.last_stable);
+        let base = self.upload_start(Some(state), log);
+
+        // The lag counts the bytes that arrive, so those from before this leader are measured once.
         if !progress.is_backlog_measured {
             let size = self.partition.stretches_from(base).await?.iter().map(|stretch| stretch.bytes).sum();
-            (lock(&self.lag).bytes, progress.is_backlog_measured) = (size, true);
+            lock(&self.lag).bytes = size;
+            progress.is_backlog_measured = true;
         }
         progress.has_caught_up |= log.high_watermark <= base;
-        let (age, bytes) = self.lag();
-        let is_due = limit > base
-            && (!progress.has_caught_up
-                || age + self.pause() >= self.tier.upload_interval()
-                || self.tier.is_flush_requested_for(age)
-                || bytes >= self.tier.object_bytes_max as u64);
+        let backlog = self.lag();
+        let is_due = limit > base && (!progress.has_caught_up || self.is_due(&backlog));
+
         if self.tier.store.settings().location.is_none() && is_due {
             return Err(TierError::NoStore.into());
         }
-        if !self.tier.may_write() || self.stable_end(&state, &log) < state.end() {
-            return Ok(false);
+        if !self.tier.may_write() || self.stable_end(state, log) < state.end() {
+            return Ok(Step::Idle);
         }
+
         let is_backup = config.cleanup.compact && state.readable().is_none();
-        let end = if self.needs_full_upload(progress, &state, &log, is_backup, is_due).await? {
-            self.upload_full_log(&state, is_backup).await?
+        let purpose = if is_backup { Purpose::Backup } else { Purpose::Reading };
+        let end = if self.needs_full_upload(progress, state, log, purpose, is_due).await? {
+            self.upload_full_log(state, purpose).await?
         } else if is_due {
             // Another replica may have the records. A compacted log could lose a tombstone or a marker with them.
             if !is_backup && !log.has_other_replicas && self.skip_damage(base).await? {
-                return Ok(true);
+                return Ok(Step::Advanced);
             }
-            self.append(progress, &state, base..limit, is_backup).await?
+            self.append(progress, state, base..limit, purpose).await?
         } else {
             None
         };
+
         progress.has_caught_up |= end >= Some(limit);
-        Ok(end.is_some())
+        Ok(if end.is_some() { Step::Advanced } else { Step::Idle })
+    }
+
+    /// Whether the waiting records would be too old at the next check, are wanted by a flush, or fill an object.
+    fn is_due(&self, backlog: &Backlog) -> bool {
+        backlog.age + self.pause() >= self.tier.upload_interval()
+            || self.tier.is_flush_requested_for(backlog.age)
+            || backlog.bytes >= self.tier.object_bytes_max as u64
     }
 
     /// The change that turns the tier on or off for the partition, or follows a deletion that the tier does not know.
@@ -174,6 +228,7 @@ impl PartitionLeader {
         let start = TierOp::Start { offset: log.start, position: None };
         let Some(state) = state else { return config.tier.is_enabled.then_some(start) };
         let generation = state.generation;
+
         // A backup that is not kept current would bring deleted keys back.
         let is_unwanted =
             |head: &Head| config.tier.is_turned_off || head.is_backup && !config.tier.is_enabled;
@@ -204,39 +259,43 @@ impl PartitionLeader {
         progress: &mut Progress,
         state: &TierState,
         log: &Uploadable,
-        is_backup: bool,
+        purpose: Purpose,
         is_due: bool,
     ) -> Result<bool, Failure> {
+        let is_backup = purpose == Purpose::Backup;
         let Some(head) = state.head.as_ref().filter(|head| head.is_backup) else {
             return Ok(is_backup && is_due);
         };
-        // The backup may have missed a tombstone.
+
+        // The backup is no longer wanted as one, may have missed a tombstone, or is another cluster's.
         if !is_backup
             || log.removals.exact_from > state.end()
             || head.page.object.cluster != self.tier.cluster_id
         {
             return Ok(true);
         }
-        if is_due && progress.manifest.as_ref().is_none_or(|(id, _)| *id != head.page.object) {
+
+        // A backup whose newest object is lost cannot be continued.
+        if is_due && progress.manifest_after(&head.page.object).is_none() {
             match self.tier.reader.footer(&self.directory(state), &head.page.object).await {
                 Err(e) if e.is_lost_object() => return Ok(true),
                 read => drop(read?),
             }
         }
+
+        // Compaction shrinks the log, but not its backup. Without new records, the two are compared once in an interval.
         if !is_due && progress.compared.is_some_and(|at| at.elapsed() < self.tier.upload_interval()) {
             return Ok(false);
         }
         progress.compared = Some(Instant::now());
+
         // The log lacks the empty batches at the starts of epochs.
         let size = self.partition.size_bytes().max(1 << 10);
-        let objects = progress
-            .manifest
-            .as_ref()
-            .filter(|(id, _)| *id == head.page.object)
-            .map_or(0, |(_, it)| it.objects());
+        let objects = progress.manifest_after(&head.page.object).map_or(0, |manifest| manifest.objects());
         let objects_max =
             BACKUP_OBJECTS_MAX + size / BACKUP_OBJECT_BYTES.min(self.tier.object_bytes_max) as u64;
         let is_wasteful = state.bytes() > BACKUP_GROWTH_MAX * size || is_due && objects >= objects_max;
+
         // An upload of the whole log would fail at the damage, and hold back the new records.
         Ok(is_wasteful && self.partition.damaged_offsets().await?.is_empty())
     }
@@ -247,26 +306,21 @@ impl PartitionLeader {
         progress: &mut Progress,
         state: &TierState,
         offsets: std::ops::Range<Offset>,
-        is_backup: bool,
+        purpose: Purpose,
     ) -> Result<Option<Offset>, Failure> {
+        let is_backup = purpose == Purpose::Backup;
         let page = state.head.as_ref().map(|head| &head.page);
-        let earlier = match (page, &progress.manifest) {
-            (None, _) => Manifest::default(),
-            (Some(page), Some((id, manifest))) if *id == page.object => manifest.continued(state.start),
-            (Some(page), _) => match self.tier.reader.expand(&self.directory(state), page).await {
-                Ok(manifest) => manifest.continued(state.start),
-                // The earlier records can be read again when the object is back.
-                Err(e) if e.is_lost_object() => Manifest(vec![page.clone()]),
-                Err(e) => return Err(e.into()),
-            },
-        };
-        let (position, generation) = (page.map_or(0, |page| page.extent.end_position), state.generation);
+        let earlier = self.earlier_objects(progress, state).await?;
+        let position = page.map_or(0, |page| page.extent.end_position);
+        let generation = state.generation;
         let next = NextObject { base: offsets.start, position, earlier, generation, is_backup };
+
         let wanted_bytes = if progress.was_full { u64::MAX } else { lock(&self.lag).bytes };
         let Some((mut id, mut footer)) = self.upload_object(state, next, offsets.end, wanted_bytes).await?
         else {
             return Ok(None);
         };
+
         // The commit of group offsets waits for up to an interval, so it covers all that are due.
         while self.has_group_offsets()
             && id.end < offsets.end
@@ -276,13 +330,18 @@ impl PartitionLeader {
         {
             (id, footer) = object;
         }
+
+        // A backup that lacks a tombstone would bring a deleted key back.
         if is_backup && self.log()?.removals.exact_from > offsets.start {
             return Err(stale("compaction has removed tombstones meanwhile"));
         }
+
+        // Retention may have advanced the start of the committed page, which must not move back.
         let Some(mut head) = Head::of(&id, &footer) else { return Ok(None) };
         let extent = &mut head.page.extent;
         extent.base_position = extent.base_position.max(page.map_or(0, |page| page.extent.base_position));
         self.commit_upload(generation, head).await?;
+
         let mut lag = lock(&self.lag);
         lag.bytes = lag.bytes.saturating_sub(footer.extent.end_position - position);
         progress.was_full = id.end < offsets.end;
@@ -290,10 +349,29 @@ impl PartitionLeader {
         Ok(Some(id.end))
     }
 
+    /// The committed objects, which the next one lists.
+    async fn earlier_objects(&self, progress: &Progress, state: &TierState) -> Result<Manifest, Failure> {
+        let Some(Head { page, .. }) = &state.head else { return Ok(Manifest::default()) };
+        if let Some(manifest) = progress.manifest_after(&page.object) {
+            return Ok(manifest.continued(state.start));
+        }
+
+        match self.tier.reader.expand(&self.directory(state), page).await {
+            Ok(manifest) => Ok(manifest.continued(state.start)),
+            // The earlier records can be read again when the object is back.
+            Err(e) if e.is_lost_object() => Ok(Manifest(vec![page.clone()])),
+            Err(e) => Err(e.into()),
+        }
+    }
+
     /// Uploads the whole log, and commits it in place of what the tier has. Returns its end.
-    async fn upload_full_log(&self, state: &TierState, is_backup: bool) -> Result<Option<Offset>, Failure> {
+    async fn upload_full_log(&self, state: &TierState, purpose: Purpose) -> Result<Option<Offset>, Failure> {
         let _hold = self.partition.hold_compaction();
-        let (before, generation, size) = (self.log()?, state.generation, self.partition.size_bytes());
+        let before = self.log()?;
+        let generation = state.generation;
+        let size = self.partition.size_bytes();
+
+        // Each object lists those before it, so only the last one is committed.
         let mut last: Option<(ObjectId, Footer)> = None;
         loop {
             let next = match &last {
@@ -302,20 +380,24 @@ impl PartitionLeader {
                     position: 0,
                     earlier: Manifest::default(),
                     generation,
-                    is_backup,
+                    is_backup: purpose == Purpose::Backup,
                 },
                 Some((id, footer)) => NextObject::after(id, footer, 0),
             };
+
             // Compaction may remove values in favour of any later record, so the upload continues to the newest.
             let limit = self.stable_end(state, &self.log()?);
             let Some(object) = self.upload_object(state, next, limit, size).await? else { break };
-            if last.insert(object).0.end >= limit {
+            let (id, _) = last.insert(object);
+            if id.end >= limit {
                 break;
             }
         }
+
         if self.log()?.removals != before.removals {
             return Err(stale("compaction has removed tombstones meanwhile"));
         }
+
         let Some(head) = last.and_then(|(id, footer)| Head::of(&id, &footer)) else { return Ok(None) };
         let end = head.page.extent.end;
         self.commit_upload(generation, head).await?;
@@ -336,7 +418,7 @@ impl PartitionLeader {
     async fn upload_object(
         &self,
         state: &TierState,
-        NextObject { base, position, earlier, generation, is_backup }: NextObject,
+        next: NextObject,
         limit: Offset,
         wanted_bytes: u64,
     ) -> Result<Option<(ObjectId, Footer)>, Failure> {
@@ -344,45 +426,73 @@ impl PartitionLeader {
         let bytes_max = wanted_bytes.saturating_add(CHUNK_BYTES as u64).min(tier.object_bytes_max as u64);
         let _permits =
             (tier.uploads.acquire().await, tier.upload_memory.acquire_many(bytes_max as u32).await);
-        let (before, mut object) = (self.log()?, ObjectBuilder::new(base, position));
-        while object.extent().end < limit && object.extent().bytes() < bytes_max {
-            let from = object.extent().end;
-            let bytes_left = (bytes_max - object.extent().bytes()) as usize;
-            let pieces = match self.partition.read_for_upload(from, limit, bytes_left.min(CHUNK_BYTES)).await
-            {
-                // The records before the damage are uploaded.
-                Err(ReadError::Damaged(_) | ReadError::Repairing) if from > base && !is_backup => break,
-                read => read?,
-            };
-            tier.upload_rate.admit(pieces.iter().map(|piece| piece.len() as u64).sum()).await;
-            pieces.iter().for_each(|piece| object.push(piece));
-            if object.extent().end == from {
-                break;
-            }
-        }
+
+        let before = self.log()?;
+        let object = self.read_records(&next, limit, bytes_max).await?;
+        let NextObject { base, earlier, generation, is_backup, .. } = next;
         let end = object.extent().end;
         if end == base {
             return Ok(None);
         }
+
         let (mut aborted, log_state) = self.partition.footer_state(base, end);
+        // Only a restored linked log is uploaded beyond its last stable offset (see `stable_end`). The outcome of its open
+        // transactions is in the footer that it was restored from.
         if let Some(head) = state.head.as_ref().filter(|_| before.last_stable < end) {
-            // See `stable_end`.
             let restored = tier.reader.footer(&self.directory(state), &head.page.object).await?;
-            aborted.retain(|it| it.last_offset < state.end());
+            aborted.retain(|txn| txn.last_offset < state.end());
             aborted.extend(
-                restored.aborted.iter().filter(|it| it.first_offset < end && it.last_offset >= state.end()),
+                restored
+                    .aborted
+                    .iter()
+                    .filter(|txn| txn.first_offset < end && txn.last_offset >= state.end()),
             );
         }
         // This also shows that all was read from a leader's log. A backup needs only the transactions that span its end.
         if self.log()?.aborted_removals != before.aborted_removals && !is_backup {
             return Err(stale("aborted transactions were removed meanwhile"));
         }
+
         let (parts, footer) = object.finish(aborted, log_state, earlier, is_backup, now_ms());
-        let (size, random) = (parts.iter().map(|part| part.len() as u64).sum(), Uuid::new_v4().as_fields().0);
+        let size = parts.iter().map(|part| part.len() as u64).sum();
+        let random = Uuid::new_v4().as_fields().0;
         let id = ObjectId { cluster: tier.cluster_id.clone(), base, end, generation, random, size };
+
+        // A directory whose volume is not mounted would accept the object, and hide it later.
         tier.check_mounted().await?;
         tier.store.upload(&self.directory(state).object_key(&id), parts).await?;
         tier.check_mounted().await?;
         Ok(Some((id, footer)))
+    }
+
+    /// Reads the records of the next object from the log, at the rate that uploads may have, until `limit` or about `bytes_max`.
+    async fn read_records(
+        &self,
+        next: &NextObject,
+        limit: Offset,
+        bytes_max: u64,
+    ) -> Result<ObjectBuilder, Failure> {
+        let mut object = ObjectBuilder::new(next.base, next.position);
+        while object.extent().end < limit && object.extent().bytes() < bytes_max {
+            let from = object.extent().end;
+            let bytes_left = (bytes_max - object.extent().bytes()) as usize;
+            let pieces = match self.partition.read_for_upload(from, limit, bytes_left.min(CHUNK_BYTES)).await
+            {
+                // The records before the damage are uploaded.
+                Err(ReadError::Damaged(_) | ReadError::Repairing) if from > next.base && !next.is_backup => {
+                    break;
+                }
+                read => read?,
+            };
+
+            self.tier.upload_rate.admit(pieces.iter().map(|piece| piece.len() as u64).sum()).await;
+            for piece in &pieces {
+                object.push(piece);
+            }
+            if object.extent().end == from {
+                break;
+            }
+        }
+        Ok(object)
     }
 }

@@ -133,15 +133,18 @@ impl PartitionCopy {
 
     pub fn update(&self, linked: &LinkedTopic, can_commit: bool) {
         let mut state = lock(&self.state);
-        (state.is_active, state.can_commit, state.source_id) =
-            (linked.state.is_active(), can_commit, linked.source_id);
+        state.is_active = linked.state.is_active();
+        state.can_commit = can_commit;
+        state.source_id = linked.source_id;
         state.source_tombstones = linked.source_tombstones;
         let index = self.partition.id.partition;
         state.aborts =
             linked.aborts.range((index, 0)..=(index, Offset::MAX)).map(|(_, start)| *start).collect();
         if !state.is_active {
-            (state.problem, state.retry_at, state.shorter_since, state.unserved_since) =
-                (None, None, None, None);
+            state.problem = None;
+            state.retry_at = None;
+            state.shorter_since = None;
+            state.unserved_since = None;
         }
         if !state.is_active || !can_commit {
             state.cursor = None;
@@ -207,12 +210,13 @@ impl PartitionCopy {
 
     /// Stops fetching until the copy is opened again, which is tried less often the longer a problem lasts.
     pub fn interrupt(&self, problem: Option<String>) {
-        let (mut state, now) = (lock(&self.state), Instant::now());
+        let mut state = lock(&self.state);
+        let now = Instant::now();
         state.cursor = None;
         if let Some(why) = problem {
             let since = state.problem.as_ref().map_or(now, |(_, since)| *since);
-            (state.problem, state.retry_at) =
-                (Some((why, since)), Some(now + ((now - since) / 2).min(RETRY_MAX)));
+            state.problem = Some((why, since));
+            state.retry_at = Some(now + ((now - since) / 2).min(RETRY_MAX));
         }
     }
 
@@ -252,6 +256,7 @@ impl PartitionCopy {
             Some(_) => return self.interrupt(None),
             None => {}
         }
+
         let Some(log) = self.committed_log() else {
             return;
         };
@@ -259,6 +264,8 @@ impl PartitionCopy {
             Ok(last) => last,
             Err(e) => return self.interrupt(Some(e.to_string())),
         };
+
+        // A new leader has not seen the source yet, so it estimates the age of the copy from its last batch.
         let mut state = lock(&self.state);
         state.last = last;
         let newest_ms = last.map(|last| last.max_timestamp).filter(|ms| *ms > 0);
@@ -266,6 +273,8 @@ impl PartitionCopy {
         state
             .up_to_date_ms
             .get_or_insert_with(|| steady(last_up_to_date_ms(self.created_ms, newest_ms, now_ms())));
+
+        // The copy may have been paused, or have failed, while its last batch was read.
         if state.is_active && state.report.is_none() {
             state.cursor = Some(Cursor {
                 leader,

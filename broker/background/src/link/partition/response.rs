@@ -22,6 +22,7 @@ use crate::link::{markers, rebuilt};
 
 /// How long a source may seem shorter than its copy before the copy fails. That also happens while it elects a leader.
 const SHORTER_LIMIT: Duration = Duration::from_secs(30);
+const OLD_FORMAT_ADVICE: &str = "Raise message.format.version on the source. Once the old records are deleted there, run `chronik link alter --skip-deleted` and `chronik link retry`. Or exclude the topic, and copy it with MirrorMaker.";
 const TOMBSTONES_MISSED: &str = "The copy was behind for longer than delete.retention.ms while the source was compacted, so it may have keys that \
                                  the source has deleted. Delete the topic here to copy it anew.";
 
@@ -32,8 +33,8 @@ impl PartitionCopy {
             return self.source_is_shorter(cursor.end);
         }
         if let Some(current) = lock(&self.state).cursor.as_mut().filter(|current| *current == cursor) {
-            (current.is_verified, current.source_start) =
-                (true, Some(start).filter(|start| *start > cursor.end));
+            current.is_verified = true;
+            current.source_start = Some(start).filter(|start| *start > cursor.end);
         }
     }
 
@@ -42,15 +43,17 @@ impl PartitionCopy {
             "the source ends before offset {end}, where the copy ends: it was truncated or created again"
         );
         let since = *lock(&self.state).shorter_since.get_or_insert_with(Instant::now);
-        match since.elapsed() < SHORTER_LIMIT {
-            true => self.interrupt(Some(format!("In partition {}, {why}.", self.partition.id.partition))),
-            false => self.fail(why, DIVERGED_ADVICE),
+        if since.elapsed() < SHORTER_LIMIT {
+            self.interrupt(Some(format!("In partition {}, {why}.", self.partition.id.partition)));
+        } else {
+            self.fail(why, DIVERGED_ADVICE);
         }
     }
 
     /// Notes that the source has sent no records, although it was this partition's turn. The others come first in the next request.
     pub fn note_empty_response(&self) {
-        let (mut state, now) = (lock(&self.state), Instant::now());
+        let mut state = lock(&self.state);
+        let now = Instant::now();
         if let Some(cursor) = &mut state.cursor {
             cursor.served = Some(now);
             state.unserved_since.get_or_insert(now);
@@ -75,15 +78,21 @@ impl PartitionCopy {
         if new.is_verified || data.high_watermark <= cursor.offset() {
             lock(&self.state).unserved_since = None;
         }
+
+        // Offsets that the source has removed may have held the markers of transactions that are open here.
         let is_adjacent = new.ends.is_some_and(|[first, _]| first.base_offset <= cursor.end);
         let batches = match cursor.source_start {
             Some(start) if !is_adjacent => self.skip_to(start, copier, cursor, &new),
-            _ => markers::add_missing_aborts(copier, connection, (self, cursor), &new, &data).await?,
+            _ => markers::add_missing_aborts(copier, connection, self, cursor, &new, &data).await?,
         };
-        Ok(match batches.filter(|_| self.is_current(copier, cursor)) {
-            Some(batches) => self.append(copier, cursor, &data, &new, batches).await,
-            None => None,
-        })
+
+        // The link may have been paused during the steps above.
+        match batches {
+            Some(batches) if self.is_current(copier, cursor) => {
+                Ok(self.append(copier, cursor, &data, &new, batches).await)
+            }
+            _ => Ok(None),
+        }
     }
 
     /// Whether what was fetched for `cursor` is still wanted.
@@ -108,28 +117,48 @@ impl PartitionCopy {
         new: &NewBatches,
         batches: Bytes,
     ) -> Option<Confirmation> {
-        let (bytes, mut durable) = (batches.len() as u64, None);
+        let bytes = batches.len() as u64;
+        let mut durable = None;
         if !batches.is_empty() {
             if self.may_lack_tombstone(cursor, new) && !self.ensure_warning(TOMBSTONES_MISSED) {
                 return None;
             }
-            let appended = self.partition.append_copied(self.epoch, batches).await;
-            durable = appended
-                .inspect_err(|e| {
-                    self.interrupt(Some(format!("The copied records cannot be stored here: {e}.")))
-                })
-                .ok()?;
+            match self.partition.append_copied(self.epoch, batches).await {
+                Ok(confirmation) => durable = confirmation,
+                Err(e) => {
+                    self.interrupt(Some(format!("The copied records cannot be stored here: {e}.")));
+                    return None;
+                }
+            }
         }
+
         copier.copied_bytes.fetch_add(bytes, std::sync::atomic::Ordering::Relaxed);
+        self.advance_cursor(copier, cursor, data, new, bytes);
+        durable
+    }
+
+    /// Notes that `new` was appended, with this many bytes, and what the source's answer says about the lag.
+    fn advance_cursor(
+        &self,
+        copier: &Copier,
+        cursor: &Cursor,
+        data: &PartitionData,
+        new: &NewBatches,
+        bytes: u64,
+    ) {
         let mut state = lock(&self.state);
         let mut next = Cursor { is_verified: true, source_start: None, ..cursor.clone() };
         if let Some([first, last]) = new.ends {
-            (next.end, next.last, next.served) = (last.next_offset(), Some(last), Some(Instant::now()));
+            next.end = last.next_offset();
+            next.last = Some(last);
+            next.served = Some(Instant::now());
             state.last = Some(last);
             state.bytes_per_offset = bytes as f64 / (next.end - first.base_offset) as f64;
             state.newest_ms =
                 state.newest_ms.max((last.max_timestamp > 0).then(|| steady(last.max_timestamp)));
         }
+
+        // An empty copy has no records whose tombstones it could miss, and begins where the source does.
         if cursor.end == 0 {
             state.up_to_date_ms = Some(steady_ms());
         }
@@ -138,10 +167,11 @@ impl PartitionCopy {
                 state.delete_below.max(data.log_start_offset).max(cursor.source_start.unwrap_or(0));
         }
         state.observe_source_end(next.end, data.high_watermark);
+
+        // If the copy was interrupted during the append, it stays so.
         if state.cursor.as_ref() == Some(cursor) {
             state.cursor = Some(next);
         }
-        durable
     }
 
     /// The batches that continue the log; `None` if the answer does not show that the source continues it.
@@ -151,7 +181,10 @@ impl PartitionCopy {
             // The source has no records, and the log can only grow by a batch.
             fetched = empty_batch(data.high_watermark - 1, self.epoch).into();
         }
+
         let mut selected = new_batches(&fetched, cursor.end, cursor.last.as_ref());
+
+        // Some servers rebuild their batches for each fetch, so one that differs may still have the same records.
         if matches!(selected, Err(Mismatch::Differs(_)))
             && self.partition.copied_log(self.epoch)?.start < cursor.end
         {
@@ -162,28 +195,28 @@ impl PartitionCopy {
                     new_batches(&rest, cursor.end, None).map(|new| NewBatches { is_verified: true, ..new });
             }
         }
+
+        let partition = self.partition.id.partition;
         match selected {
-            Ok(new) if new.is_verified || cursor.is_verified && data.high_watermark >= cursor.end => return Some(new),
-            // After a restart, the source's high watermark stays behind for as long as it has too few replicas.
-            Ok(_) if data.high_watermark < cursor.end => self.interrupt(Some(format!(
-                "In partition {}, the source shows fewer records than the copy has. It has too few replicas in sync, or was truncated.",
-                self.partition.id.partition
-            ))),
-            // The response was full before this partition's batch.
-            Ok(_) => {}
-            Err(e @ Mismatch::Differs(_)) => self.fail(format_args!("{e}: it was truncated or created again"), DIVERGED_ADVICE),
-            Err(e @ Mismatch::OldFormat(..)) => self.fail(
-                e,
-                "Raise message.format.version on the source. Once the old records are deleted there, run `chronik link alter --skip-deleted` and `chronik link retry`. Or exclude the topic, and copy it with MirrorMaker.",
-            ),
-            Err(e @ Mismatch::Damaged(_)) => self.interrupt(Some(format!("In partition {}, {e}.", self.partition.id.partition))),
-        }
+    Ok(new) if new.is_verified || cursor.is_verified && data.high_watermark >= cursor.end => return Some(new),
+    // After a restart, the source's high watermark stays behind for as long as it has too few replicas.
+    Ok(_) if data.high_watermark < cursor.end => self.interrupt(Some(format!(
+        "In partition {partition}, the source shows fewer records than the copy has. It has too few replicas in sync, or was truncated."
+    ))),
+    // The response was full before this partition's batch.
+    Ok(_) => {}
+    Err(e @ Mismatch::Differs(_)) => self.fail(format_args!("{e}: it was truncated or created again"), DIVERGED_ADVICE),
+    Err(e @ Mismatch::OldFormat(..)) => self.fail(e, OLD_FORMAT_ADVICE),
+    Err(e @ Mismatch::Damaged(_)) => self.interrupt(Some(format!("In partition {partition}, {e}."))),
+}
         None
     }
 
-    /// The batches to append if the source's log begins after the end of the copy.
+    /// The batches to append if the source's log begins after the end of the copy. `None` if the copy fails, or a warning has to be stored first.
     fn skip_to(&self, start: Offset, copier: &Copier, cursor: &Cursor, new: &NewBatches) -> Option<Bytes> {
         let [first, _] = new.ends?;
+
+        // The source may delete its backlog, the records before `first_offset`, without waiting for the copy. The others are a loss.
         let is_backlog = cursor.end == 0 || copier.follows_retention && self.first_offset != Offset::MAX;
         let needed = if is_backlog { self.first_offset.max(cursor.end) } else { cursor.end };
         let is_loss = start.min(first.base_offset) > needed;
@@ -192,16 +225,19 @@ impl PartitionCopy {
             if is_loss { needed } else { cursor.end },
             start - 1
         );
+
         // The markers of open transactions may be among them.
         let markers = self.partition.abort_markers();
         if is_loss && !copier.spec.skip_deleted {
             let name = &copier.name;
             self.fail(why, &format!("To continue without them, run `chronik link alter {name} --skip-deleted` and `chronik link retry {name}`."));
             return None;
-        } else if markers.len() as i64 > first.base_offset - cursor.end {
+        }
+        if markers.len() as i64 > first.base_offset - cursor.end {
             self.fail(format_args!("{why}, and the outcome of transactions is unknown"), DIVERGED_ADVICE);
             return None;
         }
+
         // The warning is recorded first, so that no crash can lose it.
         if is_loss && lock(&self.state).skips_from.replace(needed) != Some(needed) {
             let aborted = if markers.is_empty() {
@@ -215,6 +251,8 @@ impl PartitionCopy {
             lock(&self.state).report = Some(LinkReport::Warning(warning));
             return None;
         }
+
+        // The open transactions are aborted in the skipped offsets.
         let mut batches = Vec::new();
         for (offset, marker) in (cursor.end..).zip(markers) {
             let mut batch = marker.batch(now_ms());
@@ -227,7 +265,8 @@ impl PartitionCopy {
 
     /// Whether the source may have removed the tombstone of a record that the copy has.
     fn may_lack_tombstone(&self, cursor: &Cursor, new: &NewBatches) -> bool {
-        let (source, state) = (self.source_compaction(), lock(&self.state));
+        let source = self.source_compaction();
+        let state = lock(&self.state);
         let horizon_ms = state.source_tombstones.observe(source, now_ms()).horizon_ms(now_ms());
         let is_late =
             state.up_to_date_ms.zip(horizon_ms).is_some_and(|(ms, horizon_ms)| ms < steady(horizon_ms));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, ensure};
-use chronik_client::error_name;
+use chronik_client::{Connection, error_name};
 use chronik_core::link::Filters;
 use chronik_peer::message::link::GroupOffset;
 use kafka_protocol::error::ResponseError;
@@ -57,7 +57,8 @@ impl SourceOffsets {
         &mut self,
         group: &str,
         topic: &str,
-        (partition, code): (i32, i16),
+        partition: i32,
+        code: i16,
         offset: i64,
         metadata: Option<&str>,
     ) {
@@ -82,12 +83,77 @@ impl SourceOffsets {
     }
 }
 
+/// Reads all offsets of these groups with a request for each, for a coordinator before Kafka 3.0.
+async fn fetch_one_by_one(
+    coordinator: &mut Connection,
+    request: &OffsetFetchRequest,
+    groups: &[GroupId],
+    offsets: &mut SourceOffsets,
+) -> Result<()> {
+    for group in groups {
+        let request = request.clone().with_group_id(group.clone()).with_topics(None);
+        let response = coordinator.call_in(VersionRange { min: 2, max: STABLE_FROM }, &request).await?;
+
+        offsets.check(group, response.error_code);
+        for topic in &response.topics {
+            for p in &topic.partitions {
+                let metadata = p.metadata.as_ref().map(StrBytes::as_str);
+                offsets.add(
+                    group,
+                    &topic.name,
+                    p.partition_index,
+                    p.error_code,
+                    p.committed_offset,
+                    metadata,
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Like [`fetch_one_by_one`], with many groups in a request. Its response has other types with the same fields.
+async fn fetch_batched(
+    coordinator: &mut Connection,
+    request: &OffsetFetchRequest,
+    groups: &[GroupId],
+    offsets: &mut SourceOffsets,
+) -> Result<()> {
+    let all_of =
+        |group: &GroupId| OffsetFetchRequestGroup::default().with_group_id(group.clone()).with_topics(None);
+    for groups in groups.chunks(GROUPS_MAX) {
+        let request = request.clone().with_groups(groups.iter().map(all_of).collect());
+
+        for group in coordinator.call(&request).await?.groups {
+            let id = &group.group_id;
+            offsets.check(id, group.error_code);
+            for topic in &group.topics {
+                for p in &topic.partitions {
+                    let metadata = p.metadata.as_ref().map(StrBytes::as_str);
+                    offsets.add(
+                        id,
+                        &topic.name,
+                        p.partition_index,
+                        p.error_code,
+                        p.committed_offset,
+                        metadata,
+                    );
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
 impl SourceClient {
+    /// Lists the groups that the link selects. Each broker lists those that it coordinates.
     pub async fn groups(&mut self, topology: &Topology, filters: &Filters) -> Result<Groups> {
         let mut groups = Groups::default();
         if self.spec.groups.is_empty() {
             return Ok(groups);
         }
+
+        // Nobody would list the groups of a partition without a leader.
         if let Some(Ok(offsets)) = topology.topics.get(chronik_core::internal_topics::OFFSETS_TOPIC) {
             ensure!(
                 offsets.partitions.values().all(Option::is_some),
@@ -95,6 +161,7 @@ impl SourceClient {
             );
         }
         groups.may_be_incomplete = self.may_hide_groups().await?;
+
         for id in topology.brokers.keys() {
             let response = self.broker(*id).await?.call(&ListGroupsRequest::default()).await?;
             ensure!(
@@ -102,13 +169,15 @@ impl SourceClient {
                 "its broker {id} answers ListGroups with {}",
                 error_name(response.error_code)
             );
+
             for group in response.groups.into_iter().filter(|group| filters.has_group(&group.group_id)) {
                 if !["Empty", "Dead"].contains(&&*group.group_state) {
                     groups.in_use.insert(group.group_id.to_string());
                 }
-                match &*group.protocol_type == "share" {
-                    true => groups.share_groups.push(group.group_id.to_string()),
-                    false => groups.of_consumers.entry(*id).or_default().push(group.group_id),
+                if &*group.protocol_type == "share" {
+                    groups.share_groups.push(group.group_id.to_string());
+                } else {
+                    groups.of_consumers.entry(*id).or_default().push(group.group_id);
                 }
             }
         }
@@ -124,16 +193,15 @@ impl SourceClient {
         topics: BTreeMap<String, Vec<i32>>,
         offsets: &mut SourceOffsets,
     ) -> Result<()> {
-        let (any, id) = (
-            topology.brokers.keys().next().context("it lists no brokers")?,
-            StrBytes::from(group.to_owned()),
-        );
+        let any = topology.brokers.keys().next().context("it lists no brokers")?;
+        let id = StrBytes::from(group.to_owned());
         let find = FindCoordinatorRequest::default().with_key(id.clone());
         let found = self.broker(*any).await?.call_in(VersionRange { min: 0, max: 3 }, &find).await?;
         if found.error_code != 0 {
             offsets.check(group, found.error_code);
             return Ok(());
         }
+
         let named = topics.iter().map(|(topic, partitions)| {
             OffsetFetchRequestTopic::default()
                 .with_name(topic_name(topic))
@@ -144,6 +212,7 @@ impl SourceClient {
         let coordinator = self.broker(found.node_id.0).await?;
         let response = coordinator.call_in(VersionRange { min: 2, max: STABLE_FROM }, &request).await?;
         offsets.check(group, response.error_code);
+
         for topic in response.topics.iter().filter(|_| response.error_code == 0) {
             let absent = topic.partitions.iter().filter(|p| p.error_code == 0 && p.committed_offset < 0);
             offsets.deleted.entry(group.to_owned()).or_default().extend(absent.map(|p| GroupOffset {
@@ -167,53 +236,18 @@ impl SourceClient {
             self.groups(topology, filters).await?;
         let mut offsets =
             SourceOffsets { share_groups, in_use, may_be_incomplete, ..SourceOffsets::default() };
+
         for (id, groups) in of_consumers {
             let coordinator = self.broker(id).await?;
             let newest = coordinator.offered(ApiKey::OffsetFetch).map_or(0, |versions| versions.max);
             let request = OffsetFetchRequest::default().with_require_stable(stable && newest >= STABLE_FROM);
             if newest < BATCHED_FROM {
-                for group in groups {
-                    let request = request.clone().with_group_id(group.clone()).with_topics(None);
-                    let response =
-                        coordinator.call_in(VersionRange { min: 2, max: STABLE_FROM }, &request).await?;
-                    offsets.check(&group, response.error_code);
-                    for topic in &response.topics {
-                        for p in &topic.partitions {
-                            let metadata = p.metadata.as_ref().map(StrBytes::as_str);
-                            offsets.add(
-                                &group,
-                                &topic.name,
-                                (p.partition_index, p.error_code),
-                                p.committed_offset,
-                                metadata,
-                            );
-                        }
-                    }
-                }
-                continue;
-            }
-            for groups in groups.chunks(GROUPS_MAX) {
-                let all_of = |group: &GroupId| {
-                    OffsetFetchRequestGroup::default().with_group_id(group.clone()).with_topics(None)
-                };
-                let request = request.clone().with_groups(groups.iter().map(all_of).collect());
-                for group in coordinator.call(&request).await?.groups {
-                    offsets.check(&group.group_id, group.error_code);
-                    for topic in &group.topics {
-                        for p in &topic.partitions {
-                            let metadata = p.metadata.as_ref().map(StrBytes::as_str);
-                            offsets.add(
-                                &group.group_id,
-                                &topic.name,
-                                (p.partition_index, p.error_code),
-                                p.committed_offset,
-                                metadata,
-                            );
-                        }
-                    }
-                }
+                fetch_one_by_one(coordinator, &request, &groups, &mut offsets).await?;
+            } else {
+                fetch_batched(coordinator, &request, &groups, &mut offsets).await?;
             }
         }
+
         // The order of an answer is arbitrary, and a promotion compares them.
         for of_group in offsets.committed.values_mut() {
             of_group.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));

@@ -69,6 +69,15 @@ pub(super) enum Position {
     StableEnd,
 }
 
+/// Asks where a leader epoch of a partition ends.
+pub(super) struct EpochQuery<'a> {
+    pub topic: &'a str,
+    pub partition: i32,
+    pub epoch: i32,
+    /// The leader refuses to answer in another epoch.
+    pub current_epoch: i32,
+}
+
 pub(super) fn topic_name(name: &str) -> TopicName {
     TopicName(name.to_owned().into())
 }
@@ -151,17 +160,20 @@ pub(super) async fn list_offsets(
     mut partitions: Vec<(&str, i32, i32)>,
     position: Position,
 ) -> Result<Offsets> {
+    // These special timestamps are Kafka's names for the positions.
+    let timestamp = match position {
+        Position::LocalStart => -4,
+        Position::Start => -2,
+        Position::End | Position::StableEnd => -1,
+    };
+
     partitions.sort_unstable();
     let topics = partitions.chunk_by(|one, next| one.0 == next.0).map(|of_topic| {
         let partitions = of_topic.iter().map(|(_, index, epoch)| {
             ListOffsetsPartition::default()
                 .with_partition_index(*index)
                 .with_current_leader_epoch(*epoch)
-                .with_timestamp(match position {
-                    Position::LocalStart => -4,
-                    Position::Start => -2,
-                    Position::End | Position::StableEnd => -1,
-                })
+                .with_timestamp(timestamp)
         });
         ListOffsetsTopic::default().with_name(topic_name(of_topic[0].0)).with_partitions(partitions.collect())
     });
@@ -169,6 +181,7 @@ pub(super) async fn list_offsets(
         .with_replica_id(BrokerId(-1))
         .with_isolation_level((position == Position::StableEnd).into())
         .with_topics(topics.collect());
+
     let mut offsets = Offsets::new();
     for topic in connection.call(&request).await?.topics {
         for found in topic.partitions {
@@ -181,8 +194,12 @@ pub(super) async fn list_offsets(
 
 impl Topology {
     fn of(response: MetadataResponse) -> Topology {
-        let brokers: BTreeMap<i32, Arc<str>> =
-            response.brokers.iter().map(|it| (it.node_id.0, address(&it.host, it.port).into())).collect();
+        let brokers: BTreeMap<i32, Arc<str>> = response
+            .brokers
+            .iter()
+            .map(|broker| (broker.node_id.0, address(&broker.host, broker.port).into()))
+            .collect();
+
         let topics = response.topics.into_iter().filter_map(|topic| {
             let partitions = topic.partitions.iter().map(|p| {
                 let leader = |address: &Arc<str>| Leader {
@@ -208,7 +225,7 @@ impl Topology {
     /// The leader of a partition, if its topic still has this id.
     pub fn leader(&self, topic: &str, id: Option<Uuid>, partition: i32) -> Result<Leader, TopicError> {
         let unknown = ResponseError::UnknownTopicOrPartition;
-        let topic = self.topics.get(topic).map_or(Err(unknown), |it| it.as_ref().map_err(|e| *e));
+        let topic = self.topics.get(topic).map_or(Err(unknown), |found| found.as_ref().map_err(|e| *e));
         let topic = topic.map_err(|error| refusal(error, "Describe"))?;
         if topic.id.zip(id).is_some_and(|(now, then)| now != then) {
             return Err(TopicError::Recreated);
@@ -292,9 +309,12 @@ impl SourceClient {
         let cluster = self.client().await?.cluster(Some(&[])).await?;
         self.check_cluster_id(cluster.id.as_deref())?;
         self.known = cluster.brokers.values().map(|broker| broker.address.clone()).collect();
+
         let named = |name: &str| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
         let topics = topics.map(|topics| topics.into_iter().map(named).collect());
         let request = MetadataRequest::default().with_topics(topics).with_allow_auto_topic_creation(false);
+
+        // The brokers take turns. If this one fails, any other will do.
         self.turn += 1;
         let id = cluster
             .brokers
@@ -309,12 +329,12 @@ impl SourceClient {
         Ok(Topology::of(response))
     }
 
-    /// Asks a leader where epochs end. Partitions are given by topic, index, that epoch and the current one. Each end comes
+    /// Asks a leader where epochs end. Each end comes
     /// with its epoch, which is an earlier one if the leader lacks the requested epoch. Empty before Kafka 2.3.
     pub async fn epoch_ends(
         &mut self,
         leader: i32,
-        partitions: &[(&str, i32, i32, i32)],
+        partitions: &[EpochQuery<'_>],
     ) -> Result<Offsets<(i32, Offset)>> {
         // Earlier versions are only for brokers.
         const VERSIONS: VersionRange = VersionRange { min: 3, max: 4 };
@@ -326,27 +346,30 @@ impl SourceClient {
         if connection.offered(ApiKey::OffsetForLeaderEpoch).is_none_or(|offered| offered.max < VERSIONS.min) {
             return Ok(ends);
         }
-        let topics = partitions.chunk_by(|one, next| one.0 == next.0).map(|of_topic| {
-            let partitions = of_topic.iter().map(|(_, index, epoch, current)| {
+
+        let topics = partitions.chunk_by(|one, next| one.topic == next.topic).map(|of_topic| {
+            let partitions = of_topic.iter().map(|query| {
                 OffsetForLeaderPartition::default()
-                    .with_partition(*index)
-                    .with_leader_epoch(*epoch)
-                    .with_current_leader_epoch(*current)
+                    .with_partition(query.partition)
+                    .with_leader_epoch(query.epoch)
+                    .with_current_leader_epoch(query.current_epoch)
             });
             OffsetForLeaderTopic::default()
-                .with_topic(topic_name(of_topic[0].0))
+                .with_topic(topic_name(of_topic[0].topic))
                 .with_partitions(partitions.collect())
         });
         let request = OffsetForLeaderEpochRequest::default()
             .with_replica_id(BrokerId(-1))
             .with_topics(topics.collect());
+
         for topic in connection.call_in(VERSIONS, &request).await?.topics {
-            ends.extend(topic.partitions.iter().map(|it| {
-                (
-                    (topic.topic.to_string(), it.partition),
-                    offset_or_refusal(it.end_offset, it.error_code).map(|end| (it.leader_epoch, end)),
-                )
-            }));
+            for found in &topic.partitions {
+                let end = offset_or_refusal(found.end_offset, found.error_code);
+                ends.insert(
+                    (topic.topic.to_string(), found.partition),
+                    end.map(|end| (found.leader_epoch, end)),
+                );
+            }
         }
         Ok(ends)
     }
@@ -370,7 +393,7 @@ impl SourceClient {
         Ok(response
             .responses
             .into_iter()
-            .filter_map(|mut it| Some((it.topic.to_string(), it.partitions.pop()?)))
+            .filter_map(|mut topic| Some((topic.topic.to_string(), topic.partitions.pop()?)))
             .collect())
     }
 
@@ -385,11 +408,12 @@ impl SourceClient {
         for name in topics {
             let Some(Ok(topic)) = topology.topics.get(*name) else { continue };
             for (index, leader) in &topic.partitions {
-                leader.iter().for_each(|leader| {
-                    by_leader.entry(leader.id).or_default().push((name, *index, leader.epoch))
-                });
+                if let Some(leader) = leader {
+                    by_leader.entry(leader.id).or_default().push((name, *index, leader.epoch));
+                }
             }
         }
+
         let mut offsets = Offsets::new();
         for (id, partitions) in by_leader {
             offsets.extend(list_offsets(self.broker(id).await?, partitions, position).await?);

@@ -21,6 +21,7 @@ use super::{Offsets, Position, SourceClient, Topology, refusal};
 const TOPICS_MAX: usize = 500;
 /// How often a refused request is repeated. The source may log each refusal.
 const ASK_FOR_RIGHTS_EVERY: Duration = Duration::from_secs(30);
+const SETTINGS_MISSING: &str = "The source does not return its settings. Use --settings '' to copy no settings, and set the topic's retention here.";
 
 impl SourceClient {
     /// The topics that `is_wanted` selects, and ACLs and quotas if the link copies any.
@@ -44,39 +45,51 @@ impl SourceClient {
             };
             source.topics.insert(name.clone(), topic);
         }
-        let names = Vec::from_iter(source.topics.keys().map(String::as_str));
-        if self.spec.settings.is_empty() {
-            source.compaction = self.compaction(&names).await?;
-        } else {
-            let mut found = self.settings(&names).await?;
-            for (name, topic) in source.topics.iter_mut().filter(|(_, topic)| topic.settings.is_ok()) {
-                topic.settings = found
-                    .remove(name)
-                    .unwrap_or_else(|| Err("The source does not return its settings. Use --settings '' to copy no settings, and set the topic's retention here.".to_owned()));
-                let compaction = topic.settings.as_deref().ok().and_then(SourceCompaction::of);
-                source.compaction.extend(compaction.map(|it| (name.clone(), it)));
-            }
-        }
+
+        self.read_settings(&mut source).await?;
+
         if !self.spec.acls.is_empty() {
             let acls = self.acls().await;
-            source.acls = self.or_problem(acls, ("ACLs", "Describe"), &mut source.problems);
+            source.acls = self.or_problem(acls, "ACLs", "Describe", &mut source.problems);
         }
         if !self.spec.quotas.is_empty() {
             let quotas = self.quotas().await;
-            source.quotas = self.or_problem(quotas, ("quotas", "DescribeConfigs"), &mut source.problems);
+            source.quotas = self.or_problem(quotas, "quotas", "DescribeConfigs", &mut source.problems);
         }
         Ok(source)
+    }
+
+    /// Adds the topics' settings if the link copies any. How they are compacted is needed in either case.
+    async fn read_settings(&mut self, source: &mut Source) -> Result<()> {
+        let names: Vec<&str> = source.topics.keys().map(String::as_str).collect();
+        if self.spec.settings.is_empty() {
+            source.compaction = self.compaction(&names).await?;
+            return Ok(());
+        }
+
+        let mut found = self.settings(&names).await?;
+        for (name, topic) in source.topics.iter_mut().filter(|(_, topic)| topic.settings.is_ok()) {
+            topic.settings = found.remove(name).unwrap_or_else(|| Err(SETTINGS_MISSING.to_owned()));
+            if let Some(compaction) = topic.settings.as_deref().ok().and_then(SourceCompaction::of) {
+                source.compaction.insert(name.clone(), compaction);
+            }
+        }
+        Ok(())
     }
 
     /// Turns an error into a problem, so that the topics are followed nevertheless.
     fn or_problem<T>(
         &mut self,
         read: Result<Option<T>>,
-        (what, right): (&str, &str),
+        what: &str,
+        right: &str,
         problems: &mut Vec<String>,
     ) -> Option<T> {
         read.unwrap_or_else(|e| {
-            self.client.take_if(|_| !matches!(e.downcast_ref(), Some(ClientError::Refused(_))));
+            // After a refusal, the connections are still usable.
+if !matches!(e.downcast_ref(), Some(ClientError::Refused(_))) {
+    self.client = None;
+}
             problems.push(format!("The source's {what} cannot be read: {e:#}. Allow the link's user {right} on the cluster, or select no {what}."));
             None
         })
@@ -91,10 +104,10 @@ impl SourceClient {
         follows_retention: bool,
         is_new: impl Fn(&str) -> bool,
     ) -> Result<()> {
-        let names = Vec::from_iter(source.topics.keys().map(String::as_str).filter(|name| is_new(name)));
-        let starts = self
-            .offsets(topology, &names, if follows_retention { Position::End } else { Position::Start })
-            .await?;
+        let names: Vec<&str> = source.topics.keys().map(String::as_str).filter(|name| is_new(name)).collect();
+        let position = if follows_retention { Position::End } else { Position::Start };
+        let starts = self.offsets(topology, &names, position).await?;
+
         for (name, topic) in source.topics.iter_mut().filter(|(name, _)| is_new(name)) {
             // Without a leader, the copy may begin anywhere.
             let start = |partition: i32| {
@@ -110,6 +123,8 @@ impl SourceClient {
         if let Some((hides, _)) = self.hides_groups.filter(|(_, at)| at.elapsed() < ASK_FOR_RIGHTS_EVERY) {
             return Ok(hides);
         }
+
+        // Listing ACLs needs the same right as listing all groups, and is refused with an error.
         let filter = Filter { principal: Some("User:chronik-link".to_owned()), ..Filter::default() };
         let hides = matches!(
             self.client().await?.acls(&filter).await,
@@ -131,16 +146,18 @@ impl SourceClient {
         if self.client().await?.offered(ApiKey::DescribeConfigs).await?.is_none() {
             return Ok(found);
         }
+
         for names in topics.chunks(TOPICS_MAX) {
             let resources =
                 names.iter().map(|name| resource.clone().with_resource_name(name.to_string().into()));
             let request = DescribeConfigsRequest::default().with_resources(resources.collect());
+
             for result in self.client().await?.call_any(&request).await?.results {
-                let settings = result.configs.iter().filter_map(|it| {
-                    let is_own = it.config_source == ConfigSource::DynamicTopic as i8;
+                let settings = result.configs.iter().filter_map(|config| {
+                    let is_own = config.config_source == ConfigSource::DynamicTopic as i8;
                     Some(SourceSetting {
-                        name: it.name.to_string(),
-                        value: it.value.as_ref()?.to_string(),
+                        name: config.name.to_string(),
+                        value: config.value.as_ref()?.to_string(),
                         is_own,
                     })
                 });
@@ -159,10 +176,10 @@ impl SourceClient {
         if self.settings_refused.is_some_and(|at| at.elapsed() < ASK_FOR_RIGHTS_EVERY) {
             return Ok(BTreeMap::new());
         }
-        let found = self.settings(topics).await?.into_iter();
-        let found =
-            found.filter_map(|(topic, settings)| Some((topic, SourceCompaction::of(&settings.ok()?)?)));
-        let found = BTreeMap::from_iter(found);
+        let settings = self.settings(topics).await?.into_iter();
+        let found: BTreeMap<_, _> = settings
+            .filter_map(|(topic, settings)| Some((topic, SourceCompaction::of(&settings.ok()?)?)))
+            .collect();
         // A link that copies no settings need not have the right.
         self.settings_refused = (found.is_empty() && self.spec.settings.is_empty()).then(Instant::now);
         Ok(found)
@@ -198,11 +215,11 @@ impl SourceClient {
 
     /// Where the records on the brokers' own disks begin. Empty before Kafka 3.5.
     pub async fn local_starts(&mut self, topology: &Topology, topics: &[&str]) -> Result<Offsets> {
-        match self.client().await?.offered(ApiKey::ListOffsets).await?.is_some_and(|offered| offered.max >= 8)
-        {
-            true => self.offsets(topology, topics, Position::LocalStart).await,
-            false => Ok(Offsets::new()),
+        let offered = self.client().await?.offered(ApiKey::ListOffsets).await?;
+        if offered.is_none_or(|offered| offered.max < 8) {
+            return Ok(Offsets::new());
         }
+        self.offsets(topology, topics, Position::LocalStart).await
     }
 
     /// The topics that the link's user may not read, with the advice. Fetches at their `ends`, where that costs nothing.
@@ -217,7 +234,9 @@ impl SourceClient {
                 by_leader.entry(leader.id).or_default().push((topic, 0, *end));
             }
         }
-        let (denied, mut found) = (ResponseError::TopicAuthorizationFailed, BTreeMap::new());
+
+        let denied = ResponseError::TopicAuthorizationFailed;
+        let mut found = BTreeMap::new();
         for (leader, places) in by_leader {
             let fetched = self.peek(leader, &places, Duration::ZERO).await?.into_iter();
             found.extend(
