@@ -89,7 +89,8 @@ fn apply_kafka_variables(
     let mut warnings = overridden(&settings);
     if let Some(Setting { name, .. }) = settings.iter().find(|setting| setting.key == "zookeeper.connect") {
         warnings.push(format!(
-            "{name} has no effect: brokers do not find each other through ZooKeeper. Several brokers need controller.quorum.voters to form one cluster"
+            "{name} has no effect: brokers do not find each other through ZooKeeper. Several brokers need \
+             controller.quorum.voters to form one cluster"
         ));
     }
     if !others.is_empty() {
@@ -115,7 +116,8 @@ fn ignored_kafka_variables(environment: &Environment) -> Option<String> {
 
     let names = settings.join(", ");
     Some(format!(
-        "these environment variables are ignored unless the broker is started with --kafka-environment: {names}"
+        "these environment variables are ignored unless the broker is started with --kafka-environment: \
+         {names}"
     ))
 }
 
@@ -168,7 +170,8 @@ fn is_from_kubernetes(name: &str, value: &str) -> bool {
         || name.ends_with("_PORT") && value.contains("://")
 }
 
-/// Warnings about `CHRONIK_…` variables that set nothing. They cannot be errors, since Kubernetes makes such variables for Services.
+/// Warnings about `CHRONIK_…` variables that set nothing. They cannot be errors, since Kubernetes makes such variables
+/// for Services.
 fn unknown_variables(environment: &Environment) -> Vec<String> {
     let known: BTreeSet<String> =
         KEYS.iter().map(Key::env_name).chain(tls::variables().map(|(name, _)| name)).collect();

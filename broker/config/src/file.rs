@@ -26,7 +26,8 @@ pub(super) enum ParseError {
     #[error("a key must be text, not {0}")]
     KeyNotText(String),
     #[error(
-        "{0} must be text, a number, true or false, or a list of these; nested keys are written in full, with dots"
+        "{0} must be text, a number, true or false, or a list of these; nested keys are written in full, \
+         with dots"
     )]
     NestedValue(String),
     #[error("line {line}: {why}")]

@@ -120,14 +120,16 @@ const TABLE: &[(&str, Meaning)] = &[
         "process.roles",
         Unsupported {
             harmless: &["broker", "broker,controller", "controller,broker"],
-            instead: "there are no dedicated controllers, since brokers have that role, too: start brokers only",
+            instead: "there are no dedicated controllers, since brokers have that role, too: start \
+                      brokers only",
         },
     ),
     (
         "advertised.host.name advertised.port host.name port",
         Unsupported {
             harmless: &[],
-            instead: "write listeners=PLAINTEXT://HOST:PORT, and advertised.listeners if clients need another address",
+            instead: "write listeners=PLAINTEXT://HOST:PORT, and advertised.listeners if clients need \
+                      another address",
         },
     ),
     (
@@ -139,7 +141,10 @@ const TABLE: &[(&str, Meaning)] = &[
     ),
     (
         "alter.config.policy.class.name create.topic.policy.class.name",
-        Unsupported { harmless: &[], instead: "there are no policies for topics and settings; remove the key" },
+        Unsupported {
+            harmless: &[],
+            instead: "there are no policies for topics and settings; remove the key",
+        },
     ),
     (
         "client.quota.callback.class quota.consumer.default quota.producer.default",
@@ -147,11 +152,18 @@ const TABLE: &[(&str, Meaning)] = &[
     ),
     (
         "max.connections.per.ip.overrides",
-        Unsupported { harmless: &[], instead: "max.connections.per.ip applies to all addresses; remove the key" },
+        Unsupported {
+            harmless: &[],
+            instead: "max.connections.per.ip applies to all addresses; remove the key",
+        },
     ),
     (
         "delete.topic.enable",
-        Unsupported { harmless: &["true"], instead: "remove the key, and protect topics with their setting chronik.deletion.protection, or with ACLs" },
+        Unsupported {
+            harmless: &["true"],
+            instead: "remove the key, and protect topics with their setting chronik.deletion.protection, \
+                      or with ACLs",
+        },
     ),
     (
         "log.cleaner.enable",
@@ -171,7 +183,8 @@ const TABLE: &[(&str, Meaning)] = &[
         "sasl.oauthbearer.allow.unverified.audience sasl.oauthbearer.allow.unverified.issuer",
         Unsupported {
             harmless: &["false"],
-            instead: "tokens are always checked; set sasl.oauthbearer.expected.issuer and sasl.oauthbearer.expected.audience",
+            instead: "tokens are always checked; set sasl.oauthbearer.expected.issuer and \
+                      sasl.oauthbearer.expected.audience",
         },
     ),
     (
@@ -182,7 +195,8 @@ const TABLE: &[(&str, Meaning)] = &[
         "zookeeper.metadata.migration.enable",
         Unsupported {
             harmless: &["false"],
-            instead: "metadata is not read from ZooKeeper; remove the key, and copy the topics with MirrorMaker 2",
+            instead: "metadata is not read from ZooKeeper; remove the key, and copy the topics with \
+                      MirrorMaker 2",
         },
     ),
     // Brokers do not use SASL with each other. Keys of TLS and SASL that a listener uses never get here.
@@ -338,7 +352,8 @@ fn one_directory(value: &str) -> Result<String, String> {
     match (directories.next(), directories.count()) {
         (first, 0) => Ok(first.unwrap_or_default().to_string()),
         (_, more) => Err(format!(
-            "names {} directories, but all data is in one; name one, and combine the disks into one volume (LVM, RAID). The write-ahead log may have a disk of its own: chronik.wal.dir",
+            "names {} directories, but all data is in one; name one, and combine the disks into one \
+             volume (LVM, RAID). The write-ahead log may have a disk of its own: chronik.wal.dir",
             more + 1
         )),
     }

@@ -228,20 +228,25 @@ static OWN: &[Key] = &[
             "broker.id",
             "1",
             int(0, INT_MAX, |c, n| c.broker_id = BrokerId(n as i32)),
-            "The id of this broker, unique in the cluster. It is stored in the data directory on the first start, and starting with another id is refused from then on.",
+            "The id of this broker, unique in the cluster. It is stored in the data directory on the \
+             first start, and starting with another id is refused from then on.",
         )
     },
     key(
         "chronik.cluster.id",
         "",
         text(NAME_RULE, |c, v| optional_name(v).map(|id| c.cluster_id = id)),
-        "The id of the cluster this broker belongs to; a data directory of another cluster is refused. If not set, the id stored in the data directory is used, and a new one is generated on the first start.",
+        "The id of the cluster this broker belongs to; a data directory of another cluster is refused. If \
+         not set, the id stored in the data directory is used, and a new one is generated on the first \
+         start.",
     ),
     key(
         "chronik.expected.brokers",
         "1",
         int(1, u16::MAX as i64, |c, n| c.expected_brokers = n as u16),
-        "How many brokers a new cluster is meant to have. Topics that are created with the default replication factor before all brokers have joined get their missing replicas afterwards. Used only by the broker that founds the cluster.",
+        "How many brokers a new cluster is meant to have. Topics that are created with the default \
+         replication factor before all brokers have joined get their missing replicas afterwards. Used \
+         only by the broker that founds the cluster.",
     ),
     key(
         "broker.rack",
@@ -268,7 +273,9 @@ static OWN: &[Key] = &[
             c.raw.advertised = v.to_string();
             Ok(())
         }),
-        "The addresses advertised to clients, by listener name. Required for a listener bound to a wildcard address such as 0.0.0.0; any other listener advertises its own address by default. Port 0 stands for the port that was bound.",
+        "The addresses advertised to clients, by listener name. Required for a listener bound to a \
+         wildcard address such as 0.0.0.0; any other listener advertises its own address by default. Port \
+         0 stands for the port that was bound.",
     ),
     key(
         "listener.security.protocol.map",
@@ -289,7 +296,8 @@ static OWN: &[Key] = &[
             c.raw.inter_broker = v.to_string();
             Ok(())
         }),
-        "In Kafka, the listener that other brokers connect to. In Chronik, they connect to chronik.peer.listener instead. If not set, the first one in listeners.",
+        "In Kafka, the listener that other brokers connect to. In Chronik, they connect to \
+         chronik.peer.listener instead. If not set, the first one in listeners.",
     ),
     key(
         "chronik.peer.listener",
@@ -298,7 +306,8 @@ static OWN: &[Key] = &[
             c.raw.peer_listener = optional_address(v)?;
             Ok(())
         }),
-        "The address on which this broker accepts other brokers of its cluster, and nobody else: keep clients away from it. Without it, the cluster has one broker.",
+        "The address on which this broker accepts other brokers of its cluster, and nobody else: keep \
+         clients away from it. Without it, the cluster has one broker.",
     ),
     key(
         "chronik.peer.advertised",
@@ -307,7 +316,8 @@ static OWN: &[Key] = &[
             c.raw.peer_advertised = optional_address(v)?;
             Ok(())
         }),
-        "The address at which other brokers reach chronik.peer.listener, if it differs from the bound address. Port 0 stands for the port that was bound.",
+        "The address at which other brokers reach chronik.peer.listener, if it differs from the bound \
+         address. Port 0 stands for the port that was bound.",
     ),
     key(
         "chronik.peer.tls",
@@ -323,7 +333,8 @@ static OWN: &[Key] = &[
                 }
             },
         },
-        "Mutual TLS between brokers. Only required rejects connections without TLS. With allowed, this broker also accepts TLS; with preferred, it also uses it for its own connections.",
+        "Mutual TLS between brokers. Only required rejects connections without TLS. With allowed, this \
+         broker also accepts TLS; with preferred, it also uses it for its own connections.",
     ),
     key(
         SEEDS,
@@ -332,31 +343,39 @@ static OWN: &[Key] = &[
             c.raw.seeds = v.to_string();
             Ok(())
         }),
-        "The peer addresses of other brokers of the cluster. A broker with an empty data directory joins their cluster; without this setting, or if it names only the broker itself, it founds a new one. Without chronik.peer.listener, it is read as in a KRaft configuration.",
+        "The peer addresses of other brokers of the cluster. A broker with an empty data directory joins \
+         their cluster; without this setting, or if it names only the broker itself, it founds a new one. \
+         Without chronik.peer.listener, it is read as in a KRaft configuration.",
     ),
     key(
         "broker.session.timeout.ms",
         "6000",
         int(0, INT_MAX, |c, n| c.session_timeout_ms = n),
-        "How long the active controller waits for a heartbeat of a broker before it fences that broker and elects other leaders, in milliseconds. If the process has ended, this takes about a second. Brokers send a heartbeat every 500 ms, and less than 1000 counts as 1000.",
+        "How long the active controller waits for a heartbeat of a broker before it fences that broker \
+         and elects other leaders, in milliseconds. If the process has ended, this takes about a second. \
+         Brokers send a heartbeat every 500 ms, and less than 1000 counts as 1000.",
     ),
     key(
         "chronik.disk.stall.timeout.ms",
         "8000",
         int(0, INT_MAX, |c, n| c.disk_stall_timeout_ms = n),
-        "How long one write to the write-ahead log, the metadata log or the disk of the segments may take before the broker reports that it is not ready and other brokers take over its partitions, in milliseconds. After five times as long it stops, if all partitions were taken over. 0: no limit.",
+        "How long one write to the write-ahead log, the metadata log or the disk of the segments may take \
+         before the broker reports that it is not ready and other brokers take over its partitions, in \
+         milliseconds. After five times as long it stops, if all partitions were taken over. 0: no limit.",
     ),
     key(
         "replica.lag.time.max.ms",
         "10000",
         int(0, i64::MAX, |c, n| c.replica_lag_max_ms = n),
-        "How long a follower may lag behind its leader before it is removed from the in-sync replicas, in milliseconds. Until then, producers with acks=all wait for it.",
+        "How long a follower may lag behind its leader before it is removed from the in-sync replicas, in \
+         milliseconds. Until then, producers with acks=all wait for it.",
     ),
     key(
         "num.replica.fetchers",
         "1",
         int(1, i32::MAX as i64, |c, n| c.replica_fetchers = n.min(FETCHERS_MAX.into()) as u8),
-        "The number of connections on which this broker replicates the partitions of each leader. Raise it if the network limits each connection. At most 16 are used; below feature level 11, only one.",
+        "The number of connections on which this broker replicates the partitions of each leader. Raise \
+         it if the network limits each connection. At most 16 are used; below feature level 11, only one.",
     ),
     key(
         "authorizer.class.name",
@@ -383,7 +402,9 @@ static OWN: &[Key] = &[
             c.selects_by_rack = v == RACK_AWARE;
             if v.is_empty() || c.selects_by_rack { Ok(()) } else { Err(SELECTORS.to_string()) }
         }),
-        "From which replica consumers read the partitions that this broker leads. If not set, from the leader. With RackAwareReplicaSelector, a consumer whose client.rack is not the broker.rack of this broker is sent to an in-sync replica in its own rack, if there is one.",
+        "From which replica consumers read the partitions that this broker leads. If not set, from the \
+         leader. With RackAwareReplicaSelector, a consumer whose client.rack is not the broker.rack of \
+         this broker is sent to an in-sync replica in its own rack, if there is one.",
     ),
     key(
         "socket.request.max.bytes",
@@ -395,7 +416,8 @@ static OWN: &[Key] = &[
         "socket.listen.backlog.size",
         "1024",
         int(1, INT_MAX, |c, n| c.listen_backlog = n as u32),
-        "The number of new connections that may wait at each listener until the broker accepts them. The kernel lowers it to net.core.somaxconn.",
+        "The number of new connections that may wait at each listener until the broker accepts them. The \
+         kernel lowers it to net.core.somaxconn.",
     ),
     key(
         "connections.max.idle.ms",
@@ -425,7 +447,8 @@ static OWN: &[Key] = &[
         "quota.window.size.seconds",
         "1",
         int(1, INT_MAX, |c, n| c.quota_windows.seconds = n as u32),
-        "The length of a window for quotas, in seconds. It is also the longest pause for request time and for new connections.",
+        "The length of a window for quotas, in seconds. It is also the longest pause for request time and \
+         for new connections.",
     ),
     key(
         "controller.quota.window.num",
@@ -446,7 +469,9 @@ static OWN: &[Key] = &[
             c.raw.data_dir = optional_path(v);
             Ok(())
         }),
-        "The directory for segments, and for metadata and the write-ahead log (WAL) unless chronik.metadata.dir and chronik.wal.dir are set. If not set, /var/lib/chronik for root and for a container with a volume there, otherwise $XDG_DATA_HOME/chronik or ~/.local/share/chronik.",
+        "The directory for segments, and for metadata and the write-ahead log (WAL) unless \
+         chronik.metadata.dir and chronik.wal.dir are set. If not set, /var/lib/chronik for root and for a \
+         container with a volume there, otherwise $XDG_DATA_HOME/chronik or ~/.local/share/chronik.",
     ),
     key(
         "chronik.metadata.dir",
@@ -455,7 +480,8 @@ static OWN: &[Key] = &[
             c.raw.metadata_dir = optional_path(v);
             Ok(())
         }),
-        "The directory for the metadata of the cluster. If not set, the directory metadata inside the data directory.",
+        "The directory for the metadata of the cluster. If not set, the directory metadata inside the \
+         data directory.",
     ),
     key(
         "chronik.wal.dir",
@@ -464,7 +490,8 @@ static OWN: &[Key] = &[
             c.raw.wal_dir = optional_path(v);
             Ok(())
         }),
-        "The directory for the write-ahead log, preferably on a device of its own. If not set, the directory wal inside the data directory.",
+        "The directory for the write-ahead log, preferably on a device of its own. If not set, the \
+         directory wal inside the data directory.",
     ),
     key(
         "chronik.wal.profile",
@@ -473,7 +500,8 @@ static OWN: &[Key] = &[
             c.wal_profile = v.to_string();
             Ok(())
         }),
-        "The WAL profile of topics that do not set one. Profiles are defined and changed with chronik.wal.profile.NAME.FIELD.",
+        "The WAL profile of topics that do not set one. Profiles are defined and changed with \
+         chronik.wal.profile.NAME.FIELD.",
     ),
     key(
         "chronik.wal.engine",
@@ -488,7 +516,8 @@ static OWN: &[Key] = &[
                 }
             },
         },
-        "Whether the WAL is written with io_uring: auto uses it if the kernel allows it, required uses it for every write and refuses to start without it, disabled never uses it.",
+        "Whether the WAL is written with io_uring: auto uses it if the kernel allows it, required uses it \
+         for every write and refuses to start without it, disabled never uses it.",
     ),
     key(
         "chronik.wal.flush.mode",
@@ -503,61 +532,76 @@ static OWN: &[Key] = &[
                 }
             },
         },
-        "How a group of WAL entries is made durable: dsync writes with O_DSYNC, fdatasync writes and then calls fdatasync, auto uses the faster one, measured at startup and under load.",
+        "How a group of WAL entries is made durable: dsync writes with O_DSYNC, fdatasync writes and then \
+         calls fdatasync, auto uses the faster one, measured at startup and under load.",
     ),
     key(
         "chronik.wal.in.flight",
         "auto",
         Field::Auto { min: 1, max: 16, set: |c, n| c.wal_in_flight = n.map(|n| n as usize) },
-        "The number of groups of WAL entries written to the device at the same time. auto begins with one, and adapts to the flush times and the rates that the broker measures while it runs.",
+        "The number of groups of WAL entries written to the device at the same time. auto begins with \
+         one, and adapts to the flush times and the rates that the broker measures while it runs.",
     ),
     key(
         "chronik.wal.file.bytes",
         "67108864",
         int(16 * MIB, 256 * MIB, |c, n| c.wal_file_bytes = n as u64),
-        "The size of each preallocated WAL file, in bytes, rounded down to a multiple of 1 MiB. A larger record batch gets a longer file.",
+        "The size of each preallocated WAL file, in bytes, rounded down to a multiple of 1 MiB. A larger \
+         record batch gets a longer file.",
     ),
     key(
         "chronik.wal.size.bytes",
         "536870912",
         int(64 * MIB, 1024 * GIB, |c, n| c.wal_size_bytes = n as u64),
-        "The maximum total size of the WAL files, in bytes, not counting what larger record batches need beyond chronik.wal.file.bytes. While they are full, producers have to wait until records have been moved into segments.",
+        "The maximum total size of the WAL files, in bytes, not counting what larger record batches need \
+         beyond chronik.wal.file.bytes. While they are full, producers have to wait until records have \
+         been moved into segments.",
     ),
     key(
         "chronik.tail.cache.bytes",
         "134217728",
         int(MIB, 1024 * GIB, |c, n| c.tail_cache_bytes = n as usize),
-        "Memory for the newest records of all partitions, in bytes. Consumers that keep up are served from it without reading the disk.",
+        "Memory for the newest records of all partitions, in bytes. Consumers that keep up are served \
+         from it without reading the disk.",
     ),
     key(
         "chronik.producer.memory.bytes",
         "2147483648",
         int(MIB, 1024 * GIB, |c, n| c.producer_memory_bytes = n as usize),
-        "Memory for the state of idempotent producers, in bytes; each takes 1 KiB in each partition to which it writes. Beyond it, the partitions with the most producers forget those that have been silent for longest, and do not recognize their retries.",
+        "Memory for the state of idempotent producers, in bytes; each takes 1 KiB in each partition to \
+         which it writes. Beyond it, the partitions with the most producers forget those that have been \
+         silent for longest, and do not recognize their retries.",
     ),
     key(
         "chronik.request.memory.bytes",
         "268435456",
         int(MIB, 1024 * GIB, |c, n| c.request_memory_bytes = n as usize),
-        "The memory that all requests in progress may use together, in bytes. Above half of it, each connection is served one request at a time. When it is used up, large requests wait, and only one at a time may exceed it.",
+        "The memory that all requests in progress may use together, in bytes. Above half of it, each \
+         connection is served one request at a time. When it is used up, large requests wait, and only one \
+         at a time may exceed it.",
     ),
     key(
         "chronik.fetch.memory.bytes",
         "134217728",
         int(MIB, 1024 * GIB, |c, n| c.fetch_memory_bytes = n as usize),
-        "The memory for the records in all Fetch responses that have not been sent yet, in bytes. A response gets at most half of what is free, but always 64 KiB. A larger batch waits for its memory.",
+        "The memory for the records in all Fetch responses that have not been sent yet, in bytes. A \
+         response gets at most half of what is free, but always 64 KiB. A larger batch waits for its \
+         memory.",
     ),
     key(
         "chronik.check.compressed.records",
         "true",
         Field::OneOf { names: &["true", "false"], set: |c, v| c.trusts_batch_headers = v == "false" },
-        "Whether the records of each compressed batch are decompressed and checked, as in Kafka. `false` saves processor time if all producers are correct: a batch is then decompressed only if its topic needs that, or if its header lacks a plausible timestamp.",
+        "Whether the records of each compressed batch are decompressed and checked, as in Kafka. `false` \
+         saves processor time if all producers are correct: a batch is then decompressed only if its topic \
+         needs that, or if its header lacks a plausible timestamp.",
     ),
     key(
         "chronik.requests.max",
         "1000",
         int(1, 1_000_000, |c, n| c.requests_max = n as usize),
-        "The maximum number of requests in progress at the same time. Requests that wait for data or for acknowledgements are not counted.",
+        "The maximum number of requests in progress at the same time. Requests that wait for data or for \
+         acknowledgements are not counted.",
     ),
     key(
         "chronik.responses.per.connection",
@@ -569,25 +613,29 @@ static OWN: &[Key] = &[
         "chronik.worker.threads",
         "auto",
         Field::Auto { min: 1, max: 1_024, set: |c, n| c.worker_threads = n.map(|n| n as usize) },
-        "The number of threads that serve connections. auto uses one fewer than there are CPU cores, but at least one.",
+        "The number of threads that serve connections. auto uses one fewer than there are CPU cores, but \
+         at least one.",
     ),
     key(
         "chronik.connection.partial.frame.timeout.ms",
         "30000",
         int(10, INT_MAX, |c, n| c.partial_frame_timeout_ms = n as u64),
-        "How long a client may pause in the middle of sending a request before its connection is closed, in milliseconds.",
+        "How long a client may pause in the middle of sending a request before its connection is closed, \
+         in milliseconds.",
     ),
     key(
         "chronik.disk.reserve.bytes",
         "134217728",
         int(0, 1024 * GIB, |c, n| c.disk_reserve_bytes = n as u64),
-        "The free disk space to keep, in bytes. While less is free, produce requests are rejected with KAFKA_STORAGE_ERROR.",
+        "The free disk space to keep, in bytes. While less is free, produce requests are rejected with \
+         KAFKA_STORAGE_ERROR.",
     ),
     key(
         "chronik.shutdown.timeout.ms",
         "30000",
         int(0, INT_MAX, |c, n| c.shutdown_timeout_ms = n as u64),
-        "How long the broker may take at shutdown to move records from the WAL into segments, in milliseconds. Before that, it waits at most half of this time for requests in progress.",
+        "How long the broker may take at shutdown to move records from the WAL into segments, in \
+         milliseconds. Before that, it waits at most half of this time for requests in progress.",
     ),
     key(
         "chronik.placement.dir",
@@ -596,7 +644,9 @@ static OWN: &[Key] = &[
             c.placement_dir = optional_path(v);
             Ok(())
         }),
-        "A directory with the files advertised-listeners, rack and bootstrap, written by whatever deployed this broker, such as the Kubernetes operator. They replace advertised.listeners and broker.rack; the broker waits for them at startup and applies later changes.",
+        "A directory with the files advertised-listeners, rack and bootstrap, written by whatever \
+         deployed this broker, such as the Kubernetes operator. They replace advertised.listeners and \
+         broker.rack; the broker waits for them at startup and applies later changes.",
     ),
     key(
         "chronik.placement.node",
@@ -605,7 +655,9 @@ static OWN: &[Key] = &[
             c.placement_node = optional(v);
             Ok(())
         }),
-        "The name of this broker's machine. Brokers on one machine get no two replicas of a partition and no two votes, as far as others can take them. With placement files, a broker that restarts on the same machine uses its last placement until the files are complete.",
+        "The name of this broker's machine. Brokers on one machine get no two replicas of a partition and \
+         no two votes, as far as others can take them. With placement files, a broker that restarts on the \
+         same machine uses its last placement until the files are complete.",
     ),
     key(
         "chronik.admin.listen",
@@ -626,7 +678,9 @@ static OWN: &[Key] = &[
             c.admin_token_file = optional_path(v);
             Ok(())
         }),
-        "The file with the bearer token that requests to /v1 of the admin API must present; a change takes effect immediately. If not set, /v1 is served on loopback only, and is read-only on a broker with authentication or ACLs.",
+        "The file with the bearer token that requests to /v1 of the admin API must present; a change \
+         takes effect immediately. If not set, /v1 is served on loopback only, and is read-only on a \
+         broker with authentication or ACLs.",
     ),
     key(
         "chronik.admin.tls",
@@ -646,7 +700,8 @@ static OWN: &[Key] = &[
             };
             Ok(())
         }),
-        "Where the audit log is written: a line of JSON for each authentication that fails, each denial and each change.",
+        "Where the audit log is written: a line of JSON for each authentication that fails, each denial \
+         and each change.",
     ),
     key(
         "chronik.audit.file.bytes",
@@ -728,7 +783,9 @@ pub fn listing() -> String {
     }
     let fields = chronik_core::wal::profile::WalProfile::FIELDS.join(", ");
     out.push_str(&format!(
-        "chronik.wal.profile.NAME.FIELD\n    One field of a WAL profile: of a built-in one (low, medium, high, ultra), or of a new one, whose other fields are copied from high. Written to the cluster's metadata at every start.\n    fields: {fields}\n"
+        "chronik.wal.profile.NAME.FIELD\n    One field of a WAL profile: of a built-in one (low, medium, \
+         high, ultra), or of a new one, whose other fields are copied from high. Written to the cluster's \
+         metadata at every start.\n    fields: {fields}\n"
     ));
     out
 }

@@ -50,11 +50,12 @@ pub(super) fn apply(
             values.without_effect.remove(key);
             values.other_names.insert(key.to_string(), PEER_LISTENER);
             for (name, value) in derived {
-    set_unless_set(config, values, name, value, Source::Derived(key), errors);
-}
-}
-Err(why) => config.warnings.push(format!(
-            "{key} has no effect, so this broker is a cluster of its own: {why}. To form one cluster, set {PEER_LISTENER} on all brokers, and {SEEDS} on all but the first"
+                set_unless_set(config, values, name, value, Source::Derived(key), errors);
+            }
+        }
+        Err(why) => config.warnings.push(format!(
+            "{key} has no effect, so this broker is a cluster of its own: {why}. To form one cluster, set \
+             {PEER_LISTENER} on all brokers, and {SEEDS} on all but the first"
         )),
     }
 }
@@ -76,7 +77,8 @@ fn set_unless_set(
     }
 }
 
-/// The keys that the list of voters stands for; none if this broker is the only voter. The error says why the list is not followed.
+/// The keys that the list of voters stands for; none if this broker is the only voter. The error says why the list is
+/// not followed.
 fn derive(
     config: &Config,
     values: &Values,

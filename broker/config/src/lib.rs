@@ -231,7 +231,8 @@ pub enum ConfigError {
     #[error("configuration file {path}: {why}")]
     File { path: PathBuf, why: String },
     #[error(
-        "chronik.data.dir is not set, and there is no default because neither XDG_DATA_HOME nor HOME is an absolute path; set it with --data-dir"
+        "chronik.data.dir is not set, and there is no default because neither XDG_DATA_HOME nor HOME is \
+         an absolute path; set it with --data-dir"
     )]
     NoDataDir,
 }

@@ -168,13 +168,15 @@ fn check_protocol(name: &str, protocols: &BTreeMap<String, String>) -> Result<()
         Some(other) if protocol_named(other).is_none() => Err(invalid(
             "listener.security.protocol.map",
             format!(
-                "listener {name} is mapped to {other}, but the protocols are PLAINTEXT, SSL, SASL_PLAINTEXT and SASL_SSL"
+                "listener {name} is mapped to {other}, but the protocols are PLAINTEXT, SSL, \
+                 SASL_PLAINTEXT and SASL_SSL"
             ),
         )),
         None if protocol_named(name).is_none() => Err(invalid(
             "listeners",
             format!(
-                "listener {name} has no security protocol; add {name}:PLAINTEXT to listener.security.protocol.map"
+                "listener {name} has no security protocol; add {name}:PLAINTEXT to \
+                 listener.security.protocol.map"
             ),
         )),
         _ => Ok(()),
@@ -252,7 +254,8 @@ pub(super) fn advertise(
             reject("advertised.listeners", why);
         } else if address.is_wildcard() && is_readable {
             let why = format!(
-                "listener {name} is bound to the wildcard address {bind}, so advertised.listeners must name an address for clients, such as {name}://broker.example:{}",
+                "listener {name} is bound to the wildcard address {bind}, so advertised.listeners must \
+                 name an address for clients, such as {name}://broker.example:{}",
                 bind.port
             );
             reject("listeners", why);
@@ -289,7 +292,8 @@ pub(super) fn peers(
     }
     if advertised.is_wildcard() {
         let why = format!(
-            "no broker can connect to {advertised}; set chronik.peer.advertised to an address that others reach"
+            "no broker can connect to {advertised}; set chronik.peer.advertised to an address that others \
+             reach"
         );
         return Err(invalid(key, why));
     }

@@ -1,4 +1,5 @@
-//! Sizes the large buffers and the number of connections by the memory limit of the broker's container, and the write-ahead log by its cache and its disk.
+//! Sizes the large buffers and the number of connections by the memory limit of the broker's container, and the
+//! write-ahead log by its cache and its disk.
 
 use std::fs;
 use std::path::Path;
@@ -12,8 +13,9 @@ const REQUESTS: &str = "chronik.request.memory.bytes";
 const TAIL_CACHE: &str = "chronik.tail.cache.bytes";
 const CLEANER: &str = "log.cleaner.dedupe.buffer.size";
 const TIER: &str = "chronik.tier.memory.bytes";
-/// Each buffer's setting, and two divisors of the memory limit: the first gives its size up to its default, the second above that, if
-/// it may grow. Together they take less than the limit, which a test checks. Most of a large limit is left to the page cache.
+/// Each buffer's setting, and two divisors of the memory limit: the first gives its size up to its default, the second
+/// above that, if it may grow. Together they take less than the limit, which a test checks. Most of a large limit is
+/// left to the page cache.
 const SHARES: [(&str, u64, Option<u64>); 6] = [
     (REQUESTS, 8, Some(16)),
     ("chronik.fetch.memory.bytes", 16, Some(32)),
@@ -39,8 +41,8 @@ const WAL_DISK_PART: u64 = 32;
 /// Each file takes a file descriptor.
 const WAL_FILES_MAX: u64 = 128;
 
-/// The lowest memory limit of this process's control group and those above it, in bytes, if that is less than the machine has. `root`
-/// is that of the file system.
+/// The lowest memory limit of this process's control group and those above it, in bytes, if that is less than the
+/// machine has. `root` is that of the file system.
 pub(super) fn limit(root: &Path) -> Option<u64> {
     let mount = root.join("sys/fs/cgroup");
     let groups = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();

@@ -115,7 +115,8 @@ impl Config {
             > number(values, "log.cleaner.max.compaction.lag.ms")
         {
             self.warnings.push(
-                "log.cleaner.min.compaction.lag.ms is above log.cleaner.max.compaction.lag.ms, so compaction may come late"
+                "log.cleaner.min.compaction.lag.ms is above log.cleaner.max.compaction.lag.ms, so \
+                 compaction may come late"
                     .to_string(),
             );
         }
@@ -125,7 +126,8 @@ impl Config {
             let factor = number(values, &key);
             if factor > 1 && values.set.contains_key(&key) && self.peer_listener.is_none() {
                 self.warnings.push(format!(
-                    "{key}={factor}: topics with this replication factor cannot be created, because this broker is alone (chronik.peer.listener is not set)"
+                    "{key}={factor}: topics with this replication factor cannot be created, because this \
+                     broker is alone (chronik.peer.listener is not set)"
                 ));
             }
         }

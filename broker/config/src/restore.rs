@@ -36,7 +36,8 @@ impl RestoreSettings {
             None => String::new(),
         };
         Some(format!(
-            "{setting} has no effect: only a new cluster can be restored, and this cluster already has data{content}"
+            "{setting} has no effect: only a new cluster can be restored, and this cluster already has \
+             data{content}"
         ))
     }
 }

@@ -28,7 +28,8 @@ pub(super) static KEYS: &[Key] = &[
         text(Location::RULE, |c, v| {
             parsed(v, Location::parse, Location::RULE).map(|location| c.tier.location = location)
         }),
-        "The object store of the tier. It must be the same on all brokers, and a directory must be shared by them.",
+        "The object store of the tier. It must be the same on all brokers, and a directory must be shared \
+         by them.",
     ),
     key(
         "chronik.tier.credentials",
@@ -37,7 +38,8 @@ pub(super) static KEYS: &[Key] = &[
             parsed(v, Credentials::parse, Credentials::RULE)
                 .map(|credentials| c.tier.credentials = credentials)
         }),
-        "Where the credentials for the store come from. A directory has a file for each variable, such as AWS_ACCESS_KEY_ID; a change takes effect within seconds.",
+        "Where the credentials for the store come from. A directory has a file for each variable, such as \
+         AWS_ACCESS_KEY_ID; a change takes effect within seconds.",
     ),
     key(
         URLS[1],
@@ -58,7 +60,8 @@ pub(super) static KEYS: &[Key] = &[
         "chronik.tier.path.style",
         "auto",
         Field::OneOf { names: &["auto", "true", "false"], set: |c, v| c.tier.path_style = v.parse().ok() },
-        "Whether requests to S3 have the bucket in their path instead of their host name. auto: if chronik.tier.endpoint is set, or the bucket's name has dots.",
+        "Whether requests to S3 have the bucket in their path instead of their host name. auto: if \
+         chronik.tier.endpoint is set, or the bucket's name has dots.",
     ),
     key(
         "chronik.tier.azure.account",
@@ -80,19 +83,22 @@ pub(super) static KEYS: &[Key] = &[
         "536870912",
         // With less, the footers that one read needs can evict each other.
         int(8 * MIB, 1024 * GIB, |c, n| c.tier.memory_bytes = n as usize),
-        "The memory for the tier, in bytes: half for uploads, and half for downloads. An object has at most an eighth of it, or 64 MiB.",
+        "The memory for the tier, in bytes: half for uploads, and half for downloads. An object has at \
+         most an eighth of it, or 64 MiB.",
     ),
     key(
         SYSTEM_ENABLE,
         "false",
         Field::OneOf { names: &["true", "false"], set: |_, _| {} },
-        "Kafka's switch for tiered storage. It follows chronik.tier.url, and must agree with it if it is set.",
+        "Kafka's switch for tiered storage. It follows chronik.tier.url, and must agree with it if it is \
+         set.",
     ),
     key(
         RESTORE_FROM,
         "",
         text(NAME_RULE, |c, v| optional_name(v).map(|cluster| c.restore.from = cluster)),
-        "The id of a cluster in the tier. A new cluster gets its topics, records, settings, users, ACLs and committed offsets. It has no effect on a cluster that exists.",
+        "The id of a cluster in the tier. A new cluster gets its topics, records, settings, users, ACLs \
+         and committed offsets. It has no effect on a cluster that exists.",
     ),
     key(
         RESTORE_AT,
@@ -101,7 +107,8 @@ pub(super) static KEYS: &[Key] = &[
             let at_ms = optional(v).map(|v| time::parse(&v)).transpose();
             at_ms.map(|at_ms| c.restore.at_ms = at_ms).map_err(|why| format!("a time ({why})"))
         }),
-        "Restores the newest backup at or before this time, which must be within the grace period. The new cluster copies the objects that it needs.",
+        "Restores the newest backup at or before this time, which must be within the grace period. The \
+         new cluster copies the objects that it needs.",
     ),
     key(
         RESTORE_NAME,
@@ -110,7 +117,8 @@ pub(super) static KEYS: &[Key] = &[
             c.restore.name = optional(v);
             Ok(())
         }),
-        "The name of the installation, which its backups record. If chronik.restore.from was already restored under it, chronik.restore.choice is needed. The operator sets it.",
+        "The name of the installation, which its backups record. If chronik.restore.from was already \
+         restored under it, chronik.restore.choice is needed. The operator sets it.",
     ),
     key(
         RESTORE_CHOICE,
@@ -122,7 +130,9 @@ pub(super) static KEYS: &[Key] = &[
                     (v != "ask").then_some(if v == "newest" { Choice::Newest } else { Choice::Exact })
             },
         },
-        "If chronik.restore.from was already restored under the same name: refuse to start, restore its newest successor, or restore exactly that cluster. Without chronik.restore.from, newest restores the newest backup of that name, if there is one.",
+        "If chronik.restore.from was already restored under the same name: refuse to start, restore its \
+         newest successor, or restore exactly that cluster. Without chronik.restore.from, newest restores \
+         the newest backup of that name, if there is one.",
     ),
 ];
 

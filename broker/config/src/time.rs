@@ -14,7 +14,8 @@ pub enum TimeError {
     #[error("as milliseconds since 1970 this is {as_milliseconds}; for {as_seconds}, append 000")]
     LikelySeconds { as_milliseconds: String, as_seconds: String },
     #[error(
-        "expected a date such as 2026-11-23 or 2026-11-23T15:04:05Z (UTC unless it has an offset), a time such as '2h ago', or milliseconds since 1970"
+        "expected a date such as 2026-11-23 or 2026-11-23T15:04:05Z (UTC unless it has an offset), a time \
+         such as '2h ago', or milliseconds since 1970"
     )]
     NotATime,
     #[error("names of time zones are not supported: give the offset, as in 2026-11-23T15:04:05+09:00")]

@@ -118,7 +118,8 @@ impl Loader<'_> {
         // Otherwise each client with a certificate could act as a broker.
         if matches!(role, Role::Peer) && !settings.has_own_trust() {
             return Err(format!(
-                "set {prefix}ssl.truststore.location to an authority that signs only the brokers of this cluster"
+                "set {prefix}ssl.truststore.location to an authority that signs only the brokers of this \
+                 cluster"
             ));
         }
         let has_two_admins = config.raw.admin_tls && config.listeners.iter().any(|other| other.name == ADMIN);

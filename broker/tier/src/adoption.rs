@@ -1,8 +1,9 @@
 //! A restored cluster cleans up after the clusters in `chronik.tier.adopted.clusters` (invariant 36).
 //!
-//! 1. When such a cluster has stopped, it records the adoption in the store. Clusters with a copy of its settings then do nothing, and the
-//!    adopted one deletes no objects if it starts again.
-//! 2. A grace period after the adopted cluster's last backup, it *retires* that cluster: it fences its disks, and deletes its backups.
+//! 1. When such a cluster has stopped, it records the adoption in the store. Clusters with a copy of its settings then
+//!    do nothing, and the adopted one deletes no objects if it starts again.
+//! 2. A grace period after the adopted cluster's last backup, it *retires* that cluster: it fences its disks, and
+//!    deletes its backups.
 //! 3. Once in each grace period, it deletes the retired clusters' objects that no backup in the store [needs](needs).
 //!
 //! Stores may lack conditional writes, so two clusters can act at once for a moment. Neither deletes what the other needs.
@@ -214,8 +215,8 @@ impl Adopter {
         Needs::of(&self.reader, &self.id).await?.has_object_of(cluster).await
     }
 
-    /// The cluster that comes before this one in adopting `cluster`: one that has recorded its adoption, an ancestor between the two,
-    /// or its successor.
+    /// The cluster that comes before this one in adopting `cluster`: one that has recorded its adoption, an ancestor
+    /// between the two, or its successor.
     async fn other_adopter(&self, cluster: &str, owners: &Owners) -> Result<Option<String>, TierError> {
         let store = &self.reader.store;
         let between = self.ancestors.iter().take_while(|ancestor| *ancestor != cluster);
@@ -238,7 +239,8 @@ impl Adopter {
         if owners.has_adopter(&self.id) { Ok(None) } else { self.running_successor(cluster).await }
     }
 
-    /// A running cluster that was restored from `cluster` under its name, unless this one has that name, too. This one is a drill then.
+    /// A running cluster that was restored from `cluster` under its name, unless this one has that name, too. This one
+    /// is a drill then.
     async fn running_successor(&self, cluster: &str) -> Result<Option<String>, TierError> {
         let store = &self.reader.store;
         let Some(source) = store.cluster(cluster).await?.filter(|source| source.name != self.name) else {

@@ -39,7 +39,8 @@ pub fn expired_backups(earlier: &[BackupKey], is_grace_over: impl Fn(i64) -> boo
         }
     }
 
-    // The first backup of each period stays. Their length is a power of two, so that longer periods keep some of the same backups.
+    // The first backup of each period stays. Their length is a power of two, so that longer periods keep some of the
+    // same backups.
     let periods = |bits: u32| older.chunk_by(move |a, b| a.taken_ms >> bits == b.taken_ms >> bits);
     if let Some(bits) = (0..i64::BITS).find(|bits| periods(*bits).count() <= OLDER_KEPT) {
         expired.extend(periods(bits).flat_map(|period| &period[1..]));

@@ -1,7 +1,8 @@
 //! Downloads that are shared between readers, and kept in bounded memory.
 //!
-//! A download is *unread* until a reader has received it. Unread downloads are not evicted, or many readers would each lose theirs
-//! before they return for it. Instead, no further downloads begin. Only a read-ahead is evicted to make room for a reader.
+//! A download is *unread* until a reader has received it. Unread downloads are not evicted, or many readers would each
+//! lose theirs before they return for it. Instead, no further downloads begin. Only a read-ahead is evicted to make
+//! room for a reader.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -40,8 +40,8 @@ impl Store {
     }
 }
 
-/// The candidates that may have the current records, the one with the newest backup first. There are several if they have run side by
-/// side, and only a person knows which one the applications have used.
+/// The candidates that may have the current records, the one with the newest backup first. There are several if they
+/// have run side by side, and only a person knows which one the applications have used.
 pub fn latest_clusters<'a>(candidates: &[&'a StoredCluster]) -> Vec<&'a StoredCluster> {
     // This is the usual case, and does not depend on clocks.
     let is_continued = |cluster: &StoredCluster| {

@@ -122,7 +122,8 @@ impl Reader {
         Ok(manifest.within(&page.extent))
     }
 
-    /// The first object from `offset` on whose entry `is_wanted`, and the entries after it. Pages that are not wanted are not read.
+    /// The first object from `offset` on whose entry `is_wanted`, and the entries after it. Pages that are not wanted
+    /// are not read.
     pub async fn find(
         self: &Arc<Self>,
         dir: &Directory,
@@ -181,7 +182,8 @@ impl Reader {
         Ok(Some(Located { footer: self.footer(dir, &id).await?, id, following: entries.collect() }))
     }
 
-    /// Begins the downloads of what follows `offset`, as far as there is memory. Footers that have not arrived are used by a later call.
+    /// Begins the downloads of what follows `offset`, as far as there is memory. Footers that have not arrived are used
+    /// by a later call.
     pub fn read_ahead(self: &Arc<Self>, dir: &Directory, located: &Located, offset: Offset) {
         // Begins up to `count` chunks of one object. Returns how many more may begin; `None` for none, or without memory.
         let begin = |id: &ObjectId, chunks: &[Chunk], count: usize| {

@@ -123,7 +123,8 @@ impl Settings {
             (
                 kind.is_some() && self.credentials.is_none(),
                 "chronik.tier.credentials",
-                "must be set for a bucket: environment, workload-identity, instance, or a directory with the keys",
+                "must be set for a bucket: environment, workload-identity, instance, or a directory with \
+                 the keys",
             ),
             (is_azure && self.azure_account.is_none(), "chronik.tier.azure.account", "must be set for az://"),
             (kind.is_none() && self.credentials.is_some(), "chronik.tier.credentials", needs_bucket),

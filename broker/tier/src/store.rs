@@ -101,13 +101,14 @@ impl Store {
         &self.settings
     }
 
-    /// Notes that the store has an owner object of this cluster. While a directory lacks it, requests for the backups and owners of other
-    /// clusters fail.
+    /// Notes that the store has an owner object of this cluster. While a directory lacks it, requests for the backups
+    /// and owners of other clusters fail.
     pub fn expect_cluster(&self, id: &str) {
         self.own_cluster.get_or_init(|| id.to_string());
     }
 
-    /// A directory whose volume is not mounted looks as if all other clusters were gone. To be called after `key` was read or listed.
+    /// A directory whose volume is not mounted looks as if all other clusters were gone. To be called after `key` was
+    /// read or listed.
     async fn check_mounted(&self, key: &str) -> Result<(), TierError> {
         if let (Some(Location::Directory(path)), Some(own)) =
             (&self.settings.location, self.own_cluster.get())

@@ -165,7 +165,8 @@ impl Balance {
             if one.is_withdrawal() {
                 tracing::warn!(
                     goal,
-                    "balancing withdraws the move of {topic}-{partition}, whose target is gone or full. It stays on the brokers {to}"
+                    "balancing withdraws the move of {topic}-{partition}, whose target is gone or full. \
+                     It stays on the brokers {to}"
                 );
             } else if one.adds_replicas() {
                 let size = readable(*bytes_to_copy);
@@ -228,7 +229,8 @@ impl Balance {
             .ok_or_else(|| unavailable("This broker is not the active controller"))
     }
 
-    /// The advice of the last round; `None` before the first, and for a single broker. With `off`, it only counts the stalled moves.
+    /// The advice of the last round; `None` before the first, and for a single broker. With `off`, it only counts the
+    /// stalled moves.
     pub(super) fn advice(&self) -> Result<Option<BalancePlan>, ControllerError> {
         self.require_controller().map(|()| lock(&self.controller.advice).clone())
     }

@@ -15,7 +15,8 @@ pub struct CopyWatch {
 }
 
 impl CopyWatch {
-    /// Returns whether there are copies, and none has advanced for a long time. They share a throttle, so a single one may well wait.
+    /// Returns whether there are copies, and none has advanced for a long time. They share a throttle, so a single one
+    /// may well wait.
     pub fn are_idle(&mut self, copies: Copies, interval_ms: i64, now_ms: i64) -> bool {
         if copies != self.last {
             self.last = copies;

@@ -73,7 +73,8 @@ pub struct Meter {
 }
 
 impl Meter {
-    /// Adds a measurement of all replicas. The rates of a partition that has left this broker fade while they grow on its new leader.
+    /// Adds a measurement of all replicas. The rates of a partition that has left this broker fade while they grow on
+    /// its new leader.
     pub fn report(
         &mut self,
         samples: Vec<Sample>,

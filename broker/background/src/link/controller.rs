@@ -140,7 +140,8 @@ impl Rounds {
         }
     }
 
-    /// Follows the source's topics, settings, ACLs and quotas, then copies the offsets of its groups, and at last advances a promotion.
+    /// Follows the source's topics, settings, ACLs and quotas, then copies the offsets of its groups, and at last
+    /// advances a promotion.
     ///
     /// # Errors
     /// If the source cannot be read.

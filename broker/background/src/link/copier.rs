@@ -1,4 +1,5 @@
-//! Copies the partitions of one link that this broker leads: finds their leaders on the source, and runs a [`fetcher`] for each of those.
+//! Copies the partitions of one link that this broker leads: finds their leaders on the source, and runs a [`fetcher`]
+//! for each of those.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

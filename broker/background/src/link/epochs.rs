@@ -1,6 +1,7 @@
 //! Finds truncations of a source by its leader epochs, also where compaction has left no records to compare.
 //!
-//! An epoch is stored before anything is copied in it. So unless the source was truncated, that epoch ends there no earlier than the copy.
+//! An epoch is stored before anything is copied in it. So unless the source was truncated, that epoch ends there no
+//! earlier than the copy.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -89,8 +90,9 @@ impl Copier {
             return Ok(());
         }
 
-        let why = "After a change of its leader, the source has compacted away the last records of the copy. If it has had an unclean election, \
-                   the copy may have records that it has lost: delete the topic here to copy it anew.";
+        let why = "After a change of its leader, the source has compacted away the last records of the \
+                   copy. If it has had an unclean election, the copy may have records that it has lost: \
+                   delete the topic here to copy it anew.";
         let change = LinkChange::Report {
             partition,
             leader_epoch: copy.epoch,
@@ -131,7 +133,8 @@ impl Copier {
                 Some(Err(e)) => Err(e.to_string()),
                 Some(Ok((_, end))) if (0..log.end).contains(&end) => {
                     let why = format!(
-                        "the source was truncated, and has no or other records at offset {end}, while the copy ends at {}",
+                        "the source was truncated, and has no or other records at offset {end}, while the \
+                         copy ends at {}",
                         log.end
                     );
                     copy.fail(why, DIVERGED_ADVICE);

@@ -1,5 +1,5 @@
-//! Kafka answers with no records if it cannot read all that was asked for from its tier in time. So a fetcher then asks for less, and
-//! waits longer.
+//! Kafka answers with no records if it cannot read all that was asked for from its tier in time. So a fetcher then asks
+//! for less, and waits longer.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Fetches the partitions of a link from one broker of its source, as a consumer that also reads uncommitted records. The next request
-//! is under way while the last response is being flushed.
+//! Fetches the partitions of a link from one broker of its source, as a consumer that also reads uncommitted records.
+//! The next request is under way while the last response is being flushed.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -98,7 +98,8 @@ async fn check_topic(
 }
 
 impl LinkService {
-    /// On the active controller: compares the promoted topics with the source. Returns a note on the topics that cannot be compared.
+    /// On the active controller: compares the promoted topics with the source. Returns a note on the topics that cannot
+    /// be compared.
     pub(super) async fn watch_promoted(
         &self,
         name: &str,

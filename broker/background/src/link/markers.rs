@@ -24,7 +24,8 @@ use super::source;
 const FIRST_BYTES: i32 = 16 << 10;
 const BYTES_MAX: i32 = 1 << 20;
 const WAIT: Duration = Duration::from_millis(500);
-const RECORDS_HIDDEN: &str = "The source has compacted away the records of a transaction before its outcome was copied. They count as aborted here.";
+const RECORDS_HIDDEN: &str = "The source has compacted away the records of a transaction before its \
+                              outcome was copied. They count as aborted here.";
 
 /// The first offsets of open transactions.
 type Starts = BTreeMap<ProducerId, Offset>;
@@ -84,7 +85,8 @@ pub(super) async fn add_missing_aborts(
     let batches = match with_aborts(&new.bytes, cursor.end, markers) {
         Some((batches, unplaced)) if is_allowed && (unplaced == 0 || has_more) => batches,
         _ => {
-            let why = "the source has removed records and markers before they were copied, and the outcome of a transaction is unknown";
+            let why = "the source has removed records and markers before they were copied, and the \
+                       outcome of a transaction is unknown";
             copy.fail(why, DIVERGED_ADVICE);
             return Ok(None);
         }

@@ -1,5 +1,5 @@
-//! A broker's work for links (ADR 0014). The leader of each linked partition copies its records ([`copier`]); the active controller
-//! follows everything else, and completes promotions ([`controller`]).
+//! A broker's work for links (ADR 0014). The leader of each linked partition copies its records ([`copier`]); the
+//! active controller follows everything else, and completes promotions ([`controller`]).
 
 mod controller;
 mod copier;

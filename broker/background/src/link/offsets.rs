@@ -53,13 +53,19 @@ impl LinkService {
         for (code, groups) in &source.refused {
             let groups = some_of(groups.iter().map(String::as_str));
             let error = error_name(*code);
-            report.problems.push(format!("The source answers {error} for the offsets of {groups}. The link's user needs Describe on the groups that it selects."));
+            report.problems.push(format!(
+                "The source answers {error} for the offsets of {groups}. The link's user needs Describe \
+                 on the groups that it selects."
+            ));
         }
 
         for (code, groups) in self.send_to_coordinators(source, progress).await {
             let groups = some_of(groups.iter().map(String::as_str));
             if code == ResponseError::NonEmptyGroup.code() {
-                report.notes.push(format!("The offsets of {groups} are not copied: consumers here use these groups. To copy them again, delete the groups here."));
+                report.notes.push(format!(
+                    "The offsets of {groups} are not copied: consumers here use these groups. To copy \
+                     them again, delete the groups here."
+                ));
             } else {
                 report.problems.push(format!(
                     "The offsets of {groups} cannot be committed here: {}. The link tries again.",

@@ -103,7 +103,12 @@ fn tier_note(source: &Source) -> Option<String> {
     };
     let names =
         some_of(source.topics.iter().filter(|(_, topic)| is_tiered(topic)).map(|(name, _)| name.as_str()));
-    (!names.is_empty()).then(|| format!("The source has a tier for {names}. The sizes in its tier are estimated or missing above. Those records need disk space here unless you tier these topics, too."))
+    (!names.is_empty()).then(|| {
+        format!(
+            "The source has a tier for {names}. The sizes in its tier are estimated or missing above. \
+             Those records need disk space here unless you tier these topics, too."
+        )
+    })
 }
 
 /// The clusters may differ in `allow.everyone.if.no.acl.found`, which Kafka does not show.
@@ -119,7 +124,9 @@ fn without_acls_note(source: &Source, policy: &Policy) -> Option<String> {
     let who = if policy.open_without_rules { "everybody" } else { "only super users" };
     (!names.is_empty()).then(|| {
         format!(
-            "The source has no ACL for {}. Here, {who} may use such a topic (allow.everyone.if.no.acl.found); on Amazon MSK everybody may by default, and roles may give rights, too.",
+            "The source has no ACL for {}. Here, {who} may use such a topic \
+             (allow.everyone.if.no.acl.found); on Amazon MSK everybody may by default, and roles may give \
+             rights, too.",
             some_of(names)
         )
     })
@@ -185,8 +192,8 @@ impl LinkService {
         })
     }
 
-    /// Notes on what is left out of the source's ACLs, quotas and users. Only a preview asks for what the link does not select: the source
-    /// may log each refusal.
+    /// Notes on what is left out of the source's ACLs, quotas and users. Only a preview asks for what the link does not
+    /// select: the source may log each refusal.
     pub(super) async fn access_notes(
         &self,
         client: &mut SourceClient,

@@ -101,7 +101,8 @@ impl Snapshot {
         }
     }
 
-    /// How long the source has to stay unchanged, and the reason to show meanwhile. `in_use` are the groups that may have members.
+    /// How long the source has to stay unchanged, and the reason to show meanwhile. `in_use` are the groups that may
+    /// have members.
     fn quiet_period(&self, in_use: &BTreeSet<String>) -> (Duration, String) {
         let has_unread_records = |position: &GroupOffset| {
             self.ends.get(&(position.topic.clone(), position.partition)) > Some(&position.offset)
@@ -198,7 +199,8 @@ fn check_complete(copy: &PartitionProgress, partition: i32, end: Offset) -> Resu
     }
     if copy.open_transactions > 0 {
         return Err(format!(
-            "Partition {partition} lacks the end of a transaction. Delete the topic here to copy it again, or promote by force to abort the transaction."
+            "Partition {partition} lacks the end of a transaction. Delete the topic here to copy it \
+             again, or promote by force to abort the transaction."
         ));
     }
     Ok(())

@@ -76,12 +76,17 @@ pub enum NotPlaced {
     #[error("waiting for a valid {file} in {}: {why}", dir.display())]
     Invalid { file: &'static str, dir: PathBuf, why: String },
     #[error(
-        "the data directory {} holds no data, but this broker has had a disk before ({}: forbidden), which was replaced or lost. Nothing was written to the new disk. Restore the old disk; or, to discard its data, allow the broker to start with an empty one (on Kubernetes: remove the annotation chronik.io/disk-uuid from the volume claim), and start it again. In a cluster, it then replicates its partitions from the other brokers; a single broker loses its records",
+        "the data directory {} holds no data, but this broker has had a disk before ({}: forbidden), \
+         which was replaced or lost. Nothing was written to the new disk. Restore the old disk; or, to \
+         discard its data, allow the broker to start with an empty one (on Kubernetes: remove the \
+         annotation chronik.io/disk-uuid from the volume claim), and start it again. In a cluster, it then \
+         replicates its partitions from the other brokers; a single broker loses its records",
         data_dir.display(),
         file.display()
     )]
     DiskLost { data_dir: PathBuf, file: PathBuf },
-    #[error("{} says to join a cluster, which needs a listener for other brokers: set chronik.peer.listener", file.display())]
+    #[error("{} says to join a cluster, which needs a listener for other brokers: set \
+             chronik.peer.listener", file.display())]
     NoPeerListener { file: PathBuf },
 }
 

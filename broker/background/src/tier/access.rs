@@ -93,7 +93,8 @@ impl Tier {
 
         let retirement = owners.is_retired.then(|| {
             format!(
-                "cluster {} has adopted this one, so the disks are an old copy. Nothing is uploaded or deleted, and uploaded records may be gone",
+                "cluster {} has adopted this one, so the disks are an old copy. Nothing is uploaded or \
+                 deleted, and uploaded records may be gone",
                 owners.adopters.join(" or ")
             )
         });
@@ -104,8 +105,8 @@ impl Tier {
 
         if !is_owner {
             return Err(Failure::Other(format!(
-                "it lacks this cluster's objects. Correct chronik.tier.url, mount its volume, or copy them there. If they are lost, \
-                 create the empty object {}/{} to continue without them",
+                "it lacks this cluster's objects. Correct chronik.tier.url, mount its volume, or copy \
+                 them there. If they are lost, create the empty object {}/{} to continue without them",
                 owners_key(&self.cluster_id),
                 owner.id
             )));
@@ -113,11 +114,13 @@ impl Tier {
         Ok(Claim::Confirmed)
     }
 
-    /// Fails if another cluster relies on this one's objects. To be called after [`Tier::own_backups`], before objects are deleted.
+    /// Fails if another cluster relies on this one's objects. To be called after [`Tier::own_backups`], before objects
+    /// are deleted.
     pub(super) fn check_not_adopted(&self) -> Result<(), Failure> {
         let Some(adopter) = lock(&self.adopted_by).clone() else { return Ok(()) };
         Err(Failure::Other(format!(
-            "cluster {adopter} has adopted this one, and may read its objects. Stop this cluster or, if that one is gone, delete the object {}",
+            "cluster {adopter} has adopted this one, and may read its objects. Stop this cluster or, if \
+             that one is gone, delete the object {}",
             adopter_key(&self.cluster_id, &adopter)
         )))
     }
@@ -157,7 +160,8 @@ impl Tier {
             return Ok(());
         }
         Err(Failure::Other(format!(
-            "another cluster with the id {} has used it. Give this cluster another prefix in chronik.tier.url",
+            "another cluster with the id {} has used it. Give this cluster another prefix in \
+             chronik.tier.url",
             self.cluster_id
         )))
     }

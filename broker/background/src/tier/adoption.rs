@@ -38,7 +38,8 @@ impl Tier {
 
         match adoptions.states.iter().find(|(_, state)| **state == Adoption::Running) {
             Some((cluster, _)) => Err(Failure::Other(format!(
-                "it is still running, so this cluster deletes none of its objects. Stop cluster {cluster}, or remove it from {ADOPTED}"
+                "it is still running, so this cluster deletes none of its objects. Stop cluster \
+                 {cluster}, or remove it from {ADOPTED}"
             ))),
             None => Ok(()),
         }

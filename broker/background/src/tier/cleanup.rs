@@ -17,8 +17,8 @@ use super::leaders::PartitionLeader;
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 
-/// The tier's entries, as far as they are known without the store: the newest page, and before it the `oldest` object from the last
-/// check if that is still the first.
+/// The tier's entries, as far as they are known without the store: the newest page, and before it the `oldest` object
+/// from the last check if that is still the first.
 fn known_entries(state: &TierState, oldest: Option<Entry>) -> Vec<Entry> {
     let Some(page) = state.readable() else { return Vec::new() };
     match oldest {
@@ -91,7 +91,8 @@ impl PartitionLeader {
             if is_spared {
                 tracing::warn!(
                     partition,
-                    "disk space is low: retention deletes restored records despite the pause, before offset {start}"
+                    "disk space is low: retention deletes restored records despite the pause, before \
+                     offset {start}"
                 );
             } else {
                 tracing::debug!(partition, "retention deletes the records before offset {start}");

@@ -1,8 +1,8 @@
-//! DeleteRecords reaches the backup only with all that was written before it (invariant 34). Otherwise an application that deletes its
-//! processed input, as Kafka Streams does, could be restored with neither input nor output.
+//! DeleteRecords reaches the backup only with all that was written before it (invariant 34). Otherwise an application
+//! that deletes its processed input, as Kafka Streams does, could be restored with neither input nor output.
 //!
-//! Until then, the deletion is [pending](TierState::pending_start). The active controller completes it when the recovery point has
-//! passed it, and the leader does if it cannot wait for that.
+//! Until then, the deletion is [pending](TierState::pending_start). The active controller completes it when the
+//! recovery point has passed it, and the leader does if it cannot wait for that.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -38,7 +38,8 @@ impl PendingDeletions {
         }
     }
 
-    /// Removes the observations that all topics have caught up with, except stuck ones. Returns the newest, which includes the others.
+    /// Removes the observations that all topics have caught up with, except stuck ones. Returns the newest, which
+    /// includes the others.
     fn take_covered(&mut self, survey: &Survey, stuck_after: Duration) -> PendingStarts {
         let is_covered =
             |seen: Instant| survey.topics_behind(seen).all(|id| survey.is_stuck(id, stuck_after));
@@ -47,8 +48,8 @@ impl PendingDeletions {
     }
 }
 
-/// The change that completes a deletion, and the leader in whose name it is made. That leader has reported its lag, so it is not in
-/// the middle of a takeover, which must not see the state change.
+/// The change that completes a deletion, and the leader in whose name it is made. That leader has reported its lag, so
+/// it is not in the middle of a takeover, which must not see the state change.
 fn completion(survey: &Survey, id: TopicIdPartition, offset: Offset) -> Option<(BrokerId, TierChange)> {
     if !matches!(survey.lags_ms.get(&id.topic_id), Some(Some(_))) {
         return None;
@@ -139,7 +140,8 @@ impl PartitionLeader {
         self.complete_deletion(offset).await?;
         tracing::warn!(
             partition = self.partition.name(),
-            "the deleted records before offset {offset} are removed ahead of the recovery point, because {why}"
+            "the deleted records before offset {offset} are removed ahead of the recovery point, because \
+             {why}"
         );
         Ok(())
     }

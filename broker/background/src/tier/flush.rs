@@ -51,7 +51,8 @@ impl Tier {
 
         if self.may_write() && timeout(limit, flushed).await != Ok(true) {
             tracing::warn!(
-                "tier: stopping although the newest records may not be backed up. They are still on the brokers' disks"
+                "tier: stopping although the newest records may not be backed up. They are still on the \
+                 brokers' disks"
             );
         }
     }

@@ -23,14 +23,16 @@ impl PartitionLeader {
         self.record_gap(base..damaged.end).await?;
         tracing::error!(
             partition = self.partition.name(),
-            "the offsets {base} to {} are damaged in the only replica, and will be missing in the tier. Uploads continue after them",
+            "the offsets {base} to {} are damaged in the only replica, and will be missing in the tier. \
+             Uploads continue after them",
             damaged.end - 1
         );
         self.skipped_end.store(damaged.end, Ordering::Relaxed);
         Ok(true)
     }
 
-    /// Handles a log that begins after the tier's end. If `chronik quorum recover` has lost commits, the store still has their objects.
+    /// Handles a log that begins after the tier's end. If `chronik quorum recover` has lost commits, the store still
+    /// has their objects.
     pub(super) async fn find_lost_objects(&self, state: &TierState, log: &Uploadable) -> Result<(), Failure> {
         let dir = self.directory(state);
         let generation = state.generation;

@@ -1,5 +1,5 @@
-//! The uploaded offsets of groups are committed only after all records that were written before them (invariant 34). Otherwise a restored
-//! application could skip input whose output is lost.
+//! The uploaded offsets of groups are committed only after all records that were written before them (invariant 34).
+//! Otherwise a restored application could skip input whose output is lost.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

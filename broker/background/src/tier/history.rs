@@ -1,7 +1,8 @@
 //! Keeps an old copy of the disks from changing the store (invariant 33).
 //!
-//! Such a cluster has the right id and owner, but would delete all later objects as garbage. It is recognized by a backup that its
-//! metadata cannot have written. Only an adopter deletes that backup, and it takes the owner object away first.
+//! Such a cluster has the right id and owner, but would delete all later objects as garbage. It is recognized by a
+//! backup that its metadata cannot have written. Only an adopter deletes that backup, and it takes the owner object
+//! away first.
 
 use std::sync::Arc;
 
@@ -63,9 +64,9 @@ impl Tier {
 
         *check = HistoryCheck::Foreign(foreign.clone());
         Err(Failure::Other(format!(
-            "it has a newer backup than this cluster has written, so the disks are an old copy. Nothing is uploaded or deleted. Restore a \
-             new cluster from the store. Or, to keep these disks, copy the store without {}/metadata, and set chronik.tier.url to the copy. \
-             That backup is {}",
+            "it has a newer backup than this cluster has written, so the disks are an old copy. Nothing \
+             is uploaded or deleted. Restore a new cluster from the store. Or, to keep these disks, copy \
+             the store without {}/metadata, and set chronik.tier.url to the copy. That backup is {}",
             self.cluster_id, foreign.key
         )))
     }

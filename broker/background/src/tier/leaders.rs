@@ -30,8 +30,8 @@ pub(super) struct PartitionLeader {
     pub tier: Arc<Tier>,
     pub partition: Arc<Partition>,
     pub epoch: LeaderEpoch,
-    /// Whether the partition counts for the recovery point. A change starts a new task, since the age of records that were held back
-    /// is unknown.
+    /// Whether the partition counts for the recovery point. A change starts a new task, since the age of records that
+    /// were held back is unknown.
     pub is_counted: bool,
     pub lag: Mutex<Lag>,
     /// Records from this offset on are held back by `remote.copy.lag.ms` and `.bytes`.

@@ -1,5 +1,6 @@
-//! A broker's work for the tier (ADR 0013): a task for each partition that it leads ([`leaders`]), the tasks of the active controller
-//! ([`controller`]), and reads for clients ([`reading`]). With a store, all of it runs on threads with a lower priority.
+//! A broker's work for the tier (ADR 0013): a task for each partition that it leads ([`leaders`]), the tasks of the
+//! active controller ([`controller`]), and reads for clients ([`reading`]). With a store, all of it runs on threads
+//! with a lower priority.
 
 mod access;
 mod adoption;

@@ -22,8 +22,8 @@ pub async fn finish_recovery(store: &Store, metadata: &MetadataStore) {
             sleep(TICK).await;
         } else if let Err(e) = catch_up(store, metadata, owner).await {
             tracing::error!(
-                "the recovery waits for the tier, which may have newer records than this disk: {e}. To continue without them, start once without \
-                 chronik.tier.url"
+                "the recovery waits for the tier, which may have newer records than this disk: {e}. To \
+                 continue without them, start once without chronik.tier.url"
             );
             sleep(RETRY_EVERY).await;
         }

@@ -52,7 +52,8 @@ impl Tier {
         }
     }
 
-    /// Ends the [pause of retention and compaction](Restore::cleanup_paused_ms) after the grace period. Returns when there is none.
+    /// Ends the [pause of retention and compaction](Restore::cleanup_paused_ms) after the grace period. Returns when
+    /// there is none.
     pub(super) async fn resume_cleanup_when_due(&self) {
         let mut retry = Retry::new();
         while let Some(since_ms) = self.metadata.image().tier().cleanup_paused_ms() {
@@ -132,8 +133,8 @@ impl Tier {
 
         if self.metadata.image().tier().cleanup_paused_ms().is_some() {
             tracing::warn!(
-                "retention and compaction spare the restored records for the grace period. Check the topics' settings, and then run \
-                 `chronik tier resume-cleanup`"
+                "retention and compaction spare the restored records for the grace period. Check the \
+                 topics' settings, and then run `chronik tier resume-cleanup`"
             );
         }
 
@@ -143,7 +144,8 @@ impl Tier {
         let behind = backup.recovery_points().map(|points| points.topics_behind(source)).unwrap_or_default();
         if !behind.is_empty() {
             tracing::warn!(
-                "the uploads of {} were behind, so groups may be ahead of what they wrote there. `chronik tier topics` shows each recovery point",
+                "the uploads of {} were behind, so groups may be ahead of what they wrote there. `chronik \
+                 tier topics` shows each recovery point",
                 some_of(behind)
             );
         }

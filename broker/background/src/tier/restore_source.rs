@@ -48,8 +48,9 @@ async fn find_source(store: &Store, settings: &RestoreSettings, own_id: &str) ->
     };
     ensure!(
         cluster_id != own_id,
-        "that backup has this cluster's id, and a restored cluster needs another. Change chronik.cluster.id, or on Kubernetes, \
-         delete the ChronikCluster and its claims, and create it again"
+        "that backup has this cluster's id, and a restored cluster needs another. Change \
+         chronik.cluster.id, or on Kubernetes, delete the ChronikCluster and its claims, and create it \
+         again"
     );
 
     // A backup that cannot be decoded is refused now, before a cluster is founded on it.
@@ -109,8 +110,9 @@ fn choose_cluster(stored: &[StoredCluster], settings: &RestoreSettings) -> Resul
         ),
         [newest] if settings.choice.is_some() => Ok(Some(newest.id.clone())),
         [StoredCluster { id, last_backup_ms, .. }] => bail!(
-            "it was already restored under this name, and continued as cluster {id} until {}. Set chronik.restore.choice (on Kubernetes, \
-             restoreChoice) to Newest to restore that one, or to Exact to go without its later records",
+            "it was already restored under this name, and continued as cluster {id} until {}. Set \
+             chronik.restore.choice (on Kubernetes, restoreChoice) to Newest to restore that one, or to \
+             Exact to go without its later records",
             show(*last_backup_ms)
         ),
         ref several => bail!(
@@ -127,8 +129,9 @@ fn check_empty_start(stored: &[StoredCluster], settings: &RestoreSettings) -> Re
         some_of(stored.iter().filter(|cluster| cluster.name.is_none()).map(|cluster| cluster.id.as_str()));
     ensure!(
         unnamed.is_empty(),
-        "the store has none with this name, but the backups of {unnamed} have no name. Set chronik.restore.from (on Kubernetes, \
-         restoreFrom) to the cluster that you want. To start empty, remove the choice until the cluster runs"
+        "the store has none with this name, but the backups of {unnamed} have no name. Set \
+         chronik.restore.from (on Kubernetes, restoreFrom) to the cluster that you want. To start empty, \
+         remove the choice until the cluster runs"
     );
     ensure!(settings.at_ms.is_none(), "the store has none with this name");
     Ok(())
@@ -141,7 +144,8 @@ fn how_to_choose(clusters: &[&StoredCluster]) -> String {
     };
     let options: Vec<String> = clusters.iter().map(option).collect();
     format!(
-        "Set chronik.restore.choice=exact, with {}. On Kubernetes, these are restoreChoice: Exact and restoreFrom",
+        "Set chronik.restore.choice=exact, with {}. On Kubernetes, these are restoreChoice: Exact and \
+         restoreFrom",
         options.join(" or ")
     )
 }

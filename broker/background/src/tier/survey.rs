@@ -109,14 +109,16 @@ impl Survey {
             }
             let missing = self.lags_ms.keys().find(|id| !settings.counted_ms.contains_key(id))?;
             Some(format!(
-                "broker {broker} does not upload the topic {}, but others do. Give all brokers the same chronik.tier.all.topics and topic defaults",
+                "broker {broker} does not upload the topic {}, but others do. Give all brokers the same \
+                 chronik.tier.all.topics and topic defaults",
                 self.image.topic_by_id(*missing)?.name
             ))
         })
     }
 }
 
-/// Reports settings that differ for longer than two upload intervals, and so not just during a rolling restart. Runs until it is aborted.
+/// Reports settings that differ for longer than two upload intervals, and so not just during a rolling restart. Runs
+/// until it is aborted.
 pub(super) async fn compare_settings(tier: Arc<Tier>) {
     const WHAT: &str = "keep the backup complete";
     let mut known: Option<(String, Instant)> = None;

@@ -59,7 +59,8 @@ impl PartitionLeader {
     ) -> Result<bool, Failure> {
         // An administrator has asked for the tier's records to be deleted.
         let is_turned_off = self.partition.settings().topic.tier.is_turned_off;
-        // A new cluster has neither retries nor open transactions. An undeleted topic may, if this cluster has uploaded records to it.
+        // A new cluster has neither retries nor open transactions. An undeleted topic may, if this cluster has uploaded
+        // records to it.
         let restored_end = self.tier.metadata.image().tier().restored_end(self.partition.id, 0);
         let is_restored = restored_end == state.end() && head.page.object.cluster != self.tier.cluster_id;
 

@@ -74,7 +74,8 @@ impl KeySet {
         match read {
             Ok(keys) => self.keys.store(Arc::new(keys)),
             Err(e) => tracing::warn!(
-                "cannot read sasl.oauthbearer.jwks.endpoint.url; the broker continues with {} key(s) that it has read before: {e:#}",
+                "cannot read sasl.oauthbearer.jwks.endpoint.url; the broker continues with {} key(s) that \
+                 it has read before: {e:#}",
                 self.current().len()
             ),
         }

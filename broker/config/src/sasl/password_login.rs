@@ -55,7 +55,8 @@ impl PasswordLogin {
         format!("n={},r={}", escape(&self.user), self.nonce)
     }
 
-    /// The client's final message for the server's challenge; `None` if that is not acceptable. Notes what the server must answer.
+    /// The client's final message for the server's challenge; `None` if that is not acceptable. Notes what the server
+    /// must answer.
     fn prove(&mut self, mechanism: ScramMechanism, answer: &str) -> Option<String> {
         // With too few iterations, a fake server could guess the password faster.
         let first = ServerFirst::parse(answer)

@@ -1,5 +1,5 @@
-//! The client's side of OAUTHBEARER, for the tools and for links. The token comes from a file, or from the issuer for a client id and a secret
-//! (RFC 6749, section 4.4).
+//! The client's side of OAUTHBEARER, for the tools and for links. The token comes from a file, or from the issuer for a
+//! client id and a secret (RFC 6749, section 4.4).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -57,7 +57,8 @@ impl TokenLogin {
             key("client.credentials.client.secret").or(key("client.secret")).or(options.get("clientSecret"));
         ensure!(
             matches!(endpoint, Endpoint::File(_)) || (id.is_some() && secret.is_some()),
-            "set clientId and clientSecret in sasl.jaas.config, or sasl.oauthbearer.client.credentials.client.id and .secret"
+            "set clientId and clientSecret in sasl.jaas.config, or \
+             sasl.oauthbearer.client.credentials.client.id and .secret"
         );
 
         let is_encoded =

@@ -95,7 +95,7 @@ pub async fn committed(
     reader: &Arc<dyn PartitionHandle>,
     is_needed: impl Fn() -> bool,
 ) -> Result<Offset, ReadError> {
-    // After a restore, the log's end is known only when the log has caught up with the tier.
+    // A log that has to continue at the end of the tier does not know its own end yet.
     while reader.awaits_tier() {
         if !is_needed() {
             return Err(ReadError::NotLeader);

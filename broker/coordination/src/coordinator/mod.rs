@@ -126,7 +126,8 @@ impl<M: Machine> Coordinator<M> {
         }
     }
 
-    /// Like [`Coordinator::call`], but an answer for which `is_fatal` is true is returned only if this broker still leads the shard.
+    /// Like [`Coordinator::call`], but an answer for which `is_fatal` is true is returned only if this broker still
+    /// leads the shard.
     ///
     /// A broker that is behind in the metadata may have been deposed, and knows nothing of what its successor has done. It finds
     /// that out when it writes, but a refusal writes nothing. The call is made at once, before the future is polled.

@@ -118,7 +118,8 @@ impl Machine for Shard {
         )
     }
 
-    /// While a replica does not answer, offsets cannot be committed. Members must not be removed from their group because of that.
+    /// While a replica does not answer, offsets cannot be committed. Members must not be removed from their group
+    /// because of that.
     fn is_answered_at_once(call: &Call) -> bool {
         plant!(EpochsBeforeDurable if matches!(call, Call::ConsumerGroupHeartbeat(..)) => return true);
         matches!(call, Call::Heartbeat(..))

@@ -1,4 +1,5 @@
-//! Writes the records that a share group could not process to its dead-letter topic. They stay in the window until that is committed.
+//! Writes the records that a share group could not process to its dead-letter topic. They stay in the window until that
+//! is committed.
 
 use std::iter::Peekable;
 use std::ops::{ControlFlow, Range};

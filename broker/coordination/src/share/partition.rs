@@ -283,7 +283,8 @@ impl SharePartition {
         }
     }
 
-    /// Requests a write of the state, after which the listeners are woken. If the state was reset or deleted meanwhile, it is loaded again.
+    /// Requests a write of the state, after which the listeners are woken. If the state was reset or deleted meanwhile,
+    /// it is loaded again.
     pub(super) fn renew_lease(&self) {
         if !std::mem::replace(&mut self.state().needs_lease, true) {
             self.write_needed.notify_one();

@@ -90,7 +90,8 @@ impl StateStore {
         }
     }
 
-    /// Like [`StateStore::call`], for an administrator's change. It resolves only when no leader delivers from the old state any more.
+    /// Like [`StateStore::call`], for an administrator's change. It resolves only when no leader delivers from the old
+    /// state any more.
     ///
     /// # Errors
     /// As [`StateStore::call`].
@@ -151,7 +152,8 @@ impl StateStore {
         }
     }
 
-    /// Takes the requests for one message, and where their answers go. If none waits, the calling task no longer counts as a sender.
+    /// Takes the requests for one message, and where their answers go. If none waits, the calling task no longer counts
+    /// as a sender.
     fn next_message(
         &self,
         partition: i32,

@@ -20,7 +20,8 @@ use super::{SharePartition, Shares, dead_letters};
 
 /// The pause between two attempts to load or to write.
 const RETRY: Duration = Duration::from_millis(100);
-/// How often a state that does not exist is requested. Each end of a task makes the waiting fetches try all their partitions again.
+/// How often a state that does not exist is requested. Each end of a task makes the waiting fetches try all their
+/// partitions again.
 const LOAD_ATTEMPTS: u32 = 7;
 /// The number of earlier leader epochs in each snapshot. A leader that has none of them delivers its whole log again.
 const EPOCHS_STORED: usize = 16;
@@ -68,7 +69,8 @@ async fn request_with_retries<T>(
 
         let line = || {
             format!(
-                "share group {:?} gets no records while its partition of __share_group_state cannot be written",
+                "share group {:?} gets no records while its partition of __share_group_state cannot be \
+                 written",
                 partition.key.group
             )
         };

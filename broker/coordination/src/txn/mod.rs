@@ -254,7 +254,8 @@ impl Transactions {
         self.peer_sessions.answer(from, batch, |request| self.begin(request)).await
     }
 
-    /// Begins one request of another broker at once, before the future is polled. One with topic ids is translated to names first.
+    /// Begins one request of another broker at once, before the future is polled. One with topic ids is translated to
+    /// names first.
     pub fn begin(&self, request: TransactionRequest) -> BoxFuture<'static, TransactionAnswer> {
         let image = self.metadata.image();
         let text = StrBytes::from_string;

@@ -1,7 +1,7 @@
 //! Which objects of a retired cluster the other clusters still need.
 //!
-//! A cluster gets objects of others only when it is restored, and needs fewer of them as time passes. So its oldest backup refers to
-//! all that its later backups and its brokers need.
+//! A cluster gets objects of others only when it is restored, and needs fewer of them as time passes. So its oldest
+//! backup refers to all that its later backups and its brokers need.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -75,7 +75,8 @@ impl Needs {
         Ok(false)
     }
 
-    /// Deletes the objects of `retired` clusters that nobody needs. Returns the bytes of the others, by the first cluster that needs them.
+    /// Deletes the objects of `retired` clusters that nobody needs. Returns the bytes of the others, by the first
+    /// cluster that needs them.
     pub async fn delete_unneeded(&self, retired: &[&str]) -> Result<BTreeMap<String, u64>, TierError> {
         let mut kept_bytes = BTreeMap::new();
         for cluster in retired {

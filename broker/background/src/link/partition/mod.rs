@@ -112,8 +112,8 @@ fn steady(time_ms: i64) -> i64 {
     steady_ms() - now_ms().saturating_sub(time_ms).clamp(0, i64::MAX / 2)
 }
 
-/// The latest time at which a copy is known to have been up to date, for a leader that has not seen that itself. A time in the future
-/// proves nothing: a clock is wrong, and the copy may be of any age.
+/// The latest time at which a copy is known to have been up to date, for a leader that has not seen that itself. A time
+/// in the future proves nothing: a clock is wrong, and the copy may be of any age.
 fn last_up_to_date_ms(created_ms: i64, newest_record_ms: Option<i64>, now_ms: i64) -> i64 {
     newest_record_ms.into_iter().chain([created_ms]).filter(|ms| *ms <= now_ms).max().unwrap_or(0)
 }
@@ -187,7 +187,8 @@ impl PartitionCopy {
         state.report.is_some() || state.is_active && state.cursor.is_none()
     }
 
-    /// Whether the copy is to be opened now. A log that is not committed to its end has to wait, so that its last batch can be read.
+    /// Whether the copy is to be opened now. A log that is not committed to its end has to wait, so that its last batch
+    /// can be read.
     pub fn is_due(&self) -> bool {
         let state = lock(&self.state);
         let is_due =

@@ -63,7 +63,8 @@ impl State {
         {
             Some(why.clone())
         } else if self.unserved_since.is_some_and(|since| since.elapsed() >= UNSERVED_SHOWN_AFTER) {
-            let why = "The source has more records, but sends none. If they are in its tier, raise remote.fetch.max.wait.ms there.";
+            let why = "The source has more records, but sends none. If they are in its tier, raise \
+                       remote.fetch.max.wait.ms there.";
             Some(why.to_owned())
         } else {
             None

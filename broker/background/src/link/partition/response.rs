@@ -22,9 +22,12 @@ use crate::link::{markers, rebuilt};
 
 /// How long a source may seem shorter than its copy before the copy fails. That also happens while it elects a leader.
 const SHORTER_LIMIT: Duration = Duration::from_secs(30);
-const OLD_FORMAT_ADVICE: &str = "Raise message.format.version on the source. Once the old records are deleted there, run `chronik link alter --skip-deleted` and `chronik link retry`. Or exclude the topic, and copy it with MirrorMaker.";
-const TOMBSTONES_MISSED: &str = "The copy was behind for longer than delete.retention.ms while the source was compacted, so it may have keys that \
-                                 the source has deleted. Delete the topic here to copy it anew.";
+const OLD_FORMAT_ADVICE: &str = "Raise message.format.version on the source. Once the old records are \
+                                 deleted there, run `chronik link alter --skip-deleted` and `chronik link \
+                                 retry`. Or exclude the topic, and copy it with MirrorMaker.";
+const TOMBSTONES_MISSED: &str = "The copy was behind for longer than delete.retention.ms while the source \
+                                 was compacted, so it may have keys that the source has deleted. Delete \
+                                 the topic here to copy it anew.";
 
 impl PartitionCopy {
     /// Handles OFFSET_OUT_OF_RANGE: the source lacks the offset of `cursor`, and its log begins at `start`.
@@ -50,7 +53,8 @@ impl PartitionCopy {
         }
     }
 
-    /// Notes that the source has sent no records, although it was this partition's turn. The others come first in the next request.
+    /// Notes that the source has sent no records, although it was this partition's turn. The others come first in the
+    /// next request.
     pub fn note_empty_response(&self) {
         let mut state = lock(&self.state);
         let now = Instant::now();
@@ -198,25 +202,32 @@ impl PartitionCopy {
 
         let partition = self.partition.id.partition;
         match selected {
-    Ok(new) if new.is_verified || cursor.is_verified && data.high_watermark >= cursor.end => return Some(new),
-    // After a restart, the source's high watermark stays behind for as long as it has too few replicas.
-    Ok(_) if data.high_watermark < cursor.end => self.interrupt(Some(format!(
-        "In partition {partition}, the source shows fewer records than the copy has. It has too few replicas in sync, or was truncated."
-    ))),
-    // The response was full before this partition's batch.
-    Ok(_) => {}
-    Err(e @ Mismatch::Differs(_)) => self.fail(format_args!("{e}: it was truncated or created again"), DIVERGED_ADVICE),
-    Err(e @ Mismatch::OldFormat(..)) => self.fail(e, OLD_FORMAT_ADVICE),
-    Err(e @ Mismatch::Damaged(_)) => self.interrupt(Some(format!("In partition {partition}, {e}."))),
-}
+            Ok(new) if new.is_verified || cursor.is_verified && data.high_watermark >= cursor.end => {
+                return Some(new);
+            }
+            // After a restart, the source's high watermark stays behind for as long as it has too few replicas.
+            Ok(_) if data.high_watermark < cursor.end => self.interrupt(Some(format!(
+                "In partition {partition}, the source shows fewer records than the copy has. It has too \
+                 few replicas in sync, or was truncated."
+            ))),
+            // The response was full before this partition's batch.
+            Ok(_) => {}
+            Err(e @ Mismatch::Differs(_)) => {
+                self.fail(format_args!("{e}: it was truncated or created again"), DIVERGED_ADVICE)
+            }
+            Err(e @ Mismatch::OldFormat(..)) => self.fail(e, OLD_FORMAT_ADVICE),
+            Err(e @ Mismatch::Damaged(_)) => self.interrupt(Some(format!("In partition {partition}, {e}."))),
+        }
         None
     }
 
-    /// The batches to append if the source's log begins after the end of the copy. `None` if the copy fails, or a warning has to be stored first.
+    /// The batches to append if the source's log begins after the end of the copy. `None` if the copy fails, or a
+    /// warning has to be stored first.
     fn skip_to(&self, start: Offset, copier: &Copier, cursor: &Cursor, new: &NewBatches) -> Option<Bytes> {
         let [first, _] = new.ends?;
 
-        // The source may delete its backlog, the records before `first_offset`, without waiting for the copy. The others are a loss.
+        // The source may delete its backlog, the records before `first_offset`, without waiting for the copy. The
+        // others are a loss.
         let is_backlog = cursor.end == 0 || copier.follows_retention && self.first_offset != Offset::MAX;
         let needed = if is_backlog { self.first_offset.max(cursor.end) } else { cursor.end };
         let is_loss = start.min(first.base_offset) > needed;
@@ -230,7 +241,13 @@ impl PartitionCopy {
         let markers = self.partition.abort_markers();
         if is_loss && !copier.spec.skip_deleted {
             let name = &copier.name;
-            self.fail(why, &format!("To continue without them, run `chronik link alter {name} --skip-deleted` and `chronik link retry {name}`."));
+            self.fail(
+                why,
+                &format!(
+                    "To continue without them, run `chronik link alter {name} --skip-deleted` and \
+                     `chronik link retry {name}`."
+                ),
+            );
             return None;
         }
         if markers.len() as i64 > first.base_offset - cursor.end {

@@ -35,7 +35,8 @@ pub struct Groups {
 }
 
 impl Groups {
-    pub const HIDDEN: &str = "The source shows only the groups that the link's user may describe. Allow it Describe on the cluster to see all, or select no groups.";
+    pub const HIDDEN: &str = "The source shows only the groups that the link's user may describe. Allow \
+                              it Describe on the cluster to see all, or select no groups.";
 }
 
 #[derive(Default)]
@@ -184,8 +185,8 @@ impl SourceClient {
         Ok(groups)
     }
 
-    /// Asks a group's coordinator for these partitions by name: missing rights would hide them in a listing. Adds those without an
-    /// offset to [`SourceOffsets::deleted`].
+    /// Asks a group's coordinator for these partitions by name: missing rights would hide them in a listing. Adds those
+    /// without an offset to [`SourceOffsets::deleted`].
     pub async fn confirm_deleted(
         &mut self,
         topology: &Topology,
@@ -225,7 +226,8 @@ impl SourceClient {
         Ok(())
     }
 
-    /// The offsets of the selected groups. With `stable`, offsets that an open transaction may change are listed as unstable instead.
+    /// The offsets of the selected groups. With `stable`, offsets that an open transaction may change are listed as
+    /// unstable instead.
     pub async fn group_offsets(
         &mut self,
         topology: &Topology,

@@ -88,7 +88,8 @@ pub(super) enum TopicError {
     #[error("The source denies access to the topic. Allow the link's user {operation} on this topic there.")]
     NotAuthorized { operation: &'static str },
     #[error(
-        "The source does not have the topic. If it was deleted there, delete it here too, or promote it by force."
+        "The source does not have the topic. If it was deleted there, delete it here too, or promote it \
+         by force."
     )]
     Unknown,
     #[error("It was deleted and created again on the source.")]

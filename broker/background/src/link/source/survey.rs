@@ -21,7 +21,8 @@ use super::{Offsets, Position, SourceClient, Topology, refusal};
 const TOPICS_MAX: usize = 500;
 /// How often a refused request is repeated. The source may log each refusal.
 const ASK_FOR_RIGHTS_EVERY: Duration = Duration::from_secs(30);
-const SETTINGS_MISSING: &str = "The source does not return its settings. Use --settings '' to copy no settings, and set the topic's retention here.";
+const SETTINGS_MISSING: &str = "The source does not return its settings. Use --settings '' to copy no \
+                                settings, and set the topic's retention here.";
 
 impl SourceClient {
     /// The topics that `is_wanted` selects, and ACLs and quotas if the link copies any.
@@ -87,16 +88,19 @@ impl SourceClient {
     ) -> Option<T> {
         read.unwrap_or_else(|e| {
             // After a refusal, the connections are still usable.
-if !matches!(e.downcast_ref(), Some(ClientError::Refused(_))) {
-    self.client = None;
-}
-            problems.push(format!("The source's {what} cannot be read: {e:#}. Allow the link's user {right} on the cluster, or select no {what}."));
+            if !matches!(e.downcast_ref(), Some(ClientError::Refused(_))) {
+                self.client = None;
+            }
+            problems.push(format!(
+                "The source's {what} cannot be read: {e:#}. Allow the link's user {right} on the cluster, \
+                 or select no {what}."
+            ));
             None
         })
     }
 
-    /// Adds [`SourceTopic::starts`] to the topics that `is_new` selects. A copy that follows the source's retention would delete the
-    /// same records, so its backlog may expire meanwhile.
+    /// Adds [`SourceTopic::starts`] to the topics that `is_new` selects. A copy that follows the source's retention
+    /// would delete the same records, so its backlog may expire meanwhile.
     pub async fn read_starts(
         &mut self,
         topology: &Topology,
@@ -118,7 +122,8 @@ if !matches!(e.downcast_ref(), Some(ClientError::Refused(_))) {
         Ok(())
     }
 
-    /// Whether the source may leave out groups, as it does without an error if the user may describe neither them nor the cluster.
+    /// Whether the source may leave out groups, as it does without an error if the user may describe neither them nor
+    /// the cluster.
     pub async fn may_hide_groups(&mut self) -> Result<bool> {
         if let Some((hides, _)) = self.hides_groups.filter(|(_, at)| at.elapsed() < ASK_FOR_RIGHTS_EVERY) {
             return Ok(hides);
