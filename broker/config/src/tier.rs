@@ -26,42 +26,47 @@ pub(super) static KEYS: &[Key] = &[
         URL,
         "",
         text(Location::RULE, |c, v| {
-            parsed(v, Location::parse, Location::RULE).map(|it| c.tier.location = it)
+            parsed(v, Location::parse, Location::RULE).map(|location| c.tier.location = location)
         }),
-        "The object store of the tier. It must be the same on all brokers, and a directory must be shared by them.",
+        "The object store of the tier. It must be the same on all brokers, and a directory must be shared \
+         by them.",
     ),
     key(
         "chronik.tier.credentials",
         "",
         text(Credentials::RULE, |c, v| {
-            parsed(v, Credentials::parse, Credentials::RULE).map(|it| c.tier.credentials = it)
+            parsed(v, Credentials::parse, Credentials::RULE)
+                .map(|credentials| c.tier.credentials = credentials)
         }),
-        "Where the credentials for the store come from. A directory has a file for each variable, such as AWS_ACCESS_KEY_ID; a change takes effect within seconds.",
+        "Where the credentials for the store come from. A directory has a file for each variable, such as \
+         AWS_ACCESS_KEY_ID; a change takes effect within seconds.",
     ),
     key(
         URLS[1],
         "",
         text(Settings::ENDPOINT_RULE, |c, v| {
-            parsed(v, Settings::parse_endpoint, Settings::ENDPOINT_RULE).map(|it| c.tier.endpoint = it)
+            parsed(v, Settings::parse_endpoint, Settings::ENDPOINT_RULE)
+                .map(|endpoint| c.tier.endpoint = endpoint)
         }),
         "The address of the object store, if it is not the cloud provider's default endpoint.",
     ),
     key(
         "chronik.tier.region",
         "",
-        text(NAME_RULE, |c, v| optional_name(v).map(|it| c.tier.region = it)),
+        text(NAME_RULE, |c, v| optional_name(v).map(|region| c.tier.region = region)),
         "The region of an S3 bucket. If not set, AWS_REGION of the environment is used, or else us-east-1.",
     ),
     key(
         "chronik.tier.path.style",
         "auto",
         Field::OneOf { names: &["auto", "true", "false"], set: |c, v| c.tier.path_style = v.parse().ok() },
-        "Whether requests to S3 have the bucket in their path instead of their host name. auto: if chronik.tier.endpoint is set, or the bucket's name has dots.",
+        "Whether requests to S3 have the bucket in their path instead of their host name. auto: if \
+         chronik.tier.endpoint is set, or the bucket's name has dots.",
     ),
     key(
         "chronik.tier.azure.account",
         "",
-        text(NAME_RULE, |c, v| optional_name(v).map(|it| c.tier.azure_account = it)),
+        text(NAME_RULE, |c, v| optional_name(v).map(|account| c.tier.azure_account = account)),
         "The storage account of an Azure container.",
     ),
     key(
@@ -78,28 +83,32 @@ pub(super) static KEYS: &[Key] = &[
         "536870912",
         // With less, the footers that one read needs can evict each other.
         int(8 * MIB, 1024 * GIB, |c, n| c.tier.memory_bytes = n as usize),
-        "The memory for the tier, in bytes: half for uploads, and half for downloads. An object has at most an eighth of it, or 64 MiB.",
+        "The memory for the tier, in bytes: half for uploads, and half for downloads. An object has at \
+         most an eighth of it, or 64 MiB.",
     ),
     key(
         SYSTEM_ENABLE,
         "false",
         Field::OneOf { names: &["true", "false"], set: |_, _| {} },
-        "Kafka's switch for tiered storage. It follows chronik.tier.url, and must agree with it if it is set.",
+        "Kafka's switch for tiered storage. It follows chronik.tier.url, and must agree with it if it is \
+         set.",
     ),
     key(
         RESTORE_FROM,
         "",
-        text(NAME_RULE, |c, v| optional_name(v).map(|it| c.restore.from = it)),
-        "The id of a cluster in the tier. A new cluster gets its topics, records, settings, users, ACLs and committed offsets. It has no effect on a cluster that exists.",
+        text(NAME_RULE, |c, v| optional_name(v).map(|cluster| c.restore.from = cluster)),
+        "The id of a cluster in the tier. A new cluster gets its topics, records, settings, users, ACLs \
+         and committed offsets. It has no effect on a cluster that exists.",
     ),
     key(
         RESTORE_AT,
         "",
         text("a time such as 2026-11-23T15:04:05Z", |c, v| {
             let at_ms = optional(v).map(|v| time::parse(&v)).transpose();
-            at_ms.map(|it| c.restore.at_ms = it).map_err(|why| format!("a time ({why})"))
+            at_ms.map(|at_ms| c.restore.at_ms = at_ms).map_err(|why| format!("a time ({why})"))
         }),
-        "Restores the newest backup at or before this time, which must be within the grace period. The new cluster copies the objects that it needs.",
+        "Restores the newest backup at or before this time, which must be within the grace period. The \
+         new cluster copies the objects that it needs.",
     ),
     key(
         RESTORE_NAME,
@@ -108,7 +117,8 @@ pub(super) static KEYS: &[Key] = &[
             c.restore.name = optional(v);
             Ok(())
         }),
-        "The name of the installation, which its backups record. If chronik.restore.from was already restored under it, chronik.restore.choice is needed. The operator sets it.",
+        "The name of the installation, which its backups record. If chronik.restore.from was already \
+         restored under it, chronik.restore.choice is needed. The operator sets it.",
     ),
     key(
         RESTORE_CHOICE,
@@ -120,14 +130,16 @@ pub(super) static KEYS: &[Key] = &[
                     (v != "ask").then_some(if v == "newest" { Choice::Newest } else { Choice::Exact })
             },
         },
-        "If chronik.restore.from was already restored under the same name: refuse to start, restore its newest successor, or restore exactly that cluster. Without chronik.restore.from, newest restores the newest backup of that name, if there is one.",
+        "If chronik.restore.from was already restored under the same name: refuse to start, restore its \
+         newest successor, or restore exactly that cluster. Without chronik.restore.from, newest restores \
+         the newest backup of that name, if there is one.",
     ),
 ];
 
-/// Checks the keys against each other.
-pub(super) fn check(config: &Config, values: &mut Values, errors: &mut Vec<ConfigError>) {
+/// Takes what may be a secret out of the errors about keys of the tier. Returns whether there are any such errors.
+fn hide_secrets(errors: &mut [ConfigError]) -> bool {
     let mut has_wrong_value = false;
-    for error in errors.iter_mut() {
+    for error in errors {
         if let ConfigError::BadValue { key, value, .. } = error
             && key.starts_with("chronik.tier.")
         {
@@ -137,10 +149,23 @@ pub(super) fn check(config: &Config, values: &mut Values, errors: &mut Vec<Confi
             }
         }
     }
+    has_wrong_value
+}
+
+/// Checks the keys against each other.
+pub(super) fn check(config: &Config, values: &mut Values, errors: &mut Vec<ConfigError>) {
+    let has_wrong_value = hide_secrets(errors);
+
     let has_store = config.tier.location.is_some();
     if has_store {
         values.set.entry(SYSTEM_ENABLE.to_string()).or_insert(("true".to_string(), Source::Raised(URL)));
     }
+
+    // A key with a wrong value counts as not set, which would break rules that the user has kept.
+    if has_wrong_value {
+        return;
+    }
+
     let is_true = |key: &str| values.get(key).0.trim().eq_ignore_ascii_case("true");
     let is_newest = config.restore.choice == Some(Choice::Newest);
     let has_source = config.restore.from.is_some() || is_newest;
@@ -163,8 +188,9 @@ pub(super) fn check(config: &Config, values: &mut Values, errors: &mut Vec<Confi
             "must differ from chronik.cluster.id: a restored cluster writes under an id of its own",
         ),
     ];
+
     let broken = rules.into_iter().filter(|(is_wrong, ..)| *is_wrong).map(|(_, key, why)| (key, why));
-    for (key, why) in broken.chain(config.tier.contradiction()).filter(|_| !has_wrong_value) {
+    for (key, why) in broken.chain(config.tier.contradiction()) {
         let (value, origin) = values.get(key);
         errors.push(ConfigError::BadValue { key: key.to_string(), value, origin, allowed: why.to_string() });
     }

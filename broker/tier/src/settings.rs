@@ -114,14 +114,17 @@ impl Settings {
             Some(Location::Bucket { kind, .. }) => Some(*kind),
             _ => None,
         };
-        let (is_s3, is_azure) = (kind == Some(Kind::S3), kind == Some(Kind::Azure));
+        let is_s3 = kind == Some(Kind::S3);
+        let is_azure = kind == Some(Kind::Azure);
+
         let needs_bucket = "has an effect only if chronik.tier.url names a bucket";
         let needs_s3 = "has an effect only if chronik.tier.url begins with s3://";
         let rules = [
             (
                 kind.is_some() && self.credentials.is_none(),
                 "chronik.tier.credentials",
-                "must be set for a bucket: environment, workload-identity, instance, or a directory with the keys",
+                "must be set for a bucket: environment, workload-identity, instance, or a directory with \
+                 the keys",
             ),
             (is_azure && self.azure_account.is_none(), "chronik.tier.azure.account", "must be set for az://"),
             (kind.is_none() && self.credentials.is_some(), "chronik.tier.credentials", needs_bucket),

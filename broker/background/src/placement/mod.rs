@@ -76,12 +76,17 @@ pub enum NotPlaced {
     #[error("waiting for a valid {file} in {}: {why}", dir.display())]
     Invalid { file: &'static str, dir: PathBuf, why: String },
     #[error(
-        "the data directory {} holds no data, but this broker has had a disk before ({}: forbidden), which was replaced or lost. Nothing was written to the new disk. Restore the old disk; or, to discard its data, allow the broker to start with an empty one (on Kubernetes: remove the annotation chronik.io/disk-uuid from the volume claim), and start it again. In a cluster, it then replicates its partitions from the other brokers; a single broker loses its records",
+        "the data directory {} holds no data, but this broker has had a disk before ({}: forbidden), \
+         which was replaced or lost. Nothing was written to the new disk. Restore the old disk; or, to \
+         discard its data, allow the broker to start with an empty one (on Kubernetes: remove the \
+         annotation chronik.io/disk-uuid from the volume claim), and start it again. In a cluster, it then \
+         replicates its partitions from the other brokers; a single broker loses its records",
         data_dir.display(),
         file.display()
     )]
     DiskLost { data_dir: PathBuf, file: PathBuf },
-    #[error("{} says to join a cluster, which needs a listener for other brokers: set chronik.peer.listener", file.display())]
+    #[error("{} says to join a cluster, which needs a listener for other brokers: set \
+             chronik.peer.listener", file.display())]
     NoPeerListener { file: PathBuf },
 }
 
@@ -101,11 +106,13 @@ impl Placement {
     pub fn of(dir: &Path, files: &Files, config: &Config, is_used: bool) -> Result<Placement, NotPlaced> {
         let missing = |file| NotPlaced::Missing { file, dir: dir.to_path_buf() };
         let invalid = |file, why| NotPlaced::Invalid { file, dir: dir.to_path_buf(), why };
+
         match files.bootstrap.as_str() {
             "allowed" => {}
             "forbidden" if is_used => {}
             "forbidden" => {
-                let (data_dir, file) = (config.data_dir.clone(), dir.join(BOOTSTRAP));
+                let data_dir = config.data_dir.clone();
+                let file = dir.join(BOOTSTRAP);
                 return Err(NotPlaced::DiskLost { data_dir, file });
             }
             "" if is_used => {}
@@ -117,10 +124,12 @@ impl Placement {
                 }
             }
         }
+
         if files.listeners.is_empty() {
             return Err(missing(LISTENERS));
         }
         let listeners = config.advertise(&files.listeners).map_err(|why| invalid(LISTENERS, why))?;
+
         if files.rack.chars().any(char::is_control) {
             return Err(invalid(RACK, format!("{:?} is not one line of text", files.rack)));
         }

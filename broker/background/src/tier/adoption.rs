@@ -16,7 +16,8 @@ use super::{FAILURE_SHOWN, Failure, Retry, Tier, lock};
 impl Tier {
     /// Runs until it is dropped.
     pub(super) async fn clean_up_adopted(&self) {
-        let (mut retry, mut adoptions) = (Retry::new(), Adoptions::default());
+        let mut retry = Retry::new();
+        let mut adoptions = Adoptions::default();
         loop {
             self.wait_until_active().await;
             let result = self.advance_adoptions(&mut adoptions).await;
@@ -37,14 +38,16 @@ impl Tier {
 
         match adoptions.states.iter().find(|(_, state)| **state == Adoption::Running) {
             Some((cluster, _)) => Err(Failure::Other(format!(
-                "it is still running, so this cluster deletes none of its objects. Stop cluster {cluster}, or remove it from {ADOPTED}"
+                "it is still running, so this cluster deletes none of its objects. Stop cluster \
+                 {cluster}, or remove it from {ADOPTED}"
             ))),
             None => Ok(()),
         }
     }
 
     fn adopter(&self) -> Adopter {
-        let (image, logs) = (self.metadata.image(), self.logs.clone());
+        let image = self.metadata.image();
+        let logs = self.logs.clone();
         let ids = BrokerSetting::named(ADOPTED).value(&image).split(',');
         let ms = |setting| i64::try_from(self.number(setting)).unwrap_or(i64::MAX);
         Adopter {

@@ -1,8 +1,8 @@
-//! DeleteRecords reaches the backup only with all that was written before it (invariant 34). Otherwise an application that deletes its
-//! processed input, as Kafka Streams does, could be restored with neither input nor output.
+//! DeleteRecords reaches the backup only with all that was written before it (invariant 34). Otherwise an application
+//! that deletes its processed input, as Kafka Streams does, could be restored with neither input nor output.
 //!
-//! Until then, the deletion is [pending](TierState::pending_start). The active controller completes it when the recovery point has
-//! passed it, and the leader does if it cannot wait for that.
+//! Until then, the deletion is [pending](TierState::pending_start). The active controller completes it when the
+//! recovery point has passed it, and the leader does if it cannot wait for that.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -38,7 +38,8 @@ impl PendingDeletions {
         }
     }
 
-    /// Removes the observations that all topics have caught up with, except stuck ones. Returns the newest, which includes the others.
+    /// Removes the observations that all topics have caught up with, except stuck ones. Returns the newest, which
+    /// includes the others.
     fn take_covered(&mut self, survey: &Survey, stuck_after: Duration) -> PendingStarts {
         let is_covered =
             |seen: Instant| survey.topics_behind(seen).all(|id| survey.is_stuck(id, stuck_after));
@@ -47,10 +48,13 @@ impl PendingDeletions {
     }
 }
 
-/// The change that completes a deletion, and the leader in whose name it is made. That leader has reported its lag, so it is not in
-/// the middle of a takeover, which must not see the state change.
+/// The change that completes a deletion, and the leader in whose name it is made. That leader has reported its lag, so
+/// it is not in the middle of a takeover, which must not see the state change.
 fn completion(survey: &Survey, id: TopicIdPartition, offset: Offset) -> Option<(BrokerId, TierChange)> {
-    survey.lags_ms.get(&id.topic_id)?.as_ref()?;
+    if !matches!(survey.lags_ms.get(&id.topic_id), Some(Some(_))) {
+        return None;
+    }
+
     let partition = survey.image.topic_by_id(id.topic_id)?.partition(id.partition)?;
     let offset = survey.image.tier().states.get(&id)?.pending_start?.min(offset);
     let op = TierOp::Start { offset, position: None };
@@ -86,13 +90,16 @@ impl Tier {
 impl PartitionLeader {
     /// Completes the deletions that cannot wait for the recovery point. Runs until it is dropped.
     pub(super) async fn complete_urgent_deletions(&self) {
-        let (mut retry, mut oldest) = (Retry::new(), None::<(Offset, Instant)>);
+        let mut retry = Retry::new();
+        let mut oldest: Option<(Offset, Instant)> = None;
         let what = format!("delete records of {}", self.partition.name());
         loop {
             sleep(self.pause()).await;
             let Some(state) = self.partition.tier().filter(|state| state.pending_start.is_some()) else {
                 continue;
             };
+
+            // The wait is measured from the oldest deletion that is still pending.
             oldest.take_if(|(offset, _)| *offset <= state.start);
             let (offset, since) = *oldest.get_or_insert((state.first_offset(), Instant::now()));
             retry
@@ -133,7 +140,8 @@ impl PartitionLeader {
         self.complete_deletion(offset).await?;
         tracing::warn!(
             partition = self.partition.name(),
-            "the deleted records before offset {offset} are removed ahead of the recovery point, because {why}"
+            "the deleted records before offset {offset} are removed ahead of the recovery point, because \
+             {why}"
         );
         Ok(())
     }

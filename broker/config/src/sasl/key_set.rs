@@ -66,6 +66,7 @@ impl KeySet {
         if let Some((_, succeeded)) = last.filter(|(at, _)| at.elapsed() < PAUSE) {
             return succeeded;
         }
+
         // Recorded in advance, because the connection that waits for the refresh may be closed before it ends.
         *last = Some((Instant::now(), false));
         let read = self.fetch().await.and_then(|text| parse(&text));
@@ -73,10 +74,12 @@ impl KeySet {
         match read {
             Ok(keys) => self.keys.store(Arc::new(keys)),
             Err(e) => tracing::warn!(
-                "cannot read sasl.oauthbearer.jwks.endpoint.url; the broker continues with {} key(s) that it has read before: {e:#}",
+                "cannot read sasl.oauthbearer.jwks.endpoint.url; the broker continues with {} key(s) that \
+                 it has read before: {e:#}",
                 self.current().len()
             ),
         }
+
         *last = Some((Instant::now(), succeeded));
         succeeded
     }
