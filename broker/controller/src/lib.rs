@@ -17,6 +17,10 @@
 //! | `brokers` | registration, fencing and removal of brokers |
 //! | `placement`, `replicas` | shared rules: where new replicas go, and how ISR, ELR, leader and epochs change |
 
+// For readable functions: see CONTRIBUTING.md.
+#![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::fn_params_excessive_bools, clippy::match_bool))]
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::from_iter_instead_of_collect))]
+
 mod balance;
 mod brokers;
 mod links;
@@ -71,7 +75,9 @@ pub use restore::{brokers_awaited, restore_steps, resume_cleanup, undelete_topic
 pub use sessions::backoff::Backoff;
 pub use sessions::fitness::DiskDelay;
 pub use sessions::probes::Probes;
-pub use sessions::{HEARTBEAT_MS, Heartbeat, HeartbeatAnswer, Phase, STUCK_MOVES_MS, Sessions};
+pub use sessions::{
+    HEARTBEAT_MS, Heartbeat, HeartbeatAnswer, Phase, PlanningPause, STUCK_MOVES_MS, Sessions,
+};
 pub use topics::configs::{
     AlterOp, ConfigOp, ResourceResults, alter_configs, config_resource, incremental_alter_configs,
     resource_type,

@@ -31,6 +31,7 @@ pub fn check_assignment(
     if replicas.is_empty() {
         return bad("an empty replica list.".to_string());
     }
+
     // In the order of the ids, as Kafka checks them.
     let mut sorted = replicas.to_vec();
     sorted.sort_unstable();
@@ -49,24 +50,36 @@ pub fn check_assignment(
     Ok(())
 }
 
+/// A broker that may get new replicas.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Candidate<'a> {
+    id: BrokerId,
+    rack: Option<&'a str>,
+}
+
 /// Running brokers that may get replicas, ordered so that neighbours are in different racks where possible.
-fn candidates(image: &MetadataImage) -> Vec<(BrokerId, Option<&str>)> {
+fn candidates(image: &MetadataImage) -> Vec<Candidate<'_>> {
     // Impaired brokers count as stopped ones, unless there are no others.
     let is_healthy = |b: &BrokerRegistration| b.is_active() && b.impairment.is_none();
     let has_healthy = image.uncordoned().any(is_healthy);
     let usable = image.uncordoned().filter(|b| if has_healthy { is_healthy(b) } else { b.is_active() });
+
     let mut racks: BTreeMap<Option<&str>, Vec<BrokerId>> = Default::default();
     for broker in usable {
         racks.entry(broker.rack.as_deref()).or_default().push(broker.broker_id);
     }
+
+    // The first broker of each rack, then the second of each, and so on.
     let longest = racks.values().map(Vec::len).max().unwrap_or(0);
-    let at = |n: usize| racks.iter().filter_map(move |(rack, ids)| Some((*ids.get(n)?, *rack)));
+    let at = |n: usize| {
+        racks.iter().filter_map(move |(rack, ids)| Some(Candidate { id: *ids.get(n)?, rack: *rack }))
+    };
     (0..longest).flat_map(at).collect()
 }
 
-/// The replicas of new partitions with these `numbers`, each with the preferred leader first. Leadership rotates over the brokers,
-/// or those in the `leader_racks`. The replicas of a partition are on as many nodes and in as many racks as possible. `spread` is a
-/// random number, so that topics start at different brokers.
+/// The replicas of new partitions with these `numbers`, each with the preferred leader first. Leadership rotates over
+/// the brokers, or those in the `leader_racks`. The replicas of a partition are on as many nodes and in as many racks
+/// as possible. `spread` is a random number, so that topics start at different brokers.
 pub fn place(
     image: &MetadataImage,
     numbers: Range<usize>,
@@ -74,69 +87,111 @@ pub fn place(
     leader_racks: &[String],
     spread: u128,
 ) -> Result<Vec<Vec<BrokerId>>, ControllerError> {
-    let brokers = candidates(image);
+    let running = candidates(image);
     let unreachable = |why: &str| {
         bad_factor(format!(
-            "Unable to replicate the partition {factor} time(s): The target replication factor of {factor} cannot be reached because {why}."
+            "Unable to replicate the partition {factor} time(s): The target replication factor of {factor} \
+             cannot be reached because {why}."
         ))
     };
     let wanted = usize::try_from(factor).map_err(|_| unreachable("it is negative"))?;
-    if brokers.is_empty() {
+    if running.is_empty() {
         return Err(bad_factor(format!(
-            "Unable to replicate the partition {factor} time(s): All brokers are currently fenced, or have all their log directories cordoned."
+            "Unable to replicate the partition {factor} time(s): All brokers are currently fenced, or have \
+             all their log directories cordoned."
         )));
     }
+
     // As in Kafka, stopped brokers make up the number: topics must not have to wait for the end of a restart.
-    let others = image.uncordoned().map(|b| (b.broker_id, b.rack.as_deref()));
-    let stopped = Vec::from_iter(others.filter(|other| !brokers.contains(other)));
-    let usable = brokers.len() + stopped.len();
+    let uncordoned = image.uncordoned().map(|b| Candidate { id: b.broker_id, rack: b.rack.as_deref() });
+    let stopped: Vec<Candidate<'_>> = uncordoned.filter(|broker| !running.contains(broker)).collect();
+    let usable = running.len() + stopped.len();
     if wanted > usable {
         let state = if usable < image.brokers().len() { "not cordoned" } else { "registered" };
         return Err(unreachable(&format!("only {usable} broker(s) are {state}")));
     }
-    let n = brokers.len();
-    let mut leaders = Vec::from_iter((0..n).filter(|at| is_in_racks(image, leader_racks, brokers[*at].0)));
+
+    let mut leaders: Vec<usize> =
+        (0..running.len()).filter(|at| is_in_racks(image, leader_racks, running[*at].id)).collect();
     if leaders.is_empty() {
-        leaders.extend(0..n);
+        leaders.extend(0..running.len());
     }
-    let start = usize::try_from(spread % leaders.len() as u128).unwrap_or(0);
-    let node = |id: BrokerId| image.broker(id).and_then(|broker| broker.node());
-    // Stopped brokers are also used for a rack in which no broker runs, since replicas stay where they are put. But
-    // most replicas have to run, so that the partition can be used at once.
-    let stopped_max = (wanted.saturating_sub(1) / 2).max(wanted.saturating_sub(n));
-    let place_one = |number: usize| {
-        let lead = leaders[(start + number) % leaders.len()];
-        // After each full rotation of the leaders, the followers are shifted by one, so that the same leader does not
-        // always have the same followers.
-        let shift = number / leaders.len();
-        let followers = (0..n - 1).map(|i| (brokers[(lead + 1 + (i + shift) % (n - 1)) % n], false));
-        let absent = stopped.iter().cycle().skip(number % stopped.len().max(1)).take(stopped.len());
-        let mut free = Vec::from_iter(followers.chain(absent.map(|broker| (*broker, true))));
-        let (mut replicas, mut stopped_left) = (vec![brokers[lead]], stopped_max);
-        while replicas.len() < wanted {
-            // Brokers without a rack are not known to be in the same one.
-            let in_rack = |rack: Option<&str>| {
-                replicas.iter().filter(|(_, other)| rack.is_some() && *other == rack).count()
-            };
-            let on_node = |id| {
-                node(id)
-                    .map_or(0, |own| replicas.iter().filter(|(other, _)| node(*other) == Some(own)).count())
-            };
-            let allowed =
-                free.iter().enumerate().filter(|(_, (_, is_stopped))| !is_stopped || stopped_left > 0);
-            let Some((at, _)) = allowed.min_by_key(|(_, ((id, rack), _))| (on_node(*id), in_rack(*rack)))
-            else {
-                break;
-            };
-            let (broker, is_stopped) = free.remove(at);
-            stopped_left -= usize::from(is_stopped);
-            replicas.push(broker);
-        }
-        replicas.into_iter().map(|(id, _)| id).collect()
-    };
-    let mut placed: Vec<Vec<BrokerId>> = numbers.map(place_one).collect();
+    let first_leader = usize::try_from(spread % leaders.len() as u128).unwrap_or(0);
+
+    let rotation = Rotation { image, running, stopped, leaders, first_leader };
+    let mut placed: Vec<Vec<BrokerId>> = numbers.map(|number| rotation.replicas(number, wanted)).collect();
     avoid_full_disks(image, leader_racks, &mut placed);
     Ok(placed)
+}
+
+/// Spreads the partitions of one topic over the brokers.
+struct Rotation<'a> {
+    image: &'a MetadataImage,
+    /// Never empty.
+    running: Vec<Candidate<'a>>,
+    stopped: Vec<Candidate<'a>>,
+    /// The indices in `running` of the brokers that lead in turn. Never empty.
+    leaders: Vec<usize>,
+    /// The index in `leaders` for partition 0.
+    first_leader: usize,
+}
+
+impl<'a> Rotation<'a> {
+    /// The `wanted` replicas of a partition, its preferred leader first.
+    fn replicas(&self, number: usize, wanted: usize) -> Vec<BrokerId> {
+        let leader_at = self.leaders[(self.first_leader + number) % self.leaders.len()];
+        let mut chosen = vec![self.running[leader_at]];
+        let mut free = self.followers(number, leader_at);
+
+        // Stopped brokers are also used for a rack in which no broker runs, since replicas stay where they are put. But
+        // most replicas have to run, so that the partition can be used at once.
+        let mut stopped_left = (wanted.saturating_sub(1) / 2).max(wanted.saturating_sub(self.running.len()));
+
+        while chosen.len() < wanted {
+            let allowed = (0..free.len()).filter(|at| !free[*at].is_stopped || stopped_left > 0);
+            let Some(at) = allowed.min_by_key(|at| self.crowding(free[*at].broker, &chosen)) else { break };
+            let follower = free.remove(at);
+            stopped_left -= usize::from(follower.is_stopped);
+            chosen.push(follower.broker);
+        }
+        chosen.into_iter().map(|broker| broker.id).collect()
+    }
+
+    /// All brokers besides the leader, in the order of preference: the running ones first.
+    fn followers(&self, number: usize, leader_at: usize) -> Vec<Follower<'a>> {
+        // After each full rotation of the leaders, the followers are shifted by one, so that the same leader does not
+        // always have the same followers.
+        let shift = number / self.leaders.len();
+        let others = self.running.len() - 1;
+        let mut followers = Vec::new();
+        for i in 0..others {
+            let at = (leader_at + 1 + (i + shift) % others) % self.running.len();
+            followers.push(Follower { broker: self.running[at], is_stopped: false });
+        }
+
+        for i in 0..self.stopped.len() {
+            let at = (number + i) % self.stopped.len();
+            followers.push(Follower { broker: self.stopped[at], is_stopped: true });
+        }
+        followers
+    }
+
+    /// How many of the `chosen` brokers share the node of this one, and how many its rack.
+    fn crowding(&self, broker: Candidate<'_>, chosen: &[Candidate<'_>]) -> (usize, usize) {
+        let node_of = |id: BrokerId| self.image.broker(id).and_then(|broker| broker.node());
+        let node = node_of(broker.id);
+
+        // Brokers without a node or rack are not known to be in the same one.
+        let on_node = chosen.iter().filter(|other| node.is_some() && node_of(other.id) == node).count();
+        let in_rack =
+            chosen.iter().filter(|other| broker.rack.is_some() && other.rack == broker.rack).count();
+        (on_node, in_rack)
+    }
+}
+
+struct Follower<'a> {
+    broker: Candidate<'a>,
+    is_stopped: bool,
 }
 
 /// Takes new replicas off the disks above their limit, where one below it keeps the replicas as far apart.
@@ -144,6 +199,7 @@ fn avoid_full_disks(image: &MetadataImage, leader_racks: &[String], placed: &mut
     if image.usage().disks().all(|(_, disk)| disk.fits(0, DISK_LIMIT_PERCENT)) {
         return;
     }
+
     // Counting only the new replicas keeps a request for many topics fast.
     let before = placed.to_vec();
     let layout = layout_of(image, before.iter().map(|replicas| ("", &replicas[..])));
@@ -176,8 +232,8 @@ fn layout_of<'a>(
     Layout::new(hosts.collect(), partitions).on_nodes(nodes)
 }
 
-/// The current placement of all replicas, and which brokers may get new ones. A reassignment counts in full on the disks of both its
-/// old and its new replicas.
+/// The current placement of all replicas, and which brokers may get new ones. A reassignment counts in full on the
+/// disks of both its old and its new replicas.
 pub(super) fn layout(image: &MetadataImage) -> Layout<'_> {
     let usage = image.usage();
     let used_bytes = if usage.disks().next().is_some() { bytes_by_broker(image) } else { BTreeMap::new() };
@@ -195,8 +251,8 @@ pub(super) fn layout(image: &MetadataImage) -> Layout<'_> {
         .with_leader_racks(image.topics().map(|topic| (&*topic.name, &topic.config.leader_racks[..])))
 }
 
-/// Whether moves that were planned on an earlier image keep their limits: the brokers are the same, and no other move has begun.
-pub(super) fn has_same_limits(image: &MetadataImage, planned_on: &MetadataImage) -> bool {
+/// Whether moves that were planned on an earlier image may still begin: the brokers are the same, and no other move has begun.
+pub(super) fn is_plan_current(image: &MetadataImage, planned_on: &MetadataImage) -> bool {
     let mut moving = all_partitions(image).filter(|(_, _, p)| p.reassignment.is_some());
     image.brokers() == planned_on.brokers()
         && image.uncordoned().eq(planned_on.uncordoned())

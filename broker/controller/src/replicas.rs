@@ -28,7 +28,9 @@ pub(super) fn with_isr(topic: &TopicImage, p: &PartitionImage, isr: Vec<BrokerId
 fn with_former(p: &PartitionImage, mut next: PartitionImage) -> PartitionImage {
     if !next.early_acks.is_none() {
         let former = &mut next.early_acks.former;
-        p.isr.iter().for_each(|id| _ = former.entry(*id).or_insert(Kept::Everything));
+        for id in &p.isr {
+            former.entry(*id).or_insert(Kept::Everything);
+        }
         former.retain(|id, _| next.replicas.contains(id) && !next.isr.contains(id));
     }
     next
@@ -80,31 +82,40 @@ pub(super) fn is_in_service(image: &MetadataImage, id: BrokerId) -> bool {
     is_active(image, id) && !image.is_draining(id)
 }
 
-/// The record that changes a partition to `next`. It gets a new leader epoch if its leader changes, or if `new_term`
-/// is set. It also gets one if the set of replicas changes: the reports of a removed replica must not count when it
-/// comes back empty. `None` if nothing changes.
+/// When a change gives a partition a new leader epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NewEpoch {
+    /// If its leader changes, or its set of replicas: the reports of a removed replica must not count when it comes back empty.
+    IfNeeded,
+    Always,
+}
+
+/// The record that changes a partition from `p` to `next`; `None` if nothing changes.
 pub(super) fn partition_change(
     topic: &TopicImage,
     number: i32,
     p: &PartitionImage,
     next: PartitionImage,
-    new_term: bool,
+    new_epoch: NewEpoch,
 ) -> Result<Option<MetadataRecord>, ControllerError> {
     let next = with_former(p, next);
     let same_replicas =
         next.replicas.len() == p.replicas.len() && next.replicas.iter().all(|id| p.replicas.contains(id));
-    let new_term = new_term || next.leader != p.leader || !same_replicas;
-    let is_reassigned = next.replicas != p.replicas || next.reassignment != p.reassignment;
-    if next == *p && !new_term {
+    let has_new_epoch = new_epoch == NewEpoch::Always || next.leader != p.leader || !same_replicas;
+    if next == *p && !has_new_epoch {
         return Ok(None);
     }
+
     let exhausted = || {
         let message =
             format!("the leader epoch or partition epoch of {}-{number} has reached its maximum", topic.name);
         ControllerError::new(ResponseError::UnknownServerError, message)
     };
-    let leader_epoch = p.leader_epoch.0.checked_add(i32::from(new_term)).ok_or_else(exhausted)?;
+    let leader_epoch = p.leader_epoch.0.checked_add(i32::from(has_new_epoch)).ok_or_else(exhausted)?;
     let partition_epoch = p.partition_epoch.0.checked_add(1).ok_or_else(exhausted)?;
+
+    // The record has only the fields that change.
+    let is_reassigned = next.replicas != p.replicas || next.reassignment != p.reassignment;
     Ok(Some(MetadataRecord::PartitionChange {
         topic_id: topic.id,
         partition: number,
@@ -166,12 +177,12 @@ pub(super) fn some_partitions<'a>(
 pub(super) fn partition_changes<'a>(
     partitions: impl Iterator<Item = Located<'a>>,
     limit: usize,
-    mut decide: impl FnMut(Located<'a>) -> Option<(PartitionImage, bool)>,
+    mut decide: impl FnMut(Located<'a>) -> Option<(PartitionImage, NewEpoch)>,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
     let changes = partitions.filter_map(|located| {
         let (topic, number, p) = located;
-        let (next, new_term) = decide(located)?;
-        partition_change(topic, number, p, next, new_term).transpose()
+        let (next, new_epoch) = decide(located)?;
+        partition_change(topic, number, p, next, new_epoch).transpose()
     });
     changes.take(limit).collect()
 }
@@ -182,6 +193,6 @@ pub(super) fn elect_missing(
     may_lead: impl Fn(BrokerId) -> bool,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
     partition_changes(all_partitions(image), ENTRY_PARTITIONS_MAX, |(_, _, p)| {
-        (p.leader == NO_LEADER).then(|| (with_leader(p.clone(), &may_lead), false))
+        (p.leader == NO_LEADER).then(|| (with_leader(p.clone(), &may_lead), NewEpoch::IfNeeded))
     })
 }

@@ -120,6 +120,7 @@ pub enum BrokerAnswer {
 ///
 /// # Errors
 /// When the request as a whole is rejected.
+#[expect(clippy::too_many_lines, reason = "a flat table from each request to its decision")]
 pub fn decide(
     image: &MetadataImage,
     request: &BrokerRequest,
@@ -145,6 +146,7 @@ pub fn decide(
             let (records, block) = allocate_producer_ids(image, *broker_id, *broker_epoch)?;
             Ok((records, BrokerAnswer::ProducerIds(block)))
         }
+
         BrokerRequest::ChangeIsrs { broker_id, broker_epoch, changes } => {
             let (records, results) = change_isrs(image, *broker_id, *broker_epoch, changes)?;
             Ok((records, BrokerAnswer::Isrs(results)))
@@ -161,6 +163,7 @@ pub fn decide(
             let (records, results) = elect_longest(image, comparisons);
             Ok((records, BrokerAnswer::Isrs(results)))
         }
+
         BrokerRequest::ChangeTiers { broker_id, changes } => {
             let (records, results) = change_tiers(image, *broker_id, changes);
             Ok((records, BrokerAnswer::Isrs(results)))
@@ -175,43 +178,67 @@ pub fn decide(
         BrokerRequest::ChangeLink(name, change) => {
             Ok((change_link(image, name, change)?, BrokerAnswer::Done))
         }
+
         BrokerRequest::CreateInternalTopic { name } => {
             let (records, created) = create_internal_topic(image, name, fresh_id);
             created.map(|()| (records, BrokerAnswer::Done))
         }
         BrokerRequest::CreateDeadLetterTopic { name } => {
-            let missing =
-                Vec::from_iter(image.topic(name).is_none().then(|| dead_letter_topic::new_topic(name)));
-            let (records, results) = super::create_topics(image, &missing, false, fresh_id);
-            results.into_iter().try_for_each(|(_, created)| created.map(drop))?;
-            Ok((records, BrokerAnswer::Done))
+            Ok((create_dead_letter_topic(image, name, fresh_id)?, BrokerAnswer::Done))
         }
         BrokerRequest::CreateMissingTopics { names } => {
             let (records, topics) = auto_create_topics(image, names, fresh_id);
             let failed = topics.into_iter().filter_map(|(name, created)| Some((name, created.err()?)));
             Ok((records, BrokerAnswer::NotCreated(failed.collect())))
         }
+
         BrokerRequest::SetUsers(changes) => {
             let records = changes.iter().map(|change| change.record(image));
             Ok((records.collect::<Result<_, _>>()?, BrokerAnswer::Done))
         }
+        BrokerRequest::SetWalProfiles { fields } => {
+            Ok((set_wal_profiles(image, fields)?, BrokerAnswer::Done))
+        }
+
         BrokerRequest::AcquireLease(request) => {
             acquire_lease(image, request).map(|(records, lease)| (records, BrokerAnswer::Lease(lease)))
         }
         BrokerRequest::ReleaseLease { number } => Ok((release_lease(image, *number)?, BrokerAnswer::Done)),
         BrokerRequest::Maintain(request) => Ok((maintain(image, request)?, BrokerAnswer::Done)),
-        BrokerRequest::SetWalProfiles { fields } => {
-            let set = |(name, value): (&String, &String)| ConfigOp {
-                name: name.clone(),
-                op: AlterOp::Set,
-                value: Some(value.clone()),
-            };
-            let change = [(ConfigResource::BrokerDefault, fields.iter().map(set).collect())];
-            let (records, results) = incremental_alter_configs(image, &change, false);
-            results.into_iter().try_for_each(|(_, result)| result)?;
-            Ok((records, BrokerAnswer::Done))
-        }
     }
+}
+
+fn create_dead_letter_topic(
+    image: &MetadataImage,
+    name: &str,
+    fresh_id: &mut dyn FnMut() -> TopicId,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    if image.topic(name).is_some() {
+        return Ok(Vec::new());
+    }
+    let (records, results) =
+        super::create_topics(image, &[dead_letter_topic::new_topic(name)], false, fresh_id);
+    for (_, created) in results {
+        created?;
+    }
+    Ok(records)
+}
+
+fn set_wal_profiles(
+    image: &MetadataImage,
+    fields: &BTreeMap<String, String>,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let set = |(name, value): (&String, &String)| ConfigOp {
+        name: name.clone(),
+        op: AlterOp::Set,
+        value: Some(value.clone()),
+    };
+    let change = [(ConfigResource::BrokerDefault, fields.iter().map(set).collect())];
+    let (records, results) = incremental_alter_configs(image, &change, false);
+    for (_, result) in results {
+        result?;
+    }
+    Ok(records)
 }
 
 #[cfg(test)]

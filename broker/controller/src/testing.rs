@@ -93,7 +93,8 @@ pub fn with_topics(image: &MetadataImage, topics: &[NewTopic]) -> MetadataImage 
 
 /// A new cluster of the brokers 1 to `count`.
 pub fn brokers(count: i32) -> MetadataImage {
-    cluster(&Vec::from_iter((1..=count).map(|id| (id, None))))
+    let brokers: Vec<_> = (1..=count).map(|id| (id, None)).collect();
+    cluster(&brokers)
 }
 
 /// The image in which this operation has the lease for a second, and its number.

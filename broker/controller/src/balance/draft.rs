@@ -151,13 +151,17 @@ impl<'a> Draft<'a> {
         let mut members: BTreeMap<BrokerId, Member> =
             image.brokers().keys().map(|id| (*id, member(*id))).collect();
 
-        let (mut parts, mut targets, mut total) = (Vec::new(), Vec::new(), BrokerLoad::default());
+        // The draft starts from the state in which the moves in progress have ended, except for the stalled ones.
+        let mut parts = Vec::new();
+        let mut targets = Vec::new();
+        let mut total = BrokerLoad::default();
         for located @ (topic, _, p) in all_partitions(image) {
             let part = Part::new(image, located, &scope, &stalls);
             for (position, id) in part.expected_replicas().iter().enumerate() {
                 add(&mut members.entry(*id).or_default().load, part.load, position == 0);
                 add(&mut total, part.load, position == 0);
             }
+
             if p.reassignment.is_some() && part.stall.is_none() {
                 for id in p.adding().chain(p.removing()) {
                     members.entry(id).or_default().moves += 1;
@@ -166,6 +170,7 @@ impl<'a> Draft<'a> {
             if let Some(Stall::TooFast(id, _)) = part.stall {
                 members.entry(id).or_default().cannot_catch_up = true;
             }
+
             targets.push((&*topic.name, part.expected_replicas().to_vec()));
             parts.push(part);
         }
@@ -247,7 +252,8 @@ impl<'a> Draft<'a> {
     }
 
     pub fn move_replica(&mut self, at: usize, from: BrokerId, to: BrokerId, goal: Goal) {
-        let ((topic, replicas), load) = (&self.targets[at], self.parts[at].load);
+        let (topic, replicas) = &self.targets[at];
+        let load = self.parts[at].load;
         let next = self.layout.shift((topic, replicas), from, to, load.bytes);
         self.members.entry(from).or_default().moves += 1;
         let target = self.members.entry(to).or_default();
@@ -265,9 +271,11 @@ impl<'a> Draft<'a> {
         for (position, id) in next.iter().enumerate() {
             add(&mut self.members.entry(*id).or_default().load, load, position == 0);
         }
-        match next == self.parts[at].state.target() {
-            true => _ = self.changed.remove(&at),
-            false => _ = self.changed.entry(at).or_insert(goal),
+
+        if next == self.parts[at].state.target() {
+            self.changed.remove(&at);
+        } else {
+            self.changed.entry(at).or_insert(goal);
         }
         self.targets[at].1 = next;
     }

@@ -91,7 +91,8 @@ impl Goals {
 
 /// The brokers whose count differs from the mean by more than the tolerance.
 pub fn uneven(draft: &Draft<'_>, count: fn(&BrokerLoad) -> u64) -> BTreeSet<BrokerId> {
-    let (mean, tolerance) = (draft.of_mean(count, 100), draft.of_mean(count, COUNT_PERCENT).max(1));
+    let mean = draft.of_mean(count, 100);
+    let tolerance = draft.of_mean(count, COUNT_PERCENT).max(1);
     let differing = draft.loads().filter(|(_, load)| count(load).abs_diff(mean) > tolerance);
     differing.map(|(id, _)| id).filter(|id| !draft.image.is_cordoned(*id)).collect()
 }
@@ -112,10 +113,11 @@ pub fn repair(draft: &mut Draft<'_>) -> Leftovers {
     leftovers
 }
 
-/// The next plan finds another target. A move that changes the replication factor stays, since no plan would repeat that. So does one of a
-/// decommission to a full disk, since the decommission would begin it again.
+/// The next plan finds another target. A move that changes the replication factor stays, since no plan would repeat
+/// that. So does one of a decommission to a full disk, since the decommission would begin it again.
 fn withdraw_if_hopeless(draft: &mut Draft<'_>, at: usize) {
-    let (part, p) = (&draft.parts[at], draft.parts[at].state);
+    let part = &draft.parts[at];
+    let p = part.state;
     let is_for_decommission = || p.removing().any(|id| draft.image.maintenance(id).decommissioning);
     let goal = match part.stall {
         Some(Stall::Unregistered(_)) => Goal::Placement,
@@ -136,7 +138,8 @@ fn replacement(draft: &Draft<'_>, at: usize, lost: BrokerId) -> Option<BrokerId>
     if !is_allowed(draft.against_move(at, Goal::Placement)) {
         return None;
     }
-    let ((topic, replicas), bytes) = (&draft.targets[at], draft.parts[at].load.bytes);
+    let (topic, replicas) = &draft.targets[at];
+    let bytes = draft.parts[at].load.bytes;
     let can_begin = |id: BrokerId| is_allowed(draft.against_repair(at, id));
     let can_follow = |id: BrokerId| is_allowed_later(draft.against_repair(at, id));
 
@@ -151,13 +154,14 @@ fn replacement(draft: &Draft<'_>, at: usize, lost: BrokerId) -> Option<BrokerId>
     draft.layout.best_host((topic, replicas), Some(lost), bytes, |id| is_as_good(id) && can_begin(id))
 }
 
-/// Moves replicas that share a node or a rack, and gives topics one in their leader racks. Returns the partitions for which the limits
-/// do not allow it.
+/// Moves replicas that share a node or a rack, and gives topics one in their leader racks. Returns the partitions for
+/// which the limits do not allow it.
 fn separate_replicas(draft: &mut Draft<'_>) -> Vec<usize> {
     let mut misplaced = Vec::new();
     for at in 0..draft.parts.len() {
         while lost_replica(draft, at).is_none() {
-            let ((topic, replicas), bytes) = (&draft.targets[at], draft.parts[at].load.bytes);
+            let (topic, replicas) = &draft.targets[at];
+            let bytes = draft.parts[at].load.bytes;
             if draft.layout.best_separation((topic, replicas), bytes, |_, _| true).is_none() {
                 break;
             }
@@ -184,8 +188,8 @@ pub fn excess(draft: &Draft<'_>, id: BrokerId, goal: Goal) -> u64 {
     }
 }
 
-/// The size or the rate of a broker's replicas, with their indices, the lightest first. Those that are far lighter than the others
-/// are left out: they would take many moves, and change little.
+/// The size or the rate of a broker's replicas, with their indices, the lightest first. Those that are far lighter than
+/// the others are left out: they would take many moves, and change little.
 pub fn replicas_worth_moving(draft: &Draft<'_>, id: BrokerId, goal: Goal) -> Vec<(u64, usize)> {
     let weight = |at: usize| match goal {
         Goal::Disk => draft.parts[at].load.bytes,
@@ -244,39 +248,37 @@ fn relieve(draft: &mut Draft<'_>, from: BrokerId, goal: Goal) {
 
     // The lightest one that is left takes the rest.
     if excess(draft) > 0 {
-        left.into_iter()
-            .rev()
-            .chain(heavy.iter().map(|(_, at)| *at))
-            .find(|at| try_move(draft, *at, from, goal));
+        for at in left.into_iter().rev().chain(heavy.iter().map(|(_, at)| *at)) {
+            if try_move(draft, at, from, goal) {
+                break;
+            }
+        }
     }
 }
 
-/// Evens out the numbers of replicas, with the smallest partitions that do it. Unless it is to be exact, it leaves the spread of each
-/// topic as it is, and only brings brokers within the tolerance. Returns whether further moves have to wait for these.
+/// Evens out the numbers of replicas, with the smallest partitions that do it. Unless it is to be exact, it leaves the
+/// spread of each topic as it is, and only brings brokers within the tolerance. Returns whether further moves have to
+/// wait for these.
 fn spread_replicas(draft: &mut Draft<'_>, is_exact: bool) -> bool {
-    let needy = |draft: &Draft<'_>| {
-        let mut brokers = match is_exact {
-            true => draft.loads().map(|(id, _)| id).collect(),
-            false => uneven(draft, |load| load.replicas),
-        };
-        brokers.retain(|id| !draft.is_occupied(*id));
-        brokers
-    };
-    let mut brokers = needy(draft);
+    let mut brokers = brokers_to_even_out(draft, is_exact);
     if brokers.is_empty() {
         return false;
     }
+
     let mut order: Vec<usize> =
         (0..draft.parts.len()).filter(|at| is_allowed(draft.against_move(*at, Goal::ReplicaCount))).collect();
     order.sort_by_key(|at| draft.parts[*at].load.bytes);
     order.truncate(COUNTED_PARTITIONS_MAX);
 
+    // The search also notes whether it has passed over a move that has to wait for other moves.
     let was_throttled = Cell::new(false);
     let is_possible = |reasons: &mut dyn Iterator<Item = Reason>| {
         let first = reasons.next();
         was_throttled.set(was_throttled.get() || first == Some(Reason::OtherMoves));
         first.is_none()
     };
+
+    // The moves that gain most come first. A move may make others useful, so each round is repeated until it finds none.
     for least in COUNT_GAINS.into_iter().skip(usize::from(!is_exact)) {
         let mut has_moved = true;
         while std::mem::take(&mut has_moved) {
@@ -289,16 +291,28 @@ fn spread_replicas(draft: &mut Draft<'_>, is_exact: bool) -> bool {
                     draft.move_replica(at, from, to, Goal::ReplicaCount);
                     has_moved = true;
                     if !is_exact {
-                        brokers = needy(draft);
+                        brokers = brokers_to_even_out(draft, is_exact);
                     }
                 }
             }
         }
     }
 
+    // The plan is partial only if such a move is still useful after those above.
     let search = CountSearch { brokers: &brokers, is_exact, least: (0, 0) };
     let is_possible_later = |reasons: &mut dyn Iterator<Item = Reason>| is_allowed_later(reasons);
     was_throttled.get() && order.iter().any(|at| search.best_move(draft, *at, is_possible_later).is_some())
+}
+
+/// The brokers that a move for the counts should involve, and that can still start one.
+fn brokers_to_even_out(draft: &Draft<'_>, is_exact: bool) -> BTreeSet<BrokerId> {
+    let mut brokers = if is_exact {
+        draft.loads().map(|(id, _)| id).collect()
+    } else {
+        uneven(draft, |load| load.replicas)
+    };
+    brokers.retain(|id| !draft.is_occupied(*id));
+    brokers
 }
 
 /// Which moves for the counts are wanted.
@@ -355,27 +369,33 @@ fn even_out_leader_traffic(draft: &mut Draft<'_>) -> bool {
     if !draft.image.usage().has_rates() || excess(draft) == 0 {
         return false;
     }
+
     let margin = draft.of_mean(LEADER_TRAFFIC, LEADER_MARGIN_PERCENT).max(1);
     let order = leaders_worth_changing(draft);
     while !pass_leaders(draft, &order, draft.of_mean(LEADER_TRAFFIC, EVEN_PERCENT)).is_empty() {}
 
     // The other brokers may make room by changes of their own. If that does not help, as with one hot partition, it is undone, or
     // their leaders would follow each fluctuation.
-    let (before, mut changes) = (excess(draft), Vec::new());
+    let before = excess(draft);
+    let mut changes = Vec::new();
     while excess(draft) > 0 {
-        match pass_leaders(draft, &order, 0) {
-            none if none.is_empty() => break,
-            more => changes.extend(more),
+        let more = pass_leaders(draft, &order, 0);
+        if more.is_empty() {
+            break;
         }
+        changes.extend(more);
     }
     if excess(draft) > before.saturating_sub(margin) {
-        changes.into_iter().rev().for_each(|(at, replicas)| draft.assign(at, replicas, Goal::LeaderTraffic));
+        for (at, replicas) in changes.into_iter().rev() {
+            draft.assign(at, replicas, Goal::LeaderTraffic);
+        }
     }
     excess(draft) > 0
 }
 
 /// Goes through these partitions once, and takes their leadership from brokers with more traffic than `floor`. Returns those that
-/// have changed, with their replicas before. Each change lowers the sum of the squares of the brokers' traffic, so the changes end.
+/// have changed, with their replicas before. Each change lowers the sum of the squares of the brokers' traffic, so the
+/// changes end.
 fn pass_leaders(draft: &mut Draft<'_>, order: &[usize], floor: u64) -> Vec<(usize, Vec<BrokerId>)> {
     let mut changes = Vec::new();
     for &at in order {
@@ -401,7 +421,8 @@ fn pass_leaders(draft: &mut Draft<'_>, order: &[usize], floor: u64) -> Vec<(usiz
 /// Evens out the numbers of preferred leaders.
 fn spread_leaders(draft: &mut Draft<'_>) {
     // The layout chooses the changes on a copy, and each is made in the draft, too.
-    let (layout, mut copy) = (draft.layout.without_replicas(), draft.targets.clone());
+    let layout = draft.layout.without_replicas();
+    let mut copy = draft.targets.clone();
     layout.spread_leaders_if(&mut copy, |at, _, to| {
         let is_accepted = is_allowed(draft.against_leader(at, to, Goal::LeaderCount));
         if is_accepted {

@@ -1,5 +1,5 @@
-//! The limits of each change. A goal makes a change only if no [`Reason`] is against it, and a plan shows these same reasons for the
-//! goals that it does not meet.
+//! The limits of each change. A goal makes a change only if no [`Reason`] is against it, and a plan shows these same
+//! reasons for the goals that it does not meet.
 
 use chronik_core::balance::{DISK_TARGET_PERCENT, Goal};
 use chronik_core::controller::Conflict;
@@ -12,10 +12,11 @@ use super::draft::{Draft, LEADER_TRAFFIC, WRITES};
 pub const EVEN_PERCENT: u64 = 110;
 /// A change of the leader must lower the traffic of the busier of its brokers by this percentage of the mean.
 pub const LEADER_MARGIN_PERCENT: u64 = 1;
-/// It must also lower it by this percentage of the partition's own traffic. Otherwise, of several equal partitions, the one that is
-/// left over would follow each fluctuation.
+/// It must also lower it by this percentage of the partition's own traffic. Otherwise, of several equal partitions, the
+/// one that is left over would follow each fluctuation.
 const LEADER_GAIN_PERCENT: u64 = 50;
-/// The replacement of a lost replica may fill a disk to this percentage. A full one would reject producers, and never end the copy.
+/// The replacement of a lost replica may fill a disk to this percentage. A full one would reject producers, and never
+/// end the copy.
 pub const REPAIR_DISK_PERCENT: u64 = 95;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -135,7 +136,8 @@ impl Draft<'_> {
         to: BrokerId,
         disk_percent: u64,
     ) -> impl Iterator<Item = Reason> + use<> {
-        let (load, target) = (self.parts[at].load, self.member(to));
+        let load = self.parts[at].load;
+        let target = self.member(to);
         let is_too_fast = load.write_rate > target.incoming_rate_max;
         let is_throttled = !is_too_fast
             && load.write_rate > 0
@@ -172,7 +174,8 @@ impl Draft<'_> {
         to: BrokerId,
         goal: Goal,
     ) -> impl Iterator<Item = Reason> + use<> {
-        let (part, (topic, replicas)) = (&self.parts[at], &self.targets[at]);
+        let part = &self.parts[at];
+        let (topic, replicas) = &self.targets[at];
         let is_added_by_plan = !part.state.replicas.contains(&to);
         let is_too_far = !self.layout.is_in_best_rack(topic, replicas, to);
         self.against_any_change(at).chain(self.against_broker(to)).chain(those_that_hold([

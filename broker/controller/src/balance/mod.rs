@@ -1,7 +1,7 @@
 //! Balances disks and traffic by moving replicas and reordering them.
 //!
-//! One planner serves the controller's advice, its own moves, and the plans that people and the operator request. [`Balancer`] adds
-//! what depends on time, and is forgotten with the term of a controller.
+//! One planner serves the controller's advice, its own moves, and the plans that people and the operator request.
+//! [`Balancer`] adds what depends on time, and is forgotten with the term of a controller.
 //!
 //! | module | job |
 //! |---|---|
@@ -33,8 +33,8 @@ use limits::EVEN_PERCENT;
 use stalls::Stalls;
 
 use crate::ControllerError;
-use crate::placement::has_same_limits;
-use crate::replicas::{ENTRY_PARTITIONS_MAX, all_partitions, is_in_service, partition_change};
+use crate::placement::is_plan_current;
+use crate::replicas::{ENTRY_PARTITIONS_MAX, NewEpoch, all_partitions, is_in_service, partition_change};
 use crate::topics::reassignments::{moving_to, restored_mark};
 
 /// The most moves that the controller runs on one broker at once, as their source or their target.
@@ -106,6 +106,7 @@ pub struct Balancer {
 impl Balancer {
     /// Takes in new reports, and returns all moves that are advisable now.
     pub fn advise(&mut self, image: &MetadataImage, now_ms: i64) -> BalancePlan {
+        // A partition rests after a change, so that it does not follow each fluctuation of the load.
         let interval_ms = balance_interval_ms(image);
         self.moved_ms.retain(|_, moved_ms| now_ms - *moved_ms < REST_INTERVALS * interval_ms);
         self.reordered_ms.retain(|_, changed_ms| now_ms - *changed_ms < LEADER_REST_INTERVALS * interval_ms);
@@ -126,6 +127,7 @@ impl Balancer {
             self.waiting_since_ms = is_waiting.then(|| self.waiting_since_ms.unwrap_or(now_ms));
         }
         advice.waiting_seconds = self.waiting_since_ms.map_or(0, |since_ms| now_ms.abs_diff(since_ms) / 1000);
+
         if advice.mode == "auto" && advice.move_count > 0 {
             advice.obstacles.extend(why_no_start(image));
             if !image.usage().has_rates() {
@@ -144,10 +146,11 @@ impl Balancer {
         }
         let mut draft = Draft::new(image, self.scope(Some(MOVES_PER_BROKER)));
         // Without the rates, nothing shows that a new replica would catch up.
-        match image.usage().has_rates() {
-            true => self.goals(image, now_ms).pursue(&mut draft),
-            false => goals::repair(&mut draft),
-        };
+        if image.usage().has_rates() {
+            self.goals(image, now_ms).pursue(&mut draft);
+        } else {
+            goals::repair(&mut draft);
+        }
         summary::moves(&draft)
     }
 
@@ -166,7 +169,9 @@ impl Balancer {
         let above_target = draft.fuller_than(DISK_TARGET_PERCENT);
         self.full.retain(|id| above_target.contains(id));
         self.full.extend(draft.fuller_than(DISK_LIMIT_PERCENT));
-        let (uneven, busy) = (draft.writing_more_than(EVEN_PERCENT), draft.writing_more_than(BUSY_PERCENT));
+
+        let uneven = draft.writing_more_than(EVEN_PERCENT);
+        let busy = draft.writing_more_than(BUSY_PERCENT);
         let due = self.goals(draft.image, now_ms).busy;
         self.busy_since_ms.retain(|id, _| busy.contains(id) || due.contains(id) && uneven.contains(id));
         for id in busy {
@@ -208,15 +213,20 @@ pub fn start_moves(
 ) -> Result<(Vec<MetadataRecord>, Vec<PlannedMove>), ControllerError> {
     let is_allowed = setting!("chronik.balance").value(image) == "auto"
         && why_no_plan(image).or_else(|| why_no_start(image)).is_none()
-        && has_same_limits(image, planned_on);
-    let (mut records, mut started) = (Vec::new(), Vec::new());
-    for one in moves.iter().filter(|_| is_allowed).take(ENTRY_PARTITIONS_MAX) {
+        && is_plan_current(image, planned_on);
+    let mut records = Vec::new();
+    let mut started = Vec::new();
+    if !is_allowed {
+        return Ok((records, started));
+    }
+
+    for one in moves.iter().take(ENTRY_PARTITIONS_MAX) {
         let Some(topic) = planned_on.topic(&one.topic).and_then(|topic| image.topic_by_id(topic.id)) else {
             continue;
         };
         let Some(p) = topic.partition(one.partition).filter(|p| p.replicas == one.from) else { continue };
         let next = moving_to(topic, p, one.to.clone());
-        if let Some(record) = partition_change(topic, one.partition, p, next, false)? {
+        if let Some(record) = partition_change(topic, one.partition, p, next, NewEpoch::IfNeeded)? {
             records.push(record);
             records.extend(restored_mark(image, (topic, one.partition, p)));
             started.push(one.clone());

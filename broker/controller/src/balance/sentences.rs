@@ -60,7 +60,8 @@ fn of_stall(draft: &Draft<'_>, stall: Stall) -> (String, &'static str) {
         }
         Stall::NoLeader => ("there is no leader to copy from".to_string(), "See `chronik cluster status`"),
         Stall::TooFast(id, rate) => {
-            let (rate, throttle) = (readable(rate), readable(throttle(draft.image, id)));
+            let rate = readable(rate);
+            let throttle = readable(throttle(draft.image, id));
             (
                 format!(
                     "broker {id} cannot catch up, since it copies {throttle}/s while {rate}/s are written"
@@ -136,7 +137,8 @@ fn of_excess(draft: &Draft<'_>, goal: Goal, id: BrokerId) -> String {
 }
 
 fn of_disk(draft: &Draft<'_>, id: BrokerId) -> String {
-    let (disk, sharing) = (draft.layout.disk(id), draft.image.usage().sharing_with(id));
+    let disk = draft.layout.disk(id);
+    let sharing = draft.image.usage().sharing_with(id);
     let capacity = disk.map_or(0, |disk| disk.capacity_bytes);
     let (owners, used) = match sharing {
         [] => (brokers([id]), draft.load(id).disk_bytes),
@@ -220,7 +222,9 @@ fn of_reason(
 
 /// The goals that are suspended because their input is doubtful.
 pub fn of_suspended_goals(draft: &Draft<'_>) -> Vec<String> {
-    let (image, usage, mut sentences) = (draft.image, draft.image.usage(), Vec::new());
+    let image = draft.image;
+    let usage = image.usage();
+    let mut sentences = Vec::new();
     if !usage.has_rates() {
         sentences.push(
             "Traffic is not balanced yet, because a broker has only just begun to measure it.".to_string(),

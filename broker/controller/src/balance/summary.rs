@@ -15,7 +15,8 @@ use super::unmet::{self, Unmet};
 /// The most urgent first.
 pub fn moves(draft: &Draft<'_>) -> Vec<PlannedMove> {
     let planned = |(&at, &goal): (&usize, &Goal)| {
-        let (part, (topic, to)) = (&draft.parts[at], &draft.targets[at]);
+        let part = &draft.parts[at];
+        let (topic, to) = &draft.targets[at];
         let from = part.state.replicas.clone();
         let copies = to.iter().filter(|id| !from.contains(id)).count() as u64;
         PlannedMove {
@@ -49,8 +50,9 @@ pub fn explained(draft: &Draft<'_>, goals: &Goals, leftovers: &Leftovers) -> Bal
         return plan;
     }
 
-    let (temporary, lasting): (Vec<Unmet>, Vec<Unmet>) =
-        unmet::find(draft, goals, &leftovers.misplaced).into_iter().partition(|it| it.refusal.is_temporary());
+    let (temporary, lasting): (Vec<Unmet>, Vec<Unmet>) = unmet::find(draft, goals, &leftovers.misplaced)
+        .into_iter()
+        .partition(|unmet| unmet.refusal.is_temporary());
     plan.is_partial = leftovers.has_deferred_moves
         || !temporary.is_empty()
         || plan.moves.iter().any(PlannedMove::is_withdrawal);

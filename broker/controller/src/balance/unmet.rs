@@ -69,7 +69,8 @@ pub struct Unmet {
     pub is_serious: bool,
 }
 
-/// `misplaced` are the indices of the partitions that the goal `placement` could not mend.
+/// The goals that the draft does not meet. `misplaced` are the indices of the partitions that the goal `placement`
+/// could not mend.
 pub fn find(draft: &Draft<'_>, goals: &Goals, misplaced: &[usize]) -> Vec<Unmet> {
     let mut found: Vec<Unmet> = misplaced.iter().filter_map(|at| of_placement(draft, *at)).collect();
     let mut add = |goal: Goal, id: BrokerId, is_serious: bool, refusal: Refusal| {

@@ -28,8 +28,8 @@ use serde::{Deserialize, Serialize};
 
 use super::ControllerError;
 use super::replicas::{
-    ENTRY_PARTITIONS_MAX, all_partitions, elect_missing, is_active, partition_changes, unclean_election,
-    with_isr, with_leader, without_records_of,
+    ENTRY_PARTITIONS_MAX, Located, NewEpoch, all_partitions, elect_missing, is_active, partition_changes,
+    unclean_election, with_isr, with_leader, without_records_of,
 };
 
 /// The registration request of a broker that has started and has recovered its logs.
@@ -114,71 +114,120 @@ pub fn register_broker(
 ) -> Result<(Vec<MetadataRecord>, Option<BrokerEpoch>), ControllerError> {
     check_identity(image, request)?;
     let id = request.broker_id;
-    let disks = [request.disk_uuid, request.wal_disk_uuid];
-
     let before = image.broker(id);
     if let Some(same) = before.filter(|b| b.incarnation == request.incarnation) {
         // The request is repeated, or the first one arrives late. Another epoch would end the broker's session.
         return Ok((Vec::new(), Some(same.broker_epoch)));
     }
-    let mut records = Vec::new();
+
     // A lost WAL disk counts as a lost data disk: its records were not all in segments yet.
-    let disk_lost = before.is_some_and(|b| [b.disk_uuid, b.wal_disk_uuid] != disks);
-    if let Some(b) = before.filter(|_| disk_lost) {
-        let count = count_partitions_only_on(image, id);
-        if count > 0 {
-            return Err(duplicate_registration(format!(
-                "broker {id} registers without its disks {} (data) and {} (WAL), which hold the only copy of {count} partitions. Restore them, or run `chronik cluster give-up --broker {id}`",
-                b.disk_uuid, b.wal_disk_uuid
-            )));
-        }
-        let gone: BTreeSet<DiskUuid> =
-            [b.disk_uuid, b.wal_disk_uuid].into_iter().filter(|d| !disks.contains(d)).collect();
-        records.extend(gone.into_iter().map(|disk_uuid| MetadataRecord::RetireDisk { disk_uuid }));
-    }
+    let replaced =
+        before.filter(|b| (b.disk_uuid, b.wal_disk_uuid) != (request.disk_uuid, request.wal_disk_uuid));
+    let mut records = match replaced {
+        Some(before) => retire_lost_disks(image, before, request)?,
+        None => Vec::new(),
+    };
 
     // The only broker is the controller itself, whose metadata is the newest there is.
-    let alone = image.brokers().keys().all(|other| *other == id);
-    let limit = if alone { usize::MAX } else { ENTRY_PARTITIONS_MAX + 1 };
+    let is_alone = image.brokers().keys().all(|other| *other == id);
     let mut is_clean = before.map(|b| b.incarnation) == request.clean_stop;
     plant!(CrashedReplicaLeads => is_clean = true);
-    let mut unclean = Vec::new();
-    let changes = partition_changes(all_partitions(image), limit, |(topic, number, p)| {
+    let restart = Restart { image, request, is_alone, is_clean, has_lost_disk: replaced.is_some() };
+
+    let limit = if is_alone { usize::MAX } else { ENTRY_PARTITIONS_MAX + 1 };
+    let mut unclean_elections = Vec::new();
+    let changes = partition_changes(all_partitions(image), limit, |located| {
+        restart.next_state(located, &mut unclean_elections)
+    })?;
+    if !is_alone && changes.len() > ENTRY_PARTITIONS_MAX {
+        return Ok((first_part(image, id, changes), None));
+    }
+    records.extend(unclean_elections);
+    records.extend(changes);
+
+    // The epoch is a metadata offset, so the controller can tell when the broker has caught up with its registration.
+    let next_offset = i64::try_from(image.offset()).unwrap_or(i64::MAX).saturating_add(1);
+    let broker_epoch = BrokerEpoch(next_offset.max(before.map_or(0, |b| b.broker_epoch.0.saturating_add(1))));
+    records.extend(registration_records(image, request, broker_epoch));
+    if is_alone {
+        records.push(MetadataRecord::UnfenceBroker { broker_id: id, broker_epoch });
+    }
+    Ok((records, Some(broker_epoch)))
+}
+
+/// The records that retire the disks which a broker had `before`, and has no more. Refuses if that would lose partitions.
+fn retire_lost_disks(
+    image: &MetadataImage,
+    before: &BrokerRegistration,
+    request: &Registration,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let id = request.broker_id;
+    let count = count_partitions_only_on(image, id);
+    if count > 0 {
+        return Err(duplicate_registration(format!(
+            "broker {id} registers without its disks {} (data) and {} (WAL), which hold the only copy of \
+             {count} partitions. Restore them, or run `chronik cluster give-up --broker {id}`",
+            before.disk_uuid, before.wal_disk_uuid
+        )));
+    }
+
+    let mut lost = BTreeSet::from([before.disk_uuid, before.wal_disk_uuid]);
+    lost.remove(&request.disk_uuid);
+    lost.remove(&request.wal_disk_uuid);
+    Ok(lost.into_iter().map(|disk_uuid| MetadataRecord::RetireDisk { disk_uuid }).collect())
+}
+
+/// What the start of a broker means for its partitions.
+struct Restart<'a> {
+    image: &'a MetadataImage,
+    request: &'a Registration,
+    /// No other broker is registered, so this one leads at once.
+    is_alone: bool,
+    /// Its last incarnation has flushed all its records.
+    is_clean: bool,
+    has_lost_disk: bool,
+}
+
+impl Restart<'_> {
+    /// The partition without the broker's earlier incarnation; `None` if it does not rely on this broker. If it has to
+    /// continue with a damaged log, the record that says so is added to `unclean_elections`.
+    fn next_state(
+        &self,
+        (topic, number, p): Located<'_>,
+        unclean_elections: &mut Vec<MetadataRecord>,
+    ) -> Option<(PartitionImage, NewEpoch)> {
+        let Restart { image, request, is_alone, .. } = *self;
+        let id = request.broker_id;
         if !p.is_candidate(id) && !p.early_acks.former.contains_key(&id) {
             return None;
         }
+
         let others = p.isr.iter().copied().filter(|other| *other != id).collect();
         let mut next = if p.is_candidate(id) { with_isr(topic, p, others) } else { p.clone() };
-        if !is_clean {
+        if !self.is_clean {
             next.early_acks.reduce(id, Kept::Flushed);
         }
+
         let is_damaged = request.damaged.get(&topic.id).is_some_and(|numbers| numbers.contains(&number));
-        let have_others = next.has_candidate_besides(id) || !p.is_candidate(id);
+        let is_dispensable = next.has_candidate_besides(id) || !p.is_candidate(id);
         // Even a replica that was out of sync may have more than a backup.
         let has_other_replicas =
             || p.replicas.iter().any(|other| *other != id && image.broker(*other).is_some());
-        if disk_lost || (is_damaged && have_others) || (request.is_restored && has_other_replicas()) {
+        if self.has_lost_disk
+            || (is_damaged && is_dispensable)
+            || (request.is_restored && has_other_replicas())
+        {
             next = without_records_of(next, id);
         } else if is_damaged {
             next.early_acks = EarlyAcks::default();
             // Replicas that were out of sync may have the records that this one has lost.
-            unclean.extend(unclean_election(image, (topic, number, p)));
+            unclean_elections.extend(unclean_election(image, (topic, number, p)));
         }
-        let may_lead = |other| if other == id { alone } else { is_active(image, other) };
-        Some((with_leader(next, may_lead), alone && p.leader == id))
-    })?;
-    if !alone && changes.len() > ENTRY_PARTITIONS_MAX {
-        return Ok((first_part(image, id, changes), None));
-    }
-    records.extend(unclean.into_iter().chain(changes));
 
-    let next = i64::try_from(image.offset()).unwrap_or(i64::MAX).saturating_add(1);
-    let broker_epoch = BrokerEpoch(next.max(before.map_or(0, |b| b.broker_epoch.0.saturating_add(1))));
-    records.extend(registration_records(image, request, broker_epoch));
-    if alone {
-        records.push(MetadataRecord::UnfenceBroker { broker_id: id, broker_epoch });
+        let may_lead = |other| if other == id { is_alone } else { is_active(image, other) };
+        let new_epoch = if is_alone && p.leader == id { NewEpoch::Always } else { NewEpoch::IfNeeded };
+        Some((with_leader(next, may_lead), new_epoch))
     }
-    Ok((records, Some(broker_epoch)))
 }
 
 fn duplicate_registration(message: String) -> ControllerError {
@@ -193,6 +242,7 @@ fn check_identity(image: &MetadataImage, request: &Registration) -> Result<(), C
             format!("Expected cluster ID {}, but got cluster ID {}", image.cluster_id(), request.cluster_id),
         ));
     }
+
     let id = request.broker_id;
     let disks = [request.disk_uuid, request.wal_disk_uuid];
     if let Some(disk) = disks.into_iter().find(|d| image.is_retired(*d)) {
@@ -250,7 +300,8 @@ pub fn change_registration(
     if image.broker(broker_id).is_some_and(same) {
         return Ok((Vec::new(), ()));
     }
-    let (listeners, rack) = (listeners.to_vec(), rack.map(str::to_string));
+    let listeners = listeners.to_vec();
+    let rack = rack.map(str::to_string);
     let change = MetadataRecord::BrokerRegistrationChange { broker_id, broker_epoch, listeners, rack };
     Ok((vec![change], ()))
 }
@@ -285,14 +336,16 @@ pub fn fence_broker(
     if image.broker(broker_id).is_none_or(|b| b.fenced) {
         return Ok((Vec::new(), true));
     }
+
     let mut records = partition_changes(all_partitions(image), ENTRY_PARTITIONS_MAX + 1, |(topic, _, p)| {
         if !p.isr.contains(&broker_id) {
             return None;
         }
         let others = p.isr.iter().copied().filter(|id| !is_gone(id)).collect();
         let next = with_isr(topic, p, others);
-        Some((with_leader(next, |id| !is_gone(&id) && is_active(image, id)), false))
+        Some((with_leader(next, |id| !is_gone(&id) && is_active(image, id)), NewEpoch::IfNeeded))
     })?;
+
     if records.len() > ENTRY_PARTITIONS_MAX {
         return Ok((first_part(image, broker_id, records), false));
     }
@@ -318,20 +371,21 @@ pub fn unregister_broker(
     if !broker.fenced {
         return refuse(format!("Broker {broker_id} is running. Stop it before you unregister it."));
     }
-    match count_partitions_only_on(image, broker_id) {
-        0 => {}
-        count => {
-            return refuse(format!(
-                "Broker {broker_id} has the only copy of {count} partitions. Start it again, or run `chronik cluster give-up --broker {broker_id}`."
-            ));
-        }
+    let count = count_partitions_only_on(image, broker_id);
+    if count > 0 {
+        return refuse(format!(
+            "Broker {broker_id} has the only copy of {count} partitions. Start it again, or run `chronik \
+             cluster give-up --broker {broker_id}`."
+        ));
     }
+
     let mut records = partition_changes(all_partitions(image), ENTRY_PARTITIONS_MAX + 1, |(_, _, p)| {
-        Some((without_records_of(p.clone(), broker_id), false))
+        Some((without_records_of(p.clone(), broker_id), NewEpoch::IfNeeded))
     })?;
     if records.len() > ENTRY_PARTITIONS_MAX {
         return Ok((first_part(image, broker_id, records), false));
     }
+
     let disks = BTreeSet::from([broker.disk_uuid, broker.wal_disk_uuid]);
     records.extend(disks.into_iter().map(|disk_uuid| MetadataRecord::RetireDisk { disk_uuid }));
     // A new broker with this id must get replicas.

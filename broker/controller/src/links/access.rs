@@ -22,9 +22,14 @@ pub fn follow_access(
     source: &Source,
 ) -> (Vec<MetadataRecord>, Vec<String>) {
     let mut page = Page { image, link, filters, records: Vec::new(), bytes: 0, notes: Vec::new() };
-    // `None`: the page is full.
-    let _ = source.acls.as_ref().and_then(|acls| page.follow_acls(acls, source));
-    let _ = source.quotas.as_ref().and_then(|quotas| page.follow_quotas(quotas));
+
+    // A full page is no error: the caller writes it, and asks for the next one.
+    if let Some(acls) = &source.acls {
+        page.follow_acls(acls, source).ok();
+    }
+    if let Some(quotas) = &source.quotas {
+        page.follow_quotas(quotas).ok();
+    }
     (page.records, page.notes)
 }
 
@@ -40,15 +45,22 @@ pub(super) fn remove_fences<'a>(
     link: &str,
     topics: &BTreeSet<&'a str>,
 ) -> (Vec<MetadataRecord>, BTreeMap<&'a str, &'static str>) {
-    const REMOVED: &str = "The source denies Write to User:*. That rule was removed here at the promotion; add it again if the topic is to stay read-only.";
-    const KEPT: &str = "Nobody can write to the topic, because an ACL of this cluster denies Write to User:*. Remove that ACL with `chronik acls remove`.";
-    let (mut records, mut warnings) = (Vec::new(), BTreeMap::new());
+    const REMOVED: &str = "The source denies Write to User:*. That rule was removed here at the promotion; \
+        add it again if the topic is to stay read-only.";
+    const KEPT: &str = "Nobody can write to the topic, because an ACL of this cluster denies Write to \
+        User:*. Remove that ACL with `chronik acls remove`.";
+
+    let mut records = Vec::new();
+    let mut warnings = BTreeMap::new();
     for acl in image.acls().iter().filter(|acl| is_fence(acl) && acl.topics_in(topics).next().is_some()) {
         let item = Copied::Acl(acl.clone());
         if image.links().has_copied(link, &item) {
-            records
-                .extend([MetadataRecord::Acl { acl: acl.clone(), exists: false }, item.record(link, false)]);
-            acl.topics_in(topics).for_each(|topic| _ = warnings.entry(topic).or_insert(REMOVED));
+            records.push(MetadataRecord::Acl { acl: acl.clone(), exists: false });
+            records.push(item.record(link, false));
+            // If another fence stays, its warning is the one that matters.
+            for topic in acl.topics_in(topics) {
+                warnings.entry(topic).or_insert(REMOVED);
+            }
         } else {
             warnings.extend(acl.topics_in(topics).map(|topic| (topic, KEPT)));
         }
@@ -63,6 +75,12 @@ fn by_topic(acl: &Acl, topics: &BTreeSet<&str>) -> impl Iterator<Item = Acl> {
         pattern_type: PatternType::Literal,
         ..acl.clone()
     })
+}
+
+/// The principals of these rules, for a note; `None` if there are none.
+pub(super) fn principals<'a>(acls: impl Iterator<Item = &'a Acl>) -> Option<String> {
+    let names: BTreeSet<&str> = acls.map(|acl| acl.principal.as_str()).collect();
+    Some(some_of(names)).filter(|text| !text.is_empty())
 }
 
 /// The topics, by whether the source or this cluster decides on their ACLs.
@@ -85,10 +103,13 @@ impl<'a> Owners<'a> {
                 Some(_) => owners.copies.insert(&topic.name),
             };
         }
+
+        // A topic that was promoted and then deleted still counts as promoted.
         owners.promoted.extend(image.links().copied_by(link).filter_map(|item| match item {
             Copied::Topic(name) if !owners.copies.contains(name.as_str()) => Some(name.as_str()),
             _ => None,
         }));
+
         owners.copies.extend(
             source
                 .topics
@@ -99,8 +120,8 @@ impl<'a> Owners<'a> {
         owners
     }
 
-    /// Whether a rule of the source is to be copied only for the copies that it covers. One that names a topic of this cluster may come from
-    /// a link in the other direction.
+    /// Whether a rule of the source is to be copied only for the copies that it covers. One that names a topic of this
+    /// cluster may come from a link in the other direction.
     fn holds_back(&self, acl: &Acl) -> bool {
         let covers = |topics: &BTreeSet<&str>| acl.topics_in(topics).next().is_some();
         let is_by_name = acl.pattern_type == PatternType::Literal && acl.name != WILDCARD;
@@ -113,9 +134,8 @@ impl<'a> Owners<'a> {
 /// The new topics that copied rules would open without their denials, because the source's ACLs cannot be read.
 pub fn unprotected<'a>(image: &MetadataImage, link: &str, source: &'a Source) -> BTreeSet<&'a str> {
     let is_unread = source.acls.is_none() && !source.problems.is_empty();
-    let new = BTreeSet::from_iter(
-        source.topics.keys().map(String::as_str).filter(|name| is_unread && image.topic(name).is_none()),
-    );
+    let names = source.topics.keys().map(String::as_str);
+    let new: BTreeSet<&str> = names.filter(|name| is_unread && image.topic(name).is_none()).collect();
     let rights = image.links().copied_by(link).filter_map(|item| match item {
         Copied::Acl(acl) if acl.permission == Permission::Allow => Some(acl),
         _ => None,
@@ -123,6 +143,39 @@ pub fn unprotected<'a>(image: &MetadataImage, link: &str, source: &'a Source) ->
     rights.flat_map(|acl| acl.topics_in(&new)).collect()
 }
 
+/// How the source's ACLs differ from those here, within the filters of the link.
+struct AclDifference<'a> {
+    /// Rules that only the source has, and that can be copied as they are.
+    missing: Vec<&'a Acl>,
+    /// Rules that only the source has, and that are [held back](Owners::holds_back).
+    held_back: Vec<&'a Acl>,
+    /// What is copied in place of `held_back`: one rule for each read-only topic, unless it exists here.
+    narrowed: Vec<Acl>,
+    /// Rules that the link has copied, and that the source no longer has.
+    gone: Vec<&'a Acl>,
+}
+
+impl AclDifference<'_> {
+    /// The rules that this cluster lacks.
+    fn wanted(&self) -> impl Iterator<Item = &Acl> {
+        self.missing.iter().copied().chain(&self.narrowed)
+    }
+}
+
+/// What happens to one ACL in this cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AclChange {
+    /// It exists, and follows the source.
+    Copy,
+    /// It exists as a rule of this cluster, whatever the source does.
+    Adopt,
+    Remove,
+}
+
+/// The remaining changes have to wait for the next page.
+struct PageFull;
+
+/// The changes of one decision.
 struct Page<'a> {
     image: &'a MetadataImage,
     link: &'a str,
@@ -132,24 +185,26 @@ struct Page<'a> {
     notes: Vec<String>,
 }
 
-impl Page<'_> {
-    /// Adds records whose names have this size. `None` if the page is full.
-    fn add(&mut self, records: &[MetadataRecord], name_bytes: usize) -> Option<()> {
-        (self.bytes < PAGE_BYTES).then_some(())?;
+impl<'a> Page<'a> {
+    /// Adds records whose names have this size.
+    fn add(&mut self, records: &[MetadataRecord], name_bytes: usize) -> Result<(), PageFull> {
+        if self.bytes >= PAGE_BYTES {
+            return Err(PageFull);
+        }
         self.bytes += records.len() * (RECORD_BYTES + self.link.len() + name_bytes);
         self.records.extend_from_slice(records);
-        Some(())
+        Ok(())
     }
 
-    fn set_acl(&mut self, acl: &Acl, exists: bool, is_copied: bool) -> Option<()> {
+    fn change_acl(&mut self, acl: &Acl, change: AclChange) -> Result<(), PageFull> {
         let records = [
-            MetadataRecord::Acl { acl: acl.clone(), exists },
-            Copied::Acl(acl.clone()).record(self.link, is_copied),
+            MetadataRecord::Acl { acl: acl.clone(), exists: change != AclChange::Remove },
+            Copied::Acl(acl.clone()).record(self.link, change == AclChange::Copy),
         ];
         self.add(&records, acl.name.len() + acl.principal.len() + acl.host.len())
     }
 
-    fn set_quota(&mut self, entity: &Entity, kind: Kind, rate: Option<Rate>) -> Option<()> {
+    fn set_quota(&mut self, entity: &Entity, kind: Kind, rate: Option<Rate>) -> Result<(), PageFull> {
         let copied = Copied::Quota(entity.clone(), kind).record(self.link, rate.is_some());
         self.add(
             &[MetadataRecord::Quota { entity: entity.clone(), kind, rate }, copied],
@@ -158,90 +213,165 @@ impl Page<'_> {
     }
 
     /// Lets the link copy again what was removed here, once the source has removed it as well.
-    fn forget_removals(&mut self, is_over: impl Fn(&Copied) -> bool) -> Option<()> {
-        let (image, link) = (self.image, self.link);
-        let mut over =
-            image.links().copied_by(link).filter(|item| matches!(item, Copied::Removed(it) if is_over(it)));
-        over.try_for_each(|item| self.add(&[item.clone().record(link, false)], RECORD_BYTES))
-    }
-
-    fn note<'a>(&mut self, acls: impl Iterator<Item = &'a Acl>, text: impl Fn(&str) -> String) {
-        let principals = some_of(BTreeSet::from_iter(acls.map(|acl| acl.principal.as_str())));
-        self.notes.extend((!principals.is_empty()).then(|| text(&principals)));
-    }
-
-    fn follow_acls(&mut self, acls: &BTreeSet<Acl>, source: &Source) -> Option<()> {
-        let (image, link, filters, here) = (self.image, self.link, self.filters, self.image.acls());
-        let owners = Owners::of(image, link, source);
-        let Owners { promoted, copies, .. } = &owners;
-        let is_marked = |item: Copied| image.links().has_copied(link, &item);
-        let is_removed = |acl: &&Acl| is_marked(Copied::Acl(Acl::clone(acl)).removed());
-
-        let missing = acls.iter().filter(|acl| !here.contains(acl) && filters.has_acl(acl));
-        let (held_back, mut new): (Vec<&Acl>, Vec<&Acl>) = missing.partition(|acl| owners.holds_back(acl));
-        let narrowed = BTreeSet::from_iter(
-            held_back.iter().filter(|acl| !is_removed(acl)).flat_map(|acl| by_topic(acl, copies)),
-        );
-        new.extend(narrowed.iter().filter(|acl| !here.contains(acl)));
-        let gone = Vec::from_iter(image.links().copied_by(link).filter_map(|item| match item {
-            Copied::Acl(acl) if !acls.contains(acl) && !narrowed.contains(acl) && filters.has_acl(acl) => {
-                Some(acl)
-            }
-            _ => None,
-        }));
-        let is_valid = |acl: &&Acl| {
-            create_acls(image, std::slice::from_ref(acl)).is_ok_and(|(records, _)| !records.is_empty())
-        };
-        // Changes that take rights away come first, so that no page allows more than the source did or does.
-        for (added, removed) in [(Permission::Deny, Permission::Allow), (Permission::Allow, Permission::Deny)]
-        {
-            for acl in new.iter().filter(|acl| acl.permission == added && !is_removed(acl) && is_valid(acl)) {
-                self.set_acl(acl, true, true)?;
-            }
-            for acl in gone.iter().filter(|acl| acl.permission == removed) {
-                let kept = Vec::from_iter(by_topic(acl, promoted).filter(|_| here.contains(acl)));
-                kept.iter()
-                    .filter(|it| !here.contains(it))
-                    .try_for_each(|it| self.set_acl(it, true, false))?;
-                self.set_acl(acl, kept.contains(acl), false)?;
+    fn forget_removals(&mut self, is_over: impl Fn(&Copied) -> bool) -> Result<(), PageFull> {
+        for item in self.image.links().copied_by(self.link) {
+            if let Copied::Removed(removed) = item
+                && is_over(removed)
+            {
+                self.add(&[item.clone().record(self.link, false)], RECORD_BYTES)?;
             }
         }
-        // The removal of an Allow rule is not forgotten: it is a revoked right, which a link in the other direction may
-        // be copying just now.
-        self.forget_removals(|item| matches!(item, Copied::Acl(acl) if !filters.has_acl(acl) || acl.permission == Permission::Deny && !acls.contains(acl)))?;
-
-        self.note(new.iter().copied().filter(|acl| !is_valid(acl)), |who| {
-            format!("ACLs of {who} are invalid, and are not copied.")
-        });
-        self.note(new.iter().copied().filter(is_removed), |who| {
-            format!("ACLs of {who} were removed here, and are not copied back. To restore them, use `chronik acls add`.")
-        });
-        self.note(held_back.into_iter().filter(|acl| !is_fence(acl)), |who| {
-            format!("The source has ACLs of {who} for topics that are writable here. They are copied only for read-only topics.")
-        });
-        self.note(acls.iter().filter(|acl| !acl.principal.starts_with("User:")), |who| {
-            format!("The ACLs of {who} have no effect here, also those that deny: Chronik has no roles or groups of users.")
-        });
-        // When failing back from a standby, rights that exist only here may have been revoked there.
-        let only_here = here.iter().filter(|acl| {
-            acl.permission == Permission::Allow
-                && !acls.contains(acl)
-                && filters.has_acl(acl)
-                && !is_marked(Copied::Acl(Acl::clone(acl)))
-        });
-        self.note(only_here, |who| {
-            format!("This cluster gives {who} rights that the source does not. If they were revoked there, remove them here with `chronik acls remove`.")
-        });
-        Some(())
+        Ok(())
     }
 
-    fn follow_quotas(&mut self, quotas: &BTreeMap<(Entity, Kind), Rate>) -> Option<()> {
-        let (image, link, filters) = (self.image, self.link, self.filters);
+    fn was_copied(&self, acl: &Acl) -> bool {
+        self.image.links().has_copied(self.link, &Copied::Acl(acl.clone()))
+    }
+
+    /// Whether an administrator has removed the copy of this rule. The link must not undo that.
+    fn was_removed_here(&self, acl: &Acl) -> bool {
+        self.image.links().has_copied(self.link, &Copied::Acl(acl.clone()).removed())
+    }
+
+    /// Whether CreateAcls would accept this rule.
+    fn is_valid(&self, acl: &Acl) -> bool {
+        create_acls(self.image, std::slice::from_ref(acl)).is_ok_and(|(records, _)| !records.is_empty())
+    }
+
+    /// Makes the ACLs here follow the source's `acls`, except for the rights on topics that are writable here.
+    fn follow_acls(&mut self, acls: &'a BTreeSet<Acl>, source: &'a Source) -> Result<(), PageFull> {
+        let owners = Owners::of(self.image, self.link, source);
+        let difference = self.compare_acls(acls, &owners);
+
+        // Changes that take rights away come first, so that no page allows more than the source did or does.
+        self.copy_acls(&difference, Permission::Deny)?;
+        self.remove_acls(&difference, Permission::Allow, &owners)?;
+        self.copy_acls(&difference, Permission::Allow)?;
+        self.remove_acls(&difference, Permission::Deny, &owners)?;
+
+        // The removal of an Allow rule is not forgotten: it is a revoked right, which a link in the other direction may
+        // be copying just now.
+        let filters = self.filters;
+        self.forget_removals(|item| {
+            let Copied::Acl(acl) = item else { return false };
+            let is_lifted_denial = acl.permission == Permission::Deny && !acls.contains(acl);
+            !filters.has_acl(acl) || is_lifted_denial
+        })?;
+
+        let notes = self.acl_notes(acls, &difference);
+        self.notes.extend(notes);
+        Ok(())
+    }
+
+    fn compare_acls(&self, acls: &'a BTreeSet<Acl>, owners: &Owners<'_>) -> AclDifference<'a> {
+        let here = self.image.acls();
+        let only_on_source = acls.iter().filter(|acl| !here.contains(acl) && self.filters.has_acl(acl));
+        let (held_back, missing): (Vec<&Acl>, Vec<&Acl>) =
+            only_on_source.partition(|acl| owners.holds_back(acl));
+
+        let mut narrowed = BTreeSet::new();
+        for acl in held_back.iter().filter(|acl| !self.was_removed_here(acl)) {
+            narrowed.extend(by_topic(acl, &owners.copies));
+        }
+
+        let mut gone = Vec::new();
+        for item in self.image.links().copied_by(self.link) {
+            let Copied::Acl(acl) = item else { continue };
+            let is_still_wanted = acls.contains(acl) || narrowed.contains(acl);
+            if !is_still_wanted && self.filters.has_acl(acl) {
+                gone.push(acl);
+            }
+        }
+
+        let narrowed = narrowed.into_iter().filter(|acl| !here.contains(acl)).collect();
+        AclDifference { missing, held_back, narrowed, gone }
+    }
+
+    /// Copies the rules with this permission that this cluster lacks.
+    fn copy_acls(&mut self, difference: &AclDifference<'_>, permission: Permission) -> Result<(), PageFull> {
+        for acl in difference.wanted().filter(|acl| acl.permission == permission) {
+            if !self.was_removed_here(acl) && self.is_valid(acl) {
+                self.change_acl(acl, AclChange::Copy)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the copied rules with this permission that the source no longer has.
+    fn remove_acls(
+        &mut self,
+        difference: &AclDifference<'_>,
+        permission: Permission,
+        owners: &Owners<'_>,
+    ) -> Result<(), PageFull> {
+        let here = self.image.acls();
+        for acl in difference.gone.iter().filter(|acl| acl.permission == permission) {
+            // The source no longer decides on promoted topics, so each of them keeps the rule under its own name.
+            let kept: Vec<Acl> =
+                if here.contains(acl) { by_topic(acl, &owners.promoted).collect() } else { Vec::new() };
+            for for_one_topic in &kept {
+                if !here.contains(for_one_topic) {
+                    self.change_acl(for_one_topic, AclChange::Adopt)?;
+                }
+            }
+
+            let change = if kept.contains(acl) { AclChange::Adopt } else { AclChange::Remove };
+            self.change_acl(acl, change)?;
+        }
+        Ok(())
+    }
+
+    /// Tells the administrator where the rights here stay different from those on the source.
+    fn acl_notes(&self, acls: &BTreeSet<Acl>, difference: &AclDifference<'_>) -> Vec<String> {
+        let mut notes = Vec::new();
+        if let Some(who) = principals(difference.wanted().filter(|acl| !self.is_valid(acl))) {
+            notes.push(format!("ACLs of {who} are invalid, and are not copied."));
+        }
+        if let Some(who) = principals(difference.wanted().filter(|acl| self.was_removed_here(acl))) {
+            notes.push(format!(
+                "ACLs of {who} were removed here, and are not copied back. To restore them, \
+                use `chronik acls add`."
+            ));
+        }
+        if let Some(who) = principals(difference.held_back.iter().copied().filter(|acl| !is_fence(acl))) {
+            notes.push(format!(
+                "The source has ACLs of {who} for topics that are writable here. They are \
+                copied only for read-only topics."
+            ));
+        }
+        if let Some(who) = principals(acls.iter().filter(|acl| !acl.principal.starts_with("User:"))) {
+            notes.push(format!(
+                "The ACLs of {who} have no effect here, also those that deny: Chronik has no \
+                roles or groups of users."
+            ));
+        }
+
+        // When failing back from a standby, rights that exist only here may have been revoked there.
+        let only_here = self.image.acls().iter().filter(|acl| {
+            acl.permission == Permission::Allow
+                && !acls.contains(acl)
+                && self.filters.has_acl(acl)
+                && !self.was_copied(acl)
+        });
+        if let Some(who) = principals(only_here) {
+            notes.push(format!(
+                "This cluster gives {who} rights that the source does not. If they were \
+                revoked there, remove them here with `chronik acls remove`."
+            ));
+        }
+        notes
+    }
+
+    /// Makes the quotas here follow the source's, except for those that an administrator has set or removed here.
+    fn follow_quotas(&mut self, quotas: &BTreeMap<(Entity, Kind), Rate>) -> Result<(), PageFull> {
+        let Page { image, link, filters, .. } = *self;
         for ((entity, kind), rate) in quotas.iter().filter(|((entity, _), _)| filters.has_quotas_of(entity)) {
-            let (own, item) = (image.quotas().get(entity, *kind), Copied::Quota(entity.clone(), *kind));
+            let own = image.quotas().get(entity, *kind);
             if own == Some(*rate) {
                 continue;
             }
+
+            let item = Copied::Quota(entity.clone(), *kind);
             if own.is_some() && !image.links().has_copied(link, &item) {
                 self.notes
                     .push(format!("The quota {} of {entity} is set here, and is not replaced.", kind.key()));
@@ -254,6 +384,7 @@ impl Page<'_> {
                 self.set_quota(entity, *kind, Some(*rate))?;
             }
         }
+
         let is_gone = |entity: &Entity, kind: Kind| !quotas.contains_key(&(entity.clone(), kind));
         for item in image.links().copied_by(link) {
             if let Copied::Quota(entity, kind) = item
@@ -263,6 +394,7 @@ impl Page<'_> {
                 self.set_quota(entity, *kind, None)?;
             }
         }
+
         self.forget_removals(|item| matches!(item, Copied::Quota(entity, kind) if is_gone(entity, *kind)))
     }
 }

@@ -16,7 +16,6 @@ use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
 use kafka_protocol::error::ResponseError::{InvalidRequest, PolicyViolation, ResourceNotFound};
 use serde::{Deserialize, Serialize};
 
-pub(super) use self::access::{follow_access, unprotected};
 use self::promotion::{Complete, cancel, promote};
 pub use self::promotion::{Watched, expire_promotions, finish_promotion, is_watched};
 use super::{ControllerError, TopicRef, delete_topics, require_level};
@@ -95,76 +94,108 @@ pub enum LinkReport {
 /// Why the change is refused, with the next step.
 pub fn change_link(image: &MetadataImage, name: &str, change: &LinkChange) -> Decided {
     change.check_level(image)?;
-    let link = || {
-        image
-            .link(name)
-            .ok_or_else(|| ControllerError::new(ResourceNotFound, format!("There is no link {name}.")))
-    };
+
     match change {
         LinkChange::Put { spec, source_cluster_id } => put(image, name, spec, source_cluster_id),
-        LinkChange::Pause(some)
-        | LinkChange::Resume(some)
-        | LinkChange::Cancel(some)
-        | LinkChange::Retry(some)
-        | LinkChange::Dismiss(some)
-            if some.force =>
+        LinkChange::Delete { with_topics } => {
+            find_link(image, name)?;
+            delete(image, name, *with_topics)
+        }
+        LinkChange::Promote(selection) => begin_promotion(image, name, selection, None),
+        LinkChange::PromoteUntil(selection, deadline_ms) => {
+            begin_promotion(image, name, selection, Some(*deadline_ms))
+        }
+
+        LinkChange::Pause(selection)
+        | LinkChange::Resume(selection)
+        | LinkChange::Cancel(selection)
+        | LinkChange::Retry(selection)
+        | LinkChange::Dismiss(selection)
+            if selection.force =>
         {
             reject(InvalidRequest, "Only a promotion can be forced.")
         }
-        LinkChange::Pause(selection) => set_state(image, name, link()?, selection, State::Paused, None),
-        LinkChange::Resume(selection) => set_state(image, name, link()?, selection, State::Mirroring, None),
-        LinkChange::Promote(_) | LinkChange::PromoteUntil(..)
-            if link()?.state != State::Promoted && image.topics_of_link(name).next().is_none() =>
-        {
-            reject(
-                PolicyViolation,
-                format!("The link {name} has no topics to promote. See `chronik link status {name}`."),
-            )
-        }
-        LinkChange::Promote(selection) | LinkChange::PromoteUntil(selection, _) if selection.force => {
-            let mut records = promote(image, name, selected(image, name, selection)?, &Complete::new())?;
-            let whole = Link { state: State::Promoted, ..Link::clone(link()?) };
-            records.extend(selection.topics.is_none().then(|| whole.record(name)));
-            Ok(records)
-        }
-        LinkChange::Promote(selection) => set_state(image, name, link()?, selection, State::Promoting, None),
-        LinkChange::PromoteUntil(selection, ms) => {
-            set_state(image, name, link()?, selection, State::Promoting, Some(*ms))
-        }
+        LinkChange::Pause(selection) => set_state(image, name, selection, State::Paused, None),
+        LinkChange::Resume(selection) => set_state(image, name, selection, State::Mirroring, None),
         LinkChange::Cancel(selection) => {
-            link().and_then(|_| Ok(cancel(image, name, Some(selected(image, name, selection)?))))
+            find_link(image, name)?;
+            Ok(cancel(image, name, Some(selected(image, name, selection)?)))
         }
-        LinkChange::Retry(selection) => link().and_then(|_| retry(selected(image, name, selection)?)),
-        LinkChange::Dismiss(selection) => link()
-            .and_then(|_| Ok(matching(image, name, selection)?.into_iter().filter_map(dismiss).collect())),
-        LinkChange::SourceEpochs(epochs) => Ok(epochs
-            .chunk_by(|one, next| one.0.topic_id == next.0.topic_id)
-            .filter_map(|of_topic| raise_source_epochs(image, of_topic))
-            .collect()),
-        LinkChange::Delete { with_topics } => link().and_then(|_| delete(image, name, *with_topics)),
+        LinkChange::Retry(selection) => {
+            find_link(image, name)?;
+            retry(selected(image, name, selection)?)
+        }
+        LinkChange::Dismiss(selection) => {
+            find_link(image, name)?;
+            Ok(matching(image, name, selection)?.into_iter().filter_map(dismiss).collect())
+        }
+
+        // These come from the leaders of linked partitions.
+        LinkChange::SourceEpochs(epochs) => {
+            let by_topic = epochs.chunk_by(|(one, ..), (next, ..)| one.topic_id == next.topic_id);
+            Ok(by_topic.filter_map(|of_topic| raise_source_epochs(image, of_topic)).collect())
+        }
         LinkChange::Report { partition, leader_epoch, report } => {
-            let (topic, ..) = locate_in_epoch(image, *partition, *leader_epoch)?;
-            Ok(match (topic.active_link(), report) {
-                (Some(linked), LinkReport::Failure(why)) => fail(image, (topic, linked), why),
-                (Some(linked), LinkReport::Warning(why)) => Vec::from_iter(warn((topic, linked), why)),
-                (Some(linked), LinkReport::Aborts(starts)) => {
-                    let mut next = linked.clone();
-                    next.aborts.extend(starts.iter().map(|start| (partition.partition, *start)));
-                    Vec::from_iter(update((topic, linked), next))
-                }
-                _ => Vec::new(),
-            })
+            store_report(image, *partition, *leader_epoch, report)
         }
     }
+}
+
+fn find_link<'a>(image: &'a MetadataImage, name: &str) -> Result<&'a Link, ControllerError> {
+    match image.link(name) {
+        Some(link) => Ok(link),
+        None => reject(ResourceNotFound, format!("There is no link {name}.")),
+    }
+}
+
+/// Begins to promote the selected topics. A forced promotion waits for no records, so it is complete at once.
+fn begin_promotion(
+    image: &MetadataImage,
+    name: &str,
+    selection: &Selection,
+    deadline_ms: Option<i64>,
+) -> Decided {
+    let link = find_link(image, name)?;
+    if link.state != State::Promoted && image.topics_of_link(name).next().is_none() {
+        let why = format!("The link {name} has no topics to promote. See `chronik link status {name}`.");
+        return reject(PolicyViolation, why);
+    }
+    if !selection.force {
+        return set_state(image, name, selection, State::Promoting, deadline_ms);
+    }
+
+    let mut records = promote(image, name, selected(image, name, selection)?, &Complete::new())?;
+    if selection.topics.is_none() {
+        records.push(Link { state: State::Promoted, ..link.clone() }.record(name));
+    }
+    Ok(records)
+}
+
+/// Stores what the leader of a linked partition reports, unless the topic has been promoted meanwhile.
+fn store_report(
+    image: &MetadataImage,
+    partition: TopicIdPartition,
+    leader_epoch: LeaderEpoch,
+    report: &LinkReport,
+) -> Decided {
+    let (topic, ..) = locate_in_epoch(image, partition, leader_epoch)?;
+    let Some(linked) = topic.active_link() else { return Ok(Vec::new()) };
+
+    let next = match report {
+        LinkReport::Failure(why) => return Ok(fail(image, (topic, linked), why)),
+        LinkReport::Warning(why) => linked.clone().with_warning(why),
+        LinkReport::Aborts(starts) => {
+            let mut next = linked.clone();
+            next.aborts.extend(starts.iter().map(|start| (partition.partition, *start)));
+            next
+        }
+    };
+    Ok(update((topic, linked), next).into_iter().collect())
 }
 
 /// The record that gives a topic this state, unless it has it.
 fn update((topic, linked): Topic<'_>, next: LinkedTopic) -> Option<MetadataRecord> {
     (next != *linked).then(|| next.record(topic.id))
-}
-
-fn warn(topic: Topic<'_>, why: &str) -> Option<MetadataRecord> {
-    update(topic, topic.1.clone().with_warning(why))
 }
 
 fn raise_source_epochs(
@@ -181,15 +212,15 @@ fn raise_source_epochs(
     update((topic, topic.active_link()?), next)
 }
 
+/// Creates a link, or replaces its definition.
 fn put(image: &MetadataImage, name: &str, spec: &LinkSpec, source_cluster_id: &str) -> Decided {
     check_name(name).and_then(|()| spec.check()).or_else(|why| reject(InvalidRequest, why))?;
+    if source_cluster_id == image.cluster_id() {
+        let why = "The source has the id of this cluster. A link needs another cluster: check the source's bootstrap servers.";
+        return reject(PolicyViolation, why);
+    }
+
     let state = match image.link(name) {
-        _ if source_cluster_id == image.cluster_id() => {
-            return reject(
-                PolicyViolation,
-                "The source has the id of this cluster. A link needs another cluster: check the source's bootstrap servers.",
-            );
-        }
         Some(old) if old.state == State::Promoted => {
             return reject(
                 PolicyViolation,
@@ -210,6 +241,7 @@ fn put(image: &MetadataImage, name: &str, spec: &LinkSpec, source_cluster_id: &s
         }
         None => State::Mirroring,
     };
+
     let link = Link { spec: spec.clone(), source_cluster_id: source_cluster_id.to_owned(), state };
     Ok(move_to_own_range(image).into_iter().chain([link.record(name)]).collect())
 }
@@ -245,24 +277,23 @@ fn matching<'a>(
     Ok(topics)
 }
 
+/// Pauses, resumes or begins to promote the selected topics. Without a selection, the link itself gets the state, too.
 fn set_state(
     image: &MetadataImage,
     name: &str,
-    link: &Link,
     selection: &Selection,
     state: State,
     deadline_ms: Option<i64>,
 ) -> Decided {
-    match (link.state, state) {
-        (State::Promoted, State::Promoting) => return Ok(Vec::new()),
-        (State::Promoted, _) => {
-            return reject(
-                PolicyViolation,
-                format!("The link {name} is promoted, and copies nothing any more."),
-            );
+    let link = find_link(image, name)?;
+    if link.state == State::Promoted {
+        // A request for a promotion may be repeated.
+        if state == State::Promoting {
+            return Ok(Vec::new());
         }
-        _ => {}
+        return reject(PolicyViolation, format!("The link {name} is promoted, and copies nothing any more."));
     }
+
     let topics = selected(image, name, selection)?;
     let failed = topics.iter().filter(|(_, linked)| linked.state == State::Failed);
     let failed = some_of(failed.map(|(topic, _)| &*topic.name));
@@ -272,7 +303,9 @@ fn set_state(
         );
         return reject(PolicyViolation, why);
     }
-    // Whoever resumes one topic may not have seen the warnings of the others.
+
+    // Resuming dismisses warnings only if it has nothing else to do: whoever resumes one topic may not have seen the
+    // warnings of the others.
     let dismisses = topics.iter().all(|(_, linked)| linked.state == State::Mirroring);
     let changed = topics.into_iter().filter_map(|(topic, linked)| match (linked.state, state) {
         (State::Mirroring, State::Mirroring) if dismisses => dismiss((topic, linked)),
@@ -281,6 +314,7 @@ fn set_state(
         _ => with_state((topic, linked), state, deadline_ms),
     });
     let mut records: Vec<_> = changed.collect();
+
     if selection.topics.is_none() && link.state != state {
         records.push(Link { state, ..link.clone() }.record(name));
     }
@@ -335,12 +369,14 @@ fn delete(image: &MetadataImage, name: &str, with_topics: bool) -> Decided {
             format!("The link has read-only topics: {names}. Promote them first, or add --delete-topics."),
         );
     }
-    let (mut records, results) =
-        delete_topics(image, &Vec::from_iter(topics.iter().map(|(it, _)| TopicRef::Id(it.id))));
+
+    let ids: Vec<TopicRef> = topics.iter().map(|(topic, _)| TopicRef::Id(topic.id)).collect();
+    let (mut records, results) = delete_topics(image, &ids);
     for deleted in results {
         let topic = deleted.name.unwrap_or_default();
         deleted.result.or_else(|e| reject(PolicyViolation, format!("Topic {topic}: {e}")))?;
     }
+
     // Promoted topics are detached, so that a later link of this name does not take them for its own.
     for (topic, linked) in image.topics_of_link(name).filter(|(topic, _)| topic.active_link().is_none()) {
         records.push(

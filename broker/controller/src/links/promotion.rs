@@ -9,7 +9,7 @@ use chronik_protocol::ids::{LeaderEpoch, Offset, TopicId, TopicIdPartition};
 
 use super::access::remove_fences;
 use super::{Decided, Topic, update, with_state};
-use crate::replicas::partition_change;
+use crate::replicas::{NewEpoch, partition_change};
 
 /// The part of the warning about late records by which stored warnings are recognized. It must not change.
 const LATE_RECORDS_TEXT: &str = "on the source after the promotion";
@@ -17,7 +17,8 @@ const LATE_RECORDS_TEXT: &str = "on the source after the promotion";
 /// The partitions that were found to have all records, with their leader epochs and ends then.
 pub(super) type Complete = BTreeMap<TopicIdPartition, (LeaderEpoch, Offset)>;
 
-/// Opens topics for clients. Each partition gets a new leader epoch, which ends the copy and separates the two clusters' producers.
+/// Opens topics for clients. Each partition gets a new leader epoch, which ends the copy and separates the two
+/// clusters' producers.
 pub(super) fn promote(
     image: &MetadataImage,
     name: &str,
@@ -28,14 +29,18 @@ pub(super) fn promote(
         remove_fences(image, name, &topics.iter().map(|(topic, _)| &*topic.name).collect());
     for (topic, linked) in topics {
         for (number, p) in (0..).zip(&topic.partitions) {
-            records.extend(partition_change(topic, number, p, p.clone(), true)?);
+            records.extend(partition_change(topic, number, p, p.clone(), NewEpoch::Always)?);
         }
+
         let epochs = topic.partitions.iter().map(|p| LeaderEpoch(p.leader_epoch.0.saturating_add(1)));
         let end = |partition: i32| Some(complete.get(&TopicIdPartition { topic_id: topic.id, partition })?.1);
         let source_ends = (0..).map_while(end).collect();
         let mut promoted = LinkedTopic { source_ends, ..linked.promoted(epochs) };
         if linked.has_diverged() {
-            promoted = promoted.with_warning("The topic differed from the source at the promotion, so the source may have other records at the same offsets.");
+            promoted = promoted.with_warning(
+                "The topic differed from the source at the promotion, so the \
+                source may have other records at the same offsets.",
+            );
         }
         if let Some(why) = warnings.get(&*topic.name) {
             promoted = promoted.with_warning(why);
@@ -52,20 +57,24 @@ pub(super) fn promote(
 pub fn finish_promotion(image: &MetadataImage, name: &str, complete: &Complete, now_ms: i64) -> Decided {
     let Some(link) = image.link(name) else { return Ok(Vec::new()) };
     let (topics, others): (Vec<_>, Vec<_>) =
-        image.topics_of_link(name).partition(|(_, it)| it.state == State::Promoting);
-    let in_epoch = |topic_id: TopicId, partition: i32, epoch: LeaderEpoch| {
-        (TopicIdPartition { topic_id, partition }, epoch)
-    };
-    let partitions = topics.iter().flat_map(|(topic, _)| {
-        (0..).zip(&topic.partitions).map(|(number, p)| in_epoch(topic.id, number, p.leader_epoch))
-    });
+        image.topics_of_link(name).partition(|(_, linked)| linked.state == State::Promoting);
+
+    // Under another leader, a partition may have lost records since it was found complete.
+    let mut epochs = BTreeMap::new();
+    for (topic, _) in &topics {
+        for (partition, p) in (0..).zip(&topic.partitions) {
+            epochs.insert(TopicIdPartition { topic_id: topic.id, partition }, p.leader_epoch);
+        }
+    }
+    let are_all_complete = epochs.into_iter().eq(complete.iter().map(|(id, (epoch, _))| (*id, *epoch)));
+
+    let is_too_late = topics.iter().any(|(_, linked)| is_expired(linked, now_ms));
     let is_whole = link.state == State::Promoting;
-    if BTreeMap::from_iter(partitions).into_iter().ne(complete.iter().map(|(id, (epoch, _))| (*id, *epoch)))
-        || topics.iter().any(|(_, linked)| is_expired(linked, now_ms))
-        || is_whole && others.iter().any(|(topic, _)| topic.active_link().is_some())
-    {
+    let leaves_topics_behind = is_whole && others.iter().any(|(topic, _)| topic.active_link().is_some());
+    if !are_all_complete || is_too_late || leaves_topics_behind {
         return Ok(Vec::new());
     }
+
     let mut records = promote(image, name, topics, complete)?;
     records.extend(is_whole.then(|| Link { state: State::Promoted, ..Link::clone(link) }.record(name)));
     Ok(records)
@@ -87,7 +96,8 @@ fn is_expired(linked: &LinkedTopic, now_ms: i64) -> bool {
 
 /// Cancels the promotions whose deadline has passed.
 pub fn expire_promotions(image: &MetadataImage, name: &str, now_ms: i64) -> Vec<MetadataRecord> {
-    let expired = Vec::from_iter(image.topics_of_link(name).filter(|(_, linked)| is_expired(linked, now_ms)));
+    let expired: Vec<_> =
+        image.topics_of_link(name).filter(|(_, linked)| is_expired(linked, now_ms)).collect();
     if expired.is_empty() { Vec::new() } else { cancel(image, name, Some(expired)) }
 }
 
@@ -110,11 +120,12 @@ impl Watched {
     /// The record that stores this result; `None` if nothing changes.
     pub fn record(&self, image: &MetadataImage, link: &str) -> Option<MetadataRecord> {
         let topic = image.topic_by_id(self.topic_id)?;
-        let linked = topic.link.as_deref().filter(|it| it.link == link && is_watched(it))?;
+        let linked = topic.link.as_deref().filter(|linked| linked.link == link && is_watched(linked))?;
         let mut next = LinkedTopic { source_ends: self.ends.clone(), ..linked.clone() };
         if let Some((partition, offset)) = self.late {
             next = next.with_warning(&format!(
-                "There are uncopied records {LATE_RECORDS_TEXT}, such as offset {offset} of partition {partition}. Stop their producer if it still runs, and write them here again."
+                "There are uncopied records {LATE_RECORDS_TEXT}, such as offset {offset} of partition \
+                 {partition}. Stop their producer if it still runs, and write them here again."
             ));
         }
         update((topic, linked), next)

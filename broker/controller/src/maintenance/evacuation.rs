@@ -10,9 +10,9 @@ use chronik_core::units::readable;
 use chronik_protocol::ids::BrokerId;
 
 use crate::ControllerError;
-use crate::placement::{has_same_limits, layout};
+use crate::placement::{is_plan_current, layout};
 use crate::replicas::{
-    ENTRY_PARTITIONS_MAX, Located, all_partitions, is_active, is_in_service, partition_changes,
+    ENTRY_PARTITIONS_MAX, Located, NewEpoch, all_partitions, is_active, is_in_service, partition_changes,
 };
 use crate::topics::reassignments::moving_to;
 
@@ -23,8 +23,8 @@ pub fn decommissioning(image: &MetadataImage) -> Vec<BrokerId> {
 
 /// The partitions that still have to move off the `leaving` brokers. The largest are first, since they are the hardest to fit.
 fn staying_on(image: &MetadataImage, is_leaving: impl Fn(BrokerId) -> bool) -> Vec<Located<'_>> {
-    let mut found =
-        Vec::from_iter(all_partitions(image).filter(|(_, _, p)| p.target().iter().any(|id| is_leaving(*id))));
+    let mut found: Vec<_> =
+        all_partitions(image).filter(|(_, _, p)| p.target().iter().any(|id| is_leaving(*id))).collect();
     found.sort_by_cached_key(|(topic, number, _)| Reverse(image.usage().load(topic.id, *number).bytes));
     found
 }
@@ -36,8 +36,8 @@ pub(super) enum Stuck {
     NoSpace(BrokerId),
 }
 
-/// The `replicas` of a partition of `bytes`, without `leaving`. The replicas of a broker that is down move even if they fill a disk
-/// above its limit, since their partitions lack one until then.
+/// The `replicas` of a partition of `bytes`, without `leaving`. The replicas of a broker that is down move even if they
+/// fill a disk above its limit, since their partitions lack one until then.
 pub(super) fn without<'a>(
     image: &MetadataImage,
     layout: &mut Layout<'a>,
@@ -51,8 +51,8 @@ pub(super) fn without<'a>(
     Ok(layout.shift(partition, leaving, to, bytes))
 }
 
-/// The records that begin the next reassignments away from brokers that are being decommissioned. With many partitions, this takes
-/// too long for the thread that answers heartbeats: see [`current_evacuations`].
+/// The records that begin the next reassignments away from brokers that are being decommissioned. With many partitions,
+/// this takes too long for the thread that answers heartbeats: see [`current_evacuations`].
 ///
 /// # Errors
 /// If a partition has no epochs left.
@@ -75,7 +75,7 @@ pub fn evacuate(image: &MetadataImage) -> Result<Vec<MetadataRecord>, Controller
             let leaving = p.target().iter().copied().find(|id| is_leaving(*id))?;
             let sized = ((&*topic.name, p.target()), image.usage().load(topic.id, number).bytes);
             let target = without(image, planned.get_or_insert_with(|| layout(image)), sized, leaving).ok()?;
-            Some((moving_to(topic, p, target), false))
+            Some((moving_to(topic, p, target), NewEpoch::IfNeeded))
         },
     )
 }
@@ -86,7 +86,7 @@ pub fn current_evacuations(
     planned_on: &MetadataImage,
     records: &[MetadataRecord],
 ) -> Vec<MetadataRecord> {
-    if !has_same_limits(image, planned_on) {
+    if !is_plan_current(image, planned_on) {
         return Vec::new();
     }
 
@@ -105,26 +105,35 @@ pub fn why_replicas_do_not_fit(image: &MetadataImage, id: BrokerId) -> Option<St
     let others = decommissioning(image);
     let is_leaving = |other: BrokerId| other == id || others.contains(&other);
     let mut layout = layout(image).without(id);
-    let (mut total, mut stuck, mut first) = (0, 0, None);
+
+    // A trial of all moves, each of which takes space from the later ones.
+    let mut total_bytes = 0;
+    let mut stuck_bytes = 0;
+    let mut first_stuck = None;
     for (topic, number, p) in staying_on(image, is_leaving) {
-        let (bytes, mut replicas) = (image.usage().load(topic.id, number).bytes, p.target().to_vec());
+        let bytes = image.usage().load(topic.id, number).bytes;
+        let mut replicas = p.target().to_vec();
         for leaving in p.target().iter().copied().filter(|other| is_leaving(*other)) {
-            total += bytes;
+            total_bytes += bytes;
             match without(image, &mut layout, ((&topic.name, &replicas), bytes), leaving) {
                 Ok(next) => replicas = next,
                 Err(Stuck::NoBroker) => {}
                 Err(Stuck::NoSpace(to)) => {
-                    stuck += bytes;
-                    first = first.or(layout.disk(to).map(|disk| (topic, number, bytes, to, disk)));
+                    stuck_bytes += bytes;
+                    first_stuck =
+                        first_stuck.or(layout.disk(to).map(|disk| (topic, number, bytes, to, disk)));
                 }
             }
         }
     }
-    let (topic, number, bytes, to, disk) = first?;
+
+    let (topic, number, bytes, to, disk) = first_stuck?;
     Some(format!(
-        "{} of the {} to move do not fit on the other brokers within {DISK_LIMIT_PERCENT}% of their disks. {}-{number} has {}, and broker {to}, the best one for it, would have {} of {} in use before. Add a broker, or lower the retention",
-        readable(stuck),
-        readable(total),
+        "{} of the {} to move do not fit on the other brokers within {DISK_LIMIT_PERCENT}% of their disks. \
+         {}-{number} has {}, and broker {to}, the best one for it, would have {} of {} in use before. Add a \
+         broker, or lower the retention",
+        readable(stuck_bytes),
+        readable(total_bytes),
         topic.name,
         readable(bytes),
         readable(disk.used_bytes),

@@ -35,6 +35,7 @@ pub fn acquire_lease(
     request: &LeaseRequest,
 ) -> Result<(Vec<MetadataRecord>, Lease), ControllerError> {
     require_level(image, MAINTENANCE_LEVEL, "The disruption lease")?;
+
     let LeaseRequest { cluster_uid, operation_id, ttl_ms } = request.clone();
     let invalid = |why: String| Err(ControllerError::new(ResponseError::InvalidRequest, why));
     if operation_id.is_empty() || operation_id.len().max(cluster_uid.len()) > NAME_BYTES_MAX {
@@ -45,18 +46,22 @@ pub fn acquire_lease(
     if !(1..=TTL_MAX_MS).contains(&ttl_ms) {
         return invalid(format!("ttl must be from 1 to {} seconds.", TTL_MAX_MS / 1000));
     }
+
+    // A new lease is numbered by its metadata offset, so no number is used twice.
     let renewed_at = image.offset().saturating_add(1);
     let number = match image.lease() {
         None => renewed_at,
         Some(held) if (&held.cluster_uid, &held.operation_id) == (&cluster_uid, &operation_id) => held.number,
         Some(held) => {
             return Err(conflict(format!(
-                "The operation {:?} holds the disruption lease. The lease ends with that operation, or {} s after its last renewal.",
+                "The operation {:?} holds the disruption lease. The lease ends with that operation, or {} s \
+                 after its last renewal.",
                 held.operation_id,
                 held.ttl_ms / 1000
             )));
         }
     };
+
     let lease = Lease { number, cluster_uid, operation_id, ttl_ms, renewed_at };
     Ok((vec![MetadataRecord::DisruptionLease { lease: Some(lease.clone()) }], lease))
 }

@@ -17,9 +17,9 @@ use lease::check_lease;
 use restart::{AffectedList, Quorum};
 use serde::{Deserialize, Serialize};
 
-use super::ControllerError;
 use super::placement::layout;
-use super::replicas::{all_partitions, is_in_service, partition_changes, with_isr};
+use super::replicas::{NewEpoch, all_partitions, is_in_service, partition_changes, with_isr};
+use super::{ControllerError, Layout};
 use crate::topics::reassignments::moving_to;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,6 +82,7 @@ pub fn maintain(
     if operation.is_requested(image, broker_id) == enable {
         return Ok(Vec::new());
     }
+
     // The empty value overrides the broker's configuration file.
     let uncordoned = broker.log_dir.as_ref().filter(|dir| dir.cordoned).map(|_| String::new());
     let cordon = MetadataRecord::Config {
@@ -89,6 +90,7 @@ pub fn maintain(
         name: CORDONED.to_string(),
         value: if enable { Some("*".to_string()) } else { uncordoned },
     };
+
     let mut state = broker.maintenance;
     match operation {
         Operation::Drain => {
@@ -102,19 +104,29 @@ pub fn maintain(
         Operation::Decommission => {
             state.decommissioning = enable;
             let mut records = vec![MetadataRecord::Maintenance { broker_id, state }, cordon];
-            if !enable {
-                records.extend(partition_changes(all_partitions(image), usize::MAX, |(topic, _, p)| {
-                    let is_leaving = p.removing().any(|id| id == broker_id);
-                    is_leaving.then(|| (moving_to(topic, p, p.original().to_vec()), false))
-                })?);
-            } else if let Some(why) = why_replicas_cannot_move(image, broker_id)
-                .or_else(|| why_replicas_do_not_fit(image, broker_id))
-            {
-                return refuse(format!("Broker {broker_id} cannot be decommissioned: {why}."));
+            if enable {
+                let obstacle = why_replicas_cannot_move(image, broker_id)
+                    .or_else(|| why_replicas_do_not_fit(image, broker_id));
+                if let Some(why) = obstacle {
+                    return refuse(format!("Broker {broker_id} cannot be decommissioned: {why}."));
+                }
+            } else {
+                records.extend(cancel_moves_from(image, broker_id)?);
             }
             Ok(records)
         }
     }
+}
+
+/// The records that cancel the reassignments which would take a replica off this broker.
+fn cancel_moves_from(
+    image: &MetadataImage,
+    broker_id: BrokerId,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    partition_changes(all_partitions(image), usize::MAX, |(topic, _, p)| {
+        let is_leaving = p.removing().any(|id| id == broker_id);
+        is_leaving.then(|| (moving_to(topic, p, p.original().to_vec()), NewEpoch::IfNeeded))
+    })
 }
 
 /// Why the other brokers cannot take the replicas of broker `id`, even when all of them run.
@@ -129,7 +141,8 @@ fn why_replicas_cannot_move(image: &MetadataImage, id: BrokerId) -> Option<Strin
         let factor = p.target().len();
         (hosts < factor).then(|| {
             format!(
-                "{} has replication factor {factor}, but the other brokers can hold only {hosts}. Add or uncordon a broker, or lower the replication factor",
+                "{} has replication factor {factor}, but the other brokers can hold only {hosts}. Add or \
+                 uncordon a broker, or lower the replication factor",
                 topic.name
             )
         })
@@ -175,7 +188,8 @@ fn remaining_of_drain(image: &MetadataImage, id: BrokerId) -> Remaining {
     let mut remaining = Remaining::default();
     for (topic, number, p) in all_partitions(image).filter(|(_, _, p)| p.isr.contains(&id)) {
         let others = p.isr.iter().filter(|other| **other != id && is_in_service(image, **other)).count();
-        let (replicas, min) = (p.established().count(), topic.min_in_sync(p));
+        let replicas = p.established().count();
+        let min = topic.min_in_sync(p);
         let (list, reason) = if replicas == 1 {
             (&mut remaining.unavoidable, "it has only one replica".to_string())
         } else if p.leader == id && others > 0 {
@@ -196,34 +210,50 @@ fn remaining_of_drain(image: &MetadataImage, id: BrokerId) -> Remaining {
 }
 
 fn remaining_of_decommission(image: &MetadataImage, quorum: &Quorum, id: BrokerId) -> Remaining {
-    let mut remaining =
-        Remaining { reasons: Vec::from_iter(why_replicas_cannot_move(image, id)), ..Remaining::default() };
+    let mut remaining = Remaining::default();
+    remaining.reasons.extend(why_replicas_cannot_move(image, id));
     if quorum.voters.contains(&id) {
         remaining.reasons.push("it is still a voter of the metadata quorum".to_string());
     } else {
         remaining.reasons.extend(quorum.why_uncertain());
     }
-    let planned = layout(image).without(id);
+
+    let others = layout(image).without(id);
     for (topic, number, p) in all_partitions(image).filter(|(_, _, p)| p.replicas.contains(&id)) {
-        let has_begun = !p.target().contains(&id);
-        let has_host =
-            has_begun || planned.best_host((&topic.name, p.target()), Some(id), 0, |_| true).is_some();
-        let reason = match has_host.then(|| p.target().iter().copied().find(|other| !p.isr.contains(other))) {
-            None => match planned.awaited(p.target(), Some(id)) {
-                Some(to) => format!(
-                    "it waits for broker {to}, which is stopped or drained; cordon that broker if it will not be back"
-                ),
-                None => "no other broker can take its replica".to_string(),
-            },
-            Some(_) if p.isr.is_empty() => "it has no leader to replicate from".to_string(),
-            Some(_) if !has_begun => "it has to move to another broker".to_string(),
-            Some(Some(to)) if is_in_service(image, to) => format!("it is being replicated to broker {to}"),
-            Some(Some(to)) => format!("it waits for broker {to}, which is stopped or drained"),
-            Some(None) => "its leadership has to be transferred to another replica".to_string(),
-        };
-        remaining.pending.push(&topic.name, number, reason);
+        remaining.pending.push(&topic.name, number, why_replica_stays(image, &others, topic, p, id));
     }
     remaining
+}
+
+/// What the replica on broker `id` waits for before it is removed. `others` is the layout without that broker.
+fn why_replica_stays<'a>(
+    image: &MetadataImage,
+    others: &Layout<'a>,
+    topic: &'a TopicImage,
+    p: &PartitionImage,
+    id: BrokerId,
+) -> String {
+    let has_begun = !p.target().contains(&id);
+    if !has_begun && others.best_host((&topic.name, p.target()), Some(id), 0, |_| true).is_none() {
+        return match others.awaited(p.target(), Some(id)) {
+            Some(to) => format!(
+                "it waits for broker {to}, which is stopped or drained; cordon that broker if it will not be back"
+            ),
+            None => "no other broker can take its replica".to_string(),
+        };
+    }
+    if p.isr.is_empty() {
+        return "it has no leader to replicate from".to_string();
+    }
+    if !has_begun {
+        return "it has to move to another broker".to_string();
+    }
+
+    match p.target().iter().copied().find(|other| !p.isr.contains(other)) {
+        Some(to) if is_in_service(image, to) => format!("it is being replicated to broker {to}"),
+        Some(to) => format!("it waits for broker {to}, which is stopped or drained"),
+        None => "its leadership has to be transferred to another replica".to_string(),
+    }
 }
 
 #[cfg(test)]

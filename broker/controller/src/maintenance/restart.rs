@@ -89,13 +89,16 @@ fn impact_of(image: &MetadataImage, p: &PartitionImage, min_isr: usize, ids: &[B
     if !p.isr.iter().any(|id| ids.contains(id)) {
         return Impact::Nothing;
     }
+
     let serves = |other: &&BrokerId| !ids.contains(other) && image.broker(**other).is_some_and(|b| !b.fenced);
     let left = p.isr.iter().filter(serves).count();
     let replicas = p.established().count();
     let stopping = p.established().filter(|id| ids.contains(id)).count();
+
     match left {
         _ if stopping > 1 && left < min_isr => Impact::Blocking(format!(
-            "{stopping} of its {replicas} replicas are on these brokers: {left} would be in sync, and min.insync.replicas={min_isr}"
+            "{stopping} of its {replicas} replicas are on these brokers: {left} would be in sync, and \
+             min.insync.replicas={min_isr}"
         )),
         0 if replicas <= 1 => {
             Impact::Unavoidable("it has only one replica, and will be offline during the restart".to_string())
@@ -161,16 +164,20 @@ pub fn disk_loss(
 /// it at any time.
 fn quorum_risk(quorum: &Quorum, ids: &[BrokerId]) -> Option<String> {
     let voters = quorum.voters.len();
-    let stopping = Vec::from_iter(quorum.voters.iter().filter(|v| ids.contains(v)).map(BrokerId::to_string));
+    let stopping: Vec<String> =
+        quorum.voters.iter().filter(|v| ids.contains(v)).map(BrokerId::to_string).collect();
     if voters <= 1 || stopping.is_empty() {
         return None;
     }
+
     let majority = voters / 2 + 1;
     let others = quorum.voters.iter().filter(|v| !ids.contains(v) && quorum.caught_up.contains(v)).count();
     (others < majority).then(|| {
-        let (noun, stopping) = (if stopping.len() == 1 { "broker" } else { "brokers" }, stopping.join(", "));
+        let noun = if stopping.len() == 1 { "broker" } else { "brokers" };
+        let stopping = stopping.join(", ");
         format!(
-            "the metadata quorum would stop: without {noun} {stopping}, only {others} of its {voters} voters are known to be caught up, and {majority} are needed"
+            "the metadata quorum would stop: without {noun} {stopping}, only {others} of its {voters} voters \
+             are known to be caught up, and {majority} are needed"
         )
     })
 }
@@ -200,22 +207,21 @@ impl PostRestart {
 pub fn post_restart(image: &MetadataImage, id: BrokerId) -> Option<PostRestart> {
     const NAMED: usize = 5;
     let broker = image.broker(id)?;
+
     let mut result = PostRestart::default();
     let mut behind = Vec::new();
-    for topic in image.topics() {
-        for (number, p) in (0..).zip(&topic.partitions) {
-            if !p.established().any(|replica| replica == id) {
-                continue;
-            }
-            result.replicas += 1;
-            if p.isr.contains(&id) {
-                result.in_sync += 1;
-            } else if behind.len() < NAMED {
-                let number: i32 = number;
-                behind.push(format!("{}-{number}", topic.name));
-            }
+    for (topic, number, p) in all_partitions(image) {
+        if !p.established().any(|replica| replica == id) {
+            continue;
+        }
+        result.replicas += 1;
+        if p.isr.contains(&id) {
+            result.in_sync += 1;
+        } else if behind.len() < NAMED {
+            behind.push(format!("{}-{number}", topic.name));
         }
     }
+
     if broker.fenced {
         result.waiting_for.push(format!("broker {id} is fenced"));
     }

@@ -8,7 +8,7 @@ use kafka_protocol::error::ResponseError;
 
 use super::unclean::{best_replica, elect_uncleanly};
 use crate::ControllerError;
-use crate::replicas::{is_active, is_in_service, partition_change, with_leader};
+use crate::replicas::{NewEpoch, is_active, is_in_service, partition_change, with_leader};
 
 /// Which replica should become the leader, with Kafka's numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,24 +44,29 @@ pub fn elect_leaders(
         Some(partitions) => partitions.to_vec(),
         None => image.topics().map(|topic| every(topic)).collect(),
     };
+
     let mut records = Vec::new();
     let mut elected = BTreeSet::new();
-    let mut decide = |topic: &str, number: i32| {
-        if elected.contains(&(topic.to_string(), number)) {
-            return Err(not_needed());
-        }
-        records.extend(elect(image, election, topic, number)?);
-        elected.insert((topic.to_string(), number));
-        Ok(())
-    };
     let mut by_topic = Elected::new();
     for (topic, numbers) in requested {
-        let all_results = numbers.into_iter().map(|number| (number, decide(&topic, number)));
-        let results = all_results.filter(|(_, result)| {
-            let unneeded = matches!(result, Err(e) if e.code == ResponseError::ElectionNotNeeded);
-            partitions.is_some() || !unneeded
-        });
-        let results = results.collect();
+        let mut results = Vec::new();
+        for number in numbers {
+            // All elections are based on one image, so a partition that is listed twice can have only one.
+            let key = (topic.clone(), number);
+            let result = if elected.contains(&key) {
+                Err(not_needed())
+            } else {
+                elect(image, election, &topic, number).map(|election_records| {
+                    records.extend(election_records);
+                    elected.insert(key);
+                })
+            };
+
+            let is_unneeded = matches!(&result, Err(e) if e.code == ResponseError::ElectionNotNeeded);
+            if partitions.is_some() || !is_unneeded {
+                results.push((number, result));
+            }
+        }
         by_topic.push((topic, results));
     }
     (records, by_topic)
@@ -84,6 +89,7 @@ fn elect(
     let topic = image.topic(name).ok_or_else(|| unknown(format!("topic as {name}")))?;
     let partition = topic.partition(number);
     let partition = partition.ok_or_else(|| unknown(format!("partition as {name}-{number}")))?;
+
     let preferred = partition.replicas.first().copied().unwrap_or(NO_LEADER);
     let unneeded = match election {
         ElectionType::Preferred => partition.leader == preferred,
@@ -92,6 +98,8 @@ fn elect(
     if unneeded {
         return Err(not_needed());
     }
+
+    // Even for an unclean election, a replica with all committed records comes first.
     let next = match election {
         ElectionType::Preferred if partition.isr.contains(&preferred) && is_in_service(image, preferred) => {
             PartitionImage { leader: preferred, ..partition.clone() }
@@ -103,8 +111,11 @@ fn elect(
         ElectionType::Unclean => with_leader(partition.clone(), |id| is_active(image, id)),
     };
     if next.leader != NO_LEADER {
-        return Ok(vec![partition_change(topic, number, partition, next, false)?.ok_or_else(not_needed)?]);
+        return Ok(vec![
+            partition_change(topic, number, partition, next, NewEpoch::IfNeeded)?.ok_or_else(not_needed)?,
+        ]);
     }
+
     let Some(leader) = best_replica(partition, |id| is_active(image, id)) else {
         let why = "Eligible topic partition leaders are not available.";
         return Err(ControllerError::new(ResponseError::EligibleLeadersNotAvailable, why));

@@ -9,7 +9,7 @@ use chronik_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, TopicIdPartition
 use kafka_protocol::error::ResponseError;
 
 use crate::brokers::check_epoch;
-use crate::replicas::{Located, partition_change, with_isr};
+use crate::replicas::{Located, NewEpoch, partition_change, with_isr};
 use crate::{AckChange, ControllerError, IsrChange, require_level};
 
 /// One result per change, in their order.
@@ -36,7 +36,8 @@ pub(crate) fn decide_each<T, R: IntoIterator<Item = MetadataRecord>>(
     partition_of: impl Fn(&T) -> TopicIdPartition,
     mut decide: impl FnMut(&T) -> Result<R, ControllerError>,
 ) -> (Vec<MetadataRecord>, IsrResults) {
-    let (mut records, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut records = Vec::new();
+    let mut seen = BTreeSet::new();
     let results = requests.iter().map(|request| {
         if !seen.insert(partition_of(request)) {
             return reject(ResponseError::InvalidRequest, "The partition is listed twice.");
@@ -77,6 +78,7 @@ pub(crate) fn locate_in_epoch(
     Ok((topic, number, p))
 }
 
+/// The record for one change, if the leader knows the current state and the new ISR is valid.
 fn change_isr(
     image: &MetadataImage,
     leader: BrokerId,
@@ -95,20 +97,10 @@ fn change_isr(
             format!("There is no partition {}-{number}.", topic.name),
         );
     };
+
     check_state(topic, p, leader, change)?;
-    for (id, epoch) in &change.isr {
-        let known = image.broker(*id).filter(|broker| {
-            plant!(StaleIncarnationInSync => return broker.is_active());
-            broker.is_active() && broker.broker_epoch == *epoch
-        });
-        if known.is_none() {
-            let message = format!("Broker {id} with epoch {epoch} is fenced, or has restarted.");
-            return reject(ResponseError::IneligibleReplica, message);
-        }
-        if image.is_draining(*id) && !p.isr.contains(id) && p.isr.len() >= topic.min_in_sync(p) {
-            return reject(ResponseError::IneligibleReplica, format!("Broker {id} is being drained."));
-        }
-    }
+    check_members(image, topic, p, change)?;
+
     // In the order of the replicas, so that equal sets are equal.
     let proposed = |id: &BrokerId| change.isr.iter().any(|(member, _)| member == id);
     let isr: Vec<BrokerId> = p.replicas.iter().copied().filter(proposed).collect();
@@ -116,6 +108,7 @@ fn change_isr(
         let message = "The ISR must consist of distinct replicas of the partition, and include the leader.";
         return reject(ResponseError::InvalidRequest, message);
     }
+
     let next = match change.acks {
         None => with_isr(topic, p, isr),
         Some(_) if isr.len() != p.isr.len() || !isr.iter().all(|id| p.isr.contains(id)) => {
@@ -126,13 +119,39 @@ fn change_isr(
         }
         Some(AckChange { rule, are_committed }) => {
             require_level(image, EARLY_ACKS_LEVEL, "An early acknowledgement")?;
+            // Unless they were committed, the eligible replicas may lack the records that were acknowledged early.
             let elr = if are_committed { p.elr.clone() } else { Vec::new() };
             let early_acks = EarlyAcks { rule, ..EarlyAcks::default() };
             // The rule may change how many must be in sync.
             with_isr(topic, &PartitionImage { early_acks, elr, ..p.clone() }, isr)
         }
     };
-    partition_change(topic, number, p, next, false)
+    partition_change(topic, number, p, next, NewEpoch::IfNeeded)
+}
+
+/// Checks that each broker in the proposed ISR may be in it (invariant 8).
+fn check_members(
+    image: &MetadataImage,
+    topic: &TopicImage,
+    p: &PartitionImage,
+    change: &IsrChange,
+) -> Result<(), ControllerError> {
+    for (id, epoch) in &change.isr {
+        let known = image.broker(*id).filter(|broker| {
+            plant!(StaleIncarnationInSync => return broker.is_active());
+            broker.is_active() && broker.broker_epoch == *epoch
+        });
+        if known.is_none() {
+            let message = format!("Broker {id} with epoch {epoch} is fenced, or has restarted.");
+            return reject(ResponseError::IneligibleReplica, message);
+        }
+
+        // A drained broker joins only where the partition cannot do without it.
+        if image.is_draining(*id) && !p.isr.contains(id) && p.isr.len() >= topic.min_in_sync(p) {
+            return reject(ResponseError::IneligibleReplica, format!("Broker {id} is being drained."));
+        }
+    }
+    Ok(())
 }
 
 /// Checks that the change is based on the current state.
@@ -152,6 +171,7 @@ fn check_state(
             ),
         )
     };
+
     if change.leader_epoch > p.leader_epoch || change.partition_epoch > p.partition_epoch {
         // The leader knows more than this controller, which has been replaced.
         return reject(ResponseError::NotController, "This is not the active controller.");

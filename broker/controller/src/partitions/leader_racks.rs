@@ -1,5 +1,5 @@
-//! Keeps the leaders of a topic in its `chronik.leader.racks`, by the order of the replicas: elections go by that order, so a replica
-//! in another rack leads only if none in these can.
+//! Keeps the leaders of a topic in its `chronik.leader.racks`, by the order of the replicas: elections go by that
+//! order, so a replica in another rack leads only if none in these can.
 
 use chronik_core::metadata::{MetadataImage, PartitionImage, TopicImage};
 use chronik_protocol::ids::BrokerId;

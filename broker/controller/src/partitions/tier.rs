@@ -48,6 +48,7 @@ pub fn change_tiers(
     (records.collect(), results)
 }
 
+/// The partition's state in the tier after one change; `None` if it has none any more.
 fn change_tier(
     image: &MetadataImage,
     leader: BrokerId,
@@ -61,7 +62,10 @@ fn change_tier(
             "The requesting broker is not the partition's leader.",
         );
     }
-    let (config, generation) = (&topic.config, next_generation(image));
+
+    let config = &topic.config;
+    let generation = next_generation(image);
+    // The outer `None` means that the operation does not apply to this state.
     let next = match (state, op) {
         (None, TierOp::Start { offset, .. }) if config.tier.is_enabled => {
             Some(Some(TierState::empty(topic.id, *offset, generation)))
@@ -131,15 +135,18 @@ pub(crate) fn check_altered(
             check_available(image, name)?;
         }
     }
+
     let ConfigResource::Topic(name) = resource else { return Ok(()) };
     let Some((topic, altered)) = image.topic(name).zip(next.topic(name)) else { return Ok(()) };
-    let (before, after) = (&topic.config, &altered.config);
+    let before = &topic.config;
+    let after = &altered.config;
     if before.tier.is_enabled && !after.tier.is_enabled && !after.tier.is_turned_off {
         return invalid(format!(
             "The tier cannot be turned off without deleting the topic's records there. To do that, set {ENABLE}=false and \
              remote.log.delete.on.disable=true. To keep them and stop uploads, set remote.log.copy.disable=true."
         ));
     }
+
     let is_read_from_tier = || image.tier().states_of(topic.id).any(|(_, state)| state.readable().is_some());
     if after.cleanup.compact && !before.cleanup.compact && is_read_from_tier() {
         return invalid(format!(
@@ -147,5 +154,6 @@ pub(crate) fn check_altered(
              remote.log.delete.on.disable=true."
         ));
     }
+
     check_own_bounds(next, next.config(resource))
 }

@@ -1,4 +1,5 @@
-//! Leaders that may lack committed records: by `unclean.leader.election.enable`, and for partitions that an administrator gives up.
+//! Leaders that may lack committed records: by `unclean.leader.election.enable`, and for partitions that an
+//! administrator gives up.
 
 use chronik_core::feature_level::SAFE_DEFAULTS_LEVEL;
 use chronik_core::metadata::image::NO_LEADER;
@@ -9,7 +10,8 @@ use kafka_protocol::error::ResponseError;
 use super::isr::{decide_each, locate, reject};
 use crate::placement::layout;
 use crate::replicas::{
-    ENTRY_PARTITIONS_MAX, Located, is_active, partition_change, unclean_election, without_records_of,
+    ENTRY_PARTITIONS_MAX, Located, NewEpoch, is_active, partition_change, unclean_election,
+    without_records_of,
 };
 use crate::{ControllerError, IsrResults, Layout};
 
@@ -32,6 +34,7 @@ pub(crate) fn elect_uncleanly(
     mut p: PartitionImage,
     leader: BrokerId,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
+    // If the leader may have lost records that were acknowledged early, a comparison finds the longest log instead.
     let is_former_with_records = current.early_acks.former_with_records().any(|id| id == leader);
     if is_former_with_records
         && (current.is_candidate(leader) || current.reassignment.is_none())
@@ -40,16 +43,21 @@ pub(crate) fn elect_uncleanly(
         let away = current.early_acks.former_with_records().filter(|id| !is_active(image, *id));
         return compare_without(image, (topic, number, current), away);
     }
+
     // The move would count as complete, and delete the records that the leader lacks.
     if !p.is_candidate(leader) && p.removing().any(|id| p.is_candidate(id)) {
         let kept = kept_replicas(&p);
         p.replicas.retain(|id| kept.contains(id) || *id == leader);
         p.reassignment = None;
     }
+
     let unclean = unclean_election(image, (topic, number, current)).filter(|_| !current.is_candidate(leader));
     let next =
         PartitionImage { leader, isr: vec![leader], elr: Vec::new(), early_acks: EarlyAcks::default(), ..p };
-    Ok(unclean.into_iter().chain(partition_change(topic, number, current, next, false)?).collect())
+    Ok(unclean
+        .into_iter()
+        .chain(partition_change(topic, number, current, next, NewEpoch::IfNeeded)?)
+        .collect())
 }
 
 /// The records that let the logs be compared without waiting for the brokers that are `away`; none if a comparison is
@@ -67,11 +75,13 @@ fn compare_without(
     if !next.elr.iter().any(|id| is_active(image, *id)) {
         // No candidate is running, so the other former members become candidates.
         next.elr = next.early_acks.former_with_records().collect();
-        next.elr.iter().for_each(|id| next.early_acks.reduce(*id, Kept::Flushed));
+        for id in &next.elr {
+            next.early_acks.reduce(*id, Kept::Flushed);
+        }
     }
     Ok(unclean_election(image, located)
         .into_iter()
-        .chain(partition_change(topic, number, p, next, false)?)
+        .chain(partition_change(topic, number, p, next, NewEpoch::IfNeeded)?)
         .collect())
 }
 
@@ -79,8 +89,8 @@ fn can_compare(image: &MetadataImage, p: &PartitionImage) -> bool {
     p.awaits_comparison() && p.are_enough_to_compare(|id| is_active(image, id))
 }
 
-/// Elects a replica that `may_lead` for those of these partitions that have no leader, and whose topics allow it. To be called when no
-/// clean election is possible.
+/// Elects a replica that `may_lead` for those of these partitions that have no leader, and whose topics allow it. To be
+/// called when no clean election is possible.
 pub(crate) fn elect_where_enabled<'a>(
     image: &MetadataImage,
     partitions: impl Iterator<Item = Located<'a>>,
@@ -90,6 +100,7 @@ pub(crate) fn elect_where_enabled<'a>(
     if image.feature_level() < SAFE_DEFAULTS_LEVEL {
         return Ok(records);
     }
+
     let offline = partitions.filter(|(topic, _, p)| p.leader == NO_LEADER && topic.config.unclean_election);
     // A replica that is being added may have next to nothing. Only an administrator may elect it.
     let best = |p: &PartitionImage| best_replica(p, |id| may_lead(id) && kept_replicas(p).contains(&id));
@@ -102,8 +113,8 @@ pub(crate) fn elect_where_enabled<'a>(
     Ok(records)
 }
 
-/// Gives up the records that only stopped brokers have, or only the broker `lost`. Each of these partitions continues with a replica that
-/// runs, or else empty, on another broker. Returns one result per partition.
+/// Gives up the records that only stopped brokers have, or only the broker `lost`. Each of these partitions continues
+/// with a replica that runs, or else empty, on another broker. Returns one result per partition.
 pub fn give_up(
     image: &MetadataImage,
     partitions: &[TopicIdPartition],
@@ -113,6 +124,7 @@ pub fn give_up(
     decide_each(partitions, |id| *id, |id| give_up_one(image, &mut layout, *id, lost))
 }
 
+/// Takes the way that loses the fewest records: a comparison of logs, a replica that runs, or an empty one on another broker.
 fn give_up_one<'a>(
     image: &'a MetadataImage,
     layout: &mut Layout<'a>,
@@ -126,6 +138,8 @@ fn give_up_one<'a>(
             format!("The partition is not offline: broker {} leads it.", p.leader),
         );
     }
+
+    // Giving up one broker does not give up the records of others that are only stopped.
     let is_awaited = |other: &BrokerId| lost.is_some_and(|lost| lost != *other) && !is_active(image, *other);
     let refuse = |other: BrokerId, has: &str| {
         let why = format!(
@@ -136,7 +150,10 @@ fn give_up_one<'a>(
     if let Some(other) = p.isr.iter().chain(&p.elr).copied().find(|id| is_awaited(id) && p.is_eligible(*id)) {
         return refuse(other, "has all records of the partition");
     }
+
     let located = (topic, id.partition, p);
+
+    // If records were acknowledged early, the longest of the other logs may still have all of them.
     if let Some(lost) = lost.filter(|lost| !is_active(image, *lost) && p.awaits_comparison()) {
         let rest = without_records_of(p.clone(), lost);
         if can_compare(image, &rest) {
@@ -146,13 +163,27 @@ fn give_up_one<'a>(
             return refuse(other, "may have acknowledged records, too");
         }
     }
+
     if let Some(leader) = best_replica(p, |id| is_active(image, id)) {
         return elect_uncleanly(image, located, p.clone(), leader);
     }
+    continue_empty(image, layout, located, lost)
+}
+
+/// The records that replace one replica of a partition by an empty one, which leads.
+fn continue_empty<'a>(
+    image: &MetadataImage,
+    layout: &mut Layout<'a>,
+    located: Located<'a>,
+    lost: Option<BrokerId>,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let (topic, _, p) = located;
+
     // A broker that loses its replica deletes it if it returns. The others keep their records.
     let kept = kept_replicas(p);
     let leaving = kept.iter().copied().min_by_key(|id| (Some(*id) != lost, p.is_candidate(*id)));
     let replicas = leaving.and_then(|leaving| layout.replace(&topic.name, &kept, leaving));
+
     let leader = replicas.iter().flatten().copied().find(|id| !kept.contains(id));
     let Some((replicas, leader)) = replicas.zip(leader) else {
         let why = "No other broker can take the partition: add or uncordon one.";

@@ -11,7 +11,7 @@ use kafka_protocol::error::ResponseError;
 
 use super::isr::{decide_each, locate_in_epoch, reject};
 use crate::brokers::check_epoch;
-use crate::replicas::{is_active, partition_change, with_isr, with_leader, without_records_of};
+use crate::replicas::{NewEpoch, is_active, partition_change, with_isr, with_leader, without_records_of};
 use crate::{ControllerError, IsrResults, Withdrawal};
 
 /// Takes replicas of this broker out of the ISR and the ELR. Withdrawals that are rejected have no effect.
@@ -28,12 +28,14 @@ pub fn withdraw(
     Ok(decide_each(withdrawals, |one| one.partition, |one| withdraw_one(image, broker_id, one)))
 }
 
+/// Takes the replica on broker `id` out of the ISR and the ELR. A leader that lacks records may name the replica that has them.
 fn withdraw_one(
     image: &MetadataImage,
     id: BrokerId,
     withdrawal: &Withdrawal,
 ) -> Result<Option<MetadataRecord>, ControllerError> {
     let (topic, number, p) = locate_in_epoch(image, withdrawal.partition, withdrawal.leader_epoch)?;
+
     let next = match withdrawal.successor {
         Some(_) if p.leader != id => {
             return reject(ResponseError::NotLeaderOrFollower, "Only the leader can name a successor.");
@@ -56,7 +58,8 @@ fn withdraw_one(
             with_leader(without_records_of(next, id), |other| is_active(image, other))
         }
     };
-    partition_change(topic, number, p, next, true)
+
+    partition_change(topic, number, p, next, NewEpoch::Always)
 }
 
 #[cfg(test)]

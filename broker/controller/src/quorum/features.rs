@@ -33,8 +33,10 @@ pub fn raise_level(
     if level < current {
         return refuse(format!("The cluster has feature level {current}, and a level cannot be lowered."));
     }
+
     for id in image.brokers().keys().copied() {
-        match if id == image.local().broker_id { Some(FEATURE_LEVEL) } else { supported(id) } {
+        let newest = if id == image.local().broker_id { Some(FEATURE_LEVEL) } else { supported(id) };
+        match newest {
             Some(newest) if newest >= level => {}
             Some(newest) => {
                 return refuse(format!("Broker {id} supports only up to level {newest}. Upgrade it first."));

@@ -27,12 +27,40 @@ pub struct Join {
     pub is_restored: bool,
 }
 
-/// Gives a disk its generation, the same one for each request unless it was restored. The first broker that joins raises the feature level of a
-/// cluster that was founded by a version without clusters, as far as both brokers support it.
+/// Gives a disk its generation, the same one for each request unless it was restored. The first broker that joins
+/// raises the feature level of a cluster that was founded by a version without clusters, as far as both brokers support
+/// it.
 ///
 /// # Errors
 /// When the disk or the broker id cannot be used.
 pub fn join(image: &MetadataImage, request: &Join) -> Result<(Vec<MetadataRecord>, u32), ControllerError> {
+    check_compatible(image, request)?;
+    check_can_register(image, request)?;
+
+    let generations = image.disk_generations();
+    if let Some(generation) = generations.get(&request.disk_uuid).filter(|_| !request.is_restored) {
+        return Ok((Vec::new(), *generation));
+    }
+    let last = generations.values().max().copied().unwrap_or(0);
+    let Some(generation) = last.checked_add(1) else {
+        let why = "the counter for disk generations is exhausted";
+        return Err(ControllerError::new(ResponseError::UnknownServerError, why));
+    };
+
+    let mut records = Vec::new();
+    if image.feature_level() < SEVERAL_BROKERS_LEVEL {
+        let level = request.feature_level.clamp(SEVERAL_BROKERS_LEVEL, FEATURE_LEVEL);
+        records.extend(level_records(image, level));
+    }
+    if generations.is_empty() {
+        records.extend(share_min_in_sync(image));
+    }
+    records.push(MetadataRecord::DiskGeneration { disk_uuid: request.disk_uuid, generation });
+    Ok((records, generation))
+}
+
+/// Checks that the broker is meant for this cluster and supports its feature level, and that its disk is not retired.
+fn check_compatible(image: &MetadataImage, request: &Join) -> Result<(), ControllerError> {
     if image.cluster_id().is_empty() {
         return Err(ControllerError::new(ResponseError::NotController, "the cluster is still being founded"));
     }
@@ -40,6 +68,7 @@ pub fn join(image: &MetadataImage, request: &Join) -> Result<(Vec<MetadataRecord
         let why = format!("this is cluster {}, not {wanted}", image.cluster_id());
         return Err(ControllerError::new(ResponseError::InconsistentClusterId, why));
     }
+
     if image.is_retired(request.disk_uuid) {
         let why = format!(
             "disk {} was replaced, and must not be used again. Start broker {} with an empty data directory",
@@ -47,6 +76,7 @@ pub fn join(image: &MetadataImage, request: &Join) -> Result<(Vec<MetadataRecord
         );
         return Err(ControllerError::new(ResponseError::DuplicateBrokerRegistration, why));
     }
+
     if request.feature_level < image.feature_level() {
         let why = format!(
             "the cluster has feature level {}, but broker {} supports only up to {}: run a newer version",
@@ -56,7 +86,11 @@ pub fn join(image: &MetadataImage, request: &Join) -> Result<(Vec<MetadataRecord
         );
         return Err(ControllerError::new(ResponseError::UnsupportedVersion, why));
     }
-    // The broker will have to register with this disk. A trial registration reports now if it cannot.
+    Ok(())
+}
+
+/// The broker will have to register with this disk. A trial registration reports now if it cannot.
+fn check_can_register(image: &MetadataImage, request: &Join) -> Result<(), ControllerError> {
     let known = image.broker(request.broker_id).filter(|broker| broker.disk_uuid == request.disk_uuid);
     let registration = Registration {
         cluster_id: image.cluster_id().to_string(),
@@ -72,29 +106,7 @@ pub fn join(image: &MetadataImage, request: &Join) -> Result<(Vec<MetadataRecord
         is_restored: false,
         clean_stop: None,
     };
-    register_broker(image, &registration)?;
-
-    let generations = image.disk_generations();
-    if let Some(generation) = generations.get(&request.disk_uuid).filter(|_| !request.is_restored) {
-        return Ok((Vec::new(), *generation));
-    }
-    let last = generations.values().max().copied().unwrap_or(0);
-    let generation = last.checked_add(1).ok_or_else(|| {
-        ControllerError::new(
-            ResponseError::UnknownServerError,
-            "the counter for disk generations is exhausted",
-        )
-    })?;
-    let mut records = Vec::new();
-    if image.feature_level() < SEVERAL_BROKERS_LEVEL {
-        records
-            .extend(level_records(image, request.feature_level.clamp(SEVERAL_BROKERS_LEVEL, FEATURE_LEVEL)));
-    }
-    if generations.is_empty() {
-        records.extend(share_min_in_sync(image));
-    }
-    records.push(MetadataRecord::DiskGeneration { disk_uuid: request.disk_uuid, generation });
-    Ok((records, generation))
+    register_broker(image, &registration).map(drop)
 }
 
 /// From the second broker on, `min.insync.replicas` is a setting of the whole cluster. It begins with the value from the

@@ -13,13 +13,14 @@ use crate::ControllerError;
 /// Producer ids in a block, as in Kafka.
 pub const PRODUCER_ID_BLOCK: i64 = 1000;
 
-/// Moves the ids to a range that depends on the cluster. A producer that survives a failover keeps its id from the source, and its
-/// records would be taken for duplicates if a new producer had the same one.
+/// Moves the ids to a range that depends on the cluster. A producer that survives a failover keeps its id from the
+/// source, and its records would be taken for duplicates if a new producer had the same one.
 pub(crate) fn move_to_own_range(image: &MetadataImage) -> Option<MetadataRecord> {
     // All stay below 2^53, which JavaScript's numbers can hold.
     let range = i64::from(crc32c::crc32c(image.cluster_id().as_bytes()) >> 16);
     let next_producer_id = ProducerId(LINKED_PRODUCER_IDS.0 + (range << 36));
-    let (broker_id, broker_epoch) = (BrokerId(-1), BrokerEpoch(-1));
+    let broker_id = BrokerId(-1);
+    let broker_epoch = BrokerEpoch(-1);
     (image.next_producer_id() < next_producer_id).then_some(MetadataRecord::ProducerIds {
         broker_id,
         broker_epoch,
@@ -27,7 +28,8 @@ pub(crate) fn move_to_own_range(image: &MetadataImage) -> Option<MetadataRecord>
     })
 }
 
-/// Lower ids were given out before `chronik quorum recover`. Partitions may know higher epochs for them than their coordinators do.
+/// Lower ids were given out before `chronik quorum recover`. Partitions may know higher epochs for them than their
+/// coordinators do.
 pub fn first_reliable_producer_id(image: &MetadataImage) -> ProducerId {
     plant!(RecoveredProducerIdsKept => return ProducerId(0));
     // The first link skips ids, too, but no offsets.

@@ -62,9 +62,11 @@ fn choose(
         |broker: &BrokerId| Some((*broker, survivors.get(broker)?.get(&id).copied().unwrap_or_default()));
     let logs: Vec<(BrokerId, LogEnd)> = p.replicas.iter().filter_map(log_of).collect();
     let committed = logs.iter().map(|(_, log)| log.committed).max()?;
+
     // As in Raft, the longest log of the newest epoch has all committed records that any other has.
     let rank = |log: &LogEnd| (!log.is_damaged, log.end >= committed, log.epoch, log.end);
     let best = logs.iter().map(|(_, log)| *log).max_by_key(rank)?;
+
     let was_in_sync = logs.iter().any(|(id, log)| {
         !log.is_damaged && !restored.contains(id) && (p.isr.contains(id) || p.elr.contains(id))
     });
@@ -91,38 +93,39 @@ pub fn recover(
     unused: DiskUuid,
 ) -> Result<Recovery, ControllerError> {
     let invalid = |why: String| ControllerError::new(ResponseError::InvalidRequest, why);
-    let (mut partitions, mut hosts) = (BTreeMap::new(), survivors.keys().copied().cycle());
+
+    let mut partitions = BTreeMap::new();
+    let mut hosts = survivors.keys().copied().cycle();
     for (topic, partition, p) in all_partitions(image) {
         let id = TopicIdPartition { topic_id: topic.id, partition };
-        let empty_on_survivor = || {
-            Some(RecoveredPartition { survival: Survival::Nothing, eligible: vec![hosts.next()?], end: 0 })
+        let chosen = match choose(id, p, survivors, restored) {
+            Some(chosen) => chosen,
+            None => {
+                let host = hosts.next().ok_or_else(|| invalid("no broker has survived".to_string()))?;
+                RecoveredPartition { survival: Survival::Nothing, eligible: vec![host], end: 0 }
+            }
         };
-        let chosen = choose(id, p, survivors, restored).or_else(empty_on_survivor);
-        partitions.insert(id, chosen.ok_or_else(|| invalid("no broker has survived".to_string()))?);
+        partitions.insert(id, chosen);
     }
+
     let offset = image.offset().saturating_add(SKIPPED_OFFSETS);
     // A decision whose last part is missing has no effect.
     let records =
         image.to_records().into_iter().take_while(|r| !matches!(r, MetadataRecord::DecidedIn { .. }));
     let mut records: Vec<_> = records.filter_map(|record| carry_over(record, offset, &partitions)).collect();
 
-    let owner = image.tier().owner.filter(|owner| owner.is_stored);
-    records.extend(owner.map(|owner| {
+    if let Some(owner) = image.tier().owner.filter(|owner| owner.is_stored) {
         let recovered_from = owner.recovered_from.or(Some(image.offset()));
-        MetadataRecord::TierOwner(TierOwner { recovered_from, ..owner })
-    }));
-    let next_producer_id = ProducerId(image.next_producer_id().0.saturating_add(SKIPPED_PRODUCER_IDS));
-    records.push(MetadataRecord::ProducerIds {
-        broker_id: BrokerId(-1),
-        broker_epoch: BrokerEpoch(-1),
-        next_producer_id,
-    });
-    let generations = image.disk_generations();
-    let generation = generations.values().max().unwrap_or(&0).saturating_add(SKIPPED_GENERATIONS);
-    records.push(MetadataRecord::DiskGeneration { disk_uuid: unused, generation });
-    let unregistered =
-        generations.keys().filter(|disk| image.brokers().values().all(|b| b.disk_uuid != **disk));
-    records.extend(unregistered.map(|&disk_uuid| MetadataRecord::RetireDisk { disk_uuid }));
+        records.push(MetadataRecord::TierOwner(TierOwner { recovered_from, ..owner }));
+    }
+    records.extend(skipped_numbers(image, unused));
+
+    // Disks that have joined the quorum, but that no broker is registered with, must not come back as members.
+    for &disk_uuid in image.disk_generations().keys() {
+        if image.brokers().values().all(|b| b.disk_uuid != disk_uuid) {
+            records.push(MetadataRecord::RetireDisk { disk_uuid });
+        }
+    }
 
     let next = MetadataImage::from_records(image.local().clone(), offset, &records);
     let mut next = next.map_err(|e| invalid(e.to_string()))?;
@@ -130,6 +133,21 @@ pub fn recover(
         next = after(&next, &unregister_broker(&next, *lost)?.0)?;
     }
     Ok(Recovery { image: next, partitions })
+}
+
+/// The records that skip the producer ids and disk generations which the lost voters may have given out.
+fn skipped_numbers(image: &MetadataImage, unused: DiskUuid) -> [MetadataRecord; 2] {
+    let next_producer_id = ProducerId(image.next_producer_id().0.saturating_add(SKIPPED_PRODUCER_IDS));
+    let generation =
+        image.disk_generations().values().max().unwrap_or(&0).saturating_add(SKIPPED_GENERATIONS);
+    [
+        MetadataRecord::ProducerIds {
+            broker_id: BrokerId(-1),
+            broker_epoch: BrokerEpoch(-1),
+            next_producer_id,
+        },
+        MetadataRecord::DiskGeneration { disk_uuid: unused, generation },
+    ]
 }
 
 /// Adapts a record of the last image to the recovered cluster; `None` drops it.
@@ -148,12 +166,14 @@ fn carry_over(
         | MetadataRecord::Voters { .. } => return None,
         // Leaders are chosen by what the logs contain, so a restored disk is as good as any other.
         MetadataRecord::DiskStart { .. } | MetadataRecord::LastLeader { .. } => return None,
+
         // The logs may have records from later epochs of the source than the recorded ones.
         MetadataRecord::LinkedTopic { state, .. } => state.source_epochs.clear(),
         // The handshake then refuses any process from before.
         MetadataRecord::RegisterBroker { broker_epoch, .. } | MetadataRecord::LogDir { broker_epoch, .. } => {
             *broker_epoch = BrokerEpoch(i64::try_from(offset).unwrap_or(i64::MAX));
         }
+
         MetadataRecord::Partition {
             topic_id,
             partition,
@@ -167,11 +187,17 @@ fn carry_over(
             partition_epoch,
         } => {
             let chosen = partitions.get(&TopicIdPartition { topic_id: *topic_id, partition: *partition })?;
+
+            // The survivor that gets the empty partition takes the place of the first replica.
             if chosen.survival == Survival::Nothing {
                 let target = reassignment.take().map_or(replicas.clone(), |moving| moving.target);
                 *replicas = chosen.eligible.iter().chain(target.iter().skip(1)).copied().collect();
             }
-            (*isr, *elr, *leader) = (Vec::new(), chosen.eligible.clone(), NO_LEADER);
+
+            // All brokers are fenced. The first of those with the best log that starts becomes the leader.
+            isr.clear();
+            elr.clone_from(&chosen.eligible);
+            *leader = NO_LEADER;
             *early_acks = EarlyAcks::default();
             leader_epoch.0 = leader_epoch.0.saturating_add(SKIPPED_EPOCHS);
             partition_epoch.0 = partition_epoch.0.saturating_add(SKIPPED_EPOCHS);

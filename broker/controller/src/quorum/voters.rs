@@ -53,12 +53,14 @@ fn default_count(members: &[Member]) -> usize {
 }
 
 fn count_among(members: &[&Member]) -> usize {
-    let (mut seen, mut nodes_by_rack) = (BTreeSet::new(), BTreeMap::<_, usize>::new());
+    let mut seen = BTreeSet::new();
+    let mut nodes_by_rack = BTreeMap::<_, usize>::new();
     for member in members {
         if member.node.as_deref().is_none_or(|node| seen.insert(node)) {
             *nodes_by_rack.entry(member.rack.as_deref()).or_default() += 1;
         }
     }
+
     let survives_any_rack =
         |voters: usize| nodes_by_rack.values().map(|nodes| (voters / 2).min(*nodes)).sum::<usize>() >= voters;
     match (members.len(), nodes_by_rack.values().sum::<usize>()) {
@@ -71,12 +73,28 @@ fn count_among(members: &[&Member]) -> usize {
 
 /// Whether the cluster would keep these voters by itself, also once all members are fit.
 pub fn has_default_voters(members: &[Member]) -> bool {
-    let fit = Vec::from_iter(members.iter().map(|m| Member { is_fit: true, is_lost: false, ..m.clone() }));
+    let fit: Vec<Member> =
+        members.iter().map(|m| Member { is_fit: true, is_lost: false, ..m.clone() }).collect();
     next_voters(members, None).is_none() && next_voters(&fit, None).is_none()
 }
 
 fn has_majority(voters: &[&Member]) -> bool {
     voters.iter().filter(|m| m.is_fit).count() > voters.len() / 2
+}
+
+/// What speaks against a member as the next voter, the most important first. The lowest rank is chosen.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// False for an administrator's choice that is neither lost nor awaited.
+    is_unsettled: bool,
+    others_on_node: usize,
+    is_awaited: bool,
+    is_lost: bool,
+    is_unwanted: bool,
+    others_in_rack_if_spreading: Option<usize>,
+    is_new: bool,
+    is_unfit: bool,
+    others_in_rack: usize,
 }
 
 /// The voters that the quorum should have; `None` if it has them, or if members that are needed are not fit yet. `wanted` is the
@@ -86,6 +104,7 @@ pub fn next_voters(members: &[Member], wanted: Option<&BTreeSet<BrokerId>>) -> O
     let count = wanted.map_or(default_count(members), |wanted| wanted.len().min(staying().count()));
     // A change that only spreads the voters waits for the end of a restart.
     let may_spread = staying().all(|m| !m.is_voter || m.is_fit || m.is_lost);
+
     let mut chosen: Vec<&Member> = Vec::new();
     while chosen.len() < count {
         let candidates = staying().filter(|m| (m.is_voter || !m.is_lost) && !chosen.contains(m));
@@ -95,13 +114,21 @@ pub fn next_voters(members: &[Member], wanted: Option<&BTreeSet<BrokerId>>) -> O
             let on_node = chosen.iter().filter(|other| m.node.is_some() && other.node == m.node).count();
             let crowding = if may_spread || !m.is_voter { on_node } else { 0 };
             let in_rack = chosen.iter().filter(|other| other.rack == m.rack).count();
-            (
-                (!is_settled, crowding, m.is_awaited(), m.is_lost, !is_wanted),
-                (may_spread.then_some(in_rack), !m.is_voter, !m.is_fit, in_rack),
-            )
+            Rank {
+                is_unsettled: !is_settled,
+                others_on_node: crowding,
+                is_awaited: m.is_awaited(),
+                is_lost: m.is_lost,
+                is_unwanted: !is_wanted,
+                others_in_rack_if_spreading: may_spread.then_some(in_rack),
+                is_new: !m.is_voter,
+                is_unfit: !m.is_fit,
+                others_in_rack: in_rack,
+            }
         });
         chosen.push(best.filter(|m| !m.is_awaited())?);
     }
+
     let next: BTreeSet<u64> = chosen.iter().map(|m| m.id).collect();
     let current: BTreeSet<u64> = members.iter().filter(|m| m.is_voter).map(|m| m.id).collect();
     (next != current && has_majority(&chosen)).then_some(next)
@@ -122,8 +149,10 @@ pub struct VoterChange {
 /// As in Kafka, and also if no majority of these voters would be running.
 pub fn choose_voters(members: &[Member], change: VoterChange) -> Result<BTreeSet<BrokerId>, ControllerError> {
     let refuse = |code: ResponseError, why: String| Err(ControllerError::new(code, why));
-    let (id, disk) = (change.broker_id, kafka_text(change.disk_uuid.0));
+    let id = change.broker_id;
+    let disk = kafka_text(change.disk_uuid.0);
     let member = members.iter().find(|m| (m.broker_id, m.disk_uuid) == (id, change.disk_uuid));
+
     let mut voters: Vec<&Member> = members.iter().filter(|m| m.is_voter).collect();
     match (change.votes, member) {
         (true, _) if voters.iter().any(|m| m.broker_id == id) => {
@@ -144,6 +173,7 @@ pub fn choose_voters(members: &[Member], change: VoterChange) -> Result<BTreeSet
             return refuse(ResponseError::VoterNotFound, why);
         }
     }
+
     if !has_majority(&voters) {
         let why = "After this change, no majority of the voters would be running.";
         return refuse(ResponseError::InvalidRequest, why.to_string());

@@ -13,7 +13,7 @@ use chronik_core::metadata::config::tier::ADOPTED;
 use chronik_core::metadata::image::ConfigMap;
 use chronik_core::metadata::link::{Link, LinkedTopic};
 use chronik_core::metadata::tier::Restore;
-use chronik_core::metadata::{ConfigResource, MetadataImage, MetadataRecord};
+use chronik_core::metadata::{ConfigResource, MetadataImage, MetadataRecord, TopicImage};
 use chronik_core::tier::TierState;
 use chronik_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, ProducerId, TopicId, TopicIdPartition};
 use kafka_protocol::error::ResponseError;
@@ -51,6 +51,7 @@ impl Definition<'_> {
         let mut topic = vec![MetadataRecord::Topic { name: self.name.to_string(), topic_id }];
         topic.extend(self.link.clone().map(|linked| linked.record(topic_id)));
         if factor < self.replicas {
+            // The topic gets its other replicas when more brokers have joined.
             topic.push(MetadataRecord::WantedReplicas { topic_id, count: u16::try_from(self.replicas).ok() });
         }
         topic.extend(self.settings.into_iter().flatten().map(|(name, value)| MetadataRecord::Config {
@@ -58,6 +59,7 @@ impl Definition<'_> {
             name: name.clone(),
             value: Some(value.clone()),
         }));
+
         let factor = i16::try_from(factor).unwrap_or(i16::MAX);
         let placed = place(
             image,
@@ -75,7 +77,8 @@ impl Definition<'_> {
             let replicas = manual.map_or(placed, |replicas| replicas.to_vec());
             let Some(new) = NewPartition::new(image, replicas) else { break };
 
-            let mut step = Step::from_iter(state.as_ref().map(|state| moved(image, id, state)));
+            let mut step = Step::new();
+            step.extend(state.as_ref().map(|state| moved(image, id, state)));
             step.push(new.record_in(*epoch, topic_id, partition));
             step.extend(manual.and_then(|_| manual_assignment(image, id, true)));
             steps.push(step);
@@ -87,7 +90,7 @@ impl Definition<'_> {
 /// The record for a state that comes from another cluster or topic.
 pub(super) fn moved(image: &MetadataImage, partition: TopicIdPartition, state: &TierState) -> MetadataRecord {
     let is_for_earlier_time =
-        image.tier().restore.as_ref().is_some_and(|it| !it.is_complete && it.at_ms.is_some());
+        image.tier().restore.as_ref().is_some_and(|restore| !restore.is_complete && restore.at_ms.is_some());
     let copy_until =
         state.readable().filter(|_| is_for_earlier_time).map(|page| page.extent.end).or(state.copy_until);
     let state = TierState {
@@ -117,83 +120,120 @@ pub fn restore_steps(
     now_ms: i64,
 ) -> Result<Vec<Step>, ControllerError> {
     let mut steps: Vec<Step> =
-        source.to_records().into_iter().filter(|record| is_missing(image, record)).map(|r| vec![r]).collect();
-    let links = source.links().links.iter().filter(|(name, _)| image.link(name).is_none());
-    steps.extend(
-        links.map(|(name, link)| vec![Link { state: paused(link.state), ..Link::clone(link) }.record(name)]),
-    );
-    for name in source.links().links.keys() {
-        let missing = source.links().copied_by(name).filter(|item| !image.links().has_copied(name, item));
-        steps.extend(missing.map(|item| vec![item.clone().record(name, true)]));
-    }
-    let resource = ConfigResource::BrokerDefault;
-    let is_set = |name: &String| {
-        let has = |image: &MetadataImage| {
-            image.config(&resource).is_some_and(|settings| settings.contains_key(name))
-        };
-        has(image) || has(source) || image.local().settings.contains_key(name)
-    };
-    steps.extend(source.local().settings.iter().filter(|(name, _)| !is_set(name)).map(|(name, value)| {
-        vec![MetadataRecord::Config {
-            resource: resource.clone(),
-            name: name.clone(),
-            value: Some(value.clone()),
-        }]
-    }));
-    let next_producer_id = ProducerId(source.next_producer_id().0.saturating_add(SKIPPED_PRODUCER_IDS));
-    if image.next_producer_id() < next_producer_id {
-        let (broker_id, broker_epoch) = (BrokerId(-1), BrokerEpoch(-1));
-        steps.push(vec![MetadataRecord::ProducerIds { broker_id, broker_epoch, next_producer_id }]);
-    }
-    for topic_id in source.tier().deleted_topics.keys() {
-        let missing =
-            source.tier().states_of(*topic_id).filter(|(id, _)| !image.tier().states.contains_key(id));
-        steps.extend(missing.map(|(id, state)| vec![moved(image, *id, state)]));
-    }
+        cluster_records(image, source).into_iter().map(|record| vec![record]).collect();
+
     let mut topics: Vec<_> = source.topics().filter(|topic| &*topic.name != TRANSACTIONS_TOPIC).collect();
     // Coordinators remove the progress of groups in topics that do not exist.
     topics.sort_by_key(|topic| topic.is_internal);
     for topic in topics {
-        let id_of = |partition| TopicIdPartition { topic_id: topic.id, partition };
-        let state_of = |partition| source.tier().states.get(&id_of(partition)).map(|state| &**state);
-        let partitions = (0..).zip(&topic.partitions).map(|(number, p)| {
-            // Pending deletions are undone: the backup may lack the output that was made from their records.
-            let state = state_of(number).map(|state| TierState { pending_start: None, ..state.clone() });
-            (LeaderEpoch(p.leader_epoch.0.saturating_add(SKIPPED_EPOCHS)), state)
-        });
-        // The source may itself have been restored onto too few brokers.
-        let wanted_replicas = source.wanted_replicas().get(&topic.id).copied().unwrap_or(0);
-        let definition = Definition {
-            name: &topic.name,
-            id: topic.id,
-            replicas: topic.partitions.first().map_or(1, |p| p.target().len()).max(wanted_replicas.into()),
-            settings: source.config(&ConfigResource::Topic(topic.name.to_string())),
-            link: topic.link.as_deref().map(|it| LinkedTopic { state: paused(it.state), ..it.clone() }),
-            partitions: partitions.collect(),
-            manual: (0..)
-                .zip(&topic.partitions)
-                .filter(|(_, p)| p.is_manual)
-                .map(|(n, p)| (n, p.target()))
-                .collect(),
-        };
-        let mut of_topic = definition.steps(image)?;
-        if topic.kafka_placement {
-            of_topic[0].push(MetadataRecord::KafkaPlacement { topic_id: topic.id });
-        }
-        for (number, step) in (0..).zip(&mut of_topic[1..]) {
-            let end = state_of(number).map(TierState::end).filter(|end| *end > 0);
-            let (partition, earlier) = (id_of(number), source.tier().restored_ends(id_of(number)).to_vec());
-            step.extend(end.map(|end| MetadataRecord::RestoredEnd { partition, end, earlier }));
-        }
+        // An interrupted restore continues after the steps that it has written: one for the topic, one for each partition.
         let written = image.topic_by_id(topic.id).map_or(0, |begun| 1 + begun.partitions.len());
-        steps.extend(of_topic.into_iter().skip(written));
+        steps.extend(topic_steps(image, source, topic)?.into_iter().skip(written));
     }
+
     let complete = image.tier().restore.clone().map(|restore| Restore {
         is_complete: true,
         cleanup_paused_ms: restore.cleanup_paused_ms.map(|_| now_ms),
         ..restore
     });
-    steps.push(Vec::from_iter(complete.map(MetadataRecord::Restore)));
+    steps.push(complete.into_iter().map(MetadataRecord::Restore).collect());
+    Ok(steps)
+}
+
+/// All that the new cluster still lacks, apart from the topics.
+fn cluster_records(image: &MetadataImage, source: &MetadataImage) -> Vec<MetadataRecord> {
+    let mut records: Vec<_> =
+        source.to_records().into_iter().filter(|record| is_missing(image, record)).collect();
+
+    for (name, link) in source.links().links.iter().filter(|(name, _)| image.link(name).is_none()) {
+        records.push(Link { state: paused(link.state), ..Link::clone(link) }.record(name));
+    }
+    for name in source.links().links.keys() {
+        let missing = source.links().copied_by(name).filter(|item| !image.links().has_copied(name, item));
+        records.extend(missing.map(|item| item.clone().record(name, true)));
+    }
+
+    // The settings from the source's configuration file become live settings, where nothing else sets them.
+    let resource = ConfigResource::BrokerDefault;
+    for (name, value) in source.local().settings.iter() {
+        let is_live_in = |image: &MetadataImage| {
+            image.config(&resource).is_some_and(|settings| settings.contains_key(name))
+        };
+        if !is_live_in(image) && !is_live_in(source) && !image.local().settings.contains_key(name) {
+            records.push(MetadataRecord::Config {
+                resource: resource.clone(),
+                name: name.clone(),
+                value: Some(value.clone()),
+            });
+        }
+    }
+
+    // The source may have given out more producer ids after its backup.
+    let next_producer_id = ProducerId(source.next_producer_id().0.saturating_add(SKIPPED_PRODUCER_IDS));
+    if image.next_producer_id() < next_producer_id {
+        records.push(MetadataRecord::ProducerIds {
+            broker_id: BrokerId(-1),
+            broker_epoch: BrokerEpoch(-1),
+            next_producer_id,
+        });
+    }
+
+    // Deleted topics keep their states in the tier, so that they can still be undeleted.
+    for topic_id in source.tier().deleted_topics.keys() {
+        let missing =
+            source.tier().states_of(*topic_id).filter(|(id, _)| !image.tier().states.contains_key(id));
+        records.extend(missing.map(|(id, state)| moved(image, *id, state)));
+    }
+    records
+}
+
+/// The step that restores a topic of the `source`, then one for each of its partitions.
+fn topic_steps(
+    image: &MetadataImage,
+    source: &MetadataImage,
+    topic: &TopicImage,
+) -> Result<Vec<Step>, ControllerError> {
+    let id_of = |partition| TopicIdPartition { topic_id: topic.id, partition };
+    let state_of = |partition| source.tier().states.get(&id_of(partition)).map(|state| &**state);
+
+    let mut partitions = Vec::new();
+    let mut manual = BTreeMap::new();
+    for (number, p) in (0..).zip(&topic.partitions) {
+        // Pending deletions are undone: the backup may lack the output that was made from their records.
+        let state = state_of(number).map(|state| TierState { pending_start: None, ..state.clone() });
+        partitions.push((LeaderEpoch(p.leader_epoch.0.saturating_add(SKIPPED_EPOCHS)), state));
+        if p.is_manual {
+            manual.insert(number, p.target());
+        }
+    }
+
+    // The source may itself have been restored onto too few brokers.
+    let wanted_replicas = source.wanted_replicas().get(&topic.id).copied().unwrap_or(0);
+    let definition = Definition {
+        name: &topic.name,
+        id: topic.id,
+        replicas: topic.partitions.first().map_or(1, |p| p.target().len()).max(wanted_replicas.into()),
+        settings: source.config(&ConfigResource::Topic(topic.name.to_string())),
+        link: topic
+            .link
+            .as_deref()
+            .map(|linked| LinkedTopic { state: paused(linked.state), ..linked.clone() }),
+        partitions,
+        manual,
+    };
+    let mut steps = definition.steps(image)?;
+    if topic.kafka_placement {
+        steps[0].push(MetadataRecord::KafkaPlacement { topic_id: topic.id });
+    }
+
+    // Coordinators lower the offsets of groups to these ends.
+    for (number, step) in (0..).zip(&mut steps[1..]) {
+        if let Some(end) = state_of(number).map(TierState::end).filter(|end| *end > 0) {
+            let partition = id_of(number);
+            let earlier = source.tier().restored_ends(partition).to_vec();
+            step.push(MetadataRecord::RestoredEnd { partition, end, earlier });
+        }
+    }
     Ok(steps)
 }
 
@@ -254,23 +294,25 @@ pub fn undelete_topic(
         return reject(ResponseError::InvalidTopicException, format!("{name} is an internal topic."));
     }
     check_new_name(image, image, name)?;
-    let state_of = |partition| image.tier().states.get(&TopicIdPartition { topic_id: old_id, partition });
+
+    let state_of = |partition| {
+        let state = image.tier().states.get(&TopicIdPartition { topic_id: old_id, partition });
+        state.map(|state| TierState::clone(state))
+    };
     let numbers = (0..).take(topic.partitions);
+    let leader_epoch = LeaderEpoch(topic.leader_epoch);
     let definition = Definition {
         name,
         id: new_id,
         replicas: topic.replicas,
         settings: Some(&topic.settings),
-        link: topic
-            .link
-            .as_ref()
-            .map(|it| it.promoted(numbers.clone().map(|_| LeaderEpoch(topic.leader_epoch)))),
-        partitions: numbers
-            .map(|n| (LeaderEpoch(topic.leader_epoch), state_of(n).map(|it| TierState::clone(it))))
-            .collect(),
+        // A topic that was linked comes back as a promoted one.
+        link: topic.link.as_ref().map(|linked| linked.promoted(numbers.clone().map(|_| leader_epoch))),
+        partitions: numbers.map(|number| (leader_epoch, state_of(number))).collect(),
         manual: BTreeMap::new(),
     };
     let mut records = definition.steps(image)?.concat();
+
     if image.tier().cleanup_paused_ms().is_some() {
         // The pause spares restored records, which these are.
         for (old, state) in image.tier().states_of(old_id).filter(|(_, state)| state.end() > 0) {
@@ -278,6 +320,7 @@ pub fn undelete_topic(
             records.push(MetadataRecord::RestoredEnd { partition, end: state.end(), earlier: Vec::new() });
         }
     }
+
     Capacity::of(image).with(&records)?;
     records.push(MetadataRecord::DeletedTopic { topic_id: old_id, topic: None });
     Ok(records)

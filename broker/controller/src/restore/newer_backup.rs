@@ -1,5 +1,6 @@
-//! After `chronik quorum recover`, the tier may have a newer backup than the surviving metadata. Continuing with the older state would use
-//! uploaded offsets again, and delete their objects as garbage. So all that concerns the tier is taken from the backup.
+//! After `chronik quorum recover`, the tier may have a newer backup than the surviving metadata. Continuing with the
+//! older state would use uploaded offsets again, and delete their objects as garbage. So all that concerns the tier is
+//! taken from the backup.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +17,8 @@ fn uses_tier(image: &MetadataImage, id: TopicId) -> bool {
     image.tier().states_of(id).next().is_some()
 }
 
-/// The records that give the recovered `image` the tier of the newer `backup`. All brokers are still fenced. Partitions that the image
-/// lacks begin on the broker `host`.
+/// The records that give the recovered `image` the tier of the newer `backup`. All brokers are still fenced. Partitions
+/// that the image lacks begin on the broker `host`.
 ///
 /// # Errors
 /// If the two contradict each other.
@@ -26,29 +27,28 @@ pub fn catch_up_with_backup(
     backup: &MetadataImage,
     host: BrokerId,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
-    let is_tiered = |topic: &&TopicImage| uses_tier(image, topic.id) || uses_tier(backup, topic.id);
-    let is_name_reused =
-        |topic: &&TopicImage| backup.topic(&topic.name).is_some_and(|it| uses_tier(backup, it.id));
-    let deleted = image
-        .topics()
-        .map(|topic| -> &TopicImage { topic })
-        .filter(|topic| backup.topic_by_id(topic.id).is_none());
-    let deleted = deleted.filter(|topic| is_tiered(topic) || is_name_reused(topic));
-    let mut records: Vec<_> =
-        deleted.map(|topic| MetadataRecord::RemoveTopic { topic_id: topic.id }).collect();
-    let level = backup.feature_level();
-    records.extend((level > image.feature_level()).then_some(MetadataRecord::FeatureLevel { level }));
+    let is_tiered = |topic: &TopicImage| uses_tier(image, topic.id) || uses_tier(backup, topic.id);
+
+    // Topics that were deleted before the backup must go if they use the tier, or have the name of one that does.
+    let mut records = Vec::new();
+    for topic in image.topics().filter(|topic| backup.topic_by_id(topic.id).is_none()) {
+        let is_name_reused = backup.topic(&topic.name).is_some_and(|newer| uses_tier(backup, newer.id));
+        if is_tiered(topic) || is_name_reused {
+            records.push(MetadataRecord::RemoveTopic { topic_id: topic.id });
+        }
+    }
+    if backup.feature_level() > image.feature_level() {
+        records.push(MetadataRecord::FeatureLevel { level: backup.feature_level() });
+    }
     let rest = after(image, &records)?;
 
     // A deleted topic that was brought back shares its objects with the new one, so it must not expire.
-    let forgotten = rest
-        .tier()
-        .deleted_topics
-        .keys()
-        .map(|&topic_id| MetadataRecord::DeletedTopic { topic_id, topic: None });
-    records.extend(forgotten);
+    for &topic_id in rest.tier().deleted_topics.keys() {
+        records.push(MetadataRecord::DeletedTopic { topic_id, topic: None });
+    }
     let unused = rest.tier().states.keys().filter(|id| !backup.tier().states.contains_key(id));
     records.extend(unused.map(|&partition| MetadataRecord::Tier { partition, state: None }));
+
     // The older ACLs and passwords may admit users who were never allowed to read the newer records.
     records.extend(image.to_records().into_iter().filter_map(access_removal));
     records.extend(backup.to_records().into_iter().filter(|record| match record {
@@ -58,9 +58,11 @@ pub fn catch_up_with_backup(
         MetadataRecord::Copied { .. } => true,
         record => matches!(record, MetadataRecord::DeletedTopic { .. }),
     }));
+
+    // The tiered topics continue as the backup has them: with its settings, partitions and states in the tier.
     let is_for_tier = |name: &str| name == ALL_TOPICS || decides_retention(name);
     records.extend(settings(&rest, backup, &ConfigResource::BrokerDefault, is_for_tier));
-    for topic in backup.topics().map(|topic| -> &TopicImage { topic }).filter(is_tiered) {
+    for topic in backup.topics().filter(|topic| is_tiered(topic)) {
         records.extend(missing_partitions(&rest, topic, host));
         records.extend(topic.link.as_deref().map(|linked| linked.clone().record(topic.id)));
         records.extend(settings(&rest, backup, &ConfigResource::Topic(topic.name.to_string()), |_| true));
@@ -103,7 +105,8 @@ fn settings(
 
 /// The topic, if the image lacks it, and the partitions that were added since.
 fn missing_partitions(image: &MetadataImage, topic: &TopicImage, host: BrokerId) -> Vec<MetadataRecord> {
-    let (topic_id, known) = (topic.id, image.topic_by_id(topic.id).map(|it| it.partitions.len()));
+    let topic_id = topic.id;
+    let known = image.topic_by_id(topic_id).map(|older| older.partitions.len());
     let created = known.is_none().then(|| MetadataRecord::Topic { name: topic.name.to_string(), topic_id });
     let partitions = (0..).zip(&topic.partitions).skip(known.unwrap_or(0)).map(|(partition, p)| {
         let others = p.target().iter().copied().filter(|id| *id != host);

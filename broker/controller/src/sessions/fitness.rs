@@ -60,10 +60,13 @@ impl Fitness {
         if disk.is_slow() {
             self.slow_at_ms = Some(now_ms);
         }
+
+        // A broker whose metadata stays behind for a whole session is outdated, unless a slow write explains that.
         let before = self.stuck.filter(|(at, _)| *at == metadata_offset);
         let is_writing = disk.write_age_ms >= HEARTBEAT_MS as i64;
         let since_ms = before.filter(|_| !is_writing).map_or(now_ms, |(_, since_ms)| since_ms);
         self.stuck = (metadata_offset < offset).then_some((metadata_offset, since_ms));
+
         self.observed = if disk.is_stalled() {
             Some(Impairment::Stalled)
         } else if now_ms.saturating_sub(since_ms) >= timeout_ms {
@@ -78,20 +81,31 @@ impl Fitness {
     pub fn review(&mut self, others_are_fit: bool, now_ms: i64) {
         if self.is_unable() {
             if others_are_fit || self.is_drained() {
-                (self.held, self.is_recovering) = (self.observed, false);
+                self.hold_observed();
             }
         } else if self.observed.is_some() && !self.is_drained() {
-            (self.held, self.is_recovering) = (self.observed, false);
+            self.hold_observed();
         } else if self.held.is_some() {
-            if !std::mem::replace(&mut self.is_recovering, true) {
-                if !self.is_drained() {
-                    // The first pause is enough to keep a nearly full disk from filling the metadata log.
-                    self.backoff = Backoff::default();
-                }
-                self.backoff.begin(now_ms);
-            } else if self.backoff.is_over(now_ms) {
-                (self.held, self.is_recovering) = (self.observed, false);
+            self.recover(now_ms);
+        }
+    }
+
+    fn hold_observed(&mut self) {
+        self.held = self.observed;
+        self.is_recovering = false;
+    }
+
+    /// The broker is better than `held` says. That counts only after a back-off, in case the fault comes back.
+    fn recover(&mut self, now_ms: i64) {
+        if !self.is_recovering {
+            self.is_recovering = true;
+            if !self.is_drained() {
+                // The first pause is enough to keep a nearly full disk from filling the metadata log.
+                self.backoff = Backoff::default();
             }
+            self.backoff.begin(now_ms);
+        } else if self.backoff.is_over(now_ms) {
+            self.hold_observed();
         }
     }
 

@@ -30,7 +30,7 @@ use super::ControllerError;
 use super::brokers::{check_epoch, fence_broker, unfence_broker};
 use super::maintenance::without_drained;
 use super::replicas::{
-    ENTRY_PARTITIONS_MAX, Located, all_partitions, first_eligible, is_active, is_in_service,
+    ENTRY_PARTITIONS_MAX, Located, NewEpoch, all_partitions, first_eligible, is_active, is_in_service,
     partition_changes, some_partitions, with_isr, with_leader,
 };
 use crate::partitions::leader_racks::{preferred, reordered};
@@ -52,6 +52,27 @@ const BALANCE_MS: i64 = 10_000;
 
 /// How often moves that lack space or reports are planned again, while the metadata stays the same.
 pub const STUCK_MOVES_MS: i64 = 3_000;
+
+/// Keeps a planner that has found no move from running again, until the metadata changes or [`STUCK_MOVES_MS`] have passed.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PlanningPause {
+    /// `None` until the first pause.
+    metadata_offset: Option<u64>,
+    until_ms: i64,
+}
+
+impl PlanningPause {
+    /// Notes that no move could begin on this image.
+    pub fn begin(&mut self, image: &MetadataImage, now_ms: i64) {
+        self.metadata_offset = Some(image.offset());
+        self.until_ms = now_ms.saturating_add(STUCK_MOVES_MS);
+    }
+
+    /// Whether planning is due again.
+    pub fn is_over(&self, image: &MetadataImage, now_ms: i64) -> bool {
+        self.metadata_offset != Some(image.offset()) || now_ms >= self.until_ms
+    }
+}
 
 /// Whether a broker is serving or stopping, as its heartbeats report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,8 +129,7 @@ pub struct Sessions {
     /// Settled partitions that are not led by their first replica.
     moved: BTreeSet<TopicIdPartition>,
     balance_at_ms: i64,
-    /// The offset at which no move could begin, and when to look again if the metadata stays the same.
-    no_moves: Option<(u64, i64)>,
+    growth_pause: PlanningPause,
     began_ms: i64,
     reach: Reach,
     /// The brokers that can take over the work of others.
@@ -177,7 +197,7 @@ impl Sessions {
             seen: 0,
             moved: BTreeSet::new(),
             balance_at_ms: now_ms.saturating_add(BALANCE_MS),
-            no_moves: None,
+            growth_pause: PlanningPause::default(),
             began_ms: now_ms,
             reach: Reach::default(),
             fit: BTreeSet::new(),
@@ -194,21 +214,26 @@ impl Sessions {
         heartbeat: Heartbeat,
         now_ms: i64,
     ) -> Result<HeartbeatAnswer, ControllerError> {
-        let (id, epoch, phase) = (heartbeat.broker_id, heartbeat.broker_epoch, heartbeat.phase);
+        let Heartbeat { broker_id: id, broker_epoch: epoch, phase, .. } = heartbeat;
         check_epoch(image, id, epoch)?;
+
+        // A new phase or a change of who reaches whom may call for other leaders anywhere.
         let before = self.brokers.get(&id).filter(|session| session.epoch == epoch);
-        let is_news = before.map_or(Phase::Serving, Session::phase) != phase;
-        let has_handed_over = !is_news && before.is_some_and(|session| session.has_handed_over);
+        let phase_changed = before.map_or(Phase::Serving, Session::phase) != phase;
+        let has_handed_over = !phase_changed && before.is_some_and(|session| session.has_handed_over);
         let last = before.and_then(|session| session.last.as_ref());
         let reachability_changed =
             last.map_or(!heartbeat.unreachable.is_empty(), |last| last.unreachable != heartbeat.unreachable);
-        if is_news || reachability_changed {
+        if phase_changed || reachability_changed {
             self.unsettled = Unsettled::AllPartitions;
         }
+
+        // A new session continues with the impairment that an earlier controller has recorded.
         let recorded = || Fitness::new(image.broker(id).and_then(|broker| broker.impairment));
         let mut fitness = before.map_or_else(recorded, |session| session.fitness);
         fitness.observe(&heartbeat, image.offset(), self.timeout_ms, now_ms);
         let is_replaceable = heartbeat.disk.is_stalled() && self.can_do_without(image, id);
+
         let session =
             Session { last: Some(heartbeat), has_handed_over, ..Session::new(epoch, fitness, now_ms) };
         self.brokers.insert(id, session);
@@ -330,12 +355,53 @@ impl Sessions {
             return Ok(Vec::new());
         }
         if image.offset() > self.seen {
-            (self.unsettled, self.seen) = (Unsettled::AllPartitions, image.offset());
+            self.unsettled = Unsettled::AllPartitions;
+            self.seen = image.offset();
         }
         self.follow(image, now_ms);
         self.review(image, now_ms);
+
+        // Each step counts on the earlier ones being done, so only the first one with work has its turn. Brokers come first.
+        if let Some(records) = self.fence_or_unfence(image, now_ms)? {
+            return Ok(records);
+        }
+        let impairments = self.impairments(image);
+        if !impairments.is_empty() {
+            return Ok(impairments);
+        }
+
+        // Then partitions. The steps include all clean elections, so an unclean one follows only where none is possible.
+        let steps = self.advance(image)?;
+        if !steps.is_empty() {
+            return Ok(steps);
+        }
+        let unclean_elections =
+            elect_where_enabled(image, self.unsettled(image), |id| self.may_lead(image, id))?;
+        if !unclean_elections.is_empty() {
+            return Ok(unclean_elections);
+        }
+
+        if self.growth_pause.is_over(image, now_ms) {
+            let growth = grow(image)?;
+            if !growth.is_empty() {
+                return Ok(growth);
+            }
+            self.growth_pause.begin(image, now_ms);
+        }
+
+        self.settle(image);
+        self.elect_preferred(image, now_ms)
+    }
+
+    /// The records for the first broker that is to be fenced or unfenced; `None` if there is no such broker.
+    fn fence_or_unfence(
+        &self,
+        image: &MetadataImage,
+        now_ms: i64,
+    ) -> Result<Option<Vec<MetadataRecord>>, ControllerError> {
         let is_gone = |(_, session): &(&BrokerId, &Session)| self.is_over(session, now_ms);
         let gone: Vec<BrokerId> = self.brokers.iter().filter(is_gone).map(|(id, _)| *id).collect();
+
         // Brokers that fail together are noticed one after the other. If they were fenced one by one, only the last could lead
         // again. So none is fenced until all are noticed.
         let is_about_to_expire = |(id, session): (&BrokerId, &Session)| {
@@ -344,59 +410,53 @@ impl Sessions {
             !is_fenced && !gone.contains(id) && (is_soon_over || session.refused_ms.is_some())
         };
         let may_fence = !self.brokers.iter().any(is_about_to_expire);
+
         for broker in image.brokers().values() {
-            let (id, epoch) = (broker.broker_id, broker.broker_epoch);
+            let id = broker.broker_id;
             let Some(session) = self.brokers.get(&id) else { continue };
             let is_over = gone.contains(&id);
             if may_fence && !broker.fenced && (is_over || broker.leaving) {
-                return fence_broker(image, id, epoch, &gone).map(|(records, _)| records);
+                let (records, _is_complete) = fence_broker(image, id, broker.broker_epoch, &gone)?;
+                return Ok(Some(records));
             }
             if broker.fenced
                 && !is_over
                 && !session.fitness.is_unable()
                 && has_caught_up(image, broker, session)
             {
-                return unfence_broker(image, id, epoch).map(|(records, ())| records);
+                let (records, ()) = unfence_broker(image, id, broker.broker_epoch)?;
+                return Ok(Some(records));
             }
         }
-        let changes = self.impairments(image);
-        if !changes.is_empty() {
-            return Ok(changes);
-        }
-        let changes = self.advance(image)?;
-        if !changes.is_empty() {
-            return Ok(changes);
-        }
-        let may_lead = |id| self.may_lead(image, id);
-        let changes = elect_where_enabled(image, self.unsettled(image), may_lead)?;
-        if !changes.is_empty() {
-            return Ok(changes);
-        }
-        if self.no_moves.is_none_or(|(offset, until_ms)| offset != image.offset() || now_ms >= until_ms) {
-            let changes = grow(image)?;
-            if !changes.is_empty() {
-                return Ok(changes);
-            }
-            self.no_moves = Some((image.offset(), now_ms.saturating_add(STUCK_MOVES_MS)));
-        }
-        self.settle(image);
+        Ok(None)
+    }
+
+    /// Every [`BALANCE_MS`], gives partitions back to their preferred leaders.
+    fn elect_preferred(
+        &mut self,
+        image: &MetadataImage,
+        now_ms: i64,
+    ) -> Result<Vec<MetadataRecord>, ControllerError> {
         if now_ms < self.balance_at_ms || setting!("auto.leader.rebalance.enable").value(image) == "false" {
             return Ok(Vec::new());
         }
-        let balanced =
-            partition_changes(some_partitions(image, &self.moved), ENTRY_PARTITIONS_MAX, |(topic, _, p)| {
-                let should_lead = |id: &BrokerId| {
-                    p.isr.contains(id)
-                        && self.should_lead(image, *id)
-                        && !self.is_unreachable(image, topic, p, *id)
-                };
-                let leader = preferred(image, topic, p).iter().copied().find(should_lead)?;
-                Some((PartitionImage { leader, ..p.clone() }, false))
-            })?;
-        if balanced.is_empty() {
+
+        let moved = some_partitions(image, &self.moved);
+        let records = partition_changes(moved, ENTRY_PARTITIONS_MAX, |(topic, _, p)| {
+            let should_lead = |id: &BrokerId| {
+                p.isr.contains(id)
+                    && self.should_lead(image, *id)
+                    && !self.is_unreachable(image, topic, p, *id)
+            };
+            let leader = preferred(image, topic, p).iter().copied().find(should_lead)?;
+            Some((PartitionImage { leader, ..p.clone() }, NewEpoch::IfNeeded))
+        })?;
+
+        // A round may take several entries of the log, so the pause begins only when nothing is left.
+        if records.is_empty() {
             self.balance_at_ms = now_ms.saturating_add(BALANCE_MS);
         }
-        Ok(balanced)
+        Ok(records)
     }
 
     /// Determines again which brokers are fit, and which are drained because they are not.
@@ -494,12 +554,14 @@ impl Sessions {
             // A replica that is about to stop cannot take the place of one that is removed.
             let is_steady = || p.target().iter().all(|id| !p.isr.contains(id) || self.may_lead(image, *id));
             let fitness = self.brokers.get(&p.leader).map(|session| session.fitness);
-            let is_unable = fitness.is_some_and(|it| it.is_drained() && it.is_unable());
+            let is_unable = fitness.is_some_and(|fitness| fitness.is_drained() && fitness.is_unable());
+
+            // One step at a time, the most urgent first: a working leader, a reassignment, a drain, the leader racks.
             let next = if is_unable { self.relieve(topic, p) } else { self.elect(image, p) };
             let next = next.or_else(|| self.reconnect(image, topic, p));
             let next = next.or_else(|| completed(topic, p, serves).filter(|_| is_steady()));
             let next = next.or_else(|| without_drained(image, topic, p, serves));
-            Some((next.or_else(|| reordered(image, topic, number, p))?, false))
+            Some((next.or_else(|| reordered(image, topic, number, p))?, NewEpoch::IfNeeded))
         };
         partition_changes(self.unsettled(image), ENTRY_PARTITIONS_MAX, step)
     }
@@ -535,15 +597,18 @@ impl Sessions {
             }
             Unsettled::Partitions(ids) => {
                 for (topic, number, p) in some_partitions(image, &ids) {
-                    match is_moved(p) {
-                        true => self.moved.insert(partition_id(topic, number)),
-                        false => self.moved.remove(&partition_id(topic, number)),
-                    };
+                    if is_moved(p) {
+                        self.moved.insert(partition_id(topic, number));
+                    } else {
+                        self.moved.remove(&partition_id(topic, number));
+                    }
                 }
             }
         }
-        let others = self.brokers.values_mut().filter(|session| session.phase() != Phase::Serving);
-        others.for_each(|session| session.has_handed_over = true);
+
+        for session in self.brokers.values_mut().filter(|session| session.phase() != Phase::Serving) {
+            session.has_handed_over = true;
+        }
     }
 
     fn is_over(&self, session: &Session, now_ms: i64) -> bool {

@@ -28,8 +28,8 @@ impl Probed {
 pub struct Probes(BTreeMap<(BrokerId, BrokerEpoch), Probed>);
 
 impl Probes {
-    /// Takes the results of a probe of all other brokers that are not fenced: whether each has answered. Returns those that count as
-    /// unreachable.
+    /// Takes the results of a probe of all other brokers that are not fenced: whether each has answered. Returns those
+    /// that count as unreachable.
     pub fn round(
         &mut self,
         results: &BTreeMap<(BrokerId, BrokerEpoch), bool>,

@@ -33,11 +33,13 @@ impl Capacity {
             _ => 0,
         };
         let Capacity { per_broker, brokers, used } = *self;
-        let (added, limit) =
-            (records.iter().map(replicas).sum::<usize>(), per_broker.saturating_mul(brokers));
+        let added: usize = records.iter().map(replicas).sum();
+        let limit = per_broker.saturating_mul(brokers);
         if used + added > limit {
             let why = format!(
-                "The cluster has {used} replicas of partitions, and {added} more would exceed its limit of {limit}. Delete topics, add brokers, or raise chronik.partitions.per.broker.max ({per_broker})."
+                "The cluster has {used} replicas of partitions, and {added} more would exceed its limit of \
+                 {limit}. Delete topics, add brokers, or raise chronik.partitions.per.broker.max \
+                 ({per_broker})."
             );
             return Err(ControllerError::new(ResponseError::PolicyViolation, why));
         }

@@ -164,12 +164,14 @@ pub(crate) fn new_topic_settings(
         let null = || reject(format!("Null value not supported for topic configs: {name}"));
         settings.insert(name, value.as_ref().ok_or_else(null)?);
     }
+
     let checked = |(name, value): (&String, &String)| {
         check_topic_level(image, name)?;
         let value = check_topic(image, name, value).map_err(|e| reject(e.to_string()))?;
         Ok((name.clone(), value))
     };
     let settings = settings.into_iter().map(checked).collect::<Result<BTreeMap<_, _>, ControllerError>>()?;
+
     if TOPIC_LAGS.iter().any(|name| settings.contains_key(*name)) {
         check_lags(TOPIC_LAGS, |name| value_for_topic(image, Some(&settings), name))
             .map_err(|e| reject(e.to_string()))?;
@@ -273,7 +275,9 @@ fn evaluate(
     if op.op == AlterOp::Set {
         return Ok(Some(value.clone()));
     }
-    let (kind, default) = match resource {
+
+    // What is left are APPEND and SUBTRACT, which edit a list. Without a value of its own, the resource starts from the default.
+    let known = match resource {
         ConfigResource::Topic(_) => table::topic_setting(&op.name)
             .map(|s| (s.kind, topic_fallbacks(image, s).next().map_or("", |(_, value, _)| value))),
         // No group setting is a list, and Kafka does not let the lists of subscriptions be changed by item.
@@ -281,13 +285,14 @@ fn evaluate(
         ConfigResource::Broker(_) | ConfigResource::BrokerDefault => {
             table::broker_setting(&op.name).map(|s| (s.kind, broker_value(image, s).0))
         }
-    }
-    .unwrap_or((ConfigKind::String, ""));
+    };
+    let (kind, default) = known.unwrap_or((ConfigKind::String, ""));
     if kind != ConfigKind::List {
         let verb = if op.op == AlterOp::Append { "APPEND" } else { "SUBTRACT" };
         let message = format!("Can't {verb} to key {} because its type is not LIST.", op.name);
         return Err(Refusal::Other(ControllerError::new(ResponseError::InvalidConfig, message)));
     }
+
     let own = image.config(resource).and_then(|c| c.get(&op.name)).map(String::as_str);
     let now = own.unwrap_or(default);
     let mut parts: Vec<&str> = now.split(',').map(str::trim).filter(|p| !p.is_empty()).collect();
@@ -321,6 +326,7 @@ fn each_resource<T>(
         } else {
             Err(invalid_request("Each resource must appear at most once."))
         };
+
         let result = match decided {
             Ok((new, next)) => {
                 image = next;
@@ -339,10 +345,8 @@ fn check_not_followed(image: &MetadataImage, records: &[MetadataRecord]) -> Resu
     for record in records {
         if let MetadataRecord::Config { resource: ConfigResource::Topic(topic), name, .. } = record
             && let Some(LinkedTopic { link, .. }) = image.topic(topic).and_then(|topic| topic.active_link())
-            && image
-                .link(link)
-                .and_then(|link| link.spec.check().ok())
-                .is_some_and(|it| it.follows_setting(name))
+            && let Some(filters) = image.link(link).and_then(|link| link.spec.check().ok())
+            && filters.follows_setting(name)
         {
             let why = format!(
                 "The link {link} copies {name} from its source. Change it there, or exclude it from the link's settings."
@@ -369,64 +373,104 @@ fn alter(
     edits: &Edits<'_>,
 ) -> Result<(Vec<MetadataRecord>, MetadataImage), Refusal> {
     // Profiles first, since one request may define a profile and use it.
-    let mut profiles = ProfileEdits::default();
-    let is_profile = |name: &str| is_broker_level(resource) && wal_profiles::parse(name).is_some();
-    for (name, value) in edits.iter().filter(|(name, _)| is_profile(name)) {
-        if *resource != ConfigResource::BrokerDefault {
-            let (name, on) =
-                (name.to_string(), "all brokers at once (the broker resource with the empty name)");
-            return Err(ConfigError::WrongResource { name, on }.into());
-        }
-        profiles.add(name, value.as_deref())?;
-    }
-    let mut records = profiles.records(image)?;
-    let is_early = |record: &MetadataRecord| matches!(record, MetadataRecord::WalProfile { definition: Some(profile), .. } if profile.ack.is_early());
-    if records.iter().any(is_early) {
-        require_level(image, EARLY_ACKS_LEVEL, "A profile with ack=quorum or ack=replicated")?;
-    }
+    let mut records = profile_records(image, resource, edits)?;
     let with_profiles = after(image, &records)?;
 
     check_min_in_sync(image, resource, edits)?;
-    let set = image.config(resource);
-    for (name, value) in edits.iter().filter(|(name, _)| !is_profile(name)) {
+    let current = image.config(resource);
+    for (name, value) in edits.iter().filter(|(name, _)| !is_profile_field(resource, name)) {
         let value = match value {
             Some(value) => Some(check(&with_profiles, resource, name, value)?),
             // Removing an invalid setting is harmless, and can fix a mistake of an older version.
             None => None,
         };
-        if set.and_then(|c| c.get(*name)) != value.as_ref() {
-            let (resource, name) = (resource.clone(), name.to_string());
-            records.push(MetadataRecord::Config { resource, name, value });
+        if current.and_then(|settings| settings.get(*name)) != value.as_ref() {
+            records.push(MetadataRecord::Config {
+                resource: resource.clone(),
+                name: name.to_string(),
+                value,
+            });
         }
     }
     exists(image, resource)?;
+
+    // Rules that involve several settings can be checked only on the result.
     let next = after(image, &records)?;
     check_group_bounds(&next, resource, &records)?;
     tier::check_altered(image, &next, resource, &records)?;
     if let ConfigResource::Topic(name) = resource {
         internal::check_cleanup(&next, name)?;
     }
-    let changes = |lags: [&str; 2]| {
-        records
-            .iter()
-            .any(|r| matches!(r, MetadataRecord::Config { name, .. } if lags.contains(&name.as_str())))
-    };
-    if changes(TOPIC_LAGS) {
-        check_lags(TOPIC_LAGS, |name| value_for_topic(&next, next.config(resource), name))?;
-    } else if changes(BROKER_LAGS) {
-        check_lags(BROKER_LAGS, |name| broker_value_of(&next, name).parse().unwrap_or_default())?;
-    }
-    let removed: BTreeSet<&str> = records
-        .iter()
-        .filter_map(|r| match r {
-            MetadataRecord::WalProfile { name, definition: None } => Some(name.as_str()),
-            _ => None,
-        })
-        .collect();
-    if !removed.is_empty() {
-        wal_profiles::check_in_use(&next, &removed)?;
-    }
+    check_changed_lags(&next, resource, &records)?;
+    check_removed_profiles(&next, &records)?;
     Ok((records, next))
+}
+
+fn is_profile_field(resource: &ConfigResource, name: &str) -> bool {
+    is_broker_level(resource) && wal_profiles::parse(name).is_some()
+}
+
+/// The records for those `edits` that define, change or remove WAL profiles.
+fn profile_records(
+    image: &MetadataImage,
+    resource: &ConfigResource,
+    edits: &Edits<'_>,
+) -> Result<Vec<MetadataRecord>, Refusal> {
+    let mut profiles = ProfileEdits::default();
+    for (name, value) in edits.iter().filter(|(name, _)| is_profile_field(resource, name)) {
+        if *resource != ConfigResource::BrokerDefault {
+            let on = "all brokers at once (the broker resource with the empty name)";
+            return Err(ConfigError::WrongResource { name: name.to_string(), on }.into());
+        }
+        profiles.add(name, value.as_deref())?;
+    }
+
+    let records = profiles.records(image)?;
+    let is_early = |record: &MetadataRecord| match record {
+        MetadataRecord::WalProfile { definition: Some(profile), .. } => profile.ack.is_early(),
+        _ => false,
+    };
+    if records.iter().any(is_early) {
+        require_level(image, EARLY_ACKS_LEVEL, "A profile with ack=quorum or ack=replicated")?;
+    }
+    Ok(records)
+}
+
+/// The names of the settings that these records change.
+fn changed_settings(records: &[MetadataRecord]) -> impl Iterator<Item = &str> {
+    records.iter().filter_map(|record| match record {
+        MetadataRecord::Config { name, .. } => Some(name.as_str()),
+        _ => None,
+    })
+}
+
+/// Checks the compaction lags against each other, if one of them was changed.
+fn check_changed_lags(
+    next: &MetadataImage,
+    resource: &ConfigResource,
+    records: &[MetadataRecord],
+) -> Result<(), ConfigError> {
+    if changed_settings(records).any(|name| TOPIC_LAGS.contains(&name)) {
+        check_lags(TOPIC_LAGS, |name| value_for_topic(next, next.config(resource), name))
+    } else if changed_settings(records).any(|name| BROKER_LAGS.contains(&name)) {
+        check_lags(BROKER_LAGS, |name| broker_value_of(next, name).parse().unwrap_or_default())
+    } else {
+        Ok(())
+    }
+}
+
+/// Checks that nothing uses the WAL profiles which these records remove.
+fn check_removed_profiles(next: &MetadataImage, records: &[MetadataRecord]) -> Result<(), Refusal> {
+    let mut removed = BTreeSet::new();
+    for record in records {
+        if let MetadataRecord::WalProfile { name, definition: None } = record {
+            removed.insert(name.as_str());
+        }
+    }
+    if !removed.is_empty() {
+        wal_profiles::check_in_use(next, &removed)?;
+    }
+    Ok(())
 }
 
 /// In a cluster of several brokers, all of them must have the same `min.insync.replicas`, whatever their configuration files
@@ -447,6 +491,7 @@ fn check_min_in_sync(
     Err(ControllerError::new(ResponseError::InvalidConfig, format!("{MIN_IN_SYNC} {why}")).into())
 }
 
+/// Checks the new value of one setting, and returns it as it is to be stored.
 fn check(
     image: &MetadataImage,
     resource: &ConfigResource,
@@ -456,28 +501,42 @@ fn check(
     match resource {
         ConfigResource::Topic(_) => {
             check_topic_level(image, name)?;
-            return Ok(check_topic(image, name, value)?);
+            Ok(check_topic(image, name, value)?)
         }
-        ConfigResource::Group(_) => {
-            let value = groups::check(name, value)?;
-            if !name.starts_with("consumer.") {
-                require_level(image, SHARE_GROUPS_LEVEL, "A setting of share groups")?;
-            }
-            if name == "errors.deadletterqueue.topic.name"
-                && !value.is_empty()
-                && let Err(why) = dead_letter_topic::check_name(image, &value)
-            {
-                return Err(ConfigError::BadValue { name: name.to_owned(), value, why }.into());
-            }
-            return Ok(value);
+        ConfigResource::Group(_) => check_group(image, name, value),
+        ConfigResource::ClientMetrics(_) => Ok(client_metrics::check(name, value)?),
+        ConfigResource::Broker(_) | ConfigResource::BrokerDefault => {
+            check_broker(image, resource, name, value)
         }
-        ConfigResource::ClientMetrics(_) => return Ok(client_metrics::check(name, value)?),
-        ConfigResource::Broker(_) | ConfigResource::BrokerDefault => {}
     }
+}
+
+fn check_group(image: &MetadataImage, name: &str, value: &str) -> Result<String, Refusal> {
+    let value = groups::check(name, value)?;
+    if !name.starts_with("consumer.") {
+        require_level(image, SHARE_GROUPS_LEVEL, "A setting of share groups")?;
+    }
+    if name == "errors.deadletterqueue.topic.name"
+        && !value.is_empty()
+        && let Err(why) = dead_letter_topic::check_name(image, &value)
+    {
+        return Err(ConfigError::BadValue { name: name.to_owned(), value, why }.into());
+    }
+    Ok(value)
+}
+
+/// Like [`check`], for one broker or the default of all brokers.
+fn check_broker(
+    image: &MetadataImage,
+    resource: &ConfigResource,
+    name: &str,
+    value: &str,
+) -> Result<String, Refusal> {
     let read_only = || ConfigError::ReadOnly { name: name.to_string() };
     if image.local().fixed(name).is_some() {
         return Err(read_only().into());
     }
+
     if let Some(key) = TlsKey::parse(name) {
         // Only the broker itself can read its files. It has checked the value.
         key.kind.ok_or_else(read_only)?;
@@ -489,12 +548,15 @@ fn check(
         require_level(image, SAFE_DEFAULTS_LEVEL, "Altering TLS settings")?;
         return Ok(value.to_string());
     }
+
     let setting = table::known_broker_setting(name)?;
     if setting.update == Update::ReadOnly {
         return Err(read_only().into());
     }
     let value = setting.check.check(name, value)?;
     wal_profiles::check_exists(image, name, &value)?;
+
+    // One setting is only for the whole cluster, and one only for single brokers.
     if name == balance::MODE && *resource != ConfigResource::BrokerDefault {
         return Err(invalid_request(format!("{name} cannot be set for single brokers")));
     }
@@ -524,8 +586,7 @@ fn check_group_bounds(
             _ => Ok(()),
         };
     }
-    let of_groups = |r: &MetadataRecord| matches!(r, MetadataRecord::Config { name, .. } if groups::is_broker_level(name));
-    if records.iter().any(of_groups) {
+    if changed_settings(records).any(groups::is_broker_level) {
         let value = |name: &str| broker_value_of(next, name).parse().unwrap_or_default();
         return groups::check_brokers(value);
     }
@@ -544,7 +605,8 @@ fn exists(image: &MetadataImage, resource: &ConfigResource) -> Result<(), Contro
         )),
         ConfigResource::ClientMetrics(_) if image.feature_level() < CLIENT_METRICS_LEVEL => {
             let why = format!(
-                "Client metrics subscriptions need feature level {CLIENT_METRICS_LEVEL}, but this cluster was founded by an older version and has level {}",
+                "Client metrics subscriptions need feature level {CLIENT_METRICS_LEVEL}, but this cluster \
+                 was founded by an older version and has level {}",
                 image.feature_level()
             );
             Err(ControllerError::new(ResponseError::UnsupportedVersion, why))

@@ -68,9 +68,9 @@ pub fn create_topics_within(
         |t: &NewTopic| usize::try_from(t.num_partitions).unwrap_or(0).max(t.assignments.len());
     let total = topics.iter().map(partitions_requested).fold(0usize, usize::saturating_add);
     let repeated = repeated(topics.iter().map(|t| t.name.as_str()));
-    let (before, mut capacity) = (image, Capacity::of(image));
-    let mut image = image.clone();
-    let mut records = Vec::new();
+
+    let mut creation =
+        Creation { before: image, image: image.clone(), capacity: Capacity::of(image), records: Vec::new() };
     let mut answers = Vec::new();
     for topic in topics {
         let result = if repeated.contains(topic.name.as_str()) {
@@ -78,25 +78,50 @@ pub fn create_topics_within(
         } else if total > MAX_PARTITIONS_PER_REQUEST {
             reject(ResponseError::PolicyViolation, "Excessively large number of partitions per request.")
         } else {
-            create_topic(before, &image, topic, fresh_id).and_then(|(new, mut created)| {
-                // Groups and transactions must work in a full cluster, too.
-                let rest = capacity.with(&new).or_else(|e| {
-                    INTERNAL_TOPICS.contains(&topic.name.as_str()).then_some(capacity).ok_or(e)
-                })?;
-                let next = after(&image, &new)?;
-                check_cleanup(&next, &topic.name)?;
-                admit(created.num_partitions.unsigned_abs() as usize)?;
-                (image, capacity) = (next, rest);
-                created.configs = describe_topic(&image, &topic.name);
-                records.extend(new);
-                Ok(created)
-            })
+            creation.add(topic, fresh_id, admit)
         };
         answers.push((topic.name.clone(), result));
     }
-    (if validate_only { Vec::new() } else { records }, answers)
+    (if validate_only { Vec::new() } else { creation.records }, answers)
 }
 
+/// The topics of one request that were accepted so far.
+struct Creation<'a> {
+    before: &'a MetadataImage,
+    /// The image with these topics.
+    image: MetadataImage,
+    capacity: Capacity,
+    records: Vec<MetadataRecord>,
+}
+
+impl Creation<'_> {
+    /// Adds a topic. If it is rejected, nothing changes.
+    fn add(
+        &mut self,
+        topic: &NewTopic,
+        fresh_id: &mut dyn FnMut() -> TopicId,
+        admit: Admit<'_>,
+    ) -> Result<CreatedTopic, ControllerError> {
+        let (records, mut created) = create_topic(self.before, &self.image, topic, fresh_id)?;
+        let capacity = match self.capacity.with(&records) {
+            // Groups and transactions must work in a full cluster, too.
+            Err(_) if INTERNAL_TOPICS.contains(&topic.name.as_str()) => self.capacity,
+            result => result?,
+        };
+        let next = after(&self.image, &records)?;
+        check_cleanup(&next, &topic.name)?;
+        // The quota comes last, so that only valid topics count against it.
+        admit(created.num_partitions.unsigned_abs() as usize)?;
+
+        created.configs = describe_topic(&next, &topic.name);
+        self.image = next;
+        self.capacity = capacity;
+        self.records.extend(records);
+        Ok(created)
+    }
+}
+
+/// The records for one topic. `before` is the image before the request, and `image` has the request's earlier topics.
 fn create_topic(
     before: &MetadataImage,
     image: &MetadataImage,
@@ -105,6 +130,7 @@ fn create_topic(
 ) -> Result<(Vec<MetadataRecord>, CreatedTopic), ControllerError> {
     check_new_name(before, image, &topic.name)?;
     let settings = configs::new_topic_settings(image, &topic.configs)?;
+
     let topic_id = fresh_id();
     let partitions = if topic.assignments.is_empty() {
         placed_partitions(image, topic, topic_id, &leader_racks(Some(&settings)))?
@@ -113,6 +139,7 @@ fn create_topic(
     };
     let factor = partitions.first().map_or(0, |p| p.replicas.len());
     let num_partitions = i32::try_from(partitions.len()).unwrap_or(i32::MAX);
+
     let mut records = vec![MetadataRecord::Topic { name: topic.name.clone(), topic_id }];
     if image.feature_level() >= KAFKA_PLACEMENT_LEVEL && INTERNAL_TOPICS.contains(&topic.name.as_str()) {
         records.push(MetadataRecord::KafkaPlacement { topic_id });
@@ -127,6 +154,7 @@ fn create_topic(
         name,
         value: Some(value),
     }));
+
     let replication_factor = i16::try_from(factor).unwrap_or(i16::MAX);
     Ok((records, CreatedTopic { topic_id, num_partitions, replication_factor, configs: Vec::new() }))
 }
@@ -199,6 +227,7 @@ fn placed_partitions(
             return reject(ResponseError::InvalidReplicationFactor, message);
         }
     };
+
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     if count > MAX_PARTITIONS_PER_REQUEST {
         return reject(ResponseError::PolicyViolation, "Excessively large number of partitions per request.");
@@ -221,6 +250,7 @@ fn assigned_partitions(
             return reject(ResponseError::InvalidRequest, message);
         }
     }
+
     let mut by_number = BTreeMap::new();
     for (number, replicas) in &topic.assignments {
         if by_number.insert(*number, replicas).is_some() {
@@ -232,6 +262,7 @@ fn assigned_partitions(
         let message = "partitions should be a consecutive 0-based integer sequence";
         return reject(ResponseError::InvalidReplicaAssignment, message);
     }
+
     let mut factor = None;
     by_number
         .into_iter()
@@ -252,7 +283,8 @@ pub(super) fn assigned_partition(
         return reject(
             ResponseError::InvalidReplicaAssignment,
             format!(
-                "The manual partition assignment includes a partition with {} replica(s), but this is not consistent with previous partitions, which have {expected} replica(s).",
+                "The manual partition assignment includes a partition with {} replica(s), but this is not \
+                 consistent with previous partitions, which have {expected} replica(s).",
                 replicas.len()
             ),
         );
@@ -261,7 +293,8 @@ pub(super) fn assigned_partition(
         ControllerError::new(
             ResponseError::InvalidReplicaAssignment,
             format!(
-                "All brokers specified in the manual partition assignment for partition {number} are fenced or in controlled shutdown."
+                "All brokers specified in the manual partition assignment for partition {number} are fenced \
+                 or in controlled shutdown."
             ),
         )
     })
@@ -277,9 +310,10 @@ pub fn auto_create_topics(
     let is_enabled = setting!("auto.create.topics.enable").value(image) == "true";
     // A link may be about to create the topic.
     let links = image.links().links.values().filter(|link| link.state != State::Promoted);
-    let filters = Vec::from_iter(links.filter_map(|link| link.spec.check().ok()));
+    let filters: Vec<_> = links.filter_map(|link| link.spec.check().ok()).collect();
     let (names, refused): (Vec<&String>, Vec<&String>) =
         names.iter().partition(|name| is_enabled && !filters.iter().any(|filters| filters.has_topic(name)));
+
     let defaults = |name: &String| {
         internal_topic(image, name).unwrap_or_else(|| NewTopic {
             name: name.clone(),
@@ -288,14 +322,13 @@ pub fn auto_create_topics(
             ..NewTopic::default()
         })
     };
-    let (records, mut results) =
-        create_topics(image, &Vec::from_iter(names.into_iter().map(defaults)), false, fresh_id);
-    let message = "This server does not host this topic-partition.";
-    results.extend(
-        refused
-            .into_iter()
-            .map(|name| (name.clone(), reject(ResponseError::UnknownTopicOrPartition, message))),
-    );
+    let topics: Vec<NewTopic> = names.into_iter().map(defaults).collect();
+    let (records, mut results) = create_topics(image, &topics, false, fresh_id);
+
+    for name in refused {
+        let message = "This server does not host this topic-partition.";
+        results.push((name.clone(), reject(ResponseError::UnknownTopicOrPartition, message)));
+    }
     (records, results)
 }
 

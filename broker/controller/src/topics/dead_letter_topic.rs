@@ -14,12 +14,12 @@ const ENABLE: &str = "errors.deadletterqueue.group.enable";
 /// Why no dead-letter topic may have this name.
 pub fn check_name(image: &MetadataImage, name: &str) -> Result<(), String> {
     let prefix = setting!("errors.deadletterqueue.topic.name.prefix").value(image);
-    match name.starts_with(prefix) {
-        true => Ok(()),
-        false => {
-            Err(format!("its name must begin with {prefix:?} (errors.deadletterqueue.topic.name.prefix)"))
-        }
+    if !name.starts_with(prefix) {
+        return Err(format!(
+            "its name must begin with {prefix:?} (errors.deadletterqueue.topic.name.prefix)"
+        ));
     }
+    Ok(())
 }
 
 /// The dead-letter topic of this name; `None` if it is to be created.

@@ -40,11 +40,15 @@ pub fn delete_topics_within(
     let repeated = repeated(topics.iter());
     let mut answered = BTreeSet::new();
     let mut records = Vec::new();
-    let answer = |topic: &TopicRef| {
+
+    let mut answers = Vec::new();
+    for topic in topics.iter().filter(|topic| answered.insert(*topic)) {
+        // The answer has the name or the id from the request, and both once the topic is identified.
         let (found, mut name, mut id) = match topic {
             TopicRef::Name(name) => (image.topic(name), Some(name.clone()), None),
             TopicRef::Id(id) => (image.topic_by_id(*id), None, Some(*id)),
         };
+
         let invalid = |why: &str| reject(ResponseError::InvalidRequest, why);
         let result = match (found, topic) {
             (_, TopicRef::Name(_)) if repeated.contains(topic) => duplicate(),
@@ -54,10 +58,13 @@ pub fn delete_topics_within(
                 invalid("The provided topic name maps to an ID that was already supplied.")
             }
             (Some(found), _) => {
-                (name, id) = (Some(found.name.to_string()), Some(found.id));
-                check_unprotected(image, found)
-                    .and_then(|()| admit(found.partitions.len()))
-                    .map(|()| records.push(MetadataRecord::RemoveTopic { topic_id: found.id }))
+                name = Some(found.name.to_string());
+                id = Some(found.id);
+                let allowed = check_unprotected(image, found).and_then(|()| admit(found.partitions.len()));
+                if allowed.is_ok() {
+                    records.push(MetadataRecord::RemoveTopic { topic_id: found.id });
+                }
+                allowed
             }
             (None, TopicRef::Name(_)) => reject(
                 ResponseError::UnknownTopicOrPartition,
@@ -67,9 +74,8 @@ pub fn delete_topics_within(
                 reject(ResponseError::UnknownTopicId, "This server does not host this topic ID.")
             }
         };
-        DeletedTopic { name, id, result }
-    };
-    let answers = topics.iter().filter(|topic| answered.insert(*topic)).map(answer).collect();
+        answers.push(DeletedTopic { name, id, result });
+    }
     (records, answers)
 }
 

@@ -1,5 +1,5 @@
-//! Topics that were created with too few replicas for lack of brokers get the others as brokers join: internal topics always, others
-//! up to the size that the cluster was meant to have.
+//! Topics that were created with too few replicas for lack of brokers get the others as brokers join: internal topics
+//! always, others up to the size that the cluster was meant to have.
 //!
 //! The wanted number is in the metadata until it is reached. So an administrator who removes replicas is not overruled.
 
@@ -16,7 +16,7 @@ use chronik_protocol::ids::{BrokerId, TopicId};
 use super::internal::wanted_factor;
 use super::reassignments::moving_to;
 use crate::placement::layout;
-use crate::replicas::{ENTRY_PARTITIONS_MAX, is_in_service, partition_changes};
+use crate::replicas::{ENTRY_PARTITIONS_MAX, NewEpoch, is_in_service, partition_changes};
 use crate::{ControllerError, NewTopic};
 
 /// The record for a new topic that has got `factor` replicas, if it should have more.
@@ -43,7 +43,8 @@ pub(crate) fn wanted_at_creation(
 /// The records for the internal topics that an earlier version has created with too few replicas.
 pub(crate) fn wanted_at_upgrade(image: &MetadataImage) -> impl Iterator<Item = MetadataRecord> {
     INTERNAL_TOPICS.into_iter().filter_map(|name| {
-        let (topic, count) = (image.topic(name)?, wanted_factor(image, name)?);
+        let topic = image.topic(name)?;
+        let count = wanted_factor(image, name)?;
         let has_too_few = topic.partitions.iter().any(|p| p.target().len() < usize::from(count));
         has_too_few.then_some(MetadataRecord::WantedReplicas { topic_id: topic.id, count: Some(count) })
     })
@@ -77,12 +78,18 @@ pub(crate) fn grow(image: &MetadataImage) -> Result<Vec<MetadataRecord>, Control
     }
     let hosts =
         image.uncordoned().filter(|b| is_in_service(image, b.broker_id) && b.impairment.is_none()).count();
-    let (mut records, mut planned) = (Vec::new(), None);
+
+    let mut records = Vec::new();
+    // The layout is expensive, so it is made only when a partition needs it.
+    let mut planned = None;
     for (topic_id, count) in image.wanted_replicas() {
-        let (Some(topic), count) = (image.topic_by_id(*topic_id), usize::from(*count)) else { continue };
+        let Some(topic) = image.topic_by_id(*topic_id) else { continue };
+        let count = usize::from(*count);
         if topic.partitions.iter().all(|p| p.original().len() >= count) {
             records.push(MetadataRecord::WantedReplicas { topic_id: *topic_id, count: None });
         }
+
+        // The topic grows as far as the brokers allow for now.
         let factor = count.min(hosts);
         let partitions = (0..).zip(&topic.partitions).map(|(number, p)| (&**topic, number, p));
         let is_gone =
@@ -92,20 +99,17 @@ pub(crate) fn grow(image: &MetadataImage) -> Result<Vec<MetadataRecord>, Control
             // The move would wait for ever for a broker that was unregistered.
             Some(_) => p.target().iter().any(|id| is_gone(p, *id)),
         });
-        records.extend(partition_changes(
-            lacking,
-            ENTRY_PARTITIONS_MAX.saturating_sub(records.len()),
-            |(topic, number, p)| {
-                let kept: Vec<BrokerId> = p.target().iter().copied().filter(|id| !is_gone(p, *id)).collect();
-                let layout = planned.get_or_insert_with(|| layout(image));
-                let target = layout.resize_sized(
-                    (&topic.name, &kept),
-                    factor.max(kept.len()).max(p.original().len()),
-                    image.usage().load(topic.id, number).bytes,
-                )?;
-                Some((moving_to(topic, p, target), false))
-            },
-        )?);
+
+        let limit = ENTRY_PARTITIONS_MAX.saturating_sub(records.len());
+        let moves = partition_changes(lacking, limit, |(topic, number, p)| {
+            let kept: Vec<BrokerId> = p.target().iter().copied().filter(|id| !is_gone(p, *id)).collect();
+            let size = factor.max(kept.len()).max(p.original().len());
+            let bytes = image.usage().load(topic.id, number).bytes;
+            let layout = planned.get_or_insert_with(|| layout(image));
+            let target = layout.resize_sized((&topic.name, &kept), size, bytes)?;
+            Some((moving_to(topic, p, target), NewEpoch::IfNeeded))
+        })?;
+        records.extend(moves);
     }
     Ok(records)
 }

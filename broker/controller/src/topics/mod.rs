@@ -1,5 +1,5 @@
-//! Topics: their creation and deletion, new partitions, the reassignment of replicas, and the limit on replicas in a cluster. Also the
-//! changes of dynamic settings (`configs`), for brokers and groups as well as topics.
+//! Topics: their creation and deletion, new partitions, the reassignment of replicas, and the limit on replicas in a
+//! cluster. Also the changes of dynamic settings (`configs`), for brokers and groups as well as topics.
 
 pub(crate) mod capacity;
 pub(crate) mod configs;

@@ -1,7 +1,7 @@
 //! Adds partitions to topics that exist (CreatePartitions).
 
 use chronik_core::internal_topics::SHARE_STATE_TOPIC;
-use chronik_core::metadata::{MetadataImage, MetadataRecord};
+use chronik_core::metadata::{MetadataImage, MetadataRecord, TopicImage};
 use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
 
@@ -41,6 +41,7 @@ pub fn create_partitions_within(
     let mut capacity = Capacity::of(image);
     let mut records = Vec::new();
     let mut answers = Vec::new();
+
     for topic in topics {
         let result = if repeated.contains(topic.name.as_str()) {
             duplicate()
@@ -52,6 +53,8 @@ pub fn create_partitions_within(
                     let message = "Excessively large number of partitions per request.";
                     return reject(ResponseError::PolicyViolation, message);
                 }
+
+                // The quota comes last, so that only valid changes count against it.
                 let rest = capacity.with(&new)?;
                 admit(new.len())?;
                 capacity = rest;
@@ -64,6 +67,7 @@ pub fn create_partitions_within(
     (if validate_only { Vec::new() } else { records }, answers)
 }
 
+/// The records for the new partitions of one topic.
 pub(crate) fn added_partitions(
     image: &MetadataImage,
     request: &NewPartitions,
@@ -72,6 +76,46 @@ pub(crate) fn added_partitions(
         // The error code is sufficient; Kafka sends no message either.
         return reject(ResponseError::UnknownTopicOrPartition, "");
     };
+    let now = topic.partitions.len();
+    let added = count_added(topic, request)?;
+
+    // The new partitions get as many replicas as the first one.
+    let factor = topic.partitions.first().map_or(1, |p| p.target().len());
+    let partitions: Vec<NewPartition> = match &request.assignments {
+        Some(given) if given.len() != added => {
+            let message = format!(
+                "Attempted to add {added} additional partition(s), but only {} assignment(s) were specified.",
+                given.len()
+            );
+            return reject(ResponseError::InvalidReplicaAssignment, message);
+        }
+        Some(given) => {
+            let mut assigned = Vec::new();
+            for (at, replicas) in given.iter().enumerate() {
+                let number = i32::try_from(now + at).unwrap_or(i32::MAX);
+                assigned.push(assigned_partition(image, number, replicas, &mut Some(factor))?);
+            }
+            assigned
+        }
+        None => {
+            let factor = i16::try_from(factor).unwrap_or(i16::MAX);
+            let placed =
+                place(image, now..now + added, factor, &topic.config.leader_racks, topic.id.0.as_u128())?;
+            placed.into_iter().filter_map(|replicas| NewPartition::new(image, replicas)).collect()
+        }
+    };
+
+    let numbers = i32::try_from(now).unwrap_or(i32::MAX)..request.count;
+    let mut records: Vec<_> =
+        numbers.clone().zip(partitions).map(|(number, p)| p.record(topic.id, number)).collect();
+    if request.assignments.is_some() {
+        records.extend(assigned_by_hand(image, topic.id, numbers));
+    }
+    Ok(records)
+}
+
+/// How many partitions the request adds, if the topic may get that many.
+fn count_added(topic: &TopicImage, request: &NewPartitions) -> Result<usize, ControllerError> {
     let now = topic.partitions.len();
     let count = usize::try_from(request.count).unwrap_or(0);
     if count == now {
@@ -84,40 +128,17 @@ pub(crate) fn added_partitions(
         );
         return reject(ResponseError::InvalidPartitions, message);
     }
+
     if request.name == SHARE_STATE_TOPIC {
         let message = "Partitions cannot be added to this topic: share groups would not find their state, and skip records.";
         return reject(ResponseError::PolicyViolation, message);
     }
+
     let added = count - now;
     if added > MAX_PARTITIONS_PER_REQUEST {
         return reject(ResponseError::PolicyViolation, "Excessively large number of partitions per request.");
     }
-    let factor = topic.partitions.first().map_or(1, |p| p.target().len());
-    let partitions: Vec<NewPartition> = match &request.assignments {
-        Some(given) if given.len() != added => {
-            let message = format!(
-                "Attempted to add {added} additional partition(s), but only {} assignment(s) were specified.",
-                given.len()
-            );
-            return reject(ResponseError::InvalidReplicaAssignment, message);
-        }
-        Some(given) => {
-            let number = |at: usize| i32::try_from(now + at).unwrap_or(i32::MAX);
-            let mut factor = Some(factor);
-            let each = given.iter().enumerate();
-            each.map(|(at, replicas)| assigned_partition(image, number(at), replicas, &mut factor))
-                .collect::<Result<_, _>>()?
-        }
-        None => {
-            let factor = i16::try_from(factor).unwrap_or(i16::MAX);
-            let placed = place(image, now..count, factor, &topic.config.leader_racks, topic.id.0.as_u128())?;
-            placed.into_iter().filter_map(|replicas| NewPartition::new(image, replicas)).collect()
-        }
-    };
-    let numbers = i32::try_from(now).unwrap_or(i32::MAX)..request.count;
-    let records = numbers.clone().zip(partitions).map(|(number, p)| p.record(topic.id, number));
-    let manual = assigned_by_hand(image, topic.id, numbers).filter(|_| request.assignments.is_some());
-    Ok(records.chain(manual).collect())
+    Ok(added)
 }
 
 #[cfg(test)]

@@ -12,8 +12,9 @@ use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use kafka_protocol::error::ResponseError;
 
 use super::growth::with_growth_ended;
+use super::reject;
 use crate::placement::check_assignment;
-use crate::replicas::{Located, manual_assignment, partition_change, with_leader};
+use crate::replicas::{Located, NewEpoch, manual_assignment, partition_change, with_leader};
 use crate::{ControllerError, require_level};
 
 /// The requested replicas of one partition.
@@ -25,10 +26,6 @@ pub struct Reassign {
     pub target: Option<Vec<BrokerId>>,
     /// The planner has chosen the target, so balancing may change it later.
     pub is_planned: bool,
-}
-
-fn reject<T>(code: ResponseError, message: impl Into<String>) -> Result<T, ControllerError> {
-    Err(ControllerError::new(code, message))
 }
 
 /// Begins, changes or cancels reassignments. Returns one result per request, in their order. If a partition is listed twice, its
@@ -48,44 +45,28 @@ pub fn reassign(
     (with_growth_ended(image, records), results)
 }
 
+/// The records that begin, change or cancel the reassignment of one partition.
 fn reassign_one(
     image: &MetadataImage,
     request: &Reassign,
     factor_may_change: bool,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
     let (topic, number, p) = find(image, request)?;
-    let target = match &request.target {
-        Some(target) => {
-            // A plan may withdraw a move although one of the original brokers is gone.
-            if !request.is_planned || target != p.original() {
-                check_assignment(image, target, &p.replicas)?;
-            }
-            let (now, then) = (p.original().len(), target.len());
-            if !factor_may_change && now != then {
-                let message = format!("The replication factor is changed from {now} to {then}");
-                return reject(ResponseError::InvalidReplicationFactor, message);
-            }
-            target
-        }
-        None if p.reassignment.is_some() => p.original(),
-        None => {
-            return reject(
-                ResponseError::NoReassignmentInProgress,
-                "No partition reassignment is in progress.",
-            );
-        }
-    };
+    let target = requested_target(image, request, p, factor_may_change)?;
 
-    let id = TopicIdPartition { topic_id: topic.id, partition: number };
+    // Balancing leaves partitions alone that are marked as assigned by hand. The mark follows whoever chose the target.
     let is_cancelled = request.target.is_none() || request.is_planned && target == p.original();
-    let mark = match is_cancelled {
-        true => restored_mark(image, (topic, number, p)),
-        false => {
-            manual_assignment(image, id, !request.is_planned).filter(|_| p.is_manual == request.is_planned)
-        }
+    let is_manual = !request.is_planned;
+    let mark = if is_cancelled {
+        restored_mark(image, (topic, number, p))
+    } else if is_manual != p.is_manual {
+        manual_assignment(image, TopicIdPartition { topic_id: topic.id, partition: number }, is_manual)
+    } else {
+        None
     };
     if target == p.target() {
-        return Ok(Vec::from_iter(mark.filter(|_| !request.is_planned)));
+        // Nothing moves, but a person has confirmed the replicas.
+        return Ok(mark.filter(|_| is_manual).into_iter().collect());
     }
 
     require_level(image, MAINTENANCE_LEVEL, "Moving replicas")?;
@@ -94,10 +75,40 @@ fn reassign_one(
         && mark.is_some()
         && image.feature_level() >= MANUAL_MARKS_LEVEL
     {
+        // A cancellation restores the mark from before the move.
         moving.was_manual.get_or_insert(p.is_manual);
     }
-    let change = partition_change(topic, number, p, next, false)?;
+    let change = partition_change(topic, number, p, next, NewEpoch::IfNeeded)?;
     Ok(change.into_iter().chain(mark).collect())
+}
+
+/// The replicas that the partition should have, if the request is valid. For a cancellation, these are the original ones.
+fn requested_target<'a>(
+    image: &MetadataImage,
+    request: &'a Reassign,
+    p: &'a PartitionImage,
+    factor_may_change: bool,
+) -> Result<&'a [BrokerId], ControllerError> {
+    let Some(target) = &request.target else {
+        if p.reassignment.is_none() {
+            let message = "No partition reassignment is in progress.";
+            return reject(ResponseError::NoReassignmentInProgress, message);
+        }
+        return Ok(p.original());
+    };
+
+    // A plan may withdraw a move although one of the original brokers is gone.
+    if !request.is_planned || target != p.original() {
+        check_assignment(image, target, &p.replicas)?;
+    }
+
+    let now = p.original().len();
+    let then = target.len();
+    if !factor_may_change && now != then {
+        let message = format!("The replication factor is changed from {now} to {then}");
+        return reject(ResponseError::InvalidReplicationFactor, message);
+    }
+    Ok(target)
 }
 
 /// The record that gives a partition its earlier mark when its reassignment is cancelled.
@@ -132,7 +143,7 @@ pub fn release_manual_assignments(
             if let Some(moving) = &mut next.reassignment {
                 moving.was_manual = None;
             }
-            records.extend(partition_change(topic, partition, p, next, false)?);
+            records.extend(partition_change(topic, partition, p, next, NewEpoch::IfNeeded)?);
         }
         if p.is_manual {
             records.extend(manual_assignment(
@@ -181,9 +192,17 @@ pub(crate) fn completed(
         // The replicas that stay may not have flushed what was acknowledged. The leader reports when they have.
         return None;
     }
+
     let kept = |ids: &[BrokerId]| target.iter().copied().filter(|id| ids.contains(id)).collect::<Vec<_>>();
-    let (replicas, isr, elr) = (target.clone(), kept(&p.isr), kept(&p.elr));
-    let mut next = PartitionImage { replicas, reassignment: None, isr, elr, ..p.clone() };
+    let mut next = PartitionImage {
+        replicas: target.clone(),
+        reassignment: None,
+        isr: kept(&p.isr),
+        elr: kept(&p.elr),
+        ..p.clone()
+    };
+
+    // The partition must be no worse off without the replicas that leave (invariant 14).
     let in_sync_before = original.iter().filter(|id| p.isr.contains(id)).count();
     let min_in_sync = topic.min_in_sync(&next);
     let is_available = p.isr.len() >= topic.min_in_sync(p);
@@ -191,16 +210,20 @@ pub(crate) fn completed(
     // Eligible replicas have all committed records, too. Without them, one more lost disk might lose those.
     let copies = |p: &PartitionImage| p.isr.len() + p.elr.len();
     let has_records = copies(&next) >= copies(p).min(min_in_sync).max(1);
-    if !p.adding().all(|id| p.isr.contains(&id)) || next.isr.len() < needed || !has_records {
+    let have_caught_up = p.adding().all(|id| p.isr.contains(&id));
+    if !have_caught_up || next.isr.len() < needed || !has_records {
         return None;
     }
+
     if is_available || next.isr.len() >= min_in_sync {
         // Records are committed without the eligible replicas, so these no longer have all of them.
         next.elr.clear();
     }
+
     if p.leader == NO_LEADER || target.contains(&p.leader) {
         return Some(next);
     }
+    // The leader leaves, so the move waits until a replica that is in sync can take over.
     Some(with_leader(next, may_lead)).filter(|next| p.isr.contains(&next.leader))
 }
 

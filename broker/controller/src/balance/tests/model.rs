@@ -8,7 +8,7 @@ use chronik_core::metadata::{BrokerRegistration, ConfigResource, Impairment, Log
 use chronik_protocol::ids::LeaderEpoch;
 
 use super::super::*;
-use crate::replicas::{manual_assignment, partition_changes};
+use crate::replicas::{NewEpoch, manual_assignment, partition_changes};
 use crate::testing::{apply, cluster, ids, registered, registration, settled, stopped, with_setting};
 use crate::topics::NewPartition;
 use crate::{Registration, unregister_broker};
@@ -170,7 +170,9 @@ impl Model {
             PartitionImage { isr: isr.collect(), ..p.clone() }
         };
         let moving = moving.filter(|(of, ..)| of.id == topic.id);
-        let records = partition_changes(moving, usize::MAX, |(_, _, p)| Some((in_sync(p), false))).unwrap();
+        let records =
+            partition_changes(moving, usize::MAX, |(_, _, p)| Some((in_sync(p), NewEpoch::IfNeeded)))
+                .unwrap();
         self.settle(&records);
     }
 

@@ -1,4 +1,5 @@
-//! Elections by the longest log, for partitions whose candidates may all have lost records that were acknowledged early (ADR 0012).
+//! Elections by the longest log, for partitions whose candidates may all have lost records that were acknowledged early
+//! (ADR 0012).
 //!
 //! The replicas collect each other's reports, and any of them passes them to the controller, which keeps no state for this.
 
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::isr::{decide_each, locate_in_epoch, reject};
 use crate::brokers::check_epoch;
-use crate::replicas::{is_active, partition_change};
+use crate::replicas::{NewEpoch, is_active, partition_change};
 use crate::{ControllerError, IsrResults, LogReport};
 
 /// The reports for a partition, all made in one leader epoch without a leader.
@@ -35,8 +36,9 @@ pub fn longest_log(p: &PartitionImage, reports: &[LogReport]) -> Option<Longest>
     if !p.awaits_comparison() || !p.are_enough_to_compare(|id| report_of(id).is_some()) {
         return None;
     }
-    // Candidates have all committed records. A log that has left the ISR earlier may end with a newer epoch and still lack some, so it
-    // counts only if it continues theirs.
+
+    // Candidates have all committed records. A log that has left the ISR earlier may end with a newer epoch and still
+    // lack some, so it counts only if it continues theirs.
     let candidates = || p.elr.iter().filter_map(|id| report_of(*id));
     let base = candidates().max_by_key(|report| report.end)?;
     let counts = |id: &&BrokerId| {
@@ -47,6 +49,7 @@ pub fn longest_log(p: &PartitionImage, reports: &[LogReport]) -> Option<Longest>
     let best = others.filter(|report| report.contains(base)).max_by_key(|report| {
         (report.epoch_before(report.end), report.end, p.is_candidate(report.broker_id))
     })?;
+
     let log_start = candidates().map(|report| report.log_start).min();
     Some(Longest { broker_id: best.broker_id, must_start_at: log_start.filter(|at| *at > best.log_start) })
 }
@@ -61,15 +64,23 @@ fn elect(image: &MetadataImage, comparison: &Comparison) -> Result<Option<Metada
     for report in &comparison.reports {
         check_epoch(image, report.broker_id, report.broker_epoch)?;
     }
-    let is_ready = |it: &Longest| it.must_start_at.is_none() && is_active(image, it.broker_id);
+
+    let is_ready = |longest: &Longest| longest.must_start_at.is_none() && is_active(image, longest.broker_id);
     let Some(Longest { broker_id: leader, .. }) = longest_log(p, &comparison.reports).filter(is_ready) else {
         return reject(
             ResponseError::EligibleLeadersNotAvailable,
             "The reported logs are not enough to elect a leader, or the replica with the longest log is not ready.",
         );
     };
+
     let elr = p.elr.iter().copied().filter(|id| *id != leader).collect();
-    partition_change(topic, number, p, PartitionImage { leader, isr: vec![leader], elr, ..p.clone() }, false)
+    partition_change(
+        topic,
+        number,
+        p,
+        PartitionImage { leader, isr: vec![leader], elr, ..p.clone() },
+        NewEpoch::IfNeeded,
+    )
 }
 
 #[cfg(test)]
