@@ -2,6 +2,10 @@
 //!
 //! As in `chronik-core`, time and random values are arguments, and nothing here does I/O.
 
+// For readable functions: see CONTRIBUTING.md.
+#![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::fn_params_excessive_bools, clippy::match_bool))]
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::from_iter_instead_of_collect))]
+
 pub mod coordinator;
 pub mod group;
 pub mod share;

@@ -15,16 +15,18 @@ use super::classic::join::Joining;
 use super::context::{Context, own};
 use super::{Answer, Caller, Group, Groups, Ticket, consumer, record};
 
+/// Handles a JoinGroup, and creates the group if it does not exist. The answer may have to wait for the other members.
 pub(crate) fn join_group(
     ctx: &mut Context<'_>,
     groups: &mut Groups,
-    waiting: (Ticket, i16),
+    (ticket, version): (Ticket, i16),
     request: &JoinGroupRequest,
     caller: Caller,
     random: Uuid,
 ) {
-    let waiting = PendingJoin { ticket: waiting.0, version: waiting.1 };
+    let waiting = PendingJoin { ticket, version };
     let joining = Joining::new(request, waiting, caller.clone(), random);
+
     let sessions = ctx.config.min_session_timeout_ms..=ctx.config.max_session_timeout_ms;
     let error = if request.group_id.is_empty() || !record::writable(&request.group_id) {
         Some(ResponseError::InvalidGroupId)
@@ -40,9 +42,11 @@ pub(crate) fn join_group(
     if let Some(error) = error {
         return waiting.reject(ctx, request.member_id.clone(), error);
     }
+
     match groups.get_mut(&request.group_id.0) {
         Some(Group::Classic(group)) => return group.join(ctx, joining),
         Some(Group::Consumer(group)) if !group.is_empty() => {
+            // A classic client can be a member of a consumer group (KIP-848).
             let response = consumer::join(ctx, groups, (request, waiting.version), &caller, random);
             let failed = |e: ResponseError| JoinGroupResponse::default().with_error_code(e.code());
             return waiting.answer(ctx, response.unwrap_or_else(failed));
@@ -58,8 +62,11 @@ pub(crate) fn join_group(
         }
         None => {}
     }
+
     let id = own(&request.group_id);
     let mut group = ClassicGroup::new(id.clone(), ctx.now_ms);
+
+    // The new group needs a record of its own, unless the join has written one.
     let written = ctx.step.records.len();
     group.join(ctx, joining);
     if ctx.step.records.len() == written {

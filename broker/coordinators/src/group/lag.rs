@@ -7,6 +7,7 @@ use chronik_core::log::AbortedTransaction;
 use chronik_core::metadata::MetadataImage;
 use chronik_protocol::ids::{Offset, TopicIdPartition};
 use chronik_protocol::record_batch::BatchHeader;
+use kafka_protocol::protocol::StrBytes;
 use serde::{Deserialize, Serialize};
 
 pub use super::uncommitted::FirstEnds;
@@ -41,7 +42,8 @@ pub struct TopicLag {
 pub struct PartitionLag {
     pub index: i32,
     pub committed: Option<Offset>,
-    /// Without a committed offset: where the log ended when it was first measured. The group may have skipped the earlier records.
+    /// Without a committed offset: where the log ended when it was first measured. The group may have skipped the
+    /// earlier records.
     pub first_end: Option<Offset>,
     /// In a share group: how many offsets after the committed one are done.
     pub done: i64,
@@ -80,7 +82,8 @@ impl Oldest {
         if batch.is_control() || batch.record_count == 0 || is_aborted {
             return None;
         }
-        let (last_offset, timestamp_ms) = (batch.last_offset(), batch.max_timestamp);
+        let last_offset = batch.last_offset();
+        let timestamp_ms = batch.max_timestamp;
         Some(match timestamp_ms {
             ..0 => Oldest::Unknown,
             _ if last_offset < last_stable => Oldest::Decided { last_offset, timestamp_ms },
@@ -125,18 +128,18 @@ impl PartitionLag {
 impl GroupLag {
     /// Adds the partitions of a share group, if all fit into the budget.
     pub fn add_progress(&mut self, image: &MetadataImage, mut all: Vec<Progress>, budget: &mut SeriesBudget) {
-        all.retain(|it| it.start >= 0);
+        all.retain(|progress| progress.start >= 0);
         let topics = || all.chunk_by(|a, b| a.partition.topic_id == b.partition.topic_id);
         if !budget.admit(&self.id, SERIES * (topics().count() + all.len())) {
             return;
         }
         self.topics.extend(topics().filter_map(|of_topic| {
             let name = image.topic_by_id(of_topic.first()?.partition.topic_id)?.name.to_string();
-            let lag = |it: &Progress| PartitionLag {
-                index: it.partition.partition,
-                committed: Some(it.start),
+            let lag = |progress: &Progress| PartitionLag {
+                index: progress.partition.partition,
+                committed: Some(progress.start),
                 first_end: None,
-                done: it.done,
+                done: progress.done,
                 unread: None,
             };
             Some(TopicLag { name, partitions: of_topic.iter().map(lag).collect() })
@@ -201,7 +204,8 @@ impl SeriesBudget {
     fn admit(&mut self, id: &str, series: usize) -> bool {
         // Each series repeats the id, which may have 32 kB.
         let left = self.left.checked_sub(series * (1 + id.len() / 256));
-        (self.left, self.omitted) = (left.unwrap_or(self.left), self.omitted + usize::from(left.is_none()));
+        self.left = left.unwrap_or(self.left);
+        self.omitted += usize::from(left.is_none());
         left.is_some()
     }
 }
@@ -212,51 +216,57 @@ impl Shard {
     pub fn lags(&self, budget: &mut SeriesBudget, known: &FirstEnds) -> Vec<GroupLag> {
         let mut lags = Vec::new();
         for (id, group) in &self.groups {
-            let offsets = self.offsets.of(id);
-            let committed = || offsets.into_iter().flatten();
-            let uncommitted =
-                if budget.left > 0 { self.uncommitted(id, group, known) } else { Uncommitted::new() };
-            let is_new = |topic: &str| offsets.is_none_or(|topics| !topics.contains_key(topic.as_bytes()));
-            let counts = committed().map(|(_, partitions)| 1 + partitions.len()).chain(
-                uncommitted.iter().map(|(topic, partitions)| usize::from(is_new(topic)) + partitions.len()),
-            );
-            if !budget.admit(id, 1 + SERIES * counts.sum::<usize>()) {
-                continue;
-            }
-            let (state, members) = match group {
-                Group::Classic(group) => (group.state().name(), group.members().len()),
-                Group::Consumer(group) => (group.state().name(), group.members().len()),
-                Group::Share(group) => (group.state(), group.member_count()),
-            };
-            let lag = |index, committed, first_end| PartitionLag {
-                index,
-                committed,
-                first_end,
-                done: 0,
-                unread: None,
-            };
-            let mut topics: BTreeMap<&str, Vec<PartitionLag>> = BTreeMap::new();
-            for (name, partitions) in committed() {
-                // Clients commit -1 for a partition in which they have no position.
-                let partitions = partitions.iter().filter(|(_, it)| it.value.offset >= 0);
-                let partitions = partitions.map(|(index, it)| lag(*index, Some(it.value.offset), None));
-                topics.insert(name.as_str(), partitions.collect());
-            }
-            for (name, partitions) in uncommitted {
-                let partitions = partitions.into_iter().map(|(index, first_end)| lag(index, None, first_end));
-                topics.entry(name).or_default().extend(partitions);
-            }
-            let topics = topics.into_iter().filter(|(_, partitions)| !partitions.is_empty());
-            lags.push(GroupLag {
-                id: id.to_string(),
-                state,
-                members,
-                is_share_group: matches!(group, Group::Share(_)),
-                topics: topics
-                    .map(|(name, partitions)| TopicLag { name: name.to_string(), partitions })
-                    .collect(),
-            });
+            lags.extend(self.lag_of(id, group, budget, known));
         }
         lags
+    }
+
+    /// `None` if the group does not fit into the budget.
+    fn lag_of(
+        &self,
+        id: &StrBytes,
+        group: &Group,
+        budget: &mut SeriesBudget,
+        known: &FirstEnds,
+    ) -> Option<GroupLag> {
+        let offsets = self.offsets.of(id);
+        let committed = || offsets.into_iter().flatten();
+        let uncommitted =
+            if budget.left > 0 { self.uncommitted(id, group, known) } else { Uncommitted::new() };
+
+        // Each topic and each partition costs series. A topic counts once, even if it has both kinds of partitions.
+        let mut count: usize = committed().map(|(_, partitions)| 1 + partitions.len()).sum();
+        for (topic, partitions) in &uncommitted {
+            let is_counted = offsets.is_some_and(|topics| topics.contains_key(topic.as_bytes()));
+            count += usize::from(!is_counted) + partitions.len();
+        }
+        if !budget.admit(id, 1 + SERIES * count) {
+            return None;
+        }
+
+        let lag =
+            |index, committed, first_end| PartitionLag { index, committed, first_end, done: 0, unread: None };
+        let mut topics: BTreeMap<&str, Vec<PartitionLag>> = BTreeMap::new();
+        for (name, partitions) in committed() {
+            // Clients commit -1 for a partition in which they have no position.
+            let partitions = partitions.iter().filter(|(_, commit)| commit.value.offset >= 0);
+            let partitions = partitions.map(|(index, commit)| lag(*index, Some(commit.value.offset), None));
+            topics.insert(name.as_str(), partitions.collect());
+        }
+        for (name, partitions) in uncommitted {
+            let partitions = partitions.into_iter().map(|(index, first_end)| lag(index, None, first_end));
+            topics.entry(name).or_default().extend(partitions);
+        }
+        topics.retain(|_, partitions| !partitions.is_empty());
+        let topics =
+            topics.into_iter().map(|(name, partitions)| TopicLag { name: name.to_string(), partitions });
+
+        let (state, members) = match group {
+            Group::Classic(group) => (group.state().name(), group.members().len()),
+            Group::Consumer(group) => (group.state().name(), group.members().len()),
+            Group::Share(group) => (group.state(), group.member_count()),
+        };
+        let is_share_group = matches!(group, Group::Share(_));
+        Some(GroupLag { id: id.to_string(), state, members, is_share_group, topics: topics.collect() })
     }
 }

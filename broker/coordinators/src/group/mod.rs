@@ -249,20 +249,24 @@ impl Shard {
                 if let Some(at_ms) = at_ms {
                     value = value.committed_at(at_ms);
                 }
+
                 // A record of an earlier version has only the name.
                 let has_id = value.topic_id.is_some();
                 value.topic_id = value.topic_id.or_else(|| self.image.topic(&topic).map(|topic| topic.id));
+
                 // Groups that only commit offsets have no other record.
                 if !self.groups.contains_key(&group) {
                     let simple = ClassicGroup::new(group.clone(), value.commit_timestamp_ms);
                     self.groups.insert(group.clone(), Group::Classic(simple));
                 }
+
                 self.offsets.put(producer, &group, &topic, partition, value);
                 if !has_id {
                     self.offsets.note_missing_id();
                 }
             }
             (Key::Offset { group, topic, partition }, None) => self.offsets.remove(&group, &topic, partition),
+
             (Key::Group(id), Some(value)) => {
                 let mut value = GroupValue::decode(value)?;
                 value.state_since_ms = value.state_since_ms.map(|stored_ms| at_ms.unwrap_or(stored_ms));
@@ -270,10 +274,12 @@ impl Shard {
                 self.groups.insert(id, Group::Classic(group));
             }
             (Key::Group(id), None) => {
+                // This tombstone is about a classic group only. A group of another kind may have the id by now.
                 if let Some(Group::Classic(_)) = self.groups.get(&id) {
                     self.groups.remove(&id);
                 }
             }
+
             (Key::Consumer(id, key), value) => {
                 let is_tombstone = value.is_none();
                 self.replay_consumer(id, ConsumerRecord::decode(key, value)?, is_tombstone);
@@ -327,10 +333,13 @@ impl Shard {
     }
 
     /// Handles a call. `random` becomes part of a new member's id.
+    #[expect(clippy::too_many_lines, reason = "a flat table from each call to its handler")]
     pub fn handle(&mut self, now: impl Into<Now>, ticket: Ticket, call: Call, random: Uuid) -> Step {
         let Shard { config, image, groups, offsets, timers } = self;
         let mut ctx = Context::new(now.into(), config, image, timers);
+
         let answer = match call {
+            // These two answer by themselves, since they may have to wait for other members.
             Call::JoinGroup(request, version, caller) => {
                 classic_requests::join_group(&mut ctx, groups, (ticket, version), &request, caller, random);
                 return ctx.step;
@@ -339,6 +348,7 @@ impl Shard {
                 classic_requests::sync_group(&mut ctx, groups, ticket, &request, version);
                 return ctx.step;
             }
+
             Call::Heartbeat(request, _) => {
                 Answer::Heartbeat(classic_requests::heartbeat(&mut ctx, groups, &request))
             }
@@ -350,6 +360,7 @@ impl Shard {
                 let response = consumer::heartbeat(&mut ctx, groups, heartbeat, &caller, random);
                 Answer::ConsumerGroupHeartbeat(response)
             }
+
             Call::OffsetCommit(request, version) => {
                 Answer::OffsetCommit(offsets::commit(&mut ctx, groups, offsets, &request, version))
             }
@@ -371,6 +382,7 @@ impl Shard {
             Call::OffsetDelete(request) => {
                 Answer::OffsetDelete(offsets::delete(&mut ctx, groups, offsets, &request))
             }
+
             Call::DescribeGroup(id, version) => {
                 Answer::DescribeGroup(describe::describe(groups, id, version))
             }
@@ -379,6 +391,7 @@ impl Shard {
             }
             Call::ListGroups { states, types } => Answer::ListGroups(describe::list(groups, &states, &types)),
             Call::DeleteGroup(id) => Answer::DeleteGroup(expiry::delete_group(&mut ctx, groups, offsets, id)),
+
             Call::ShareGroupHeartbeat(request, caller) => {
                 let (response, topics) = share::heartbeat(&mut ctx, groups, &request, caller);
                 Answer::ShareGroupHeartbeat(response, topics)
@@ -389,6 +402,7 @@ impl Shard {
                 Answer::EmptyShareGroup(checked.map_err(|e| ControllerError::new(e.error, e.message)))
             }
         };
+
         ctx.answer(ticket, answer);
         ctx.step
     }
@@ -397,6 +411,8 @@ impl Shard {
     pub fn tick(&mut self, now: impl Into<Now>) -> Step {
         let Shard { config, image, groups, offsets, timers } = self;
         let mut ctx = Context::new(now.into(), config, image, timers);
+
+        // The group may be gone, or of another kind, since its timer was set. Nothing happens then.
         while let Some(timer) = ctx.timers.pop(ctx.now.steady_ms) {
             match timer {
                 Timer::Join(id) => {
@@ -409,12 +425,15 @@ impl Shard {
                         group.sync_timed_out(&mut ctx);
                     }
                 }
+
                 Timer::Session(id, member_id) => match groups.get_mut(&id) {
                     Some(Group::Classic(group)) => group.session_expired(&mut ctx, &member_id),
                     Some(Group::Consumer(_)) => consumer::fence(&mut ctx, groups, &id, &[member_id]),
                     Some(Group::Share(group)) => group.remove_member(&mut ctx, &member_id),
                     None => {}
                 },
+
+                // A member of a consumer group that is late would hold up the others, so it is removed.
                 Timer::Revocation(id, member_id) => {
                     if let Some(Group::Consumer(group)) = groups.get(&id)
                         && group.revocation_is_overdue(&member_id)
@@ -429,6 +448,7 @@ impl Shard {
                         consumer::fence(&mut ctx, groups, &id, &[member_id]);
                     }
                 }
+
                 Timer::OffsetExpiry => {
                     expiry::expire(&mut ctx, groups, offsets);
                     schedule_expiry(&mut ctx);

@@ -41,14 +41,18 @@ pub fn parse<'a>(
         4 if may_renew => Ok(Verdict::Renew),
         _ => Err(ResponseError::InvalidRequest),
     };
+
     let mut all: Vec<Acknowledgement> = Vec::new();
     for (first, last, types) in batches {
         let is_in_order = all.last().map_or(-1, |before| before.last) < first && first <= last;
         if !is_in_order || types.len() != 1 && last - first != types.len() as i64 - 1 {
             return Err(ResponseError::InvalidRequest);
         }
+
+        // Neighbours with the same verdict are merged.
         for (offset, code) in (first..=last).zip(types) {
-            let (verdict, last) = (verdict(*code)?, if types.len() == 1 { last } else { offset });
+            let verdict = verdict(*code)?;
+            let last = if types.len() == 1 { last } else { offset };
             match all.last_mut() {
                 Some(before) if before.verdict == verdict && before.last + 1 == offset => before.last = last,
                 _ => all.push(Acknowledgement { first: offset, last, verdict }),

@@ -32,8 +32,8 @@ pub struct ShareConfig {
 
 impl ShareConfig {
     pub fn of(image: &MetadataImage, group: &str) -> ShareConfig {
-        let (number, text) =
-            (|name| groups::number(image, group, name), |name| groups::value(image, group, name));
+        let number = |name| groups::number(image, group, name);
+        let text = |name| groups::value(image, group, name);
         ShareConfig {
             lock_ms: number("share.record.lock.duration.ms"),
             deliveries_max: i16::try_from(number("share.delivery.count.limit")).unwrap_or(i16::MAX),
@@ -42,7 +42,7 @@ impl ShareConfig {
             may_renew: text("share.renew.acknowledge.enable") == "true",
             reset: OffsetReset::parse(text("share.auto.offset.reset")).unwrap_or(OffsetReset::Latest),
             dead_letter_topic: Some(text("errors.deadletterqueue.topic.name").to_owned())
-                .filter(|it| !it.is_empty()),
+                .filter(|name| !name.is_empty()),
             copies_dead_letters: text("errors.deadletterqueue.copy.record.enable") == "true",
         }
     }

@@ -47,11 +47,13 @@ impl<'a> DeadLetterBatch<'a> {
     /// key and value.
     pub fn add(&mut self, offset: Offset, deliveries: i16, key: Option<&[u8]>, value: Option<&[u8]>) -> bool {
         // Kafka's words, which applications may compare.
-        let message = match deliveries >= self.deliveries_max {
-            true => "Offset delivery count exceeded the threshold.",
-            false => "Offset rejected by client.",
+        let message = if deliveries >= self.deliveries_max {
+            "Offset delivery count exceeded the threshold."
+        } else {
+            "Offset rejected by client."
         };
-        let (offset, deliveries) = (offset.to_string(), deliveries.to_string());
+        let offset = offset.to_string();
+        let deliveries = deliveries.to_string();
         let headers = [
             ("__dlq.errors.topic", self.topic),
             ("__dlq.errors.partition", &self.partition),
@@ -61,22 +63,31 @@ impl<'a> DeadLetterBatch<'a> {
             ("__dlq.errors.message", message),
         ];
         let headers = headers.map(|(name, value)| (name.as_bytes(), Some(value.as_bytes())));
+
+        // If the topic needs keys, a record without one gets a key that no other dead letter has.
         let own_key =
             self.needs_keys.then(|| format!("{}:{}:{offset}:{}", self.topic, self.partition, self.group));
-        let (own_key, mut key, mut value) = (own_key.as_ref().map(String::as_bytes), key, value);
+        let own_key = own_key.as_ref().map(String::as_bytes);
+        let mut key = key;
+        let mut value = value;
         let parts = headers.iter().map(|(_, value)| *value).chain([key.or(own_key), value]);
         let bytes = OVERHEAD_BYTES + parts.flatten().map(<[u8]>::len).sum::<usize>();
         if bytes > self.bytes_left {
             if !self.is_empty {
                 return false;
             }
-            (key, value) = (None, None);
+            key = None;
+            value = None;
         }
+
         if key.is_none() && self.needs_keys {
             // Without a value, it would be a tombstone.
-            (key, value) = (own_key, value.or(Some(&[])));
+            key = own_key;
+            value = value.or(Some(&[]));
         }
-        (self.bytes_left, self.is_empty) = (self.bytes_left.saturating_sub(bytes), false);
+
+        self.bytes_left = self.bytes_left.saturating_sub(bytes);
+        self.is_empty = false;
         self.builder =
             std::mem::take(&mut self.builder).record_with_headers(self.now_ms, key, value, &headers);
         true

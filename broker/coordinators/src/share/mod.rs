@@ -66,7 +66,11 @@ impl Snapshot {
 
     /// How many offsets from `start` on are done.
     pub fn done(&self) -> i64 {
-        self.ranges.iter().filter(|it| it.state == StoredState::Done).map(|it| it.last - it.first + 1).sum()
+        self.ranges
+            .iter()
+            .filter(|range| range.state == StoredState::Done)
+            .map(|range| range.last - range.first + 1)
+            .sum()
     }
 
     /// Forgets the offsets from `end` on, because other records have them now.

@@ -41,6 +41,7 @@ pub(super) fn value(stored: &Stored, now_ms: i64) -> Bytes {
     // When it was created and written. Only Kafka's tools read these.
     writer.i64(now_ms);
     writer.i64(now_ms);
+
     writer.compact_array(ranges.len());
     for range in ranges {
         writer.i64(range.first);
@@ -49,6 +50,7 @@ pub(super) fn value(stored: &Stored, now_ms: i64) -> Bytes {
         writer.i16(range.deliveries);
         writer.tagged(&[]);
     }
+
     let done = i32::try_from(stored.snapshot.done()).unwrap_or(i32::MAX);
     let mut epochs = (stored.earlier_epochs.len() as i16).to_be_bytes().to_vec();
     for (epoch, end) in &stored.earlier_epochs {
@@ -65,12 +67,17 @@ pub(super) fn value(stored: &Stored, now_ms: i64) -> Bytes {
 pub(super) fn decode_value(bytes: &[u8]) -> Result<Stored, RecordError> {
     let mut reader = Reader::new(bytes);
     reader.version("a snapshot", 0..=0, 0)?;
-    let (sequence, state_epoch, leader_epoch) = (reader.i32()?, reader.i32()?, LeaderEpoch(reader.i32()?));
+    let sequence = reader.i32()?;
+    let state_epoch = reader.i32()?;
+    let leader_epoch = LeaderEpoch(reader.i32()?);
     let mut snapshot = Snapshot::at(reader.i64()?);
     let _times = (reader.i64()?, reader.i64()?);
+
+    // The ranges must be in order, and must not overlap.
     let mut end = snapshot.start.max(0);
     for _ in 0..reader.array()? {
-        let (first, last) = (reader.i64()?, reader.i64()?);
+        let first = reader.i64()?;
+        let last = reader.i64()?;
         let state = match reader.i8()? {
             0 => StoredState::Available,
             2 | 4 => StoredState::Done,
@@ -81,7 +88,9 @@ pub(super) fn decode_value(bytes: &[u8]) -> Result<Stored, RecordError> {
         snapshot.ranges.push(StoredRange { first, last, state, deliveries: reader.i16()?.max(0) });
         reader.tags()?;
     }
-    let (mut epoch_start, mut earlier_epochs) = (Offset::MAX, Vec::new());
+
+    let mut epoch_start = Offset::MAX;
+    let mut earlier_epochs = Vec::new();
     reader.tagged(|tag, field| {
         if tag == EPOCH_START_TAG {
             epoch_start = field.i64()?;

@@ -30,7 +30,7 @@ pub struct Session {
 impl Session {
     /// The partitions in the order in which the next fetch tries them, so that none with a backlog starves the others.
     pub fn in_turn(&self) -> Vec<TopicIdPartition> {
-        let mut all = Vec::from_iter(self.partitions.iter().copied());
+        let mut all: Vec<_> = self.partitions.iter().copied().collect();
         all.rotate_left(self.turn.checked_rem(self.partitions.len()).unwrap_or(0));
         all
     }

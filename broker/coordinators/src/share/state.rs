@@ -49,8 +49,8 @@ impl Stored {
         }
     }
 
-    /// Up to where a log is known to have the same records as the writer's. After an unclean election, other records have the later
-    /// offsets. `end_of` returns that log's last epoch up to the given one, and its end.
+    /// Up to where a log is known to have the same records as the writer's. After an unclean election, other records
+    /// have the later offsets. `end_of` returns that log's last epoch up to the given one, and its end.
     pub fn agreed_end(
         &self,
         end_of: impl Fn(LeaderEpoch) -> Option<(LeaderEpoch, Offset)>,
@@ -182,9 +182,11 @@ impl Shard {
     pub fn remove_deleted_topics(&mut self) {
         let is_deleted = |id: &TopicId| self.image.topic_by_id(*id).is_none();
         if self.topics.keys().any(is_deleted) {
-            let keys =
-                Vec::from_iter(self.states.keys().filter(|key| is_deleted(&key.partition.topic_id)).cloned());
-            keys.into_iter().for_each(|key| self.store(key, None, 0));
+            let keys: Vec<ShareKey> =
+                self.states.keys().filter(|key| is_deleted(&key.partition.topic_id)).cloned().collect();
+            for key in keys {
+                self.store(key, None, 0);
+            }
         }
     }
 
@@ -206,72 +208,116 @@ impl Shard {
         if !writable(request.group()) {
             return Err(ResponseError::InvalidGroupId);
         }
+
         match request {
             StateRequest::Initialize { group, topics } => {
-                topics.into_iter().for_each(|id| self.initialize(&group, id, now_ms))
+                for id in topics {
+                    self.initialize(&group, id, now_ms);
+                }
+                Ok(StateResponse::Done)
             }
             StateRequest::Load { key, leader_epoch, state_epoch } => {
-                let stored = self.states.get(&key).ok_or(ResponseError::UnknownTopicOrPartition)?;
-                let topic = self.image.topic_by_id(key.partition.topic_id);
-                let current =
-                    topic.and_then(|topic| topic.partition(key.partition.partition)).map(|p| p.leader_epoch);
-                if Some(leader_epoch) < current || leader_epoch < stored.leader_epoch {
-                    return Err(ResponseError::FencedLeaderEpoch);
-                }
-                let stored = Stored { state_epoch, sequence: 0, ..stored.clone() };
-                self.store(key, Some(stored.clone()), now_ms);
-                return Ok(StateResponse::Loaded(stored));
+                self.take_over(key, leader_epoch, state_epoch, now_ms).map(StateResponse::Loaded)
             }
             StateRequest::Write { key, state } => {
-                let stored = self.states.get(&key).ok_or(ResponseError::FencedStateEpoch)?;
-                let mut is_next = stored.state_epoch == state.state_epoch
-                    && state.sequence.wrapping_sub(stored.sequence) > 0;
-                plant!(DeposedShareWriteAccepted => is_next = true);
-                if !is_next {
-                    return Err(ResponseError::FencedStateEpoch);
-                }
-                self.store(key, Some(state), now_ms);
+                self.write(key, state, now_ms).map(|()| StateResponse::Done)
             }
-            StateRequest::List { group } => {
-                let all =
-                    self.of_group(&group).map(|(key, Stored { leader_epoch, snapshot, .. })| Progress {
-                        partition: key.partition,
-                        start: snapshot.start,
-                        done: snapshot.done(),
-                        leader_epoch: *leader_epoch,
-                    });
-                return Ok(StateResponse::Listed(all.collect()));
-            }
+            StateRequest::List { group } => Ok(StateResponse::Listed(self.progress_of(&group))),
             StateRequest::Alter { group, starts } => {
-                let mut topics = Vec::from_iter(starts.iter().map(|(partition, _)| partition.topic_id));
-                topics.dedup();
-                if topics.iter().any(|id| self.image.topic_by_id(*id).is_none()) {
-                    // This broker may not know the topic yet.
-                    return Err(ResponseError::CoordinatorNotAvailable);
-                }
-                topics.into_iter().for_each(|id| self.initialize(&group, id, now_ms));
-                for (partition, start) in starts {
-                    self.store(
-                        ShareKey { group: group.clone(), partition },
-                        Some(Stored::at(start.max(-1))),
-                        now_ms,
-                    );
-                }
+                self.alter(&group, starts, now_ms).map(|()| StateResponse::Done)
             }
-            StateRequest::Delete { group, mut topics } => {
-                topics.iter_mut().for_each(|topics| topics.sort());
-                let is_named = |key: &&ShareKey| {
-                    topics.as_ref().is_none_or(|it| it.binary_search(&key.partition.topic_id).is_ok())
-                };
-                let keys =
-                    Vec::from_iter(self.of_group(&group).map(|(key, _)| key).filter(is_named).cloned());
-                let mut deleted = Vec::from_iter(keys.iter().map(|key| key.partition.topic_id));
-                deleted.dedup();
-                keys.into_iter().for_each(|key| self.store(key, None, now_ms));
-                return Ok(StateResponse::Deleted(deleted));
+            StateRequest::Delete { group, topics } => {
+                Ok(StateResponse::Deleted(self.delete(&group, topics, now_ms)))
             }
         }
-        Ok(StateResponse::Done)
+    }
+
+    /// Returns a state to its partition's leader. The new `state_epoch` fences whoever has loaded it before.
+    fn take_over(
+        &mut self,
+        key: ShareKey,
+        leader_epoch: LeaderEpoch,
+        state_epoch: i32,
+        now_ms: i64,
+    ) -> Result<Stored, ResponseError> {
+        let stored = self.states.get(&key).ok_or(ResponseError::UnknownTopicOrPartition)?;
+        let topic = self.image.topic_by_id(key.partition.topic_id);
+        let current =
+            topic.and_then(|topic| topic.partition(key.partition.partition)).map(|p| p.leader_epoch);
+        if Some(leader_epoch) < current || leader_epoch < stored.leader_epoch {
+            return Err(ResponseError::FencedLeaderEpoch);
+        }
+
+        let stored = Stored { state_epoch, sequence: 0, ..stored.clone() };
+        self.store(key, Some(stored.clone()), now_ms);
+        Ok(stored)
+    }
+
+    /// Stores a snapshot, unless it comes from a deposed leader or a later one has overtaken it.
+    fn write(&mut self, key: ShareKey, state: Stored, now_ms: i64) -> Result<(), ResponseError> {
+        let stored = self.states.get(&key).ok_or(ResponseError::FencedStateEpoch)?;
+        let mut is_next =
+            stored.state_epoch == state.state_epoch && state.sequence.wrapping_sub(stored.sequence) > 0;
+        plant!(DeposedShareWriteAccepted => is_next = true);
+        if !is_next {
+            return Err(ResponseError::FencedStateEpoch);
+        }
+
+        self.store(key, Some(state), now_ms);
+        Ok(())
+    }
+
+    fn progress_of(&self, group: &str) -> Vec<Progress> {
+        let all = self.of_group(group).map(|(key, Stored { leader_epoch, snapshot, .. })| Progress {
+            partition: key.partition,
+            start: snapshot.start,
+            done: snapshot.done(),
+            leader_epoch: *leader_epoch,
+        });
+        all.collect()
+    }
+
+    /// Lets a group continue at these offsets.
+    fn alter(
+        &mut self,
+        group: &str,
+        starts: Vec<(TopicIdPartition, Offset)>,
+        now_ms: i64,
+    ) -> Result<(), ResponseError> {
+        let mut topics: Vec<TopicId> = starts.iter().map(|(partition, _)| partition.topic_id).collect();
+        topics.dedup();
+        if topics.iter().any(|id| self.image.topic_by_id(*id).is_none()) {
+            // This broker may not know the topic yet.
+            return Err(ResponseError::CoordinatorNotAvailable);
+        }
+
+        for id in topics {
+            self.initialize(group, id, now_ms);
+        }
+        for (partition, start) in starts {
+            let key = ShareKey { group: group.to_owned(), partition };
+            self.store(key, Some(Stored::at(start.max(-1))), now_ms);
+        }
+        Ok(())
+    }
+
+    /// Removes a group's states of these topics, or with `None` of all. Returns the topics that had any.
+    fn delete(&mut self, group: &str, mut topics: Option<Vec<TopicId>>, now_ms: i64) -> Vec<TopicId> {
+        if let Some(topics) = &mut topics {
+            topics.sort();
+        }
+        let is_named = |key: &&ShareKey| {
+            topics.as_ref().is_none_or(|topics| topics.binary_search(&key.partition.topic_id).is_ok())
+        };
+        let keys: Vec<ShareKey> =
+            self.of_group(group).map(|(key, _)| key).filter(is_named).cloned().collect();
+
+        let mut deleted: Vec<TopicId> = keys.iter().map(|key| key.partition.topic_id).collect();
+        deleted.dedup();
+        for key in keys {
+            self.store(key, None, now_ms);
+        }
+        deleted
     }
 
     /// Gives each partition of a topic a state. One that was added while the group read the topic is read from its start, since
@@ -288,7 +334,9 @@ impl Shard {
             || self.states.range(key(0)..key(i32::MAX)).any(|(_, stored)| stored.snapshot.start >= 0);
         let missing = last_known.map_or(0, |last| last + 1)..count;
         let start = if !missing.is_empty() && is_read() { 0 } else { -1 };
-        missing.for_each(|partition| self.store(key(partition), Some(Stored::at(start)), now_ms));
+        for partition in missing {
+            self.store(key(partition), Some(Stored::at(start)), now_ms);
+        }
     }
 
     fn of_group<'a>(&'a self, group: &'a str) -> impl Iterator<Item = (&'a ShareKey, &'a Stored)> {
@@ -302,14 +350,13 @@ impl Shard {
     }
 
     fn apply(&mut self, key: ShareKey, stored: Option<Stored>) {
-        match stored
-            .iter()
-            .flat_map(|it| &it.snapshot.ranges)
-            .any(|range| range.state == StoredState::Archiving)
-        {
-            true => self.with_dead_letters.insert(key.clone()),
-            false => self.with_dead_letters.remove(&key),
-        };
+        let mut ranges = stored.iter().flat_map(|stored| &stored.snapshot.ranges);
+        if ranges.any(|range| range.state == StoredState::Archiving) {
+            self.with_dead_letters.insert(key.clone());
+        } else {
+            self.with_dead_letters.remove(&key);
+        }
+
         let topic_id = key.partition.topic_id;
         let count = self.topics.entry(topic_id).or_default();
         match stored {

@@ -49,7 +49,7 @@ pub struct Batch {
 
 impl Batch {
     pub fn of(header: &BatchHeader, aborted: &[AbortedTransaction]) -> Batch {
-        let mut is_aborted = aborted.iter().any(|it| it.contains(header));
+        let mut is_aborted = aborted.iter().any(|transaction| transaction.contains(header));
         plant!(AbortedRecordShared => is_aborted = false);
         Batch {
             offsets: header.base_offset..header.next_offset(),
@@ -182,30 +182,39 @@ impl Window {
         config: &ShareConfig,
         now_ms: i64,
     ) -> Vec<Delivery> {
-        let (mut acquired, mut at) = (Vec::new(), from);
+        let mut acquired = Vec::new();
+        let mut at = from;
         let lock =
             State::Acquired { member: demand.member.clone(), until_ms: now_ms + i64::from(config.lock_ms) };
         let suspects_end = self.suspects_end(from, config);
         let limit = suspects_end.unwrap_or(Offset::MAX);
+
         for Batch { offsets, is_deliverable } in batches {
             if at > self.end() || at >= limit || demand.records <= 0 {
                 break;
             }
+
+            // Offsets without records, and batches that nobody may get, are done without a delivery.
             self.skip(at..if *is_deliverable { offsets.start } else { offsets.end });
             if *is_deliverable {
+                // The window grows to take in the batch. Only a strict demand keeps it to its configured size.
                 if offsets.end > self.end() && self.end() - self.base() < config.window {
                     let size = if demand.is_strict { config.window } else { OFFSETS_MAX };
                     self.extend(offsets.end.min(self.base() + size), State::Available, 0);
                 }
+
                 let end = offsets.end.min(limit);
                 let wanted = offsets.start.max(at).min(end)..end;
                 let withheld_from = if suspects_end.is_some() { i16::MAX } else { suspect_from(config) };
                 self.acquire_in(&wanted, &lock, demand, withheld_from, &mut acquired);
             }
+
             at = at.max(offsets.end);
             // Otherwise each of many small batches would leave a span.
             self.normalize();
         }
+
+        // Suspect records are delivered alone, so that they take no others with them if they fail again.
         if suspects_end.is_some() && !acquired.is_empty() {
             demand.records = 0;
         }
@@ -216,7 +225,8 @@ impl Window {
     /// and the last has one record.
     fn suspects_end(&mut self, from: Offset, config: &ShareConfig) -> Option<Offset> {
         let span = self.spans.iter().find(|span| span.end > from && span.state == State::Available)?;
-        let (first, end, deliveries) = (span.first.max(from), span.end, span.deliveries);
+        let Span { end, deliveries, .. } = *span;
+        let first = span.first.max(from);
         if deliveries < suspect_from(config) {
             return None;
         } else if deliveries + 1 >= config.deliveries_max {
@@ -229,7 +239,8 @@ impl Window {
         Some(end.min(first + count.max(1)))
     }
 
-    /// Stops before records that were delivered `withheld_from` times or more.
+    /// Gives the available records of one batch the `lock`, and adds them to `acquired`. Stops before records that were
+    /// delivered `withheld_from` times or more.
     fn acquire_in(
         &mut self,
         batch: &Range<Offset>,
@@ -248,12 +259,16 @@ impl Window {
                 }
                 return;
             }
+
             let count = if demand.is_strict { demand.records.min(end - first) } else { end - first };
             self.split(first + count);
             let deliveries = deliveries.saturating_add(1);
-            (self.spans[index].state, self.spans[index].deliveries) = (lock.clone(), deliveries);
+            self.spans[index].state = lock.clone();
+            self.spans[index].deliveries = deliveries;
             demand.records -= count;
             self.counts.delivered += count.unsigned_abs();
+
+            // Adjacent records with the same delivery count are one range in the response.
             let continues = |last: &&mut Delivery| {
                 let is_full = !demand.is_strict && first - last.offsets.start >= demand.range_size;
                 last.offsets.end == first && last.deliveries == deliveries && !is_full
@@ -262,6 +277,7 @@ impl Window {
                 Some(last) => last.offsets.end += count,
                 None => acquired.push(Delivery { offsets: first..first + count, deliveries }),
             }
+
             if demand.is_strict && demand.records <= 0 {
                 return;
             }
@@ -277,7 +293,8 @@ impl Window {
         for index in self.indexes(&offsets) {
             let span = &mut self.spans[index];
             if span.state == State::Available {
-                (span.state, is_changed) = (State::Done, true);
+                span.state = State::Done;
+                is_changed = true;
             }
         }
         self.extend(offsets.end, State::Done, 0);
@@ -296,8 +313,11 @@ impl Window {
         config: &ShareConfig,
         now_ms: i64,
     ) -> Result<(), (ResponseError, &'static str)> {
-        let all = &all[all.partition_point(|it| it.last < self.start)..];
-        all.iter().try_for_each(|it| self.check(member, it, config))?;
+        let all = &all[all.partition_point(|acknowledgement| acknowledgement.last < self.start)..];
+        for acknowledgement in all {
+            self.check(member, acknowledgement, config)?;
+        }
+
         for Acknowledgement { first, last, verdict } in all {
             for index in self.indexes(&(*first..last + 1)) {
                 let span = &mut self.spans[index];
@@ -317,7 +337,10 @@ impl Window {
                 }
             }
         }
-        self.version += u64::from(all.iter().any(|it| it.verdict != Verdict::Renew));
+
+        // Locks are not stored, so a renewal needs no new snapshot.
+        self.version +=
+            u64::from(all.iter().any(|acknowledgement| acknowledgement.verdict != Verdict::Renew));
         self.normalize();
         Ok(())
     }
@@ -325,29 +348,31 @@ impl Window {
     fn check(
         &self,
         member: &str,
-        it: &Acknowledgement,
+        acknowledgement: &Acknowledgement,
         config: &ShareConfig,
     ) -> Result<(), (ResponseError, &'static str)> {
         let invalid = |why| Err((ResponseError::InvalidRecordState, why));
         if self.spans.is_empty() {
             return invalid("No records are acquired.");
-        } else if it.last >= self.end() {
+        } else if acknowledgement.last >= self.end() {
             return Err((ResponseError::InvalidRequest, "The offsets are beyond the acquired records."));
         }
-        let spans = self.spans[self.spans.partition_point(|span| span.end <= it.first)..].iter();
-        for span in spans.take_while(|span| span.first <= it.last) {
+
+        let spans = self.spans[self.spans.partition_point(|span| span.end <= acknowledgement.first)..].iter();
+        for span in spans.take_while(|span| span.first <= acknowledgement.last) {
             match &span.state {
                 State::Acquired { member: owner, .. } if **owner == *member => {}
                 State::Acquired { .. } => return invalid("Another member has acquired the record."),
                 _ => return invalid("The record is not acquired. Its lock may have expired."),
             }
         }
-        match it.verdict == Verdict::Renew && !config.may_renew {
-            true => {
-                invalid("The group does not allow renewing locks: share.renew.acknowledge.enable is false.")
-            }
-            false => Ok(()),
+
+        if acknowledgement.verdict == Verdict::Renew && !config.may_renew {
+            return invalid(
+                "The group does not allow renewing locks: share.renew.acknowledge.enable is false.",
+            );
         }
+        Ok(())
     }
 
     /// Releases the records whose member and end of the lock match.
@@ -380,7 +405,8 @@ impl Window {
         for index in self.indexes(&(self.start..log_start)) {
             let span = &mut self.spans[index];
             if span.state == State::Available {
-                (span.state, is_changed) = (State::Done, true);
+                span.state = State::Done;
+                is_changed = true;
             }
         }
         self.extend(log_start, State::Done, 0);
@@ -427,7 +453,9 @@ impl Window {
 
     /// Merges equal neighbours, and moves the start past what is done.
     fn normalize(&mut self) {
-        self.spans.iter_mut().filter(|span| span.state == State::Done).for_each(|span| span.deliveries = 0);
+        for span in self.spans.iter_mut().filter(|span| span.state == State::Done) {
+            span.deliveries = 0;
+        }
         self.spans.dedup_by(|span, before| {
             let is_equal = span.state == before.state && span.deliveries == before.deliveries;
             if is_equal {

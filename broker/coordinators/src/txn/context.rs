@@ -31,7 +31,8 @@ impl Context<'_> {
     /// if it is prepared.
     ///
     /// # Errors
-    /// When the record would exceed the size limit. Nothing has changed then. The limit does not apply to changes that end a transaction.
+    /// When the record would exceed the size limit. Nothing has changed then. The limit does not apply to changes that
+    /// end a transaction.
     pub fn put(
         &mut self,
         transactions: &mut Transactions,
@@ -87,6 +88,7 @@ impl Context<'_> {
             }
             _ => None,
         };
+
         match abort_ms {
             // The first deadline stays while the transaction continues: the clock may have shown its start again since.
             Some(at_ms) => self.timers.schedule_if_absent(Timer::Abort(id.clone()), at_ms),

@@ -10,10 +10,9 @@ use kafka_protocol::protocol::StrBytes;
 use super::Transactions;
 
 pub(super) fn describe(transactions: &Transactions, id: StrBytes) -> Described {
-    let known = transactions.get(&id).ok_or_else(|| match id.is_empty() {
-        true => ResponseError::InvalidRequest,
-        false => ResponseError::TransactionalIdNotFound,
-    });
+    let if_unknown =
+        if id.is_empty() { ResponseError::InvalidRequest } else { ResponseError::TransactionalIdNotFound };
+    let known = transactions.get(&id).ok_or(if_unknown);
     let described = Described::default().with_transactional_id(TransactionalId(id));
     match known {
         Err(error) => described.with_error_code(error.code()),
@@ -43,7 +42,8 @@ pub(super) fn list(
 ) -> Vec<Listed> {
     let mut listed = Vec::new();
     for (id, transaction) in transactions {
-        let (name, producer_id) = (transaction.state.name(), transaction.producer.id.0);
+        let name = transaction.state.name();
+        let producer_id = transaction.producer.id.0;
         let running_ms = transaction.started_ms.map_or(i64::MAX, |started_ms| now.age_ms(started_ms));
         if (states.is_empty() || states.iter().any(|state| *state.as_str() == *name))
             && (producer_ids.is_empty() || producer_ids.contains(&producer_id))

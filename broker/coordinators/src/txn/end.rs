@@ -39,11 +39,14 @@ pub(super) fn end(
         Some(known) if version.bumps_epoch() => check_v2(known, request).map(|action| (known, action)),
         Some(known) => check_v0(known, request).map(|action| (known, action)),
     };
+
     let mut transaction = match action {
         Err(error) => return Some(Err(error)),
         Ok((known, EndAction::AlreadyDone)) => return Some(Ok(known.producer)),
         Ok((known, EndAction::Decide)) => known.clone(),
     };
+
+    // This record is the decision. The markers follow when it is committed.
     let next_id = if version.bumps_epoch() && transaction.epochs_exhausted() { Some(fresh?) } else { None };
     transaction.prepare(commit, version, next_id, ctx.now_ms);
     let producer = transaction.producer_after_completion();
@@ -74,23 +77,30 @@ fn check_v2(known: &Transaction, request: Request) -> Result<EndAction, Response
         // Checked first, because the producer may know its new id and epoch before the markers are written.
         return Err(ResponseError::ConcurrentTransactions);
     }
-    let (current, requested) = (known.producer, request.producer);
+
+    // When its epochs were used up, the last EndTxn gave the producer a new id. A retry still has the old one.
+    let current = known.producer;
+    let requested = request.producer;
     let rotated =
         known.previous_id == requested.id && requested.epoch.0 == LAST_EPOCH && current.epoch.0 == 0;
     if current.id != requested.id && !rotated {
         return Err(ResponseError::InvalidProducerIdMapping);
     }
-    let over = matches!(known.state, State::CompleteCommit | State::CompleteAbort);
+
+    let is_over = matches!(known.state, State::CompleteCommit | State::CompleteAbort);
     // A producer with the second highest epoch never retries successfully: the highest epoch only ever fences it.
     let raised = current.epoch.0 <= LAST_EPOCH && requested.epoch.0.checked_add(1) == Some(current.epoch.0);
-    let again = over && (rotated || raised);
-    if !again && requested.epoch != current.epoch {
+    let is_retry = is_over && (rotated || raised);
+    if !is_retry && requested.epoch != current.epoch {
         return Err(ResponseError::ProducerFenced);
     }
+
     match (known.state, request.commit) {
         (State::Ongoing, _) => Ok(EndAction::Decide),
-        (State::CompleteCommit, true) | (State::CompleteAbort, false) if again => Ok(EndAction::AlreadyDone),
-        (State::Empty | State::CompleteCommit | State::CompleteAbort, false) if !again => {
+        (State::CompleteCommit, true) | (State::CompleteAbort, false) if is_retry => {
+            Ok(EndAction::AlreadyDone)
+        }
+        (State::Empty | State::CompleteCommit | State::CompleteAbort, false) if !is_retry => {
             Ok(EndAction::Decide)
         }
         _ => Err(ResponseError::InvalidTxnState),

@@ -9,16 +9,24 @@ use super::transaction::{LAST_EPOCH, Partitions, State, Transaction};
 use super::{Producer, Transactions};
 use crate::coordinator::writable;
 
+/// The arguments of an InitProducerId.
+pub(super) struct Request {
+    pub timeout_ms: i32,
+    /// The producer that the caller has been so far.
+    pub expected: Option<Producer>,
+    /// Lower ids were given out before a recovery of the metadata quorum.
+    pub first_reliable_id: ProducerId,
+    /// An unused id, in case one is needed.
+    pub fresh: Option<ProducerId>,
+}
+
 /// Makes the caller the only producer of its transactional id, by raising the epoch. Fails if the caller names a
 /// producer that has been fenced. `None` if a fresh producer id is needed.
 pub(super) fn init_producer_id(
     ctx: &mut Context<'_>,
     transactions: &mut Transactions,
     id: &StrBytes,
-    timeout_ms: i32,
-    expected: Option<Producer>,
-    first_reliable_id: ProducerId,
-    fresh: Option<ProducerId>,
+    Request { timeout_ms, expected, first_reliable_id, fresh }: Request,
 ) -> Option<Result<Producer, ResponseError>> {
     if id.is_empty() || !writable(id) {
         return Some(Err(ResponseError::InvalidRequest));
@@ -26,6 +34,7 @@ pub(super) fn init_producer_id(
     if timeout_ms <= 0 || timeout_ms > ctx.config.max_timeout_ms {
         return Some(Err(ResponseError::InvalidTransactionTimeout));
     }
+
     let mut transaction = match transactions.get(id) {
         Some(known) => known.clone(),
         None => Transaction::new(fresh?, timeout_ms, ctx.now_ms),
@@ -36,16 +45,20 @@ pub(super) fn init_producer_id(
     if !expected.is_none_or(|expected| matches_producer(&transaction, expected)) {
         return Some(Err(ResponseError::ProducerFenced));
     }
+
+    // The previous producer's open transaction is aborted first.
     if transaction.state == State::Ongoing {
         // The client retries, and gets a higher epoch then.
         transaction.fence(ctx.now_ms);
         let put = ctx.put(transactions, id, transaction);
         return Some(put.and(Err(ResponseError::ConcurrentTransactions)));
     }
-    let rotates = expected.is_none_or(|expected| expected.epoch == transaction.producer.epoch);
+
+    // The producer gets the next epoch, or a new id if that is not possible. A retry gets the same answer again.
+    let needs_next_epoch = expected.is_none_or(|expected| expected.epoch == transaction.producer.epoch);
     // Its next epoch could be one that partitions reject, or whose batches they take for retries.
     let is_unreliable = expected.is_none() && transaction.producer.id < first_reliable_id;
-    let next = if transaction.epochs_exhausted() && rotates || is_unreliable {
+    let next = if transaction.epochs_exhausted() && needs_next_epoch || is_unreliable {
         let last = expected.map(|_| transaction.producer.epoch);
         Ok((Producer { id: fresh?, epoch: ProducerEpoch(0) }, last))
     } else {
@@ -55,6 +68,7 @@ pub(super) fn init_producer_id(
         Ok(next) => next,
         Err(fenced) => return Some(Err(fenced)),
     };
+
     let renewed = Transaction {
         producer,
         previous_id: transaction.producer.id,

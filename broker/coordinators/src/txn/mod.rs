@@ -258,24 +258,20 @@ impl Shard {
 
     fn context(&mut self, now: Now) -> (&mut Transactions, Context<'_>) {
         let Shard { config, transactions, timers, loaded_ms } = self;
-        let (now_ms, loaded_ms) = (now.clock_ms, *loaded_ms);
+        let now_ms = now.clock_ms;
+        let loaded_ms = *loaded_ms;
         (transactions, Context { now_ms, now, config, timers, loaded_ms, step: Step::default() })
     }
 
+    /// Handles a call. Its answer may be sent when the records of the step are committed.
     pub fn handle(&mut self, now: impl Into<Now>, ticket: Ticket, call: Call) -> Step {
         let (transactions, mut ctx) = self.context(now.into());
+
         let answer = match call {
             Call::InitProducerId { transactional_id, timeout_ms, expected, first_reliable_id, fresh } => {
-                init::init_producer_id(
-                    &mut ctx,
-                    transactions,
-                    &transactional_id,
-                    timeout_ms,
-                    expected,
-                    first_reliable_id,
-                    fresh,
-                )
-                .map_or(Answer::NeedsProducerId, Answer::InitProducerId)
+                let request = init::Request { timeout_ms, expected, first_reliable_id, fresh };
+                init::init_producer_id(&mut ctx, transactions, &transactional_id, request)
+                    .map_or(Answer::NeedsProducerId, Answer::InitProducerId)
             }
             Call::AddPartitions { transactional_id, producer, partitions, version } => {
                 let added = partitions::add(
@@ -296,15 +292,19 @@ impl Shard {
                 end::end(&mut ctx, transactions, &transactional_id, request)
                     .map_or(Answer::NeedsProducerId, Answer::EndTxn)
             }
+
             Call::Describe(id) => Answer::Describe(describe::describe(transactions, id)),
             Call::List { states, producer_ids, duration_ms } => {
                 Answer::List(describe::list(transactions, &states, &producer_ids, duration_ms, &ctx.now))
             }
+
+            // This comes from the coordinator itself, when all partitions have committed their markers.
             Call::MarkersWritten { transactional_id, producer } => {
                 end::markers_written(&mut ctx, transactions, &transactional_id, producer);
                 Answer::MarkersWritten
             }
         };
+
         ctx.step.answers.push((ticket, answer));
         ctx.step
     }

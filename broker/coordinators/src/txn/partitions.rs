@@ -9,6 +9,7 @@ use super::transaction::{State, Transaction};
 use super::{Producer, TransactionVersion, Transactions};
 use crate::coordinator::writable;
 
+/// Adds partitions to a producer's transaction, so that they accept its batches and get its marker.
 pub(super) fn add(
     ctx: &mut Context<'_>,
     transactions: &mut Transactions,
@@ -26,6 +27,8 @@ pub(super) fn add(
         return Err(ResponseError::ConcurrentTransactions);
     }
     check_producer(known, producer)?;
+
+    // A repeated request needs no record.
     if known.state == State::Ongoing
         && partitions.iter().all(|(topic, p)| known.partitions.contains(topic, *p))
     {
@@ -34,6 +37,8 @@ pub(super) fn add(
     if !partitions.iter().all(|(topic, _)| writable(topic)) {
         return Err(ResponseError::InvalidTopicException);
     }
+
+    // The first partitions begin the transaction, and with it its timeout.
     let mut transaction = known.clone();
     for (topic, partition) in partitions {
         transaction.partitions.insert(topic, *partition);

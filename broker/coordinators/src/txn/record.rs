@@ -45,6 +45,7 @@ impl Transaction {
         writer.i16(self.producer.epoch.0);
         writer.i32(self.timeout_ms);
         writer.i8(self.state.number());
+
         if self.state == State::Empty {
             writer.compact_null();
         } else {
@@ -52,12 +53,17 @@ impl Transaction {
             for (topic, partitions) in &self.partitions.0 {
                 writer.compact_string(topic);
                 writer.compact_array(partitions.len());
-                partitions.iter().for_each(|partition| writer.i32(*partition));
+                for partition in partitions {
+                    writer.i32(*partition);
+                }
                 writer.tagged(&[]);
             }
         }
+
         writer.i64(self.updated_ms);
         writer.i64(self.started_ms.unwrap_or(NONE));
+
+        // The tagged fields that have their default values are left out, except for the previous id.
         let previous = self.previous_id.0.to_be_bytes();
         let next = self.next_id.map_or(NONE, |id| id.0).to_be_bytes();
         let version = self.version.0.to_be_bytes();
@@ -75,6 +81,7 @@ impl Transaction {
     pub fn decode(bytes: &[u8]) -> Result<Transaction, RecordError> {
         let mut reader = Reader::new(bytes);
         reader.version("TransactionLogValue", 0..=VALUE_VERSION, VALUE_VERSION)?;
+
         let producer = Producer::new(reader.i64()?, reader.i16()?);
         let timeout_ms = reader.i32()?;
         let number = reader.i8()?;
@@ -83,7 +90,10 @@ impl Transaction {
         let partitions = decode_partitions(&mut reader)?;
         let updated_ms = reader.i64()?;
         let started_ms = Some(reader.i64()?).filter(|ms| *ms != NONE);
-        let (mut previous, mut next, mut version) = (NONE, NONE, 0);
+
+        let mut previous = NONE;
+        let mut next = NONE;
+        let mut version = 0;
         reader.tagged(|tag, field| {
             match tag {
                 PREVIOUS_PRODUCER_ID => previous = field.i64()?,
@@ -93,6 +103,7 @@ impl Transaction {
             }
             Ok(())
         })?;
+
         Ok(Transaction {
             producer,
             previous_id: ProducerId(previous),

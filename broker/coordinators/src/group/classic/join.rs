@@ -130,6 +130,7 @@ impl ClassicGroup {
         }
     }
 
+    /// Handles a JoinGroup with a member id. It starts a rebalance unless the current generation still suits the member.
     fn rejoin(&mut self, ctx: &mut Context<'_>, joining: Joining) {
         let member_id = joining.member_id.clone();
         if self.pending_join.contains(&member_id) {
@@ -139,11 +140,13 @@ impl ClassicGroup {
                 None => self.add(ctx, joining, member_id),
             };
         }
+
         if let Err(error) = self.validate(&member_id, joining.instance_id.as_ref()) {
             let response =
                 JoinGroupResponse::default().with_member_id(member_id).with_error_code(error.code());
             return joining.waiting.answer(ctx, response.with_protocol_name(None));
         }
+
         let unchanged =
             self.members.get(&member_id).is_some_and(|member| member.protocols == joining.protocols);
         match self.state {
@@ -208,12 +211,14 @@ impl ClassicGroup {
         self.rename(ctx, old_id, &new_id);
         self.update(ctx, &new_id, joining);
         self.renew_session(ctx, &new_id);
+
         if self.state == State::Stable
             && self.select_protocol() == self.protocol_name
             && let Some(record) = self.record_within_limit(ctx)
         {
             ctx.step.records.push(record);
             self.subscribed_topics = self.topics_of_members();
+
             let response = if version >= 9 {
                 let skip_assignment = self.is_leader(&new_id);
                 self.joined_with_members(new_id.clone()).with_skip_assignment(skip_assignment)

@@ -2,8 +2,8 @@
 //! other. They join, sync, send heartbeats and leave as usual, but none of them is the leader: the coordinator
 //! assigns their partitions as well.
 //!
-//! A member joins to reach the epoch of the target assignment, which is its generation. If it must revoke partitions first, it gets
-//! errors that make it rejoin until it has.
+//! A member joins to reach the epoch of the target assignment, which is its generation. If it must revoke partitions
+//! first, it gets errors that make it rejoin until it has.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -43,36 +43,38 @@ pub(in super::super) fn join(
 ) -> Result<JoinGroupResponse> {
     let id = &request.group_id.0;
     let Some(Group::Consumer(group)) = groups.get(id) else { return Err(ResponseError::UnknownMemberId) };
-    if ctx.config.consumer_migration_policy == MigrationPolicy::Disabled {
-        return Err(ResponseError::InconsistentGroupProtocol);
-    }
-    group.check_max_size(ctx.config, &request.member_id).map_err(error_of)?;
-    if !group.supports(request) {
-        return Err(ResponseError::InconsistentGroupProtocol);
-    }
+    check_may_join(ctx, group, request)?;
+
+    // A new dynamic member first gets its id, and joins again with it (KIP-394).
     let is_new = request.member_id.is_empty();
     let member_id = if is_new { StrBytes::from_string(random.to_string()) } else { own(&request.member_id) };
     if is_new && request.group_instance_id.is_none() && version >= WITH_MEMBER_ID {
         let error = ResponseError::MemberIdRequired.code();
         return Ok(JoinGroupResponse::default().with_member_id(member_id).with_error_code(error));
     }
+
     let mut records = Vec::new();
     let (member, replaced) = group.joining_member(&member_id, request, &mut records)?;
+
+    // If it replaces the last member that uses the consumer protocol, the group becomes a classic one again.
     let existing = request.group_instance_id.as_ref().and_then(|id| group.static_member(id));
     let downgrades =
         existing.is_some_and(|(id, _)| migrate::can_downgrade(ctx, group, std::slice::from_ref(id), 1));
     let mode = if downgrades { TargetMode::Existing } else { TargetMode::Refresh };
+
     let protocol = request.protocols.first().ok_or(ResponseError::InconsistentGroupProtocol)?;
     // Kafka returns the same error.
     let subscription =
         Subscription::decode(&protocol.metadata).map_err(|_| ResponseError::UnknownServerError)?;
     let timeout_ms = if version == 0 { request.session_timeout_ms } else { request.rebalance_timeout_ms };
     let metadata = updated_metadata(&member.metadata, request, (&subscription, timeout_ms), caller);
+
     let owned = embedded::by_id(&subscription.owned, ctx.image);
     let update = GroupUpdate { ctx, caller, group, member_id: &member_id, owned: Some(&owned), records };
     let result = update.run(MemberUpdate { member, replaced, metadata }, mode).map_err(error_of)?;
     let resubscribed = result.resubscribed;
     let member = commit_update(ctx, groups, (id, &member_id), None, result).map_err(error_of)?;
+
     let response = JoinGroupResponse::default()
         .with_member_id(member_id.clone())
         .with_generation_id(member.current.epoch)
@@ -85,6 +87,18 @@ pub(in super::super) fn join(
         ctx.schedule(Timer::MemberSync(own(id), member_id), timeout_ms);
     }
     Ok(response)
+}
+
+/// Checks that the group admits classic members, has room for this one, and shares a protocol with it.
+fn check_may_join(ctx: &Context<'_>, group: &ConsumerGroup, request: &JoinGroupRequest) -> Result<()> {
+    if ctx.config.consumer_migration_policy == MigrationPolicy::Disabled {
+        return Err(ResponseError::InconsistentGroupProtocol);
+    }
+    group.check_max_size(ctx.config, &request.member_id).map_err(error_of)?;
+    if !group.supports(request) {
+        return Err(ResponseError::InconsistentGroupProtocol);
+    }
+    Ok(())
 }
 
 fn error_of(refusal: Refusal) -> ResponseError {
@@ -184,6 +198,7 @@ impl ConsumerGroup {
         if differs(&request.protocol_type, CONSUMER) || differs(&request.protocol_name, &protocol.name) {
             return Err(ResponseError::InconsistentGroupProtocol);
         }
+
         // A member that must revoke partitions has already joined, and rejoins once it has revoked them.
         if self.assignment_epoch > member.current.epoch
             && member.current.state != MemberState::UnrevokedPartitions
@@ -191,6 +206,7 @@ impl ConsumerGroup {
             self.expect_join(ctx, id, member);
             return Err(ResponseError::RebalanceInProgress);
         }
+
         let version =
             Subscription::decode(&protocol.metadata).map_err(|_| ResponseError::UnknownServerError)?.version;
         ctx.timers.cancel(Timer::MemberSync(self.id.clone(), own(id)));

@@ -47,16 +47,20 @@ fn update_member(
         (None, _) => return Err(not_found(id)),
     };
     group.check_max_size(ctx.config, &request.member_id)?;
+
     let is_new = request.member_id.is_empty();
     let member_id = if is_new { StrBytes::from_string(random.to_string()) } else { own(&request.member_id) };
     let mut records = Vec::new();
     let (member, replaced) = requesting_member(group, &member_id, request, &mut records)?;
+
+    // The changes are computed as records first, so that a refusal leaves the group as it was.
     let metadata = updated_metadata(&member.metadata, request, caller);
     let owned = request.topic_partitions.as_deref().map(owned);
     let update = GroupUpdate { ctx, caller, group, member_id: &member_id, owned: owned.as_ref(), records };
     let result = update.run(MemberUpdate { member, replaced, metadata }, TargetMode::Refresh)?;
     let sends_assignment = request.member_epoch == 0 || request::is_full(request) || result.reassigned;
     let member = commit_update(ctx, groups, (id, &member_id), created, result)?;
+
     let response = ConsumerGroupHeartbeatResponse::default()
         .with_member_epoch(member.current.epoch)
         .with_heartbeat_interval_ms(overrides::heartbeat_interval_ms(ctx.image, ctx.config, id))
@@ -133,6 +137,7 @@ fn requesting_member<'a>(
             }
         },
     };
+
     let Some(member) = known else { return Ok((Cow::Owned(Member::default()), None)) };
     check_epoch(member, request)?;
     Ok((Cow::Borrowed(member), None))
@@ -141,7 +146,8 @@ fn requesting_member<'a>(
 /// Checks the member's epoch. The response with the current epoch may have been lost. Then the previous epoch is
 /// accepted, if the member only owns partitions that are still assigned to it.
 fn check_epoch(member: &Member, request: &ConsumerGroupHeartbeatRequest) -> Result<(), Refusal> {
-    let (received, known) = (request.member_epoch, member.current.epoch);
+    let received = request.member_epoch;
+    let known = member.current.epoch;
     if received == 0 || received == known {
         return Ok(());
     }

@@ -29,11 +29,13 @@ pub(super) fn leave(
             return Err(Refusal::new(ResponseError::GroupIdNotFound, format!("Group {id} not found.")));
         }
     };
+
     let member_id = match &request.instance_id {
         None => own(&request.member_id),
         Some(instance_id) => group.known_static_member(instance_id, &request.member_id)?.0.clone(),
     };
     let member = group.member(&member_id)?;
+
     if request.member_epoch == STATIC_LEAVE_EPOCH {
         let current = CurrentValue {
             epoch: STATIC_LEAVE_EPOCH,
@@ -45,6 +47,7 @@ pub(super) fn leave(
     } else {
         fence(ctx, groups, id, &[member_id]);
     }
+
     Ok(ConsumerGroupHeartbeatResponse::default()
         .with_member_id(Some(request.member_id.clone()))
         .with_member_epoch(request.member_epoch))

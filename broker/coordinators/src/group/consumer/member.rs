@@ -35,28 +35,15 @@ pub(super) fn updated_metadata(
     request: &ConsumerGroupHeartbeatRequest,
     caller: &Caller,
 ) -> Option<ConsumerMemberValue> {
-    let topics = request.subscribed_topic_names.as_ref();
-    let changes = known.client_id.as_str() != caller.client_id
-        || known.client_host.as_str() != caller.client_host
-        || known.classic.is_some()
-        || request.instance_id.is_some() && request.instance_id != known.instance_id
-        || request.rack_id.is_some() && request.rack_id != known.rack_id
-        || request.server_assignor.is_some() && request.server_assignor != known.server_assignor
-        || request.rebalance_timeout_ms != -1 && request.rebalance_timeout_ms != known.rebalance_timeout_ms
-        || request.subscribed_topic_regex.as_ref().is_some_and(|regex| *regex != known.subscribed_regex)
-        || topics.is_some_and(|topics| {
-            let mut names: Vec<_> = topics.iter().map(|topic| topic.as_str()).collect();
-            names.sort_unstable();
-            names.dedup();
-            !names.iter().copied().eq(known.subscribed_topics.iter().map(|topic| topic.as_str()))
-        });
-    if !changes {
+    if !changes_metadata(known, request, caller) {
         return None;
     }
+
     let mut value = known.clone();
     value.client_id = caller.client_id.clone().into();
     value.client_host = caller.client_host.clone().into();
     value.classic = None;
+
     if let Some(instance_id) = &request.instance_id {
         value.instance_id = Some(own(instance_id));
     }
@@ -72,8 +59,36 @@ pub(super) fn updated_metadata(
     if let Some(regex) = &request.subscribed_topic_regex {
         value.subscribed_regex = own(regex);
     }
-    if let Some(topics) = topics {
+    if let Some(topics) = &request.subscribed_topic_names {
         value.subscribed_topics = topics.iter().map(|topic| own(topic)).collect();
     }
     Some(value)
+}
+
+/// Most heartbeats change nothing, so this is checked without a copy of the metadata.
+fn changes_metadata(
+    known: &ConsumerMemberValue,
+    request: &ConsumerGroupHeartbeatRequest,
+    caller: &Caller,
+) -> bool {
+    let is_other_client = known.client_id.as_str() != caller.client_id
+        || known.client_host.as_str() != caller.client_host
+        || known.classic.is_some();
+
+    let has_other_settings = request.instance_id.is_some() && request.instance_id != known.instance_id
+        || request.rack_id.is_some() && request.rack_id != known.rack_id
+        || request.server_assignor.is_some() && request.server_assignor != known.server_assignor
+        || request.rebalance_timeout_ms != -1 && request.rebalance_timeout_ms != known.rebalance_timeout_ms;
+
+    let has_other_regex =
+        request.subscribed_topic_regex.as_ref().is_some_and(|regex| *regex != known.subscribed_regex);
+    if is_other_client || has_other_settings || has_other_regex {
+        return true;
+    }
+
+    let Some(topics) = &request.subscribed_topic_names else { return false };
+    let mut names: Vec<_> = topics.iter().map(|topic| topic.as_str()).collect();
+    names.sort_unstable();
+    names.dedup();
+    !names.iter().copied().eq(known.subscribed_topics.iter().map(|topic| topic.as_str()))
 }

@@ -25,58 +25,93 @@ use super::{ConsumerGroup, Refusal, State, plain};
 /// becomes the epoch. The members keep their partitions, and later notice that they must rejoin.
 pub(super) fn upgrade(ctx: &Context<'_>, classic: &ClassicGroup) -> Result<NewGroup, Refusal> {
     let id = classic.id();
-    let cannot_upgrade = |why: &str| {
-        let message = format!("Cannot upgrade classic group {id} to consumer group because {why}.");
-        Refusal::new(ResponseError::GroupIdNotFound, message)
-    };
-    if !ctx.config.consumer_migration_policy.allows_upgrade() {
-        return Err(cannot_upgrade("online upgrade is disabled"));
-    }
-    if !classic.has_consumer_type() {
-        return Err(cannot_upgrade("the group does not use the consumer embedded protocol"));
-    }
-    if classic.members().len() > ctx.config.consumer_max_size {
-        return Err(cannot_upgrade("the group size exceeds the consumer group maximum size"));
-    }
     let epoch = classic.generation();
     let mut taken = BTreeSet::new();
-    let mut members = Vec::with_capacity(classic.members().len());
-    for (member_id, member) in classic.members() {
-        let value = metadata_of(classic, member)
-            .map_err(|_| cannot_upgrade("the embedded consumer protocol is malformed"))?;
-        let assignment = if member.assignment.is_empty() {
-            Assignment::default()
-        } else {
-            Assignment::decode(&member.assignment)
-                .map_err(|_| cannot_upgrade("the embedded consumer protocol is malformed"))?
-        };
-        if assignment.has_user_data {
-            return Err(cannot_upgrade(
-                "an unsupported custom assignor is in use. Please refer to the documentation or switch to a default \
-                 assignor before re-attempting the upgrade",
-            ));
-        }
-        let assigned = assigned(&assignment, epoch, &mut taken, ctx.image);
-        members.push((member_id, value, assigned));
-    }
+    let members = upgraded_members(ctx, classic, &mut taken).map_err(|why| {
+        let message = format!("Cannot upgrade classic group {id} to consumer group because {why}.");
+        Refusal::new(ResponseError::GroupIdNotFound, message)
+    })?;
+
+    // The members come first, since the hash depends on their subscriptions.
     let mut group = ConsumerGroup::new(id.clone());
-    let mut records = Vec::new();
-    for (member_id, value, _) in &members {
-        records.push(ConsumerRecord::Member((*member_id).clone(), Some(value.clone())));
+    let mut member_records = Vec::new();
+    for member in &members {
+        let record = ConsumerRecord::Member(member.id.clone(), Some(member.metadata.clone()));
+        group.apply(record.clone());
+        member_records.push(record);
     }
-    records.iter().cloned().for_each(|record| group.apply(record));
-    let updated = UpdatedGroup { group: &group, without: &[], member: None, regexes: Default::default() };
+
     // The member that joins may change no subscription. Without a hash, the group gets a new assignment all the same.
+    let updated = UpdatedGroup { group: &group, without: &[], member: None, regexes: Default::default() };
     let is_settled = classic.state() == classic::State::Stable
         && updated.subscribed_partitions(ctx.image).all(|partition| taken.contains(&partition));
     let metadata_hash = if is_settled { updated.metadata_hash(ctx.image) } else { 0 };
-    let mut more = vec![ConsumerRecord::Epoch(Some(EpochValue { epoch, metadata_hash }))];
-    for (member_id, _, assigned) in &members {
-        more.push(ConsumerRecord::Target((*member_id).clone(), Some(plain(assigned))));
+
+    let assignment_records = stable_assignment(members, EpochValue { epoch, metadata_hash });
+    for record in &assignment_records {
+        group.apply(record.clone());
     }
-    let target = TargetEpochValue { epoch, timestamp_ms: 0 };
-    more.push(ConsumerRecord::TargetEpoch(Some(target)));
-    for (member_id, _, assigned) in members {
+
+    let tombstone = GroupRecord { key: record::group_key(id), value: None };
+    let written = member_records.iter().chain(&assignment_records).map(|record| record.encode(id));
+    Ok(NewGroup { before: [tombstone].into_iter().chain(written).collect(), group })
+}
+
+/// A member of a classic group, in the terms of a consumer group.
+struct UpgradedMember {
+    id: StrBytes,
+    metadata: ConsumerMemberValue,
+    assigned: PartitionEpochs,
+}
+
+/// Converts the members, and adds their partitions to `taken`. The error says why the group cannot be upgraded.
+fn upgraded_members(
+    ctx: &Context<'_>,
+    classic: &ClassicGroup,
+    taken: &mut BTreeSet<(TopicId, i32)>,
+) -> Result<Vec<UpgradedMember>, &'static str> {
+    const MALFORMED: &str = "the embedded consumer protocol is malformed";
+    if !ctx.config.consumer_migration_policy.allows_upgrade() {
+        return Err("online upgrade is disabled");
+    }
+    if !classic.has_consumer_type() {
+        return Err("the group does not use the consumer embedded protocol");
+    }
+    if classic.members().len() > ctx.config.consumer_max_size {
+        return Err("the group size exceeds the consumer group maximum size");
+    }
+
+    let mut members = Vec::with_capacity(classic.members().len());
+    for (id, member) in classic.members() {
+        let metadata = metadata_of(classic, member).map_err(|_| MALFORMED)?;
+        let assignment = if member.assignment.is_empty() {
+            Assignment::default()
+        } else {
+            Assignment::decode(&member.assignment).map_err(|_| MALFORMED)?
+        };
+        if assignment.has_user_data {
+            return Err(
+                "an unsupported custom assignor is in use. Please refer to the documentation or switch to a default \
+                 assignor before re-attempting the upgrade",
+            );
+        }
+
+        let assigned = assigned(&assignment, classic.generation(), taken, ctx.image);
+        members.push(UpgradedMember { id: id.clone(), metadata, assigned });
+    }
+    Ok(members)
+}
+
+/// The records of an epoch in which each member's target is what it has.
+fn stable_assignment(members: Vec<UpgradedMember>, group_epoch: EpochValue) -> Vec<ConsumerRecord> {
+    let epoch = group_epoch.epoch;
+    let mut records = vec![ConsumerRecord::Epoch(Some(group_epoch))];
+    for member in &members {
+        records.push(ConsumerRecord::Target(member.id.clone(), Some(plain(&member.assigned))));
+    }
+    records.push(ConsumerRecord::TargetEpoch(Some(TargetEpochValue { epoch, timestamp_ms: 0 })));
+
+    for UpgradedMember { id, assigned, .. } in members {
         let current = CurrentValue {
             epoch,
             previous_epoch: epoch,
@@ -84,12 +119,9 @@ pub(super) fn upgrade(ctx: &Context<'_>, classic: &ClassicGroup) -> Result<NewGr
             assigned,
             pending_revocation: PartitionEpochs::new(),
         };
-        more.push(ConsumerRecord::Current(member_id.clone(), Some(current)));
+        records.push(ConsumerRecord::Current(id, Some(current)));
     }
-    more.iter().cloned().for_each(|record| group.apply(record));
-    let tombstone = GroupRecord { key: record::group_key(id), value: None };
-    let written = records.iter().chain(&more).map(|record| record.encode(id));
-    Ok(NewGroup { before: [tombstone].into_iter().chain(written).collect(), group })
+    records
 }
 
 fn metadata_of(group: &ClassicGroup, member: &classic::Member) -> Result<ConsumerMemberValue, RecordError> {
@@ -164,6 +196,7 @@ pub(super) fn downgrade(
     if !ctx.fits(ctx.step.records.iter().chain(&records)) {
         return false;
     }
+
     for member_id in group.members.keys() {
         group.cancel_timers(ctx, member_id);
     }

@@ -184,7 +184,8 @@ impl ConsumerGroup {
             }
             // The group is deleted: the caller removes it.
             ConsumerRecord::Epoch(None) => {}
-            ConsumerRecord::PartitionMetadata(there) => self.has_partition_metadata = there,
+            ConsumerRecord::PartitionMetadata(exists) => self.has_partition_metadata = exists,
+
             ConsumerRecord::Member(id, Some(value)) => {
                 self.unregister(&id);
                 if let Some(instance_id) = &value.instance_id {
@@ -201,6 +202,8 @@ impl ConsumerGroup {
                     self.release(&id, &member);
                 }
             }
+
+            // The target assignment: what the members should have.
             ConsumerRecord::TargetEpoch(value) => {
                 self.assignment_epoch = value.map_or(-1, |value| value.epoch);
                 self.assignment_ms = value.map_or(0, |value| value.timestamp_ms);
@@ -211,6 +214,8 @@ impl ConsumerGroup {
             ConsumerRecord::Target(id, None) => {
                 self.target.remove(&id);
             }
+
+            // What a member has now. `owners` follows it, so that no partition is given to two members.
             ConsumerRecord::Current(id, Some(value)) => {
                 let mut member = self.members.remove(&id).unwrap_or_default();
                 self.release(&id, &member);
@@ -228,6 +233,7 @@ impl ConsumerGroup {
                     self.members.insert(id, member);
                 }
             }
+
             ConsumerRecord::Regex(regex, Some(value)) => {
                 self.regexes.insert(regex, value);
             }

@@ -48,6 +48,7 @@ impl ConsumerGroup {
         epoch: i32,
         version: Option<i16>,
     ) -> Result<CommitCheck<'_>, ResponseError> {
+        // Clients that assign partitions themselves commit without being members.
         if epoch < 0 && self.members.is_empty() {
             return Ok(CommitCheck::All);
         }
@@ -55,12 +56,15 @@ impl ConsumerGroup {
         if version.is_none() && is_anonymous {
             return Ok(CommitCheck::All);
         }
+
         let member = self.members.get(member_id).ok_or(ResponseError::UnknownMemberId)?;
         plant!(StaleEpochAccepted => return Ok(CommitCheck::All));
         let classic = member.metadata.classic.is_some();
         if !classic && version.is_some_and(|version| version < WITH_MEMBER_EPOCH) {
             return Err(ResponseError::UnsupportedVersion);
         }
+
+        // A member in an earlier epoch may still commit for the partitions that it has had since then.
         let error = if classic { ResponseError::IllegalGeneration } else { ResponseError::StaleMemberEpoch };
         let current = &member.current;
         if epoch == current.epoch {
@@ -68,7 +72,8 @@ impl ConsumerGroup {
         } else if epoch > current.epoch {
             Err(error)
         } else {
-            let (assigned, pending) = (&current.assigned, &current.pending_revocation);
+            let assigned = &current.assigned;
+            let pending = &current.pending_revocation;
             Ok(CommitCheck::AssignedBy { epoch, assigned, pending, error })
         }
     }

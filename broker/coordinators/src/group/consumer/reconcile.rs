@@ -7,7 +7,7 @@
 //!        └──────────── others own some of it ────────> Unreleased <───────────┘
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use chronik_protocol::ids::{TopicId, TopicIdPartition};
 use kafka_protocol::error::ResponseError;
@@ -86,31 +86,16 @@ impl<F: Fn(TopicIdPartition) -> bool> Reconciling<'_, F> {
     /// The next assignment on the way to the target: partitions are revoked first, then free ones are added.
     fn advance(&self, epoch: i32) -> CurrentValue {
         let current = self.current;
-        let mut assigned = PartitionEpochs::new();
-        let mut pending_revocation = PartitionEpochs::new();
-        // A new client that replaces a static member gets the partitions in the current epoch, so that commits of the
-        // old client are rejected.
-        let has_joined = current.epoch == 0;
-        let since = |epoch| if has_joined { self.target_epoch } else { epoch };
-        for (topic, partitions) in &current.assigned {
-            let target = self.target_of(topic);
-            let is_in_target = |partition: &i32| target.is_some_and(|target| target.contains(partition));
-            let (kept, revoked): (BTreeMap<_, _>, BTreeMap<_, _>) = partitions
-                .iter()
-                .map(|(partition, epoch)| (*partition, since(*epoch)))
-                .partition(|(p, _)| is_in_target(p));
-            if !kept.is_empty() {
-                assigned.insert(*topic, kept);
-            }
-            if !revoked.is_empty() {
-                pending_revocation.insert(*topic, revoked);
-            }
-        }
+        let (mut assigned, pending_revocation) = self.kept_and_revoked();
         let previous_epoch = current.epoch;
+
+        // The member does not reach the target's epoch until it has confirmed the revocation.
         if !pending_revocation.is_empty() && self.may_own_any(&pending_revocation) {
             let state = MemberState::UnrevokedPartitions;
             return CurrentValue { epoch, previous_epoch, state, assigned, pending_revocation };
         }
+
+        // A partition that another member still owns is added only after that one has released it (invariant 19).
         let mut is_waiting = false;
         for (topic, partition) in self.target_partitions() {
             if assigned.get(&topic).is_some_and(|partitions| partitions.contains_key(&partition)) {
@@ -122,6 +107,7 @@ impl<F: Fn(TopicIdPartition) -> bool> Reconciling<'_, F> {
                 assigned.entry(topic).or_default().insert(partition, self.target_epoch);
             }
         }
+
         CurrentValue {
             epoch: self.target_epoch,
             previous_epoch,
@@ -129,6 +115,26 @@ impl<F: Fn(TopicIdPartition) -> bool> Reconciling<'_, F> {
             assigned,
             pending_revocation: PartitionEpochs::new(),
         }
+    }
+
+    /// Divides the member's partitions into those that are in its target, and those that it has to give up.
+    fn kept_and_revoked(&self) -> (PartitionEpochs, PartitionEpochs) {
+        // A new client that replaces a static member gets the partitions in the current epoch, so that commits of the
+        // old client are rejected.
+        let has_joined = self.current.epoch == 0;
+
+        let mut kept = PartitionEpochs::new();
+        let mut revoked = PartitionEpochs::new();
+        for (topic, partitions) in &self.current.assigned {
+            let target = self.target_of(topic);
+            for (partition, epoch) in partitions {
+                let since_epoch = if has_joined { self.target_epoch } else { *epoch };
+                let is_in_target = target.is_some_and(|target| target.contains(partition));
+                let side = if is_in_target { &mut kept } else { &mut revoked };
+                side.entry(*topic).or_default().insert(*partition, since_epoch);
+            }
+        }
+        (kept, revoked)
     }
 
     /// Topics that the member is no longer subscribed to are ignored, since the target may be older than the

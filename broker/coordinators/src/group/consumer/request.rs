@@ -27,25 +27,8 @@ pub(super) fn check(
     check_not_blank(Some(&request.group_id.0), "GroupId")?;
     check_not_blank(request.instance_id.as_ref(), "InstanceId")?;
     check_not_blank(request.rack_id.as_ref(), "RackId")?;
-    if epoch == 0 {
-        if request.rebalance_timeout_ms == -1 {
-            return Err(invalid("RebalanceTimeoutMs must be provided in first request."));
-        }
-        if request.topic_partitions.as_ref().is_none_or(|partitions| !partitions.is_empty()) {
-            return Err(invalid("TopicPartitions must be empty when (re-)joining."));
-        }
-        if request.subscribed_topic_names.is_none() && request.subscribed_topic_regex.is_none() {
-            let message =
-                "Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining.";
-            return Err(invalid(message));
-        }
-    } else if epoch == STATIC_LEAVE_EPOCH {
-        if request.instance_id.is_none() {
-            return Err(invalid("InstanceId can't be null."));
-        }
-    } else if epoch < STATIC_LEAVE_EPOCH {
-        return Err(invalid("MemberEpoch is invalid."));
-    }
+    check_fields_for_epoch(request)?;
+
     if let Some(assignor) = &request.server_assignor {
         let supported: Vec<_> = config.consumer_assignors.iter().map(|assignor| assignor.name()).collect();
         if !supported.contains(&assignor.as_str()) {
@@ -56,7 +39,25 @@ pub(super) fn check(
             return Err(Refusal::new(ResponseError::UnsupportedAssignor, message));
         }
     }
+
     if is_writable(request) { Ok(()) } else { Err(invalid("The request has a string that is too long.")) }
+}
+
+/// A member that joins, or leaves as a static one, has to send more than others.
+fn check_fields_for_epoch(request: &ConsumerGroupHeartbeatRequest) -> Result<(), Refusal> {
+    let why = match request.member_epoch {
+        0 if request.rebalance_timeout_ms == -1 => "RebalanceTimeoutMs must be provided in first request.",
+        0 if request.topic_partitions.as_ref().is_none_or(|partitions| !partitions.is_empty()) => {
+            "TopicPartitions must be empty when (re-)joining."
+        }
+        0 if request.subscribed_topic_names.is_none() && request.subscribed_topic_regex.is_none() => {
+            "Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining."
+        }
+        STATIC_LEAVE_EPOCH if request.instance_id.is_none() => "InstanceId can't be null.",
+        ..STATIC_LEAVE_EPOCH => "MemberEpoch is invalid.",
+        _ => return Ok(()),
+    };
+    Err(invalid(why))
 }
 
 fn invalid(message: &str) -> Refusal {

@@ -53,7 +53,8 @@ pub(super) fn assign(
 ) -> Target<'static> {
     let group = updated.group;
     let mut topics: BTreeMap<TopicId, i32> = BTreeMap::new();
-    let subscribers = updated.members().map(|(id, member)| {
+    let mut subscribers = Vec::new();
+    for (id, member) in updated.members() {
         let subscribed = topic_ids_of(member, &updated.regexes, image);
         for topic in &subscribed {
             if !topics.contains_key(topic)
@@ -64,11 +65,12 @@ pub(super) fn assign(
         }
         let instance_id = member.instance_id.as_ref();
         let current = group.target_partitions(id, instance_id);
-        Subscriber { id, instance_id, topics: subscribed, current }
-    });
-    let subscribers: Vec<_> = subscribers.collect();
+        subscribers.push(Subscriber { id, instance_id, topics: subscribed, current });
+    }
+
     let problem = Problem { subscribers, topics };
     let assignments = problem.solve(updated.preferred_assignor(assignors));
+
     let mut target = Target { epoch, partitions: Cow::Owned(Partitions::new()) };
     for (subscriber, assignment) in problem.subscribers.iter().zip(assignments) {
         if updated.member.is_some_and(|(id, _)| id == subscriber.id) {

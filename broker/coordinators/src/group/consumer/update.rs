@@ -68,14 +68,17 @@ pub(super) struct UpdateResult {
 }
 
 impl<'a> GroupUpdate<'a, '_> {
+    /// Computes the records for a member's heartbeat or join. The group changes only with [`commit_update`].
     pub fn run(mut self, update: MemberUpdate<'a>, mode: TargetMode) -> Result<UpdateResult, Refusal> {
         let MemberUpdate { member, replaced, metadata: changed } = update;
-        let new = replaced.is_none() && !self.group.members.contains_key(self.member_id);
+        let is_new = replaced.is_none() && !self.group.members.contains_key(self.member_id);
         let metadata = changed.as_ref().unwrap_or(&member.metadata);
-        if new || changed.is_some() {
+        if is_new || changed.is_some() {
             self.records.push(ConsumerRecord::Member(self.member_id.clone(), Some(metadata.clone())));
         }
-        let (regexes, matched, rematched) =
+
+        // The group gets a new epoch if the topics that it reads have changed.
+        let MatchedRegexes { regexes, matched, rematched } =
             self.match_regexes(&member.metadata, metadata, replaced.is_some())?;
         let resubscribed = metadata.subscribed_topics != member.metadata.subscribed_topics
             || metadata.subscribed_regex != member.metadata.subscribed_regex;
@@ -84,6 +87,7 @@ impl<'a> GroupUpdate<'a, '_> {
         let updated = UpdatedGroup { group: self.group, without: &without, member: updated_member, regexes };
         let refreshed = self.refresh_epoch(&updated, resubscribed || rematched);
         let epoch = refreshed.unwrap_or(self.group.epoch);
+
         let mut result = UpdateResult {
             records: Vec::new(),
             moved: false,
@@ -92,6 +96,8 @@ impl<'a> GroupUpdate<'a, '_> {
             matched,
             refreshed: refreshed.is_some(),
         };
+
+        // Then the member takes its next step towards the target assignment.
         if mode == TargetMode::Refresh || !resubscribed {
             let target = self.target(&updated, epoch, metadata, mode);
             if let Some(next) = self.reconcile(&updated, &member, metadata, &target, resubscribed)? {
@@ -100,6 +106,7 @@ impl<'a> GroupUpdate<'a, '_> {
                 self.records.push(ConsumerRecord::Current(self.member_id.clone(), Some(next)));
             }
         }
+
         result.records = self.records;
         Ok(result)
     }
@@ -130,21 +137,23 @@ impl<'a> GroupUpdate<'a, '_> {
         reconciling.step()
     }
 
-    /// Evaluates regular expressions if that is due. Returns all resolved expressions, the metadata they were matched
-    /// with, and whether any result has changed. Kafka does this asynchronously, and the group gets its new epoch
+    /// Evaluates regular expressions if that is due. Kafka does this asynchronously, and the group gets its new epoch
     /// afterwards; here it is done synchronously.
     fn match_regexes(
         &mut self,
         before: &ConsumerMemberValue,
         after: &ConsumerMemberValue,
         replaced: bool,
-    ) -> Result<(Cow<'a, Regexes>, Option<Matched>, bool), Refusal> {
+    ) -> Result<MatchedRegexes<'a>, Refusal> {
         let group = self.group;
         let mut regexes = Cow::Borrowed(&group.regexes);
         let mut subscribers = Cow::Borrowed(&group.regex_subscribers);
-        let (old, new) = (&before.subscribed_regex, &after.subscribed_regex);
+        let old = &before.subscribed_regex;
+        let new = &after.subscribed_regex;
+
         // A member that is not in the group yet is counted with the id of the one that it replaces.
         let counted = replaced || group.members.contains_key(self.member_id);
+        // An expression is removed with its last subscriber, and checked with its first.
         if counted && old != new && subscribers.get(old).is_some_and(|count| *count <= 1) {
             subscribers.to_mut().remove(old);
             if regexes.contains_key(old) {
@@ -157,15 +166,18 @@ impl<'a> GroupUpdate<'a, '_> {
             subscribers.to_mut().insert(new.clone(), 1);
         }
         if subscribers.is_empty() {
-            return Ok((regexes, None, false));
+            return Ok(MatchedRegexes { regexes, matched: None, rematched: false });
         }
-        let (now_ms, steady_ms) = (self.ctx.now_ms, self.ctx.now.steady_ms);
+
+        // A new expression is matched at once. The others are matched again after a change of the metadata, or when they are old.
+        let steady_ms = self.ctx.now.steady_ms;
         let version = self.ctx.image.offset();
         let is_due = group.regexes_matched.is_none_or(|last| {
             let refresh_ms = i64::from(self.ctx.config.consumer_regex_refresh_interval_ms);
             let age_ms = steady_ms.saturating_sub(last.at_ms);
             age_ms > MATCHING_INTERVAL_MIN_MS && (last.version != version || age_ms > refresh_ms)
         });
+
         let mut rematched = false;
         for regex in subscribers.keys() {
             let known = regexes.get(regex);
@@ -176,12 +188,13 @@ impl<'a> GroupUpdate<'a, '_> {
             if known.is_some_and(|known| known.topics == topics) {
                 continue;
             }
-            let value = RegexValue { topics, version: version as i64, timestamp_ms: now_ms };
+            let value = RegexValue { topics, version: version as i64, timestamp_ms: self.ctx.now_ms };
             self.records.push(ConsumerRecord::Regex(regex.clone(), Some(value.clone())));
             regexes.to_mut().insert(regex.clone(), value);
             rematched = true;
         }
-        Ok((regexes, is_due.then_some(Matched { version, at_ms: steady_ms }), rematched))
+        let matched = is_due.then_some(Matched { version, at_ms: steady_ms });
+        Ok(MatchedRegexes { regexes, matched, rematched })
     }
 
     /// Gives the group a new epoch if `reason` is set or the topics have changed. `None` if neither had to be
@@ -231,6 +244,16 @@ impl<'a> GroupUpdate<'a, '_> {
     }
 }
 
+/// The regular expressions of a group after an update.
+struct MatchedRegexes<'a> {
+    /// All expressions, with their topics.
+    regexes: Cow<'a, Regexes>,
+    /// Set if all of them were matched again.
+    matched: Option<Matched>,
+    /// Whether the topics of any expression have changed.
+    rematched: bool,
+}
+
 /// Writes and applies the changes. If the records exceed the size limit, nothing is changed.
 pub(super) fn commit_update<'g>(
     ctx: &mut Context<'_>,
@@ -245,6 +268,8 @@ pub(super) fn commit_update<'g>(
         let message = "The group's records exceed the maximum size of a record batch.";
         return Err(Refusal::new(ResponseError::UnknownServerError, message));
     }
+
+    // A new consumer group takes the place of a classic one with its id.
     if let Some(NewGroup { group, before }) = new_group {
         if let Some(Group::Classic(classic)) = groups.remove(id) {
             classic.close(ctx);
@@ -253,6 +278,7 @@ pub(super) fn commit_update<'g>(
         groups.insert(own(id), Group::Consumer(group));
         ctx.step.records.extend(before);
     }
+
     let Some(Group::Consumer(group)) = groups.get_mut(id) else { return Err(not_found(id)) };
     if result.matched.is_some() {
         group.regexes_matched = result.matched;
@@ -262,6 +288,7 @@ pub(super) fn commit_update<'g>(
     }
     ctx.step.records.extend(records);
     group.apply_all(ctx, result.records);
+
     let member = group.member(member_id)?;
     group.renew_session(ctx, member_id, member);
     if result.moved {

@@ -22,7 +22,8 @@ pub(super) struct UpdatedGroup<'a> {
 
 impl<'a> UpdatedGroup<'a> {
     pub fn members(&self) -> impl Iterator<Item = (&'a StrBytes, &'a ConsumerMemberValue)> {
-        let (without, changed) = (self.without, self.member);
+        let without = self.without;
+        let changed = self.member;
         let stay = self.group.members.iter().filter(move |(id, _)| {
             !without.contains(id) && changed.is_none_or(|(changed, _)| changed != *id)
         });

@@ -103,6 +103,7 @@ pub(in super::super) fn commit_in_transaction(
         expire_timestamp_ms: None,
         topics: &topics,
     };
+
     // Older producers know neither error (KIP-1319): they would give up instead of aborting their transaction.
     let checked = check_transactional_commit(ctx, groups, request, &topics).map_err(|e| match e {
         ResponseError::GroupIdNotFound | ResponseError::StaleMemberEpoch if version < 6 => {
@@ -111,9 +112,12 @@ pub(in super::super) fn commit_in_transaction(
         e => e,
     });
     let stored = checked.and_then(|()| commit.store(ctx, groups, offsets));
+
+    // The records are written as a batch of the producer's transaction.
     if !ctx.step.records.is_empty() {
         ctx.step.producer = Some((producer, ProducerEpoch(request.producer_epoch)));
     }
+
     let answer = commit.answer(ctx, stored.err()).into_iter().map(transactional);
     TxnOffsetCommitResponse::default().with_topics(answer.collect())
 }
@@ -127,7 +131,8 @@ fn check_transactional_commit(
     if request.group_id.is_empty() || !record::writable(&request.group_id) {
         return Err(ResponseError::InvalidGroupId);
     }
-    let (generation, instance_id) = (request.generation_id, request.group_instance_id.as_ref());
+    let generation = request.generation_id;
+    let instance_id = request.group_instance_id.as_ref();
     match groups.get(&request.group_id.0) {
         Some(Group::Classic(group)) => group.txn_offset_commit(&request.member_id, instance_id, generation),
         Some(Group::Consumer(group)) => {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::OffsetCommitRequest;
-use kafka_protocol::messages::offset_commit_request::OffsetCommitRequestPartition;
 
 use super::super::Groups;
 use super::super::context::Context;
@@ -24,7 +23,11 @@ pub(in super::super) fn copied(ctx: &Context<'_>, offsets: &Offsets, link: &str)
     let mut found = GroupPartitions::new();
     for (group, topic, partition, Committed { value, .. }) in offsets.committed.iter() {
         if value.leader_epoch == COPIED
-            && ctx.image.topic(topic).and_then(|topic| topic.active_link()).is_some_and(|it| it.link == link)
+            && ctx
+                .image
+                .topic(topic)
+                .and_then(|topic| topic.active_link())
+                .is_some_and(|linked| linked.link == link)
         {
             found.entry(group.to_string()).or_default().entry(topic.to_string()).or_default().push(partition);
         }
@@ -47,39 +50,53 @@ pub(in super::super) fn copy(
     if groups.get(id).is_some_and(|group| !group.is_empty()) {
         return Err(ResponseError::NonEmptyGroup);
     }
-    let (renew_before_ms, mut has_own) =
-        (ctx.now_ms.saturating_sub(ctx.config.offsets_retention_ms / 2), false);
-    let mut is_needed = |new: &OffsetCommitRequestPartition, Committed { value: old, .. }: &Committed| {
-        has_own |= old.leader_epoch != COPIED;
-        old.leader_epoch == COPIED
-            && (new.committed_offset != old.offset
-                || old.commit_timestamp_ms < renew_before_ms
-                || new.committed_metadata.as_ref() != Some(&old.metadata))
-    };
+
+    let has_own_offsets = keep_changes(ctx, offsets, &mut request);
+    let response = commit(ctx, groups, offsets, &request, VERSION);
+
+    let mut codes = response.topics.iter().flat_map(|topic| &topic.partitions).map(|p| p.error_code);
+    match codes.find_map(ResponseError::try_from_code) {
+        Some(error) => Err(error),
+        None if has_own_offsets => Err(ResponseError::NonEmptyGroup),
+        None => Ok(()),
+    }
+}
+
+/// Reduces the request to the offsets that have to be committed, and carries out its deletions. Returns whether it has
+/// named offsets that were committed here.
+fn keep_changes(ctx: &mut Context<'_>, offsets: &mut Offsets, request: &mut OffsetCommitRequest) -> bool {
+    let id = &request.group_id.0;
     request
         .topics
         .retain(|topic| ctx.image.topic(&topic.name).is_some_and(|topic| topic.active_link().is_some()));
-    request.topics.retain_mut(|topic| {
+
+    // An offset that stays the same is committed again before it would expire.
+    let renew_before_ms = ctx.now_ms.saturating_sub(ctx.config.offsets_retention_ms / 2);
+    let mut has_own_offsets = false;
+    for topic in &mut request.topics {
         let name = &topic.name.0;
         topic.partitions.retain_mut(|new| {
             new.committed_leader_epoch = COPIED;
-            let old = offsets.committed.get(id, name, new.partition_index);
-            if new.committed_offset >= 0 {
-                return old.is_none_or(|old| is_needed(new, old));
+            let is_deletion = new.committed_offset < 0;
+            let Some(Committed { value: old, .. }) = offsets.committed.get(id, name, new.partition_index)
+            else {
+                return !is_deletion;
+            };
+            if old.leader_epoch != COPIED {
+                has_own_offsets = true;
+                return false;
             }
-            if old.is_some_and(|old| is_needed(new, old))
-                && !offsets.is_pending(id, name, new.partition_index)
-            {
+
+            let is_outdated = new.committed_offset != old.offset
+                || old.commit_timestamp_ms < renew_before_ms
+                || new.committed_metadata.as_ref() != Some(&old.metadata);
+            if is_deletion && is_outdated && !offsets.is_pending(id, name, new.partition_index) {
                 offsets.delete(ctx, id, [(name.clone(), new.partition_index)]);
             }
-            false
+            is_outdated && !is_deletion
         });
-        !topic.partitions.is_empty()
-    });
-    let response = commit(ctx, groups, offsets, &request, VERSION);
-    let mut codes = response.topics.iter().flat_map(|topic| &topic.partitions).map(|p| p.error_code);
-    codes
-        .find_map(ResponseError::try_from_code)
-        .or(has_own.then_some(ResponseError::NonEmptyGroup))
-        .map_or(Ok(()), Err)
+    }
+
+    request.topics.retain(|topic| !topic.partitions.is_empty());
+    has_own_offsets
 }

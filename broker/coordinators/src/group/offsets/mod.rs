@@ -122,18 +122,24 @@ impl Offsets {
             let Some(topic_id) = value.topic_id else { return };
             let end = image.tier().restored_end(TopicIdPartition { topic_id, partition }, later_restores);
             if value.offset > end {
-                (value.offset, value.leader_epoch) = (end, value.leader_epoch.min(-1));
+                value.offset = end;
+                value.leader_epoch = value.leader_epoch.min(-1);
                 amended.insert(*order);
             }
         };
-        self.committed.values_mut().for_each(|(partition, committed)| clamp(partition, committed));
+
+        for (partition, committed) in self.committed.values_mut() {
+            clamp(partition, committed);
+        }
         for (partition, pending) in self.pending.values_mut() {
-            pending.values_mut().for_each(|committed| clamp(partition, committed));
+            for committed in pending.values_mut() {
+                clamp(partition, committed);
+            }
         }
     }
 
-    /// Writes the offsets again that were clamped, or loaded without a topic id. A later coordinator would take these for the offsets
-    /// of any topic of that name.
+    /// Writes the offsets again that were clamped, or loaded without a topic id. A later coordinator would take these
+    /// for the offsets of any topic of that name.
     pub fn store_amended(&mut self, ctx: &mut Context<'_>) {
         let amended = std::mem::take(&mut self.amended);
         for (group, topic, partition, Committed { value, order }) in self.committed.iter() {

@@ -30,34 +30,32 @@ pub(in super::super) fn fetch(
         let failed = OffsetFetchResponseGroup::default().with_group_id(request.group_id.clone());
         return failed.with_error_code(error.code());
     }
+
     let known = groups.get(id).and_then(|_| offsets.of(id));
-    let fetched = |topic: &StrBytes, index: i32, committed: Option<&Committed>| {
+    let answer = |topic: &StrBytes, index: i32, committed: Option<&Committed>| {
         if stable && offsets.is_pending(id, topic, index) {
             fetched(index, None).with_error_code(ResponseError::UnstableOffsetCommit.code())
         } else {
             fetched(index, committed)
         }
     };
-    let topics: Vec<_> = match (&request.topics, known) {
-        (Some(topics), _) => {
-            let asked = topics.iter().map(|topic| {
-                let of_topic = known.and_then(|topics| topics.get(&topic.name.0));
-                let partitions = topic.partition_indexes.iter();
-                let found = partitions
-                    .map(|index| fetched(&topic.name.0, *index, of_topic.and_then(|of| of.get(index))));
-                topic_response(topic.name.clone(), found.collect()).with_topic_id(topic.topic_id)
-            });
-            asked.collect()
+
+    let mut topics = Vec::new();
+    if let Some(requested) = &request.topics {
+        for topic in requested {
+            let of_topic = known.and_then(|topics| topics.get(&topic.name.0));
+            let committed = |index: &i32| of_topic.and_then(|partitions| partitions.get(index));
+            let found =
+                topic.partition_indexes.iter().map(|index| answer(&topic.name.0, *index, committed(index)));
+            topics.push(topic_response(topic.name.clone(), found.collect()).with_topic_id(topic.topic_id));
         }
-        (None, Some(topics)) => {
-            let all = topics.iter().map(|(name, partitions)| {
-                let found = partitions.iter().map(|(index, value)| fetched(name, *index, Some(value)));
-                topic_response(TopicName(name.clone()), found.collect())
-            });
-            all.collect()
+    } else {
+        // A request without a list of topics asks for all offsets of the group.
+        for (name, partitions) in known.into_iter().flatten() {
+            let found = partitions.iter().map(|(index, committed)| answer(name, *index, Some(committed)));
+            topics.push(topic_response(TopicName(name.clone()), found.collect()));
         }
-        (None, None) => Vec::new(),
-    };
+    }
     OffsetFetchResponseGroup::default().with_group_id(request.group_id.clone()).with_topics(topics)
 }
 
@@ -101,6 +99,8 @@ pub(in super::super) fn delete(
         Ok(group) => group,
         Err(error) => return OffsetDeleteResponse::default().with_error_code(error.code()),
     };
+
+    // The offsets of topics that the group still reads are kept.
     let mut deleted = Vec::new();
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
@@ -118,6 +118,7 @@ pub(in super::super) fn delete(
         let answer = OffsetDeleteResponseTopic::default().with_name(topic.name.clone());
         topics.push(answer.with_partitions(partitions));
     }
+
     offsets.delete(ctx, id, deleted);
     OffsetDeleteResponse::default().with_topics(topics)
 }

@@ -16,7 +16,9 @@ pub(super) const GROUP_KEY: i16 = 11;
 pub(in super::super) fn share_key(group: &str, member: Option<&str>) -> Bytes {
     let mut writer = Writer::new(if member.is_some() { MEMBER_KEY } else { GROUP_KEY });
     writer.string(group);
-    member.into_iter().for_each(|member| writer.string(member));
+    if let Some(member) = member {
+        writer.string(member);
+    }
     writer.finish()
 }
 
@@ -35,7 +37,9 @@ impl ShareMemberValue {
         writer.compact_string(&self.client_id);
         writer.compact_string(&self.client_host);
         writer.compact_array(self.topics.len());
-        self.topics.iter().for_each(|topic| writer.compact_string(topic));
+        for topic in &self.topics {
+            writer.compact_string(topic);
+        }
         writer.tagged(&[]);
         writer.finish()
     }
@@ -43,7 +47,9 @@ impl ShareMemberValue {
     pub fn decode(bytes: &[u8]) -> Result<ShareMemberValue, RecordError> {
         let mut reader = Reader::new(bytes);
         reader.version("a member of a share group", 0..=0, 0)?;
-        let (rack, client_id, client_host) = (reader.string_or_null()?, reader.string()?, reader.string()?);
+        let rack = reader.string_or_null()?;
+        let client_id = reader.string()?;
+        let client_host = reader.string()?;
         let topics = (0..reader.array()?).map(|_| reader.string()).collect::<Result<_, _>>()?;
         Ok(ShareMemberValue { rack, client_id, client_host, topics })
     }

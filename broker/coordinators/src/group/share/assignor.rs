@@ -9,27 +9,23 @@ use super::Member;
 
 /// Gives each partition at least one member, and each member at least one partition of each of its topics.
 pub(super) fn assign(image: &MetadataImage, members: &mut BTreeMap<StrBytes, Member>) {
-    let mut members = Vec::from_iter(members.values_mut());
+    let mut members: Vec<&mut Member> = members.values_mut().collect();
     let mut subscribers = BTreeMap::<StrBytes, Vec<usize>>::new();
     for (index, member) in members.iter_mut().enumerate() {
         member.target.clear();
-        member
-            .metadata
-            .topics
-            .iter()
-            .for_each(|topic| subscribers.entry(topic.clone()).or_default().push(index));
+        for topic in &member.metadata.topics {
+            subscribers.entry(topic.clone()).or_default().push(index);
+        }
     }
+
     // Continues from topic to topic, so that the first members do not get the remainder of each.
     let mut turn = 0;
     for (name, subscribers) in subscribers {
         let Some(topic) = image.topic(&name) else { continue };
         let count = topic.partitions.len();
         for partition in (0..).take(count).cycle().take(count.max(subscribers.len())) {
-            members[subscribers[turn % subscribers.len()]]
-                .target
-                .entry(topic.id)
-                .or_default()
-                .insert(partition);
+            let member = &mut members[subscribers[turn % subscribers.len()]];
+            member.target.entry(topic.id).or_default().insert(partition);
             turn += 1;
         }
     }

@@ -12,7 +12,7 @@ use super::super::consumer::Refusal;
 use super::super::context::{Context, own};
 use super::super::record::{ShareMemberValue, share_key, writable};
 use super::super::{Caller, Group, GroupRecord, Groups};
-use super::{ShareGroup, assignor, find, is_free};
+use super::{Member, ShareGroup, assignor, find, is_free};
 
 const JOIN: i32 = 0;
 const LEAVE: i32 = -1;
@@ -59,6 +59,7 @@ fn check(request: &ShareGroupHeartbeatRequest) -> Result<(), Refusal> {
 }
 
 impl ShareGroup {
+    /// Lets a member join, stay or leave. Also returns the topics that are assigned to it.
     fn heartbeat(
         &mut self,
         ctx: &mut Context<'_>,
@@ -72,6 +73,8 @@ impl ShareGroup {
             self.remove_member(ctx, &member_id);
             return Ok((response.with_member_epoch(LEAVE), Vec::new()));
         }
+
+        // The topics are hashed again only after a change of the metadata.
         let is_changed = self.update_member(ctx, request, caller)?;
         let may_have_other_topics = self.checked_at.replace(ctx.image.offset()) != Some(ctx.image.offset());
         if is_changed
@@ -80,6 +83,7 @@ impl ShareGroup {
         {
             self.raise_epoch(ctx);
         }
+
         let mut interval_ms = number(ctx.image, &self.id, "share.heartbeat.interval.ms");
         if self.assignment_epoch < self.stored.epoch {
             let pause_ms = i64::from(number(ctx.image, &self.id, "share.assignment.interval.ms"));
@@ -91,7 +95,19 @@ impl ShareGroup {
         }
         self.renew_session(ctx, &member_id);
 
-        let (epoch, member) = (self.assignment_epoch, self.members.entry(member_id).or_default());
+        let epoch = self.assignment_epoch;
+        let member = self.members.entry(member_id).or_default();
+        let assignment = Self::move_to_target(member, epoch, request);
+        let response = response.with_member_epoch(epoch).with_heartbeat_interval_ms(interval_ms);
+        Ok((response.with_assignment(assignment), member.target.keys().copied().collect()))
+    }
+
+    /// Gives a member its target at once, since shared partitions need no revocation. Returns it if the member may not know it.
+    fn move_to_target(
+        member: &mut Member,
+        epoch: i32,
+        request: &ShareGroupHeartbeatRequest,
+    ) -> Option<Assignment> {
         let is_known = member.current.as_ref().is_some_and(|(_, partitions)| *partitions == member.target);
         let has_current_epoch =
             member.current.as_ref().is_some_and(|(epoch, _)| *epoch == request.member_epoch);
@@ -99,23 +115,23 @@ impl ShareGroup {
             member.previous_epoch = request.member_epoch;
         }
         member.current = Some((epoch, member.target.clone()));
-        let assignment =
-            (!is_known || !has_current_epoch || request.subscribed_topic_names.is_some()).then(|| {
-                let topics = member.target.iter().map(|(id, partitions)| {
-                    TopicPartitions::default()
-                        .with_topic_id(id.0)
-                        .with_partitions(partitions.iter().copied().collect())
-                });
-                Assignment::default().with_topic_partitions(topics.collect())
-            });
-        let response = response.with_member_epoch(epoch).with_heartbeat_interval_ms(interval_ms);
-        Ok((response.with_assignment(assignment), member.target.keys().copied().collect()))
+
+        if is_known && has_current_epoch && request.subscribed_topic_names.is_none() {
+            return None;
+        }
+        let topics = member.target.iter().map(|(id, partitions)| {
+            TopicPartitions::default()
+                .with_topic_id(id.0)
+                .with_partitions(partitions.iter().copied().collect())
+        });
+        Some(Assignment::default().with_topic_partitions(topics.collect()))
     }
 
     /// Checks `group.share.max.size` for a new member. A known member must send its current epoch, or the previous one
     /// if responses were lost.
     fn admit(&self, ctx: &Context<'_>, request: &ShareGroupHeartbeatRequest) -> Result<(), Refusal> {
-        let (id, epoch) = (&request.member_id, request.member_epoch);
+        let id = &request.member_id;
+        let epoch = request.member_epoch;
         let max: usize = setting!("group.share.max.size").value(ctx.image).parse().unwrap_or_default();
         let Some(member) = self.members.get(id) else {
             return match epoch {
@@ -133,12 +149,16 @@ impl ShareGroup {
                 )),
             };
         };
+
         let is_valid = match &member.current {
             Some((current, _)) => [JOIN, LEAVE, *current, member.previous_epoch].contains(&epoch),
             None => epoch <= self.stored.epoch,
         };
-        let why = || format!("The member epoch {epoch} is not the current one. The member must rejoin.");
-        is_valid.then_some(()).ok_or_else(|| Refusal::new(ResponseError::FencedMemberEpoch, why()))
+        if !is_valid {
+            let why = format!("The member epoch {epoch} is not the current one. The member must rejoin.");
+            return Err(Refusal::new(ResponseError::FencedMemberEpoch, why));
+        }
+        Ok(())
     }
 
     /// Stores what the request says about its member. Returns whether its subscription has changed.
@@ -160,12 +180,14 @@ impl ShareGroup {
         if old == Some(&new) {
             return Ok(false);
         }
+
         let record =
             GroupRecord { key: share_key(&self.id, Some(&request.member_id)), value: Some(new.encode()) };
         if !ctx.fits([&record]) {
             return Err(Refusal::new(ResponseError::InvalidRequest, "The subscription is too large."));
         }
         ctx.step.records.push(record);
+
         let is_changed = old.is_none_or(|old| old.topics != new.topics);
         self.members.entry(own(&request.member_id)).or_default().metadata = new;
         Ok(is_changed)

@@ -83,7 +83,9 @@ impl ShareGroup {
 
     /// The sessions of all members start again.
     pub fn loaded(&mut self, ctx: &mut Context<'_>) {
-        self.members.keys().for_each(|member| self.renew_session(ctx, member));
+        for member in self.members.keys() {
+            self.renew_session(ctx, member);
+        }
         self.assign(ctx);
         self.assigned_ms = None;
     }
@@ -109,7 +111,8 @@ impl ShareGroup {
 
     fn assign(&mut self, ctx: &Context<'_>) {
         assignor::assign(ctx.image, &mut self.members);
-        (self.assignment_epoch, self.assigned_ms) = (self.stored.epoch, Some(ctx.now.steady_ms));
+        self.assignment_epoch = self.stored.epoch;
+        self.assigned_ms = Some(ctx.now.steady_ms);
     }
 }
 
@@ -191,23 +194,9 @@ pub(super) fn describe(ctx: &Context<'_>, groups: &mut Groups, id: GroupId) -> D
                 .with_error_message(message);
         }
     };
-    let members = group.members.iter().map(|(id, member)| {
-        let current = member.current.as_ref().map(|(epoch, partitions)| (*epoch, partitions));
-        let (epoch, partitions) = current.unwrap_or((group.assignment_epoch, &member.target));
-        let topics = partitions.iter().filter_map(|(id, partitions)| {
-            let name = TopicName(StrBytes::from_string(ctx.image.topic_by_id(*id)?.name.to_string()));
-            let topic = TopicPartitions::default().with_topic_id(id.0).with_topic_name(name);
-            Some(topic.with_partitions(partitions.iter().copied().collect()))
-        });
-        DescribedMember::default()
-            .with_member_id(id.clone())
-            .with_rack_id(member.metadata.rack.clone())
-            .with_member_epoch(epoch)
-            .with_client_id(member.metadata.client_id.clone())
-            .with_client_host(member.metadata.client_host.clone())
-            .with_subscribed_topic_names(member.metadata.topics.iter().cloned().map(TopicName).collect())
-            .with_assignment(Assignment::default().with_topic_partitions(topics.collect()))
-    });
+
+    let members = group.members.iter().map(|(id, member)| describe_member(ctx, group, id, member));
+
     DescribedGroup::default()
         .with_group_state(StrBytes::from_static_str(group.state()))
         .with_group_epoch(group.stored.epoch)
@@ -215,4 +204,26 @@ pub(super) fn describe(ctx: &Context<'_>, groups: &mut Groups, id: GroupId) -> D
         .with_assignor_name(StrBytes::from_static_str("simple"))
         .with_members(members.collect())
         .with_group_id(id)
+}
+
+fn describe_member(ctx: &Context<'_>, group: &ShareGroup, id: &StrBytes, member: &Member) -> DescribedMember {
+    // A member that has had no response since the group was loaded is shown with its target.
+    let (epoch, assigned) = match &member.current {
+        Some((epoch, assigned)) => (*epoch, assigned),
+        None => (group.assignment_epoch, &member.target),
+    };
+    let topics = assigned.iter().filter_map(|(id, partitions)| {
+        let name = TopicName(StrBytes::from_string(ctx.image.topic_by_id(*id)?.name.to_string()));
+        let topic = TopicPartitions::default().with_topic_id(id.0).with_topic_name(name);
+        Some(topic.with_partitions(partitions.iter().copied().collect()))
+    });
+
+    DescribedMember::default()
+        .with_member_id(id.clone())
+        .with_rack_id(member.metadata.rack.clone())
+        .with_member_epoch(epoch)
+        .with_client_id(member.metadata.client_id.clone())
+        .with_client_host(member.metadata.client_host.clone())
+        .with_subscribed_topic_names(member.metadata.topics.iter().cloned().map(TopicName).collect())
+        .with_assignment(Assignment::default().with_topic_partitions(topics.collect()))
 }

@@ -51,7 +51,8 @@ impl Balancer {
         let subscribers = |topic: &TopicId| self.subscribers.get(topic).map_or(0, Vec::len) as i64;
         let mut topics: Vec<_> = problem.topics.iter().map(|(topic, count)| (*topic, *count)).collect();
         topics.sort_by(|(a, a_count), (b, b_count)| {
-            let (a_subscribers, b_subscribers) = (subscribers(a), subscribers(b));
+            let a_subscribers = subscribers(a);
+            let b_subscribers = subscribers(b);
             let by_share = (i64::from(*b_count) * a_subscribers).cmp(&(i64::from(*a_count) * b_subscribers));
             by_share.then(a_subscribers.cmp(&b_subscribers)).then(a.cmp(b))
         });
@@ -87,6 +88,8 @@ impl Balancer {
             .copied()
             .filter(|(_, place)| self.assignments[*place].contains_key(&topic))
             .collect();
+
+        // Both sets are ordered by the members' numbers of partitions, so each move sorts its two members in again.
         let mut moved = 0;
         while let (Some((least, taker)), Some((most, giver))) =
             (takers.first().copied(), givers.last().copied())

@@ -2,13 +2,14 @@
 //! otherwise members keep their partitions.
 
 use super::super::super::record::Partitions;
-use super::{Problem, partitions_of};
+use super::{Partition, Problem, partitions_of};
 
 pub(super) fn assign(problem: &Problem<'_>) -> Vec<Partitions> {
     let members = problem.subscribers.len();
     if members == 0 {
         return Vec::new();
     }
+
     let all = problem
         .topics
         .iter()
@@ -16,21 +17,9 @@ pub(super) fn assign(problem: &Problem<'_>) -> Vec<Partitions> {
     let total = all.clone().count();
     let (mut assignments, taken) = problem.kept();
     let mut free: Vec<_> = all.filter(|partition| !taken.contains(partition)).collect();
-    let (least, mut extra) = (total / members, total % members);
-    let mut quotas = vec![least; members];
-    // Members that already have one more keep it, as long as there are extra partitions.
-    for (quota, _) in
-        quotas.iter_mut().zip(&assignments).filter(|(_, assignment)| assignment.len() > least).take(extra)
-    {
-        *quota += 1;
-    }
-    extra -= quotas.iter().filter(|quota| **quota > least).count();
-    for quota in &mut quotas {
-        if extra > 0 && *quota == least {
-            extra -= 1;
-            *quota += 1;
-        }
-    }
+    let quotas = quotas(&assignments, total);
+
+    // Members give up what is above their quotas, and those below them take it.
     for (assignment, quota) in assignments.iter_mut().zip(&quotas) {
         if assignment.len() > *quota {
             free.extend(assignment.drain(*quota..));
@@ -42,4 +31,27 @@ pub(super) fn assign(problem: &Problem<'_>) -> Vec<Partitions> {
         assignment.extend(free.by_ref().take(missing));
     }
     assignments.into_iter().map(partitions_of).collect()
+}
+
+/// How many of the `total` partitions each member gets. The quotas differ by at most one.
+fn quotas(kept: &[Vec<Partition>], total: usize) -> Vec<usize> {
+    let least = total / kept.len();
+    let mut extra = total % kept.len();
+    let mut quotas = vec![least; kept.len()];
+
+    // Members that already have one more keep it, as long as there are extra partitions.
+    for (quota, assignment) in quotas.iter_mut().zip(kept) {
+        if extra > 0 && assignment.len() > least {
+            extra -= 1;
+            *quota += 1;
+        }
+    }
+
+    for quota in &mut quotas {
+        if extra > 0 && *quota == least {
+            extra -= 1;
+            *quota += 1;
+        }
+    }
+    quotas
 }

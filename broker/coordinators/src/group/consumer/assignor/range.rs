@@ -27,12 +27,14 @@ pub(super) fn assign(problem: &Problem<'_>) -> Vec<Partitions> {
         (topic, Remaining { least: partitions / subscribers, extra: partitions % subscribers, next: 0 })
     });
     let mut remaining: BTreeMap<_, _> = remaining.collect();
+
     // Static members come first, ordered by instance id, so that they get the same range when they return.
     let mut order: Vec<_> = (0..problem.subscribers.len()).collect();
     order.sort_by_key(|place| {
         let subscriber = &problem.subscribers[*place];
         (subscriber.instance_id.is_none(), subscriber.instance_id.unwrap_or(subscriber.id))
     });
+
     let mut assignments = vec![Partitions::new(); problem.subscribers.len()];
     for place in order {
         for topic in &problem.subscribers[place].topics {

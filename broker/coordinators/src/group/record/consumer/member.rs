@@ -73,6 +73,7 @@ impl MemberValue {
     pub fn decode(bytes: &[u8]) -> Result<MemberValue, RecordError> {
         let mut reader = Reader::new(bytes);
         reader.version("ConsumerGroupMemberMetadataValue", VERSION..=VERSION, VERSION)?;
+
         let instance_id = reader.string_or_null()?;
         let rack_id = reader.string_or_null()?;
         let client_id = reader.string()?;
@@ -81,6 +82,7 @@ impl MemberValue {
         for _ in 0..reader.array()? {
             subscribed_topics.insert(reader.string()?);
         }
+
         let mut value = MemberValue {
             instance_id,
             rack_id,

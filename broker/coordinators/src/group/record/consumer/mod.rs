@@ -140,6 +140,7 @@ impl ConsumerRecord {
         if let Some(member_or_regex) = member_or_regex {
             key.string(member_or_regex);
         }
+
         let value = match self {
             ConsumerRecord::Epoch(value) => value.as_ref().map(EpochValue::encode),
             // Only tombstones are written.
