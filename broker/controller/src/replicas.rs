@@ -113,6 +113,7 @@ pub(super) fn partition_change(
     };
     let leader_epoch = p.leader_epoch.0.checked_add(i32::from(has_new_epoch)).ok_or_else(exhausted)?;
     let partition_epoch = p.partition_epoch.0.checked_add(1).ok_or_else(exhausted)?;
+    assert_valid_change((topic, number, p), &next, LeaderEpoch(leader_epoch));
 
     // The record has only the fields that change.
     let is_reassigned = next.replicas != p.replicas || next.reassignment != p.reassignment;
@@ -128,6 +129,32 @@ pub(super) fn partition_change(
         leader_epoch: LeaderEpoch(leader_epoch),
         partition_epoch: PartitionEpoch(partition_epoch),
     }))
+}
+
+/// Stops the broker rather than write a change that breaks invariant 5 or 8. It checks only what the change brings
+/// about, since an older version may have stored any `p`.
+fn assert_valid_change((topic, number, p): Located<'_>, next: &PartitionImage, leader_epoch: LeaderEpoch) {
+    let name = &topic.name;
+    let leader = next.leader;
+
+    if leader != p.leader {
+        assert!(leader_epoch > p.leader_epoch, "{name}-{number} would get another leader in the same epoch");
+    }
+    if leader != p.leader && leader != NO_LEADER {
+        assert!(
+            next.replicas.contains(&leader),
+            "the new leader {leader} of {name}-{number} is not a replica"
+        );
+        assert!(next.isr.contains(&leader), "the new leader {leader} of {name}-{number} is not in the ISR");
+    }
+
+    let has_only_replicas_in_isr = |p: &PartitionImage| p.isr.iter().all(|id| p.replicas.contains(id));
+    if has_only_replicas_in_isr(p) {
+        assert!(
+            has_only_replicas_in_isr(next),
+            "the ISR of {name}-{number} would have a broker that is not a replica"
+        );
+    }
 }
 
 /// The record that says that the next leader of a partition may lack committed records, if the feature level allows it. Replicas

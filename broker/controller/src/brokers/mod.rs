@@ -225,8 +225,12 @@ impl Restart<'_> {
         }
 
         let may_lead = |other| if other == id { is_alone } else { is_active(image, other) };
+        let next = with_leader(next, may_lead);
+        // Invariant 8: the new incarnation is fenced at first, unless it is alone.
+        assert!(is_alone || !next.isr.contains(&id), "broker {id} would stay in an ISR after its restart");
+
         let new_epoch = if is_alone && p.leader == id { NewEpoch::Always } else { NewEpoch::IfNeeded };
-        Some((with_leader(next, may_lead), new_epoch))
+        Some((next, new_epoch))
     }
 }
 
@@ -342,8 +346,10 @@ pub fn fence_broker(
             return None;
         }
         let others = p.isr.iter().copied().filter(|id| !is_gone(id)).collect();
-        let next = with_isr(topic, p, others);
-        Some((with_leader(next, |id| !is_gone(&id) && is_active(image, id)), NewEpoch::IfNeeded))
+        let next = with_leader(with_isr(topic, p, others), |id| !is_gone(&id) && is_active(image, id));
+        // Invariant 8.
+        assert!(!next.isr.iter().any(is_gone), "a fenced broker would stay in an ISR of {}", topic.name);
+        Some((next, NewEpoch::IfNeeded))
     })?;
 
     if records.len() > ENTRY_PARTITIONS_MAX {
