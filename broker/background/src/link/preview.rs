@@ -206,7 +206,7 @@ impl LinkService {
             notes.extend(without_acls_note(source, policy));
         }
 
-        // Without a problem, ACLs or quotas that are wanted but missing are such that the source cannot list.
+        // If wanted ACLs or quotas are missing although no request has failed, the source does not support them.
         let wants_acls = !client.spec.acls.is_empty();
         if wants_acls && source.acls.is_none() && source.problems.is_empty() {
             notes.push("The source has no authorizer, and so no ACLs.".to_owned());

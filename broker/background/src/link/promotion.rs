@@ -146,7 +146,7 @@ impl Snapshot {
 }
 
 impl Comparison<'_> {
-    /// Compares all partitions of a topic. Returns why the first incomplete one is so.
+    /// Compares all partitions of a topic. Returns what the first incomplete one waits for.
     fn add_topic(&mut self, topic: &TopicImage, linked: &LinkedTopic) -> Option<String> {
         let mut first_reason = None;
         for partition in (0..).take(topic.partitions.len()) {
@@ -190,7 +190,7 @@ impl Comparison<'_> {
     }
 }
 
-/// Whether a copy is committed up to the source's `end`, and knows the outcome of all transactions. If not, returns why.
+/// Checks that a copy is committed up to the source's `end`, and knows the outcome of all transactions.
 fn check_complete(copy: &PartitionProgress, partition: i32, end: Offset) -> Result<(), String> {
     if !copy.is_verified || copy.high_watermark != end || copy.end != end {
         let behind =

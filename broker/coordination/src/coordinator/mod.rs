@@ -229,7 +229,7 @@ impl<M: Machine> Coordinator<M> {
             return;
         }
 
-        // The clock keeps who has led in which epoch, which tells a load whose times are in the records.
+        // The clock notes who has led in each epoch, so that a load knows which broker's times the records have.
         let clock = self.parts.setup.logs.clock();
         for topic in &changes.topics_deleted {
             clock.forget_terms(topic.id);

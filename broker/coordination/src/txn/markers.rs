@@ -157,9 +157,9 @@ impl Writer {
             }
         }
 
-        // The lock is held during the call, so that no other task begins between the check and the completion.
         let Some(coordinator) = coordinator.upgrade() else { return };
         let call = Call::MarkersWritten { transactional_id: id.clone(), producer: markers.producer };
+        // The lock is held during the call, so that no other task begins between the check and the completion.
         let completed = {
             let mut current = self.current();
             if current.by_id.get(id) != Some(task) {

@@ -330,8 +330,8 @@ impl SourceClient {
         Ok(Topology::of(response))
     }
 
-    /// Asks a leader where epochs end. Each end comes
-    /// with its epoch, which is an earlier one if the leader lacks the requested epoch. Empty before Kafka 2.3.
+    /// Asks a leader where epochs end. Each end comes with its epoch, which is an earlier one if the leader lacks the
+    /// requested epoch. Empty before Kafka 2.3.
     pub async fn epoch_ends(
         &mut self,
         leader: i32,
