@@ -62,7 +62,7 @@ pub fn follow_source(
         left_out: BTreeMap::new(),
     };
 
-    // Access follows the source for as long as anything is copied, also for single topics of a paused link.
+    // A paused link copies no ACLs and quotas, unless one of its topics is being promoted.
     let is_promoting = || image.topics_of_link(name).any(|(_, linked)| linked.state == State::Promoting);
     if link.state.is_active() || is_promoting() {
         (plan.records, plan.findings.notes) = follow_access(image, (name, filters), source);
@@ -263,7 +263,7 @@ impl Plan<'_> {
             name,
             format!(
                 "A setting cannot be copied: {cause}. Exclude that setting, or delete the \
-            topic here, so that the link copies it again."
+                 topic here, so that the link copies it again."
             ),
         );
     }
