@@ -267,7 +267,7 @@ impl TestStorage {
 
     /// Removes the partition's records from memory, as newer ones would.
     pub fn evict(&self, id: TopicIdPartition) {
-        self.partition(id).unwrap().state().log.evict(usize::MAX);
+        self.partition(id).unwrap().state_for_test().log.evict(usize::MAX);
     }
 
     /// The bytes that reads and searches have taken from files.
@@ -278,14 +278,14 @@ impl TestStorage {
     /// Keeps the partition's segments locked while `during` runs, as a write to a hanging disk does.
     pub fn hang_segments(&self, id: TopicIdPartition, during: impl FnOnce()) {
         let partition = self.partition(id).unwrap();
-        let _locked = partition.on_disk();
+        let _locked = partition.on_disk_for_test();
         during();
     }
 
     /// Sets up to where other replicas have the records, as if there were any.
     pub fn set_commit_limit(&self, id: TopicIdPartition, limit: Offset) {
         let answer = |waiter: Waiter| _ = waiter.send(Ok(()));
-        self.partition(id).unwrap().state().set_commit_limit(limit, answer);
+        self.partition(id).unwrap().state_for_test().set_commit_limit(limit, answer);
     }
 
     /// Appends a batch like a producer whose transaction, if any, is known to its coordinator.
@@ -312,6 +312,7 @@ impl TestStorage {
         }
         let profile = partition.settings().profile.index;
         partition
+            .appender()
             .append(&batch, bytes.clone(), profile, Some(Until::Committed), limits.now_ms)
             .map(|accepted| (batch, accepted))
     }
@@ -333,7 +334,7 @@ impl TestStorage {
     pub fn wait_for_deletions(&mut self, partition: &Partition) -> bool {
         self.wait_until(|_| {
             std::thread::yield_now();
-            !partition.state().is_deleting()
+            !partition.state_for_test().is_deleting()
         })
     }
 
@@ -465,7 +466,7 @@ impl TestStorage {
         copy_tree(&old.dir, &dir);
         let partitions = old.logs.partitions.load_full();
         let newest = partitions.values().filter_map(|p| {
-            let on_disk = p.on_disk();
+            let on_disk = p.on_disk_for_test();
             let state = on_disk.segments.states().pop()?;
             let path = on_disk.segments.path_of(&state);
             Some((dir.join(path.strip_prefix(&old.dir).unwrap()), state.bytes))

@@ -1,7 +1,6 @@
 //! The handle of a partition on this broker's disks.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use chronik_core::log::ActiveProducer;
@@ -14,27 +13,25 @@ use super::{Acks, Footprint, Offsets, PartitionHandle, Producing};
 use crate::BoxFuture;
 use crate::metrics::ReplicaTraffic;
 use crate::partition::replica::{DivergentRecords, ResyncRefused};
+use crate::partition::tier::Isolation;
 use crate::partition::waiting::Confirmation;
-use crate::partition::{
-    DeleteRefused, FoundOffset, Listeners, Partition, ReadBytes, ReadError, Refused, check_own,
-};
+use crate::partition::{DeleteRefused, FoundOffset, Listeners, Partition, ReadBytes, ReadError, Refused};
 
 impl PartitionHandle for Partition {
     fn produce<'a>(&'a self, batch: &'a BatchSummary, body: Bytes, acks: Acks, now_ms: i64) -> Producing<'a> {
-        produce(self.arc(), batch, body, acks, now_ms)
+        produce(self, batch, body, acks, now_ms)
     }
 
     fn append_own(&self, batch: Bytes, now_ms: i64) -> Result<Confirmation, Refused> {
-        Partition::append_own(&self.arc(), batch, now_ms)
+        self.appender().append_own(batch, now_ms)
     }
 
     fn check_own_append(&self, batch: &[u8], verified: Verified) -> Result<(), Refused> {
-        let batch = BatchSummary { verified, ..check_own(batch, 0)? };
-        Ok(self.state().log.check_append(&batch)?)
+        self.appender().check_own_append(batch, verified)
     }
 
     fn verification(&self, id: ProducerId, epoch: ProducerEpoch, from_zero: bool) -> Option<Verified> {
-        self.state().log.verification(id, epoch, from_zero)
+        self.appender().verification(id, epoch, from_zero)
     }
 
     fn batch_bytes_max(&self) -> usize {
@@ -42,23 +39,23 @@ impl PartitionHandle for Partition {
     }
 
     fn delete_before(&self, offset: Offset) -> Result<Option<Confirmation>, DeleteRefused> {
-        Partition::delete_before(&self.arc(), offset)
+        self.deleter().delete_before(offset)
     }
 
     fn delete_in_tier(&self, offset: Offset) -> BoxFuture<'_, Result<(), DeleteRefused>> {
-        Box::pin(Partition::delete_in_tier(self, offset))
+        Box::pin(self.retention().delete_in_tier(offset))
     }
 
     fn awaits_tier(&self) -> bool {
-        self.uses_tier.load(Ordering::Relaxed) && self.state().log.lacks_tiered_records()
+        self.status().awaits_tier()
     }
 
     fn until_committed(&self, end: Offset) -> Option<Confirmation> {
-        Partition::until_committed(self, end)
+        self.appender().until_committed(end)
     }
 
     fn resynchronize(&self) -> Result<(), ResyncRefused> {
-        Partition::resynchronize(self, DivergentRecords::Discard)
+        self.withdrawing().resynchronize(DivergentRecords::Discard)
     }
 
     fn config(&self) -> Arc<TopicConfig> {
@@ -66,10 +63,7 @@ impl PartitionHandle for Partition {
     }
 
     fn committed_start(&self) -> Offset {
-        let state = self.state();
-        // The tier's start is committed metadata, and may be ahead of the local one.
-        let tier_start = state.log.tier().map_or(0, |tier| tier.first_offset());
-        state.committed_start().min(state.log.first_offset()).max(tier_start)
+        self.status().committed_start()
     }
 
     fn size_bytes(&self) -> u64 {
@@ -77,51 +71,19 @@ impl PartitionHandle for Partition {
     }
 
     fn footprint(&self) -> Footprint {
-        // Also while the store fails, or the replica has no leader yet: the size must not jump with such states.
-        let limit = self.evictable_end(&self.state());
-        let (segment_bytes, evictable_bytes) = {
-            let segments = &self.on_disk().segments;
-            let uploaded = |limit| segments.states().into_iter().take_while(move |it| it.end_offset <= limit);
-            (segments.bytes(), limit.into_iter().flat_map(uploaded).map(|it| it.bytes).sum::<u64>())
-        };
-        Footprint {
-            segment_bytes,
-            needed_bytes: segment_bytes.saturating_sub(evictable_bytes) + self.wal_only_bytes(),
-            lacks_store: limit.is_some() && !self.has_verified_store(),
-        }
+        self.status().footprint()
     }
 
     fn offsets(&self) -> Offsets {
-        let state = self.state();
-        let log = &state.log;
-        let log_start = log.first_offset();
-        Offsets {
-            log_start,
-            local_start: log.log_start().max(log_start),
-            tier_end: log
-                .tier()
-                .filter(|it| it.head.is_some() || self.settings().topic.tier.is_enabled)
-                .map(|it| it.end()),
-            last_stable: log.stable_up_to(log.readable_end()).max(log_start),
-            high_watermark: log.readable_end().max(log_start),
-            acknowledged: log.acknowledged_end().max(log_start),
-            log_end: log.log_end(),
-            leader_epoch: log.leading().unwrap_or(LeaderEpoch(-1)),
-            committed_bytes: state.committed_bytes(),
-        }
+        self.status().offsets()
     }
 
     fn is_whole(&self) -> bool {
-        let state = self.state();
-        let log = &state.log;
-        // Until its metadata has caught up, a follower does not know that the records it has deleted are in the tier.
-        let knows_start = log.log_start() <= log.tier().map_or(0, |tier| tier.end());
-        let is_current = !log.lacks_tiered_records() && (knows_start || !self.settings().topic.tier.uploads);
-        state.closed().is_none() && !log.is_incomplete() && !log.is_truncating() && is_current
+        self.status().is_whole()
     }
 
     fn preferred_read_replica(&self, offset: Offset, is_near: &dyn Fn(BrokerId) -> bool) -> Option<BrokerId> {
-        Partition::preferred_read_replica(self, offset, is_near)
+        self.leader().preferred_read_replica(offset, is_near)
     }
 
     fn read(
@@ -131,7 +93,13 @@ impl PartitionHandle for Partition {
         max_bytes: usize,
         min_one: bool,
     ) -> BoxFuture<'_, Result<ReadBytes, ReadError>> {
-        Box::pin(self.arc().read_for_client(from, to, max_bytes, min_one, false))
+        Box::pin(self.tiered_reader().read_for_client(
+            from,
+            to,
+            max_bytes,
+            min_one,
+            Isolation::ReadUncommitted,
+        ))
     }
 
     fn read_committed(
@@ -141,7 +109,7 @@ impl PartitionHandle for Partition {
         max_bytes: usize,
         min_one: bool,
     ) -> BoxFuture<'_, Result<ReadBytes, ReadError>> {
-        Box::pin(self.arc().read_for_client(from, to, max_bytes, min_one, true))
+        Box::pin(self.tiered_reader().read_for_client(from, to, max_bytes, min_one, Isolation::ReadCommitted))
     }
 
     fn offset_for_timestamp(
@@ -149,27 +117,23 @@ impl PartitionHandle for Partition {
         timestamp: i64,
         to: Offset,
     ) -> BoxFuture<'_, Result<Option<FoundOffset>, ReadError>> {
-        Box::pin(self.arc().find_time(timestamp, to))
+        Box::pin(self.tiered_reader().find_time(timestamp, to))
     }
 
     fn max_timestamp(&self, to: Offset) -> BoxFuture<'_, Result<Option<FoundOffset>, ReadError>> {
-        Box::pin(self.arc().find_latest(to))
+        Box::pin(self.tiered_reader().find_latest(to))
     }
 
     fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
-        self.state().log.leader_epochs().epoch_for(offset)
+        self.status().epoch_at(offset)
     }
 
     fn end_offset_for_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
-        let state = self.state();
-        let end = state.log.leader_epochs().end_offset_for(epoch, state.log.log_end());
-        // As in Kafka, which forgets deleted epochs.
-        let log_start = state.log.first_offset();
-        end.map(|(known, end)| if end <= log_start { (epoch, log_start) } else { (known, end) })
+        self.status().end_offset_for_epoch(epoch)
     }
 
     fn producers(&self) -> Vec<ActiveProducer> {
-        self.state().log.producers().active().collect()
+        self.producer_states().active()
     }
 
     fn listeners(&self) -> &Listeners {

@@ -21,6 +21,7 @@ use crate::metrics::{ProfileMetrics, ReplicaTraffic};
 use crate::partition::replica::ResyncRefused;
 use crate::partition::waiting::Confirmation;
 use crate::partition::{Accepted, DeleteRefused, FoundOffset, Listeners, ReadBytes, ReadError, Refused};
+pub use crate::partition::{Footprint, Offsets};
 
 /// The partitions of which this broker has a replica. They are found by [`led`] only.
 pub trait Logs: Send + Sync {
@@ -72,36 +73,6 @@ pub struct Produced {
     pub waited: Option<Duration>,
     /// The metrics of the partition's WAL profile.
     pub metrics: Arc<ProfileMetrics>,
-}
-
-/// The offsets of a partition: `log_start <= local_start <= last_stable <= high_watermark <= acknowledged <= log_end`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Offsets {
-    /// The first offset, which may be in the tier.
-    pub log_start: Offset,
-    /// The first offset on this broker's disk.
-    pub local_start: Offset,
-    /// Where the next upload begins, if the partition uses the tier.
-    pub tier_end: Option<Offset>,
-    pub last_stable: Offset,
-    /// As consumers see it: with `ack: quorum`, not all in-sync replicas have flushed that far.
-    pub high_watermark: Offset,
-    /// The end of the records that were acknowledged for `acks=all`.
-    pub acknowledged: Offset,
-    pub log_end: Offset,
-    pub leader_epoch: LeaderEpoch,
-    /// The bytes of all batches below the high watermark, counted from an arbitrary start.
-    pub committed_bytes: u64,
-}
-
-/// The space that a replica takes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Footprint {
-    pub segment_bytes: u64,
-    /// With the records that are only in the write-ahead log, and without the segments that are uploaded to the tier.
-    pub needed_bytes: u64,
-    /// It has records in the tier, but the store is not verified. Until it is, no segment gives way, and new replicas copy them all.
-    pub lacks_store: bool,
 }
 
 /// One partition on this broker.

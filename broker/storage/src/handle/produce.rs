@@ -1,7 +1,5 @@
 //! Appends a client's batch: finds room for it, and chooses when it is acknowledged.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -16,30 +14,30 @@ use crate::partition::{Partition, Reservation, Settings};
 
 /// A validated batch on its way into a partition.
 struct Append<'a> {
-    partition: Arc<Partition>,
+    partition: &'a Partition,
     batch: &'a BatchSummary,
     body: Bytes,
     acks: Acks,
     now_ms: i64,
 }
 
-pub(super) fn produce(
-    partition: Arc<Partition>,
-    batch: &BatchSummary,
+pub(super) fn produce<'a>(
+    partition: &'a Partition,
+    batch: &'a BatchSummary,
     body: Bytes,
     acks: Acks,
     now_ms: i64,
-) -> Producing<'_> {
+) -> Producing<'a> {
     let settings = partition.settings();
     let (records, bytes) = (u64::from(batch.record_count.unsigned_abs()), body.len() as u64);
     let append = Append { partition, batch, body, acks, now_ms };
-    if let Some(room) = append.partition.try_reserve(&settings.profile, records, bytes) {
+    if let Some(room) = append.partition.appender().try_reserve(&settings.profile, records, bytes) {
         return append.submit(room, &settings);
     }
 
     let (settings, began) = (settings.clone(), Instant::now());
     Producing::Waiting(Box::pin(async move {
-        let room = append.partition.reserve(&settings.profile, records, bytes).await;
+        let room = append.partition.appender().reserve(&settings.profile, records, bytes).await;
         let waited = Some(began.elapsed());
         Produced { waited, ..append.submit(room, &settings).finish().await }
     }))
@@ -51,17 +49,15 @@ impl<'a> Append<'a> {
         let Append { partition, batch, body, acks, now_ms } = self;
         let (bytes, metrics) = (body.len() as u64, settings.profile.metrics.clone());
         let until = acknowledged_when(&settings.topic, batch, acks);
-        let to_compare = partition.may_share_id(&batch.header).then(|| body.clone());
-        let result = partition.append(batch, body, settings.profile.index, until, now_ms);
+        let to_compare = partition.appender().may_share_id(&batch.header).then(|| body.clone());
+        let result = partition.appender().append(batch, body, settings.profile.index, until, now_ms);
 
         if result.as_ref().is_ok_and(|accepted| accepted.queued) {
             room.submitted();
             partition.traffic.add_produced(u64::from(batch.record_count.unsigned_abs()), bytes);
             if acks == Acks::Leader && until.is_none() {
                 metrics.buffered_acks.inc();
-            } else if until == Some(Until::Acknowledged)
-                && partition.acknowledges_early.load(Ordering::Relaxed)
-            {
+            } else if until == Some(Until::Acknowledged) && partition.appender().acknowledges_early() {
                 metrics.early_acks.inc();
             }
         }
@@ -69,7 +65,7 @@ impl<'a> Append<'a> {
         match (result, to_compare) {
             (Ok(duplicate), Some(body)) if !duplicate.queued => Producing::Waiting(Box::pin(async move {
                 Produced {
-                    result: partition.check_retry(batch, body, duplicate).await,
+                    result: partition.appender().check_retry(batch, body, duplicate).await,
                     waited: None,
                     metrics,
                 }

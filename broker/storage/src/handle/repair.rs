@@ -25,19 +25,15 @@ pub async fn read_for_repair(
     let RepairRequest { offsets: Range { start, end }, is_whole_copy, .. } = request;
     let check = || async {
         let this = partition.clone();
-        let inspect = move || {
-            let on_disk = this.on_disk();
-            Ok((on_disk.segments.damaged(), on_disk.cleaned_to))
-        };
-        let (damaged, cleaned_to) = partition.disk.readers.run(inspect).await?;
+        let source = partition.disk.readers.run(move || Ok(this.repairing().source_state())).await?;
         let offsets = partition.offsets();
         let limit = if is_whole_copy { offsets.last_stable } else { offsets.high_watermark };
-        if !partition.is_whole() || is_whole_copy && damaged > 0 {
+        if !partition.is_whole() || is_whole_copy && source.has_damage {
             Err(SourceError::Damaged)
         } else if start < offsets.log_start || end > limit {
             Err(SourceError::OutOfRange(offsets.log_start..limit))
         } else {
-            Ok(cleaned_to)
+            Ok(source.cleaned_to)
         }
     };
     let before = check().await?;

@@ -119,8 +119,8 @@ impl LogManager {
             }
         }
         manager.remove_deleted_topics(image);
-        for partition in partitions.values().filter(|p| p.oldest_needed().is_some()) {
-            partition.queue_for_writer();
+        for partition in partitions.values().filter(|p| p.segment_writing().oldest_needed().is_some()) {
+            partition.segment_writing().queue_for_writer();
         }
         manager.partitions.store(Arc::new(partitions));
         Ok(manager)
@@ -229,20 +229,8 @@ impl LogManager {
     }
 
     /// Makes this broker the leader of a partition, a follower, or neither, according to the image.
-    fn update_leadership(&self, partition: &Arc<Partition>, topic: &TopicImage) {
-        let Some(image) = topic.partition(partition.id.partition) else { return };
-        let (had_others, awaits_tier) = {
-            let log = &mut partition.state().log;
-            log.set_writers(topic.writers(partition.id.partition));
-            (log.has_other_replicas(), log.awaits_tier())
-        };
-        if !image.replicas.contains(&self.broker_id) {
-            partition.moved_away(&self.queues, image);
-        } else if image.replicas.len() > 1 || had_others || awaits_tier {
-            partition.apply_assignment(&self.queues, image, topic.min_in_sync(image));
-        } else if image.leader != self.broker_id {
-            partition.resign();
-        } else if let Err(e) = partition.become_leader(image.leader_epoch) {
+    fn update_leadership(&self, partition: &Partition, topic: &TopicImage) {
+        if let Err(e) = partition.replication().follow_metadata(&self.queues, topic) {
             tracing::error!(partition = partition.name(), "cannot become leader: {e}");
         }
     }
@@ -357,7 +345,7 @@ impl LogManager {
     pub fn expire_producers(&self, now: &Now, expiration_ms: i64) {
         let (mut producers, mut of) = (0, Expired::new("idle producers forgotten in partitions"));
         for partition in self.partitions.load().values() {
-            let expired = partition.state().log.expire_producers(now.clone(), expiration_ms);
+            let expired = partition.producer_states().expire(now, expiration_ms);
             if expired > 0 {
                 producers += expired;
                 of.add(partition.name());
@@ -371,8 +359,8 @@ impl LogManager {
     /// Forgets the least recent producers if the partitions know too many. Returns the limit per partition, if any were forgotten.
     pub fn limit_producers(&self, budget: ProducerBudget) -> Option<usize> {
         let all = self.all();
-        let limit = budget.limit(all.iter().map(|it| it.state().log.producers().len()).collect())?;
-        let removed: usize = all.iter().map(|it| it.state().log.keep_most_recent_producers(limit)).sum();
+        let limit = budget.limit(all.iter().map(|it| it.producer_states().count()).collect())?;
+        let removed: usize = all.iter().map(|it| it.producer_states().keep_most_recent(limit)).sum();
         (removed > 0).then_some(limit)
     }
 
@@ -381,9 +369,7 @@ impl LogManager {
     pub fn damaged(&self) -> BTreeMap<TopicId, Vec<i32>> {
         let mut damaged: BTreeMap<TopicId, Vec<i32>> = BTreeMap::new();
         for partition in self.partitions.load().values() {
-            let state = partition.state();
-            let is_fenced = matches!(state.closed(), Some(Closed::Fenced(_)));
-            if state.log.is_incomplete() || (is_fenced && state.log.has_other_replicas()) {
+            if partition.status().is_unfit() {
                 damaged.entry(partition.id.topic_id).or_default().push(partition.id.partition);
             }
         }
@@ -392,11 +378,9 @@ impl LogManager {
 
     /// The partitions that are fenced, and why.
     pub fn fenced(&self) -> Vec<(String, String)> {
-        let why = |p: &Arc<Partition>| match p.state().closed() {
-            Some(Closed::Fenced(why)) => Some((p.name(), why.clone())),
-            _ => None,
-        };
-        self.partitions.load().values().filter_map(why).collect()
+        let with_reason =
+            |partition: &Arc<Partition>| partition.status().fenced().map(|why| (partition.name(), why));
+        self.partitions.load().values().filter_map(with_reason).collect()
     }
 
     /// Stops all threads, and moves the records that are only in the write-ahead log into segments. Blocks.
@@ -417,13 +401,11 @@ impl LogManager {
 
     /// Closes all partitions after [`LogManager::stop`]. Returns whether they have flushed all records that they ever had.
     pub fn close(&self) -> bool {
-        let close = |partition: &Arc<Partition>| {
-            let mut state = partition.state();
-            // From now on, no leader is told of another record.
-            state.close(Closed::Failed);
-            state.log.durable_end() == state.log.log_end()
-        };
-        self.partitions.load().values().filter(|partition| !close(partition)).count() == 0
+        let mut is_all_flushed = true;
+        for partition in self.partitions.load().values() {
+            is_all_flushed &= partition.close_after_stop();
+        }
+        is_all_flushed
     }
 }
 
@@ -449,7 +431,12 @@ impl Logs for LogManager {
     }
 
     fn replica_lag(&self) -> Offset {
-        self.partitions.load().values().filter_map(|partition| partition.replica_lag()).max().unwrap_or(0)
+        self.partitions
+            .load()
+            .values()
+            .filter_map(|partition| partition.leader().replica_lag())
+            .max()
+            .unwrap_or(0)
     }
 
     fn partitions_fenced(&self) -> usize {

@@ -1,7 +1,5 @@
 //! Advances the log start offset, for DeleteRecords and retention.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use chronik_core::wal::format::EntryKind;
 use chronik_protocol::ids::{LeaderEpoch, Offset};
@@ -10,19 +8,26 @@ use super::waiting::Confirmation;
 use super::{DeleteRefused, Partition, State, check_open};
 use crate::wal::Entry;
 
-impl Partition {
+/// Advances a partition's log start offset.
+#[derive(Clone, Copy)]
+pub struct Deleter<'a> {
+    pub(super) partition: &'a Partition,
+}
+
+impl Deleter<'_> {
     /// Deletes all records below `offset` (DeleteRecords). The result resolves when that is committed, like a record. `None` if
     /// it already is.
     ///
     /// # Errors
-    /// As [`Partition::begin_deletion`].
-    pub fn delete_before(self: &Arc<Self>, offset: Offset) -> Result<Option<Confirmation>, DeleteRefused> {
-        let mut state = self.state();
+    /// As [`Self::begin_deletion`].
+    pub fn delete_before(self, offset: Offset) -> Result<Option<Confirmation>, DeleteRefused> {
+        let mut state = self.partition.state();
         if state.log.tier().is_some_and(|tier| tier.start < offset && offset <= tier.first_offset()) {
             // The metadata hides the records, and the tier still needs them.
             return Ok(None);
         }
-        if (state.log.deletable_end(self.settings().topic.tier.is_enabled)..state.log.high_watermark())
+        if (state.log.deletable_end(self.partition.settings().topic.tier.is_enabled)
+            ..state.log.high_watermark())
             .contains(&offset.saturating_sub(1))
         {
             // The tier was turned on after the client's request began. The client retries.
@@ -42,26 +47,22 @@ impl Partition {
     ///
     /// # Errors
     /// When `offset` is beyond the high watermark, or the partition is not served.
-    pub(crate) fn begin_deletion(
-        self: &Arc<Self>,
-        state: &mut State,
-        offset: Offset,
-    ) -> Result<bool, DeleteRefused> {
+    pub(super) fn begin_deletion(self, state: &mut State, offset: Offset) -> Result<bool, DeleteRefused> {
         check_open(state, DeleteRefused::NotServed, DeleteRefused::Storage)?;
         if !state.delete_before(offset).map_err(|_| DeleteRefused::OutOfRange)? {
             return Ok(false);
         }
-        self.disk.wal.submit(Entry {
+        self.partition.disk.wal.submit(Entry {
             kind: EntryKind::LogStart,
-            tp: self.id,
+            tp: self.partition.id,
             first: offset,
             last: offset,
             leader_epoch: LeaderEpoch(-1),
             records: 0,
             patch: false,
             body: Bytes::new(),
-            profile: self.settings().profile.index,
-            client: self.clone(),
+            profile: self.partition.settings().profile.index,
+            client: self.partition.arc(),
         });
         Ok(true)
     }

@@ -20,7 +20,7 @@ impl WalClient for Partition {
     fn sealed(&self, run: LoggedRun) {
         let is_sent = self.state().sealed(&run.item, run.position, run.bytes);
         if is_sent {
-            self.notify_subscribers();
+            self.replication().notify_subscribers();
         }
     }
 
@@ -45,16 +45,16 @@ impl WalClient for Partition {
             Ok(Effect::Records) => {
                 self.listeners.wake();
                 if concerns_other_replicas {
-                    self.notify_subscribers();
+                    self.replication().notify_subscribers();
                 }
                 self.disk.cached(&self, item.last, len);
-                self.queue_for_writer();
+                self.segment_writing().queue_for_writer();
             }
             Ok(Effect::LogStart) => {
                 self.listeners.wake();
                 if concerns_other_replicas {
                     // Followers delete the same, and the leader must learn their log start offsets.
-                    self.notify_subscribers();
+                    self.replication().notify_subscribers();
                 }
                 // Files whose records are all deleted are removed after the next checkpoint. Their space may be needed soon.
                 self.disk.work.request(|tasks| tasks.checkpoint_soon = true);

@@ -1,35 +1,42 @@
 //! One partition on this broker: core's [`Replica`] behind a lock, with the requests that wait for its records.
 //!
 //! Appends run on the task of a connection, completed flushes are reported by the WAL thread. Both hold the lock for less
-//! than a microsecond, and never across an await. A record passes through `backpressure`, `append` and `durability`.
+//! than a microsecond, and never across an await. A record passes through `append` and `durability`.
+//!
+//! [`Partition`] only holds the state together. The work is done by its roles, such as [`Partition::appender`] and
+//! [`Partition::follower`], which `roles.rs` lists. The locks are private to this folder.
 
 mod append;
-mod backpressure;
 pub mod changed;
 mod deletion;
 pub mod disk;
 mod durability;
 mod listeners;
 mod on_disk;
+mod producers;
 pub mod read;
 pub mod repair;
 pub mod replica;
 mod results;
-mod shared_ids;
+mod roles;
+mod status;
 pub mod tier;
+pub(crate) mod upkeep;
 pub mod waiting;
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use arc_swap::ArcSwap;
-use chronik_core::log::retention::{Stretch, stretches};
-use chronik_core::log::{Closed, LogError, PartitionLog, ProducerStateMap, Replica, Run};
+use chronik_core::log::{Closed, PartitionLog, Replica};
 use chronik_core::metadata::TopicConfig;
-use chronik_protocol::ids::{ByPartition, LeaderEpoch, Offset, TopicIdPartition, WalPosition};
+use chronik_core::tier::TierState;
+use chronik_protocol::ids::{ByPartition, Offset, TopicIdPartition};
 
-pub(crate) use self::append::check_own;
-pub(crate) use self::backpressure::Reservation;
+pub use self::append::Appender;
+use self::append::Gate;
+pub(crate) use self::append::Reservation;
+pub use self::deletion::Deleter;
 use self::disk::Disk;
 use self::disk::profiles::ProfileEntry;
 pub use self::listeners::{ListenerId, Listeners};
@@ -38,7 +45,8 @@ use self::on_disk::OnDiskLock;
 pub use self::read::results::{FoundOffset, ReadBytes, ReadError, Rest};
 use self::replica::Assignment;
 pub use self::results::{Accepted, Acknowledge, DeleteRefused, Refused};
-use self::waiting::{Unconfirmed, Waiter};
+pub use self::status::{Footprint, Offsets, Status};
+use self::waiting::Waiter;
 use crate::metrics::ReplicaTraffic;
 use crate::segments::Bookmarks;
 
@@ -48,7 +56,7 @@ pub struct Settings {
     pub profile: Arc<ProfileEntry>,
 }
 
-pub(super) type State = Replica<Waiter>;
+type State = Replica<Waiter>;
 
 /// This broker's replica of one partition.
 pub struct Partition {
@@ -58,23 +66,22 @@ pub struct Partition {
     pub traffic: ReplicaTraffic,
     pub(super) disk: Arc<Disk>,
     settings: ArcSwap<Settings>,
-    state: Mutex<State>,
+    pub(super) listeners: Listeners,
+
+    // The locks. Each of the first two is taken before the third.
     /// `None` if there is only one replica.
-    pub(super) assignment: Mutex<Option<Assignment>>,
-    /// Until this time of the steady clock, producers wait for a follower that does not keep up.
-    pub(super) paused_until_ms: AtomicI64,
-    /// Producers are refused, because the disk of a replica that must stay in sync is full.
-    pub(super) has_full_replica: AtomicBool,
-    /// [`PartitionLog::acknowledges_early`], for use without the lock.
-    pub(super) acknowledges_early: AtomicBool,
-    /// Whether the log has a state in the tier, for use without the lock.
-    pub(super) uses_tier: AtomicBool,
-    /// The number of [`crate::partition::tier::CompactionHold`]s.
-    pub(super) compaction_holds: AtomicU32,
+    assignment: Mutex<Option<Assignment>>,
     on_disk: OnDiskLock,
+    state: Mutex<State>,
+
+    // The state of single roles, which needs none of these locks.
+    gate: Gate,
     /// Where reads have ended within runs of the write-ahead log.
     wal_bookmarks: Bookmarks,
-    pub(super) listeners: Listeners,
+    /// Whether the log has a state in the tier.
+    uses_tier: AtomicBool,
+    /// The number of [`tier::CompactionHold`]s.
+    compaction_holds: AtomicU32,
     /// Whether this partition is queued for the segment writer, because it has data that is only in the WAL.
     is_queued_for_writer: AtomicBool,
 }
@@ -100,9 +107,7 @@ impl Partition {
             settings: ArcSwap::from_pointee(settings),
             state: Mutex::new(state),
             assignment: Mutex::default(),
-            paused_until_ms: AtomicI64::new(0),
-            has_full_replica: AtomicBool::new(false),
-            acknowledges_early: AtomicBool::new(false),
+            gate: Gate::default(),
             uses_tier: AtomicBool::new(false),
             compaction_holds: AtomicU32::new(0),
             on_disk: OnDiskLock::new(on_disk),
@@ -116,12 +121,16 @@ impl Partition {
         self.me.upgrade().expect("a partition exists only in its Arc")
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn assignment(&self) -> MutexGuard<'_, Option<Assignment>> {
+        self.assignment.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Changes the state, and counts the records that still need space in segments.
-    pub(super) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state();
         let before = state.wal_only_bytes();
         let result = change(&mut state);
@@ -143,34 +152,6 @@ impl Partition {
         format!("{}-{}", self.topic, self.id.partition)
     }
 
-    /// Makes this broker the leader of the partition, in `epoch`.
-    pub fn become_leader(&self, epoch: LeaderEpoch) -> Result<(), LogError> {
-        let mut state = self.state();
-        if state.log.leading() == Some(epoch) {
-            return Ok(());
-        }
-        state.log.become_leader(epoch)?;
-        self.abort_copied_transactions(&mut state);
-        Ok(())
-    }
-
-    pub fn resign(&self) {
-        for waiter in self.state().resign() {
-            let _ = waiter.send(Err(Unconfirmed::NotLeader));
-        }
-    }
-
-    /// The parts of the log to which retention applies: the segments, then the part that is only in the write-ahead log, up
-    /// to the high watermark.
-    pub(super) fn stretches(&self) -> Vec<Stretch> {
-        let (segments, active_base) = {
-            let on_disk = self.on_disk();
-            (on_disk.segments.states(), on_disk.segments.active_base())
-        };
-        let in_segments = segments.iter().map(|s| s.stretch(Some(s.base_offset) != active_base));
-        stretches(in_segments, &self.state().log)
-    }
-
     pub fn log_start(&self) -> Offset {
         self.state().log.log_start()
     }
@@ -184,18 +165,45 @@ impl Partition {
         self.on_disk.segment_bytes() + self.wal_only_bytes()
     }
 
-    /// The end of the records that can be read from the tier, so that their segments may be evicted.
-    pub(crate) fn evictable_end(&self, state: &State) -> Option<Offset> {
-        let page = state.log.tier()?.readable().filter(|_| !self.settings().topic.tier.is_turned_off)?;
-        state.closed().is_none().then(|| page.extent.end.min(state.log.high_watermark()))
+    /// The partition's state in the tier, if it has one.
+    pub fn tier(&self) -> Option<Arc<TierState>> {
+        self.state().log.tier().cloned()
+    }
+
+    /// Whether the partition uses the tier, and its store [is verified](tier::Tier::is_verified).
+    pub(crate) fn has_verified_store(&self) -> bool {
+        self.uses_tier.load(Ordering::Relaxed) && self.disk.tier().is_some_and(|tier| tier.is_verified())
+    }
+
+    pub(crate) fn set_tier(&self, tier: Option<Arc<TierState>>) {
+        self.uses_tier.store(tier.is_some(), Ordering::Relaxed);
+        self.state().log.set_tier(tier);
+    }
+
+    /// Whether its disk refuses producers, or is about to.
+    pub fn is_disk_short(&self) -> bool {
+        self.disk.space.is_short()
+    }
+
+    /// Durable bytes that are not in a segment yet.
+    pub(super) fn wal_only_bytes(&self) -> u64 {
+        self.state().wal_only_bytes()
     }
 
     /// Stops serving the partition. Requests that wait get an error.
     pub(super) fn close(&self, why: Closed) {
-        self.paused_until_ms.store(0, Ordering::Relaxed);
+        self.gate.end_pause();
         self.change(|state| state.close(why));
         self.listeners.wake();
-        self.notify_subscribers();
+        self.replication().notify_subscribers();
+    }
+
+    /// Closes the partition after its write-ahead log has stopped. Returns whether it has flushed all records that it ever had.
+    pub(super) fn close_after_stop(&self) -> bool {
+        let mut state = self.state();
+        // From now on, no leader is told of another record.
+        state.close(Closed::Failed);
+        state.log.durable_end() == state.log.log_end()
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -205,74 +213,17 @@ impl Partition {
     pub(super) fn is_deleted(&self) -> bool {
         self.state().is_deleted()
     }
+}
 
-    /// The position in the WAL of the oldest data that is not in a synced segment.
-    pub(super) fn oldest_needed(&self) -> Option<WalPosition> {
-        self.state().log.oldest_needed()
+/// Tests look behind the roles.
+#[cfg(any(test, feature = "testing"))]
+impl Partition {
+    pub(crate) fn state_for_test(&self) -> MutexGuard<'_, State> {
+        self.state()
     }
 
-    /// Durable runs from `from` on that are not in a synced segment, limited to about `max_bytes`.
-    pub(super) fn runs_from(&self, from: Offset, max_bytes: usize) -> Vec<Run> {
-        let state = self.state();
-        let mut bytes = 0;
-        let mut runs = Vec::new();
-        for run in state.log.runs_from(from) {
-            runs.push(run.clone());
-            bytes += run.span.len as usize;
-            if bytes >= max_bytes {
-                break;
-            }
-        }
-        runs
-    }
-
-    /// The state of the producers at the end of the segments, or after it if an earlier attempt to write them got further. It
-    /// includes records that were deleted before they reached a segment.
-    pub(super) fn segment_producers(&self) -> ProducerStateMap {
-        self.segment_producers_and_end().0
-    }
-
-    /// The state of the producers at the end of the segments, and that end. Both are read under one lock, since a deletion
-    /// moves the end.
-    pub(super) fn segment_producers_and_end(&self) -> (ProducerStateMap, Offset) {
-        // Only the segment writer, which calls this, changes the original.
-        let written = self.on_disk().producers.clone();
-        self.state().log.producers_at_segment_end(written)
-    }
-
-    /// Removes the producers that have expired from the state at the end of the segments, which has only the timestamps of records
-    /// to go by.
-    pub(super) fn forget_expired_producers(&self) {
-        let current = self.state().log.producers().clone();
-        self.on_disk().producers.forget_all_but(&current);
-    }
-
-    /// The state of the producers at `offset`, including records that were deleted since.
-    pub(super) fn producers_at(&self, offset: Offset) -> ProducerStateMap {
-        self.state().log.producers_at(offset)
-    }
-
-    /// Notes that everything below `end` is in synced segments.
-    pub(super) fn in_segments(&self, end: Offset) -> Result<(), LogError> {
-        self.change(|state| state.copied(end))
-    }
-
-    /// Durable bytes that are not in a segment yet.
-    pub(super) fn wal_only_bytes(&self) -> u64 {
-        self.state().wal_only_bytes()
-    }
-
-    /// Marks the partition as taken from the segment writer's queue. Returns true if it has new data, and must be queued again.
-    pub(super) fn dequeue_from_writer(&self) -> bool {
-        self.is_queued_for_writer.store(false, Ordering::SeqCst);
-        self.oldest_needed().is_some() && !self.is_queued_for_writer.swap(true, Ordering::SeqCst)
-    }
-
-    /// Queues the partition for the segment writer, unless it is queued already.
-    pub(super) fn queue_for_writer(self: &Arc<Self>) {
-        if !self.is_queued_for_writer.swap(true, Ordering::SeqCst) {
-            self.disk.queue_for_writer(self.clone());
-        }
+    pub(crate) fn on_disk_for_test(&self) -> on_disk::OnDiskGuard<'_> {
+        self.on_disk()
     }
 }
 

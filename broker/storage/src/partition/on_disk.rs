@@ -1,6 +1,5 @@
 //! The lock around a partition's segments. It is held across disk I/O, so threads that serve connections never take it.
 
-use std::io;
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
@@ -70,35 +69,8 @@ impl Drop for OnDiskGuard<'_> {
 impl Partition {
     /// Blocks while the segments are written.
     #[track_caller]
-    pub(crate) fn on_disk(&self) -> OnDiskGuard<'_> {
+    pub(super) fn on_disk(&self) -> OnDiskGuard<'_> {
         blocking::debug_assert_allowed();
         OnDiskGuard { guard: lock(&self.on_disk.locked), segment_bytes: &self.on_disk.segment_bytes }
-    }
-
-    /// Flushes the batches that the calling thread has appended to the segments. Reads continue meanwhile.
-    pub(crate) fn flush_segments(&self) -> io::Result<()> {
-        let Some(file) = self.on_disk().segments.unflushed_file() else { return Ok(()) };
-        file.sync_data()?;
-        self.on_disk().segments.mark_flushed();
-        Ok(())
-    }
-}
-
-/// The right to write the next revisions of a partition's segments: the cleaner and a repair would give them the same names.
-pub(crate) struct SegmentClaim<'a>(&'a Partition);
-
-impl Partition {
-    /// `None` while another thread has the claim.
-    pub(crate) fn claim_segments(&self) -> Option<SegmentClaim<'_>> {
-        if std::mem::replace(&mut self.on_disk().segments.is_claimed, true) {
-            return None;
-        }
-        Some(SegmentClaim(self))
-    }
-}
-
-impl Drop for SegmentClaim<'_> {
-    fn drop(&mut self) {
-        self.0.on_disk().segments.is_claimed = false;
     }
 }

@@ -99,7 +99,7 @@ mod tests {
         storage.set_commit_limit(id, 2);
         assert_eq!((storage.runtime.block_on(second), partition.high_watermark()), (Ok(()), 2));
         let third = append(&storage);
-        partition.resign();
+        partition.replication().resign();
         assert_eq!(storage.runtime.block_on(third), Err(Unconfirmed::NotLeader));
     }
 }

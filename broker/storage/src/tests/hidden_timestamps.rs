@@ -46,7 +46,7 @@ impl Log {
     /// Gives the only segment the state that an earlier version has written, and closes it.
     fn forget_hidden_timestamps(&self) {
         let partition = self.storage.partition(self.id).unwrap();
-        let segments = &mut partition.on_disk().segments;
+        let segments = &mut partition.on_disk_for_test().segments;
         let mut states = segments.states();
         (states[0].max_timestamp, states[0].has_all_timestamps) = (self.begun_ms, false);
         assert!(segments.replace(&states, &states));
@@ -115,14 +115,14 @@ fn the_scrub_adds_them_to_an_old_segment_and_its_index() {
     log.storage.restart();
     log.forget_hidden_timestamps();
     let partition = log.storage.partition(log.id).unwrap();
-    let (_, path) = partition.on_disk().segments.closed_at(0).unwrap();
+    let (_, path) = partition.on_disk_for_test().segments.closed_at(0).unwrap();
     let entries = index::entries(&path);
     assert_eq!(entries.last().unwrap().latest_before, log.begun_ms + LATER_MS);
     let old_entries: Vec<_> =
         entries.iter().map(|entry| index::Entry { latest_before: log.begun_ms, ..*entry }).collect();
     index::replace(&path, &old_entries).unwrap();
 
-    let verified_ms = || partition.on_disk().segments.to_verify().next().unwrap().verified_ms;
+    let verified_ms = || partition.on_disk_for_test().segments.to_verify().next().unwrap().verified_ms;
     assert_eq!(verified_ms(), -1, "due at once");
     verify_segment::<io::Error>(&partition, 0, &ScrubMetrics::default(), &mut |_| Ok(())).unwrap();
     assert_eq!(verified_ms(), log.storage.now_ms());

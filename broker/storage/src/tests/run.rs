@@ -134,7 +134,7 @@ impl ModelRun {
                 }
             }
             Op::DeleteRecords { topic, up_to } => self.delete_records(*topic, *up_to),
-            Op::Evict { topic, bytes } => _ = self.partition(*topic).state().log.evict(*bytes),
+            Op::Evict { topic, bytes } => _ = self.partition(*topic).state_for_test().log.evict(*bytes),
             Op::Copy { topic, fails_after, meanwhile } => self.copy(*topic, *fails_after, *meanwhile),
             Op::Checkpoint { copies, fails: true } => self.storage.checkpoint_fails(*copies),
             Op::Checkpoint { copies, fails: false } => {
@@ -170,7 +170,7 @@ impl ModelRun {
                 let durable = self.storage.delivered();
                 self.storage.crash(Debris { wal_filled_with: cut, ..*debris }, durable);
                 for (n, end) in ends.into_iter().enumerate() {
-                    let found = self.partition(n).state().log.log_end();
+                    let found = self.partition(n).state_for_test().log.log_end();
                     self.topics[n].log.crashed(end, found);
                 }
                 self.note_start();
@@ -198,7 +198,7 @@ impl ModelRun {
     /// Called after each checkpoint.
     fn note_checkpoint(&mut self) {
         for n in 0..TOPICS {
-            let segment_end = self.partition(n).state().log.segment_end();
+            let segment_end = self.partition(n).state_for_test().log.segment_end();
             self.topics[n].log.checkpointed(segment_end);
         }
     }
@@ -246,12 +246,12 @@ impl ModelRun {
     /// Ends a transaction, and checks that the result is as in the model.
     fn end(&mut self, topic: usize, marker: EndMarker) {
         let partition = self.partition(topic);
-        let epoch = partition.state().log.leading().unwrap();
+        let epoch = partition.state_for_test().log.leading().unwrap();
         let now_ms = self.storage.now_ms();
         let mut bytes = marker.batch(now_ms);
         let log = &mut self.topics[topic].log;
         let expected = log.expected(&BatchHeader::parse(&bytes).unwrap(), Some(marker));
-        match partition.append_own(marker.batch(now_ms).into(), now_ms) {
+        match partition.appender().append_own(marker.batch(now_ms).into(), now_ms) {
             Ok(durable) => {
                 assert_eq!(expected, Expected::New);
                 patch_base(&mut bytes, log.end(), epoch).unwrap();
@@ -266,7 +266,7 @@ impl ModelRun {
     /// Sends a batch, and checks that the result is as in the model. `None` if it was refused.
     fn append(&mut self, topic: usize, bytes: Bytes) -> Option<Sent> {
         let partition = self.partition(topic);
-        let epoch = partition.state().log.leading().unwrap();
+        let epoch = partition.state_for_test().log.leading().unwrap();
         let log = &mut self.topics[topic].log;
         let expected = log.expected(&BatchHeader::parse(&bytes).unwrap(), None);
         let (batch, accepted) = match self.storage.append(&partition, &bytes) {
@@ -298,7 +298,7 @@ impl ModelRun {
         let partition = self.partition(topic);
         let log = &self.topics[topic].log;
         let to = up_to.rem_euclid(log.end() + 2);
-        match partition.delete_before(to) {
+        match partition.deleter().delete_before(to) {
             Err(e) => assert!(e == DeleteRefused::OutOfRange && to > log.end(), "{e}"),
             Ok(None) => assert!(to <= log.start),
             Ok(Some(deleted)) => {
@@ -316,8 +316,8 @@ impl ModelRun {
             self.note_checkpoint();
         }
         let partition = self.partition(topic);
-        let segment_end = partition.state().log.segment_end();
-        let dir = partition.on_disk().segments.dir().to_path_buf();
+        let segment_end = partition.state_for_test().log.segment_end();
+        let dir = partition.on_disk_for_test().segments.dir().to_path_buf();
         let obstacles = fails_after.map(|n| {
             let bases = self.topics[topic].log.bases_from(segment_end).into_iter().skip(n);
             Obstacles::at(bases.map(|base| dir.join(format!("{base:020}.log"))).collect())
@@ -325,11 +325,11 @@ impl ModelRun {
         let copied = self.copy_chunks(topic, &partition, meanwhile);
         drop(obstacles);
         match copied {
-            Ok(()) => assert_eq!(partition.state().log.segment_end(), self.topics[topic].log.end()),
+            Ok(()) => assert_eq!(partition.state_for_test().log.segment_end(), self.topics[topic].log.end()),
             Err(e) => {
                 assert!(fails_after.is_some(), "{e}");
                 self.files_may_be_left = true;
-                partition.on_disk().segments.abandon();
+                partition.on_disk_for_test().segments.abandon();
             }
         }
     }
@@ -358,7 +358,7 @@ impl ModelRun {
         for (n, (bases, mut stretches)) in before.into_iter().enumerate() {
             let partition = self.partition(n);
             // Retention closes old segments first.
-            let active = partition.on_disk().segments.active_base();
+            let active = partition.on_disk_for_test().segments.active_base();
             for (stretch, base) in stretches.iter_mut().zip(&bases) {
                 stretch.is_closed_segment = Some(*base) != active;
             }
@@ -376,15 +376,15 @@ impl ModelRun {
     /// the same contents as in the model.
     fn stretches(&self, topic: usize) -> (Vec<Offset>, Vec<Stretch>) {
         let partition = self.partition(topic);
-        let states = partition.on_disk().segments.states();
+        let states = partition.on_disk_for_test().segments.states();
         let log = &self.topics[topic].log;
-        let synced_end = partition.state().log.segment_end();
+        let synced_end = partition.state_for_test().log.segment_end();
         for state in states.iter().filter(|s| s.end_offset <= synced_end) {
             if let Some(expected) = log.stretch(state.base_offset, state.end_offset) {
                 assert_eq!((state.bytes, state.max_timestamp), expected, "{state:?}");
             }
         }
-        (states.iter().map(|s| s.base_offset).collect(), partition.stretches())
+        (states.iter().map(|s| s.base_offset).collect(), partition.retention().stretches())
     }
 
     fn compact(&mut self, meanwhile: Option<i64>, fails_at: Option<usize>) {
@@ -397,7 +397,7 @@ impl ModelRun {
             self.note_checkpoint();
         }
         let obstacles = fails_at.map(|n| {
-            let on_disk = work.partition.on_disk();
+            let on_disk = work.partition.on_disk_for_test();
             let dir = on_disk.segments.dir();
             let states = on_disk.segments.states();
             let highest = states.iter().map(|s| s.revision).max().unwrap_or(0) + 1;
@@ -406,7 +406,7 @@ impl ModelRun {
             });
             Obstacles::at(names.collect::<Vec<PathBuf>>())
         });
-        let cleaned_to = work.partition.on_disk().cleaned_to;
+        let cleaned_to = work.partition.on_disk_for_test().cleaned_to;
         let cleaned = self.storage.cleaner().clean(&work);
         assert!(cleaned.is_ok() || meanwhile.is_some() || obstacles.is_some(), "{cleaned:?}");
         self.files_may_be_left |= cleaned.is_err();
@@ -416,7 +416,7 @@ impl ModelRun {
             end: work.plan.end,
             now_ms: self.storage.now_ms(),
             delete_retention_ms: DELETE_RETENTION_MS,
-            is_complete: work.partition.on_disk().cleaned_to > cleaned_to,
+            is_complete: work.partition.on_disk_for_test().cleaned_to > cleaned_to,
         };
         let found = Batch::all_in(&self.read_all(topic));
         self.topics[topic].log.compacted(&pass, found);
@@ -453,7 +453,7 @@ impl ModelRun {
     fn check_files(&mut self) {
         let known = (0..TOPICS).flat_map(|n| {
             let partition = self.partition(n);
-            let on_disk = partition.on_disk();
+            let on_disk = partition.on_disk_for_test();
             let paths = on_disk.segments.states().into_iter().map(|s| on_disk.segments.path_of(&s));
             paths.flat_map(files_of).collect::<Vec<_>>()
         });
@@ -484,12 +484,12 @@ impl ModelRun {
             log.visible().map(|b| (b.base().max(log.start), b.header.leader_epoch)).collect();
         for (offset, epoch) in epochs {
             assert_eq!(
-                partition.state().log.leader_epochs().epoch_for(offset),
+                partition.state_for_test().log.leader_epochs().epoch_for(offset),
                 Some(epoch),
                 "offset {offset}"
             );
         }
-        let segment_end = partition.state().log.segment_end();
+        let segment_end = partition.state_for_test().log.segment_end();
         let uncopied = log.visible().filter(|b| b.header.next_offset() > segment_end);
         let uncopied: usize = uncopied.map(|b| b.bytes.len()).sum();
         // A run that is partially deleted counts completely.

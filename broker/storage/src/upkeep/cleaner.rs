@@ -25,8 +25,9 @@ use chronik_protocol::record_batch::{BatchHeader, NO_TIMESTAMP, latest_timestamp
 
 use crate::metrics::CleanerMetrics;
 use crate::partition::disk::Disk;
+use crate::partition::upkeep::{Cleanable, random_id};
 use crate::partition::{Partition, PartitionMap};
-use crate::segments::{Cursor, Limits, files_of, index, records_of, walk_part};
+use crate::segments::{Cursor, Limits, index, records_of, walk_part};
 use crate::threads::priority::lower_priority;
 use crate::threads::throttle::Throttle;
 use crate::wal::files::sync_dir;
@@ -103,8 +104,8 @@ impl Cleaner {
                 continue;
             };
             let id = work.partition.id;
-            let claim = work.partition.claim_segments();
-            if claim.is_none() || !work.closed.iter().all(|s| work.partition.on_disk().segments.has(s)) {
+            let claim = work.partition.segment_files().claim();
+            if claim.is_none() || !work.closed.iter().all(|s| work.partition.segment_files().has(s)) {
                 // A repair is under way, or the plan is out of date.
                 self.failed.insert(id, Instant::now() + MIN_BACKOFF);
                 continue;
@@ -121,7 +122,7 @@ impl Cleaner {
                     self.failed.insert(id, Instant::now() + RETRY_AFTER_DELETION);
                 }
                 Err(PassError::Io(_))
-                    if !work.partition.on_disk().segments.is_healthy()
+                    if !work.partition.integrity().is_healthy()
                         && self.disk.repairs.request(&work.partition) =>
                 {
                     self.failed.insert(id, Instant::now() + RETRY_AFTER_DELETION);
@@ -149,20 +150,13 @@ impl Cleaner {
         let compacted = partitions
             .values()
             .filter(|p| (self.handles_topic)(&p.topic) && p.settings().topic.cleanup.compact && p.is_open())
-            .filter(|p| !p.has_spared_records() || self.must_free_space(p))
+            .filter(|p| !p.retention().has_spared_records() || self.must_free_space(p))
             // After a change of the default policy: old values in the tier would outlive their tombstones.
             .filter(|p| p.tier().is_none_or(|tier| tier.readable().is_none()));
         let due = compacted.filter(|p| !self.failed.contains_key(&p.id)).filter_map(|partition| {
-            let (closed, cleaned_to, truncated_at) = {
-                let on_disk = partition.on_disk();
-                (on_disk.segments.cleanable(), on_disk.cleaned_to, partition.state().log.truncated_at())
-            };
+            let Cleanable { closed, cleaned_to, truncated_at } = partition.compaction().cleanable();
             let facts: Vec<ClosedSegment> = closed.iter().map(SegmentState::to_closed_segment).collect();
-            // Batches beyond the synced end may be written again, and open transactions are not decided yet.
-            let limit = {
-                let state = partition.state();
-                state.log.last_stable_offset().min(state.log.segment_end())
-            };
+            let limit = partition.compaction().pass_limit();
             let plan = plan(&policy_of(partition), &facts, cleaned_to, limit, now_ms)?;
             Some(PlannedPass { partition: partition.clone(), plan, closed, truncated_at })
         });
@@ -182,7 +176,7 @@ impl Cleaner {
     pub(crate) fn clean(&mut self, work: &PlannedPass) -> Result<(), PassError> {
         let began = Instant::now();
         let partition = &work.partition;
-        if partition.has_spared_records() {
+        if partition.retention().has_spared_records() {
             tracing::warn!(
                 partition = partition.name(),
                 "disk space is low: compacting restored records despite the pause"
@@ -190,13 +184,13 @@ impl Cleaner {
         }
 
         let from = work.closed.first().map_or(0, |s| s.base_offset);
-        let transactions = Transactions::new(partition.state().log.aborted_between(from, work.plan.end));
+        let transactions = Transactions::new(partition.compaction().aborted_between(from, work.plan.end));
         let (keys, keys_end) = self.keys(work, &transactions)?;
         // Later batches may still be truncated.
         let last_of: HashMap<ProducerId, Offset> =
-            partition.producers_at(partition.high_watermark()).last_offsets().collect();
+            partition.producer_states().producers_at(partition.high_watermark()).last_offsets().collect();
         let delete_retention_ms = partition.settings().topic.compaction.delete_retention_ms;
-        let cleaned_to = partition.on_disk().cleaned_to;
+        let cleaned_to = partition.compaction().cleaned_to();
         let mut pass = Pass {
             keys: &keys,
             keys_end,
@@ -216,26 +210,19 @@ impl Cleaner {
         for group in groups(&facts, policy_of(partition).segment_bytes) {
             let old = &affected[from..from + group.len()];
             from += group.len();
-            pass.hold = partition.hold(self.disk.live.load().replica_wait_ms);
+            pass.hold = partition.leader().hold(self.disk.live.load().replica_wait_ms);
             let written = self.rewrite(partition, old, &mut pass, &last_of)?;
             before += old.iter().map(|s| s.bytes).sum::<u64>();
             after += written.as_ref().map_or(0, |s| s.bytes);
-            if !replace(work, old, written.as_slice(), &mut pass) {
+            if !partition.compaction().replace(work.truncated_at, old, written.as_slice(), &mut pass) {
                 // The segments were deleted meanwhile, by retention, a truncation, or together with their topic.
                 if let Some(new) = &written {
-                    for path in files_of(partition.on_disk().segments.path_of(new)) {
-                        // Deleting a topic removes its whole directory.
-                        crate::partition::disk::trash::unless_missing(std::fs::remove_file(&path))?;
-                    }
+                    partition.compaction().remove_unused(new)?;
                 }
                 return Ok(());
             }
         }
-        let mut on_disk = partition.on_disk();
-        if partition.state().log.truncated_at() == work.truncated_at {
-            on_disk.cleaned_to = on_disk.cleaned_to.max(keys_end);
-        }
-        drop(on_disk);
+        partition.compaction().finish_pass(work.truncated_at, keys_end);
         self.disk.work.request(|tasks| tasks.checkpoint_soon = true);
         self.metrics.passes.inc();
         self.metrics.bytes_read.inc_by(before);
@@ -307,10 +294,7 @@ impl Cleaner {
             in_fallback: last.in_fallback,
             ..SegmentState::empty(first.base_offset)
         };
-        let (path, dir) = {
-            let on_disk = partition.on_disk();
-            (on_disk.segments.path_of(&new), on_disk.segments.dir_of(&new).to_path_buf())
-        };
+        let (path, dir) = partition.segment_files().path_and_dir_of(&new);
         let written = self.write(partition, old, pass, last_of, &path, &mut new);
         if written.is_err() || new.bytes == 0 {
             // The file is not in use yet. If it cannot be removed now, the next start removes it.
@@ -337,7 +321,7 @@ impl Cleaner {
         new: &mut SegmentState,
     ) -> Result<(), PassError> {
         // The last closed batch is always kept, so that a reader can reach the end of the log.
-        let log_end = partition.state().log.compactable_end();
+        let log_end = partition.compaction().compactable_end();
         let file = File::options().write(true).create(true).truncate(true).open(path)?;
         let mut writer = partition.disk.wal.pacer().writer(&file, &|| Pressure::NONE);
         for segment in old {
@@ -391,7 +375,7 @@ impl Cleaner {
         segment: &SegmentState,
         each: &mut dyn FnMut(&mut Cleaner, &BatchHeader, &Bytes) -> io::Result<bool>,
     ) -> Result<(), PassError> {
-        let path = partition.on_disk().segments.path_of(segment);
+        let path = partition.segment_files().path_of(segment);
         let damage = walk_part(&path, Cursor::of(segment), &mut |_, header, batch| {
             let continues = each(self, header, batch)?;
             if self.throttle.add(batch.len() as u64) {
@@ -405,38 +389,17 @@ impl Cleaner {
         match damage {
             None => Ok(()),
             Some(damage) => {
-                partition.on_disk().segments.suspect(segment.base_offset);
+                partition.integrity().suspect(segment.base_offset);
                 Err(damage.in_file(&path).into())
             }
         }
     }
 }
 
-/// Puts a rewritten segment to use, unless the old ones have changed. Under both locks: no reader may combine the records from
-/// before with what the log says after it, or the other way round.
-fn replace(work: &PlannedPass, old: &[SegmentState], new: &[SegmentState], pass: &mut Pass<'_>) -> bool {
-    let mut on_disk = work.partition.on_disk();
-    let log = &mut work.partition.state().log;
-    if log.truncated_at() != work.truncated_at || !on_disk.segments.replace(old, new) {
-        return false;
-    }
-    log.remove_markers(&pass.transactions.take_removed_markers());
-    plant!(RemovalsForgotten => pass.removed_below = None);
-    if let Some(end) = pass.removed_below.take() {
-        log.removed_below(end, random_id());
-    }
-    log.compacted_to(old.last().map_or(0, |s| s.end_offset).min(pass.keys_end));
-    true
-}
-
 /// The name of a cleaned file must be durable before a checkpoint refers to it.
 fn sync_cleaned(dir: &std::path::Path) -> io::Result<()> {
     plant!(SwapWithoutDirSync => return Ok(()));
     sync_dir(dir)
-}
-
-pub(crate) fn random_id() -> u64 {
-    uuid::Uuid::new_v4().as_u64_pair().0
 }
 
 fn policy_of(partition: &Partition) -> Policy {

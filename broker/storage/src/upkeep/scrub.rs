@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chronik_core::scrub::{Plan, Policy, ScrubSegment, plan};
+use chronik_core::scrub::{Plan, Policy, plan};
 use chronik_core::wal::pacing::Pressure;
 use chronik_protocol::ids::{Offset, TopicIdPartition};
 use chronik_protocol::record_batch::latest_record_timestamp;
@@ -126,13 +126,9 @@ impl Scrub {
         self.failed.retain(|_, until| *until > Instant::now());
         let (mut seen, mut damaged) = (Vec::new(), 0);
         for partition in self.partitions.load().values() {
-            let on_disk = partition.on_disk();
-            damaged += on_disk.segments.damaged();
-            let segments = on_disk.segments.to_verify().map(|segment| {
-                let ScrubSegment { key, bytes, verified_ms, suspect } = segment;
-                ScrubSegment { key: (partition.id, key), bytes, verified_ms, suspect }
-            });
-            seen.extend(segments);
+            let candidates = partition.integrity().scrub_candidates();
+            damaged += candidates.damaged_count;
+            seen.extend(candidates.segments);
         }
         let policy = self.policy();
         let Plan { mut due, bytes_per_second, rest_ms, complete_since_ms, pass_takes_ms } =
@@ -184,7 +180,7 @@ pub(crate) fn verify_segment<E: From<io::Error>>(
     metrics: &ScrubMetrics,
     throttle: &mut dyn FnMut(u64) -> Result<(), E>,
 ) -> Result<Change, E> {
-    let Some((state, path)) = partition.on_disk().segments.closed_at(base) else { return Ok(Change::Gone) };
+    let Some((state, path)) = partition.integrity().closed_at(base) else { return Ok(Change::Gone) };
     let mut latest = state.max_timestamp;
     let found = verify_file(&path, &Extent::of(&state), &mut |header, batch| {
         if !state.has_all_timestamps {
@@ -193,23 +189,16 @@ pub(crate) fn verify_segment<E: From<io::Error>>(
         metrics.bytes.inc_by(batch.len() as u64);
         throttle(batch.len() as u64)
     })?;
-    if found.damaged.is_empty() && partition.on_disk().segments.check_index(&state, &found.entries) {
+    if found.damaged.is_empty() && partition.integrity().check_index(&state, &found.entries) {
         metrics.rebuilt_indexes.inc();
         tracing::warn!(file = %path.display(), "the index of a segment did not match the segment and was rebuilt");
     }
     if found.damaged.is_empty() {
-        partition.on_disk().segments.complete_timestamps(&state, latest);
+        partition.integrity().complete_timestamps(&state, latest);
     }
 
     let damaged = found.damaged;
-    let change = {
-        let segments = &mut partition.on_disk().segments;
-        let was_damaged = segments.is_damaged(base);
-        let change = segments.verified(&state, damaged.clone(), partition.disk.now_ms());
-        let more = i64::from(segments.is_damaged(base)) - i64::from(was_damaged);
-        metrics.damaged_segments.inc_by(more);
-        change
-    };
+    let change = partition.integrity().verified(&state, damaged.clone(), metrics);
     match change {
         Change::Gone | Change::None => {}
         Change::Damaged => {

@@ -91,7 +91,7 @@ mod tests {
                 storage.wait(durable);
             }
             // Delete all but the newest.
-            if let Ok(Some(deleted)) = partition.delete_before(partition.high_watermark() - 1) {
+            if let Ok(Some(deleted)) = partition.deleter().delete_before(partition.high_watermark() - 1) {
                 storage.wait(deleted);
             }
         }

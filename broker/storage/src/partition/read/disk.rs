@@ -2,7 +2,6 @@
 
 use std::io;
 use std::ops::Range;
-use std::sync::Arc;
 
 use chronik_core::log::{PartitionLog, WalSpan};
 use chronik_protocol::ids::{LeaderEpoch, Offset, WalPosition};
@@ -15,12 +14,8 @@ use crate::segments::{self, Cursor, KnownDamage, Selected, Selection};
 const PIECES_MAX: usize = 1024;
 
 /// Reads the `wanted` batches. Blocks.
-pub(super) fn read(
-    partition: &Arc<Partition>,
-    wanted: Selection,
-    check: Check,
-) -> Result<ReadBytes, ReadError> {
-    let mut reader = Reader::new(partition, wanted, check);
+pub(super) fn read(partition: &Partition, wanted: Selection, check: Check) -> Result<ReadBytes, ReadError> {
+    let mut reader = DiskRead::new(partition, wanted, check);
     let rest = loop {
         match reader.step() {
             Ok(Step::Continue) => {}
@@ -34,15 +29,15 @@ pub(super) fn read(
 }
 
 /// Converts an error of reading segments, and requests a repair if it is damage.
-pub(super) fn segment_error(partition: &Arc<Partition>, e: &io::Error) -> ReadError {
+pub(super) fn segment_error(partition: &Partition, e: &io::Error) -> ReadError {
     if e.kind() == io::ErrorKind::InvalidData && partition.disk.repairs.request(partition) {
         return ReadError::Repairing;
     }
     ReadError::of_disk(e)
 }
 
-struct Reader<'a> {
-    partition: &'a Arc<Partition>,
+struct DiskRead<'a> {
+    partition: &'a Partition,
     /// What is still wanted after `read`.
     wanted: Selection,
     check: Check,
@@ -67,9 +62,9 @@ enum Step {
     Done(Rest),
 }
 
-impl<'a> Reader<'a> {
-    fn new(partition: &'a Arc<Partition>, wanted: Selection, check: Check) -> Reader<'a> {
-        Reader { partition, wanted, check, read: ReadBytes::default(), version: None, attempts: 1 }
+impl<'a> DiskRead<'a> {
+    fn new(partition: &'a Partition, wanted: Selection, check: Check) -> DiskRead<'a> {
+        DiskRead { partition, wanted, check, read: ReadBytes::default(), version: None, attempts: 1 }
     }
 
     fn has_batches(&self) -> bool {
@@ -204,6 +199,8 @@ impl<'a> Reader<'a> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use chronik_protocol::ids::BrokerId;
     use chronik_protocol::record_batch::BatchBuilder;
 
@@ -225,10 +222,10 @@ mod tests {
     }
 
     /// A reader that has just planned to read both segments.
-    fn after_plan(partition: &Arc<Partition>) -> Reader<'_> {
+    fn after_plan(partition: &Arc<Partition>) -> DiskRead<'_> {
         let wanted = Selection { from: 0, to: 3, max_bytes: 1000, min_one: true };
         let version = Some(Version::of(&partition.state().log));
-        Reader { version, ..Reader::new(partition, wanted, check_readable) }
+        DiskRead { version, ..DiskRead::new(partition, wanted, check_readable) }
     }
 
     #[test]
@@ -236,7 +233,7 @@ mod tests {
         let mut storage = TestStorage::new();
         let partition = two_segments(&mut storage);
         let mut reader = after_plan(&partition);
-        storage.wait(partition.delete_before(1).unwrap().unwrap());
+        storage.wait(partition.deleter().delete_before(1).unwrap().unwrap());
         storage.checkpoint(true).unwrap();
 
         reader.read_segment(2).unwrap();

@@ -7,7 +7,7 @@ pub(super) mod search;
 pub(super) mod threads;
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use chronik_core::log::{Closed, ReadPlan, ReadRequest, ReadUpTo, WalSpan, trim_run};
@@ -87,9 +87,15 @@ pub(super) fn rest_in(batches: &Bytes, end: Offset, to: Offset) -> Option<Rest> 
     (!next.is_empty()).then_some(Rest::TooLarge(next.len()))
 }
 
-impl Partition {
+/// Reads the records that this broker has of a partition.
+#[derive(Clone, Copy)]
+pub struct Reader<'a> {
+    pub(super) partition: &'a Partition,
+}
+
+impl Reader<'_> {
     pub(crate) async fn read_pieces(
-        self: Arc<Self>,
+        self,
         from: Offset,
         to: Offset,
         max_bytes: usize,
@@ -100,7 +106,7 @@ impl Partition {
 
     /// For saving the records of a replica, not for serving them.
     async fn read_even_if_fenced(
-        self: Arc<Self>,
+        self,
         from: Offset,
         to: Offset,
         max_bytes: usize,
@@ -112,25 +118,21 @@ impl Partition {
         self.read_checked(Selection { from, to, max_bytes, min_one: true }, check).await
     }
 
-    async fn read_checked(self: Arc<Self>, wanted: Selection, check: Check) -> Result<ReadBytes, ReadError> {
-        let source = plan(&self.state(), wanted, check)?;
+    async fn read_checked(self, wanted: Selection, check: Check) -> Result<ReadBytes, ReadError> {
+        let source = plan(&self.partition.state(), wanted, check)?;
         if let Source::Memory(read) = source {
             return Ok(read);
         }
-        let this = self.clone();
-        self.disk.readers.run(move || Ok(disk::read(&this, wanted, check))).await?
+        let this = self.partition.arc();
+        self.partition.disk.readers.run(move || Ok(disk::read(&this, wanted, check))).await?
     }
 
     /// Reads about `max_bytes` for a follower: also records that are still being flushed here.
     ///
     /// # Errors
     /// When they cannot be read, or do not exist.
-    pub async fn read_for_follower(
-        self: &Arc<Self>,
-        from: Offset,
-        max_bytes: usize,
-    ) -> Result<Bytes, ReadError> {
-        let mut read = self.clone().read_pieces(from, Offset::MAX, max_bytes, true).await?;
+    pub async fn read_for_follower(self, from: Offset, max_bytes: usize) -> Result<Bytes, ReadError> {
+        let mut read = self.read_pieces(from, Offset::MAX, max_bytes, true).await?;
         Ok(match read.pieces.len() {
             1 => read.pieces.remove(0),
             _ => read.pieces.concat().into(),
@@ -140,17 +142,17 @@ impl Partition {
     /// Reads records together with the aborted transactions among them. The transactions are looked up after the records.
     /// If compaction has removed any meanwhile, its records may have been read without it, so the read is repeated.
     pub(crate) async fn read_decided(
-        self: Arc<Self>,
+        self,
         from: Offset,
         to: Offset,
         max_bytes: usize,
         min_one: bool,
     ) -> Result<ReadBytes, ReadError> {
         for _ in 0..MAX_ATTEMPTS {
-            let removals = self.state().log.transactions().removals();
-            let mut read = self.clone().read_pieces(from, to, max_bytes, min_one).await?;
+            let removals = self.partition.state().log.transactions().removals();
+            let mut read = self.read_pieces(from, to, max_bytes, min_one).await?;
             let Some(end) = read.end() else { return Ok(read) };
-            let state = self.state();
+            let state = self.partition.state();
             if state.log.transactions().removals() == removals {
                 read.aborted = state.log.aborted_between(from, end);
                 return Ok(read);
@@ -162,11 +164,17 @@ impl Partition {
     }
 
     /// Reads a run from the write-ahead log, and verifies the checksum of every batch.
-    pub(crate) fn read_span(&self, span: WalSpan) -> io::Result<Option<Bytes>> {
-        let Some(bytes) = self.disk.wal.read(span.position, span.len as usize)? else { return Ok(None) };
+    pub(crate) fn read_span(self, span: WalSpan) -> io::Result<Option<Bytes>> {
+        let Some(bytes) = self.partition.disk.wal.read(span.position, span.len as usize)? else {
+            return Ok(None);
+        };
         if let Some(e) = Batches::new(&bytes, Crc::Check).find_map(Result::err) {
-            self.disk.wal.mark_damaged(span.position);
-            return Err(io::Error::other(format!("{}: WAL position {}: {e}", self.name(), span.position)));
+            self.partition.disk.wal.mark_damaged(span.position);
+            return Err(io::Error::other(format!(
+                "{}: WAL position {}: {e}",
+                self.partition.name(),
+                span.position
+            )));
         }
         Ok(Some(bytes))
     }

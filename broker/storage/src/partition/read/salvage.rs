@@ -2,7 +2,6 @@
 
 use std::io;
 use std::ops::Range;
-use std::sync::Arc;
 
 use chronik_core::store::checkpoint::SegmentState;
 use chronik_protocol::ids::Offset;
@@ -18,18 +17,14 @@ type Visit<'a> = dyn FnMut(&BatchHeader, &[u8]) -> io::Result<()> + 'a;
 
 /// Calls `visit` with each intact batch of these offsets, which must be flushed. Returns whether any was damaged. Blocks, on a
 /// thread of the runtime.
-pub fn salvage(
-    partition: &Arc<Partition>,
-    offsets: Range<Offset>,
-    visit: &mut Visit<'_>,
-) -> io::Result<bool> {
+pub fn salvage(partition: &Partition, offsets: Range<Offset>, visit: &mut Visit<'_>) -> io::Result<bool> {
     let (Range { start: mut next, end }, mut is_damaged) = (offsets, false);
     loop {
         next = next.max(partition.log_start());
         if next >= end {
             return Ok(is_damaged);
         }
-        match Handle::current().block_on(partition.clone().read_even_if_fenced(next, end, READ_BYTES)) {
+        match Handle::current().block_on(partition.reader().read_even_if_fenced(next, end, READ_BYTES)) {
             // Without a batch, compaction has removed the rest.
             Ok(read) => next = visit_all(&read.pieces.concat(), visit)?.unwrap_or(end),
             // Records were deleted meanwhile.

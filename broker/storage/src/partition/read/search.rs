@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use chronik_core::log::{TimestampAndOffset, TimestampPlan};
@@ -25,11 +24,18 @@ enum Searched {
     ContinueAt(Offset),
 }
 
-impl Partition {
+/// Searches the records that this broker has of a partition by their timestamps.
+#[derive(Clone, Copy)]
+pub(crate) struct TimeSearch<'a> {
+    pub(in crate::partition) partition: &'a Partition,
+}
+
+impl TimeSearch<'_> {
     /// Finds the first record with the latest timestamp below the offset `to`.
-    pub(crate) async fn latest_record(self: Arc<Self>, to: Offset) -> Result<Option<FoundOffset>, ReadError> {
-        let this = self.clone();
-        let (log_start, parts) = self.disk.readers.run(move || Ok(this.parts_by_time(to))).await?;
+    pub(crate) async fn latest_record(self, to: Offset) -> Result<Option<FoundOffset>, ReadError> {
+        let this = self.partition.arc();
+        let (log_start, parts) =
+            self.partition.disk.readers.run(move || Ok(this.time_search().parts_by_time(to))).await?;
 
         let mut latest = NO_TIMESTAMP;
         for (bound, Range { start, end }) in parts {
@@ -37,9 +43,9 @@ impl Partition {
                 break;
             }
             // The bound may be the timestamp of a record that was deleted or compacted, or is not visible yet.
-            match self.clone().search_time(bound, start, end).await? {
+            match self.search_time(bound, start, end).await? {
                 Some(found) => return Ok(Some(found)),
-                None => latest = self.clone().latest_between(start, end, latest).await?,
+                None => latest = self.latest_between(start, end, latest).await?,
             }
         }
         if latest < 0 {
@@ -50,14 +56,14 @@ impl Partition {
 
     /// The first readable offset, and the segments and runs from there to `to`, each with an upper bound of its timestamps. The
     /// latest bound comes first, and of equal ones the lowest offset. Blocks.
-    fn parts_by_time(&self, to: Offset) -> (Offset, Vec<(i64, Range<Offset>)>) {
+    fn parts_by_time(self, to: Offset) -> (Offset, Vec<(i64, Range<Offset>)>) {
         // The runs first: they may be written to a segment meanwhile.
         let (log_start, mut parts) = {
-            let log = &self.state().log;
+            let log = &self.partition.state().log;
             let runs = log.tail().runs().map(|run| (run.max_timestamp, run.base_offset..run.next_offset()));
             (log.log_start().max(log.first_offset()), runs.collect::<Vec<_>>())
         };
-        let segments = self.on_disk().segments.states();
+        let segments = self.partition.on_disk().segments.states();
         parts.extend(
             segments.iter().map(|segment| (segment.max_timestamp, segment.base_offset..segment.end_offset)),
         );
@@ -71,17 +77,13 @@ impl Partition {
     }
 
     /// Reads a part of the log to find the latest timestamp of its records, if there is a later one than `latest`.
-    async fn latest_between(
-        self: Arc<Self>,
-        from: Offset,
-        up_to: Offset,
-        mut latest: i64,
-    ) -> Result<i64, ReadError> {
+    async fn latest_between(self, from: Offset, up_to: Offset, mut latest: i64) -> Result<i64, ReadError> {
         let mut at = from;
         while at < up_to {
-            let read = self.clone().read_pieces(at, up_to, SCAN_BYTES, true).await?;
+            let read = self.partition.reader().read_pieces(at, up_to, SCAN_BYTES, true).await?;
             let Some(end) = read.end() else { break };
-            latest = self.disk.readers.run(move || Ok(latest_in(&read.pieces, from, latest))).await?;
+            latest =
+                self.partition.disk.readers.run(move || Ok(latest_in(&read.pieces, from, latest))).await?;
             at = end;
         }
         Ok(latest)
@@ -89,25 +91,29 @@ impl Partition {
 
     /// Finds the first record of `timestamp` or later, from `from` on and below the offset `to`.
     pub(crate) async fn search_time(
-        self: Arc<Self>,
+        self,
         timestamp: i64,
         mut from: Offset,
         to: Offset,
     ) -> Result<Option<FoundOffset>, ReadError> {
-        check_readable(&self.state())?;
+        check_readable(&self.partition.state())?;
         while from < to {
-            let plan = self.state().log.offset_for_timestamp(timestamp, from);
-            let (this, readers) = (self.clone(), &self.disk.readers);
+            let plan = self.partition.state().log.offset_for_timestamp(timestamp, from);
+            let (this, readers) = (self.partition.arc(), &self.partition.disk.readers);
             let searched = match plan {
                 TimestampPlan::Found(found) if found.offset < to => {
-                    this.search_batch(found, timestamp, to).await
+                    self.search_batch(found, timestamp, to).await
                 }
                 TimestampPlan::Found(_) | TimestampPlan::NotFound => break,
                 TimestampPlan::Wal { from, up_to, .. } => {
-                    readers.run(move || Ok(this.search_next_batches(timestamp, from..up_to))).await?
+                    readers
+                        .run(move || Ok(this.time_search().search_next_batches(timestamp, from..up_to)))
+                        .await?
                 }
                 TimestampPlan::Segment { from, up_to } => {
-                    readers.run(move || Ok(this.search_segments(timestamp, from..up_to))).await?
+                    readers
+                        .run(move || Ok(this.time_search().search_segments(timestamp, from..up_to)))
+                        .await?
                 }
             };
             from = match searched {
@@ -123,30 +129,30 @@ impl Partition {
 
     /// Finds the exact record in a batch in memory. If it is compressed, the plan has only looked at its header.
     async fn search_batch(
-        self: Arc<Self>,
+        self,
         found: TimestampAndOffset,
         timestamp: i64,
         to: Offset,
     ) -> Result<Searched, ReadError> {
-        let read = self.clone().read_pieces(found.offset, to, 1, true).await?;
+        let read = self.partition.reader().read_pieces(found.offset, to, 1, true).await?;
         let header = read.pieces.first().and_then(|batch| BatchHeader::parse(batch).ok());
         let Some(header) = header.filter(|header| header.compression() != Ok(Compression::None)) else {
             let TimestampAndOffset { timestamp, offset, leader_epoch } = found;
             return Ok(Searched::Found(FoundOffset { timestamp, offset, leader_epoch }));
         };
-        let exact =
-            self.disk.readers.run(move || Ok(first_at(&read.pieces, timestamp, found.offset))).await?;
+        let exact = self
+            .partition
+            .disk
+            .readers
+            .run(move || Ok(first_at(&read.pieces, timestamp, found.offset)))
+            .await?;
         Ok(exact.map_or(Searched::ContinueAt(header.next_offset()), Searched::Found))
     }
 
     /// Searches at the first place to which the indexes point. Blocks.
-    fn search_segments(
-        self: &Arc<Self>,
-        timestamp: i64,
-        offsets: Range<Offset>,
-    ) -> Result<Searched, ReadError> {
-        let found = self.on_disk().segments.find_time(timestamp, offsets.start);
-        match found.map_err(|e| disk::segment_error(self, &e))? {
+    fn search_segments(self, timestamp: i64, offsets: Range<Offset>) -> Result<Searched, ReadError> {
+        let found = self.partition.on_disk().segments.find_time(timestamp, offsets.start);
+        match found.map_err(|e| disk::segment_error(self.partition, &e))? {
             Some((_, start)) if start < offsets.end => {
                 self.search_next_batches(timestamp, start..offsets.end)
             }
@@ -155,14 +161,10 @@ impl Partition {
     }
 
     /// Searches the first batches with these offsets. Blocks.
-    fn search_next_batches(
-        self: &Arc<Self>,
-        timestamp: i64,
-        offsets: Range<Offset>,
-    ) -> Result<Searched, ReadError> {
+    fn search_next_batches(self, timestamp: i64, offsets: Range<Offset>) -> Result<Searched, ReadError> {
         let wanted =
             Selection { from: offsets.start, to: offsets.end, max_bytes: SEARCH_BYTES, min_one: true };
-        let read = disk::read(self, wanted, check_readable)?;
+        let read = disk::read(self.partition, wanted, check_readable)?;
         Ok(match first_at(&read.pieces, timestamp, offsets.start) {
             Some(found) => Searched::Found(found),
             None => Searched::ContinueAt(read.end().unwrap_or(offsets.end)),

@@ -64,8 +64,10 @@ impl Source {
             return replicas.read(other.broker, request).map_err(io::Error::other);
         }
         // As a task, the read ends with the runtime, whose timers it uses.
-        let read =
-            Handle::current().block_on(tokio::spawn(partition.arc().read_uploaded(request.offsets)))?;
+        let partition = partition.arc();
+        let task =
+            tokio::spawn(async move { partition.tiered_reader().read_uploaded(request.offsets).await });
+        let read = Handle::current().block_on(task)?;
         Ok(RepairAnswer { batches: Blob(read.map_err(io::Error::other)?), cleaned_to: (0, 0) })
     }
 }

@@ -1,7 +1,5 @@
 //! A replica's part in an election by the longest log (`controller/partitions/comparison`).
 
-use std::sync::Arc;
-
 use chronik_core::controller::LogReport;
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_protocol::ids::{BrokerEpoch, LeaderEpoch, Offset};
@@ -18,27 +16,33 @@ fn is_final(assignment: &Assignment, state: &State, epoch: LeaderEpoch) -> bool 
         && is_flushed(state)
 }
 
-impl Partition {
-    pub fn awaits_comparison(&self) -> bool {
-        self.assignment().as_ref().is_some_and(|assignment| assignment.image.awaits_comparison())
+/// Reports a replica's log for an election by the longest one.
+#[derive(Clone, Copy)]
+pub struct Comparison<'a> {
+    pub(in crate::partition) partition: &'a Partition,
+}
+
+impl Comparison<'_> {
+    pub fn awaits_comparison(self) -> bool {
+        self.partition.assignment().as_ref().is_some_and(|assignment| assignment.image.awaits_comparison())
     }
 
     /// `None` unless this broker knows that the partition has no leader in `epoch`, and its log is complete and flushed.
-    pub fn log_report(&self, broker_epoch: BrokerEpoch, epoch: LeaderEpoch) -> Option<LogReport> {
-        let assignment = self.assignment();
-        let (assignment, state) = (assignment.as_ref()?, self.state());
+    pub fn log_report(self, broker_epoch: BrokerEpoch, epoch: LeaderEpoch) -> Option<LogReport> {
+        let assignment = self.partition.assignment();
+        let (assignment, state) = (assignment.as_ref()?, self.partition.state());
         is_final(assignment, &state, epoch)
             .then(|| LogReport::of((assignment.queues.me, broker_epoch), &state.log))
     }
 
     /// Advances the log start offset to that of the replicas that were compared in `epoch`. They knew the deletion to be committed.
-    pub fn catch_up_on_deletion(self: &Arc<Self>, epoch: LeaderEpoch, log_start: Offset) {
-        let assignment = self.assignment();
-        let mut state = self.state();
+    pub fn catch_up_on_deletion(self, epoch: LeaderEpoch, log_start: Offset) {
+        let assignment = self.partition.assignment();
+        let mut state = self.partition.state();
         if assignment.as_ref().is_some_and(|assignment| is_final(assignment, &state, epoch)) {
             state.set_commit_limit(log_start, answer);
             // If the deletion fails, this replica is not elected.
-            let _ = self.begin_deletion(&mut state, log_start);
+            let _ = self.partition.deleter().begin_deletion(&mut state, log_start);
         }
     }
 }

@@ -1,6 +1,5 @@
 //! The follower's side of replication: builds fetch requests, and applies the leader's answers to the log.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -41,16 +40,22 @@ pub enum AppendRefused {
     Invalid(#[from] chronik_core::log::ReplicationError),
 }
 
-impl Partition {
+/// What a replica does as a follower. Each method checks itself whether it follows.
+#[derive(Clone, Copy)]
+pub struct Following<'a> {
+    pub(in crate::partition) partition: &'a Partition,
+}
+
+impl Following<'_> {
     /// The next fetch request, if this replica follows `leader`, and `behind` agrees with [`Self::is_behind`]. `None` during a
     /// truncation, or while a replica that is behind flushes: the partition is queued for its fetcher afterwards.
-    pub fn next_fetch(&self, leader: BrokerId, behind: bool) -> Option<Fetch> {
-        let mut assignment = self.assignment();
+    pub fn next_fetch(self, leader: BrokerId, behind: bool) -> Option<Fetch> {
+        let mut assignment = self.partition.assignment();
         let Assignment { image, role: Role::Follower { follower, is_behind }, .. } = assignment.as_mut()?
         else {
             return None;
         };
-        let state = self.state();
+        let state = self.partition.state();
         let is_ready = (image.leader, *is_behind) == (leader, behind) && state.can_follow();
         // The flush of a log that is to be replaced may wait for the WAL files that this log holds.
         if is_ready && (!behind || is_flushed(&state) || state.log.is_incomplete()) {
@@ -61,21 +66,21 @@ impl Partition {
     }
 
     /// Whether everything below `end` is flushed, or does not exist any more.
-    pub fn has_flushed(&self, end: Offset) -> bool {
-        let state = self.state();
+    pub fn has_flushed(self, end: Offset) -> bool {
+        let state = self.partition.state();
         state.closed().is_some() || state.log.durable_end() >= end.min(state.log.log_end())
     }
 
     /// How many bytes a follower takes beyond its window before it has flushed them, so that its disk delays no early acknowledgement.
-    pub fn unflushed_bytes_max(&self) -> usize {
-        let profile = &self.settings().topic.wal_profile;
+    pub fn unflushed_bytes_max(self) -> usize {
+        let profile = &self.partition.settings().topic.wal_profile;
         let bytes = usize::try_from(profile.max_queue_bytes).unwrap_or(usize::MAX);
         if profile.ack.is_early() { bytes.min(Window::BYTES_MAX) } else { 0 }
     }
 
     /// For a replica that is behind: its leader, and whether the partition has too few replicas in sync.
-    pub fn is_behind(&self) -> Option<(BrokerId, bool)> {
-        let assignment = self.assignment();
+    pub fn is_behind(self) -> Option<(BrokerId, bool)> {
+        let assignment = self.partition.assignment();
         let Assignment { image, min_in_sync, role: Role::Follower { is_behind: true, .. }, .. } =
             assignment.as_ref()?
         else {
@@ -88,7 +93,7 @@ impl Partition {
     ///
     /// # Errors
     /// The reason why this replica cannot continue at the moment.
-    pub fn fetch_answered(self: &Arc<Self>, mut answer: Answer) -> Result<Appended, AppendRefused> {
+    pub fn fetch_answered(self, mut answer: Answer) -> Result<Appended, AppendRefused> {
         if let FetchResult::Records { batches, .. } = &mut answer.found
             && !batches.is_empty()
             && !self.has_space_for(batches)
@@ -103,13 +108,13 @@ impl Partition {
     /// Whether a follower takes these records. If its disk is full, it tells the leader, which continues without it or refuses
     /// producers. Until then, and if `min.insync.replicas` depends on it, it uses the disk reserve. Markers, like
     /// the records of internal topics, need no free space: the write-ahead log is preallocated.
-    fn has_space_for(&self, batches: &[u8]) -> bool {
+    fn has_space_for(self, batches: &[u8]) -> bool {
         let bytes = batches.len() as u64;
         // Without a lock, since it may ask the file system.
-        if self.disk.space.admits(bytes) {
+        if self.partition.disk.space.admits(bytes) {
             return true;
         }
-        let mut assignment = self.assignment();
+        let mut assignment = self.partition.assignment();
         let Some(Assignment {
             queues,
             image,
@@ -122,55 +127,58 @@ impl Partition {
             return false;
         };
         let is_in_sync = image.isr.contains(&queues.me);
-        if INTERNAL_TOPICS.contains(&&*self.topic) {
-            return is_in_sync && !self.disk.is_exhausted() || self.disk.space.admits_from_reserve(bytes);
+        if INTERNAL_TOPICS.contains(&&*self.partition.topic) {
+            return is_in_sync && !self.partition.disk.is_exhausted()
+                || self.partition.disk.space.admits_from_reserve(bytes);
         }
         if !std::mem::replace(&mut follower.is_full, true) {
-            subscribers.iter().for_each(|leader| leader.add(self.id));
+            subscribers.iter().for_each(|leader| leader.add(self.partition.id));
         }
         let are_markers =
             || Batches::new(batches, Crc::Skip).flatten().all(|(header, _)| header.is_control());
         (is_in_sync || image.isr.len() < *min_in_sync)
-            && (are_markers() || self.disk.space.admits_from_reserve(bytes))
+            && (are_markers() || self.partition.disk.space.admits_from_reserve(bytes))
     }
 
     /// Tells the leader if this replica has space again. To be called regularly.
-    pub fn check_space(&self) {
+    pub fn check_space(self) {
         if let Some(Assignment { role: Role::Follower { follower, .. }, subscribers, .. }) =
-            self.assignment().as_mut()
+            self.partition.assignment().as_mut()
             && follower.is_full
-            && !self.disk.space.has_refused()
+            && !self.partition.disk.space.has_refused()
         {
             follower.is_full = false;
-            subscribers.iter().for_each(|leader| leader.add(self.id));
+            subscribers.iter().for_each(|leader| leader.add(self.partition.id));
         }
     }
 
-    fn apply_answer(
-        self: &Arc<Self>,
-        answer: Answer,
-        lacks_records: bool,
-    ) -> Result<Appended, AppendRefused> {
-        let mut assignment = self.assignment();
+    fn apply_answer(self, answer: Answer, lacks_records: bool) -> Result<Appended, AppendRefused> {
+        let mut assignment = self.partition.assignment();
         let Some(Assignment { queues, image, role, to_set_aside, matched_in, subscribers, .. }) =
             assignment.as_mut()
         else {
             return Ok(Appended::Mismatch);
         };
         let Role::Follower { follower, is_behind } = role else { return Ok(Appended::Mismatch) };
-        let mut state = self.state();
+        let mut state = self.partition.state();
         if state.log.is_incomplete() && may_have_lost_records(&state.log, *matched_in, image) {
             let end = state.log.log_start();
             (*role, *to_set_aside) =
                 (Role::None, Some(Divergence { epoch: image.leader_epoch, end, common_end: end }));
-            queues.set_aside.add(self.id);
+            queues.set_aside.add(self.partition.id);
             return Ok(Appended::Mismatch);
         }
         match follower.answered(&answer, &mut state.log, now_ms()) {
             Ok(Step::Ignore) => Ok(Appended::Mismatch),
             Ok(Step::Truncate(end)) => {
                 self.log_truncation(&state, &answer.found, end, image.leader);
-                self.submit(EntryKind::Truncate, end..end, follower.epoch(), 0, Bytes::new());
+                self.partition.appender().submit(
+                    EntryKind::Truncate,
+                    end..end,
+                    follower.epoch(),
+                    0,
+                    Bytes::new(),
+                );
                 Ok(Appended::Mismatch)
             }
             Ok(Step::Append) => {
@@ -180,43 +188,43 @@ impl Partition {
                     // From here on, it fetches like an in-sync replica, and may join the ISR.
                     *is_behind = false;
                     *subscribers = vec![queues.fetcher(image.leader, false)];
-                    subscribers.iter().for_each(|leader| leader.add(self.id));
+                    subscribers.iter().for_each(|leader| leader.add(self.partition.id));
                     return Ok(Appended::NothingToWaitFor);
                 }
                 let mut reports_receipt = writes && !*is_behind && !image.early_acks.is_none();
                 plant!(UnflushedEndsCounted => reports_receipt = true);
                 if reports_receipt {
-                    subscribers.iter().for_each(|leader| leader.add(self.id));
+                    subscribers.iter().for_each(|leader| leader.add(self.partition.id));
                 }
                 Ok(if writes { Appended::Records } else { Appended::NothingToWaitFor })
             }
             Err(FollowError::UncleanElection { end, .. })
-                if self.settings().topic.unclean_election
+                if self.partition.settings().topic.unclean_election
                     && queues.feature_level.load(Ordering::Relaxed) >= SAFE_DEFAULTS_LEVEL =>
             {
                 let common_end = Follower::common_end(&answer.found, end, &state.log);
                 (*role, *to_set_aside) =
                     (Role::None, Some(Divergence { epoch: image.leader_epoch, end, common_end }));
-                queues.set_aside.add(self.id);
+                queues.set_aside.add(self.partition.id);
                 Ok(Appended::Mismatch)
             }
             Err(why) => {
-                queues.controller.add(self.id);
+                queues.controller.add(self.partition.id);
                 drop(state);
                 drop(assignment);
                 tracing::error!(
-                    partition = self.name(),
+                    partition = self.partition.name(),
                     "this replica is fenced and keeps its records: {why}. To discard them and resynchronize it from the leader, run \
                      `chronik cluster recopy`"
                 );
-                self.close(Closed::Fenced(why.to_string()));
+                self.partition.close(Closed::Fenced(why.to_string()));
                 Ok(Appended::Mismatch)
             }
         }
     }
 
-    fn log_truncation(&self, state: &State, found: &FetchResult, end: Offset, leader: BrokerId) {
-        let (partition, log_end) = (self.name(), state.log.log_end());
+    fn log_truncation(self, state: &State, found: &FetchResult, end: Offset, leader: BrokerId) {
+        let (partition, log_end) = (self.partition.name(), state.log.log_end());
         let why = match found {
             FetchResult::Deleted { restart: Some(restart), .. } => restart.why,
             _ if state.log.is_incomplete() => RestartReason::Incomplete,
@@ -244,22 +252,18 @@ impl Partition {
 
     /// Appends what the leader has sent, and follows the start of its log. Returns whether there were any records, and the leader's
     /// high watermark.
-    fn replicate(
-        self: &Arc<Self>,
-        state: &mut State,
-        found: FetchResult,
-    ) -> Result<(bool, Offset), AppendRefused> {
+    fn replicate(self, state: &mut State, found: FetchResult) -> Result<(bool, Offset), AppendRefused> {
         let FetchResult::Records { batches, high_watermark, log_start, .. } = found else {
             return Ok((false, 0));
         };
         let entries = state.replicate(&batches, now_ms())?;
-        self.submit_all(&batches, &entries);
+        self.partition.appender().submit_all(&batches, &entries);
         if state.set_commit_limit(high_watermark, answer) {
-            self.listeners.wake();
+            self.partition.listeners.wake();
         }
         let log_start = log_start.min(state.log.high_watermark());
         // An error means that the partition was closed.
-        let _ = self.begin_deletion(state, log_start);
+        let _ = self.partition.deleter().begin_deletion(state, log_start);
         Ok((!entries.is_empty(), high_watermark))
     }
 }

@@ -1,18 +1,15 @@
 //! The leader of a partition that a link copies from another cluster.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use chronik_core::link::with_epoch;
-use chronik_core::log::{AppendError, Appended, Until};
-use chronik_core::wal::format::EntryKind;
+use chronik_core::log::{AppendError, Until};
 use chronik_protocol::ids::{LeaderEpoch, Offset};
-use chronik_protocol::record_batch::{Batches, Crc, EndMarker, patch_base};
+use chronik_protocol::record_batch::{Batches, Crc, EndMarker};
 
 use crate::clock::now_ms;
 use crate::partition::append::check_writable;
 use crate::partition::waiting::Confirmation;
-use crate::partition::{Partition, Refused, State, check_own};
+use crate::partition::{Partition, Refused, State};
 use crate::wal::Pacer;
 
 /// Larger responses of a link's source are split into entries of this size, so that other producers get their turn in between.
@@ -27,10 +24,16 @@ pub struct CopiedLog {
     pub end: Offset,
 }
 
-impl Partition {
+/// Appends the batches that a link copies from another cluster.
+#[derive(Clone, Copy)]
+pub struct Linked<'a> {
+    pub(in crate::partition) partition: &'a Partition,
+}
+
+impl<'a> Linked<'a> {
     /// `None` unless this broker copies the partition in this epoch.
-    pub fn copied_log(&self, epoch: LeaderEpoch) -> Option<CopiedLog> {
-        let state = self.state();
+    pub fn copied_log(self, epoch: LeaderEpoch) -> Option<CopiedLog> {
+        let state = self.partition.state();
         let log = &state.log;
         (state.closed().is_none() && log.is_copying_in(epoch)).then(|| CopiedLog {
             start: log.first_offset(),
@@ -39,36 +42,37 @@ impl Partition {
         })
     }
 
-    pub fn pacer(&self) -> &Pacer {
-        self.disk.wal.pacer()
+    pub fn pacer(self) -> &'a Pacer {
+        self.partition.disk.wal.pacer()
     }
 
     /// The markers that would abort all open transactions.
-    pub fn abort_markers(&self) -> Vec<EndMarker> {
-        self.state().log.abort_markers(Offset::MAX)
+    pub fn abort_markers(self) -> Vec<EndMarker> {
+        self.partition.state().log.abort_markers(Offset::MAX)
     }
 
     /// Appends checked batches at their own offsets. Waits for room like a producer. The result resolves when they are durable.
     ///
     /// # Errors
-    /// As [`Partition::append`]. The first batches may have been appended.
+    /// As [`crate::partition::Appender::append`]. The first batches may have been appended.
     pub async fn append_copied(
-        self: &Arc<Self>,
+        self,
         epoch: LeaderEpoch,
         mut batches: Bytes,
     ) -> Result<Option<Confirmation>, Refused> {
-        let limit = ENTRY_BYTES.min(usize::try_from(self.disk.wal.max_entry_bytes()).unwrap_or(usize::MAX));
+        let limit =
+            ENTRY_BYTES.min(usize::try_from(self.partition.disk.wal.max_entry_bytes()).unwrap_or(usize::MAX));
         while !batches.is_empty() {
             let ends = Batches::new(&batches, Crc::Skip).flatten().map(|(_, range)| range);
             let last = ends.take_while(|range| range.start == 0 || range.end <= limit).last();
             let piece = batches.split_to(last.map_or(batches.len(), |range| range.end));
-            let (profile, bytes) = (self.settings().profile.clone(), piece.len() as u64);
-            drop(self.reserve(&profile, 1, bytes).await);
-            self.check_space_for(bytes)?;
+            let (profile, bytes) = (self.partition.settings().profile.clone(), piece.len() as u64);
+            drop(self.partition.appender().reserve(&profile, 1, bytes).await);
+            self.partition.appender().check_space_for(bytes)?;
             self.append_piece(epoch, with_epoch(&piece, epoch))?;
             tokio::task::yield_now().await;
         }
-        let mut state = self.state();
+        let mut state = self.partition.state();
         let last_offset = state.log.log_end() - 1;
         Ok((state.log.is_copying_in(epoch) && !state.has_reached(last_offset, Until::Durable)).then(|| {
             let (waiter, durable) = Confirmation::begin(false);
@@ -77,47 +81,29 @@ impl Partition {
         }))
     }
 
-    fn append_piece(self: &Arc<Self>, epoch: LeaderEpoch, batches: Bytes) -> Result<(), Refused> {
-        let mut state = self.state();
+    fn append_piece(self, epoch: LeaderEpoch, batches: Bytes) -> Result<(), Refused> {
+        let mut state = self.partition.state();
         check_writable(&state)?;
         let (batches, entries) =
             state.append_copied(epoch, batches, now_ms()).map_err(|_| AppendError::NotLeader)?;
-        self.traffic
+        self.partition
+            .traffic
             .add_produced(entries.iter().map(|entry| u64::from(entry.records)).sum(), batches.len() as u64);
-        self.submit_all(&batches, &entries);
+        self.partition.appender().submit_all(&batches, &entries);
         Ok(())
     }
 
     /// To be called under the lock that makes this replica the leader, so that no producer with the same id comes first.
-    pub(crate) fn abort_copied_transactions(&self, state: &mut State) {
+    pub(super) fn abort_copied_transactions(self, state: &mut State) {
         if state.log.leading().is_some() && state.closed().is_none() {
             let markers = state.log.markers_after_promotion();
             if !markers.is_empty() {
                 tracing::warn!(
-                    partition = self.name(),
+                    partition = self.partition.name(),
                     "aborting {} transactions of the link's source that were still open when the topic was promoted",
                     markers.len()
                 );
-                self.arc().append_markers(state, markers);
-            }
-        }
-    }
-
-    /// Ends transactions that no coordinator knows.
-    pub(crate) fn append_markers(
-        self: &Arc<Self>,
-        state: &mut State,
-        markers: impl IntoIterator<Item = EndMarker>,
-    ) {
-        let now_ms = now_ms();
-        for marker in markers {
-            let mut batch = marker.batch(now_ms);
-            if let Ok(summary) = check_own(&batch, now_ms)
-                && let Ok(Appended::New { base_offset, leader_epoch, .. }) = state.append(&summary, now_ms)
-            {
-                // It was just checked, so it has a header.
-                let _ = patch_base(&mut batch, base_offset, leader_epoch);
-                self.submit(EntryKind::Append, base_offset..base_offset, leader_epoch, 1, batch.into());
+                self.partition.appender().append_markers(state, markers);
             }
         }
     }

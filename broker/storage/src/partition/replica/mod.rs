@@ -16,30 +16,28 @@ pub(crate) mod truncation;
 mod withdrawal;
 
 use std::collections::BTreeMap;
-use std::ops::Range;
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
-use bytes::Bytes;
-use chronik_core::log::{LogError, Replicated};
+use chronik_core::log::LogError;
 use chronik_core::metadata::image::NO_LEADER;
-use chronik_core::metadata::{AckRule, PartitionImage};
+use chronik_core::metadata::{AckRule, PartitionImage, TopicImage};
 use chronik_core::replication::{Follower, Leader};
-use chronik_core::wal::format::EntryKind;
-use chronik_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
+use chronik_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch};
 
+pub use self::comparison::Comparison;
 use self::fetchers::FetcherQueues;
-pub use self::follower::{AppendRefused, Appended};
-pub use self::linked::CopiedLog;
+pub use self::follower::{AppendRefused, Appended, Following};
+pub use self::leader::Leading;
+pub use self::linked::{CopiedLog, Linked};
+pub(crate) use self::moved_away::Removal;
 pub use self::queues::ReplicaQueues;
 use self::set_aside::Divergence;
 pub use self::set_aside::set_aside_pending;
 pub use self::takeover::Takeover;
-pub use self::withdrawal::{DivergentRecords, ResyncRefused};
+pub use self::withdrawal::{DivergentRecords, ResyncRefused, Withdrawing};
 use super::waiting::{Unconfirmed, Waiter};
 use super::{Partition, State};
 use crate::clock::steady_ms;
-use crate::wal::Entry;
 
 enum Role {
     /// There is no leader, or the log is not ready yet for the role that the controller has assigned.
@@ -66,7 +64,7 @@ impl Role {
 }
 
 /// The controller's metadata for a partition with several replicas, and this broker's role in it.
-pub(crate) struct Assignment {
+pub(super) struct Assignment {
     queues: Arc<ReplicaQueues>,
     image: PartitionImage,
     min_in_sync: usize,
@@ -92,19 +90,44 @@ fn not_leader(waiter: Waiter) {
     let _ = waiter.send(Err(Unconfirmed::NotLeader));
 }
 
-impl Partition {
-    fn assignment(&self) -> MutexGuard<'_, Option<Assignment>> {
-        self.assignment.lock().unwrap_or_else(PoisonError::into_inner)
+/// Makes a replica the leader or a follower, and wakes the tasks that replicate it.
+#[derive(Clone, Copy)]
+pub struct Replication<'a> {
+    pub(super) partition: &'a Partition,
+}
+
+impl<'a> Replication<'a> {
+    /// Makes this broker the leader of the partition, a follower, or neither, according to the metadata.
+    ///
+    /// # Errors
+    /// If it is the only replica, and cannot become the leader.
+    pub(crate) fn follow_metadata(
+        self,
+        queues: &Arc<ReplicaQueues>,
+        topic: &TopicImage,
+    ) -> Result<(), LogError> {
+        let Some(image) = topic.partition(self.partition.id.partition) else { return Ok(()) };
+        let needs_assignment = {
+            let log = &mut self.partition.state().log;
+            log.set_writers(topic.writers(self.partition.id.partition));
+            image.replicas.len() > 1 || log.has_other_replicas() || log.awaits_tier()
+        };
+
+        if !image.replicas.contains(&queues.me) {
+            self.partition.removal().moved_away(queues, image);
+        } else if needs_assignment {
+            self.apply_assignment(queues, image, topic.min_in_sync(image));
+        } else if image.leader == queues.me {
+            self.become_leader(image.leader_epoch)?;
+        } else {
+            self.resign();
+        }
+        Ok(())
     }
 
     /// Applies new metadata to a partition that has several replicas, or has had them.
-    pub(crate) fn apply_assignment(
-        &self,
-        queues: &Arc<ReplicaQueues>,
-        image: &PartitionImage,
-        min_in_sync: usize,
-    ) {
-        let mut assignment = self.assignment();
+    fn apply_assignment(self, queues: &Arc<ReplicaQueues>, image: &PartitionImage, min_in_sync: usize) {
+        let mut assignment = self.partition.assignment();
         let mut next = Assignment {
             queues: queues.clone(),
             image: image.clone(),
@@ -128,20 +151,37 @@ impl Partition {
         self.take_role(assignment.insert(next));
     }
 
+    /// Makes this broker the leader of the partition, in `epoch`.
+    fn become_leader(self, epoch: LeaderEpoch) -> Result<(), LogError> {
+        let mut state = self.partition.state();
+        if state.log.leading() == Some(epoch) {
+            return Ok(());
+        }
+        state.log.become_leader(epoch)?;
+        self.partition.linked().abort_copied_transactions(&mut state);
+        Ok(())
+    }
+
+    pub fn resign(self) {
+        for waiter in self.partition.state().resign() {
+            let _ = waiter.send(Err(Unconfirmed::NotLeader));
+        }
+    }
+
     /// Becomes leader or follower as assigned, if the log allows it. Otherwise it is called again later.
-    fn take_role(&self, assignment: &mut Assignment) {
-        self.paused_until_ms.store(0, Ordering::Relaxed);
-        self.has_full_replica.store(false, Ordering::Relaxed);
+    fn take_role(self, assignment: &mut Assignment) {
+        self.partition.gate.end_pause();
+        self.partition.gate.set_has_full_replica(false);
         let Assignment { queues, image, min_in_sync, role, successor, to_set_aside, matched_in, subscribers } =
             assignment;
         let (me, epoch) = (queues.me, image.leader_epoch);
         let last = subscribers.clone();
-        let mut state = self.state();
+        let mut state = self.partition.state();
         if successor.is_some() || withdrawal::must_withdraw(&state, image, me) {
-            queues.controller.add(self.id);
+            queues.controller.add(self.partition.id);
         }
         if image.awaits_comparison() {
-            queues.comparisons.add(self.id);
+            queues.comparisons.add(self.partition.id);
         }
         let has_leader = ![me, NO_LEADER].contains(&image.leader);
         if state.closed().is_some() && !(has_leader && state.can_follow()) {
@@ -198,37 +238,37 @@ impl Partition {
             // This is tried again when the truncation is complete.
             Err(LogError::Truncating) => *role = Role::None,
             Err(e) => tracing::error!(
-                partition = self.name(),
+                partition = self.partition.name(),
                 "cannot become leader or follower in leader epoch {epoch}: {e}"
             ),
         }
         if let Role::Leader { leader, .. } = role {
             leader.set_ack_rule(
-                AckRule::wanted(&self.topic, &self.settings().topic, image),
+                AckRule::wanted(&self.partition.topic, &self.partition.settings().topic, image),
                 image,
                 &state.log,
             );
             if leader.may_change_ack_rule() {
-                queues.controller.add(self.id);
+                queues.controller.add(self.partition.id);
             }
         }
-        self.abort_copied_transactions(&mut state);
-        self.commit(&mut state, role, subscribers);
+        self.partition.linked().abort_copied_transactions(&mut state);
+        self.partition.leader().commit(&mut state, role, subscribers);
         drop(state);
         // A new follower has to fetch, and a new leader may have fetches waiting from before it knew that it leads. The tasks
         // of the previous role learn that it has ended.
-        last.iter().chain(&*subscribers).for_each(|other| other.add(self.id));
+        last.iter().chain(&*subscribers).for_each(|other| other.add(self.partition.id));
     }
 
-    fn take_role_again(&self) {
-        if let Some(assignment) = self.assignment().as_mut() {
+    fn take_role_again(self) {
+        if let Some(assignment) = self.partition.assignment().as_mut() {
             self.take_role(assignment);
         }
     }
 
     /// The locked state, if this replica leads or was found to match its leader. Any other log may have records that the tier lacks.
-    pub(crate) fn state_if_matched(&self) -> Option<MutexGuard<'_, State>> {
-        let (assignment, state) = (self.assignment(), self.state());
+    pub(super) fn state_if_matched(self) -> Option<MutexGuard<'a, State>> {
+        let (assignment, state) = (self.partition.assignment(), self.partition.state());
         let has_matched = assignment.as_ref().is_some_and(|it| it.matched_in == Some(it.image.leader_epoch));
         let log = &state.log;
         let is_steady = !log.is_incomplete() && !log.is_truncating() && !log.awaits_replacement();
@@ -236,55 +276,17 @@ impl Partition {
     }
 
     /// Wakes the replication tasks, because records were appended or have become durable, or the partition was closed.
-    pub fn notify_subscribers(&self) {
-        let assignment = self.assignment();
+    pub fn notify_subscribers(self) {
+        let assignment = self.partition.assignment();
         let Some(Assignment { role, subscribers, .. }) = assignment.as_ref() else { return };
         // A follower that is behind reports when it has flushed everything, and asks for more at the same time.
         if matches!(role, Role::Follower { is_behind: true, .. }) {
-            let state = self.state();
+            let state = self.partition.state();
             if state.closed().is_none() && !is_flushed(&state) {
                 return;
             }
         }
-        subscribers.iter().for_each(|other| other.add(self.id));
-    }
-
-    fn submit_all(self: &Arc<Self>, batches: &Bytes, entries: &[Replicated]) {
-        for Replicated { first, last_offset, leader_epoch, records, bytes, .. } in entries {
-            self.submit(
-                EntryKind::Append,
-                *first..*last_offset,
-                *leader_epoch,
-                *records,
-                batches.slice(bytes.clone()),
-            );
-        }
-    }
-
-    /// Writes an entry for which no producer waits.
-    fn submit(
-        self: &Arc<Self>,
-        kind: EntryKind,
-        Range { start: first, end: last }: Range<Offset>,
-        leader_epoch: LeaderEpoch,
-        records: u32,
-        body: Bytes,
-    ) {
-        let profile = self.settings().profile.clone();
-        // Followers never wait for room: the leader's producers have waited already.
-        self.force_reserve(&profile, u64::from(records), body.len() as u64).submitted();
-        self.disk.wal.submit(Entry {
-            kind,
-            tp: self.id,
-            first,
-            last,
-            leader_epoch,
-            records,
-            patch: false,
-            body,
-            profile: profile.index,
-            client: self.clone(),
-        });
+        subscribers.iter().for_each(|other| other.add(self.partition.id));
     }
 }
 

@@ -2,7 +2,6 @@
 //! has, and no leader compares logs with it any more. So all its records are [set aside](super::set_aside) first.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use chronik_core::metadata::PartitionImage;
@@ -14,36 +13,42 @@ use super::set_aside::{RETRY_AFTER, may_have_lost_records, save_whole};
 use super::{Assignment, ReplicaQueues, not_leader};
 use crate::partition::Partition;
 
-impl Partition {
+/// Removes a replica that has moved to another broker.
+#[derive(Clone, Copy)]
+pub(crate) struct Removal<'a> {
+    pub(in crate::partition) partition: &'a Partition,
+}
+
+impl Removal<'_> {
     /// Removes this replica, because the partition is no longer assigned to this broker.
-    pub(crate) fn moved_away(self: &Arc<Self>, queues: &Arc<ReplicaQueues>, image: &PartitionImage) {
-        plant!(MoveDeletesLostRecords => return self.discard(&mut self.assignment(), image.leader_epoch));
+    pub(crate) fn moved_away(self, queues: &Arc<ReplicaQueues>, image: &PartitionImage) {
+        plant!(MoveDeletesLostRecords => return self.discard(&mut self.partition.assignment(), image.leader_epoch));
         if self.may_have_lost_records(image) {
-            self.apply_assignment(queues, image, 0);
-            queues.set_aside.add(self.id);
+            self.partition.replication().apply_assignment(queues, image, 0);
+            queues.set_aside.add(self.partition.id);
         } else {
-            self.discard(&mut self.assignment(), image.leader_epoch);
+            self.discard(&mut self.partition.assignment(), image.leader_epoch);
         }
     }
 
-    fn may_have_lost_records(&self, image: &PartitionImage) -> bool {
-        let matched_in = self.assignment().as_ref().and_then(|assignment| assignment.matched_in);
-        may_have_lost_records(&self.state().log, matched_in, image)
+    fn may_have_lost_records(self, image: &PartitionImage) -> bool {
+        let matched_in = self.partition.assignment().as_ref().and_then(|assignment| assignment.matched_in);
+        may_have_lost_records(&self.partition.state().log, matched_in, image)
     }
 
     /// Saves all records of a replica that has moved away, and then removes it.
-    pub(super) async fn set_aside_moved(self: &Arc<Self>, image: &PartitionImage) {
+    pub(super) async fn set_aside_moved(self, image: &PartitionImage) {
         let content = || {
-            let log = &self.state().log;
+            let log = &self.partition.state().log;
             (log.log_end(), log.last_epoch(), log.truncated_at())
         };
         let (before, unclean_epoch) = (content(), image.unclean_epoch);
         let saved = match self.may_have_lost_records(image) {
             // The partition epoch keeps a later move from overwriting the file.
-            true => Some(save_whole(self, &format!("moved-{}", image.partition_epoch)).await),
+            true => Some(save_whole(self.partition, &format!("moved-{}", image.partition_epoch)).await),
             false => None,
         };
-        let mut assignment = self.assignment();
+        let mut assignment = self.partition.assignment();
         // Meanwhile the replica may have been reassigned to this broker. Then its log was compared with a leader's, or is saved again.
         let is_unchanged =
             |now: &&Assignment| !now.image.replicas.contains(&now.queues.me) && content() == before;
@@ -56,14 +61,14 @@ impl Partition {
         match saved {
             Some(Err(e)) => {
                 tracing::error!(
-                    partition = self.name(),
+                    partition = self.partition.name(),
                     "cannot set aside the records of a replica that was reassigned to another broker after an unclean election: {e}. \
                      Keeping its log, and retrying"
                 );
-                return queues.set_aside.add_after(self.id, RETRY_AFTER);
+                return queues.set_aside.add_after(self.partition.id, RETRY_AFTER);
             }
             Some(Ok(path)) => tracing::warn!(
-                partition = self.name(),
+                partition = self.partition.name(),
                 "this replica was reassigned to another broker after an unclean election, and may have records that the other \
                  replicas lack. All its records are saved in {}",
                 path.display()
@@ -73,10 +78,10 @@ impl Partition {
         self.discard(&mut assignment, epoch);
     }
 
-    fn discard(self: &Arc<Self>, assignment: &mut Option<Assignment>, epoch: LeaderEpoch) {
+    fn discard(self, assignment: &mut Option<Assignment>, epoch: LeaderEpoch) {
         let subscribers = assignment.take().map(|last| last.subscribers);
-        self.paused_until_ms.store(0, Ordering::Relaxed);
-        let mut state = self.state();
+        self.partition.gate.end_pause();
+        let mut state = self.partition.state();
         let is_unused = subscribers.is_none() && state.log.leading().is_none();
         let is_empty = state.log.log_end() == 0 && state.closed().is_none();
         // The log is discarded only once. A log that was just opened may be incomplete because of damage, but knows only older epochs.
@@ -88,19 +93,19 @@ impl Partition {
         match state.discard(epoch) {
             Ok(waiting) => {
                 waiting.into_iter().for_each(not_leader);
-                self.submit(EntryKind::Truncate, 0..0, epoch, 0, Bytes::new());
+                self.partition.appender().submit(EntryKind::Truncate, 0..0, epoch, 0, Bytes::new());
                 tracing::info!(
-                    partition = self.name(),
+                    partition = self.partition.name(),
                     "this replica was reassigned to another broker, and is removed here"
                 );
             }
             Err(e) => tracing::error!(
-                partition = self.name(),
+                partition = self.partition.name(),
                 "cannot remove this replica after its reassignment: {e}"
             ),
         }
         drop(state);
-        self.listeners.wake();
-        subscribers.iter().flatten().for_each(|other| other.add(self.id));
+        self.partition.listeners.wake();
+        subscribers.iter().flatten().for_each(|other| other.add(self.partition.id));
     }
 }

@@ -26,7 +26,7 @@ pub struct ReplicaQueues {
     pub controller: Arc<ChangedPartitions>,
     /// Partitions that have records to [set aside](super::set_aside_pending).
     pub set_aside: Arc<ChangedPartitions>,
-    /// Partitions whose logs have to be [compared](crate::partition::Partition::log_report) to find a leader.
+    /// Partitions whose logs have to be [compared](super::Comparison::log_report) to find a leader.
     pub comparisons: Arc<ChangedPartitions>,
     /// Brokers that are being drained. Their replicas are not proposed for the ISR, unless they are needed.
     pub draining: ArcSwap<BTreeSet<BrokerId>>,

@@ -6,7 +6,6 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_core::log::PartitionLog;
@@ -67,18 +66,18 @@ pub(super) fn may_have_lost_records(
 
 /// Saves the records that the leader lacks, if this replica has found any, and lets it follow again. Until they are saved, it
 /// keeps them and does not follow.
-pub async fn set_aside_pending(partition: &Arc<Partition>) {
+pub async fn set_aside_pending(partition: &Partition) {
     let (found, moved) = partition.assignment().as_ref().map_or((None, None), |now| {
         (now.to_set_aside, (!now.image.replicas.contains(&now.queues.me)).then(|| now.image.clone()))
     });
     match (found, moved) {
-        (_, Some(image)) => partition.set_aside_moved(&image).await,
+        (_, Some(image)) => partition.removal().set_aside_moved(&image).await,
         (Some(found), None) => set_aside_divergent(partition, found).await,
         (None, None) => {}
     }
 }
 
-async fn set_aside_divergent(partition: &Arc<Partition>, found: Divergence) {
+async fn set_aside_divergent(partition: &Partition, found: Divergence) {
     let saved = save(partition, found).await;
     let mut assignment = partition.assignment();
     // In another epoch, the logs are compared again.
@@ -119,7 +118,7 @@ async fn set_aside_divergent(partition: &Arc<Partition>, found: Divergence) {
             ""
         }
     );
-    partition.take_role(assignment);
+    partition.replication().take_role(assignment);
     if let Role::Follower { follower, .. } = &mut assignment.role {
         follower.saved_from = Some(from);
     }
@@ -127,10 +126,10 @@ async fn set_aside_divergent(partition: &Arc<Partition>, found: Divergence) {
 
 /// Saves the records that the truncation or resynchronization will remove, unless the leader is known to have them. The file has
 /// Kafka's format.
-async fn save(partition: &Arc<Partition>, found: Divergence) -> io::Result<Saved> {
+async fn save(partition: &Partition, found: Divergence) -> io::Result<Saved> {
     let end = flushed_end(partition).await;
     let mut survey = survey_of(partition, found.end, end).await?;
-    let this = partition.clone();
+    let this = partition.arc();
     let is_cut = !survey.has_markers
         && !survey.is_damaged
         && spawn_blocking(move || prepare_cut(&this, found)).await?;
@@ -142,20 +141,20 @@ async fn save(partition: &Arc<Partition>, found: Divergence) -> io::Result<Saved
     Ok(Saved { from, path, is_cut, has_markers: survey.has_markers })
 }
 
-pub(super) async fn save_whole(partition: &Arc<Partition>, label: &str) -> io::Result<PathBuf> {
+pub(super) async fn save_whole(partition: &Partition, label: &str) -> io::Result<PathBuf> {
     let end = flushed_end(partition).await;
     let from = partition.log_start();
     store(partition, from..end, partition.size_bytes(), label).await
 }
 
-pub(super) async fn save_from(partition: &Arc<Partition>, from: Offset, label: &str) -> io::Result<PathBuf> {
+pub(super) async fn save_from(partition: &Partition, from: Offset, label: &str) -> io::Result<PathBuf> {
     let end = partition.state().log.durable_end();
     store(partition, from..end, survey_of(partition, from, end).await?.bytes, label).await
 }
 
 async fn flushed_end(partition: &Partition) -> Offset {
     let end = partition.state().log.log_end();
-    while !partition.has_flushed(end) {
+    while !partition.follower().has_flushed(end) {
         tokio::time::sleep(FLUSH_POLL).await;
     }
     end
@@ -163,7 +162,7 @@ async fn flushed_end(partition: &Partition) -> Offset {
 
 /// Writes the records with these `offsets`, which take `bytes`, into a directory whose name ends with `label`.
 async fn store(
-    partition: &Arc<Partition>,
+    partition: &Partition,
     offsets: Range<Offset>,
     bytes: u64,
     label: &str,
@@ -177,7 +176,7 @@ async fn store(
     let (topic, number) = name.rsplit_once('-').unwrap_or((&name, ""));
     // The id tells topics of the same name apart.
     let name = format!("{topic:.TOPIC_CHARS_MAX$}-{number}-{}-{label}", partition.id.topic_id);
-    let (this, root) = (partition.clone(), partition.disk.data_dir.join(DIRECTORY));
+    let (this, root) = (partition.arc(), partition.disk.data_dir.join(DIRECTORY));
     spawn_blocking(move || {
         // An earlier file may be the only copy of other records.
         let mut path = root.join(&name).join(format!("{from:020}.log"));
@@ -206,8 +205,8 @@ fn prepare_cut(partition: &Partition, found: Divergence) -> bool {
     !may_be_cleaned && !log.is_incomplete() && log.epoch() == found.epoch && log.uncommit_from(found.end)
 }
 
-async fn survey_of(partition: &Arc<Partition>, from: Offset, end: Offset) -> io::Result<Survey> {
-    let this = partition.clone();
+async fn survey_of(partition: &Partition, from: Offset, end: Offset) -> io::Result<Survey> {
+    let this = partition.arc();
     spawn_blocking(move || {
         let mut survey = Survey::default();
         survey.is_damaged = salvage(&this, from..end, &mut |header, batch| {
@@ -221,7 +220,7 @@ async fn survey_of(partition: &Arc<Partition>, from: Offset, end: Offset) -> io:
 }
 
 /// Writes the intact batches with these offsets to a new file. Blocks.
-fn write_intact(partition: &Arc<Partition>, offsets: Range<Offset>, path: &Path) -> io::Result<()> {
+fn write_intact(partition: &Partition, offsets: Range<Offset>, path: &Path) -> io::Result<()> {
     path.parent().map(fs::create_dir_all).transpose()?;
     let file = File::create(path)?;
     let mut writer = partition.disk.wal.pacer().writer(&file, &|| Pressure::NONE);

@@ -2,7 +2,7 @@
 //! election. Its log is replaced like a follower's, with the tier as the leader. Each step may be repeated after a crash.
 
 use std::io;
-use std::sync::{Arc, MutexGuard};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,27 +29,16 @@ fn stale() -> io::Error {
 /// The steps by which the replica that was elected in `epoch` continues at the end of the tier.
 #[derive(Clone, Copy)]
 pub struct Takeover<'a> {
-    partition: &'a Arc<Partition>,
-    epoch: LeaderEpoch,
-}
-
-impl Partition {
-    pub fn takeover(self: &Arc<Self>, epoch: LeaderEpoch) -> Takeover<'_> {
-        Takeover { partition: self, epoch }
-    }
-
-    /// Whether this replica is elected in `epoch`, and can begin to take the tier's records over.
-    pub fn awaits_tier_in(&self, epoch: LeaderEpoch) -> bool {
-        lock_if_elected(self, epoch).is_ok_and(|(_, state)| state.log.awaits_tier())
-    }
-
-    /// [`chronik_core::log::PartitionLog::differs_from_tier`]
-    pub fn differs_from_tier(&self) -> bool {
-        self.state().log.differs_from_tier()
-    }
+    pub(in crate::partition) partition: &'a Partition,
+    pub(in crate::partition) epoch: LeaderEpoch,
 }
 
 impl Takeover<'_> {
+    /// Whether this replica is elected in the epoch, and can begin to take the tier's records over.
+    pub fn can_begin(self) -> bool {
+        lock_if_elected(self.partition, self.epoch).is_ok_and(|(_, state)| state.log.awaits_tier())
+    }
+
     /// Sets all records aside, unless the tier, whose state at its end is `tiered`, has them, too.
     ///
     /// # Errors
@@ -80,7 +69,13 @@ impl Takeover<'_> {
         {
             let (_assignment, mut state) = lock_if_elected(self.partition, self.epoch)?;
             state.log.replace_at(offset, start, now_ms()).map_err(io::Error::other)?;
-            self.partition.submit(EntryKind::Truncate, offset..offset, state.log.epoch(), 0, Bytes::new());
+            self.partition.appender().submit(
+                EntryKind::Truncate,
+                offset..offset,
+                state.log.epoch(),
+                0,
+                Bytes::new(),
+            );
         }
         self.wait_while(|state| state.log.awaits_replacement() || state.log.is_truncating()).await;
         Ok(())
@@ -97,7 +92,7 @@ impl Takeover<'_> {
         {
             let (_assignment, mut state) = lock_if_elected(self.partition, self.epoch)?;
             let entries = state.replicate(&batches, now_ms()).map_err(io::Error::other)?;
-            self.partition.submit_all(&batches, &entries);
+            self.partition.appender().submit_all(&batches, &entries);
             let end = state.log.log_end();
             state.set_commit_limit(end, answer);
         }
@@ -121,14 +116,14 @@ impl Takeover<'_> {
             (assignment.role, assignment.matched_in) = (role, Some(self.epoch));
             assignment.subscribers = assignment.queues.followers_of(&assignment.image);
             let markers = state.log.abort_markers(state.log.tier().map_or(0, |tier| tier.end()));
-            self.partition.append_markers(
+            self.partition.appender().append_markers(
                 &mut state,
                 markers.into_iter().map(|it| EndMarker { commit: commits(it.producer_id), ..it }),
             );
-            self.partition.abort_copied_transactions(&mut state);
+            self.partition.linked().abort_copied_transactions(&mut state);
         }
         drop(state);
-        self.partition.take_role(assignment);
+        self.partition.replication().take_role(assignment);
     }
 }
 

@@ -1,7 +1,10 @@
+use bytes::Bytes;
 use chronik_core::feature_level::INTEGRITY_LEVEL;
 use chronik_core::replication::{Answer, Fetch, FetchResult};
+use chronik_protocol::ids::Offset;
 use chronik_protocol::ids::PartitionEpoch;
 use chronik_protocol::record_batch::BatchBuilder;
+use std::sync::atomic::Ordering;
 
 use super::*;
 use crate::testing::{Obstacles, TestStorage};
@@ -80,7 +83,7 @@ fn follow(partition: &Partition) -> PartitionImage {
         unclean_epoch: None,
         is_manual: false,
     };
-    partition.apply_assignment(&Arc::new(ReplicaQueues::new(BrokerId(1))), &image, 1);
+    partition.replication().apply_assignment(&Arc::new(ReplicaQueues::new(BrokerId(1))), &image, 1);
     image
 }
 
@@ -104,7 +107,7 @@ fn a_replica_that_moves_away_and_back_has_only_its_new_records_after_any_crash()
         storage.append(&partition, &batch(0, LeaderEpoch(0), "old")).unwrap();
         storage.settle();
         storage.checkpoint(true).unwrap();
-        partition.delete_before(1).unwrap();
+        partition.deleter().delete_before(1).unwrap();
         storage.append(&partition, &batch(0, LeaderEpoch(0), "old")).unwrap();
         storage.settle();
         storage.checkpoint(false).unwrap();
@@ -116,14 +119,14 @@ fn a_replica_that_moves_away_and_back_has_only_its_new_records_after_any_crash()
         step(&mut storage, 1);
         let epoch = storage.move_to(id, &[LEADER, BrokerId(1)]);
         let partition = step(&mut storage, 2);
-        let to = partition.next_fetch(LEADER, true).unwrap();
+        let to = partition.follower().next_fetch(LEADER, true).unwrap();
         let found = FetchResult::Records {
             batches: batch(0, epoch, "new"),
             high_watermark: 1,
             log_start: 0,
             held_from: None,
         };
-        partition.fetch_answered(Answer { to, found }).unwrap();
+        partition.follower().fetch_answered(Answer { to, found }).unwrap();
         let partition = step(&mut storage, 3);
         storage.move_to(id, &[BrokerId(1)]);
         assert_eq!(values(&storage, &partition), ["new"], "crash at {crash_at}");
@@ -138,17 +141,20 @@ fn records_for_other_brokers_do_not_wait_behind_producers() {
     let partition = storage.partition(id).unwrap();
     let epoch = follow(&partition).leader_epoch;
     partition.disk.queue.force(u64::MAX / 2, u64::MAX / 2);
-    assert!(partition.try_reserve(&partition.settings().profile, 1, 1).is_none(), "producers have to wait");
-    let to = partition.next_fetch(LEADER, true).unwrap();
+    assert!(
+        partition.appender().try_reserve(&partition.settings().profile, 1, 1).is_none(),
+        "producers have to wait"
+    );
+    let to = partition.follower().next_fetch(LEADER, true).unwrap();
     let found = FetchResult::Records {
         batches: batch(0, epoch, "a"),
         high_watermark: 9,
         log_start: 0,
         held_from: None,
     };
-    assert_eq!(partition.fetch_answered(Answer { to, found }), Ok(Appended::Records));
+    assert_eq!(partition.follower().fetch_answered(Answer { to, found }), Ok(Appended::Records));
     storage.settle();
-    assert_eq!(partition.next_fetch(LEADER, true).map(|next| next.flushed), Some(1));
+    assert_eq!(partition.follower().next_fetch(LEADER, true).map(|next| next.flushed), Some(1));
 }
 
 #[test]
@@ -158,15 +164,18 @@ fn a_replica_is_behind_until_it_has_all_that_is_committed() {
     let partition = storage.partition(id).unwrap();
     let epoch = follow(&partition).leader_epoch;
     for (offset, taken) in [(0, Appended::Records), (1, Appended::Records), (2, Appended::NothingToWaitFor)] {
-        assert_eq!(partition.is_behind(), Some((LEADER, false)));
-        let to = partition.next_fetch(LEADER, true).unwrap();
+        assert_eq!(partition.follower().is_behind(), Some((LEADER, false)));
+        let to = partition.follower().next_fetch(LEADER, true).unwrap();
         let batches = batch(offset, epoch, "a");
         let found = FetchResult::Records { batches, high_watermark: 3, log_start: 0, held_from: None };
-        assert_eq!(partition.fetch_answered(Answer { to, found }), Ok(taken));
+        assert_eq!(partition.follower().fetch_answered(Answer { to, found }), Ok(taken));
         storage.settle();
     }
-    assert_eq!((partition.is_behind(), partition.next_fetch(LEADER, true)), (None, None));
-    assert_eq!(partition.next_fetch(LEADER, false).map(|next| next.flushed), Some(3));
+    assert_eq!(
+        (partition.follower().is_behind(), partition.follower().next_fetch(LEADER, true)),
+        (None, None)
+    );
+    assert_eq!(partition.follower().next_fetch(LEADER, false).map(|next| next.flushed), Some(3));
 }
 
 #[test]
@@ -187,18 +196,18 @@ fn a_damaged_replica_is_replaced_by_its_leaders_records() {
     assert!(!partition.is_open() && !storage.reader(id).is_whole());
     assert_eq!(storage.damaged(), [id]);
     let epoch = follow(&partition).leader_epoch;
-    let to = partition.next_fetch(LEADER, true).unwrap();
+    let to = partition.follower().next_fetch(LEADER, true).unwrap();
     assert_eq!((to.from, to.flushed), (0, -1));
     let found = |batches| FetchResult::Records { batches, high_watermark: 1, log_start: 0, held_from: None };
     let answer = Answer { to, found: found(batch(0, epoch, "whole")) };
-    assert_eq!(partition.fetch_answered(answer), Ok(Appended::Mismatch));
+    assert_eq!(partition.follower().fetch_answered(answer), Ok(Appended::Mismatch));
     storage.settle();
     storage.checkpoint(false).unwrap();
     assert!(partition.is_open() && storage.reader(id).is_whole());
     assert_eq!(storage.damaged(), []);
-    let to = partition.next_fetch(LEADER, true).unwrap();
+    let to = partition.follower().next_fetch(LEADER, true).unwrap();
     let answer = Answer { to, found: found(batch(0, epoch, "whole")) };
-    assert_eq!(partition.fetch_answered(answer), Ok(Appended::NothingToWaitFor));
+    assert_eq!(partition.follower().fetch_answered(answer), Ok(Appended::NothingToWaitFor));
     storage.settle();
     drop(partition);
     for _ in 0..2 {
@@ -239,7 +248,7 @@ fn damaged_after_unclean_election() -> (TestStorage, Arc<Partition>, PartitionIm
         30,
         9,
     );
-    partition.fence_and_resynchronize("damaged".to_string());
+    partition.withdrawing().fence_and_resynchronize("damaged".to_string());
     let image = follow(&partition);
     (storage, partition, PartitionImage { unclean_epoch: Some(image.leader_epoch), ..image })
 }
@@ -251,14 +260,14 @@ fn a_damaged_replica_saves_its_intact_records_before_it_follows_an_unclean_leade
         let (mut storage, partition, mut image) = damaged_after_unclean_election();
         let queues = Arc::new(ReplicaQueues::new(BrokerId(1)));
         queues.feature_level.store(INTEGRITY_LEVEL, Ordering::Relaxed);
-        partition.apply_assignment(&queues, &image, 1);
-        partition.resynchronize(divergent_records).unwrap();
+        partition.replication().apply_assignment(&queues, &image, 1);
+        partition.withdrawing().resynchronize(divergent_records).unwrap();
         image.leader_epoch.0 += 1;
-        partition.apply_assignment(&queues, &image, 1);
+        partition.replication().apply_assignment(&queues, &image, 1);
         while partition.state().log.log_end() > 0 {
-            let to = partition.next_fetch(LEADER, true).unwrap();
+            let to = partition.follower().next_fetch(LEADER, true).unwrap();
             let found = FetchResult::Deleted { begins: 0, restart: None };
-            partition.fetch_answered(Answer { to, found }).unwrap();
+            partition.follower().fetch_answered(Answer { to, found }).unwrap();
             storage.runtime.block_on(set_aside_pending(&partition));
             storage.settle();
             storage.checkpoint(false).unwrap();
@@ -282,7 +291,7 @@ fn a_replica_with_unreadable_records_in_the_wal_is_resynchronized_before_that_is
     std::fs::write(path, bytes).unwrap();
     let queues = Arc::new(ReplicaQueues::new(BrokerId(1)));
     queues.feature_level.store(INTEGRITY_LEVEL, Ordering::Relaxed);
-    partition.apply_assignment(&queues, &follow(&partition), 1);
+    partition.replication().apply_assignment(&queues, &follow(&partition), 1);
     for is_incomplete in [false, true] {
         assert!(storage.checkpoint(true).unwrap_err().to_string().contains("write-ahead log cannot be read"));
         assert_eq!(partition.state().log.is_incomplete(), is_incomplete);
@@ -303,7 +312,7 @@ fn a_damaged_replica_that_moves_away_is_kept_until_its_intact_records_are_saved(
     for (is_full, log_end, saved) in [(true, 5, ""), (false, 0, "acde")] {
         partition.disk.fill(is_full);
         partition.disk.space.check_now();
-        partition.moved_away(&Arc::new(ReplicaQueues::new(BrokerId(1))), &image);
+        partition.removal().moved_away(&Arc::new(ReplicaQueues::new(BrokerId(1))), &image);
         storage.runtime.block_on(set_aside_pending(&partition));
         storage.settle();
         storage.checkpoint(false).unwrap();
@@ -328,20 +337,20 @@ fn a_follower_replaces_what_its_leader_does_not_have() {
         }
         let own = partition.state().log.epoch();
         let image = follow(&partition);
-        let to = partition.next_fetch(LEADER, true).unwrap();
+        let to = partition.follower().next_fetch(LEADER, true).unwrap();
         assert_eq!((to.from, to.flushed, to.last_epoch), (5, 5, Some(own)));
         let found = FetchResult::Diverges { epoch: own, end: 2 };
-        assert_eq!(partition.fetch_answered(Answer { to, found }), Ok(Appended::Mismatch));
+        assert_eq!(partition.follower().fetch_answered(Answer { to, found }), Ok(Appended::Mismatch));
         storage.settle();
-        assert_eq!(partition.next_fetch(LEADER, true), None, "no checkpoint says so yet");
+        assert_eq!(partition.follower().next_fetch(LEADER, true), None, "no checkpoint says so yet");
         storage.checkpoint(false).unwrap();
 
-        let to = partition.next_fetch(LEADER, true).unwrap();
+        let to = partition.follower().next_fetch(LEADER, true).unwrap();
         assert_eq!(to.from, 2);
         let batches = batch(2, image.leader_epoch, "new");
         let found = FetchResult::Records { batches, high_watermark: 3, log_start: 0, held_from: None };
         assert_eq!(
-            partition.fetch_answered(Answer { to, found }),
+            partition.follower().fetch_answered(Answer { to, found }),
             Ok(Appended::NothingToWaitFor),
             "it has caught up"
         );
@@ -369,8 +378,11 @@ fn cut_after(damage: impl FnOnce(&std::path::Path)) -> (TestStorage, Arc<Partiti
     damage(storage.files().iter().find(|path| path.extension().is_some_and(|e| e == "log")).unwrap());
     let own = partition.state().log.epoch();
     follow(&partition);
-    let to = partition.next_fetch(LEADER, true).unwrap();
-    partition.fetch_answered(Answer { to, found: FetchResult::Diverges { epoch: own, end: 10 } }).unwrap();
+    let to = partition.follower().next_fetch(LEADER, true).unwrap();
+    partition
+        .follower()
+        .fetch_answered(Answer { to, found: FetchResult::Diverges { epoch: own, end: 10 } })
+        .unwrap();
     storage.settle();
     storage.checkpoint(true).expect("other partitions get their checkpoint");
     (storage, partition)
@@ -394,12 +406,17 @@ fn a_cut_that_cannot_be_verified_has_the_replica_resynchronized() {
     for damage in damages {
         let (mut storage, partition) = cut_after(damage);
         assert_eq!((storage.damaged(), partition.is_open()), (vec![partition.id], false));
-        assert_eq!(partition.next_fetch(LEADER, true), None, "the leader may still count its reports");
-        assert!(partition.withdrawal().is_some());
+        assert_eq!(
+            partition.follower().next_fetch(LEADER, true),
+            None,
+            "the leader may still count its reports"
+        );
+        assert!(partition.withdrawing().withdrawal().is_some());
         follow(&partition);
-        assert_eq!(partition.withdrawal(), None);
-        let to = partition.next_fetch(LEADER, true).unwrap();
+        assert_eq!(partition.withdrawing().withdrawal(), None);
+        let to = partition.follower().next_fetch(LEADER, true).unwrap();
         partition
+            .follower()
             .fetch_answered(Answer { to, found: FetchResult::Deleted { begins: 0, restart: None } })
             .unwrap();
         storage.settle();
@@ -412,7 +429,7 @@ fn a_cut_that_cannot_be_verified_has_the_replica_resynchronized() {
 fn damage_in_the_part_that_is_cut_does_not_matter() {
     let (storage, partition) = cut_after(|path| overwrite(path, 10, 16, 0));
     assert_eq!(values(&storage, &partition).len(), 10);
-    assert_eq!(partition.next_fetch(LEADER, true).map(|next| next.from), Some(10));
+    assert_eq!(partition.follower().next_fetch(LEADER, true).map(|next| next.from), Some(10));
 }
 
 #[test]
@@ -438,14 +455,17 @@ fn a_log_that_is_truncated_twice_beside_a_stuck_one_is_written_once() {
     let _obstacle = Obstacles::at(vec![stuck.on_disk().segments.dir().join(format!("{:020}.log", 0))]);
     let cut_off_one_of_two = |storage: &mut TestStorage, partition: &Arc<Partition>| {
         let epoch = follow(partition).leader_epoch;
-        let to = partition.next_fetch(LEADER, true).unwrap();
+        let to = partition.follower().next_fetch(LEADER, true).unwrap();
         let batches = [batch(to.from, epoch, "k"), batch(to.from + 1, epoch, "x")].concat().into();
         let found = FetchResult::Records { batches, high_watermark: 0, log_start: 0, held_from: None };
-        partition.fetch_answered(Answer { to, found }).unwrap();
+        partition.follower().fetch_answered(Answer { to, found }).unwrap();
         storage.settle();
         follow(partition);
-        let (end, to) = (to.from + 1, partition.next_fetch(LEADER, true).unwrap());
-        partition.fetch_answered(Answer { to, found: FetchResult::Diverges { epoch, end } }).unwrap();
+        let (end, to) = (to.from + 1, partition.follower().next_fetch(LEADER, true).unwrap());
+        partition
+            .follower()
+            .fetch_answered(Answer { to, found: FetchResult::Diverges { epoch, end } })
+            .unwrap();
         storage.settle();
     };
     cut_off_one_of_two(&mut storage, &stuck);
@@ -499,13 +519,13 @@ fn a_leader_that_lacks_committed_records_takes_none_until_the_controller_has_dec
     partition.assignment().as_ref().unwrap().queues.feature_level.store(INTEGRITY_LEVEL, Ordering::Relaxed);
     let ahead =
         Fetch { leader_epoch, from: 5, last_epoch, flushed: 5, high_watermark: Some(5), ..Fetch::default() };
-    assert_eq!(partition.fetched((LEADER, BrokerEpoch(7)), &ahead, 0), None);
+    assert_eq!(partition.leader().fetched((LEADER, BrokerEpoch(7)), &ahead, 0), None);
     assert_eq!(append(&mut storage), (false, 1));
 
     // It is elected again before its request has reached the controller.
     let leader_epoch = storage.move_to(id, &[BrokerId(1), LEADER]);
     assert_eq!(append(&mut storage), (false, 1));
-    let withdrawal = partition.withdrawal().unwrap();
+    let withdrawal = partition.withdrawing().withdrawal().unwrap();
     assert_eq!(
         (withdrawal.leader_epoch, withdrawal.successor),
         (leader_epoch, Some((LEADER, BrokerEpoch(7))))
@@ -513,6 +533,6 @@ fn a_leader_that_lacks_committed_records_takes_none_until_the_controller_has_dec
 
     // The successor is gone, and the controller leaves the partition to this broker.
     storage.move_to(id, &[BrokerId(1), LEADER]);
-    partition.withdrawn(&withdrawal);
-    assert_eq!((append(&mut storage), partition.withdrawal()), ((true, 2), None));
+    partition.withdrawing().withdrawn(&withdrawal);
+    assert_eq!((append(&mut storage), partition.withdrawing().withdrawal()), ((true, 2), None));
 }

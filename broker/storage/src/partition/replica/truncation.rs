@@ -17,7 +17,9 @@ pub(crate) fn truncate(partition: &Partition, run: LoggedRun) -> bool {
     let end = run.item.first;
     let is_cut = cut(partition, &mut partition.on_disk(), run);
     is_cut.unwrap_or_else(|e| {
-        partition.fence_and_resynchronize(format!("its log cannot be truncated at offset {end}: {e}"));
+        partition
+            .withdrawing()
+            .fence_and_resynchronize(format!("its log cannot be truncated at offset {end}: {e}"));
         false
     })
 }
@@ -60,7 +62,7 @@ fn verify_cut_in_wal(partition: &Partition, end: Offset) -> io::Result<()> {
     };
     let bytes = match run {
         Some(run) if run.bytes.is_some() => run.bytes,
-        Some(run) if run.last_offset >= segment_end => partition.read_span(run.span)?,
+        Some(run) if run.last_offset >= segment_end => partition.reader().read_span(run.span)?,
         _ => return Ok(()),
     };
     let bytes = bytes.unwrap_or_default();
@@ -83,6 +85,6 @@ pub(crate) fn complete(partition: &Partition, truncated_at: WalPosition) -> io::
     // Files with the same names may be created from here on.
     partition.on_disk().segments.remove_cut(&|path| partition.disk.discard_file(path))?;
     partition.state().checkpointed(truncated_at);
-    partition.take_role_again();
+    partition.replication().take_role_again();
     Ok(())
 }

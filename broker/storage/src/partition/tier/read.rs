@@ -15,6 +15,14 @@ use crate::partition::read::rest_in;
 use crate::partition::read::search::{first_at, latest_in};
 use crate::partition::{FoundOffset, Partition, ReadBytes, ReadError, Rest};
 
+/// Kafka's `isolation.level`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Isolation {
+    ReadUncommitted,
+    /// The result lists the aborted transactions.
+    ReadCommitted,
+}
+
 /// The records that only the tier has.
 struct Remote {
     tier: Arc<dyn Tier>,
@@ -23,10 +31,16 @@ struct Remote {
     end: Offset,
 }
 
-impl Partition {
-    fn remote(&self) -> Result<Option<Remote>, ReadError> {
+/// Reads and searches all of a partition's records, on this broker or in the tier.
+#[derive(Clone, Copy)]
+pub(crate) struct TieredReader<'a> {
+    pub(in crate::partition) partition: &'a Partition,
+}
+
+impl TieredReader<'_> {
+    fn remote(self) -> Result<Option<Remote>, ReadError> {
         let (state, end) = {
-            let log = &self.state().log;
+            let log = &self.partition.state().log;
             let state = log.tier().filter(|_| log.first_offset() < log.log_start());
             let Some(state) = state.cloned() else { return Ok(None) };
             (state, log.log_start())
@@ -34,18 +48,23 @@ impl Partition {
         self.remote_up_to(state, end).map(Some)
     }
 
-    fn remote_up_to(&self, state: Arc<TierState>, end: Offset) -> Result<Remote, ReadError> {
-        let tier = self.disk.tier().ok_or(ReadError::TierUnavailable)?;
+    fn remote_up_to(self, state: Arc<TierState>, end: Offset) -> Result<Remote, ReadError> {
+        let tier = self.partition.disk.tier().ok_or(ReadError::TierUnavailable)?;
         Ok(Remote {
             tier,
-            log: TieredLog { topic: self.topic.clone(), partition: self.id.partition, state },
+            log: TieredLog {
+                topic: self.partition.topic.clone(),
+                partition: self.partition.id.partition,
+                state,
+            },
             end,
         })
     }
 
     /// For a repair: the first of the tier's batches with these offsets.
-    pub(crate) async fn read_uploaded(self: Arc<Self>, offsets: Range<Offset>) -> Result<Bytes, ReadError> {
-        let Some(state) = self.tier().filter(|it| it.head.is_some() && offsets.end <= it.end()) else {
+    pub(crate) async fn read_uploaded(self, offsets: Range<Offset>) -> Result<Bytes, ReadError> {
+        let Some(state) = self.partition.tier().filter(|it| it.head.is_some() && offsets.end <= it.end())
+        else {
             return Err(ReadError::Damaged("these records have not been uploaded to the tier".to_string()));
         };
         let Remote { tier, log, .. } = self.remote_up_to(state, offsets.end)?;
@@ -53,25 +72,26 @@ impl Partition {
         Ok(trim_run(&chunk, offsets.start, usize::MAX, true, offsets.end))
     }
 
-    /// See [`crate::handle::PartitionHandle::read`], and `read_committed` for `is_decided`.
+    /// See [`crate::handle::PartitionHandle::read`].
     pub(crate) async fn read_for_client(
-        self: Arc<Self>,
+        self,
         mut from: Offset,
         to: Offset,
         max_bytes: usize,
         min_one: bool,
-        is_decided: bool,
+        isolation: Isolation,
     ) -> Result<ReadBytes, ReadError> {
+        let is_decided = isolation == Isolation::ReadCommitted;
         loop {
             let local = match is_decided {
-                true => self.clone().read_decided(from, to, max_bytes, min_one).await,
-                false => self.clone().read_pieces(from, to, max_bytes, min_one).await,
+                true => self.partition.reader().read_decided(from, to, max_bytes, min_one).await,
+                false => self.partition.reader().read_pieces(from, to, max_bytes, min_one).await,
             };
             let is_damaged = matches!(local, Err(ReadError::Damaged(_)));
             let remote = match &local {
                 Err(ReadError::OutOfRange { .. }) => self.remote()?,
                 _ if is_damaged => {
-                    let state = self.tier().filter(|state| state.readable().is_some());
+                    let state = self.partition.tier().filter(|state| state.readable().is_some());
                     state.map(|state| self.remote_up_to(state.clone(), state.end())).transpose()?
                 }
                 _ => None,
@@ -90,7 +110,7 @@ impl Partition {
             }
             let Some(chunk) = read.pieces.pop() else {
                 // A follower may not know the newest objects yet. At a leader, the records before its local log start are lost.
-                self.state().log.leading().ok_or(ReadError::TierUnavailable)?;
+                self.partition.state().log.leading().ok_or(ReadError::TierUnavailable)?;
                 from = remote.end;
                 continue;
             };
@@ -101,20 +121,20 @@ impl Partition {
             }
             let end = read.end().filter(|_| is_decided).unwrap_or(Offset::MIN);
             read.aborted.retain(|transaction| transaction.first_offset < end);
-            plant!(AbortedFromLocalLog if is_decided => read.aborted = self.state().log.aborted_between(from, end));
+            plant!(AbortedFromLocalLog if is_decided => read.aborted = self.partition.state().log.aborted_between(from, end));
             return Ok(read);
         }
     }
 
     /// Finds the first record of `timestamp` or later below the offset `to`.
     pub(crate) async fn find_time(
-        self: Arc<Self>,
+        self,
         timestamp: i64,
         to: Offset,
     ) -> Result<Option<FoundOffset>, ReadError> {
-        let first_offset = self.state().log.first_offset();
+        let first_offset = self.partition.state().log.first_offset();
         // The tier comes second, so that it covers what is deleted here during the search.
-        let local = self.clone().search_time(timestamp, first_offset, to).await?;
+        let local = self.partition.time_search().search_time(timestamp, first_offset, to).await?;
         let Some(remote) = self.remote()? else { return Ok(local) };
         let (mut from, end) = (remote.log.state.first_offset(), remote.end.min(to));
         while let Some(offset) = remote.tier.find_time(remote.log.clone(), timestamp, from).await?
@@ -123,7 +143,7 @@ impl Partition {
             let read = remote.tier.read(remote.log.clone(), offset, false).await?;
             let Some(next) = read.end().filter(|next| *next > from) else { break };
             if let Some(found) =
-                self.disk.readers.run(move || Ok(first_at(&read.pieces, timestamp, offset))).await?
+                self.partition.disk.readers.run(move || Ok(first_at(&read.pieces, timestamp, offset))).await?
             {
                 return Ok(Some(found).filter(|found| found.offset < to));
             }
@@ -133,8 +153,8 @@ impl Partition {
     }
 
     /// Finds the first record with the latest timestamp below the offset `to`.
-    pub(crate) async fn find_latest(self: Arc<Self>, to: Offset) -> Result<Option<FoundOffset>, ReadError> {
-        let local = self.clone().latest_record(to).await?;
+    pub(crate) async fn find_latest(self, to: Offset) -> Result<Option<FoundOffset>, ReadError> {
+        let local = self.partition.time_search().latest_record(to).await?;
         let Some(Remote { tier, log, .. }) = self.remote()? else { return Ok(local) };
         let mut latest = local.map_or(-1, |found| found.timestamp);
         if log.state.readable().is_some_and(|page| page.extent.max_timestamp < latest) {
@@ -144,7 +164,8 @@ impl Partition {
         latest = latest.max(indexed.timestamp);
         if start < indexed.known_from {
             let read = tier.read(log, start, false).await?;
-            latest = self.disk.readers.run(move || Ok(latest_in(&read.pieces, start, latest))).await?;
+            latest =
+                self.partition.disk.readers.run(move || Ok(latest_in(&read.pieces, start, latest))).await?;
         }
         if latest < 0 { Ok(None) } else { self.find_time(latest, to).await }
     }

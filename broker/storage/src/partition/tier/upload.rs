@@ -28,7 +28,7 @@ pub struct Uploadable {
     pub last_stable: Offset,
     pub high_watermark: Offset,
     pub end: Offset,
-    /// [`crate::handle::Offsets::committed_bytes`]
+    /// [`crate::partition::Offsets::committed_bytes`]
     pub committed_bytes: u64,
     pub removals: Removals,
     /// Changes when aborted transactions are forgotten.
@@ -45,10 +45,16 @@ impl Drop for CompactionHold {
     }
 }
 
-impl Partition {
+/// Reads from a partition what its uploads to the tier need.
+#[derive(Clone, Copy)]
+pub struct Uploader<'a> {
+    pub(in crate::partition) partition: &'a Partition,
+}
+
+impl Uploader<'_> {
     /// `None` unless this broker leads in this epoch.
-    pub fn uploadable(&self, epoch: LeaderEpoch) -> Option<Uploadable> {
-        let state = self.state();
+    pub fn uploadable(self, epoch: LeaderEpoch) -> Option<Uploadable> {
+        let state = self.partition.state();
         let log = &state.log;
         (log.leading() == Some(epoch)).then(|| Uploadable {
             start: state.next_start(),
@@ -68,13 +74,13 @@ impl Partition {
     /// # Errors
     /// When they cannot be read, or were deleted.
     pub async fn read_for_upload(
-        self: &Arc<Self>,
+        self,
         mut from: Offset,
         to: Offset,
         max_bytes: usize,
     ) -> Result<Vec<Bytes>, ReadError> {
-        let read = self.clone().read_pieces(from, to, max_bytes, true).await?;
-        let epochs = self.state().log.leader_epochs().clone();
+        let read = self.partition.reader().read_pieces(from, to, max_bytes, true).await?;
+        let epochs = self.partition.state().log.leader_epochs().clone();
         let mut marked = Vec::with_capacity(read.pieces.len());
         for piece in read.pieces {
             let end = end_of_batches(&piece).unwrap_or(from);
@@ -88,40 +94,44 @@ impl Partition {
     ///
     /// # Errors
     /// When no thread is available.
-    pub async fn damaged_offsets(self: &Arc<Self>) -> Result<Vec<Range<Offset>>, ReadError> {
-        let this = self.clone();
-        let damage = self.disk.readers.run(move || Ok(this.on_disk().segments.damage())).await?;
+    pub async fn damaged_offsets(self) -> Result<Vec<Range<Offset>>, ReadError> {
+        let this = self.partition.arc();
+        let damage = self.partition.disk.readers.run(move || Ok(this.on_disk().segments.damage())).await?;
         Ok(damage.iter().flat_map(|(_, parts)| parts).map(|part| part.from_offset..part.to_offset).collect())
     }
 
     /// The aborted transactions and the log's state, for the footer of an object with these offsets.
-    pub fn footer_state(&self, base: Offset, end: Offset) -> (Vec<AbortedTransaction>, StartState) {
+    pub fn footer_state(self, base: Offset, end: Offset) -> (Vec<AbortedTransaction>, StartState) {
         let (aborted, (state, producers), newest) = {
-            let log = &self.state().log;
+            let log = &self.partition.state().log;
             // A link brings the source's markers, and no others can be written.
             let is_copy = log.is_copying_in(log.epoch());
             (log.aborted_between(base, end), log.state_at(end), (!is_copy).then(|| log.producers().clone()))
         };
         let mut producers = newest.iter().fold(producers, ProducerStateMap::awaiting_markers);
         if producers.len() > PRODUCERS_MIN {
-            producers.expire(self.disk.now(), PRODUCERS_SILENT_MS);
+            producers.expire(self.partition.disk.now(), PRODUCERS_SILENT_MS);
         }
         (
             aborted,
-            StartState { producers: producers.encode(self.disk.live.load().feature_level).into(), ..state },
+            StartState {
+                producers: producers.encode(self.partition.disk.live.load().feature_level).into(),
+                ..state
+            },
         )
     }
 
     /// Keeps all tombstones and markers while a new backup of a compacted log is uploaded.
-    pub fn hold_compaction(self: &Arc<Self>) -> CompactionHold {
-        self.compaction_holds.fetch_add(1, Ordering::SeqCst);
-        CompactionHold(self.clone())
+    pub fn hold_compaction(self) -> CompactionHold {
+        self.partition.compaction_holds.fetch_add(1, Ordering::SeqCst);
+        CompactionHold(self.partition.arc())
     }
 
     /// The offset from which the tier's backup of this log still needs all tombstones and markers.
-    pub(crate) fn needed_by_tier(&self, log: &PartitionLog) -> Offset {
-        let backup = log.tier().filter(|tier| tier.head.is_some() && self.settings().topic.tier.uploads);
-        match self.compaction_holds.load(Ordering::SeqCst) {
+    pub(crate) fn needed_by_tier(self, log: &PartitionLog) -> Offset {
+        let backup =
+            log.tier().filter(|tier| tier.head.is_some() && self.partition.settings().topic.tier.uploads);
+        match self.partition.compaction_holds.load(Ordering::SeqCst) {
             0 => backup.map_or(Offset::MAX, |tier| tier.end()),
             _ => 0,
         }

@@ -38,16 +38,16 @@ pub async fn run(disk: Arc<Disk>, partitions: Arc<PartitionMap>) {
         let (disk, partitions) = (disk.clone(), partitions.clone());
         let work = tokio::task::spawn_blocking(move || {
             let metrics = &disk.profiles.metrics.scrub;
-            due.retain(|partition| !partition.on_disk().segments.is_healthy());
+            due.retain(|partition| !partition.integrity().is_healthy());
             due.iter().for_each(|partition| attempt(partition, metrics));
             let all = partitions.load_full();
             // Retention may have removed the damage.
-            let is_unhealthy = |id| all.get(&id).is_some_and(|p| !p.on_disk().segments.is_healthy());
+            let is_unhealthy = |id| all.get(&id).is_some_and(|p| !p.integrity().is_healthy());
             let failing: Vec<_> = disk.repairs.failures().keys().copied().collect();
             for id in failing.into_iter().filter(|id| !is_unhealthy(*id)) {
                 disk.repairs.failures().remove(&id);
             }
-            let damaged: usize = all.values().map(|p| p.on_disk().segments.damaged()).sum();
+            let damaged: usize = all.values().map(|p| p.integrity().damaged_count()).sum();
             metrics.damaged_segments.set(i64::try_from(damaged).unwrap_or(i64::MAX));
         });
         // An error means that the broker is stopping.
@@ -63,7 +63,7 @@ fn attempt(partition: &Arc<Partition>, metrics: &ScrubMetrics) {
     }
     let Err(why) = repair(partition, metrics) else {
         repairs.failures().remove(&id);
-        if !partition.on_disk().segments.is_healthy() {
+        if !partition.integrity().is_healthy() {
             repairs.due.add_later(id);
         }
         return;
@@ -80,10 +80,7 @@ fn attempt(partition: &Arc<Partition>, metrics: &ScrubMetrics) {
                 partition = partition.name(),
                 "the repair of a segment failed and will be retried: {why}"
             );
-            let segments = &partition.on_disk().segments;
-            for (state, damaged) in segments.damage() {
-                log_damage(partition, &segments.path_of(&state), &damaged);
-            }
+            partition.integrity().visit_damage(|path, damaged| log_damage(partition, path, damaged));
         }
         RepairFailure::Reported => {}
     }
@@ -92,15 +89,15 @@ fn attempt(partition: &Arc<Partition>, metrics: &ScrubMetrics) {
 /// Verifies the suspect segments, and repairs the damaged ones. Repairs nothing while the cleaner is rewriting segments.
 fn repair(partition: &Partition, metrics: &ScrubMetrics) -> io::Result<()> {
     let mut result = Ok(());
-    let suspects = partition.on_disk().segments.close_suspects();
+    let suspects = partition.integrity().close_suspects();
     for base in suspects {
         result = result.and(verify_suspect(partition, base, metrics));
     }
-    let Some(_claim) = partition.claim_segments() else { return result };
-    let damage = partition.on_disk().segments.damage();
+    let Some(_claim) = partition.segment_files().claim() else { return result };
+    let damage = partition.integrity().damage();
     for (state, damaged) in damage {
         // The repair of another segment may have replaced this one, too.
-        if partition.on_disk().segments.has(&state) {
+        if partition.segment_files().has(&state) {
             result = result.and(Rewrite::new(partition, metrics).repair(&state, &damaged));
         }
     }
@@ -109,7 +106,7 @@ fn repair(partition: &Partition, metrics: &ScrubMetrics) -> io::Result<()> {
 
 fn verify_suspect(partition: &Partition, base: Offset, metrics: &ScrubMetrics) -> io::Result<()> {
     let change = verify_segment(partition, base, metrics, &mut |_| check_running(partition))?;
-    if change == Change::None && !partition.on_disk().segments.is_damaged(base) {
+    if change == Change::None && !partition.integrity().is_damaged(base) {
         let partition = partition.name();
         tracing::warn!(partition, "a read of the segment at offset {base} failed, but its file is intact");
     }

@@ -24,7 +24,6 @@ use crate::partition::Partition;
 use crate::partition::disk::free_space;
 use crate::partition::repair::source::RepairRequest;
 use crate::segments::{Cursor, Damaged, UncachedFile, files_of, index, walk_from};
-use crate::upkeep::cleaner::random_id;
 use crate::wal::files::sync_dir;
 
 /// How often a repair checks whether it is still needed.
@@ -32,7 +31,7 @@ const CHECK_EVERY_BYTES: u64 = 4 << 20;
 
 type EachBatch<'a> = &'a mut dyn FnMut(&BatchHeader, &[u8]) -> io::Result<()>;
 
-/// One attempt to repair a segment. The caller has the [claim](crate::partition::SegmentClaim).
+/// One attempt to repair a segment. The caller has the [claim](crate::partition::upkeep::SegmentFiles::claim).
 pub struct Rewrite<'a> {
     partition: &'a Partition,
     metrics: &'a ScrubMetrics,
@@ -53,7 +52,7 @@ impl Drop for Rewrite<'_> {
 
 impl<'a> Rewrite<'a> {
     pub fn new(partition: &'a Partition, metrics: &'a ScrubMetrics) -> Self {
-        let truncated_at = partition.state().log.truncated_at();
+        let truncated_at = partition.repairing().truncated_at();
         Rewrite { partition, metrics, truncated_at, created: Vec::new() }
     }
 
@@ -86,12 +85,12 @@ impl<'a> Rewrite<'a> {
     }
 
     fn path_of(&self, state: &SegmentState) -> PathBuf {
-        self.partition.on_disk().segments.path_of(state)
+        self.partition.segment_files().path_of(state)
     }
 
     /// How far this log is compacted; `None` if its topic is not, and never was.
     fn cleaned_to(&self) -> Option<Offset> {
-        let cleaned_to = self.partition.on_disk().cleaned_to;
+        let cleaned_to = self.partition.compaction().cleaned_to();
         (cleaned_to > 0 || self.partition.settings().topic.cleanup.compact).then_some(cleaned_to)
     }
 
@@ -151,7 +150,7 @@ impl<'a> Rewrite<'a> {
         let mut patch = Patch::new(kept, part.to - part.at);
         self.fetch(source, part.from_offset..part.to_offset, false, &mut |header, batch| {
             // Logs may differ after an unclean election, and no checksum covers the epoch.
-            let epoch = self.partition.state().log.leader_epochs().epoch_for(header.last_offset());
+            let epoch = self.partition.status().epoch_at(header.last_offset());
             if epoch.is_some_and(|epoch| epoch != header.leader_epoch) {
                 return Err(io::Error::other(format!(
                     "its batch at offset {} has a different leader epoch",
@@ -187,7 +186,7 @@ impl<'a> Rewrite<'a> {
             return Ok(());
         }
         let path = self.path_of(old);
-        let suspect = || self.partition.on_disk().segments.suspect(old.base_offset);
+        let suspect = || self.partition.integrity().suspect(old.base_offset);
         let file = UncachedFile::open(&path).inspect_err(|_| suspect())?;
         let read = &mut |at, len| file.read(at, len);
         let damage = walk_from(read, range, &mut |_, header, batch| each(header, batch).map(|()| true))?;
@@ -196,14 +195,7 @@ impl<'a> Rewrite<'a> {
 
     /// Replaces all segments without undecided records by the log of another replica, at least those below `needed`.
     fn replace_all(&mut self, source: Source, needed: Offset) -> io::Result<()> {
-        let decided = self.partition.state().log.last_stable_offset();
-        let mut old = {
-            // If it was replicated from a leader, even the newest segment may lack tombstones.
-            let segments = &mut self.partition.on_disk().segments;
-            segments.seal();
-            segments.closed()
-        };
-        old.retain(|segment| segment.end_offset <= decided);
+        let old = self.partition.repairing().close_decided();
         let end = old.last().map_or(0, |segment| segment.end_offset);
         if end < needed || Some(end) < self.cleaned_to() {
             return Err(io::Error::other("the segment has records above the last stable offset"));
@@ -282,25 +274,9 @@ impl<'a> Rewrite<'a> {
         new: &[SegmentState],
         replaced_to: Option<Offset>,
     ) -> io::Result<()> {
-        // Both locks: no reader may combine the records of one log with the aborted transactions of the other.
-        let mut on_disk = self.partition.on_disk();
-        let mut state = self.partition.state();
-        let repaired = old.iter().filter(|s| on_disk.segments.is_damaged(s.base_offset)).count();
-        let is_cut = state.log.is_truncating() || state.log.truncated_at() != self.truncated_at;
-        if is_cut || !on_disk.segments.replace(old, new) {
-            return Err(io::Error::other("the log was truncated or deleted meanwhile"));
-        }
+        let repaired = self.partition.repairing().replace(self.truncated_at, old, new, replaced_to)?;
         self.created.clear();
-        if let Some(end) = replaced_to {
-            let aborted = state.log.transactions().aborted_below(end);
-            let markers: Vec<Offset> = aborted.map(|transaction| transaction.last_offset).collect();
-            state.log.remove_markers(&markers);
-            state.log.compacted_to(end);
-            // It is not known which tombstones and markers the other log lacks.
-            state.log.removed_below(end, random_id());
-            on_disk.cleaned_to = 0;
-        }
-        drop((state, on_disk));
+
         self.metrics.repaired_segments.inc_by(repaired as u64);
         self.partition.disk.work.request(|tasks| tasks.checkpoint_soon = true);
         Ok(())

@@ -5,9 +5,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chronik_core::log::Closed;
 use chronik_core::plant;
-use chronik_core::store::checkpoint::{Checkpoint, PartitionState};
+use chronik_core::store::checkpoint::Checkpoint;
 use chronik_protocol::ids::{ByPartition, WalPosition};
 
 use super::{SegmentWriter, is_full};
@@ -48,7 +47,7 @@ impl SegmentWriter {
         truncated.sort_by_key(|partition| partition.id);
         truncated.dedup_by_key(|partition| partition.id);
         // Nothing is appended to a log while it is being truncated.
-        truncated.retain(|partition| partition.state().log.is_truncating());
+        truncated.retain(|partition| partition.status().is_truncating());
         let written = self.write_partitions(&truncated, WalPosition(u64::MAX), usize::MAX).map(drop);
         if written.is_err() {
             self.truncated = truncated;
@@ -60,42 +59,38 @@ impl SegmentWriter {
         let delivered = self.disk.wal.delivered();
         let all: ByPartition<Arc<Partition>> = self.partitions.load().as_ref().clone();
         for partition in all.values() {
-            let log_start = partition.state().log.log_start();
-            partition.on_disk().segments.trim(log_start);
+            partition.checkpointing().release_deleted();
         }
         // Files released after this point may be part of this checkpoint, and have to wait for the next one.
         self.released.extend(all.values().flat_map(|p| {
             let is_needed = self.disk.space.missing_headroom() > 0 && p.tier().is_some();
             let delay = if is_needed { 0 } else { p.settings().topic.file_delete_delay_ms.unsigned_abs() };
             let due = Instant::now() + Duration::from_millis(delay.min(1 << 40));
-            let files = p.on_disk().segments.take_released();
+            let files = p.checkpointing().take_released();
             files.into_iter().map(move |path| (path, due))
         }));
         plant!(DeleteBeforeLogged => self.released.iter().for_each(|(path, _)| _ = std::fs::remove_file(path)));
         // Read the positions before the states: if data reaches segments meanwhile, the position is only lower than necessary.
         let is_wal_short = self.disk.wal.is_short();
-        let needed = all.values().filter_map(|partition| {
-            // An incomplete log does not count: the entry that replaces it may wait for the WAL files that its unreadable records hold.
-            let log = &partition.state().log;
-            log.oldest_needed().filter(|_| !(is_wal_short && log.is_incomplete() && log.awaits_replacement()))
-        });
+        let needed =
+            all.values().filter_map(|partition| partition.checkpointing().needed_position(is_wal_short));
         let position = Checkpoint::position_for(delivered, needed).max(self.released_to);
         assert!(position <= self.disk.wal.delivered(), "a checkpoint must not be ahead of the durable WAL");
-        let partitions = all.values().map(|p| (p.id, state_of(p))).collect();
+        let partitions = all.values().map(|p| (p.id, p.checkpointing().state_to_store())).collect();
         let checkpoint = Checkpoint { position, partitions };
         let pressure = self.upkeep_pressure();
         let bytes = self.checkpoints.write(&self.disk, &checkpoint, pressure)?;
         self.released_to = position;
         self.obsolete.append(&mut self.released);
         if self.truncating {
-            self.remove_obsolete_of(all.values().filter(|p| p.state().log.is_truncating()));
+            self.remove_obsolete_of(all.values().filter(|p| p.status().is_truncating()));
         }
         let completed = checkpoint
             .partitions
             .iter()
             .filter_map(|(id, state)| Some(truncation::complete(all.get(id)?, state.truncated_at)));
         let completed = first_error(completed);
-        self.truncating = self.truncating && all.values().any(|p| p.state().log.is_truncating());
+        self.truncating = self.truncating && all.values().any(|p| p.status().is_truncating());
         self.retention_checked = false;
         self.disk.wal.recycle(position);
         self.next_checkpoint = WalPosition(delivered.0 + bytes as u64 * BYTES_PER_CHECKPOINT_BYTE);
@@ -115,23 +110,4 @@ fn first_error(attempts: impl Iterator<Item = io::Result<()>>) -> io::Result<()>
         }
     }
     first
-}
-
-fn state_of(partition: &Partition) -> PartitionState {
-    partition.forget_expired_producers();
-    let producers = partition.segment_producers();
-    // Under both locks: a repair replaces segments together with their aborted transactions.
-    let (segments, cleaned_to, state) = {
-        let on_disk = partition.on_disk();
-        (on_disk.segments.states(), on_disk.cleaned_to, partition.state())
-    };
-    let fenced = match state.closed() {
-        // Unless this checkpoint completes its replacement.
-        Some(Closed::Fenced(why)) if !state.log.is_being_replaced() => Some(why.clone()),
-        _ => None,
-    };
-    let mut stored =
-        PartitionState { fenced, ..PartitionState::of(&state.log, producers, segments, cleaned_to) };
-    plant!(SnapshotAheadOfLog => stored.producers = Some(state.log.producers().clone()));
-    stored
 }

@@ -34,10 +34,7 @@ pub(super) fn evict(disk: &Disk, partitions: &PartitionMap) {
             break;
         }
         missing = missing.saturating_sub(bytes);
-        let Some(mut state) = partition.state_if_matched() else { continue };
-        if Some(end) <= partition.evictable_end(&state)
-            && partition.begin_deletion(&mut state, end) == Ok(true)
-        {
+        if partition.retention().evict_before(end) {
             evicted += bytes;
         }
     }
@@ -46,19 +43,11 @@ pub(super) fn evict(disk: &Disk, partitions: &PartitionMap) {
     }
 }
 
-/// The segments that can be evicted. A partition's only segment is closed if a part of it is uploaded, so that it can be later.
 fn uploaded_segments(partition: &Arc<Partition>) -> Vec<Uploaded<'_>> {
-    let Some(limit) = partition.state_if_matched().and_then(|state| partition.evictable_end(&state)) else {
-        return Vec::new();
-    };
-    let segments = &mut partition.on_disk().segments;
-    if segments.active_base().is_some_and(|base| base < limit) && segments.closed().is_empty() {
-        segments.seal();
-    }
     let mut written_ms = i64::MIN;
-    let uploaded = segments.states().into_iter().take_while(|it| it.end_offset <= limit).map(|it| {
-        written_ms = written_ms.max(it.written_ms);
-        Uploaded { partition, written_ms, end: it.end_offset, bytes: it.bytes }
+    let uploaded = partition.retention().evictable_segments().into_iter().map(|segment| {
+        written_ms = written_ms.max(segment.written_ms);
+        Uploaded { partition, written_ms, end: segment.end_offset, bytes: segment.bytes }
     });
     uploaded.collect()
 }

@@ -219,7 +219,7 @@ impl SegmentWriter {
         let now_ms = self.disk.now_ms();
         let is_awaited = |partition: &Partition| {
             self.closes_early(partition).is_some_and(|age_ms| {
-                let written_ms = partition.on_disk().segments.written_ms();
+                let written_ms = partition.segment_files().written_ms();
                 written_ms.is_none_or(|at| now_ms.saturating_sub(at) > age_ms)
             })
         };
@@ -240,7 +240,8 @@ impl SegmentWriter {
         if !matches!(written, Ok(false)) {
             self.written_to = end;
         }
-        unwritten.retain(|partition| !partition.is_deleted() && partition.dequeue_from_writer());
+        unwritten
+            .retain(|partition| !partition.is_deleted() && partition.segment_writing().dequeue_from_writer());
         self.disk.work.lock().unwritten.append(&mut unwritten);
         written.map(drop)
     }

@@ -25,7 +25,7 @@ impl SegmentWriter {
 
     /// Removes the obsolete files of truncated logs without their delay: new segments may get the same names.
     pub(super) fn remove_obsolete_of<'a>(&mut self, truncated: impl Iterator<Item = &'a Arc<Partition>>) {
-        let dirs: HashSet<PathBuf> = truncated.flat_map(|p| p.on_disk().segments.dirs()).collect();
+        let dirs: HashSet<PathBuf> = truncated.flat_map(|p| p.segment_files().dirs()).collect();
         for (path, due) in &mut self.obsolete {
             if path.parent().is_some_and(|dir| dirs.contains(dir)) {
                 *due = Instant::now();
@@ -38,7 +38,7 @@ impl SegmentWriter {
 /// Removes the files of deleted partitions.
 pub(crate) fn remove_deleted(partitions: &[Arc<Partition>]) {
     for partition in partitions {
-        if let Err(e) = partition.on_disk().segments.remove(&|path| partition.disk.discard_file(path)) {
+        if let Err(e) = partition.segment_files().remove_all() {
             tracing::warn!(partition = partition.name(), "cannot remove the files of a deleted topic: {e}");
         }
     }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use chronik_core::expired::Expired;
-use chronik_core::log::PartitionLog;
 use chronik_core::metadata::TopicConfig;
 
 use super::SegmentWriter;
@@ -15,7 +14,7 @@ impl SegmentWriter {
         let now_ms = self.disk.now_ms();
         for partition in self.closing_early().iter() {
             if let Some(age_ms) = self.closes_early(partition) {
-                partition.on_disk().segments.close_old(age_ms, now_ms);
+                partition.segment_files().close_old(age_ms, now_ms);
             }
         }
     }
@@ -45,14 +44,13 @@ impl SegmentWriter {
         let mut deleted = Expired::new("retention deletes old records");
         for partition in self.partitions.load().values() {
             let config = partition.settings().topic.clone();
-            partition.on_disk().segments.close_old(closing_age_ms(&config), now.clock_ms);
+            partition.segment_files().close_old(closing_age_ms(&config), now.clock_ms);
             // Followers take the start of the log from their leader. By a wrong clock or smaller segments of their own they would
             // delete more, and the records would be gone for everybody as soon as they lead.
-            let is_follower = |log: &PartitionLog| log.has_other_replicas() && log.leading().is_none();
-            if !config.cleanup.delete || is_follower(&partition.state().log) {
+            if !config.cleanup.delete || partition.status().is_follower() {
                 continue;
             }
-            if let Some(to) = partition.apply_retention(now.confirmed_ms()) {
+            if let Some(to) = partition.retention().apply_retention(now.confirmed_ms()) {
                 deleted.add(format_args!("{} before offset {to}", partition.name()));
             }
         }

@@ -18,7 +18,7 @@ fn a_partition_that_cannot_write_its_directory_frees_the_wal_and_keeps_its_recor
     let mut storage = TestStorage::new();
     let [broken, other] = ["broken", "other"].map(|name| storage.create_topic(name));
     // Nothing can be created below a file.
-    let dir = storage.partition(broken).unwrap().on_disk().segments.dir().to_path_buf();
+    let dir = storage.partition(broken).unwrap().on_disk_for_test().segments.dir().to_path_buf();
     let topic_dir = dir.parent().unwrap();
     std::fs::create_dir_all(topic_dir.parent().unwrap()).unwrap();
     std::fs::write(topic_dir, "").unwrap();
@@ -26,7 +26,7 @@ fn a_partition_that_cannot_write_its_directory_frees_the_wal_and_keeps_its_recor
     while !storage.is_nearly_full() {
         produce(&mut storage, other);
     }
-    storage.partition(broken).unwrap().on_disk().failing_since =
+    storage.partition(broken).unwrap().on_disk_for_test().failing_since =
         Instant::now().checked_sub(WRITE_RETRY_PERIOD);
     storage.checkpoint(true).unwrap_err();
     // Several times the size of the log.
@@ -42,7 +42,7 @@ fn a_partition_that_cannot_write_its_directory_frees_the_wal_and_keeps_its_recor
         assert!(read.unwrap().len() > 50_000, "{offset}");
     }
     // The directory that cannot be removed does not prevent a start.
-    let [_, fallback] = storage.partition(broken).unwrap().on_disk().segments.dirs();
+    let [_, fallback] = storage.partition(broken).unwrap().on_disk_for_test().segments.dirs();
     assert!(fallback.is_dir());
     storage.delete_topic("broken");
     storage.restart();
@@ -79,11 +79,11 @@ fn expired_producers_leave_the_checkpoint() {
     append(&mut storage, 100);
     storage.checkpoint(true).unwrap();
     let partition = storage.partition(id).unwrap();
-    assert_eq!(partition.state().log.expire_producers(partition.disk.now(), 5_000), 100);
+    assert_eq!(partition.state_for_test().log.expire_producers(partition.disk.now(), 5_000), 100);
     drop(partition);
     storage.checkpoint(false).unwrap();
     storage.restart();
-    assert_eq!(storage.partition(id).unwrap().segment_producers().len(), 1);
+    assert_eq!(storage.partition(id).unwrap().producer_states().segment_producers().len(), 1);
     assert!(!append(&mut storage, 100), "a retry is still recognized");
 }
 
@@ -105,7 +105,7 @@ fn producers_beyond_the_budget_are_forgotten_in_every_copy_of_their_state() {
     assert_eq!(storage.limit_producers(budget), None);
     storage.checkpoint(true).unwrap();
     storage.restart();
-    assert_eq!(storage.partition(id).unwrap().segment_producers().len(), 1000);
+    assert_eq!(storage.partition(id).unwrap().producer_states().segment_producers().len(), 1000);
     assert!((2000..3000).all(|producer| !append(&mut storage, producer)), "retries are recognized");
 }
 
@@ -115,7 +115,7 @@ fn producers_are_refused_as_soon_as_a_segment_finds_no_space() {
     let id = storage.create_topic("t");
     produce(&mut storage, id);
     let partition = storage.partition(id).unwrap();
-    let dir = partition.on_disk().segments.dir().to_path_buf();
+    let dir = partition.on_disk_for_test().segments.dir().to_path_buf();
     std::fs::create_dir_all(&dir).unwrap();
     std::os::unix::fs::symlink("/dev/full", dir.join(format!("{:020}.log", 0))).unwrap();
     partition.disk.space.check_now();
@@ -134,13 +134,13 @@ fn coordinators_leave_room_for_deletions_on_a_disk_without_a_free_byte() {
     let mut batch = BatchBuilder::new();
     batch.push(NewRecord { timestamp: 0, key: Some(b"k"), value: Some(&[7; 10_000]), headers: &[] });
     let batch = batch.build();
-    while let Ok(committed) = partition.append_own(batch.clone(), 0) {
+    while let Ok(committed) = partition.appender().append_own(batch.clone(), 0) {
         assert!(!storage.wait(committed), "the log is full");
     }
-    assert!(!storage.wait(partition.delete_before(1).unwrap().unwrap()), "the log is full");
+    assert!(!storage.wait(partition.deleter().delete_before(1).unwrap().unwrap()), "the log is full");
     partition.disk.fill(false);
     partition.disk.space.check_now();
-    storage.wait(partition.append_own(batch, 0).unwrap());
+    storage.wait(partition.appender().append_own(batch, 0).unwrap());
 }
 
 #[test]

@@ -16,6 +16,7 @@ use super::writing::{SegmentWrite, UnreadableWal};
 use super::{SegmentWriter, is_full};
 use crate::partition::Partition;
 use crate::partition::replica::DivergentRecords;
+use crate::partition::upkeep::{Remedy, WriteFailure};
 
 /// About the bytes that all partitions of one turn write together. Until the turn ends, these records count twice as used space.
 const TURN_BYTES: usize = 8 << 20;
@@ -49,7 +50,8 @@ impl SegmentWriter {
         end: WalPosition,
         yield_after_bytes: usize,
     ) -> io::Result<bool> {
-        let waiting = |index: usize| Some(Reverse((partitions[index].oldest_needed()?, index)));
+        let waiting =
+            |index: usize| Some(Reverse((partitions[index].segment_writing().oldest_needed()?, index)));
         let mut queue: BinaryHeap<_> = (0..partitions.len()).filter_map(waiting).collect();
         let (mut first_error, mut written_bytes) = (None, 0);
         while let Some(&Reverse((oldest, _))) = queue.peek() {
@@ -134,28 +136,25 @@ impl Turn {
     /// [`WRITE_RETRY_PERIOD`] the partition gets a new segment, and [`free_wal_of`] is called if the WAL is nearly full.
     fn take(self, partition: &Arc<Partition>) -> io::Result<Written> {
         let written = self.write_pieces(partition);
-        let mut on_disk = partition.on_disk();
         let Err(e) = written else {
-            on_disk.failing_since = None;
+            partition.segment_writing().write_succeeded();
             return written;
         };
-        on_disk.segments.abandon();
-        if is_full(&e) {
-            drop(on_disk);
+
+        let failure = if is_full(&e) {
+            WriteFailure::DiskFull
+        } else if e.get_ref().is_some_and(|cause| cause.is::<UnreadableWal>()) {
+            WriteFailure::UnreadableWal
+        } else {
+            WriteFailure::Other
+        };
+
+        match partition.segment_writing().write_failed(failure, WRITE_RETRY_PERIOD) {
             // Otherwise producers would be admitted by the last estimate until after the retry.
-            partition.disk.space.check_now();
-        } else if on_disk.failing_since.is_some()
-            && e.get_ref().is_some_and(|cause| cause.is::<UnreadableWal>())
-        {
-            drop(on_disk);
-            // After the second attempt, before the followers that wait for these records leave the ISR.
-            resynchronize(partition, &e);
-        } else if on_disk.failing_since.get_or_insert_with(Instant::now).elapsed() >= WRITE_RETRY_PERIOD {
-            on_disk.segments.seal();
-            drop(on_disk);
-            if partition.disk.wal.is_short() {
-                free_wal_of(partition, &e);
-            }
+            Remedy::CheckSpace => partition.disk.space.check_now(),
+            Remedy::Resynchronize => resynchronize(partition, &e),
+            Remedy::FreeWal if partition.disk.wal.is_short() => free_wal_of(partition, &e),
+            Remedy::FreeWal | Remedy::None => {}
         }
         Err(io::Error::new(e.kind(), format!("{}: {e}", partition.name())))
     }
@@ -167,7 +166,7 @@ impl Turn {
             partition.disk.space.check_regularly();
             written.bytes += unfinished.chunk(self.piece_bytes, partition.disk.now_ms())?;
             if written.bytes < self.bytes && unfinished.has_more() {
-                partition.flush_segments()?;
+                partition.segment_writing().flush_segments()?;
                 write = Some(unfinished);
             } else {
                 unfinished.finish()?;
@@ -185,7 +184,7 @@ impl Turn {
 fn free_wal_of(partition: &Partition, cause: &io::Error) {
     plant!(CheckpointBlocked => return);
     if partition.disk.live.load().feature_level >= INTEGRITY_LEVEL
-        && let Some(dir) = partition.on_disk().segments.use_fallback()
+        && let Some(dir) = partition.segment_writing().use_fallback()
     {
         return tracing::error!(
             partition = partition.name(),
@@ -199,8 +198,8 @@ fn free_wal_of(partition: &Partition, cause: &io::Error) {
 
 /// Starts a resynchronization. The replica is served until the controller has elected another leader.
 fn resynchronize(partition: &Partition, cause: &io::Error) {
-    let is_pending = partition.state().log.is_incomplete();
-    if !is_pending && partition.resynchronize(DivergentRecords::SetAside).is_ok() {
+    let is_pending = partition.status().is_incomplete();
+    if !is_pending && partition.withdrawing().resynchronize(DivergentRecords::SetAside).is_ok() {
         tracing::error!(
             partition = partition.name(),
             "resynchronizing this replica from another one, because it cannot write its segments: {cause}"

@@ -24,10 +24,10 @@ pub struct SegmentWrite<'a> {
 impl<'a> SegmentWrite<'a> {
     pub fn begin(partition: &'a Arc<Partition>) -> SegmentWrite<'a> {
         let limits = Limits::of(&partition.settings().topic);
-        let (producers, next) = partition.segment_producers_and_end();
-        let synced_end = partition.on_disk().segments.end();
+        let (producers, next) = partition.producer_states().segment_producers_and_end();
+        let synced_end = partition.segment_writing().synced_end();
         // The records also name the producers that the log has forgotten since.
-        let (producers_max, known) = (producers.limit(), partition.state().log.producers().len());
+        let (producers_max, known) = (producers.limit(), partition.producer_states().count());
         let producers = producers.with_limit(producers_max.min(known + known / 4 + log::PRODUCERS_MIN));
         SegmentWrite {
             partition,
@@ -39,14 +39,14 @@ impl<'a> SegmentWrite<'a> {
 
     /// Whether there are runs left to write.
     pub fn has_more(&self) -> bool {
-        self.partition.state().log.runs_from(self.state.next()).next().is_some()
+        self.partition.segment_writing().has_runs_from(self.state.next())
     }
 
     /// Writes runs of about `max_bytes`, and returns their size: 0 if there was nothing to write. After an error, the caller must
     /// abandon the unsynced part of the segments.
     pub fn chunk(&mut self, max_bytes: usize, now_ms: i64) -> io::Result<usize> {
         let max_bytes = max_bytes.min(usize::try_from(self.limits.bytes / 2).unwrap_or(max_bytes)).max(1);
-        let runs = self.partition.runs_from(self.state.next(), max_bytes);
+        let runs = self.partition.segment_writing().runs_from(self.state.next(), max_bytes);
         let run_bytes = runs.iter().map(|run| run.span.len as usize).sum();
         // One write for the whole chunk, since a run may be as small as a record.
         let mut batches = SegmentBatches::for_runs(&runs);
@@ -55,20 +55,23 @@ impl<'a> SegmentWrite<'a> {
                 Some(bytes) => bytes.clone(),
                 None => self
                     .partition
+                    .reader()
                     .read_span(run.span)
                     .map_err(|e| io::Error::other(UnreadableWal(e)))?
                     .ok_or_else(|| {
-                    io::Error::other(format!(
-                        "WAL position {} was reused before it reached a segment",
-                        run.span.position
-                    ))
-                })?,
+                        io::Error::other(format!(
+                            "WAL position {} was reused before it reached a segment",
+                            run.span.position
+                        ))
+                    })?,
             };
-            self.state.take(&run, bytes, &mut batches, |offset| self.partition.producers_at(offset));
+            self.state.take(&run, bytes, &mut batches, |offset| {
+                self.partition.producer_states().producers_at(offset)
+            });
         }
         if let Some(first) = batches.first {
             let chunk = Chunk { pieces: &batches.into_pieces(), first, next: self.state.next(), now_ms };
-            self.partition.on_disk().segments.append(&chunk, &self.limits)?;
+            self.partition.segment_writing().append_chunk(&chunk, &self.limits)?;
         }
         Ok(run_bytes)
     }
@@ -76,14 +79,10 @@ impl<'a> SegmentWrite<'a> {
     /// Syncs the segments. From then on, the written batches are read from there.
     pub fn finish(self) -> io::Result<()> {
         let (producers, end) = self.state.finish();
-        self.partition.flush_segments()?;
+        self.partition.segment_writing().flush_segments()?;
 
-        let mut on_disk = self.partition.on_disk();
-        on_disk.segments.sync()?;
-        on_disk.segments.close();
-        on_disk.producers = producers.with_limit(self.producers_max);
-        drop(on_disk);
-        self.partition.in_segments(end).map_err(io::Error::other)
+        self.partition.segment_writing().sync_segments(producers.with_limit(self.producers_max))?;
+        self.partition.segment_writing().in_segments(end).map_err(io::Error::other)
     }
 }
 
@@ -138,9 +137,9 @@ mod tests {
                     for _ in 0..chunks {
                         assert!(write.chunk(1 << 20, 0).unwrap() > 0, "{case}");
                     }
-                    storage.wait(partition.delete_before(up_to).unwrap().unwrap());
+                    storage.wait(partition.deleter().delete_before(up_to).unwrap().unwrap());
                     while all && write.chunk(1 << 20, 0).unwrap() > 0 {}
-                    let copied = partition.state().log.producers().clone();
+                    let copied = partition.state_for_test().log.producers().clone();
                     assert_eq!(copied.len() as i64, PRODUCERS);
                     // A batch that is appended too late to be copied.
                     produce(&mut storage, &partition, PRODUCERS);
@@ -148,15 +147,15 @@ mod tests {
                     if all {
                         let late = batch(&storage, PRODUCERS).len() as u64;
                         assert_eq!(partition.wal_only_bytes(), late, "{case}");
-                        assert_eq!(partition.segment_producers(), copied, "{case}");
+                        assert_eq!(partition.producer_states().segment_producers(), copied, "{case}");
                     }
-                    let known = partition.state().log.producers().clone();
+                    let known = partition.state_for_test().log.producers().clone();
                     storage.checkpoint(false).unwrap();
                     let durable = storage.delivered();
                     drop(partition);
                     storage.crash(Debris::default(), durable);
                     let again = storage.partition(id).unwrap();
-                    assert_eq!(*again.state().log.producers(), known, "{case}");
+                    assert_eq!(*again.state_for_test().log.producers(), known, "{case}");
                     assert!(!storage.append(&again, &batch(&storage, 0)).unwrap().1.queued, "{case}");
                     storage.delete_topic("t");
                 }

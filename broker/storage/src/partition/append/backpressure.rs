@@ -1,13 +1,11 @@
 //! Admission of a partition's batches: room in the queues of the write-ahead log, and pauses for slow replicas.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::Partition;
-use super::disk::Disk;
-use super::disk::profiles::ProfileEntry;
-use crate::clock::steady_ms;
+use super::Appender;
+use crate::partition::disk::Disk;
+use crate::partition::disk::profiles::ProfileEntry;
 
 /// How often a waiting producer checks whether it still has to wait for a replica.
 const PAUSE_STEP: Duration = Duration::from_millis(100);
@@ -37,58 +35,46 @@ impl Drop for Reservation {
     }
 }
 
-impl Partition {
-    /// How long producers have to wait for other replicas, if at all.
-    fn pause(&self) -> Option<Duration> {
-        let until_ms = Some(self.paused_until_ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0)?;
-        let pause_ms = until_ms - steady_ms();
-        u64::try_from(pause_ms).ok().filter(|ms| *ms > 0).map(Duration::from_millis)
-    }
-
+impl Appender<'_> {
     /// Reserves room in the queues of the profile and of the broker, if there is enough at the moment and no replica has to catch
     /// up first.
-    pub(crate) fn try_reserve(
-        &self,
-        profile: &ProfileEntry,
-        records: u64,
-        bytes: u64,
-    ) -> Option<Reservation> {
-        if self.pause().is_some() {
+    pub(crate) fn try_reserve(self, profile: &ProfileEntry, records: u64, bytes: u64) -> Option<Reservation> {
+        if self.partition.gate.pause().is_some() {
             return None;
         }
         profile.queue.try_admit(records, bytes).then_some(())?;
         let mut reservation = self.reservation(profile, records, bytes);
-        reservation.in_broker_queue = self.disk.queue.try_admit(records, bytes);
+        reservation.in_broker_queue = self.partition.disk.queue.try_admit(records, bytes);
         reservation.in_broker_queue.then_some(reservation)
     }
 
     /// Waits for room in the queues of the profile and of the broker, and reserves it.
-    pub(crate) async fn reserve(&self, profile: &ProfileEntry, records: u64, bytes: u64) -> Reservation {
-        while let Some(pause) = self.pause() {
+    pub(crate) async fn reserve(self, profile: &ProfileEntry, records: u64, bytes: u64) -> Reservation {
+        while let Some(pause) = self.partition.gate.pause() {
             // The pause ends early if this broker loses the leadership.
             tokio::time::sleep(pause.min(PAUSE_STEP)).await;
         }
         profile.queue.admit(records, bytes).await;
         let mut reservation = self.reservation(profile, records, bytes);
-        self.disk.queue.admit(records, bytes).await;
+        self.partition.disk.queue.admit(records, bytes).await;
         reservation.in_broker_queue = true;
         reservation
     }
 
     /// Reserves room for batches that the broker itself writes, even if the queues are full: other brokers and
     /// clients wait for these batches. The number of these batches is bounded by the requests that cause them.
-    pub(crate) fn force_reserve(&self, profile: &ProfileEntry, records: u64, bytes: u64) -> Reservation {
+    pub(crate) fn force_reserve(self, profile: &ProfileEntry, records: u64, bytes: u64) -> Reservation {
         profile.queue.force(records, bytes);
-        self.disk.queue.force(records, bytes);
+        self.partition.disk.queue.force(records, bytes);
         let mut reservation = self.reservation(profile, records, bytes);
         reservation.in_broker_queue = true;
         reservation
     }
 
     /// A reservation that so far holds room in the profile's queue only.
-    fn reservation(&self, profile: &ProfileEntry, records: u64, bytes: u64) -> Reservation {
+    fn reservation(self, profile: &ProfileEntry, records: u64, bytes: u64) -> Reservation {
         Reservation {
-            disk: self.disk.clone(),
+            disk: self.partition.disk.clone(),
             profile: profile.index,
             records,
             bytes,

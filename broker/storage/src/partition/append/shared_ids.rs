@@ -6,7 +6,6 @@
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,10 +13,11 @@ use chronik_core::log::{AppendError, LINKED_PRODUCER_IDS, ProducerError, Until};
 use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::{BatchHeader, BatchSummary, Stamp};
 
-use super::append::check_writable;
-use super::read::with_records;
-use super::waiting::Confirmation;
-use super::{Accepted, Partition, ReadError, Refused};
+use super::{Appender, check_writable};
+use crate::partition::read::with_records;
+use crate::partition::tier::Isolation;
+use crate::partition::waiting::Confirmation;
+use crate::partition::{Accepted, ReadError, Refused};
 
 /// The time limit for reading the original batch, which may be in the tier. The producer's connection waits meanwhile.
 const READ_LIMIT: Duration = Duration::from_secs(1);
@@ -54,15 +54,17 @@ fn stored_crc(batch: &BatchSummary, body: &[u8], duplicate: &Accepted) -> Option
     Some(BatchHeader::parse(&stored).ok()?.crc)
 }
 
-impl Partition {
+impl Appender<'_> {
     /// Whether two producers may have the id of this batch.
-    pub(crate) fn may_share_id(&self, batch: &BatchHeader) -> bool {
-        batch.has_producer() && batch.producer_id < LINKED_PRODUCER_IDS && self.disk.live.load().has_had_link
+    pub(crate) fn may_share_id(self, batch: &BatchHeader) -> bool {
+        batch.has_producer()
+            && batch.producer_id < LINKED_PRODUCER_IDS
+            && self.partition.disk.live.load().has_had_link
     }
 
     /// Refuses a batch that was accepted as a `duplicate`, unless it has the records of the original.
     pub(crate) async fn check_retry(
-        self: &Arc<Self>,
+        self,
         batch: &BatchSummary,
         body: Bytes,
         duplicate: Accepted,
@@ -86,8 +88,8 @@ impl Partition {
     }
 
     /// The result resolves when the records below `end` can be read. `None` if they already can.
-    fn until_durable(&self, end: Offset) -> Result<Option<Confirmation>, Refused> {
-        let mut state = self.state();
+    fn until_durable(self, end: Offset) -> Result<Option<Confirmation>, Refused> {
+        let mut state = self.partition.state();
         check_writable(&state)?;
         state.log.leading().filter(|_| end <= state.log.log_end()).ok_or(AppendError::NotLeader)?;
         Ok((!state.has_reached(end - 1, Until::Durable)).then(|| {
@@ -99,15 +101,17 @@ impl Partition {
 
     /// Whether `body` has the records of the original batch. `None` if some of them are gone, and the remaining ones match.
     async fn has_same_records(
-        self: &Arc<Self>,
+        self,
         header: BatchHeader,
         body: Bytes,
         base: Offset,
         end: Offset,
     ) -> Result<Option<bool>, ReadError> {
         // From its last offset, since the log may start within it.
-        let read =
-            tokio::time::timeout(READ_LIMIT, self.clone().read_for_client(end - 1, end, 1, true, false));
+        let read = tokio::time::timeout(
+            READ_LIMIT,
+            self.partition.tiered_reader().read_for_client(end - 1, end, 1, true, Isolation::ReadUncommitted),
+        );
         let stored = match read.await.unwrap_or(Err(ReadError::TierUnavailable)) {
             Err(ReadError::OutOfRange { .. }) => return Ok(None),
             read => read?.pieces.into_iter().next().unwrap_or_default(),
@@ -124,6 +128,6 @@ impl Partition {
             let is_subset = left.iter().all(|left| rest.any(|hash| hash == left));
             Ok((!is_subset || left.len() == sent.len()).then_some(is_subset))
         };
-        self.disk.readers.run(compare).await
+        self.partition.disk.readers.run(compare).await
     }
 }

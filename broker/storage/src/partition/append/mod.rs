@@ -1,19 +1,23 @@
 //! Appends a batch on the leader: assigns its offsets, and submits it to the write-ahead log. [`super::durability`] continues
 //! when it is flushed.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+mod backpressure;
+mod gate;
+mod internal;
+mod shared_ids;
 
 use bytes::{Bytes, BytesMut};
 use chronik_core::log::{Appended, Until};
 use chronik_core::plant;
 use chronik_core::wal::commit::ENTRY_BYTES_MAX;
 use chronik_core::wal::format::EntryKind;
-use chronik_protocol::ids::{LeaderEpoch, Offset};
+use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use chronik_protocol::record_batch::{
-    BatchLimits, BatchSummary, Origin, Stamp, TimestampType, check_produced, patch_base,
+    BatchLimits, BatchSummary, Origin, Stamp, TimestampType, Verified, check_produced, patch_base,
 };
 
+pub(crate) use self::backpressure::Reservation;
+pub(super) use self::gate::Gate;
 use super::disk::free_space;
 use super::waiting::Confirmation;
 use super::{Accepted, Acknowledge, Partition, Refused, State, check_open};
@@ -27,11 +31,17 @@ enum RequiredSpace {
     None,
 }
 
-impl Partition {
+/// Appends batches to a partition, and finds room for them in the queues of the write-ahead log.
+#[derive(Clone, Copy)]
+pub struct Appender<'a> {
+    pub(super) partition: &'a Partition,
+}
+
+impl Appender<'_> {
     /// Assigns offsets to a validated batch and submits it to the write-ahead log. The caller must have reserved room for it
     /// in the queues. With `until`, the result confirms when the batch has reached that stage.
     pub fn append(
-        self: &Arc<Self>,
+        self,
         batch: &BatchSummary,
         body: Bytes,
         profile: usize,
@@ -45,16 +55,16 @@ impl Partition {
     /// acknowledged only when it is committed, whatever the profile says.
     ///
     /// # Errors
-    /// As [`Partition::append`].
-    pub fn append_own(self: &Arc<Self>, body: Bytes, now_ms: i64) -> Result<Confirmation, Refused> {
+    /// As [`Self::append`].
+    pub fn append_own(self, body: Bytes, now_ms: i64) -> Result<Confirmation, Refused> {
         let batch = check_own(&body, now_ms)?;
         if body.len() as u64 > ENTRY_BYTES_MAX {
             return Err(Refused::TooLarge);
         }
-        if !batch.header.is_control() && self.disk.is_exhausted() {
+        if !batch.header.is_control() && self.partition.disk.is_exhausted() {
             return Err(Refused::Storage(free_space::EXHAUSTED.to_string()));
         }
-        let profile = self.settings().profile.clone();
+        let profile = self.partition.settings().profile.clone();
         let reservation =
             self.force_reserve(&profile, u64::from(batch.record_count.unsigned_abs()), body.len() as u64);
         let until = Some(Until::Committed);
@@ -72,11 +82,11 @@ impl Partition {
     }
 
     /// Refuses producers if this disk, or that of a required follower, is full. May ask the file system, so no lock may be held.
-    pub(super) fn check_space_for(&self, bytes: u64) -> Result<(), Refused> {
-        if !self.disk.space.admits(bytes) {
+    pub(super) fn check_space_for(self, bytes: u64) -> Result<(), Refused> {
+        if !self.partition.disk.space.admits(bytes) {
             return Err(Refused::Storage(free_space::REFUSED.to_string()));
         }
-        if self.has_full_replica.load(Ordering::Relaxed) {
+        if self.partition.gate.has_full_replica() {
             return Err(Refused::Storage(format!(
                 "a follower that min.insync.replicas requires is out of disk space: {}",
                 free_space::REFUSED
@@ -86,7 +96,7 @@ impl Partition {
     }
 
     fn append_checked(
-        self: &Arc<Self>,
+        self,
         batch: &BatchSummary,
         body: Bytes,
         profile: usize,
@@ -99,8 +109,8 @@ impl Partition {
         }
         let mut body = stamped(batch, body)?;
         // With early acknowledgements, followers get the batch before the write-ahead log has made its copy.
-        let ahead = self.acknowledges_early.load(Ordering::Relaxed).then(|| BytesMut::from(&body[..]));
-        let mut state = self.state();
+        let ahead = self.partition.gate.acknowledges_early().then(|| BytesMut::from(&body[..]));
+        let mut state = self.partition.state();
         check_writable(&state)?;
         let log_start = state.log.first_offset();
         let wait_for = |state: &mut State, last_offset, until: Option<Until>| {
@@ -136,9 +146,9 @@ impl Partition {
                     state.log.send_ahead(base_offset, body.clone());
                 }
                 // Submit while the lock is held, so that entries are in the order of their offsets.
-                self.disk.wal.submit(Entry {
+                self.partition.disk.wal.submit(Entry {
                     kind: EntryKind::Append,
-                    tp: self.id,
+                    tp: self.partition.id,
                     first: base_offset,
                     last: last_offset,
                     leader_epoch,
@@ -146,11 +156,11 @@ impl Partition {
                     patch: true,
                     body,
                     profile,
-                    client: self.clone(),
+                    client: self.partition.arc(),
                 });
                 drop(state);
                 if is_sent_ahead {
-                    self.notify_subscribers();
+                    self.partition.replication().notify_subscribers();
                 }
                 Ok(Accepted {
                     base_offset,
@@ -165,14 +175,30 @@ impl Partition {
     }
 
     /// The result resolves when the records below `end`, which were acknowledged, are committed. `None` if they already are.
-    pub fn until_committed(&self, end: Offset) -> Option<Confirmation> {
-        let mut state = self.state();
+    pub fn until_committed(self, end: Offset) -> Option<Confirmation> {
+        let mut state = self.partition.state();
         let last_offset = end.min(state.log.acknowledged_end()).saturating_sub(1);
         (!state.has_reached(last_offset, Until::Committed)).then(|| {
             let (waiter, committed) = Confirmation::begin(true);
             state.wait(last_offset, Until::Committed, waiter);
             committed
         })
+    }
+
+    /// Checks whether [`Self::append_own`] would accept the producer of this batch now.
+    pub fn check_own_append(self, batch: &[u8], verified: Verified) -> Result<(), Refused> {
+        let batch = BatchSummary { verified, ..check_own(batch, 0)? };
+        Ok(self.partition.state().log.check_append(&batch)?)
+    }
+
+    /// The verification that a producer's records need. `None` if its transaction is already ongoing here.
+    pub fn verification(self, id: ProducerId, epoch: ProducerEpoch, from_zero: bool) -> Option<Verified> {
+        self.partition.state().log.verification(id, epoch, from_zero)
+    }
+
+    /// [`chronik_core::log::PartitionLog::acknowledges_early`], without the lock.
+    pub(crate) fn acknowledges_early(self) -> bool {
+        self.partition.gate.acknowledges_early()
     }
 }
 
@@ -181,7 +207,7 @@ pub(super) fn check_writable(state: &State) -> Result<(), Refused> {
 }
 
 /// Validates a batch that the broker itself writes.
-pub(crate) fn check_own(batch: &[u8], now_ms: i64) -> Result<BatchSummary, Refused> {
+fn check_own(batch: &[u8], now_ms: i64) -> Result<BatchSummary, Refused> {
     let limits = BatchLimits {
         max_message_bytes: usize::MAX,
         before_max_ms: i64::MAX,

@@ -1,0 +1,59 @@
+//! The idempotent producers that a partition knows.
+
+use chronik_core::clock::Now;
+use chronik_core::log::{ActiveProducer, ProducerStateMap};
+use chronik_protocol::ids::Offset;
+
+use super::Partition;
+
+/// Reads and limits the state of a partition's producers.
+#[derive(Clone, Copy)]
+pub(crate) struct ProducerStates<'a> {
+    pub(super) partition: &'a Partition,
+}
+
+impl ProducerStates<'_> {
+    pub fn active(self) -> Vec<ActiveProducer> {
+        self.partition.state().log.producers().active().collect()
+    }
+
+    pub fn count(self) -> usize {
+        self.partition.state().log.producers().len()
+    }
+
+    /// Forgets those that have sent nothing for `expiration_ms`, and returns their number.
+    pub fn expire(self, now: &Now, expiration_ms: i64) -> usize {
+        self.partition.state().log.expire_producers(now.clone(), expiration_ms)
+    }
+
+    /// Returns how many it has forgotten.
+    pub fn keep_most_recent(self, limit: usize) -> usize {
+        self.partition.state().log.keep_most_recent_producers(limit)
+    }
+
+    /// The state of the producers at `offset`, including records that were deleted since.
+    pub fn producers_at(self, offset: Offset) -> ProducerStateMap {
+        self.partition.state().log.producers_at(offset)
+    }
+
+    /// The state of the producers at the end of the segments, or after it if an earlier attempt to write them got further. It
+    /// includes records that were deleted before they reached a segment.
+    pub fn segment_producers(self) -> ProducerStateMap {
+        self.segment_producers_and_end().0
+    }
+
+    /// The state of the producers at the end of the segments, and that end. Both are read under one lock, since a deletion
+    /// moves the end.
+    pub fn segment_producers_and_end(self) -> (ProducerStateMap, Offset) {
+        // Only the segment writer, which calls this, changes the original.
+        let written = self.partition.on_disk().producers.clone();
+        self.partition.state().log.producers_at_segment_end(written)
+    }
+
+    /// Removes the producers that have expired from the state at the end of the segments, which has only the timestamps of records
+    /// to go by.
+    pub fn forget_expired_producers(self) {
+        let current = self.partition.state().log.producers().clone();
+        self.partition.on_disk().producers.forget_all_but(&current);
+    }
+}

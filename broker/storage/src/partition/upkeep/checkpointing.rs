@@ -1,0 +1,59 @@
+//! A partition's part in a checkpoint.
+
+use std::path::PathBuf;
+
+use chronik_core::log::Closed;
+use chronik_core::plant;
+use chronik_core::store::checkpoint::PartitionState;
+use chronik_protocol::ids::WalPosition;
+
+use crate::partition::Partition;
+
+/// What the segment writer needs from a partition for a checkpoint.
+#[derive(Clone, Copy)]
+pub(crate) struct Checkpointing<'a> {
+    pub(in crate::partition) partition: &'a Partition,
+}
+
+impl Checkpointing<'_> {
+    /// Releases the segments whose records are all deleted.
+    pub fn release_deleted(self) {
+        let log_start = self.partition.log_start();
+        self.partition.on_disk().segments.trim(log_start);
+    }
+
+    /// Takes the list of files that can be removed after the next checkpoint.
+    pub fn take_released(self) -> Vec<PathBuf> {
+        self.partition.on_disk().segments.take_released()
+    }
+
+    /// The position from which the partition needs the write-ahead log.
+    pub fn needed_position(self, is_wal_short: bool) -> Option<WalPosition> {
+        let log = &self.partition.state().log;
+        // The entry that replaces an incomplete log may wait for the very WAL files that its unreadable records hold.
+        let is_given_up = is_wal_short && log.is_incomplete() && log.awaits_replacement();
+        log.oldest_needed().filter(|_| !is_given_up)
+    }
+
+    /// What the checkpoint stores about the partition.
+    pub fn state_to_store(self) -> PartitionState {
+        self.partition.producer_states().forget_expired_producers();
+        let producers = self.partition.producer_states().segment_producers();
+
+        // Under both locks: a repair replaces segments together with their aborted transactions.
+        let (segments, cleaned_to, state) = {
+            let on_disk = self.partition.on_disk();
+            (on_disk.segments.states(), on_disk.cleaned_to, self.partition.state())
+        };
+
+        let fenced = match state.closed() {
+            // Unless this checkpoint completes its replacement.
+            Some(Closed::Fenced(why)) if !state.log.is_being_replaced() => Some(why.clone()),
+            _ => None,
+        };
+        let mut stored =
+            PartitionState { fenced, ..PartitionState::of(&state.log, producers, segments, cleaned_to) };
+        plant!(SnapshotAheadOfLog => stored.producers = Some(state.log.producers().clone()));
+        stored
+    }
+}

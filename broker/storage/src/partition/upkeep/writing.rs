@@ -1,0 +1,134 @@
+//! A partition's part in moving its records from the write-ahead log to its segments.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use chronik_core::log::{LogError, ProducerStateMap, Run};
+use chronik_protocol::ids::{Offset, WalPosition};
+
+use crate::partition::Partition;
+use crate::segments::{Chunk, Limits};
+
+/// Why records have not reached their segment.
+#[derive(Clone, Copy)]
+pub(crate) enum WriteFailure {
+    DiskFull,
+    UnreadableWal,
+    Other,
+}
+
+/// What the segment writer does about a [`WriteFailure`], besides trying again.
+pub(crate) enum Remedy {
+    None,
+    CheckSpace,
+    Resynchronize,
+    /// The failures have lasted so long that the records have to leave the write-ahead log in another way.
+    FreeWal,
+}
+
+/// What the segment writer needs to copy a partition's records into segments.
+#[derive(Clone, Copy)]
+pub(crate) struct SegmentWriting<'a> {
+    pub(in crate::partition) partition: &'a Partition,
+}
+
+impl SegmentWriting<'_> {
+    /// Queues the partition for the segment writer, unless it is queued already.
+    pub fn queue_for_writer(self) {
+        if !self.partition.is_queued_for_writer.swap(true, Ordering::SeqCst) {
+            self.partition.disk.queue_for_writer(self.partition.arc());
+        }
+    }
+
+    /// Marks the partition as taken from the segment writer's queue. Returns true if it has new data, and must be queued again.
+    pub fn dequeue_from_writer(self) -> bool {
+        self.partition.is_queued_for_writer.store(false, Ordering::SeqCst);
+        self.oldest_needed().is_some() && !self.partition.is_queued_for_writer.swap(true, Ordering::SeqCst)
+    }
+
+    /// The position in the WAL of the oldest data that is not in a synced segment.
+    pub fn oldest_needed(self) -> Option<WalPosition> {
+        self.partition.state().log.oldest_needed()
+    }
+
+    /// Durable runs from `from` on that are not in a synced segment, limited to about `max_bytes`.
+    pub fn runs_from(self, from: Offset, max_bytes: usize) -> Vec<Run> {
+        let state = self.partition.state();
+        let mut bytes = 0;
+        let mut runs = Vec::new();
+        for run in state.log.runs_from(from) {
+            runs.push(run.clone());
+            bytes += run.span.len as usize;
+            if bytes >= max_bytes {
+                break;
+            }
+        }
+        runs
+    }
+
+    pub fn has_runs_from(self, from: Offset) -> bool {
+        self.partition.state().log.runs_from(from).next().is_some()
+    }
+
+    /// The offset after the last synced batch.
+    pub fn synced_end(self) -> Offset {
+        self.partition.on_disk().segments.end()
+    }
+
+    /// The batches do not count before [`Self::sync_segments`].
+    pub fn append_chunk(self, chunk: &Chunk<'_>, limits: &Limits) -> io::Result<()> {
+        self.partition.on_disk().segments.append(chunk, limits)
+    }
+
+    /// Flushes the batches that the calling thread has appended to the segments. Reads continue meanwhile.
+    pub fn flush_segments(self) -> io::Result<()> {
+        let Some(file) = self.partition.on_disk().segments.unflushed_file() else { return Ok(()) };
+        file.sync_data()?;
+        self.partition.on_disk().segments.mark_flushed();
+        Ok(())
+    }
+
+    /// Makes the appended batches count. `producers` is the state after them.
+    pub fn sync_segments(self, producers: ProducerStateMap) -> io::Result<()> {
+        let mut on_disk = self.partition.on_disk();
+        on_disk.segments.sync()?;
+        on_disk.segments.close();
+        on_disk.producers = producers;
+        Ok(())
+    }
+
+    /// Notes that everything below `end` is in synced segments.
+    pub fn in_segments(self, end: Offset) -> Result<(), LogError> {
+        self.partition.change(|state| state.copied(end))
+    }
+
+    pub fn write_succeeded(self) {
+        self.partition.on_disk().failing_since = None;
+    }
+
+    /// Discards the batches that are not synced. After failures for `retry_period`, the next attempt begins a new segment.
+    pub fn write_failed(self, failure: WriteFailure, retry_period: Duration) -> Remedy {
+        let mut on_disk = self.partition.on_disk();
+        on_disk.segments.abandon();
+
+        match failure {
+            WriteFailure::DiskFull => Remedy::CheckSpace,
+            // After the second attempt, before the followers that wait for these records leave the ISR.
+            WriteFailure::UnreadableWal if on_disk.failing_since.is_some() => Remedy::Resynchronize,
+            WriteFailure::UnreadableWal | WriteFailure::Other => {
+                if on_disk.failing_since.get_or_insert_with(Instant::now).elapsed() < retry_period {
+                    return Remedy::None;
+                }
+                on_disk.segments.seal();
+                Remedy::FreeWal
+            }
+        }
+    }
+
+    /// Creates further segments in the fallback directory. Returns that directory, unless it is in use already.
+    pub fn use_fallback(self) -> Option<PathBuf> {
+        self.partition.on_disk().segments.use_fallback().map(Path::to_path_buf)
+    }
+}
