@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use chronik_core::clock::{Clock, Now, STORE_EVERY_MS, Span};
@@ -88,7 +88,7 @@ fn log_step(step_ms: i64) {
         true => "was set ahead, or the machine was suspended,",
         false => "was set back",
     };
-    let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut logged = lock(&LOGGED);
     if logged.is_some_and(|at| at.elapsed() < LOG_EVERY) {
         return tracing::debug!("the system clock {what} by {by:?}");
     }

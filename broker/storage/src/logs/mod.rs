@@ -5,7 +5,7 @@ mod recovery;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -23,6 +23,7 @@ use chronik_protocol::ids::{
 pub use self::recovery::{OpenError, Opened, RecoveredPartitions, inspect, open};
 use crate::clock::{SystemClock, now_ms};
 use crate::handle::{Logs, PartitionHandle};
+use crate::lock;
 use crate::partition::disk::live_settings::LiveSettings;
 use crate::partition::disk::{Disk, trash};
 use crate::partition::repair::source::Replicas;
@@ -70,11 +71,9 @@ impl LogManager {
             Scrub::start(disk.clone(), manager.partitions.clone(), metrics.scrub.clone()),
             trash::start(disk.clone()),
         ];
-        *manager.upkeep.lock().unwrap_or_else(PoisonError::into_inner) =
-            upkeep.into_iter().collect::<io::Result<_>>().map_err(OpenError::Thread)?;
+        *lock(&manager.upkeep) = upkeep.into_iter().collect::<io::Result<_>>().map_err(OpenError::Thread)?;
         let writer = SegmentWriter::start(disk, manager.partitions.clone());
-        *manager.writer.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(writer.map_err(OpenError::Thread)?);
+        *lock(&manager.writer) = Some(writer.map_err(OpenError::Thread)?);
         Ok(Arc::new(manager))
     }
 
@@ -388,12 +387,12 @@ impl LogManager {
         self.disk.cleaner_stop.stop();
         self.disk.scrub_stop.stop();
         self.disk.trash.stop.stop();
-        for thread in std::mem::take(&mut *self.upkeep.lock().unwrap_or_else(PoisonError::into_inner)) {
+        for thread in std::mem::take(&mut *lock(&self.upkeep)) {
             let _ = thread.join();
         }
         self.disk.wal.stop();
         self.disk.work.request(|tasks| tasks.stop = true);
-        let writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let writer = lock(&self.writer).take();
         if let Some(writer) = writer {
             let _ = writer.join();
         }

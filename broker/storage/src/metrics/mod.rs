@@ -6,11 +6,13 @@ mod upkeep;
 mod wal;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 pub use histogram::{Bucket, Histogram};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
+
+use crate::lock;
 pub use traffic::{ReplicaTraffic, Traffic, TrafficByTopic};
 pub use upkeep::{CleanerMetrics, ScrubMetrics};
 pub use wal::{ProduceStages, ProfileMetrics, WalMetrics};
@@ -63,7 +65,7 @@ impl StorageMetrics {
 
     /// The metrics of one WAL profile. Returns the same handles each time.
     pub fn profile(&self, name: &str) -> Arc<ProfileMetrics> {
-        let mut profiles = self.profiles.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut profiles = lock(&self.profiles);
         match profiles.get(name) {
             Some(known) => known.clone(),
             None => profiles.entry(name.to_string()).or_insert(Arc::new(self.wal.of_profile(name))).clone(),
@@ -72,6 +74,6 @@ impl StorageMetrics {
 
     /// The metrics of one WAL profile, unless it has never been used.
     pub fn existing_profile(&self, name: &str) -> Option<Arc<ProfileMetrics>> {
-        self.profiles.lock().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+        lock(&self.profiles).get(name).cloned()
     }
 }

@@ -3,9 +3,11 @@
 use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use chronik_protocol::ids::TopicId;
+
+use crate::lock;
 
 /// Records in one direction.
 #[derive(Debug, Default)]
@@ -73,7 +75,7 @@ pub struct TrafficByTopic(Mutex<HashMap<TopicId, Weak<Traffic>>>);
 impl TrafficByTopic {
     /// The counters for a partition of this topic.
     pub fn of(&self, topic: TopicId) -> Arc<Traffic> {
-        let mut topics = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut topics = lock(&self.0);
         topics.get(&topic).and_then(Weak::upgrade).unwrap_or_else(|| {
             // Before the table grows, remove the topics that have no partition here any more.
             if topics.len() == topics.capacity() {
@@ -87,7 +89,7 @@ impl TrafficByTopic {
 
     /// `None` if this broker has no partition of the topic.
     pub fn existing(&self, topic: TopicId) -> Option<Arc<Traffic>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&topic)?.upgrade()
+        lock(&self.0).get(&topic)?.upgrade()
     }
 }
 

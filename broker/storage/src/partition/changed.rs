@@ -2,11 +2,13 @@
 
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use chronik_protocol::ids::{IdHasher, PartitionSet, TopicIdPartition};
 use tokio::sync::Notify;
+
+use crate::lock;
 
 /// The pause after a partition has failed.
 const RETRY: Duration = Duration::from_secs(1);
@@ -22,7 +24,7 @@ pub struct ChangedPartitions {
 
 impl ChangedPartitions {
     fn partitions(&self) -> MutexGuard<'_, PartitionSet> {
-        self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.partitions)
     }
 
     pub fn add(&self, partition: TopicIdPartition) {

@@ -25,7 +25,7 @@ pub(crate) mod upkeep;
 pub mod waiting;
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use arc_swap::ArcSwap;
 use chronik_core::log::{Closed, PartitionLog, Replica};
@@ -47,6 +47,7 @@ use self::replica::Assignment;
 pub use self::results::{Accepted, Acknowledge, DeleteRefused, Refused};
 pub use self::status::{Footprint, Offsets, Status};
 use self::waiting::Waiter;
+use crate::lock;
 use crate::metrics::ReplicaTraffic;
 use crate::segments::Bookmarks;
 
@@ -122,11 +123,11 @@ impl Partition {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     fn assignment(&self) -> MutexGuard<'_, Option<Assignment>> {
-        self.assignment.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.assignment)
     }
 
     /// Changes the state, and counts the records that still need space in segments.

@@ -1,7 +1,9 @@
 //! Helpers for background threads: a signal to stop them, and a limit on their I/O rate.
 
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+
+use crate::{lock, wait_while};
 
 /// The rate is checked after this many bytes.
 const CHECK_EVERY_BYTES: u64 = 256 << 10;
@@ -15,7 +17,7 @@ pub struct StopSignal {
 
 impl StopSignal {
     fn lock(&self) -> MutexGuard<'_, bool> {
-        self.stopped.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.stopped)
     }
 
     /// Tells the thread to stop after its current batch.
@@ -26,9 +28,7 @@ impl StopSignal {
 
     /// Waits for `time`, or until the signal. Returns true if the thread must stop.
     pub fn wait(&self, time: Duration) -> bool {
-        let stopped = self.lock();
-        let waited = self.wake.wait_timeout_while(stopped, time, |stopped| !*stopped);
-        *waited.unwrap_or_else(PoisonError::into_inner).0
+        *wait_while(&self.wake, self.lock(), time, |stopped| !*stopped)
     }
 }
 

@@ -1,12 +1,13 @@
 //! The queue of the WAL thread: many writers, and one reader that takes all entries at once.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 
 use chronik_core::wal::profile::WalProfile;
 use tokio::sync::Notify;
 
 use super::Entry;
+use crate::lock;
 
 /// Messages to the WAL thread other than entries.
 pub enum Control {
@@ -61,7 +62,7 @@ pub struct Inbox {
 
 impl Inbox {
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.waiting)
     }
 
     pub fn submit(&self, entry: Entry) {

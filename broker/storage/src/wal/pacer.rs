@@ -2,11 +2,13 @@
 
 use std::fs::File;
 use std::io::{self, Write};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use chronik_core::wal::pacing::{PAUSE_MAX, Pressure, Rate, usual_flush_us};
+
+use crate::lock;
 
 /// A log that has written nothing for this long needs no pauses.
 const IDLE_AFTER_US: u64 = 1_000_000;
@@ -60,7 +62,7 @@ impl Pacer {
             return Duration::ZERO;
         }
         let now = Instant::now();
-        let mut rested_at = self.rested_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rested_at = lock(&self.rested_at);
         *rested_at = (now.max(*rested_at + worked) + pressure.pause(worked)).min(now + PAUSE_MAX);
         rested_at.saturating_duration_since(now)
     }

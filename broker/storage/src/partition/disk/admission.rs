@@ -6,9 +6,11 @@
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use tokio::sync::oneshot;
+
+use crate::lock;
 
 #[derive(Debug)]
 struct Usage {
@@ -81,7 +83,7 @@ impl Admission {
     }
 
     fn waiters(&self) -> MutexGuard<'_, VecDeque<Waiter>> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.waiters)
     }
 
     pub fn set_limits(&self, max_records: u64, max_bytes: u64) {

@@ -5,11 +5,12 @@
 //! still have to be written to segments count as if they were there already.
 
 use std::path::PathBuf;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::capacity::Capacity;
+use crate::lock;
 
 /// Between two checks, the space is estimated from what is appended.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
@@ -141,7 +142,7 @@ impl FreeSpace {
 
     /// Checks the free space, unless that was done within `interval`. Others wait for the result.
     fn check_after(&self, interval: Duration) {
-        let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut checked = lock(&self.checked);
         if checked.is_none_or(|at| at.elapsed() >= interval) {
             self.check();
             *checked = Some(Instant::now());

@@ -6,6 +6,7 @@ use chronik_core::wal::profile::WalProfile;
 
 use super::admission::Admission;
 use crate::metrics::{ProfileMetrics, StorageMetrics};
+use crate::{read_lock, write_lock};
 
 /// One profile: its definition, its queue and its metrics.
 pub struct ProfileEntry {
@@ -32,7 +33,7 @@ impl ProfileTable {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Vec<Defined>> {
-        self.defined.read().unwrap_or_else(std::sync::PoisonError::into_inner)
+        read_lock(&self.defined)
     }
 
     /// Adds or updates a profile and returns its entry. The boolean is true if the definition changed, so that it must be
@@ -45,7 +46,7 @@ impl ProfileTable {
         if let Some(entry) = known(&self.read()) {
             return (entry, false);
         }
-        let mut all = self.defined.write().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut all = write_lock(&self.defined);
         if let Some(found) = all.iter_mut().find(|d| d.entry.name == name) {
             found.definition = definition.clone();
             found.entry.queue.set_limits(definition.max_queue_records, definition.max_queue_bytes);

@@ -2,10 +2,11 @@
 //! keeps its whole buffer alive. So the oldest records are evicted first, whichever partition they belong to.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use chronik_protocol::ids::Offset;
 
+use crate::lock;
 use crate::partition::Partition;
 
 /// A run that was added to the tail of a partition.
@@ -30,7 +31,7 @@ pub struct TailCache {
 
 impl TailCache {
     fn list(&self) -> MutexGuard<'_, List> {
-        self.list.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.list)
     }
 
     /// Registers a run that was added to the tail of a partition.

@@ -1,10 +1,11 @@
 //! Tasks for the segment writer.
 
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
 use crate::partition::Partition;
 use crate::wal::LoggedRun;
+use crate::{lock, wait_while};
 
 /// Tasks for the segment writer.
 #[derive(Default)]
@@ -34,7 +35,7 @@ pub(crate) struct Work {
 
 impl Work {
     pub fn lock(&self) -> MutexGuard<'_, Tasks> {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.tasks)
     }
 
     /// Changes the tasks and wakes the segment writer.
@@ -53,6 +54,6 @@ impl Work {
                 && tasks.removed.is_empty()
                 && tasks.truncations.is_empty()
         };
-        let _ = self.wake.wait_timeout_while(tasks, timeout, idle);
+        drop(wait_while(&self.wake, tasks, timeout, idle));
     }
 }

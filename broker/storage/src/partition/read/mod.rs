@@ -7,7 +7,7 @@ pub(super) mod search;
 pub(super) mod threads;
 
 use std::io;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use bytes::Bytes;
 use chronik_core::log::{Closed, ReadPlan, ReadRequest, ReadUpTo, WalSpan, trim_run};
@@ -16,6 +16,7 @@ use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::{Batches, Crc, RecordIter};
 
 use super::{Partition, ReadBytes, ReadError, Rest, State, check_open};
+use crate::lock;
 use crate::segments::Selection;
 
 /// How often a read is tried. It fails if the segment writer moves the bytes from the write-ahead log into a segment
@@ -187,7 +188,7 @@ impl Reader<'_> {
 pub fn with_records<T>(batch: &Bytes, read: impl FnOnce(RecordIter<'_>) -> T) -> io::Result<T> {
     // Decompress one batch at a time, since a small batch may become large.
     static OPENING: Mutex<()> = Mutex::new(());
-    let _one = OPENING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _one = lock(&OPENING);
     let opened = compression::decompress_batch(batch)?;
     Ok(read(RecordIter::new(&opened).map_err(io::Error::other)?))
 }

@@ -3,13 +3,14 @@
 pub mod source;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Instant;
 
 use chronik_protocol::ids::TopicIdPartition;
 
 use self::source::{Replicas, Source};
 use super::changed::ChangedPartitions;
+use crate::lock;
 use crate::partition::Partition;
 
 /// The state of a partition whose repair has failed.
@@ -31,7 +32,7 @@ pub(crate) struct Repairs {
 
 impl Repairs {
     pub fn failures(&self) -> MutexGuard<'_, HashMap<TopicIdPartition, RepairFailure>> {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.failures)
     }
 
     /// Reports a partition with a suspect or damaged segment. Returns whether a repair can be expected soon.

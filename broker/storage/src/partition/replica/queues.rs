@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::AtomicU16;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
 use chronik_core::metadata::PartitionImage;
 use chronik_protocol::ids::BrokerId;
 
 use super::fetchers::FetcherQueues;
+use crate::lock;
 use crate::partition::changed::ChangedPartitions;
 
 /// The partitions that need attention, queued by the task that is to handle them.
@@ -62,5 +63,5 @@ impl ReplicaQueues {
 }
 
 fn changes_for(all: &Mutex<HashMap<BrokerId, Arc<FetcherQueues>>>, id: BrokerId) -> Arc<FetcherQueues> {
-    all.lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_default().clone()
+    lock(all).entry(id).or_default().clone()
 }
