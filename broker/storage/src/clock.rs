@@ -84,10 +84,7 @@ fn read() -> (i64, i64) {
 fn log_step(step_ms: i64) {
     static LOGGED: Mutex<Option<Instant>> = Mutex::new(None);
     let by = Duration::from_secs(step_ms.unsigned_abs() / 1000);
-    let what = match step_ms > 0 {
-        true => "was set ahead, or the machine was suspended,",
-        false => "was set back",
-    };
+    let what = if step_ms > 0 { "was set ahead, or the machine was suspended," } else { "was set back" };
     let mut logged = lock(&LOGGED);
     if logged.is_some_and(|at| at.elapsed() < LOG_EVERY) {
         return tracing::debug!("the system clock {what} by {by:?}");
@@ -117,7 +114,8 @@ impl SystemClock {
 
     /// Notes who leads the partitions of a coordinator's topic now.
     pub fn see_terms(&self, topic: &TopicImage) {
-        let (now_ms, mut all) = (self.now().clock_ms, lock(&self.terms));
+        let now_ms = self.now().clock_ms;
+        let mut all = lock(&self.terms);
         let known = all.entry(topic.id).or_default();
         known.resize_with(topic.partitions.len(), Terms::default);
         for (terms, partition) in known.iter_mut().zip(&topic.partitions) {
@@ -182,7 +180,8 @@ impl SystemClock {
             };
             if self.has_unstored_terms.swap(false, Ordering::Relaxed) || !stored.is_some_and(is_stored) {
                 stored = Some((from_ms, Instant::now()));
-                let (clock, data_dir) = (self.clone(), data_dir.clone());
+                let clock = self.clone();
+                let data_dir = data_dir.clone();
                 let _ = tokio::task::spawn_blocking(move || clock.store(&data_dir)).await;
             }
             tokio::time::sleep(CHECK_EVERY).await;

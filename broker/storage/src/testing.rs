@@ -35,7 +35,7 @@ use crate::partition::waiting::Waiter;
 use crate::partition::{Accepted, Partition, Refused, Settings};
 use crate::upkeep::cleaner::Cleaner;
 use crate::upkeep::segment_writer;
-use crate::upkeep::segment_writer::SegmentWriter;
+use crate::upkeep::segment_writer::{CheckpointKind, SegmentWriter};
 use crate::wal::{ChosenMode, Engine, Entry, FlushMode, LoggedRun, WalClient, WalOptions, files};
 
 const BROKER: BrokerId = BrokerId(1);
@@ -372,7 +372,8 @@ impl TestStorage {
             std::mem::take(&mut tasks.removed)
         };
         segment_writer::remove_deleted(&removed);
-        running.writer.checkpoint(writes_segments)?;
+        let kind = if writes_segments { CheckpointKind::WithSegments } else { CheckpointKind::Alone };
+        running.writer.checkpoint(kind)?;
         running.writer.remove_obsolete();
         Ok(())
     }
@@ -452,7 +453,7 @@ impl TestStorage {
     pub fn restart(&mut self) {
         let mut running = self.running.take().unwrap();
         running.logs.stop();
-        running.writer.checkpoint(true).unwrap();
+        running.writer.checkpoint(CheckpointKind::WithSegments).unwrap();
         let dir = running.dir.clone();
         drop(running);
         self.open(dir);
@@ -588,10 +589,7 @@ fn copy_tree(from: &Path, to: &Path) {
     sorted.sort();
     for path in sorted {
         let target = to.join(path.file_name().unwrap());
-        match path.is_dir() {
-            true => copy_tree(&path, &target),
-            false => _ = fs::copy(&path, &target).unwrap(),
-        }
+        if path.is_dir() { copy_tree(&path, &target) } else { _ = fs::copy(&path, &target).unwrap() }
     }
 }
 

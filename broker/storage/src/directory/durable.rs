@@ -44,11 +44,12 @@ pub fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     sync_dir(dir)
 }
 
-/// Like [`replace`], but through the pacer, and if the disk is full, uses the space that was [reserved](reserve_space). Deletions must be recorded
-/// before files are removed, so without it a full disk could never be freed.
+/// Like [`replace`], but through the pacer, and if the disk is full, uses the space that was [reserved](reserve_space).
+/// Deletions must be recorded before files are removed, so without it a full disk could never be freed.
 ///
-/// Other writers take whatever becomes free on a full disk. So only as much of the reserve is released as is needed, and until it is
-/// complete again, the replaced file is kept for the next replacement to overwrite. That one then needs space only to grow.
+/// Other writers take whatever becomes free on a full disk. So only as much of the reserve is released as is needed,
+/// and until it is complete again, the replaced file is kept for the next replacement to overwrite. That one then needs
+/// space only to grow.
 pub fn replace_on_full_disk(
     dir: &Path,
     name: &str,
@@ -56,7 +57,8 @@ pub fn replace_on_full_disk(
     pacer: &Pacer,
     pressure: Pressure,
 ) -> io::Result<()> {
-    let (target, tmp) = (dir.join(name), temporary(dir, name));
+    let target = dir.join(name);
+    let tmp = temporary(dir, name);
     let has_kept_file = tmp.exists();
     if has_kept_file {
         // If the last exchange was not synced, a power failure would make this file the current one again.

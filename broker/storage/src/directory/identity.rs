@@ -32,7 +32,8 @@ pub struct DirIdentity {
     /// Whether the cluster's metadata was created on this disk, which must happen only once.
     #[serde(default)]
     pub bootstrapped: bool,
-    /// Tells this broker's successive disks apart in the metadata quorum. Assigned when the disk joins; 0 if it founded the cluster.
+    /// Tells this broker's successive disks apart in the metadata quorum. Assigned when the disk joins; 0 if it founded
+    /// the cluster.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub generation: u32,
     /// Whether its cluster was formed by the voters of a KRaft configuration.
@@ -69,17 +70,20 @@ pub enum IdentityError {
     )]
     NotPaired { path: PathBuf, found: DiskUuid, wanted: DiskUuid },
     #[error(
-        "{}: this data directory is empty, but the WAL directory is in use, and belongs to data directory {data}. Check chronik.data.dir, or restore the directory",
+        "{}: this data directory is empty, but the WAL directory is in use, and belongs to data directory {data}. \
+         Check chronik.data.dir, or restore the directory",
         path.display()
     )]
     DataMissing { path: PathBuf, data: DiskUuid },
     #[error(
-        "{}: this WAL directory is empty, but the data directory is in use. Its WAL ({wal}) is missing, which contains acknowledged records. Check chronik.wal.dir, or restore the WAL",
+        "{}: this WAL directory is empty, but the data directory is in use. Its WAL ({wal}) is missing, which \
+         contains acknowledged records. Check chronik.wal.dir, or restore the WAL",
         path.display()
     )]
     WalMissing { path: PathBuf, wal: DiskUuid },
     #[error(
-        "{}: this directory holds the data of Apache Kafka, which Chronik cannot read. Set chronik.data.dir to an empty directory, and copy the topics with MirrorMaker 2",
+        "{}: this directory holds the data of Apache Kafka, which Chronik cannot read. Set chronik.data.dir to an \
+         empty directory, and copy the topics with MirrorMaker 2",
         .0.display()
     )]
     KafkaDirectory(PathBuf),
@@ -174,18 +178,22 @@ pub fn open(
     cluster_id: Option<&str>,
     broker_id: BrokerId,
 ) -> Result<(DirIdentity, DirIdentity), IdentityError> {
-    let (data, wal) = (load(data_dir)?, load(wal_dir)?);
+    let data = load(data_dir)?;
+    let wal = load(wal_dir)?;
+
     for (dir, found) in [(data_dir, &data), (wal_dir, &wal)] {
         let Some(found) = found else { continue };
         let path = dir.to_path_buf();
         if let Some(wanted) = cluster_id.filter(|wanted| *wanted != found.cluster_id) {
-            let (found, wanted) = (found.cluster_id.clone(), wanted.to_string());
+            let found = found.cluster_id.clone();
+            let wanted = wanted.to_string();
             return Err(IdentityError::OtherCluster { path, found, wanted });
         }
         if found.broker_id != broker_id {
             return Err(IdentityError::OtherBroker { path, found: found.broker_id, wanted: broker_id });
         }
     }
+
     match (data, wal) {
         (Some(data), Some(wal)) if data.paired_with == wal.disk_uuid && wal.paired_with == data.disk_uuid => {
             Ok((data, wal))
@@ -213,7 +221,9 @@ fn format(
     broker_id: BrokerId,
 ) -> Result<(DirIdentity, DirIdentity), IdentityError> {
     let cluster_id = cluster_id.map_or_else(new_cluster_id, str::to_string);
-    let (data_uuid, wal_uuid) = (DiskUuid(Uuid::new_v4()), DiskUuid(Uuid::new_v4()));
+
+    let data_uuid = DiskUuid(Uuid::new_v4());
+    let wal_uuid = DiskUuid(Uuid::new_v4());
     let identity = |role: &str, disk_uuid, paired_with| DirIdentity {
         format: FORMAT,
         cluster_id: cluster_id.clone(),
@@ -225,7 +235,8 @@ fn format(
         generation: 0,
         is_kraft_voter: false,
     };
-    let (data, wal) = (identity("data", data_uuid, wal_uuid), identity("wal", wal_uuid, data_uuid));
+    let data = identity("data", data_uuid, wal_uuid);
+    let wal = identity("wal", wal_uuid, data_uuid);
     store(wal_dir, &wal)?;
     store(data_dir, &data)?;
     Ok((data, wal))

@@ -14,7 +14,8 @@ const FILE: &str = "chronik.starts.json";
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Starts {
     pub count: u64,
-    /// This directory was restored from a backup, and the controller may not know it yet. Once raised, `count` no longer shows that.
+    /// This directory was restored from a backup, and the controller may not know it yet. Once raised, `count` no
+    /// longer shows that.
     pub is_restored: bool,
     /// The incarnation that has flushed all its records when it stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -29,8 +30,8 @@ impl Starts {
         bytes.map(|bytes| serde_json::from_slice(&bytes).map_err(|e| error(e.into()))).transpose()
     }
 
-    /// The counters of the directories with records. A data directory without a counter is from before the first counted start; the
-    /// directory of the WAL may be new.
+    /// The counters of the directories with records. A data directory without a counter is from before the first
+    /// counted start; the directory of the WAL may be new.
     pub fn of_records(data: &Path, wal: &Path) -> Result<Vec<Starts>, IdentityError> {
         Ok([Starts::load(data)?.unwrap_or_default()].into_iter().chain(Starts::load(wal)?).collect())
     }

@@ -85,7 +85,8 @@ impl<'a> LedPartition<'a> {
         let replica = LocalReplica::find(broker_id, logs, topic, index)?;
         let partition = topic.partition(index).filter(|_| replica.is_leader);
         let partition = partition.ok_or(ResponseError::NotLeaderOrFollower)?;
-        let (in_sync_replicas, min_in_sync) = (partition.isr.len(), topic.min_in_sync(partition));
+        let in_sync_replicas = partition.isr.len();
+        let min_in_sync = topic.min_in_sync(partition);
         Ok(LedPartition { replica, in_sync_replicas, min_in_sync })
     }
 

@@ -103,8 +103,8 @@ pub trait PartitionHandle: Send + Sync {
     /// The size of the largest batch for which no file of the write-ahead log has to be extended.
     fn batch_bytes_max(&self) -> usize;
 
-    /// The first step of DeleteRecords, before [`PartitionHandle::delete_before`]: deletes the records in the tier, if the partition
-    /// uses it.
+    /// The first step of DeleteRecords, before [`PartitionHandle::delete_before`]: deletes the records in the tier, if
+    /// the partition uses it.
     fn delete_in_tier(&self, _offset: Offset) -> BoxFuture<'_, Result<(), DeleteRefused>> {
         Box::pin(async { Ok(()) })
     }
@@ -150,7 +150,8 @@ pub trait PartitionHandle: Send + Sync {
     /// nobody may read it at a follower.
     fn is_whole(&self) -> bool;
 
-    /// The broker from which a consumer should read `offset` instead, if this broker leads but is not near the consumer (KIP-392).
+    /// The broker from which a consumer should read `offset` instead, if this broker leads but is not near the consumer
+    /// (KIP-392).
     fn preferred_read_replica(&self, offset: Offset, is_near: &dyn Fn(BrokerId) -> bool) -> Option<BrokerId>;
 
     /// Reads complete batches, starting with the one that contains `from`, and ending before `to`. Returns at
@@ -163,8 +164,8 @@ pub trait PartitionHandle: Send + Sync {
         min_one: bool,
     ) -> BoxFuture<'_, Result<ReadBytes, ReadError>>;
 
-    /// Like [`PartitionHandle::read`], for `isolation.level=read_committed`: `to` must not be above the last stable offset, and the
-    /// result lists the aborted transactions.
+    /// Like [`PartitionHandle::read`], for `isolation.level=read_committed`: `to` must not be above the last stable
+    /// offset, and the result lists the aborted transactions.
     fn read_committed(
         &self,
         from: Offset,

@@ -29,13 +29,15 @@ pub(super) fn produce<'a>(
     now_ms: i64,
 ) -> Producing<'a> {
     let settings = partition.settings();
-    let (records, bytes) = (u64::from(batch.record_count.unsigned_abs()), body.len() as u64);
+    let records = u64::from(batch.record_count.unsigned_abs());
+    let bytes = body.len() as u64;
     let append = Append { partition, batch, body, acks, now_ms };
     if let Some(room) = append.partition.appender().try_reserve(&settings.profile, records, bytes) {
         return append.submit(room, &settings);
     }
 
-    let (settings, began) = (settings.clone(), Instant::now());
+    let settings = settings.clone();
+    let began = Instant::now();
     Producing::Waiting(Box::pin(async move {
         let room = append.partition.appender().reserve(&settings.profile, records, bytes).await;
         let waited = Some(began.elapsed());
@@ -47,7 +49,8 @@ impl<'a> Append<'a> {
     /// Has to wait only if the batch looks like a retry, but may be that of another producer with the same id.
     fn submit(self, room: Reservation, settings: &Settings) -> Producing<'a> {
         let Append { partition, batch, body, acks, now_ms } = self;
-        let (bytes, metrics) = (body.len() as u64, settings.profile.metrics.clone());
+        let bytes = body.len() as u64;
+        let metrics = settings.profile.metrics.clone();
         let until = acknowledged_when(&settings.topic, batch, acks);
         let to_compare = partition.appender().may_share_id(&batch.header).then(|| body.clone());
         let result = partition.appender().append(batch, body, settings.profile.index, until, now_ms);

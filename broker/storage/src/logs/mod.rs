@@ -12,7 +12,7 @@ use bytes::Bytes;
 use chronik_core::clock::Now;
 use chronik_core::expired::Expired;
 use chronik_core::internal_topics::INTERNAL_TOPICS;
-use chronik_core::log::{Closed, PartitionLog, ProducerBudget, ProducerStateMap};
+use chronik_core::log::{Closed, PartitionLog, ProducerBudget, ProducerStateMap, Run};
 use chronik_core::metadata::{Changes, MetadataImage, TopicImage};
 use chronik_core::store::replay::Replayed;
 use chronik_core::wal::format::EntryKind;
@@ -41,7 +41,8 @@ const PRODUCERS_MAX: usize = 100_000;
 /// Owns the partitions of this broker, and the threads that maintain them.
 pub struct LogManager {
     broker_id: BrokerId,
-    /// The epoch of the broker's last incarnation, until this one has registered. Until then, the metadata's leaderships are ignored.
+    /// The epoch of the broker's last incarnation, until this one has registered. Until then, the metadata's
+    /// leaderships are ignored.
     last_epoch: Option<BrokerEpoch>,
     pub queues: Arc<ReplicaQueues>,
     pub disk: Arc<Disk>,
@@ -61,6 +62,7 @@ impl LogManager {
         image: &MetadataImage,
     ) -> Result<Arc<LogManager>, OpenError> {
         let manager = LogManager::open(broker_id, disk.clone(), recovered, image)?;
+
         let metrics = &disk.profiles.metrics;
         let cleaner = |filter| {
             Cleaner::start(disk.clone(), manager.partitions.clone(), metrics.cleaner.clone(), filter)
@@ -72,6 +74,7 @@ impl LogManager {
             trash::start(disk.clone()),
         ];
         *lock(&manager.upkeep) = upkeep.into_iter().collect::<io::Result<_>>().map_err(OpenError::Thread)?;
+
         let writer = SegmentWriter::start(disk, manager.partitions.clone());
         *lock(&manager.writer) = Some(writer.map_err(OpenError::Thread)?);
         Ok(Arc::new(manager))
@@ -90,13 +93,13 @@ impl LogManager {
             broker_id,
             last_epoch: image.broker(broker_id).map(|broker| broker.broker_epoch),
             queues: Arc::new(ReplicaQueues::new(broker_id)),
-
             disk,
             partitions: Arc::new(ArcSwap::default()),
             writer: Mutex::new(None),
             upkeep: Mutex::default(),
         };
         manager.update_settings(image);
+
         let mut partitions = ByPartition::default();
         for topic in image.topics() {
             for id in partition_ids(topic) {
@@ -111,6 +114,8 @@ impl LogManager {
                 partitions.insert(id, partition);
             }
         }
+
+        // What is left belongs to deleted topics.
         for id in replayed.keys() {
             let mut deleted = Segments::of(&manager.disk.data_dir, *id, Vec::new());
             if let Err(e) = deleted.remove(&|path| manager.disk.discard_file(path)) {
@@ -118,6 +123,7 @@ impl LogManager {
             }
         }
         manager.remove_deleted_topics(image);
+
         for partition in partitions.values().filter(|p| p.segment_writing().oldest_needed().is_some()) {
             partition.segment_writing().queue_for_writer();
         }
@@ -185,22 +191,11 @@ impl LogManager {
         let mut segments = Segments::of(&self.disk.data_dir, id, found.segments);
         let dir = segments.dir().to_path_buf();
         let io = |source| OpenError::Io { path: dir.clone(), source };
+
+        // Damage in the write-ahead log or in a segment fences only this partition.
         let mut producers = found.segment_producers;
         let closed = if let Some(why) = found.fenced {
-            // Write the records around the gap to segments, so that the log's files can be reused.
-            for run in &found.salvaged {
-                let read = self.disk.wal.read(run.span.position, run.span.len as usize).map_err(io)?;
-                if let Some(bytes) = read {
-                    let chunk = Chunk {
-                        pieces: &[bytes],
-                        first: run.base_offset,
-                        next: run.last_offset + 1,
-                        now_ms: now_ms(),
-                    };
-                    segments.append(&chunk, &Limits::of(&topic.config)).map_err(io)?;
-                }
-            }
-            segments.sync().map_err(io)?;
+            self.save_salvaged(&found.salvaged, &mut segments, topic).map_err(io)?;
             producers = found.log.producers.clone();
             Some(why)
         } else if let Err(e) = segments.check() {
@@ -217,18 +212,40 @@ impl LogManager {
                 "the partition is fenced and not served (see `chronik wal fenced`): {why}"
             );
         }
+
+        // An incomplete log is replaced by that of another replica, if there is one.
         let closed = closed.map(Closed::Fenced);
         let mut log = PartitionLog::new(found.log).map_err(|e| OpenError::Partition(id, e))?;
         if has_others && is_incomplete {
             log.set_incomplete();
         }
+
         let on_disk = OnDisk { segments, producers, cleaned_to: found.cleaned_to, failing_since: None };
         let settings = self.settings(topic);
         Ok(Partition::new(id, topic.name.clone(), self.disk.clone(), settings, log, closed, on_disk))
     }
 
+    /// Writes the records around a gap in the write-ahead log to segments, so that the log's files can be reused.
+    fn save_salvaged(&self, runs: &[Run], segments: &mut Segments, topic: &TopicImage) -> io::Result<()> {
+        for run in runs {
+            let Some(bytes) = self.disk.wal.read(run.span.position, run.span.len as usize)? else { continue };
+            let chunk = Chunk {
+                pieces: &[bytes],
+                first: run.base_offset,
+                next: run.last_offset + 1,
+                now_ms: now_ms(),
+            };
+            segments.append(&chunk, &Limits::of(&topic.config))?;
+        }
+        segments.sync()
+    }
+
     /// Makes this broker the leader of a partition, a follower, or neither, according to the image.
-    fn update_leadership(&self, partition: &Partition, topic: &TopicImage) {
+    fn update_leadership(&self, partition: &Partition, image: &MetadataImage) {
+        let has_registered =
+            image.broker(self.broker_id).map(|broker| broker.broker_epoch) != self.last_epoch;
+        let Some(topic) = image.topic_by_id(partition.id.topic_id).filter(|_| has_registered) else { return };
+
         if let Err(e) = partition.replication().follow_metadata(&self.queues, topic) {
             tracing::error!(partition = partition.name(), "cannot become leader: {e}");
         }
@@ -236,33 +253,73 @@ impl LogManager {
 
     /// Applies a change of the metadata. Called in order, whenever a change is applied.
     pub fn apply(&self, image: &MetadataImage, changes: &Changes) {
-        let epoch = image.broker(self.broker_id).map(|broker| broker.broker_epoch);
-        let has_registered = epoch != self.last_epoch;
-        let mut map: Option<ByPartition<Arc<Partition>>> = None;
-        let current = self.partitions.load_full();
+        let before = self.partitions.load_full();
+        let created = self.create_and_delete(&before, image, changes);
+        self.update_settings(image);
+
+        // Before any change of leadership, which depends on it.
+        let partitions = self.partitions.load();
+        for partition in changes.tiers_changed.iter().filter_map(|id| partitions.get(id)) {
+            partition.set_tier(image.tier().states.get(&partition.id).cloned());
+        }
+
+        // Only now that the partitions are in the map: a new role wakes tasks that look them up.
+        for partition in &created {
+            self.update_leadership(partition, image);
+        }
+        if changes.brokers_changed.contains(&self.broker_id) {
+            // This may be its registration, before which no partition has a role.
+            for partition in partitions.values() {
+                self.update_leadership(partition, image);
+            }
+        } else {
+            for partition in changes.partitions_changed.iter().filter_map(|id| partitions.get(id)) {
+                self.update_leadership(partition, image);
+            }
+        }
+
+        for topic in &changes.topic_configs_changed {
+            for partition in partition_ids(topic).filter_map(|id| partitions.get(&id)) {
+                partition.set_settings(self.settings(topic));
+                // `min.insync.replicas` may have changed.
+                self.update_leadership(partition, image);
+            }
+        }
+    }
+
+    /// Creates the partitions that are new on this broker, and closes those of deleted topics. Returns the new ones.
+    fn create_and_delete(
+        &self,
+        before: &ByPartition<Arc<Partition>>,
+        image: &MetadataImage,
+        changes: &Changes,
+    ) -> Vec<Arc<Partition>> {
+        // Most changes add and remove nothing, so the map is copied only when that happens.
+        let mut changed_map: Option<ByPartition<Arc<Partition>>> = None;
+
         let mut created = Vec::new();
         let of_new_topics = changes.topics_created.iter().flat_map(|topic| partition_ids(topic));
         let others = changes.partitions_created.iter().chain(&changes.partitions_changed).copied();
-        for id in of_new_topics.chain(others).filter(|id| !current.contains_key(id)) {
+        for id in of_new_topics.chain(others).filter(|id| !before.contains_key(id)) {
             if let Some(topic) = image.topic_by_id(id.topic_id).filter(|topic| self.has_replica(topic, id)) {
                 let partition = self.create(id, topic, None);
                 partition.set_tier(image.tier().states.get(&id).cloned());
                 self.log_event(&partition, EntryKind::PartitionCreated);
                 created.push(partition.clone());
-                map.get_or_insert_with(|| current.as_ref().clone()).insert(id, partition);
+                changed_map.get_or_insert_with(|| before.clone()).insert(id, partition);
             }
         }
+
         let mut removed = Vec::new();
-        for topic in &changes.topics_deleted {
-            for id in partition_ids(topic) {
-                let map = map.get_or_insert_with(|| current.as_ref().clone());
-                removed.extend(map.remove(&id));
-            }
+        for id in changes.topics_deleted.iter().flat_map(|topic| partition_ids(topic)) {
+            removed.extend(changed_map.get_or_insert_with(|| before.clone()).remove(&id));
         }
-        if let Some(map) = map {
+
+        if let Some(map) = changed_map {
             self.partitions.store(Arc::new(map));
             self.disk.work.lock().partitions_changed = true;
         }
+
         for partition in &removed {
             partition.close(Closed::Deleted);
             self.log_event(partition, EntryKind::PartitionDeleted);
@@ -270,30 +327,7 @@ impl LogManager {
         if !removed.is_empty() {
             self.disk.work.request(|tasks| tasks.removed.extend(removed));
         }
-        self.update_settings(image);
-        let partitions = self.partitions.load();
-        // Before any change of leadership, which depends on it.
-        for partition in changes.tiers_changed.iter().filter_map(|id| partitions.get(id)) {
-            partition.set_tier(image.tier().states.get(&partition.id).cloned());
-        }
-        let update = |partition: &Arc<Partition>| {
-            if let Some(topic) = image.topic_by_id(partition.id.topic_id).filter(|_| has_registered) {
-                self.update_leadership(partition, topic);
-            }
-        };
-        // Only now that the partitions are in the map: a new role wakes tasks that look them up.
-        created.iter().for_each(update);
-        match changes.brokers_changed.contains(&self.broker_id) {
-            true => partitions.values().for_each(update),
-            false => changes.partitions_changed.iter().filter_map(|id| partitions.get(id)).for_each(update),
-        }
-        for topic in &changes.topic_configs_changed {
-            for partition in partition_ids(topic).filter_map(|id| partitions.get(&id)) {
-                partition.set_settings(self.settings(topic));
-                // `min.insync.replicas` may have changed.
-                update(partition);
-            }
-        }
+        created
     }
 
     fn update_settings(&self, image: &MetadataImage) {
@@ -330,6 +364,7 @@ impl LogManager {
     pub fn repair(&self) -> impl Future<Output = ()> + use<> {
         crate::upkeep::repair::run(self.disk.clone(), self.partitions.clone())
     }
+
     /// The partition, if this broker has a replica of it, or the empty log of a replica that has moved away.
     pub fn get(&self, id: TopicIdPartition) -> Option<Arc<Partition>> {
         self.partitions.load().get(&id).cloned()
@@ -342,7 +377,8 @@ impl LogManager {
 
     /// Removes the state of idempotent producers that have sent nothing for `expiration_ms`.
     pub fn expire_producers(&self, now: &Now, expiration_ms: i64) {
-        let (mut producers, mut of) = (0, Expired::new("idle producers forgotten in partitions"));
+        let mut producers = 0;
+        let mut of = Expired::new("idle producers forgotten in partitions");
         for partition in self.partitions.load().values() {
             let expired = partition.producer_states().expire(now, expiration_ms);
             if expired > 0 {
@@ -355,11 +391,14 @@ impl LogManager {
         }
     }
 
-    /// Forgets the least recent producers if the partitions know too many. Returns the limit per partition, if any were forgotten.
+    /// Forgets the least recent producers if the partitions know too many. Returns the limit per partition, if any were
+    /// forgotten.
     pub fn limit_producers(&self, budget: ProducerBudget) -> Option<usize> {
         let all = self.all();
-        let limit = budget.limit(all.iter().map(|it| it.producer_states().count()).collect())?;
-        let removed: usize = all.iter().map(|it| it.producer_states().keep_most_recent(limit)).sum();
+        let limit =
+            budget.limit(all.iter().map(|partition| partition.producer_states().count()).collect())?;
+        let removed: usize =
+            all.iter().map(|partition| partition.producer_states().keep_most_recent(limit)).sum();
         (removed > 0).then_some(limit)
     }
 

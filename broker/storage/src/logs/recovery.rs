@@ -27,7 +27,8 @@ pub enum OpenError {
     #[error(transparent)]
     Checkpoint(#[from] ReadCheckpointError),
     #[error(
-        "{}: the checkpoint is missing, but the write-ahead log begins at position {begins}: earlier records cannot be found without it. Restore this file",
+        "{}: the checkpoint is missing, but the write-ahead log begins at position {begins}: earlier records cannot \
+         be found without it. Restore this file",
         path.display()
     )]
     CheckpointMissing { path: PathBuf, begins: u64 },
@@ -49,7 +50,7 @@ pub fn open(data_dir: &Path, options: WalOptions, producers: ProducerBudget) -> 
     wal::files::sync_dir(data_dir)
         .map_err(|source| OpenError::Io { path: data_dir.to_path_buf(), source })?;
     let (wal, partitions) =
-        replay(data_dir, producers, |from, sink| wal::recover(options, from, sink), |it| &it.recovered)?;
+        replay(data_dir, producers, |from, sink| wal::recover(options, from, sink), |wal| &wal.recovered)?;
     Ok(Opened { wal, partitions })
 }
 
@@ -63,8 +64,9 @@ pub fn inspect(
         data_dir,
         ProducerBudget::UNLIMITED,
         |from, sink| wal::inspect(wal_dir, wal_id, from, sink),
-        |it| it,
+        |recovered| recovered,
     )?;
+
     let end_of = |(id, found): (TopicIdPartition, Replayed)| {
         let Replayed { log, segments, fenced, is_incomplete, .. } = found.with_other_replicas();
         let lacks_bytes = Segments::of(data_dir, id, segments).check_lengths().is_err();
@@ -84,9 +86,10 @@ fn replay<T>(
 ) -> Result<(T, RecoveredPartitions), OpenError> {
     let path = data_dir.join(CHECKPOINT_FILE);
     let checkpoint = checkpoints::read(data_dir)?;
-    let known = checkpoint.is_some();
+    let has_checkpoint = checkpoint.is_some();
     let checkpoint = checkpoint.unwrap_or_default();
     let position = checkpoint.position;
+
     let mut replay = Replay::new(checkpoint, PRODUCERS_MAX);
     let mut unchecked_bytes = 0;
     let result = read(position, &mut |event| match event {
@@ -108,10 +111,13 @@ fn replay<T>(
             replay.hole(hole);
         }
     })?;
+
+    // Without a checkpoint, only a log that still has its beginning is complete.
     let begins = recovered(&result).files.iter().filter(|f| f.end > f.base).map(|f| f.base.0).min();
-    if let Some(begins) = begins.filter(|begins| !known && *begins > 0) {
+    if let Some(begins) = begins.filter(|begins| !has_checkpoint && *begins > 0) {
         return Err(OpenError::CheckpointMissing { path, begins });
     }
+
     let (replayed, fence_unknown) = replay.finish();
     Ok((result, RecoveredPartitions { replayed, fence_unknown }))
 }

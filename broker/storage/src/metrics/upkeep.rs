@@ -48,7 +48,8 @@ impl Default for CleanerMetrics {
 }
 
 pub(super) fn register(registry: &mut Registry) -> (CleanerMetrics, ScrubMetrics) {
-    let (cleaner, scrub) = (CleanerMetrics::default(), ScrubMetrics::default());
+    let cleaner = CleanerMetrics::default();
+    let scrub = ScrubMetrics::default();
     for (name, help, counter) in [
         ("cleaner_passes", "Completed compaction passes over a partition", &cleaner.passes),
         ("cleaner_failures", "Compaction passes that failed", &cleaner.failures),
@@ -72,6 +73,7 @@ pub(super) fn register(registry: &mut Registry) -> (CleanerMetrics, ScrubMetrics
     ] {
         registry.register(name, help, counter.clone());
     }
+
     for (name, help, gauge) in [
         ("scrub_damaged_segments", "Segments known to be damaged", &scrub.damaged_segments),
         (
@@ -82,6 +84,7 @@ pub(super) fn register(registry: &mut Registry) -> (CleanerMetrics, ScrubMetrics
     ] {
         registry.register(name, help, gauge.clone());
     }
+
     registry.register("cleaner_pass_seconds", "Duration of a compaction pass", cleaner.seconds.clone());
     (cleaner, scrub)
 }

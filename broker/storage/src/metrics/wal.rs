@@ -86,8 +86,8 @@ pub(super) struct Families {
 }
 
 impl Families {
-    pub(super) fn register(registry: &mut Registry) -> Families {
-        let families = Families {
+    fn new() -> Families {
+        Families {
             groups: Family::default(),
             io_uring_groups: Family::default(),
             io_uring_bytes: Family::default(),
@@ -105,7 +105,12 @@ impl Families {
             appended_bytes: Family::default(),
             buffered_acks: Family::default(),
             early_acks: Family::default(),
-        };
+        }
+    }
+
+    pub(super) fn register(registry: &mut Registry) -> Families {
+        let families = Families::new();
+
         for (name, help, counter) in [
             ("wal_groups", "Groups of entries written and flushed", &families.groups),
             ("wal_io_uring_groups", "Groups written through io_uring", &families.io_uring_groups),
@@ -131,12 +136,14 @@ impl Families {
         ] {
             registry.register(name, help, counter.clone());
         }
+
         for (name, help, gauge) in [
             ("wal_queue_records", "Records waiting to be written, by profile", &families.queue_records),
             ("wal_queue_bytes", "Bytes waiting to be written, by profile", &families.queue_bytes),
         ] {
             registry.register(name, help, gauge.clone());
         }
+
         for (name, help, histogram) in [
             ("wal_group_records", "Records per group", &families.group_records),
             ("wal_group_bytes", "Bytes per group", &families.group_bytes),

@@ -1,5 +1,6 @@
-//! What follows when a record has become durable (in `GroupFile::write` of `wal/engine.rs`): the WAL thread reports each flushed run to
-//! its partition, which acknowledges the requests that wait for it, and wakes consumers and other replicas.
+//! What follows when a record has become durable (in `GroupFile::write` of `wal/engine.rs`): the WAL thread reports
+//! each flushed run to its partition, which acknowledges the requests that wait for it, and wakes consumers and other
+//! replicas.
 
 use std::sync::Arc;
 
@@ -12,8 +13,22 @@ use super::{Partition, State};
 use crate::wal::{LoggedRun, WalClient};
 
 /// The offsets that a leader passes on to its followers, as far as a flush can change them.
-fn sent_to_followers(state: &State) -> [Offset; 3] {
-    [state.log.sealed_end(), state.log.high_watermark(), state.log.log_start()]
+#[derive(PartialEq, Eq)]
+struct SentToFollowers {
+    sealed_end: Offset,
+    high_watermark: Offset,
+    log_start: Offset,
+}
+
+impl SentToFollowers {
+    fn of(state: &State) -> SentToFollowers {
+        let log = &state.log;
+        SentToFollowers {
+            sealed_end: log.sealed_end(),
+            high_watermark: log.high_watermark(),
+            log_start: log.log_start(),
+        }
+    }
 }
 
 impl WalClient for Partition {
@@ -26,21 +41,25 @@ impl WalClient for Partition {
 
     fn durable(self: Arc<Self>, run: LoggedRun) {
         if run.item.kind == EntryKind::Truncate {
+            // The segment writer applies it, so that no segment is written at the same time.
             return self.disk.work.request(|tasks| tasks.truncations.push((self.clone(), run)));
         }
+
         let LoggedRun { item, position, bytes } = run;
         let len = bytes.len();
         // Sending fails if the request was cancelled.
         let answer = |waiter: Waiter| _ = waiter.send(Ok(()));
         let (effect, concerns_other_replicas) = self.change(|state| {
-            let before = sent_to_followers(state);
+            let before = SentToFollowers::of(state);
             let effect = state.durable(&item, position, bytes, answer);
+
             // A follower reports each flush. A leader has usually sent the records already, and commits them later.
             let has_news = state.log.leading().is_none()
                 || item.kind != EntryKind::Append
-                || sent_to_followers(state) != before;
+                || SentToFollowers::of(state) != before;
             (effect, has_news && state.log.has_other_replicas())
         });
+
         match effect {
             Ok(Effect::Records) => {
                 self.listeners.wake();

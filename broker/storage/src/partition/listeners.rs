@@ -43,7 +43,9 @@ impl Listeners {
     pub fn wake(&self) {
         std::sync::atomic::fence(Ordering::SeqCst);
         if !self.is_empty() {
-            self.waiting().values().for_each(|notify| notify.notify_one());
+            for notify in self.waiting().values() {
+                notify.notify_one();
+            }
         }
     }
 

@@ -69,11 +69,11 @@ pub struct Partition {
     settings: ArcSwap<Settings>,
     pub(super) listeners: Listeners,
 
-    // The locks. Each of the first two is taken before the third.
+    // The locks. `state` is always taken last.
+    state: Mutex<State>,
     /// `None` if there is only one replica.
     assignment: Mutex<Option<Assignment>>,
     on_disk: OnDiskLock,
-    state: Mutex<State>,
 
     // The state of single roles, which needs none of these locks.
     gate: Gate,

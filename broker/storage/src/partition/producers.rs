@@ -50,8 +50,8 @@ impl ProducerStates<'_> {
         self.partition.state().log.producers_at_segment_end(written)
     }
 
-    /// Removes the producers that have expired from the state at the end of the segments, which has only the timestamps of records
-    /// to go by.
+    /// Removes the producers that have expired from the state at the end of the segments, which has only the timestamps
+    /// of records to go by.
     pub fn forget_expired_producers(self) {
         let current = self.partition.state().log.producers().clone();
         self.partition.on_disk().producers.forget_all_but(&current);

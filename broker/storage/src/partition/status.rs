@@ -33,7 +33,8 @@ pub struct Footprint {
     pub segment_bytes: u64,
     /// With the records that are only in the write-ahead log, and without the segments that are uploaded to the tier.
     pub needed_bytes: u64,
-    /// It has records in the tier, but the store is not verified. Until it is, no segment gives way, and new replicas copy them all.
+    /// It has records in the tier, but the store is not verified. Until it is, no segment gives way, and new replicas
+    /// copy them all.
     pub lacks_store: bool,
 }
 
@@ -54,8 +55,8 @@ impl Status<'_> {
             local_start: log.log_start().max(log_start),
             tier_end: log
                 .tier()
-                .filter(|it| it.head.is_some() || self.partition.settings().topic.tier.is_enabled)
-                .map(|it| it.end()),
+                .filter(|tier| tier.head.is_some() || self.partition.settings().topic.tier.is_enabled)
+                .map(|tier| tier.end()),
             last_stable: log.stable_up_to(log.readable_end()).max(log_start),
             high_watermark: log.readable_end().max(log_start),
             acknowledged: log.acknowledged_end().max(log_start),
@@ -93,8 +94,9 @@ impl Status<'_> {
         let limit = self.partition.retention().evictable_end(&self.partition.state());
         let (segment_bytes, evictable_bytes) = {
             let segments = &self.partition.on_disk().segments;
-            let uploaded = |limit| segments.states().into_iter().take_while(move |it| it.end_offset <= limit);
-            (segments.bytes(), limit.into_iter().flat_map(uploaded).map(|it| it.bytes).sum::<u64>())
+            let uploaded =
+                |limit| segments.states().into_iter().take_while(move |segment| segment.end_offset <= limit);
+            (segments.bytes(), limit.into_iter().flat_map(uploaded).map(|segment| segment.bytes).sum::<u64>())
         };
         Footprint {
             segment_bytes,

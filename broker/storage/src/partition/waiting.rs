@@ -56,9 +56,10 @@ impl Confirmation {
     /// # Errors
     /// See [`Unconfirmed`].
     pub async fn until(&mut self, until: Instant) -> Result<(), Unconfirmed> {
-        match self.for_others {
-            true => tokio::time::timeout_at(until.into(), self).await.unwrap_or(Err(Unconfirmed::TimedOut)),
-            false => self.await,
+        if self.for_others {
+            tokio::time::timeout_at(until.into(), self).await.unwrap_or(Err(Unconfirmed::TimedOut))
+        } else {
+            self.await
         }
     }
 }

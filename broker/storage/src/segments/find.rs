@@ -38,7 +38,8 @@ pub struct ReadPosition {
 impl ReadPosition {
     fn new(segment: &Segment, path: PathBuf, at: u64, first: Offset) -> ReadPosition {
         let SegmentState { bytes: end, end_offset, is_dense, revision, .. } = segment.state;
-        let (is_original, bookmarks) = (is_dense && revision == 0, segment.bookmarks.clone());
+        let is_original = is_dense && revision == 0;
+        let bookmarks = segment.bookmarks.clone();
         ReadPosition {
             path,
             at,

@@ -58,7 +58,8 @@ impl ReadPosition {
     pub(super) fn excluding(mut self, damaged: &[Damaged], offset: Offset) -> io::Result<ReadPosition> {
         for damaged in damaged {
             if offset < damaged.from_offset {
-                (self.end, self.end_offset) = (damaged.at, damaged.from_offset);
+                self.end = damaged.at;
+                self.end_offset = damaged.from_offset;
                 break;
             }
             if offset < damaged.to_offset {
@@ -67,7 +68,8 @@ impl ReadPosition {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, known));
             }
             if self.at < damaged.to {
-                (self.at, self.first) = (damaged.to, damaged.to_offset);
+                self.at = damaged.to;
+                self.first = damaged.to_offset;
             }
         }
         Ok(self)
@@ -160,10 +162,10 @@ impl Segments {
             (false, _) if damaged != segment.health.damaged => Change::Damaged,
             _ => Change::None,
         };
-        (segment.state.verified_ms, segment.health.found_ms) = match damaged.is_empty() {
-            true => (now_ms, None),
-            false => (0, Some(now_ms)),
-        };
+
+        let is_intact = damaged.is_empty();
+        segment.state.verified_ms = if is_intact { now_ms } else { 0 };
+        segment.health.found_ms = (!is_intact).then_some(now_ms);
         segment.health.damaged = damaged;
         change
     }

@@ -187,14 +187,16 @@ pub fn search(
     }
     let damaged = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what.to_string());
     let index = File::open(path_of(log)).map_err(|e| damaged(&e.to_string()))?;
-    let (mut low, mut high) = (0, indexed.entries);
+    let mut low = 0;
+    let mut high = indexed.entries;
     let mut found = None;
     while low < high {
         let middle = low + (high - low) / 2;
         let entry = entry_at(&index, middle).ok().flatten().filter(|entry| entry.at < indexed.to);
         let entry = entry.ok_or_else(|| damaged("an entry is damaged"))?;
         if is_before(&entry) {
-            (low, found) = (middle + 1, Some(entry));
+            low = middle + 1;
+            found = Some(entry);
         } else {
             high = middle;
         }
@@ -241,11 +243,12 @@ fn entry_at(index: &File, n: u64) -> io::Result<Option<Entry>> {
     Ok(Entry::decode(&bytes))
 }
 
-/// Calls `each` with the header and the latest timestamp of each batch from `from` to `end`, which must be batch boundaries. Stops
-/// at damage.
+/// Calls `each` with the header and the latest timestamp of each batch from `from` to `end`, which must be batch
+/// boundaries. Stops at damage.
 fn walk_headers(log: &Path, from: u64, end: u64, each: &mut dyn FnMut(&BatchHeader, i64)) -> io::Result<()> {
     let file = File::open(log).map_err(|e| named(log, e))?;
-    let (mut at, mut next) = (from, 0);
+    let mut at = from;
+    let mut next = 0;
     let mut buf = Vec::new();
     while at + HEADER_LEN as u64 <= end {
         buf.resize(WALK_BYTES.min(end - at) as usize, 0);

@@ -289,13 +289,17 @@ impl Segments {
             return Ok(None);
         };
         let Some(place) = self.place(base, &|entry| entry.offset <= end)? else { return Ok(None) };
-        let (mut at, mut next) = (place.at, place.first);
+
+        let mut at = place.at;
+        let mut next = place.first;
         let damage = walk_part(&place.path, place.cursor(), &mut |position, header, batch| {
             if header.base_offset < end {
-                (at, next) = (position + batch.len() as u64, header.next_offset());
+                at = position + batch.len() as u64;
+                next = header.next_offset();
             }
             Ok::<_, io::Error>(header.next_offset() < end)
         })?;
+
         match damage {
             _ if next == end => Ok(Some(at)),
             Some(damage) => Err(damage.in_file(&place.path)),
@@ -303,19 +307,22 @@ impl Segments {
         }
     }
 
-    /// The log was truncated, and ends at `end`; `bytes` is from [`Segments::find_cut`]. The current checkpoint may still refer to
-    /// what was after it, so nothing there is overwritten, and no file with the same name is created, before
-    /// [`Segments::remove_cut`].
+    /// The log was truncated, and ends at `end`; `bytes` is from [`Segments::find_cut`]. The current checkpoint may
+    /// still refer to what was after it, so nothing there is overwritten, and no file with the same name is created,
+    /// before [`Segments::remove_cut`].
     pub fn cut(&mut self, end: Offset, bytes: Option<u64>) {
         self.abandon();
         if let (Some((_, segment)), Some(bytes)) = (self.segments.range_mut(..end).next_back(), bytes) {
             self.bytes -= segment.state.bytes - bytes;
-            (segment.state.bytes, segment.state.end_offset, segment.indexed) = (bytes, end, None);
+            segment.state.bytes = bytes;
+            segment.state.end_offset = end;
+            segment.indexed = None;
             // What was damaged is verified again.
             segment.health = Health::default();
             // Replaced and not cleared, since a read that is under way may still add one.
             segment.bookmarks = Arc::default();
         }
+
         for segment in self.segments.split_off(&end).into_values() {
             self.bytes -= segment.state.bytes;
             self.cut.extend(files_of(self.path_of(&segment.state)));
@@ -350,6 +357,7 @@ impl Segments {
         if !old.iter().all(|s| self.has(s)) || old.iter().any(|s| Some(s.base_offset) == written_to) {
             return false;
         }
+
         // The newest file may be among them.
         self.close();
         for state in old {
@@ -372,10 +380,12 @@ impl Segments {
     /// Appends complete batches. They do not count before [`Segments::sync`].
     pub fn append(&mut self, chunk: &Chunk<'_>, limits: &Limits) -> io::Result<()> {
         let Chunk { first, next, now_ms, .. } = *chunk;
-        let (batches, bytes) = (chunk.batches(), chunk.bytes());
+        let batches = chunk.batches();
+        let bytes = chunk.bytes();
         let first_timestamp = batches.first().map_or(NO_TIMESTAMP, |(_, latest)| *latest);
         let max_timestamp = batches.iter().map(|(_, latest)| *latest).fold(NO_TIMESTAMP, i64::max);
 
+        // A batch that does not fit by size or age begins a new file, after the current one is synced.
         let is_young = |s: &SegmentState| {
             s.first_timestamp < 0 || max_timestamp.saturating_sub(s.first_timestamp) <= limits.age_ms
         };
@@ -398,6 +408,7 @@ impl Segments {
         let mut index = self.begin_indexing(&state);
         let file = self.open_active(&state)?;
         chunk.write_to(file, state.bytes)?;
+
         for (header, latest) in batches {
             index.entries.extend(index.indexed.as_mut().and_then(|indexed| indexed.note(&header, latest)));
             state.is_dense &= header.base_offset == state.end_offset;
@@ -440,6 +451,7 @@ impl Segments {
                     sync_dir(parent)?;
                 }
             }
+
             let path = self.path_of(state);
             // Unsynced bytes left by an earlier attempt are overwritten.
             let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
@@ -453,8 +465,8 @@ impl Segments {
         }
     }
 
-    /// The file with appended batches that are not flushed yet. The thread that appends can flush it without a lock, and then calls
-    /// [`Segments::mark_flushed`].
+    /// The file with appended batches that are not flushed yet. The thread that appends can flush it without a lock,
+    /// and then calls [`Segments::mark_flushed`].
     pub fn unflushed_file(&self) -> Option<Arc<File>> {
         plant!(RecycleBeforeSync => return None);
         let (unsynced, (_, file)) = self.unsynced.as_ref().zip(self.active.as_ref())?;
@@ -478,18 +490,21 @@ impl Segments {
             sync_dir(self.dir_of(&unsynced.state))?;
             self.dir_dirty = false;
         }
+
         let Some(Unsynced { state, indexed, entries, first_entry, .. }) = self.unsynced.take() else {
             return Ok(());
         };
         let written = index::write(&self.path_of(&state), first_entry, &entries);
         // If writing failed, the index is completed when it is needed.
         let indexed = indexed.filter(|_| written.is_ok());
+
         let segment =
             self.segments.entry(state.base_offset).or_insert_with(|| Segment::new(SegmentState::empty(0)));
         self.bytes = self.bytes - segment.state.bytes + state.bytes;
         // A read may have found damage since the append.
         let verified_ms = segment.state.verified_ms;
-        (segment.state, segment.indexed) = (SegmentState { verified_ms, ..state }, indexed);
+        segment.state = SegmentState { verified_ms, ..state };
+        segment.indexed = indexed;
         self.sealed = std::mem::take(&mut segment.health.closes);
         Ok(())
     }

@@ -41,7 +41,8 @@ pub fn records_of(header: &BatchHeader, batch: &Bytes) -> io::Result<Bytes> {
     compression::decompress(header.attributes, &batch.slice(HEADER_LEN..))
 }
 
-/// Reads the `wanted` batches from `place` on, and leaves a bookmark after them. `count` gets the size of each read from the file.
+/// Reads the `wanted` batches from `place` on, and leaves a bookmark after them. `count` gets the size of each read
+/// from the file.
 ///
 /// # Errors
 /// `InvalidData` when the first batch is damaged.

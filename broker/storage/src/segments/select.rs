@@ -1,7 +1,7 @@
 //! Selects the batches for one read from a segment, or from a run in the write-ahead log.
 //!
-//! A batch's header says whether it fits, so little more is read than is returned. Every checksum is verified, and damage is never
-//! skipped.
+//! A batch's header says whether it fits, so little more is read than is returned. Every checksum is verified, and
+//! damage is never skipped.
 
 use std::io;
 use std::ops::Range;
@@ -115,7 +115,8 @@ impl Selector<'_> {
         let Selection { from, to, max_bytes, min_one } = self.wanted;
         while self.cursor.at < self.cursor.end && self.cursor.next < to {
             let header = self.header()?;
-            let (size, is_first) = (header.size_in_bytes(), self.result_bytes() == 0);
+            let size = header.size_in_bytes();
+            let is_first = self.result_bytes() == 0;
 
             if header.next_offset() > to {
                 // An empty result says that there are no such records. That must not come from a damaged header.
@@ -198,7 +199,8 @@ impl Selector<'_> {
     }
 
     fn finish(self, rest: Rest) -> Selected {
-        let (start, len) = ((self.result_start - self.buffer_start) as usize, self.result_bytes());
+        let start = (self.result_start - self.buffer_start) as usize;
+        let len = self.result_bytes();
         let bytes = if self.buffer.capacity() - len > len / SLACK_DIVISOR {
             Bytes::copy_from_slice(&self.buffer[start..start + len])
         } else {

@@ -126,23 +126,26 @@ pub fn verify<E: From<io::Error>>(
     let Extent { base_offset, bytes: end, end_offset, is_dense } = *extent;
     let mut found = Verified::default();
     let mut cursor = Cursor { at: 0, next: base_offset, end, end_offset, is_dense };
+
     loop {
         let damage = walk_from(read, cursor, &mut |_, header, batch| {
             found.entries.extend(found.indexed.note(header, latest_timestamp(header, batch)));
             each(header, batch).map(|()| true)
         })?;
         let Some(damage) = damage else { return Ok(found) };
-        let resumed = match found.damaged.len() + 1 < DAMAGED_MAX {
-            true => resume(read, known, &damage, &cursor)?,
-            false => None,
-        };
+
+        // With too many damaged parts, the rest of the file counts as one.
+        let resumed =
+            if found.damaged.len() + 1 < DAMAGED_MAX { resume(read, known, &damage, &cursor)? } else { None };
         let (to, to_offset) = resumed.unwrap_or((end, end_offset));
         let Damage { at, next, why, .. } = damage;
         found.damaged.push(Damaged { at, to, from_offset: next, to_offset, why });
+
         if resumed.is_none() {
             return Ok(found);
         }
-        (cursor.at, cursor.next) = (to, to_offset);
+        cursor.at = to;
+        cursor.next = to_offset;
     }
 }
 
@@ -163,6 +166,8 @@ fn resume(
         }
         next = Some(at + header.size_in_bytes() as u64);
     }
+
+    // Otherwise, the index may know where a later batch begins.
     for entry in known.iter().filter(|entry| entry.at > damage.at).take(PROBES_MAX) {
         let header = header_at(read, entry.at, damage.next, cursor)?;
         if let Some(header) = header.filter(|header| header.base_offset == entry.offset)

@@ -122,69 +122,95 @@ pub fn walk_from<E: From<io::Error>>(
     from: Cursor,
     each: &mut dyn FnMut(u64, &BatchHeader, &Bytes) -> Result<bool, E>,
 ) -> Result<Option<Damage>, E> {
-    let Cursor { mut at, mut next, end, end_offset, is_dense } = from;
-    // The position of the previous batch, and the minimum offset that applied to it.
-    let mut before = None;
-    // The number of bytes to read at a time, and the size of the batch at `at` if it is larger.
-    let (mut chunk, mut needed) = (WALK_BYTES, 0);
+    let Cursor { mut at, next, end, end_offset, is_dense } = from;
+    let mut order = OffsetOrder { next, end_offset, is_dense, previous: None };
+    let mut read_bytes = WALK_BYTES;
+    // The size of the batch at `at`, if the last read has ended within it.
+    let mut batch_bytes = 0;
+
     while at < end {
-        let len = usize::try_from(end - at).unwrap_or(usize::MAX).min(chunk.max(needed));
+        let len = usize::try_from(end - at).unwrap_or(usize::MAX).min(read_bytes.max(batch_bytes));
         let buf = match read(at, len) {
             Ok(buf) => buf,
-            Err(e) if is_damage(&e) && len > needed.max(SMALL_BYTES) => {
+            Err(e) if is_damage(&e) && len > batch_bytes.max(SMALL_BYTES) => {
                 // Read what is before the unreadable position.
-                chunk = (chunk / 16).max(SMALL_BYTES);
+                read_bytes = (read_bytes / 16).max(SMALL_BYTES);
                 continue;
             }
             Err(e) if is_damage(&e) => {
-                let next_at = (needed > 0).then_some(at + needed as u64);
-                return Ok(Some(Damage::new(at, next, next_at, e)));
+                let next_at = (batch_bytes > 0).then_some(at + batch_bytes as u64);
+                return Ok(Some(Damage::new(at, order.next, next_at, e)));
             }
             Err(e) => return Err(e.into()),
         };
-        needed = 0;
-        let mut whole = 0;
+
+        batch_bytes = 0;
+        let mut intact_bytes = 0;
         for found in Batches::new(&buf, Crc::Check) {
-            let place = at + whole as u64;
+            let batch_at = at + intact_bytes as u64;
             let (header, range) = match found {
                 Ok(found) => found,
-                Err(BatchError::Truncated { want, .. }) if may_be_long(read, place, want, end) => {
+                Err(BatchError::Truncated { want, .. }) if may_be_long(read, batch_at, want, end) => {
                     // Read the batch again from its start, with its full size.
-                    needed = want;
+                    batch_bytes = want;
                     break;
                 }
                 Err(e) => {
-                    let header = buf.get(whole..).and_then(|rest| BatchHeader::parse(rest).ok());
-                    let next_at = header.map(|header| place + header.size_in_bytes() as u64);
-                    return Ok(Some(Damage::new(place, next, next_at, e)));
+                    let header = buf.get(intact_bytes..).and_then(|rest| BatchHeader::parse(rest).ok());
+                    let next_at = header.map(|header| batch_at + header.size_in_bytes() as u64);
+                    return Ok(Some(Damage::new(batch_at, order.next, next_at, e)));
                 }
             };
-            let next_at = Some(at + range.end as u64);
-            if header.base_offset < next {
-                let why = format!("offset {} follows offset {}", header.base_offset, next - 1);
-                // The checksum does not cover the offset, so it may be the previous batch whose offset is wrong.
-                let either = before.filter(|(_, next_then)| header.base_offset >= *next_then);
-                let (place, next) = either.unwrap_or((place, next));
-                return Ok(Some(Damage::new(place, next, next_at, why)));
+
+            if let Err(damage) = order.advance(&header, batch_at, at + range.end as u64) {
+                return Ok(Some(damage));
             }
-            if is_dense && header.base_offset > next {
-                let why = format!("offset {} is where offset {next} was written", header.base_offset);
-                return Ok(Some(Damage::new(place, next, next_at, why)));
-            }
-            if header.next_offset() > end_offset {
-                let why =
-                    format!("offset {} is beyond the end of the segment, {end_offset}", header.base_offset);
-                return Ok(Some(Damage::new(place, next, next_at, why)));
-            }
-            before = Some((place, next));
-            (whole, next) = (range.end, header.next_offset());
-            if !each(place, &header, &buf.slice(range))? {
+            intact_bytes = range.end;
+
+            if !each(batch_at, &header, &buf.slice(range))? {
                 return Ok(None);
             }
         }
-        at += whole as u64;
+        at += intact_bytes as u64;
     }
     Ok(None)
+}
+
+/// Checks the offsets of a file's batches, which no checksum covers. [`Cursor`] explains the first fields.
+struct OffsetOrder {
+    next: Offset,
+    end_offset: Offset,
+    is_dense: bool,
+    /// The position of the previous batch, and the minimum offset that applied to it.
+    previous: Option<(u64, Offset)>,
+}
+
+impl OffsetOrder {
+    /// Moves past the batch in the bytes from `at` to `batch_end`, unless its offsets are out of order.
+    fn advance(&mut self, header: &BatchHeader, at: u64, batch_end: u64) -> Result<(), Damage> {
+        let OffsetOrder { next, end_offset, is_dense, previous } = *self;
+        let next_at = Some(batch_end);
+
+        if header.base_offset < next {
+            let why = format!("offset {} follows offset {}", header.base_offset, next - 1);
+            // It may be the previous batch whose offset is wrong.
+            let suspect = previous.filter(|(_, next_then)| header.base_offset >= *next_then);
+            let (at, next) = suspect.unwrap_or((at, next));
+            return Err(Damage::new(at, next, next_at, why));
+        }
+        if is_dense && header.base_offset > next {
+            let why = format!("offset {} is where offset {next} was written", header.base_offset);
+            return Err(Damage::new(at, next, next_at, why));
+        }
+        if header.next_offset() > end_offset {
+            let why = format!("offset {} is beyond the end of the segment, {end_offset}", header.base_offset);
+            return Err(Damage::new(at, next, next_at, why));
+        }
+
+        self.previous = Some((at, next));
+        self.next = header.next_offset();
+        Ok(())
+    }
 }
 
 #[cfg(test)]

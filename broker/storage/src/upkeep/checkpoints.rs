@@ -54,30 +54,38 @@ impl CheckpointWriter {
         let bytes = self.encode(disk, checkpoint, pressure);
         durable::replace_on_full_disk(&disk.data_dir, CHECKPOINT_FILE, &bytes, disk.wal.pacer(), pressure)?;
         self.change_bytes += bytes.len();
+
         // Without space for the next checkpoint, nothing could be deleted from a full disk. The first one after a start is whole.
         if let Err(e) =
             durable::reserve_space(&disk.data_dir, CHECKPOINT_FILE, self.whole_bytes.max(bytes.len()))
         {
             tracing::debug!("cannot reserve space for the next checkpoint: {e}");
         }
+
         self.are_old_bases_removed =
             self.are_old_bases_removed || self.remove_old_bases(&disk.data_dir).is_ok();
         Ok(bytes.len())
     }
 
-    /// The contents of the checkpoint's own file. A new base is written first when the changes since the last base add up to its size.
+    /// The contents of the checkpoint's own file. A new base is written first when the changes since the last base add
+    /// up to its size.
     fn encode(&mut self, disk: &Disk, checkpoint: &Checkpoint, pressure: Pressure) -> Vec<u8> {
         let level = disk.live.load().feature_level;
         if let Some(base) = self.base.as_ref().filter(|_| self.change_bytes < self.whole_bytes) {
             return checkpoint.encode_changes(base, level);
         }
+
         let whole = checkpoint.encode(level);
-        (self.whole_bytes, self.change_bytes) = (whole.len(), 0);
+        self.whole_bytes = whole.len();
+        self.change_bytes = 0;
         self.are_old_bases_removed &= self.base.take().is_none();
+
+        // A base pays off only for a large checkpoint. It needs space, and older brokers cannot read it.
         let is_large = whole.len() as u64 * WAL_BYTES_PER_WHOLE_BYTE > disk.wal.capacity();
         if !is_large || level < EARLY_ACKS_LEVEL || disk.space.refuses_produce().is_some() {
             return whole;
         }
+
         let base = Base::new(checkpoint.clone(), &whole);
         self.are_old_bases_removed = false;
         match durable::replace_on_full_disk(

@@ -69,6 +69,25 @@ pub(crate) struct PlannedPass {
     truncated_at: WalPosition,
 }
 
+impl PlannedPass {
+    /// `None` if no pass is due.
+    fn of(partition: &Arc<Partition>, now_ms: i64) -> Option<PlannedPass> {
+        let Cleanable { closed, cleaned_to, truncated_at } = partition.compaction().cleanable();
+        let facts: Vec<ClosedSegment> = closed.iter().map(SegmentState::to_closed_segment).collect();
+        let limit = partition.compaction().pass_limit();
+
+        let plan = plan(&policy_of(partition), &facts, cleaned_to, limit, now_ms)?;
+        Some(PlannedPass { partition: partition.clone(), plan, closed, truncated_at })
+    }
+}
+
+/// The size of the segments that a pass has rewritten.
+#[derive(Default)]
+struct Sizes {
+    bytes_before: u64,
+    bytes_after: u64,
+}
+
 impl Cleaner {
     pub fn start(
         disk: Arc<Disk>,
@@ -103,43 +122,46 @@ impl Cleaner {
                 }
                 continue;
             };
-            let id = work.partition.id;
-            let claim = work.partition.segment_files().claim();
-            if claim.is_none() || !work.closed.iter().all(|s| work.partition.segment_files().has(s)) {
+
+            let files = work.partition.segment_files();
+            let claim = files.claim();
+            if claim.is_none() || !work.closed.iter().all(|segment| files.has(segment)) {
                 // A repair is under way, or the plan is out of date.
-                self.failed.insert(id, Instant::now() + MIN_BACKOFF);
+                self.failed.insert(work.partition.id, Instant::now() + MIN_BACKOFF);
                 continue;
             }
+
             match self.clean(&work) {
                 Ok(()) => {}
                 Err(PassError::Stopped) => return,
-                // The segment was deleted meanwhile, by retention or together with its topic. Plan another pass.
-                Err(PassError::Io(e)) if e.kind() == io::ErrorKind::NotFound => {
-                    tracing::debug!(
-                        partition = work.partition.name(),
-                        "a segment was deleted during its compaction: {e}"
-                    );
-                    self.failed.insert(id, Instant::now() + RETRY_AFTER_DELETION);
-                }
-                Err(PassError::Io(_))
-                    if !work.partition.integrity().is_healthy()
-                        && self.disk.repairs.request(&work.partition) =>
-                {
-                    self.failed.insert(id, Instant::now() + RETRY_AFTER_DELETION);
-                }
                 Err(PassError::Io(e)) => {
-                    self.metrics.failures.inc();
-                    tracing::error!(
-                        partition = work.partition.name(),
-                        "compaction failed and will be retried: {e}"
-                    );
-                    self.failed.insert(id, Instant::now() + RETRY_AFTER_ERROR);
+                    let pause = self.report_failure(&work.partition, &e);
+                    self.failed.insert(work.partition.id, Instant::now() + pause);
                 }
             }
+
             if self.disk.cleaner_stop.wait(Duration::ZERO) {
                 return;
             }
         }
+    }
+
+    /// Reports why a pass has failed, and returns how long to wait before the partition's next one.
+    fn report_failure(&self, partition: &Partition, e: &io::Error) -> Duration {
+        // The segment was deleted meanwhile, by retention or together with its topic.
+        if e.kind() == io::ErrorKind::NotFound {
+            tracing::debug!(partition = partition.name(), "a segment was deleted during its compaction: {e}");
+            return RETRY_AFTER_DELETION;
+        }
+
+        // The repair reports the damage.
+        if !partition.integrity().is_healthy() && self.disk.repairs.request(partition) {
+            return RETRY_AFTER_DELETION;
+        }
+
+        self.metrics.failures.inc();
+        tracing::error!(partition = partition.name(), "compaction failed and will be retried: {e}");
+        RETRY_AFTER_ERROR
     }
 
     /// The partition most in need of compaction, if any is due.
@@ -147,23 +169,22 @@ impl Cleaner {
         self.failed.retain(|_, until| *until > Instant::now());
         let now_ms = self.disk.now_ms();
         let partitions = self.partitions.load();
-        let compacted = partitions
-            .values()
-            .filter(|p| (self.handles_topic)(&p.topic) && p.settings().topic.cleanup.compact && p.is_open())
-            .filter(|p| !p.retention().has_spared_records() || self.must_free_space(p))
+
+        let candidates = partitions.values().filter(|partition| self.may_compact(partition));
+        let due = candidates.filter_map(|partition| PlannedPass::of(partition, now_ms));
+
+        let urgency = |pass: &PlannedPass| (pass.plan.overdue, pass.plan.dirty_ratio);
+        due.max_by(|a, b| urgency(a).partial_cmp(&urgency(b)).unwrap_or(std::cmp::Ordering::Equal))
+    }
+
+    fn may_compact(&self, partition: &Partition) -> bool {
+        (self.handles_topic)(&partition.topic)
+            && partition.settings().topic.cleanup.compact
+            && partition.is_open()
+            && (!partition.retention().has_spared_records() || self.must_free_space(partition))
             // After a change of the default policy: old values in the tier would outlive their tombstones.
-            .filter(|p| p.tier().is_none_or(|tier| tier.readable().is_none()));
-        let due = compacted.filter(|p| !self.failed.contains_key(&p.id)).filter_map(|partition| {
-            let Cleanable { closed, cleaned_to, truncated_at } = partition.compaction().cleanable();
-            let facts: Vec<ClosedSegment> = closed.iter().map(SegmentState::to_closed_segment).collect();
-            let limit = partition.compaction().pass_limit();
-            let plan = plan(&policy_of(partition), &facts, cleaned_to, limit, now_ms)?;
-            Some(PlannedPass { partition: partition.clone(), plan, closed, truncated_at })
-        });
-        let compare = |a: &PlannedPass, b: &PlannedPass| {
-            (a.plan.overdue, a.plan.dirty_ratio).partial_cmp(&(b.plan.overdue, b.plan.dirty_ratio))
-        };
-        due.max_by(|a, b| compare(a, b).unwrap_or(std::cmp::Ordering::Equal))
+            && partition.tier().is_none_or(|tier| tier.readable().is_none())
+            && !self.failed.contains_key(&partition.id)
     }
 
     /// Whether the disk may soon lack the space for a pass, which writes each new segment before it deletes the old ones.
@@ -186,6 +207,7 @@ impl Cleaner {
         let from = work.closed.first().map_or(0, |s| s.base_offset);
         let transactions = Transactions::new(partition.compaction().aborted_between(from, work.plan.end));
         let (keys, keys_end) = self.keys(work, &transactions)?;
+
         // Later batches may still be truncated.
         let last_of: HashMap<ProducerId, Offset> =
             partition.producer_states().producers_at(partition.high_watermark()).last_offsets().collect();
@@ -202,40 +224,60 @@ impl Cleaner {
             removed_below: None,
         };
         plant!(DropTombstonesEarly => pass.delete_retention_ms = 0);
-        let affected: Vec<SegmentState> =
-            work.closed.iter().filter(|s| s.base_offset < keys_end).cloned().collect();
-        let facts: Vec<ClosedSegment> = affected.iter().map(SegmentState::to_closed_segment).collect();
-        let mut from = 0;
-        let (mut before, mut after) = (0, 0);
-        for group in groups(&facts, policy_of(partition).segment_bytes) {
-            let old = &affected[from..from + group.len()];
-            from += group.len();
-            pass.hold = partition.leader().hold(self.disk.live.load().replica_wait_ms);
-            let written = self.rewrite(partition, old, &mut pass, &last_of)?;
-            before += old.iter().map(|s| s.bytes).sum::<u64>();
-            after += written.as_ref().map_or(0, |s| s.bytes);
-            if !partition.compaction().replace(work.truncated_at, old, written.as_slice(), &mut pass) {
-                // The segments were deleted meanwhile, by retention, a truncation, or together with their topic.
-                if let Some(new) = &written {
-                    partition.compaction().remove_unused(new)?;
-                }
-                return Ok(());
-            }
-        }
+
+        let Some(Sizes { bytes_before, bytes_after }) = self.rewrite_all(work, &mut pass, &last_of)? else {
+            return Ok(());
+        };
         partition.compaction().finish_pass(work.truncated_at, keys_end);
+        // The old files are removed only after a checkpoint.
         self.disk.work.request(|tasks| tasks.checkpoint_soon = true);
+
         self.metrics.passes.inc();
-        self.metrics.bytes_read.inc_by(before);
-        self.metrics.bytes_written.inc_by(after);
+        self.metrics.bytes_read.inc_by(bytes_before);
+        self.metrics.bytes_written.inc_by(bytes_after);
         self.metrics.seconds.observe_since(began);
         tracing::info!(
             partition = partition.name(),
             keys = keys.len(),
-            bytes_before = before,
-            bytes_after = after,
+            bytes_before,
+            bytes_after,
             "compacted up to offset {keys_end}"
         );
         Ok(())
+    }
+
+    /// Replaces the segments up to the end of the pass's keys, small neighbours by a single one. `None` if some were deleted
+    /// meanwhile: by retention, a truncation, or together with their topic.
+    fn rewrite_all(
+        &mut self,
+        work: &PlannedPass,
+        pass: &mut Pass<'_>,
+        last_of: &HashMap<ProducerId, Offset>,
+    ) -> Result<Option<Sizes>, PassError> {
+        let partition = &work.partition;
+        let affected: Vec<SegmentState> =
+            work.closed.iter().filter(|segment| segment.base_offset < pass.keys_end).cloned().collect();
+        let facts: Vec<ClosedSegment> = affected.iter().map(SegmentState::to_closed_segment).collect();
+
+        let mut sizes = Sizes::default();
+        let mut from = 0;
+        for group in groups(&facts, policy_of(partition).segment_bytes) {
+            let old = &affected[from..from + group.len()];
+            from += group.len();
+
+            pass.hold = partition.leader().hold(self.disk.live.load().replica_wait_ms);
+            let new = self.rewrite(partition, old, pass, last_of)?;
+            sizes.bytes_before += old.iter().map(|segment| segment.bytes).sum::<u64>();
+            sizes.bytes_after += new.as_ref().map_or(0, |segment| segment.bytes);
+
+            if !partition.compaction().replace(work.truncated_at, old, new.as_slice(), pass) {
+                if let Some(new) = &new {
+                    partition.compaction().remove_unused(new)?;
+                }
+                return Ok(None);
+            }
+        }
+        Ok(Some(sizes))
     }
 
     /// The newest offset of each key in the dirty part, and the end of the part that was read.
@@ -249,11 +291,13 @@ impl Cleaner {
             if segment.base_offset >= work.plan.end {
                 break;
             }
+
             let mut full_at = None;
             self.each_batch(&work.partition, segment, &mut |_, header, batch| {
                 if header.next_offset() <= work.plan.dirty_from {
                     return Ok(true);
                 }
+
                 let has_room = records_of(header, batch).and_then(|records| {
                     Pass::add_keys(&mut keys, transactions, header, &records).map_err(io::Error::other)
                 });
@@ -264,6 +308,8 @@ impl Cleaner {
                 }
                 Ok(has_room)
             })?;
+
+            // If the keys do not all fit, the pass ends where they stop.
             if let Some(at) = full_at.filter(|at| *at > work.plan.dirty_from) {
                 return Ok((keys, at));
             }
@@ -294,6 +340,7 @@ impl Cleaner {
             in_fallback: last.in_fallback,
             ..SegmentState::empty(first.base_offset)
         };
+
         let (path, dir) = partition.segment_files().path_and_dir_of(&new);
         let written = self.write(partition, old, pass, last_of, &path, &mut new);
         if written.is_err() || new.bytes == 0 {
@@ -304,6 +351,7 @@ impl Cleaner {
         if new.bytes == 0 {
             return Ok(None);
         }
+
         sync_cleaned(&dir)?;
         // Build the index while the file is still in the page cache, so that the first reader does not have to.
         index::complete(&path, new.bytes)?;
@@ -324,47 +372,66 @@ impl Cleaner {
         let log_end = partition.compaction().compactable_end();
         let file = File::options().write(true).create(true).truncate(true).open(path)?;
         let mut writer = partition.disk.wal.pacer().writer(&file, &|| Pressure::NONE);
+
         for segment in old {
             self.each_batch(partition, segment, &mut |cleaner, header, batch| {
+                // A producer's last batch has its sequence.
                 let is_last =
                     header.has_producer() && last_of.get(&header.producer_id) == Some(&header.last_offset());
                 let must_stay = is_last || header.next_offset() >= log_end;
-                let cleaned = records_of(header, batch)
-                    .and_then(|records| pass.clean(header, &records, must_stay).map_err(io::Error::other));
-                let cleaned = cleaned.unwrap_or_else(|e| {
-                    pass.skip(header);
-                    cleaner.metrics.unreadable.inc();
-                    tracing::warn!(
-                        partition = partition.name(),
-                        "the batch at offset {} cannot be decoded and is kept unchanged: {e}",
-                        header.base_offset
-                    );
-                    Cleaned::Kept
-                });
-                let bytes: Bytes = match cleaned {
-                    Cleaned::Removed => return Ok(true),
-                    Cleaned::Kept => batch.clone(),
-                    Cleaned::Rewritten(rewriter) => {
-                        let codec = Codec::of(header.attributes)?;
-                        let records = rewriter.records();
-                        let packed =
-                            if rewriter.count() == 0 { Vec::new() } else { codec.compress(records)? };
-                        rewriter.finish(&packed).into()
-                    }
+                let Some(bytes) = cleaner.clean_batch(partition, pass, header, batch, must_stay)? else {
+                    return Ok(true);
                 };
+
                 let written = BatchHeader::parse(&bytes).map_err(io::Error::other)?;
                 writer.write_all(&bytes)?;
+
                 new.bytes += bytes.len() as u64;
                 let latest = latest_timestamp(&written, &bytes);
                 new.max_timestamp = new.max_timestamp.max(latest);
                 if new.first_timestamp == NO_TIMESTAMP {
                     new.first_timestamp = latest;
                 }
+
                 cleaner.throttle.add(bytes.len() as u64);
                 Ok(true)
             })?;
         }
         Ok(writer.flush()?)
+    }
+
+    /// What remains of a batch, if anything. With `must_stay`, at least its header does.
+    fn clean_batch(
+        &self,
+        partition: &Partition,
+        pass: &mut Pass<'_>,
+        header: &BatchHeader,
+        batch: &Bytes,
+        must_stay: bool,
+    ) -> io::Result<Option<Bytes>> {
+        let cleaned = records_of(header, batch)
+            .and_then(|records| pass.clean(header, &records, must_stay).map_err(io::Error::other));
+
+        match cleaned {
+            Ok(Cleaned::Removed) => Ok(None),
+            Ok(Cleaned::Kept) => Ok(Some(batch.clone())),
+            Ok(Cleaned::Rewritten(rewriter)) => {
+                let codec = Codec::of(header.attributes)?;
+                let records = rewriter.records();
+                let packed = if rewriter.count() == 0 { Vec::new() } else { codec.compress(records)? };
+                Ok(Some(rewriter.finish(&packed).into()))
+            }
+            Err(e) => {
+                pass.skip(header);
+                self.metrics.unreadable.inc();
+                tracing::warn!(
+                    partition = partition.name(),
+                    "the batch at offset {} cannot be decoded and is kept unchanged: {e}",
+                    header.base_offset
+                );
+                Ok(Some(batch.clone()))
+            }
+        }
     }
 
     /// Reads a segment batch by batch, verifying every checksum, until `each` returns false. Limits the rate to
@@ -386,6 +453,7 @@ impl Cleaner {
             }
             Ok::<_, PassError>(continues)
         })?;
+
         match damage {
             None => Ok(()),
             Some(damage) => {

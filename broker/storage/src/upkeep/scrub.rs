@@ -105,10 +105,12 @@ impl Scrub {
             self.metrics.full_pass.set(0);
             return CHECK_WHILE_OFF;
         }
+
         let is_stale = |at: Instant| at.elapsed() >= PLAN_EVERY;
         if self.due.is_empty() || self.planned_at.is_none_or(is_stale) {
             self.plan();
         }
+
         let Some(next) = self.due.pop_front() else { return self.idle_time };
         match self.verify(next) {
             Ok(()) | Err(VerifyError::Stopped | VerifyError::Off) => {}
@@ -124,18 +126,22 @@ impl Scrub {
     /// Plans which segments to verify, and at which rate.
     fn plan(&mut self) {
         self.failed.retain(|_, until| *until > Instant::now());
-        let (mut seen, mut damaged) = (Vec::new(), 0);
+        let mut seen = Vec::new();
+        let mut damaged = 0;
         for partition in self.partitions.load().values() {
             let candidates = partition.integrity().scrub_candidates();
             damaged += candidates.damaged_count;
             seen.extend(candidates.segments);
         }
+
         let policy = self.policy();
         let Plan { mut due, bytes_per_second, rest_ms, complete_since_ms, pass_takes_ms } =
             plan(&policy, seen, self.disk.now_ms());
         due.retain(|key| !self.failed.contains_key(key));
+
         self.metrics.damaged_segments.set(i64::try_from(damaged).unwrap_or(i64::MAX));
         self.metrics.full_pass.set(complete_since_ms.max(0) / 1000);
+
         let is_slow = pass_takes_ms.is_some();
         if let Some(takes_ms) = pass_takes_ms.filter(|_| !self.warned_slow) {
             tracing::warn!(
@@ -145,8 +151,11 @@ impl Scrub {
             );
         }
         self.warned_slow = is_slow;
-        (self.due, self.bytes_per_second) = (due.into(), bytes_per_second);
-        (self.idle_time, self.planned_at) = (Duration::from_millis(rest_ms), Some(Instant::now()));
+
+        self.due = due.into();
+        self.bytes_per_second = bytes_per_second;
+        self.idle_time = Duration::from_millis(rest_ms);
+        self.planned_at = Some(Instant::now());
     }
 
     fn verify(&mut self, (id, base): Key) -> Result<(), VerifyError> {
@@ -181,6 +190,7 @@ pub(crate) fn verify_segment<E: From<io::Error>>(
     throttle: &mut dyn FnMut(u64) -> Result<(), E>,
 ) -> Result<Change, E> {
     let Some((state, path)) = partition.integrity().closed_at(base) else { return Ok(Change::Gone) };
+
     let mut latest = state.max_timestamp;
     let found = verify_file(&path, &Extent::of(&state), &mut |header, batch| {
         if !state.has_all_timestamps {
@@ -189,6 +199,8 @@ pub(crate) fn verify_segment<E: From<io::Error>>(
         metrics.bytes.inc_by(batch.len() as u64);
         throttle(batch.len() as u64)
     })?;
+
+    // An intact segment shows what its index and its latest timestamp have to be.
     if found.damaged.is_empty() && partition.integrity().check_index(&state, &found.entries) {
         metrics.rebuilt_indexes.inc();
         tracing::warn!(file = %path.display(), "the index of a segment did not match the segment and was rebuilt");

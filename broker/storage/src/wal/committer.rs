@@ -54,6 +54,7 @@ pub fn start(
     let flush = options.mode.load().mode.flush;
     let (file, active) =
         at(&dir, open_generation(&options, &shared, flush, slot, options.file_bytes, end, end))?;
+
     let name = match options.name {
         "data" => format!("wal-{}", options.engine),
         other => format!("wal-{other}"),
@@ -108,10 +109,12 @@ fn open_generation(
     if file.metadata()?.len() > file_bytes {
         file.set_len(file_bytes)?;
     }
+
     let generation = shared.pool().next_generation();
     let previous = shared.pool().previous(base);
     let header = FileHeader { wal: options.id, generation, base, durable, file_bytes, previous };
     files::write_header(&file, &header)?;
+
     let opened = shared.pool().open(slot, base);
     assert_eq!(opened, generation, "a WAL file must have the generation in its header");
     Ok((file, ActiveFile { slot, generation, base, file_bytes }))
@@ -226,26 +229,11 @@ impl Committer {
                     // Replaces a damaged file before others take its space.
                     self.create_spare_file();
                 }
-                Control::FilePrepared(result) => {
-                    self.preparing.set(false);
-                    match result {
-                        Ok(()) => {
-                            self.reported_full = false;
-                            // If the log waits, it may need a file to be extended first.
-                            if !self.shared.awaits_file.load(Ordering::Relaxed) {
-                                self.create_spare_file();
-                            }
-                        }
-                        // The log itself has not failed: it continues with the existing files.
-                        Err(e) => {
-                            self.prepare_after_us = self.now_us() + PREPARE_AGAIN_AFTER_US;
-                            tracing::warn!(wal = self.options.name, "cannot create or extend a WAL file: {e}")
-                        }
-                    }
-                }
+                Control::FilePrepared(result) => self.file_prepared(result),
                 Control::Stop => self.stopping = true,
             }
         }
+
         for (entry, arrived) in entries.drain(..) {
             if self.commit.has_failed() {
                 entry.client.failed();
@@ -253,6 +241,25 @@ impl Committer {
             }
             let arrived_us = arrived.saturating_duration_since(self.started).as_micros() as u64;
             self.commit.push(entry, arrived_us);
+        }
+    }
+
+    /// The other thread has finished creating or extending a file.
+    fn file_prepared(&mut self, result: io::Result<()>) {
+        self.preparing.set(false);
+        match result {
+            Ok(()) => {
+                self.reported_full = false;
+                // If the log waits, it may need a file to be extended first.
+                if !self.shared.awaits_file.load(Ordering::Relaxed) {
+                    self.create_spare_file();
+                }
+            }
+            // The log itself has not failed: it continues with the existing files.
+            Err(e) => {
+                self.prepare_after_us = self.now_us() + PREPARE_AGAIN_AFTER_US;
+                tracing::warn!(wal = self.options.name, "cannot create or extend a WAL file: {e}");
+            }
         }
     }
 
@@ -328,11 +335,15 @@ impl Committer {
             }
             return false;
         };
+
+        // A very large entry needs a longer file.
         let file_bytes = self.options.file_bytes.max(min_file_bytes);
         if file_bytes > self.options.file_bytes && !self.is_long_enough(slot, file_bytes) {
             return false;
         }
-        let (durable, mode) = (self.commit.durable(), self.writer.file.mode);
+
+        let durable = self.commit.durable();
+        let mode = self.writer.file.mode;
         match open_generation(&self.options, &self.shared, mode.flush, slot, file_bytes, base, durable) {
             Ok((file, active)) => {
                 self.commit.rolled(active, durable);
@@ -361,14 +372,20 @@ impl Committer {
             if pool.needs_spare() { pool.slot_to_add(beyond_limit) } else { None }
         };
         let Some(slot) = add else { return };
-        let (dir, file_bytes) = (self.options.dir.clone(), self.options.file_bytes);
-        let (shared, base) = (self.shared.clone(), self.commit.file().base);
+
+        let dir = self.options.dir.clone();
+        let file_bytes = self.options.file_bytes;
+        let shared = self.shared.clone();
+        let base = self.commit.file().base;
         self.prepare_file(move || {
             // The new file must be ready before the current one is full.
             let used = || shared.delivered.load(Ordering::Acquire).saturating_sub(base.0);
-            let pressure = || match shared.awaits_file.load(Ordering::Relaxed) {
-                true => Pressure::FULL,
-                false => Pressure(2.0 * used() as f64 / file_bytes as f64),
+            let pressure = || {
+                if shared.awaits_file.load(Ordering::Relaxed) {
+                    Pressure::FULL
+                } else {
+                    Pressure(2.0 * used() as f64 / file_bytes as f64)
+                }
             };
             files::create_zeroed(&dir, &files::file_name(slot), file_bytes, &shared.pacer, &pressure)?;
             shared.pool().add_free(slot);
@@ -461,6 +478,7 @@ impl Committer {
                 run.client.durable(logged);
             }
             self.shared.delivered.store(group.end.0, Ordering::Release);
+
             self.shared.pacer.flushed(group.flush_us);
             self.observer.group(&GroupStats {
                 end: group.end,

@@ -179,8 +179,8 @@ impl GroupFile {
     }
 }
 
-/// In `fdatasync` mode, the flush is sent only after the complete write: with linked requests, the flush could happen before the rest
-/// of a short write.
+/// In `fdatasync` mode, the flush is sent only after the complete write: with linked requests, the flush could happen
+/// before the rest of a short write.
 async fn write_on_ring(
     file: &tokio_uring::fs::File,
     flush: FlushMode,

@@ -105,7 +105,8 @@ pub fn extend(path: &Path, file_bytes: u64, pacer: &Pacer) -> io::Result<()> {
     result
 }
 
-/// Appends zeros up to `to`, which must be whole blocks. They bypass the page cache, where they would cost time and displace records.
+/// Appends zeros up to `to`, which must be whole blocks. They bypass the page cache, where they would cost time and
+/// displace records.
 fn fill_with_zeros(path: &Path, to: u64, pacer: &Pacer, pressure: &dyn Fn() -> Pressure) -> io::Result<()> {
     let file = open_for_groups(path, FlushMode::Fdatasync)?;
     let zeros = AlignedBuf::zeroed(ZEROS_BYTES.min(to) as usize);

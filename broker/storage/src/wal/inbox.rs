@@ -36,8 +36,8 @@ impl WakeFor {
     fn count(&mut self, entry: &Entry) -> bool {
         match self {
             WakeFor::Enough { profile, entries, bytes } if *profile == entry.profile => {
-                (*entries, *bytes) =
-                    (entries.saturating_sub(1), bytes.saturating_sub(entry.body.len() as u64));
+                *entries = entries.saturating_sub(1);
+                *bytes = bytes.saturating_sub(entry.body.len() as u64);
                 *entries == 0 || *bytes == 0
             }
             _ => true,

@@ -1,4 +1,5 @@
-//! Reads the files of a log for its recovery. They bypass the page cache, so the kernel does not read ahead; a second thread does.
+//! Reads the files of a log for its recovery. They bypass the page cache, so the kernel does not read ahead; a second
+//! thread does.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -118,8 +119,8 @@ impl ReadAhead {
             let read_ahead = self.next.take().and_then(|thread| thread.join().ok()).filter(is_wanted);
             let part = read_ahead.unwrap_or_else(|| Part::read(file, start, spare.take()));
             if start + PART_BYTES < file.len {
-                let (file, thread) =
-                    (file.clone(), std::thread::Builder::new().name("wal-read-ahead".into()));
+                let file = file.clone();
+                let thread = std::thread::Builder::new().name("wal-read-ahead".into());
                 // Without a thread, that part is read when it is needed.
                 self.next = thread.spawn(move || Part::read(&file, start + PART_BYTES, spare)).ok();
             }

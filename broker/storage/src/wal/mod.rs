@@ -88,8 +88,8 @@ pub trait WalObserver: Send + Sync {
     /// All files are full. Nothing can be written until a checkpoint releases one.
     fn pool_is_full(&self);
 
-    /// Whether the owner has to write to the log before it can release a file. A full log then gets more than `max_files`, or both
-    /// would wait for ever.
+    /// Whether the owner has to write to the log before it can release a file. A full log then gets more than
+    /// `max_files`, or both would wait for ever.
     fn writes_to_release(&self) -> bool {
         false
     }
@@ -187,28 +187,8 @@ fn read_files(
 impl Recovering {
     /// Begins a new generation after the recovered data, and starts the thread.
     pub fn start(self, observer: Arc<dyn WalObserver>) -> Result<Wal, WalError> {
-        let Recovering { options, checkpoint, recovered, damaged } = self;
-        let mut pool = Pool::new(options.max_files);
-        pool.set_previous(recovered.previous);
-        let lengths = at(&options.dir, files::list(&options.dir))?;
-        let length_of = |slot| lengths.iter().find(|(s, _)| *s == slot).map(|(_, len)| *len);
-        for file in &recovered.files {
-            pool.seen_generation(file.generation);
-            if file.end > file.base || length_of(file.slot) == Some(options.file_bytes) {
-                pool.add_found(file.slot, file.generation, file.base, file.end);
-            } else {
-                at(&options.dir, std::fs::remove_file(files::path_of(&options.dir, file.slot)))?;
-            }
-        }
-        for slot in damaged {
-            pool.mark_damaged(slot);
-        }
-        // Files that the previous run had released but not reused are still free.
-        pool.recycle(checkpoint);
-        for slot in &recovered.blank {
-            // Files with an unreadable header may contain anything. They are created again when needed.
-            at(&options.dir, std::fs::remove_file(files::path_of(&options.dir, *slot)))?;
-        }
+        let pool = self.pool_of_found_files()?;
+        let Recovering { options, recovered, .. } = self;
         let shared = Arc::new(Shared {
             pool: Mutex::new(pool),
             delivered: AtomicU64::new(recovered.end.0),
@@ -219,10 +199,12 @@ impl Recovering {
             awaits_file: AtomicBool::new(false),
             open_for_reading: Mutex::default(),
         });
+
         let inbox = Arc::new(Inbox::default());
         let dir = options.dir.clone();
         let file_bytes = options.file_bytes;
         let thread = committer::start(options, recovered.end, shared.clone(), inbox.clone(), observer)?;
+
         // The limit may have been lowered. Surplus files can go only now that a newer header records where the log continues.
         let surplus = shared.pool().remove_surplus();
         for path in surplus.into_iter().map(|slot| files::path_of(&dir, slot)) {
@@ -230,9 +212,42 @@ impl Recovering {
                 tracing::warn!(file = %path.display(), "cannot remove a WAL file beyond chronik.wal.size.bytes: {e}");
             }
         }
+
         let wal = Wal { dir, file_bytes, shared, inbox, thread: Mutex::new(Some(thread)) };
         wal.remove_damaged_files();
         Ok(wal)
+    }
+
+    /// Takes stock of the log's files, and removes those that cannot be reused.
+    fn pool_of_found_files(&self) -> Result<Pool, WalError> {
+        let Recovering { options, checkpoint, recovered, damaged } = self;
+        let remove = |slot| at(&options.dir, std::fs::remove_file(files::path_of(&options.dir, slot)));
+        let mut pool = Pool::new(options.max_files);
+        pool.set_previous(recovered.previous);
+
+        let lengths = at(&options.dir, files::list(&options.dir))?;
+        let length_of = |slot| lengths.iter().find(|(listed, _)| *listed == slot).map(|(_, len)| *len);
+        for file in &recovered.files {
+            pool.seen_generation(file.generation);
+            // An empty file is of use only if it has the configured size.
+            if file.end > file.base || length_of(file.slot) == Some(options.file_bytes) {
+                pool.add_found(file.slot, file.generation, file.base, file.end);
+            } else {
+                remove(file.slot)?;
+            }
+        }
+
+        for slot in damaged {
+            pool.mark_damaged(*slot);
+        }
+        // Files that the previous run had released but not reused are still free.
+        pool.recycle(*checkpoint);
+
+        // Files with an unreadable header may contain anything. They are created again when needed.
+        for slot in &recovered.blank {
+            remove(*slot)?;
+        }
+        Ok(pool)
     }
 }
 

@@ -97,7 +97,8 @@ impl ModeChooser {
             }
         }
         if let Some(gain) = self.tuner.wrote(bytes, is_contended, now_us) {
-            let (mode, previous) = (self.tuner.way(), self.chosen.load().mode);
+            let mode = self.tuner.way();
+            let previous = self.chosen.load().mode;
             let reason = format!("measured under load: {gain:.2} times as fast as {previous}");
             tracing::info!("the write-ahead log changes to {mode} ({reason})");
             self.chosen.store(Arc::new(ChosenMode { mode, reason }));

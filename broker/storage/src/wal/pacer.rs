@@ -20,8 +20,8 @@ pub struct Pacer {
     flush_us: AtomicU64,
     /// When the log counts as idle, in microseconds after `origin`.
     idle_at_us: AtomicU64,
-    /// When the pauses for all pieces so far are over. Threads share it instead of taking turns with a lock, so that one whose disk
-    /// hangs, or which has a low priority, holds up no other.
+    /// When the pauses for all pieces so far are over. Threads share it instead of taking turns with a lock, so that
+    /// one whose disk hangs, or which has a low priority, holds up no other.
     rested_at: Mutex<Instant>,
     log_ns_per_mib: AtomicU64,
 }

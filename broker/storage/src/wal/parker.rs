@@ -1,4 +1,5 @@
-//! Lets the WAL thread sleep outside of its runtime while no write is in flight. That takes one system call instead of three or four.
+//! Lets the WAL thread sleep outside of its runtime while no write is in flight. That takes one system call instead of
+//! three or four.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;

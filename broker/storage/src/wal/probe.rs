@@ -68,8 +68,8 @@ async fn write_one(file: &GroupFile, flush: FlushMode, blocks: usize, n: usize) 
     Ok(started.elapsed().as_micros() as u64)
 }
 
-/// Measures both flush modes with the given engine, in turns, so that other work on the disk delays both alike. Takes a few tens of
-/// milliseconds.
+/// Measures both flush modes with the given engine, in turns, so that other work on the disk delays both alike. Takes a
+/// few tens of milliseconds.
 pub fn flush_times(dir: &Path, engine: Engine) -> io::Result<FlushTimes> {
     let modes = [FlushMode::Dsync, FlushMode::Fdatasync];
     let files = [scratch(dir, modes[0], SCRATCH_BYTES)?, scratch(dir, modes[1], SCRATCH_BYTES)?];
@@ -93,6 +93,7 @@ pub fn depth_rates(dir: &Path, engine: Engine, flush: FlushMode) -> io::Result<V
         let mut rates = Vec::new();
         for in_flight in DEPTHS {
             let file = Rc::new(GroupFile::new(engine, in_flight, file.try_clone()?));
+
             let started = Instant::now();
             let mut running = tokio::task::JoinSet::new();
             let mut written = 0;
@@ -100,13 +101,15 @@ pub fn depth_rates(dir: &Path, engine: Engine, flush: FlushMode) -> io::Result<V
                 if running.len() >= in_flight {
                     running.join_next().await.transpose().map_err(io::Error::other)?.transpose()?;
                 }
-                let (file, n) = (file.clone(), written);
+                let file = file.clone();
+                let n = written;
                 running.spawn_local(async move { write_one(&file, flush, GROUP_BLOCKS, n).await });
                 written += 1;
             }
             while let Some(done) = running.join_next().await {
                 done.map_err(io::Error::other)??;
             }
+
             let per_second = written as f64 / started.elapsed().as_secs_f64();
             rates.push(DepthRate { in_flight, groups_per_second: per_second as u64 });
         }

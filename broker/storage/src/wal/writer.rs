@@ -19,8 +19,8 @@ use super::{WriteMode, files};
 /// The file that groups are written to.
 pub struct OpenFile {
     pub mode: WriteMode,
-    /// The file is opened once for each group in flight. Linux reports a failed write-back only once to each open file, so a flush
-    /// that shared one could miss the error of its own group.
+    /// The file is opened once for each group in flight. Linux reports a failed write-back only once to each open file,
+    /// so a flush that shared one could miss the error of its own group.
     handles: Vec<Rc<GroupFile>>,
     blocks_for_lone_producer: bool,
 }
@@ -88,7 +88,9 @@ impl GroupWriter {
     /// Begins to write a group, and returns its bytes. A blocking write waits for [`GroupWriter::poll_finished`].
     pub fn send(&mut self, group: Submission<AlignedBuf>, sent_at: Instant) -> Bytes {
         let Submission { sequence, file_offset, buf, has_lone_producer, .. } = group;
-        let (file, flush, bytes) = (self.file.unused_handle(), self.file.mode.flush, buf.into_bytes());
+        let file = self.file.unused_handle();
+        let flush = self.file.mode.flush;
+        let bytes = buf.into_bytes();
         let blocks = matches!(*file, GroupFile::Blocking(_))
             || self.file.blocks_for_lone_producer && has_lone_producer;
         self.has_unsubmitted |= !blocks && matches!(*file, GroupFile::IoUring(_));

@@ -10,7 +10,8 @@ use crate::partition::disk::profiles::ProfileEntry;
 /// How often a waiting producer checks whether it still has to wait for a replica.
 const PAUSE_STEP: Duration = Duration::from_millis(100);
 
-/// Reserved room in the queues. It is released when this is dropped, or, after [`Reservation::submitted`], when the batch is durable.
+/// Reserved room in the queues. It is released when this is dropped, or, after [`Reservation::submitted`], when the
+/// batch is durable.
 pub(crate) struct Reservation {
     disk: Arc<Disk>,
     profile: usize,

@@ -23,14 +23,6 @@ use super::waiting::Confirmation;
 use super::{Accepted, Acknowledge, Partition, Refused, State, check_open};
 use crate::wal::Entry;
 
-/// The free disk space that an append requires.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum RequiredSpace {
-    /// `chronik.disk.reserve.bytes`
-    Reserve,
-    None,
-}
-
 /// Appends batches to a partition, and finds room for them in the queues of the write-ahead log.
 #[derive(Clone, Copy)]
 pub struct Appender<'a> {
@@ -48,7 +40,8 @@ impl Appender<'_> {
         until: Option<Until>,
         now_ms: i64,
     ) -> Result<Accepted, Refused> {
-        self.append_checked(batch, body, profile, until, now_ms, RequiredSpace::Reserve)
+        self.check_space_for(body.len() as u64)?;
+        self.assign_and_submit(batch, body, profile, until, now_ms)
     }
 
     /// Appends a batch that the broker itself writes to an internal topic. It may use the reserved disk space, and is
@@ -64,15 +57,16 @@ impl Appender<'_> {
         if !batch.header.is_control() && self.partition.disk.is_exhausted() {
             return Err(Refused::Storage(free_space::EXHAUSTED.to_string()));
         }
+
         let profile = self.partition.settings().profile.clone();
         let reservation =
             self.force_reserve(&profile, u64::from(batch.record_count.unsigned_abs()), body.len() as u64);
         let until = Some(Until::Committed);
-        let accepted =
-            self.append_checked(&batch, body, profile.index, until, now_ms, RequiredSpace::None)?;
+        let accepted = self.assign_and_submit(&batch, body, profile.index, until, now_ms)?;
         if accepted.queued {
             reservation.submitted();
         }
+
         match accepted.acknowledge {
             Acknowledge::When(committed) => Ok(committed),
             Acknowledge::Now => {
@@ -95,38 +89,28 @@ impl Appender<'_> {
         Ok(())
     }
 
-    fn append_checked(
+    /// Gives a batch its offsets, and submits it. A retry gets those of its original, and waits for that one instead.
+    fn assign_and_submit(
         self,
         batch: &BatchSummary,
         body: Bytes,
         profile: usize,
         mut until: Option<Until>,
         now_ms: i64,
-        required_space: RequiredSpace,
     ) -> Result<Accepted, Refused> {
-        if required_space == RequiredSpace::Reserve {
-            self.check_space_for(body.len() as u64)?;
-        }
         let mut body = stamped(batch, body)?;
         // With early acknowledgements, followers get the batch before the write-ahead log has made its copy.
         let ahead = self.partition.gate.acknowledges_early().then(|| BytesMut::from(&body[..]));
+
         let mut state = self.partition.state();
         check_writable(&state)?;
         let log_start = state.log.first_offset();
-        let wait_for = |state: &mut State, last_offset, until: Option<Until>| {
-            let Some(until) = until.filter(|until| !state.has_reached(last_offset, *until)) else {
-                return Acknowledge::Now;
-            };
-            let for_others = until != Until::Durable && state.log.has_other_replicas();
-            let (waiter, waiting) = Confirmation::begin(for_others);
-            state.wait(last_offset, until, waiter);
-            Acknowledge::When(waiting)
-        };
+
         match state.append(batch, now_ms)? {
             Appended::Duplicate { base_offset, last_offset, append_time_ms, crc } => {
                 plant!(DuplicatesNotCommitted => until = Some(Until::Durable));
                 plant!(AnswerDuplicatesEarly => until = None);
-                let acknowledge = wait_for(&mut state, last_offset, until);
+                let acknowledge = acknowledge_when(&mut state, last_offset, until);
                 Ok(Accepted {
                     base_offset,
                     append_time_ms,
@@ -137,7 +121,8 @@ impl Appender<'_> {
                 })
             }
             Appended::New { base_offset, last_offset, leader_epoch, append_time_ms } => {
-                let acknowledge = wait_for(&mut state, last_offset, until);
+                let acknowledge = acknowledge_when(&mut state, last_offset, until);
+
                 let is_sent_ahead = ahead.is_some();
                 if let Some(mut copy) = ahead
                     && patch_base(&mut copy, base_offset, leader_epoch).is_ok()
@@ -145,6 +130,7 @@ impl Appender<'_> {
                     body = copy.freeze();
                     state.log.send_ahead(base_offset, body.clone());
                 }
+
                 // Submit while the lock is held, so that entries are in the order of their offsets.
                 self.partition.disk.wal.submit(Entry {
                     kind: EntryKind::Append,
@@ -159,6 +145,7 @@ impl Appender<'_> {
                     client: self.partition.arc(),
                 });
                 drop(state);
+
                 if is_sent_ahead {
                     self.partition.replication().notify_subscribers();
                 }
@@ -200,6 +187,18 @@ impl Appender<'_> {
     pub(crate) fn acknowledges_early(self) -> bool {
         self.partition.gate.acknowledges_early()
     }
+}
+
+/// Registers a wait for the record at `last_offset` to reach the stage `until`, unless there is nothing to wait for.
+fn acknowledge_when(state: &mut State, last_offset: Offset, until: Option<Until>) -> Acknowledge {
+    let Some(until) = until.filter(|until| !state.has_reached(last_offset, *until)) else {
+        return Acknowledge::Now;
+    };
+
+    let for_others = until != Until::Durable && state.log.has_other_replicas();
+    let (waiter, confirmation) = Confirmation::begin(for_others);
+    state.wait(last_offset, until, waiter);
+    Acknowledge::When(confirmation)
 }
 
 pub(super) fn check_writable(state: &State) -> Result<(), Refused> {

@@ -1,8 +1,9 @@
 //! Tells a retry from the batch of another producer with the same id (ADR 0014).
 //!
-//! A producer that has moved here from a link's source may have an id that this cluster gave out before its first link. So a duplicate
-//! is acknowledged only if it has the checksum of its original, or else the same records. If too little is left of the original to
-//! tell, the producer gets an error that it does not retry: acknowledging could lose the batch, and storing it could duplicate it.
+//! A producer that has moved here from a link's source may have an id that this cluster gave out before its first link.
+//! So a duplicate is acknowledged only if it has the checksum of its original, or else the same records. If too little
+//! is left of the original to tell, the producer gets an error that it does not retry: acknowledging could lose the
+//! batch, and storing it could duplicate it.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
@@ -22,22 +23,40 @@ use crate::partition::{Accepted, ReadError, Refused};
 /// The time limit for reading the original batch, which may be in the tier. The producer's connection waits meanwhile.
 const READ_LIMIT: Duration = Duration::from_secs(1);
 
-/// For each record, a hash of its place in the batch, its key, value and headers. Some clients give a retry new timestamps. Blocks.
+/// How a batch compares with the one that it seems to repeat.
+enum Compared {
+    Same,
+    Different,
+    /// Some of the original's records are gone, and the remaining ones match.
+    Unknown,
+}
+
+/// For each record, a hash of its place in the batch, its key, value and headers. Some clients give a retry new
+/// timestamps. Blocks.
 fn record_hashes(header: &BatchHeader, batch: &Bytes) -> io::Result<Vec<u64>> {
     let hasher = BuildHasherDefault::<DefaultHasher>::new();
     with_records(batch, |records| {
-        let records = records.map_while(Result::ok);
-        records
-            .map(|it| {
-                hasher.hash_one((
-                    it.offset.wrapping_sub(header.base_offset),
-                    it.key,
-                    it.value,
-                    Vec::from_iter(it.headers),
-                ))
-            })
-            .collect()
+        let mut hashes = Vec::new();
+        for record in records.map_while(Result::ok) {
+            let place = record.offset.wrapping_sub(header.base_offset);
+            let headers: Vec<_> = record.headers.collect();
+            hashes.push(hasher.hash_one((place, record.key, record.value, headers)));
+        }
+        hashes
     })
+}
+
+/// Compares the hashes of the records that were `sent` with those that compaction has `left` of the original.
+fn compare(sent: &[u64], left: &[u64]) -> Compared {
+    let mut rest = sent.iter();
+    let is_subsequence = left.iter().all(|left| rest.any(|hash| hash == left));
+    if !is_subsequence {
+        Compared::Different
+    } else if left.len() == sent.len() {
+        Compared::Same
+    } else {
+        Compared::Unknown
+    }
 }
 
 /// The checksum that a batch gets if the broker changes its timestamp to that of the original.
@@ -74,15 +93,18 @@ impl Appender<'_> {
         if duplicate.original_crc.is_some_and(is_exact) {
             return Ok(duplicate);
         }
+
+        // The original can be read only when it is durable.
         let end = duplicate.base_offset + i64::from(batch.record_count);
         if let Some(durable) = self.until_durable(end)? {
             durable.await.map_err(|_| AppendError::NotLeader)?;
         }
+
         let id = batch.header.producer_id;
-        match self.has_same_records(batch.header, body, duplicate.base_offset, end).await {
-            Ok(Some(true)) => Ok(duplicate),
-            Ok(Some(false)) => Err(AppendError::from(ProducerError::SharedId { id }).into()),
-            Ok(None) => Err(AppendError::from(ProducerError::UnverifiedRetry { id }).into()),
+        match self.compare_with_original(batch.header, body, duplicate.base_offset, end).await {
+            Ok(Compared::Same) => Ok(duplicate),
+            Ok(Compared::Different) => Err(AppendError::from(ProducerError::SharedId { id }).into()),
+            Ok(Compared::Unknown) => Err(AppendError::from(ProducerError::UnverifiedRetry { id }).into()),
             Err(e) => Err(Refused::Storage(format!("cannot compare a retried batch with its original: {e}"))),
         }
     }
@@ -99,35 +121,36 @@ impl Appender<'_> {
         }))
     }
 
-    /// Whether `body` has the records of the original batch. `None` if some of them are gone, and the remaining ones match.
-    async fn has_same_records(
+    /// Reads the original batch, which has the offsets from `base` to `end`, and compares its records with those in `body`.
+    async fn compare_with_original(
         self,
         header: BatchHeader,
         body: Bytes,
         base: Offset,
         end: Offset,
-    ) -> Result<Option<bool>, ReadError> {
+    ) -> Result<Compared, ReadError> {
         // From its last offset, since the log may start within it.
-        let read = tokio::time::timeout(
-            READ_LIMIT,
-            self.partition.tiered_reader().read_for_client(end - 1, end, 1, true, Isolation::ReadUncommitted),
-        );
-        let stored = match read.await.unwrap_or(Err(ReadError::TierUnavailable)) {
-            Err(ReadError::OutOfRange { .. }) => return Ok(None),
-            read => read?.pieces.into_iter().next().unwrap_or_default(),
+        let read =
+            self.partition.tiered_reader().read_for_client(end - 1, end, 1, true, Isolation::ReadUncommitted);
+        let stored =
+            match tokio::time::timeout(READ_LIMIT, read).await.unwrap_or(Err(ReadError::TierUnavailable)) {
+                Err(ReadError::OutOfRange { .. }) => return Ok(Compared::Unknown),
+                read => read?.pieces.into_iter().next().unwrap_or_default(),
+            };
+
+        // Compaction may have removed the batch, or all its records.
+        let is_original = |found: &BatchHeader| {
+            found.base_offset == base
+                && found.producer_id == header.producer_id
+                && found.base_sequence == header.base_sequence
+                && found.record_count > 0
         };
-        let is_original = |it: &BatchHeader| {
-            (it.base_offset, it.producer_id, it.base_sequence)
-                == (base, header.producer_id, header.base_sequence)
-                && it.record_count > 0
+        let Some(original) = BatchHeader::parse(&stored).ok().filter(is_original) else {
+            return Ok(Compared::Unknown);
         };
-        let Some(original) = BatchHeader::parse(&stored).ok().filter(is_original) else { return Ok(None) };
-        let compare = move || {
-            let (sent, left) = (record_hashes(&header, &body)?, record_hashes(&original, &stored)?);
-            let mut rest = sent.iter();
-            let is_subset = left.iter().all(|left| rest.any(|hash| hash == left));
-            Ok((!is_subset || left.len() == sent.len()).then_some(is_subset))
-        };
+
+        let compare =
+            move || Ok(compare(&record_hashes(&header, &body)?, &record_hashes(&original, &stored)?));
         self.partition.disk.readers.run(compare).await
     }
 }

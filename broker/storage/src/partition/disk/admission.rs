@@ -71,7 +71,8 @@ pub struct Admission {
     usage: Usage,
     /// The oldest first.
     waiters: Mutex<VecDeque<Waiter>>,
-    /// A waiter sets this before it reads the usage, and a thread that lowers the usage reads it afterwards. So no wake-up is lost.
+    /// A waiter sets this before it reads the usage, and a thread that lowers the usage reads it afterwards. So no
+    /// wake-up is lost.
     has_waiters: AtomicBool,
 }
 
@@ -140,7 +141,9 @@ impl Admission {
 
     /// Reserves room for the waiters that fit, and wakes only those.
     fn admit_waiters(&self) {
-        let (usage, mut waiters, mut at) = (&self.usage, self.waiters(), 0);
+        let usage = &self.usage;
+        let mut waiters = self.waiters();
+        let mut at = 0;
         self.has_waiters.store(true, SeqCst);
         while let Some(&Waiter { records, bytes, .. }) = waiters.get(at)
             && usage.fits(usage.held(), 1, 1)

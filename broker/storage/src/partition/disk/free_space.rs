@@ -20,7 +20,8 @@ const CHECK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 /// Followers that write from the reserve leave this much of it free, or half of it if that is less.
 const LAST_BYTES: u64 = 64 << 20;
 
-/// Uploaded segments are evicted to keep this part of the data disk free beyond the reserve, but at most so many times the reserve.
+/// Uploaded segments are evicted to keep this part of the data disk free beyond the reserve, but at most so many times
+/// the reserve.
 const HEADROOM_PART: u64 = 10;
 const HEADROOM_RESERVES_MAX: u64 = 16;
 
@@ -77,7 +78,8 @@ impl FreeSpace {
         }
     }
 
-    /// Whether a file of this size would leave some room. Unlike a producer's refusal, `false` does not mean that the disk is full.
+    /// Whether a file of this size would leave some room. Unlike a producer's refusal, `false` does not mean that the
+    /// disk is full.
     pub fn has_room_for(&self, bytes: u64) -> bool {
         self.check_after(CHECK_AGAIN_AFTER);
         u64::try_from(self.available_bytes.load(Ordering::Relaxed))
@@ -149,35 +151,45 @@ impl FreeSpace {
         }
     }
 
+    /// Asks the file systems, and updates all estimates.
     fn check(&self) {
-        let [(data, size), (wal, _)] = [&self.data_dir, &self.wal_dir]
-            .map(|dir| Capacity::known(dir).map_or((u64::MAX, 0), |disk| (disk.free_bytes, disk.size_bytes)));
+        let data = Capacity::known(&self.data_dir);
+        let data_free = data.as_ref().map_or(u64::MAX, |disk| disk.free_bytes);
+        let data_size = data.map_or(0, |disk| disk.size_bytes);
+        let wal_free = Capacity::known(&self.wal_dir).map_or(u64::MAX, |disk| disk.free_bytes);
         let wal_only = self.wal_only_bytes.load(Ordering::Relaxed);
-        let headroom = (size / HEADROOM_PART).min(self.reserve_bytes.saturating_mul(HEADROOM_RESERVES_MAX));
+
+        // The headroom must also be enough for a batch that was refused.
+        let headroom =
+            (data_size / HEADROOM_PART).min(self.reserve_bytes.saturating_mul(HEADROOM_RESERVES_MAX));
         let headroom = headroom.max(self.refused_bytes.load(Ordering::Relaxed).unsigned_abs());
         let wanted = self.reserve_bytes.saturating_add(headroom).saturating_add(wal_only);
-        self.missing_headroom.store(wanted.saturating_sub(data), Ordering::Relaxed);
-        self.lacks_space_for_segments.store(data < wal_only, Ordering::Relaxed);
+        self.missing_headroom.store(wanted.saturating_sub(data_free), Ordering::Relaxed);
+        self.lacks_space_for_segments.store(data_free < wal_only, Ordering::Relaxed);
+
+        // Records need space on both disks, so the fuller one counts.
         let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
-        let left = signed(data).saturating_sub(signed(wal_only)).min(signed(wal));
+        let left = signed(data_free).saturating_sub(signed(wal_only)).min(signed(wal_free));
         let available_bytes = left.saturating_sub(signed(self.reserve_bytes));
         self.available_bytes.store(available_bytes, Ordering::Relaxed);
+
         // A little room is of no use to producers whose batches need more.
         let full = available_bytes <= 0 || available_bytes < self.refused_bytes.load(Ordering::Relaxed);
         if !full {
             self.refused_bytes.store(0, Ordering::Relaxed);
         }
+
         let was_full = self.full.swap(full, Ordering::Relaxed);
         if full && !was_full {
             tracing::error!(
-                free_bytes = data.min(wal),
+                free_bytes = data_free.min(wal_free),
                 uncopied_bytes = wal_only,
                 reserve_bytes = self.reserve_bytes,
                 "the disk is full: produce requests are rejected until there is enough free space"
             );
         } else if !full && was_full {
             tracing::info!(
-                free_bytes = data.min(wal),
+                free_bytes = data_free.min(wal_free),
                 "there is enough disk space again: produce requests are accepted"
             );
         }

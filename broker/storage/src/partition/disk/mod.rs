@@ -117,8 +117,8 @@ impl Disk {
         self.space.update_wal_only_bytes(before, after);
     }
 
-    /// Whether the rest of the write-ahead log is kept for deletions and markers. Its files are not reused before there is space for
-    /// segments, and if it were full, no deletion could be logged to make that space.
+    /// Whether the rest of the write-ahead log is kept for deletions and markers. Its files are not reused before there
+    /// is space for segments, and if it were full, no deletion could be logged to make that space.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.space.lacks_space_for_segments() && self.wal.is_in_last_quarter()
     }

@@ -1,8 +1,8 @@
 //! Frees the space of obsolete segments in pieces. A file system that frees a gigabyte at once can delay the write-ahead log's
 //! flushes by 100 ms, above all if it is mounted with `discard`.
 //!
-//! A large file is first moved to the directory `trash`, so that its name is free at once. Files that a crash or a stop leaves there are
-//! removed after the next start.
+//! A large file is first moved to the directory `trash`, so that its name is free at once. Files that a crash or a stop
+//! leaves there are removed after the next start.
 
 use std::fs::{self, File};
 use std::io;
@@ -54,7 +54,8 @@ impl Trash {
     }
 }
 
-/// Removes the files that the last run has left in the trash. To be called before the write-ahead log is opened, which may need the space.
+/// Removes the files that the last run has left in the trash. To be called before the write-ahead log is opened, which
+/// may need the space.
 pub fn clear(data_dir: &Path) {
     let dir = data_dir.join(DIR);
     if let Err(e) = unless_missing(fs::remove_dir_all(&dir)) {
@@ -93,7 +94,8 @@ impl Disk {
 
     /// Continues after a file that cannot be removed, and returns the first error.
     fn empty_trash(&self) -> io::Result<()> {
-        let (began, mut result) = (Instant::now(), Ok(()));
+        let began = Instant::now();
+        let mut result = Ok(());
         while self.trash.may_have_files.swap(false, Ordering::SeqCst) {
             let files = match fs::read_dir(&self.trash.dir) {
                 Ok(files) => files,

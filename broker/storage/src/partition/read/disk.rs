@@ -108,7 +108,8 @@ impl<'a> DiskRead<'a> {
 
     /// If the error means new damage, the scrub verifies the segment next.
     fn segment_failed(&self, e: io::Error) -> ReadError {
-        let (partition, from) = (self.partition, self.wanted.from);
+        let partition = self.partition;
+        let from = self.wanted.from;
         let why = if e.kind() == io::ErrorKind::NotFound {
             format!("{}: the segment file for offset {from} is missing", partition.name())
         } else if segments::is_damage(&e) && !KnownDamage::is(&e) {
@@ -150,7 +151,8 @@ impl<'a> DiskRead<'a> {
     }
 
     fn read_run(&mut self, span: WalSpan, to: Offset) -> io::Result<Step> {
-        let (wanted, bookmarks) = (Selection { to, ..self.wanted }, &self.partition.wal_bookmarks);
+        let wanted = Selection { to, ..self.wanted };
+        let bookmarks = &self.partition.wal_bookmarks;
         let run = span.position.0..span.position.0 + u64::from(span.len);
         let at = bookmarks.take(wanted.from).filter(|at| run.contains(at)).unwrap_or(run.start);
         let cursor = Cursor { at, next: 0, end: run.end, end_offset: Offset::MAX, is_dense: false };
@@ -192,7 +194,8 @@ impl<'a> DiskRead<'a> {
         if offset <= self.wanted.from || offset >= self.wanted.to {
             return Step::Done(Rest::Nothing);
         }
-        (self.wanted.from, self.attempts) = (offset, 1);
+        self.wanted.from = offset;
+        self.attempts = 1;
         Step::Continue
     }
 }

@@ -39,7 +39,11 @@ enum Source {
 
 fn plan(state: &State, wanted: Selection, check: Check) -> Result<Source, ReadError> {
     check(state)?;
-    let (Selection { from, to, max_bytes, min_one }, log) = (wanted, &state.log);
+    let Selection { from, to, max_bytes, min_one } = wanted;
+    let log = &state.log;
+
+    // The log reads up to one of its own ends: take the first that covers `to`.
+
     let (limit, up_to) = match (log.last_stable_offset(), log.high_watermark()) {
         (stable, _) if to <= stable => (stable, ReadUpTo::LastStableOffset),
         (_, committed) if to <= committed => (committed, ReadUpTo::HighWatermark),
@@ -69,6 +73,7 @@ fn plan(state: &State, wanted: Selection, check: Check) -> Result<Source, ReadEr
         }
     }
 
+    // A Fetch has to know whether more records follow, to decide whether it waits.
     let end = read.end().unwrap_or(from);
     if end < to.min(limit) {
         read.rest = match log.read(&ReadRequest { from: end, max_bytes: 0, at_least_one: true, up_to }) {

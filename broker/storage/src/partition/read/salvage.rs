@@ -18,12 +18,14 @@ type Visit<'a> = dyn FnMut(&BatchHeader, &[u8]) -> io::Result<()> + 'a;
 /// Calls `visit` with each intact batch of these offsets, which must be flushed. Returns whether any was damaged. Blocks, on a
 /// thread of the runtime.
 pub fn salvage(partition: &Partition, offsets: Range<Offset>, visit: &mut Visit<'_>) -> io::Result<bool> {
-    let (Range { start: mut next, end }, mut is_damaged) = (offsets, false);
+    let Range { start: mut next, end } = offsets;
+    let mut is_damaged = false;
     loop {
         next = next.max(partition.log_start());
         if next >= end {
             return Ok(is_damaged);
         }
+
         match Handle::current().block_on(partition.reader().read_even_if_fenced(next, end, READ_BYTES)) {
             // Without a batch, compaction has removed the rest.
             Ok(read) => next = visit_all(&read.pieces.concat(), visit)?.unwrap_or(end),
@@ -37,10 +39,13 @@ pub fn salvage(partition: &Partition, offsets: Range<Offset>, visit: &mut Visit<
                 let mut visit_wanted = |header: &BatchHeader, batch: &[u8]| {
                     if wanted.contains(&header.last_offset()) { visit(header, batch) } else { Ok(()) }
                 };
+
+                // Go through the whole segment or run, past the checks that have stopped the read.
                 let segment_end = partition.state().log.segment_end();
-                next = match next < segment_end {
-                    true => salvage_segment(partition, next, &mut visit_wanted)?,
-                    false => salvage_run(partition, next, &mut visit_wanted)?,
+                next = if next < segment_end {
+                    salvage_segment(partition, next, &mut visit_wanted)?
+                } else {
+                    salvage_run(partition, next, &mut visit_wanted)?
                 };
                 is_damaged = true;
             }
@@ -59,9 +64,10 @@ fn salvage_segment(partition: &Partition, offset: Offset, visit: &mut Visit<'_>)
     };
     verify_file(&path, &Extent::of(&state), &mut |header, batch| visit(header, batch))?;
     let is_same = |now: &SegmentState| (now.base_offset, now.revision) == (state.base_offset, state.revision);
-    match partition.on_disk().segments.states().iter().any(is_same) {
-        true => Ok(state.end_offset),
-        false => Err(io::Error::other("a segment was replaced while it was read")),
+    if partition.on_disk().segments.states().iter().any(is_same) {
+        Ok(state.end_offset)
+    } else {
+        Err(io::Error::other("a segment was replaced while it was read"))
     }
 }
 

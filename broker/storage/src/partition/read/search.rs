@@ -97,9 +97,11 @@ impl TimeSearch<'_> {
         to: Offset,
     ) -> Result<Option<FoundOffset>, ReadError> {
         check_readable(&self.partition.state())?;
+
         while from < to {
             let plan = self.partition.state().log.offset_for_timestamp(timestamp, from);
-            let (this, readers) = (self.partition.arc(), &self.partition.disk.readers);
+            let this = self.partition.arc();
+            let readers = &self.partition.disk.readers;
             let searched = match plan {
                 TimestampPlan::Found(found) if found.offset < to => {
                     self.search_batch(found, timestamp, to).await
@@ -116,6 +118,7 @@ impl TimeSearch<'_> {
                         .await?
                 }
             };
+
             from = match searched {
                 Ok(Searched::Found(found)) => return Ok(Some(found).filter(|found| found.offset < to)),
                 Ok(Searched::ContinueAt(next)) => next,

@@ -9,7 +9,8 @@ use crate::partition::{Partition, State};
 
 /// Whether the log stays as it is until there is a leader, and is complete and flushed.
 fn is_final(assignment: &Assignment, state: &State, epoch: LeaderEpoch) -> bool {
-    let (image, log) = (&assignment.image, &state.log);
+    let image = &assignment.image;
+    let log = &state.log;
     let is_whole = state.closed().is_none() && !log.is_incomplete() && !log.is_truncating();
     (image.leader, image.leader_epoch, log.epoch()) == (NO_LEADER, epoch, epoch)
         && is_whole
@@ -30,12 +31,14 @@ impl Comparison<'_> {
     /// `None` unless this broker knows that the partition has no leader in `epoch`, and its log is complete and flushed.
     pub fn log_report(self, broker_epoch: BrokerEpoch, epoch: LeaderEpoch) -> Option<LogReport> {
         let assignment = self.partition.assignment();
-        let (assignment, state) = (assignment.as_ref()?, self.partition.state());
+        let assignment = assignment.as_ref()?;
+        let state = self.partition.state();
         is_final(assignment, &state, epoch)
             .then(|| LogReport::of((assignment.queues.me, broker_epoch), &state.log))
     }
 
-    /// Advances the log start offset to that of the replicas that were compared in `epoch`. They knew the deletion to be committed.
+    /// Advances the log start offset to that of the replicas that were compared in `epoch`. They knew the deletion to
+    /// be committed.
     pub fn catch_up_on_deletion(self, epoch: LeaderEpoch, log_start: Offset) {
         let assignment = self.partition.assignment();
         let mut state = self.partition.state();

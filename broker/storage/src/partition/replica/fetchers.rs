@@ -1,5 +1,5 @@
-//! Divides the partitions between two brokers among several replica fetchers (`num.replica.fetchers`), each with a connection and a
-//! session of its own.
+//! Divides the partitions between two brokers among several replica fetchers (`num.replica.fetchers`), each with a
+//! connection and a session of its own.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};

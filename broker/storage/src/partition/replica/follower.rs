@@ -14,8 +14,8 @@ use chronik_core::wal::format::EntryKind;
 use chronik_protocol::ids::{BrokerId, Offset};
 use chronik_protocol::record_batch::{Batches, Crc};
 
-use super::set_aside::{Divergence, may_have_lost_records};
-use super::{Assignment, Role, answer, is_flushed};
+use super::set_aside::may_have_lost_records;
+use super::{Assignment, ReplicaQueues, Role, answer, is_flushed, notify};
 use crate::clock::now_ms;
 use crate::partition::disk::free_space;
 use crate::partition::{Partition, State};
@@ -38,6 +38,21 @@ pub enum AppendRefused {
     NoSpace,
     #[error(transparent)]
     Invalid(#[from] chronik_core::log::ReplicationError),
+}
+
+/// Whether an answer still has the records that the leader has sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Records {
+    AsSent,
+    /// The disk has no space for them.
+    Dropped,
+}
+
+/// What an answer has brought.
+#[derive(Default)]
+struct Received {
+    has_records: bool,
+    leader_high_watermark: Offset,
 }
 
 /// What a replica does as a follower. Each method checks itself whether it follows.
@@ -71,7 +86,8 @@ impl Following<'_> {
         state.closed().is_some() || state.log.durable_end() >= end.min(state.log.log_end())
     }
 
-    /// How many bytes a follower takes beyond its window before it has flushed them, so that its disk delays no early acknowledgement.
+    /// How many bytes a follower takes beyond its window before it has flushed them, so that its disk delays no early
+    /// acknowledgement.
     pub fn unflushed_bytes_max(self) -> usize {
         let profile = &self.partition.settings().topic.wal_profile;
         let bytes = usize::try_from(profile.max_queue_bytes).unwrap_or(usize::MAX);
@@ -100,9 +116,9 @@ impl Following<'_> {
         {
             // A later start of the log still applies, and may free the space.
             batches.clear();
-            return self.apply_answer(answer, true).and(Err(AppendRefused::NoSpace));
+            return self.apply_answer(answer, Records::Dropped).and(Err(AppendRefused::NoSpace));
         }
-        self.apply_answer(answer, false)
+        self.apply_answer(answer, Records::AsSent)
     }
 
     /// Whether a follower takes these records. If its disk is full, it tells the leader, which continues without it or refuses
@@ -114,6 +130,7 @@ impl Following<'_> {
         if self.partition.disk.space.admits(bytes) {
             return true;
         }
+
         let mut assignment = self.partition.assignment();
         let Some(Assignment {
             queues,
@@ -126,14 +143,17 @@ impl Following<'_> {
         else {
             return false;
         };
+
         let is_in_sync = image.isr.contains(&queues.me);
         if INTERNAL_TOPICS.contains(&&*self.partition.topic) {
             return is_in_sync && !self.partition.disk.is_exhausted()
                 || self.partition.disk.space.admits_from_reserve(bytes);
         }
+
         if !std::mem::replace(&mut follower.is_full, true) {
-            subscribers.iter().for_each(|leader| leader.add(self.partition.id));
+            notify(subscribers, self.partition.id);
         }
+
         let are_markers =
             || Batches::new(batches, Crc::Skip).flatten().all(|(header, _)| header.is_control());
         (is_in_sync || image.isr.len() < *min_in_sync)
@@ -148,83 +168,91 @@ impl Following<'_> {
             && !self.partition.disk.space.has_refused()
         {
             follower.is_full = false;
-            subscribers.iter().for_each(|leader| leader.add(self.partition.id));
+            notify(subscribers, self.partition.id);
         }
     }
 
-    fn apply_answer(self, answer: Answer, lacks_records: bool) -> Result<Appended, AppendRefused> {
-        let mut assignment = self.partition.assignment();
-        let Some(Assignment { queues, image, role, to_set_aside, matched_in, subscribers, .. }) =
-            assignment.as_mut()
-        else {
-            return Ok(Appended::Mismatch);
-        };
+    /// Appends the answer's records if it continues this log. Otherwise the log has to be truncated, or, if that would lose
+    /// committed records, set aside or fenced.
+    fn apply_answer(self, answer: Answer, records: Records) -> Result<Appended, AppendRefused> {
+        let partition = self.partition;
+        let mut assignment_guard = partition.assignment();
+        let Some(assignment) = assignment_guard.as_mut() else { return Ok(Appended::Mismatch) };
+        let Assignment { queues, image, role, matched_in, subscribers, .. } = &mut *assignment;
         let Role::Follower { follower, is_behind } = role else { return Ok(Appended::Mismatch) };
-        let mut state = self.partition.state();
+        let mut state = partition.state();
+
+        // An incomplete log is about to be replaced, and cannot tell which of its records the leader lacks.
         if state.log.is_incomplete() && may_have_lost_records(&state.log, *matched_in, image) {
-            let end = state.log.log_start();
-            (*role, *to_set_aside) =
-                (Role::None, Some(Divergence { epoch: image.leader_epoch, end, common_end: end }));
-            queues.set_aside.add(self.partition.id);
+            let log_start = state.log.log_start();
+            assignment.begin_set_aside(partition.id, log_start, log_start);
             return Ok(Appended::Mismatch);
         }
+
         match follower.answered(&answer, &mut state.log, now_ms()) {
             Ok(Step::Ignore) => Ok(Appended::Mismatch),
             Ok(Step::Truncate(end)) => {
                 self.log_truncation(&state, &answer.found, end, image.leader);
-                self.partition.appender().submit(
-                    EntryKind::Truncate,
-                    end..end,
-                    follower.epoch(),
-                    0,
-                    Bytes::new(),
-                );
+                partition.appender().submit(EntryKind::Truncate, end..end, follower.epoch(), 0, Bytes::new());
                 Ok(Appended::Mismatch)
             }
             Ok(Step::Append) => {
                 *matched_in = Some(image.leader_epoch);
-                let (writes, high_watermark) = self.replicate(&mut state, answer.found)?;
-                if *is_behind && !lacks_records && (!writes || state.log.log_end() >= high_watermark) {
+                let Received { has_records, leader_high_watermark } =
+                    self.replicate(&mut state, answer.found)?;
+
+                let has_caught_up = !has_records || state.log.log_end() >= leader_high_watermark;
+                if *is_behind && records == Records::AsSent && has_caught_up {
                     // From here on, it fetches like an in-sync replica, and may join the ISR.
                     *is_behind = false;
-                    *subscribers = vec![queues.fetcher(image.leader, false)];
-                    subscribers.iter().for_each(|leader| leader.add(self.partition.id));
+                    *subscribers = vec![queues.leader(image.leader)];
+                    notify(subscribers, partition.id);
                     return Ok(Appended::NothingToWaitFor);
                 }
-                let mut reports_receipt = writes && !*is_behind && !image.early_acks.is_none();
+
+                // For early acknowledgements, the leader needs to know of the records before they are flushed.
+                let mut reports_receipt = has_records && !*is_behind && !image.early_acks.is_none();
                 plant!(UnflushedEndsCounted => reports_receipt = true);
                 if reports_receipt {
-                    subscribers.iter().for_each(|leader| leader.add(self.partition.id));
+                    notify(subscribers, partition.id);
                 }
-                Ok(if writes { Appended::Records } else { Appended::NothingToWaitFor })
+                Ok(if has_records { Appended::Records } else { Appended::NothingToWaitFor })
             }
-            Err(FollowError::UncleanElection { end, .. })
-                if self.partition.settings().topic.unclean_election
-                    && queues.feature_level.load(Ordering::Relaxed) >= SAFE_DEFAULTS_LEVEL =>
-            {
+            Err(FollowError::UncleanElection { end, .. }) if self.may_set_aside(queues) => {
                 let common_end = Follower::common_end(&answer.found, end, &state.log);
-                (*role, *to_set_aside) =
-                    (Role::None, Some(Divergence { epoch: image.leader_epoch, end, common_end }));
-                queues.set_aside.add(self.partition.id);
+                assignment.begin_set_aside(partition.id, end, common_end);
                 Ok(Appended::Mismatch)
             }
             Err(why) => {
-                queues.controller.add(self.partition.id);
+                queues.controller.add(partition.id);
                 drop(state);
-                drop(assignment);
-                tracing::error!(
-                    partition = self.partition.name(),
-                    "this replica is fenced and keeps its records: {why}. To discard them and resynchronize it from the leader, run \
-                     `chronik cluster recopy`"
-                );
-                self.partition.close(Closed::Fenced(why.to_string()));
+                drop(assignment_guard);
+                self.fence(&why);
                 Ok(Appended::Mismatch)
             }
         }
     }
 
+    /// Whether records that an unclean election has lost may be removed without an administrator, once they are saved.
+    fn may_set_aside(self, queues: &ReplicaQueues) -> bool {
+        self.partition.settings().topic.unclean_election
+            && queues.feature_level.load(Ordering::Relaxed) >= SAFE_DEFAULTS_LEVEL
+    }
+
+    /// No lock may be held.
+    fn fence(self, why: &FollowError) {
+        tracing::error!(
+            partition = self.partition.name(),
+            "this replica is fenced and keeps its records: {why}. To discard them and resynchronize it from the leader, \
+             run `chronik cluster recopy`"
+        );
+        self.partition.close(Closed::Fenced(why.to_string()));
+    }
+
     fn log_truncation(self, state: &State, found: &FetchResult, end: Offset, leader: BrokerId) {
-        let (partition, log_end) = (self.partition.name(), state.log.log_end());
+        let partition = self.partition.name();
+        let log_end = state.log.log_end();
+
         let why = match found {
             FetchResult::Deleted { restart: Some(restart), .. } => restart.why,
             _ if state.log.is_incomplete() => RestartReason::Incomplete,
@@ -232,10 +260,12 @@ impl Following<'_> {
             FetchResult::Records { .. } | FetchResult::Diverges { .. } => {
                 return tracing::info!(
                     partition,
-                    "truncating the log from offset {log_end} to {end} to match the leader; the removed records were never committed"
+                    "truncating the log from offset {log_end} to {end} to match the leader; the removed records were \
+                     never committed"
                 );
             }
         };
+
         match why {
             RestartReason::Incomplete => {
                 tracing::warn!(
@@ -250,20 +280,21 @@ impl Following<'_> {
         }
     }
 
-    /// Appends what the leader has sent, and follows the start of its log. Returns whether there were any records, and the leader's
-    /// high watermark.
-    fn replicate(self, state: &mut State, found: FetchResult) -> Result<(bool, Offset), AppendRefused> {
+    /// Appends what the leader has sent, and follows its high watermark and the start of its log.
+    fn replicate(self, state: &mut State, found: FetchResult) -> Result<Received, AppendRefused> {
         let FetchResult::Records { batches, high_watermark, log_start, .. } = found else {
-            return Ok((false, 0));
+            return Ok(Received::default());
         };
+
         let entries = state.replicate(&batches, now_ms())?;
         self.partition.appender().submit_all(&batches, &entries);
         if state.set_commit_limit(high_watermark, answer) {
             self.partition.listeners.wake();
         }
+
         let log_start = log_start.min(state.log.high_watermark());
         // An error means that the partition was closed.
         let _ = self.partition.deleter().begin_deletion(state, log_start);
-        Ok((!entries.is_empty(), high_watermark))
+        Ok(Received { has_records: !entries.is_empty(), leader_high_watermark: high_watermark })
     }
 }

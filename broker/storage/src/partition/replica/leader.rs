@@ -12,7 +12,7 @@ use chronik_core::replication::{Fetch, FetchResult, IsrProposal};
 use chronik_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 
 use super::fetchers::FetcherQueues;
-use super::{Assignment, Role, answer, not_leader};
+use super::{Assignment, Role, answer, not_leader, notify, stop_committing};
 use crate::clock::steady_ms;
 use crate::partition::{Partition, State};
 
@@ -30,65 +30,77 @@ impl Leading<'_> {
     pub(super) fn commit(self, state: &mut State, role: &Role, subscribers: &[Arc<FetcherQueues>]) {
         let Role::Leader { leader, .. } = role else { return };
         self.partition.gate.set_has_full_replica(leader.full_replica().is_some());
+
         let committed = state.log.high_watermark();
         if leader.commit(state, answer) {
             self.partition.listeners.wake();
         }
         if state.log.high_watermark() > committed {
-            subscribers.iter().for_each(|follower| follower.add(self.partition.id));
+            notify(subscribers, self.partition.id);
         }
+
         self.partition.gate.set_acknowledges_early(state.log.acknowledges_early());
     }
 
-    /// Handles a follower's fetch request. The result is where its next records begin, or where the logs differ. `None` if this broker
-    /// does not lead the partition in the follower's epoch.
+    /// Handles a follower's fetch request. The result is where its next records begin, or where the logs differ. `None`
+    /// if this broker does not lead the partition in the follower's epoch.
     pub fn fetched(
         self,
         (follower, broker_epoch): (BrokerId, BrokerEpoch),
         fetch: &Fetch,
         now_ms: i64,
     ) -> Option<Result<Offset, FetchResult>> {
-        let mut assignment = self.partition.assignment();
+        let partition = self.partition;
+        let mut assignment = partition.assignment();
         let assignment = assignment.as_mut()?;
         let Assignment { queues, image, role, successor, subscribers, .. } = assignment;
         let Role::Leader { leader, followers } = role else { return None };
-        let known = followers.entry(follower).or_insert(broker_epoch);
-        if broker_epoch < *known {
+
+        let known_epoch = followers.entry(follower).or_insert(broker_epoch);
+        if broker_epoch < *known_epoch {
             // A late request of an earlier incarnation.
             return None;
         }
-        plant!(StaleIncarnationInSync => *known = broker_epoch);
-        if std::mem::replace(known, broker_epoch) != broker_epoch {
+        plant!(StaleIncarnationInSync => *known_epoch = broker_epoch);
+        if std::mem::replace(known_epoch, broker_epoch) != broker_epoch {
             // The follower has restarted, and may have lost its disk (KIP-903).
             leader.forget(follower);
         }
-        let mut state = self.partition.state();
+
+        let mut state = partition.state();
         if leader.should_transfer_leadership(follower, fetch, &state.log)
             && queues.feature_level.load(Ordering::Relaxed) >= INTEGRITY_LEVEL
         {
             // Under this lock, so that nothing is committed any more.
-            state.resign().into_iter().for_each(not_leader);
-            let known = state.log.high_watermark();
-            state.set_commit_limit(known, answer);
+            not_leader(state.resign());
+            stop_committing(&mut state);
             drop(state);
+
             tracing::warn!(
-                partition = self.partition.name(),
+                partition = partition.name(),
                 "transferring leadership to broker {follower}, because it has committed records that this replica lacks"
             );
-            (*role, *successor) = (Role::None, Some((follower, broker_epoch)));
-            self.partition.replication().take_role(assignment);
+            *role = Role::None;
+            *successor = Some((follower, broker_epoch));
+            partition.replication().take_role(assignment);
             return None;
         }
+
         let found = leader.fetched(follower, fetch, &state.log, now_ms)?;
+
+        // Producers wait for a follower that is merely slower, so that it stays in the ISR.
         let pause_ms = leader.pause_ms(follower, now_ms);
         if pause_ms > 0 {
-            self.partition.gate.pause_until(now_ms + pause_ms);
+            partition.gate.pause_until(now_ms + pause_ms);
         }
+
+        // Most fetches cannot lead to a proposal, and need not look for one.
         let may_change =
             image.isr.len() < image.replicas.len() || fetch.is_full || leader.may_change_ack_rule();
         if may_change && leader.proposal(&state.log, now_ms, NEVER_MS, &queues.draining.load()).is_some() {
-            queues.controller.add(self.partition.id);
+            queues.controller.add(partition.id);
         }
+
         self.commit(&mut state, role, subscribers);
         Some(found)
     }
@@ -97,7 +109,8 @@ impl Leading<'_> {
     /// watermark is that of another leader's log then.
     pub fn found(self, to: &Fetch, batches: Bytes) -> Option<FetchResult> {
         let is_verified = self.partition.has_verified_store();
-        let (level, state) = (self.partition.disk.live.load().feature_level, self.partition.state());
+        let level = self.partition.disk.live.load().feature_level;
+        let state = self.partition.state();
         (state.log.leading() == Some(to.leader_epoch))
             .then(|| FetchResult::records(to, batches, &state.log, level, is_verified))
     }
@@ -124,7 +137,8 @@ impl Leading<'_> {
         Hold::of(&state.log, wait_ms, needed_from.min(self.partition.uploader().needed_by_tier(&state.log)))
     }
 
-    /// The ISR change that this leader proposes, if any. `epoch_of` gives the broker epochs of followers that have not fetched yet.
+    /// The ISR change that this leader proposes, if any. `epoch_of` gives the broker epochs of followers that have not
+    /// fetched yet.
     pub fn isr_change(
         self,
         now_ms: i64,
@@ -135,6 +149,7 @@ impl Leading<'_> {
         let Assignment { queues, role, subscribers, .. } = assignment.as_mut()?;
         let Role::Leader { leader, followers } = role else { return None };
         let mut state = self.partition.state();
+
         let proposal = leader.proposal(&state.log, now_ms, lag_max_ms, &queues.draining.load())?;
         let epoch_of = |id: &BrokerId| followers.get(id).copied().unwrap_or_else(|| epoch_of(*id));
         let change = IsrChange {
@@ -144,6 +159,7 @@ impl Leading<'_> {
             isr: proposal.isr.iter().map(|id| (*id, epoch_of(id))).collect(),
             acks: proposal.acks,
         };
+
         self.commit(&mut state, role, subscribers);
         Some((proposal, change))
     }

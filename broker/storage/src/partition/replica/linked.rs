@@ -66,12 +66,15 @@ impl<'a> Linked<'a> {
             let ends = Batches::new(&batches, Crc::Skip).flatten().map(|(_, range)| range);
             let last = ends.take_while(|range| range.start == 0 || range.end <= limit).last();
             let piece = batches.split_to(last.map_or(batches.len(), |range| range.end));
-            let (profile, bytes) = (self.partition.settings().profile.clone(), piece.len() as u64);
+
+            let profile = self.partition.settings().profile.clone();
+            let bytes = piece.len() as u64;
             drop(self.partition.appender().reserve(&profile, 1, bytes).await);
             self.partition.appender().check_space_for(bytes)?;
             self.append_piece(epoch, with_epoch(&piece, epoch))?;
             tokio::task::yield_now().await;
         }
+
         let mut state = self.partition.state();
         let last_offset = state.log.log_end() - 1;
         Ok((state.log.is_copying_in(epoch) && !state.has_reached(last_offset, Until::Durable)).then(|| {

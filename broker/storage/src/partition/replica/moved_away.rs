@@ -1,5 +1,6 @@
-//! A replica that has moved to another broker is removed here. After an unclean election, it may have records that no other replica
-//! has, and no leader compares logs with it any more. So all its records are [set aside](super::set_aside) first.
+//! A replica that has moved to another broker is removed here. After an unclean election, it may have records that no
+//! other replica has, and no leader compares logs with it any more. So all its records are
+//! [set aside](super::set_aside) first.
 
 use std::sync::Arc;
 
@@ -7,11 +8,19 @@ use bytes::Bytes;
 use chronik_core::metadata::PartitionImage;
 use chronik_core::plant;
 use chronik_core::wal::format::EntryKind;
-use chronik_protocol::ids::LeaderEpoch;
+use chronik_protocol::ids::{LeaderEpoch, Offset, WalPosition};
 
 use super::set_aside::{RETRY_AFTER, may_have_lost_records, save_whole};
-use super::{Assignment, ReplicaQueues, not_leader};
+use super::{Assignment, ReplicaQueues, not_leader, notify};
 use crate::partition::Partition;
+
+/// Changes whenever a log gets other records.
+#[derive(PartialEq, Eq)]
+struct Content {
+    end: Offset,
+    last_epoch: Option<LeaderEpoch>,
+    truncated_at: WalPosition,
+}
 
 /// Removes a replica that has moved to another broker.
 #[derive(Clone, Copy)]
@@ -38,32 +47,31 @@ impl Removal<'_> {
 
     /// Saves all records of a replica that has moved away, and then removes it.
     pub(super) async fn set_aside_moved(self, image: &PartitionImage) {
-        let content = || {
-            let log = &self.partition.state().log;
-            (log.log_end(), log.last_epoch(), log.truncated_at())
-        };
-        let (before, unclean_epoch) = (content(), image.unclean_epoch);
-        let saved = match self.may_have_lost_records(image) {
+        let content_before = self.content();
+        let unclean_epoch_before = image.unclean_epoch;
+        let saved = if self.may_have_lost_records(image) {
             // The partition epoch keeps a later move from overwriting the file.
-            true => Some(save_whole(self.partition, &format!("moved-{}", image.partition_epoch)).await),
-            false => None,
+            Some(save_whole(self.partition, &format!("moved-{}", image.partition_epoch)).await)
+        } else {
+            None
         };
+
+        // Meanwhile the replica may have been reassigned to this broker. Then its log was compared with a leader's, or is
+        // saved again.
         let mut assignment = self.partition.assignment();
-        // Meanwhile the replica may have been reassigned to this broker. Then its log was compared with a leader's, or is saved again.
-        let is_unchanged =
-            |now: &&Assignment| !now.image.replicas.contains(&now.queues.me) && content() == before;
+        let is_unchanged = |now: &&Assignment| now.has_moved_away() && self.content() == content_before;
         let Some(Assignment { queues, image, .. }) = assignment.as_ref().filter(is_unchanged) else { return };
         let epoch = image.leader_epoch;
-        // An unclean election meanwhile has put the partition into the queue again.
-        if saved.is_none() && image.unclean_epoch != unclean_epoch {
-            return;
-        }
+
         match saved {
+            // An unclean election meanwhile has put the partition into the queue again.
+            None if image.unclean_epoch != unclean_epoch_before => return,
+            None => {}
             Some(Err(e)) => {
                 tracing::error!(
                     partition = self.partition.name(),
-                    "cannot set aside the records of a replica that was reassigned to another broker after an unclean election: {e}. \
-                     Keeping its log, and retrying"
+                    "cannot set aside the records of a replica that was reassigned to another broker after an unclean \
+                     election: {e}. Keeping its log, and retrying"
                 );
                 return queues.set_aside.add_after(self.partition.id, RETRY_AFTER);
             }
@@ -73,26 +81,35 @@ impl Removal<'_> {
                  replicas lack. All its records are saved in {}",
                 path.display()
             ),
-            None => {}
         }
+
         self.discard(&mut assignment, epoch);
     }
 
+    fn content(self) -> Content {
+        let log = &self.partition.state().log;
+        Content { end: log.log_end(), last_epoch: log.last_epoch(), truncated_at: log.truncated_at() }
+    }
+
+    /// Ends the assignment, and replaces the log by an empty one.
     fn discard(self, assignment: &mut Option<Assignment>, epoch: LeaderEpoch) {
         let subscribers = assignment.take().map(|last| last.subscribers);
         self.partition.gate.end_pause();
         let mut state = self.partition.state();
+
         let is_unused = subscribers.is_none() && state.log.leading().is_none();
         let is_empty = state.log.log_end() == 0 && state.closed().is_none();
-        // The log is discarded only once. A log that was just opened may be incomplete because of damage, but knows only older epochs.
+        // The log is discarded only once. A log that was just opened may be incomplete because of damage, but knows
+        // only older epochs.
         let is_under_way =
             state.log.is_truncating() || state.log.is_incomplete() && state.log.epoch() == epoch;
         if is_unused && (is_empty || is_under_way) {
             return;
         }
+
         match state.discard(epoch) {
             Ok(waiting) => {
-                waiting.into_iter().for_each(not_leader);
+                not_leader(waiting);
                 self.partition.appender().submit(EntryKind::Truncate, 0..0, epoch, 0, Bytes::new());
                 tracing::info!(
                     partition = self.partition.name(),
@@ -105,7 +122,8 @@ impl Removal<'_> {
             ),
         }
         drop(state);
+
         self.partition.listeners.wake();
-        subscribers.iter().flatten().for_each(|other| other.add(self.partition.id));
+        notify(&subscribers.unwrap_or_default(), self.partition.id);
     }
 }

@@ -37,6 +37,12 @@ pub(super) struct Divergence {
     pub common_end: Offset,
 }
 
+/// Why records are to be set aside.
+enum Pending {
+    Moved(PartitionImage),
+    Divergent(Divergence),
+}
+
 /// The records that were saved.
 struct Saved {
     from: Offset,
@@ -67,61 +73,74 @@ pub(super) fn may_have_lost_records(
 /// Saves the records that the leader lacks, if this replica has found any, and lets it follow again. Until they are saved, it
 /// keeps them and does not follow.
 pub async fn set_aside_pending(partition: &Partition) {
-    let (found, moved) = partition.assignment().as_ref().map_or((None, None), |now| {
-        (now.to_set_aside, (!now.image.replicas.contains(&now.queues.me)).then(|| now.image.clone()))
-    });
-    match (found, moved) {
-        (_, Some(image)) => partition.removal().set_aside_moved(&image).await,
-        (Some(found), None) => set_aside_divergent(partition, found).await,
-        (None, None) => {}
+    let pending = match partition.assignment().as_ref() {
+        Some(assignment) if assignment.has_moved_away() => Some(Pending::Moved(assignment.image.clone())),
+        Some(assignment) => assignment.to_set_aside.map(Pending::Divergent),
+        None => None,
+    };
+
+    match pending {
+        Some(Pending::Moved(image)) => partition.removal().set_aside_moved(&image).await,
+        Some(Pending::Divergent(found)) => set_aside_divergent(partition, found).await,
+        None => {}
     }
 }
 
+/// Saves the records that the leader lacks. Then the replica follows again, and is either truncated or resynchronized.
 async fn set_aside_divergent(partition: &Partition, found: Divergence) {
     let saved = save(partition, found).await;
-    let mut assignment = partition.assignment();
+
     // In another epoch, the logs are compared again.
-    let Some(assignment) =
-        assignment.as_mut().filter(|now| now.to_set_aside.is_some_and(|it| it.epoch == found.epoch))
-    else {
+    let mut assignment = partition.assignment();
+    let Some(assignment) = assignment.as_mut() else { return };
+    if assignment.to_set_aside.is_none_or(|pending| pending.epoch != found.epoch) {
         return;
-    };
-    let Saved { from, path, is_cut, has_markers } = match saved {
+    }
+
+    let saved = match saved {
         Ok(saved) => saved,
         Err(e) => {
             tracing::error!(
                 partition = partition.name(),
-                "after an unclean election, the records from offset {} on cannot be set aside: {e}. This replica keeps them, and \
-                 retries. To discard them and resynchronize it from the leader, run `chronik cluster recopy`",
+                "after an unclean election, the records from offset {} on cannot be set aside: {e}. This replica keeps them, \
+                 and retries. To discard them and resynchronize it from the leader, run `chronik cluster recopy`",
                 found.end
             );
             return assignment.queues.set_aside.add_after(partition.id, RETRY_AFTER);
         }
     };
+
     assignment.to_set_aside = None;
-    if !is_cut {
+    if !saved.is_cut {
+        // The whole log is replaced, and need not be saved again before that.
         assignment.matched_in = Some(found.epoch);
         let log = &mut partition.state().log;
         if !log.is_incomplete() {
             log.withdraw();
         }
     }
-    tracing::warn!(
-        partition = partition.name(),
-        "after an unclean election, the leader may lack records of this replica. The records from offset {from} on are saved in {}, \
-         and {}{}",
-        path.display(),
-        if is_cut { "removed from the log" } else { "this replica is resynchronized from the leader" },
-        if has_markers {
-            ". They include transaction markers: check for hanging transactions with `kafka-transactions find-hanging`"
-        } else {
-            ""
-        }
-    );
+    log_saved(partition, &saved);
+
     partition.replication().take_role(assignment);
     if let Role::Follower { follower, .. } = &mut assignment.role {
-        follower.saved_from = Some(from);
+        follower.saved_from = Some(saved.from);
     }
+}
+
+fn log_saved(partition: &Partition, Saved { from, path, is_cut, has_markers }: &Saved) {
+    let outcome =
+        if *is_cut { "removed from the log" } else { "this replica is resynchronized from the leader" };
+    let advice = if *has_markers {
+        ". They include transaction markers: check for hanging transactions with `kafka-transactions find-hanging`"
+    } else {
+        ""
+    };
+    tracing::warn!(
+        partition = partition.name(),
+        "after an unclean election, the leader may lack records of this replica. The records from offset {from} on are \
+         saved in {}, and {outcome}{advice}",
+        path.display()
+    );
 }
 
 /// Saves the records that the truncation or resynchronization will remove, unless the leader is known to have them. The file has
@@ -129,6 +148,8 @@ async fn set_aside_divergent(partition: &Partition, found: Divergence) {
 async fn save(partition: &Partition, found: Divergence) -> io::Result<Saved> {
     let end = flushed_end(partition).await;
     let mut survey = survey_of(partition, found.end, end).await?;
+
+    // If the log cannot be cut, it is replaced, and more of it has to be saved.
     let this = partition.arc();
     let is_cut = !survey.has_markers
         && !survey.is_damaged
@@ -137,6 +158,7 @@ async fn save(partition: &Partition, found: Divergence) -> io::Result<Saved> {
     if from < found.end {
         survey = survey_of(partition, from, end).await?;
     }
+
     let path = store(partition, from..end, survey.bytes, &format!("epoch-{}", found.epoch)).await?;
     Ok(Saved { from, path, is_cut, has_markers: survey.has_markers })
 }
@@ -172,26 +194,40 @@ async fn store(
     if !partition.disk.space.has_room_for(bytes) {
         return Err(io::Error::other(format!("not enough free disk space for {bytes} bytes")));
     }
+
     let name = partition.name();
     let (topic, number) = name.rsplit_once('-').unwrap_or((&name, ""));
     // The id tells topics of the same name apart.
     let name = format!("{topic:.TOPIC_CHARS_MAX$}-{number}-{}-{label}", partition.id.topic_id);
-    let (this, root) = (partition.arc(), partition.disk.data_dir.join(DIRECTORY));
+
+    let partition = partition.arc();
     spawn_blocking(move || {
-        // An earlier file may be the only copy of other records.
-        let mut path = root.join(&name).join(format!("{from:020}.log"));
-        for number in 2.. {
-            if !path.try_exists()? {
-                break;
-            }
-            path = root.join(format!("{name}-{number}")).join(format!("{from:020}.log"));
-        }
+        let path = unused_path(&partition.disk.data_dir.join(DIRECTORY), &name, from)?;
+
+        // The file gets its name only when it is complete.
         let unfinished = path.with_extension("tmp");
-        write_intact(&this, from..end, &unfinished).inspect_err(|_| _ = fs::remove_file(&unfinished))?;
+        write_intact(&partition, from..end, &unfinished).inspect_err(|_| _ = fs::remove_file(&unfinished))?;
         fs::rename(unfinished, &path)?;
-        path.ancestors().skip(1).take(3).try_for_each(sync_dir).map(|()| path.clone())
+
+        // Up to the data directory, since the directories in between may be new.
+        for dir in path.ancestors().skip(1).take(3) {
+            sync_dir(dir)?;
+        }
+        Ok(path)
     })
     .await?
+}
+
+/// A path for the records from `from` on. An earlier file is never replaced: it may be the only copy of other records.
+fn unused_path(root: &Path, dir_name: &str, from: Offset) -> io::Result<PathBuf> {
+    let file_name = format!("{from:020}.log");
+    let mut path = root.join(dir_name).join(&file_name);
+    let mut number = 1;
+    while path.try_exists()? {
+        number += 1;
+        path = root.join(format!("{dir_name}-{number}")).join(&file_name);
+    }
+    Ok(path)
 }
 
 /// Allows the truncation and returns true, unless compaction may have removed earlier values in favour of the truncated records.
@@ -224,11 +260,14 @@ fn write_intact(partition: &Partition, offsets: Range<Offset>, path: &Path) -> i
     path.parent().map(fs::create_dir_all).transpose()?;
     let file = File::create(path)?;
     let mut writer = partition.disk.wal.pacer().writer(&file, &|| Pressure::NONE);
-    let is_damaged =
-        salvage(partition, offsets, &mut |_, batch| match partition.disk.space.admits(batch.len() as u64) {
-            true => writer.write_all(batch),
-            false => Err(io::Error::other(free_space::REFUSED)),
-        })?;
+    let is_damaged = salvage(partition, offsets, &mut |_, batch| {
+        if partition.disk.space.admits(batch.len() as u64) {
+            writer.write_all(batch)
+        } else {
+            Err(io::Error::other(free_space::REFUSED))
+        }
+    })?;
+
     if is_damaged {
         tracing::warn!(
             partition = partition.name(),

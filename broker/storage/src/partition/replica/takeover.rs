@@ -12,7 +12,7 @@ use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerId};
 use chronik_protocol::record_batch::EndMarker;
 
 use super::set_aside::save_whole;
-use super::{Assignment, Role, answer};
+use super::{Assignment, answer};
 use crate::clock::now_ms;
 use crate::partition::disk::free_space;
 use crate::partition::{Partition, State};
@@ -110,18 +110,23 @@ impl Takeover<'_> {
     /// get their markers first. `commits` says whether a producer's transaction was committed.
     pub fn lead_after_tier(self, commits: impl Fn(ProducerId) -> bool) {
         let Ok((mut assignment, mut state)) = lock_if_elected(self.partition, self.epoch) else { return };
-        let Some(assignment) = assignment.as_mut().filter(|it| it.successor.is_none()) else { return };
+        let Some(assignment) = assignment.as_mut().filter(|assignment| assignment.successor.is_none()) else {
+            return;
+        };
+
         if state.log.awaits_tier() && !state.log.differs_from_tier() {
-            let Ok(role) = Role::lead(&mut state, &assignment.image, assignment.min_in_sync) else { return };
-            (assignment.role, assignment.matched_in) = (role, Some(self.epoch));
-            assignment.subscribers = assignment.queues.followers_of(&assignment.image);
+            if assignment.lead(&mut state).is_err() {
+                return;
+            }
+
             let markers = state.log.abort_markers(state.log.tier().map_or(0, |tier| tier.end()));
             self.partition.appender().append_markers(
                 &mut state,
-                markers.into_iter().map(|it| EndMarker { commit: commits(it.producer_id), ..it }),
+                markers.into_iter().map(|abort| EndMarker { commit: commits(abort.producer_id), ..abort }),
             );
             self.partition.linked().abort_copied_transactions(&mut state);
         }
+
         drop(state);
         self.partition.replication().take_role(assignment);
     }
@@ -132,10 +137,12 @@ fn lock_if_elected(
     partition: &Partition,
     epoch: LeaderEpoch,
 ) -> io::Result<(MutexGuard<'_, Option<Assignment>>, MutexGuard<'_, State>)> {
-    let (assignment, state) = (partition.assignment(), partition.state());
-    let is_elected = assignment
-        .as_ref()
-        .is_some_and(|it| (it.image.leader, it.image.leader_epoch) == (it.queues.me, epoch));
+    let assignment = partition.assignment();
+    let state = partition.state();
+
+    let is_elected = assignment.as_ref().is_some_and(|Assignment { image, queues, .. }| {
+        image.leader == queues.me && image.leader_epoch == epoch
+    });
     let log = &state.log;
     let is_idle = state.closed().is_none() && log.leading().is_none() && !log.is_truncating();
     (is_elected && is_idle).then_some((assignment, state)).ok_or_else(stale)

@@ -1,8 +1,7 @@
 use bytes::Bytes;
 use chronik_core::feature_level::INTEGRITY_LEVEL;
 use chronik_core::replication::{Answer, Fetch, FetchResult};
-use chronik_protocol::ids::Offset;
-use chronik_protocol::ids::PartitionEpoch;
+use chronik_protocol::ids::{BrokerEpoch, BrokerId, Offset, PartitionEpoch};
 use chronik_protocol::record_batch::BatchBuilder;
 use std::sync::atomic::Ordering;
 

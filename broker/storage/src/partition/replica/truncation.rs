@@ -29,6 +29,7 @@ fn cut(
     on_disk: &mut OnDisk,
     LoggedRun { item, position, bytes }: LoggedRun,
 ) -> io::Result<bool> {
+    // Nothing changes before intact batches show where to cut (invariant 7).
     let keeps_a_part = partition.state().log.is_cut_by(item.first, item.leader_epoch);
     let mut kept_bytes = None;
     if keeps_a_part {
@@ -37,10 +38,13 @@ fn cut(
         plant!(CutAtDamage => cut = cut.or(Ok(Some(0))));
         kept_bytes = cut?;
     }
+
     let effect = partition.change(|state| state.durable(&item, position, bytes, answer));
     if effect.map_err(io::Error::other)? != Effect::Truncated {
         return Ok(false);
     }
+
+    // The segments, and what is known about their end, follow the log.
     let (end, is_replaced, producers) = {
         let log = &partition.state().log;
         (log.log_end(), log.is_being_replaced(), log.producers().clone())
@@ -66,10 +70,9 @@ fn verify_cut_in_wal(partition: &Partition, end: Offset) -> io::Result<()> {
         _ => return Ok(()),
     };
     let bytes = bytes.unwrap_or_default();
-    match Batches::new(&bytes, Crc::Skip).flatten().any(|(header, _)| header.next_offset() == end) {
-        true => Ok(()),
-        false => Err(io::Error::other("no batch ends at that offset")),
-    }
+    let is_batch_end =
+        Batches::new(&bytes, Crc::Skip).flatten().any(|(header, _)| header.next_offset() == end);
+    if is_batch_end { Ok(()) } else { Err(io::Error::other("no batch ends at that offset")) }
 }
 
 /// Completes a pending truncation, if it is the one that a durable checkpoint has recorded as

@@ -1,5 +1,5 @@
-//! Replicas that must not be elected any more leave the ISR through the controller (`controller/partitions/withdrawal.rs`), and are
-//! resynchronized after that.
+//! Replicas that must not be elected any more leave the ISR through the controller
+//! (`controller/partitions/withdrawal.rs`), and are resynchronized after that.
 
 use std::sync::atomic::Ordering;
 
@@ -34,9 +34,10 @@ pub enum DivergentRecords {
 /// Whether this replica has to ask the controller to exclude it from the ISR and from elections.
 pub(super) fn must_withdraw(state: &State, image: &PartitionImage, me: BrokerId) -> bool {
     let is_unfit = state.log.is_incomplete() || matches!(state.closed(), Some(Closed::Fenced(_)));
-    match image.is_candidate(me) {
-        true => is_unfit && image.has_candidate_besides(me),
-        false => state.log.is_withdrawn_in(image.leader_epoch),
+    if image.is_candidate(me) {
+        is_unfit && image.has_candidate_besides(me)
+    } else {
+        state.log.is_withdrawn_in(image.leader_epoch)
     }
 }
 
@@ -62,7 +63,8 @@ impl Withdrawing<'_> {
             return Err(ResyncRefused::NoOtherInSync);
         }
         if divergent_records == DivergentRecords::Discard {
-            (assignment.matched_in, assignment.to_set_aside) = (Some(image.leader_epoch), None);
+            assignment.matched_in = Some(image.leader_epoch);
+            assignment.to_set_aside = None;
         }
         self.partition.state().log.withdraw();
         self.partition.replication().take_role(assignment);
@@ -80,9 +82,9 @@ impl Withdrawing<'_> {
         self.partition.replication().take_role_again();
     }
 
-    /// Called when this leader cannot read the records that `follower` needs next. If they are uncommitted, nobody can repair them,
-    /// and no replica would ever be in sync again. So it sets them aside, and transfers leadership to that follower, which has all
-    /// committed records.
+    /// Called when this leader cannot read the records that `follower` needs next. If they are uncommitted, nobody can
+    /// repair them, and no replica would ever be in sync again. So it sets them aside, and transfers leadership to that
+    /// follower, which has all committed records.
     pub fn yield_to(self, follower: BrokerId, from: Offset) {
         let is_stuck =
             self.partition.assignment().as_ref().is_some_and(|Assignment { queues, image, .. }| {
@@ -107,8 +109,8 @@ impl Withdrawing<'_> {
             Err(e) => {
                 tracing::error!(
                     partition = self.partition.name(),
-                    "this replica is fenced and keeps its records: {why}, and the later ones cannot be set aside: {e}. To discard \
-                     them and resynchronize it from the leader, run `chronik cluster recopy`"
+                    "this replica is fenced and keeps its records: {why}, and the later ones cannot be set aside: {e}. \
+                     To discard them and resynchronize it from the leader, run `chronik cluster recopy`"
                 );
                 self.partition.replication().take_role_again();
             }

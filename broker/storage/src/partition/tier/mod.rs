@@ -37,8 +37,8 @@ pub trait Tier: Send + Sync {
     /// Whether the store is known to belong to this cluster's metadata. Until then, no segment is deleted because it is uploaded.
     fn is_verified(&self) -> bool;
 
-    /// Returns batches from the one that contains `from` on, with their aborted transactions. A download that this starts continues if
-    /// the future is dropped. With `reads_ahead`, downloads of the next records are started, too.
+    /// Returns batches from the one that contains `from` on, with their aborted transactions. A download that this
+    /// starts continues if the future is dropped. With `reads_ahead`, downloads of the next records are started, too.
     fn read(
         &self,
         log: TieredLog,

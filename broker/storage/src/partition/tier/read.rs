@@ -63,7 +63,8 @@ impl TieredReader<'_> {
 
     /// For a repair: the first of the tier's batches with these offsets.
     pub(crate) async fn read_uploaded(self, offsets: Range<Offset>) -> Result<Bytes, ReadError> {
-        let Some(state) = self.partition.tier().filter(|it| it.head.is_some() && offsets.end <= it.end())
+        let Some(state) =
+            self.partition.tier().filter(|state| state.head.is_some() && offsets.end <= state.end())
         else {
             return Err(ReadError::Damaged("these records have not been uploaded to the tier".to_string()));
         };
@@ -72,7 +73,7 @@ impl TieredReader<'_> {
         Ok(trim_run(&chunk, offsets.start, usize::MAX, true, offsets.end))
     }
 
-    /// See [`crate::handle::PartitionHandle::read`].
+    /// Reads from this broker, or else from the tier. [`crate::handle::PartitionHandle::read`] explains the arguments.
     pub(crate) async fn read_for_client(
         self,
         mut from: Offset,
@@ -81,49 +82,61 @@ impl TieredReader<'_> {
         min_one: bool,
         isolation: Isolation,
     ) -> Result<ReadBytes, ReadError> {
+        let reader = self.partition.reader();
         let is_decided = isolation == Isolation::ReadCommitted;
         loop {
-            let local = match is_decided {
-                true => self.partition.reader().read_decided(from, to, max_bytes, min_one).await,
-                false => self.partition.reader().read_pieces(from, to, max_bytes, min_one).await,
+            let local = match isolation {
+                Isolation::ReadCommitted => reader.read_decided(from, to, max_bytes, min_one).await,
+                Isolation::ReadUncommitted => reader.read_pieces(from, to, max_bytes, min_one).await,
             };
-            let is_damaged = matches!(local, Err(ReadError::Damaged(_)));
-            let remote = match &local {
-                Err(ReadError::OutOfRange { .. }) => self.remote()?,
-                _ if is_damaged => {
-                    let state = self.partition.tier().filter(|state| state.readable().is_some());
-                    state.map(|state| self.remote_up_to(state.clone(), state.end())).transpose()?
-                }
-                _ => None,
-            };
-            let Some(remote) =
-                remote.filter(|remote| (remote.log.state.first_offset()..remote.end).contains(&from))
-            else {
-                return local;
-            };
-            let mut read = remote.tier.read(remote.log, from, max_bytes > 1 && !is_damaged).await?;
+            let Err(local_error) = &local else { return local };
+            let Some(remote) = self.remote_instead(local_error, from)? else { return local };
+
+            let is_damaged = matches!(local_error, ReadError::Damaged(_));
+            let reads_ahead = max_bytes > 1 && !is_damaged;
+            let mut read = remote.tier.read(remote.log, from, reads_ahead).await?;
+
             let has_offset =
                 |chunk: &Bytes| BatchHeader::parse(chunk).is_ok_and(|first| first.base_offset <= from);
             if is_damaged && !read.pieces.iter().any(has_offset) {
                 // The records were damaged before their upload, so the tier lacks them, too.
                 return local;
             }
+
             let Some(chunk) = read.pieces.pop() else {
                 // A follower may not know the newest objects yet. At a leader, the records before its local log start are lost.
                 self.partition.state().log.leading().ok_or(ReadError::TierUnavailable)?;
                 from = remote.end;
                 continue;
             };
+
+            // The tier returns a whole chunk, of which the client may want less.
             read.pieces = vec![trim_run(&chunk, from, max_bytes, min_one, to)];
             let next = read.end().unwrap_or(from);
             if next < to {
                 read.rest = rest_in(&chunk, next, to).unwrap_or(Rest::Unread);
             }
+
+            // Only `read_committed` gets aborted transactions, and only those that begin before the end of its records.
             let end = read.end().filter(|_| is_decided).unwrap_or(Offset::MIN);
             read.aborted.retain(|transaction| transaction.first_offset < end);
-            plant!(AbortedFromLocalLog if is_decided => read.aborted = self.partition.state().log.aborted_between(from, end));
+            plant!(AbortedFromLocalLog if is_decided =>
+                read.aborted = self.partition.state().log.aborted_between(from, end));
             return Ok(read);
         }
+    }
+
+    /// The tier's records, if they include the offset `from`, whose read on this broker has failed with `local_error`.
+    fn remote_instead(self, local_error: &ReadError, from: Offset) -> Result<Option<Remote>, ReadError> {
+        let remote = match local_error {
+            ReadError::OutOfRange { .. } => self.remote()?,
+            ReadError::Damaged(_) => {
+                let state = self.partition.tier().filter(|state| state.readable().is_some());
+                state.map(|state| self.remote_up_to(state.clone(), state.end())).transpose()?
+            }
+            _ => None,
+        };
+        Ok(remote.filter(|remote| (remote.log.state.first_offset()..remote.end).contains(&from)))
     }
 
     /// Finds the first record of `timestamp` or later below the offset `to`.
@@ -136,7 +149,10 @@ impl TieredReader<'_> {
         // The tier comes second, so that it covers what is deleted here during the search.
         let local = self.partition.time_search().search_time(timestamp, first_offset, to).await?;
         let Some(remote) = self.remote()? else { return Ok(local) };
-        let (mut from, end) = (remote.log.state.first_offset(), remote.end.min(to));
+
+        // The tier's index says only where such a record may be.
+        let mut from = remote.log.state.first_offset();
+        let end = remote.end.min(to);
         while let Some(offset) = remote.tier.find_time(remote.log.clone(), timestamp, from).await?
             && offset < end
         {
@@ -156,17 +172,21 @@ impl TieredReader<'_> {
     pub(crate) async fn find_latest(self, to: Offset) -> Result<Option<FoundOffset>, ReadError> {
         let local = self.partition.time_search().latest_record(to).await?;
         let Some(Remote { tier, log, .. }) = self.remote()? else { return Ok(local) };
+
         let mut latest = local.map_or(-1, |found| found.timestamp);
         if log.state.readable().is_some_and(|page| page.extent.max_timestamp < latest) {
             return Ok(local);
         }
-        let (start, indexed) = (log.state.first_offset(), tier.latest_timestamp(log.clone()).await?);
+
+        let start = log.state.first_offset();
+        let indexed = tier.latest_timestamp(log.clone()).await?;
         latest = latest.max(indexed.timestamp);
         if start < indexed.known_from {
             let read = tier.read(log, start, false).await?;
             latest =
                 self.partition.disk.readers.run(move || Ok(latest_in(&read.pieces, start, latest))).await?;
         }
+
         if latest < 0 { Ok(None) } else { self.find_time(latest, to).await }
     }
 }

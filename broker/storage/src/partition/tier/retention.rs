@@ -49,7 +49,8 @@ impl Retention<'_> {
             .await
     }
 
-    /// Whether it has restored records that retention and compaction have to [spare](chronik_core::metadata::tier::SparedRecords).
+    /// Whether it has restored records that retention and compaction have to
+    /// [spare](chronik_core::metadata::tier::SparedRecords).
     pub fn has_spared_records(self) -> bool {
         let live = self.partition.disk.live.load();
         let Some(spared) = &live.spared_records else { return false };
@@ -68,7 +69,8 @@ impl Retention<'_> {
         }
     }
 
-    /// Applies the topic's retention to this broker's records, or its local retention if it uses the tier. Returns the new start. Blocks.
+    /// Applies the topic's retention to this broker's records, or its local retention if it uses the tier. Returns the
+    /// new start. Blocks.
     pub(crate) fn apply_retention(self, now_ms: i64) -> Option<Offset> {
         let config = self.partition.settings().topic.clone();
         let retention = config.tier.local.filter(|_| !config.cleanup.compact).unwrap_or(config.retention());
@@ -133,7 +135,8 @@ impl Retention<'_> {
         state.closed().is_none().then(|| page.extent.end.min(state.log.high_watermark()))
     }
 
-    /// The segments that can be evicted. A partition's only segment is closed if a part of it is uploaded, so that it can be later.
+    /// The segments that can be evicted. A partition's only segment is closed if a part of it is uploaded, so that it
+    /// can be later.
     pub(crate) fn evictable_segments(self) -> Vec<SegmentState> {
         let Some(limit) =
             self.partition.replication().state_if_matched().and_then(|state| self.evictable_end(&state))

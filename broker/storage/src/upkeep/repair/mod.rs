@@ -27,40 +27,53 @@ const RETRY_ALL_EVERY: Duration = Duration::from_secs(30);
 
 /// Repairs the partitions of a broker, until it is dropped.
 pub async fn run(disk: Arc<Disk>, partitions: Arc<PartitionMap>) {
-    let repairs = &disk.repairs;
+    let reported = &disk.repairs.due;
     let mut retries = tokio::time::interval(RETRY_ALL_EVERY);
     retries.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     loop {
-        let mut due: Vec<Arc<Partition>> = tokio::select! {
-            () = repairs.due.any() => repairs.due.take().into_iter().filter_map(|id| partitions.load().get(&id).cloned()).collect(),
+        let find = |id| partitions.load().get(&id).cloned();
+        let due: Vec<Arc<Partition>> = tokio::select! {
+            () = reported.any() => reported.take().into_iter().filter_map(find).collect(),
             _ = retries.tick() => partitions.load().values().cloned().collect(),
         };
-        let (disk, partitions) = (disk.clone(), partitions.clone());
-        let work = tokio::task::spawn_blocking(move || {
-            let metrics = &disk.profiles.metrics.scrub;
-            due.retain(|partition| !partition.integrity().is_healthy());
-            due.iter().for_each(|partition| attempt(partition, metrics));
-            let all = partitions.load_full();
-            // Retention may have removed the damage.
-            let is_unhealthy = |id| all.get(&id).is_some_and(|p| !p.integrity().is_healthy());
-            let failing: Vec<_> = disk.repairs.failures().keys().copied().collect();
-            for id in failing.into_iter().filter(|id| !is_unhealthy(*id)) {
-                disk.repairs.failures().remove(&id);
-            }
-            let damaged: usize = all.values().map(|p| p.integrity().damaged_count()).sum();
-            metrics.damaged_segments.set(i64::try_from(damaged).unwrap_or(i64::MAX));
-        });
+
+        let disk = disk.clone();
+        let partitions = partitions.clone();
         // An error means that the broker is stopping.
-        let _ = work.await;
+        let _ = tokio::task::spawn_blocking(move || repair_due(&disk, &partitions, due)).await;
     }
+}
+
+/// Tries to repair those of the `due` partitions that need it, and takes stock of the remaining damage. Blocks.
+fn repair_due(disk: &Disk, partitions: &PartitionMap, mut due: Vec<Arc<Partition>>) {
+    let metrics = &disk.profiles.metrics.scrub;
+    due.retain(|partition| !partition.integrity().is_healthy());
+    for partition in &due {
+        attempt(partition, metrics);
+    }
+
+    // Retention may have removed the damage.
+    let all = partitions.load_full();
+    let failing: Vec<_> = disk.repairs.failures().keys().copied().collect();
+    for id in failing {
+        if all.get(&id).is_none_or(|partition| partition.integrity().is_healthy()) {
+            disk.repairs.failures().remove(&id);
+        }
+    }
+
+    let damaged: usize = all.values().map(|partition| partition.integrity().damaged_count()).sum();
+    metrics.damaged_segments.set(i64::try_from(damaged).unwrap_or(i64::MAX));
 }
 
 /// Tries to repair a partition, and decides when to try again.
 fn attempt(partition: &Arc<Partition>, metrics: &ScrubMetrics) {
-    let (id, repairs) = (partition.id, &partition.disk.repairs);
+    let id = partition.id;
+    let repairs = &partition.disk.repairs;
     if Source::all(partition).is_empty() || !partition.is_open() {
         return;
     }
+
     let Err(why) = repair(partition, metrics) else {
         repairs.failures().remove(&id);
         if !partition.integrity().is_healthy() {
@@ -68,6 +81,7 @@ fn attempt(partition: &Arc<Partition>, metrics: &ScrubMetrics) {
         }
         return;
     };
+
     metrics.repair_failures.inc();
     let failure = *repairs.failures().entry(id).or_insert(RepairFailure::FailingSince(Instant::now()));
     match failure {
@@ -93,6 +107,7 @@ fn repair(partition: &Partition, metrics: &ScrubMetrics) -> io::Result<()> {
     for base in suspects {
         result = result.and(verify_suspect(partition, base, metrics));
     }
+
     let Some(_claim) = partition.segment_files().claim() else { return result };
     let damage = partition.integrity().damage();
     for (state, damaged) in damage {
@@ -114,8 +129,9 @@ fn verify_suspect(partition: &Partition, base: Offset, metrics: &ScrubMetrics) -
 }
 
 fn check_running(partition: &Partition) -> io::Result<()> {
-    match partition.disk.scrub_stop.wait(Duration::ZERO) {
-        true => Err(io::Error::other("the broker is shutting down")),
-        false => Ok(()),
+    if partition.disk.scrub_stop.wait(Duration::ZERO) {
+        Err(io::Error::other("the broker is shutting down"))
+    } else {
+        Ok(())
     }
 }

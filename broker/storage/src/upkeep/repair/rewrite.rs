@@ -31,6 +31,14 @@ const CHECK_EVERY_BYTES: u64 = 4 << 20;
 
 type EachBatch<'a> = &'a mut dyn FnMut(&BatchHeader, &[u8]) -> io::Result<()>;
 
+/// How much a repair takes from its source.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    DamagedParts,
+    /// Only a replica that is in sync can be the source.
+    WholeLog,
+}
+
 /// One attempt to repair a segment. The caller has the [claim](crate::partition::upkeep::SegmentFiles::claim).
 pub struct Rewrite<'a> {
     partition: &'a Partition,
@@ -60,16 +68,24 @@ impl<'a> Rewrite<'a> {
         if damaged.iter().any(|part| part.to_offset > self.partition.high_watermark()) {
             return Err(io::Error::other("the damaged records are not known to be committed"));
         }
+
         // Nothing is written before each part is known to be available.
-        let find = |part| self.try_sources(false, |source| self.fetch_part(source, part, &mut |_, _| Ok(())));
-        let sources = match damaged.iter().map(find).collect::<io::Result<Vec<Source>>>() {
-            Ok(sources) => self.patch(old, damaged, &sources).map(|()| sources)?,
-            Err(e) if self.cleaned_to().is_none() => return Err(e),
-            Err(_) => {
-                let attempt = || Rewrite::new(self.partition, self.metrics);
-                vec![self.try_sources(true, |source| attempt().replace_all(source, old.end_offset))?]
-            }
+        let find = |part| {
+            self.try_sources(Scope::DamagedParts, |source| self.fetch_part(source, part, &mut |_, _| Ok(())))
         };
+        let sources =
+            match damaged.iter().map(find).collect::<io::Result<Vec<Source>>>() {
+                Ok(sources) => self.patch(old, damaged, &sources).map(|()| sources)?,
+                // Only compaction explains why no source has the same batches.
+                Err(e) if self.cleaned_to().is_none() => return Err(e),
+                Err(_) => {
+                    let attempt = || Rewrite::new(self.partition, self.metrics);
+                    vec![self.try_sources(Scope::WholeLog, |source| {
+                        attempt().replace_all(source, old.end_offset)
+                    })?]
+                }
+            };
+
         let sources: BTreeSet<String> = sources.iter().map(Source::to_string).collect();
         let damage: Vec<String> =
             damaged.iter().map(|d| format!("bytes {} to {}: {}", d.at, d.to, d.why)).collect();
@@ -78,7 +94,7 @@ impl<'a> Rewrite<'a> {
             partition = self.partition.name(),
             file = %file.display(),
             "a damaged segment was repaired from {} ({}). If this happens again, replace the disk",
-            Vec::from_iter(sources).join(", "),
+            sources.into_iter().collect::<Vec<_>>().join(", "),
             damage.join("; ")
         );
         Ok(())
@@ -95,12 +111,13 @@ impl<'a> Rewrite<'a> {
     }
 
     /// Returns the first source with which `act` succeeds.
-    fn try_sources(&self, only_in_sync: bool, act: impl Fn(Source) -> io::Result<()>) -> io::Result<Source> {
+    fn try_sources(&self, scope: Scope, act: impl Fn(Source) -> io::Result<()>) -> io::Result<Source> {
         let mut reasons = Vec::new();
         for source in Source::all(self.partition) {
-            let result = match only_in_sync && !source.is_in_sync() {
-                true => Err(io::Error::other("it is not in sync")),
-                false => act(source),
+            let result = if scope == Scope::WholeLog && !source.is_in_sync() {
+                Err(io::Error::other("it is not in sync"))
+            } else {
+                act(source)
             };
             match result {
                 Ok(()) => return Ok(source),
@@ -115,16 +132,19 @@ impl<'a> Rewrite<'a> {
         &self,
         source: Source,
         offsets: Range<Offset>,
-        is_whole_copy: bool,
+        scope: Scope,
         each: EachBatch<'_>,
     ) -> io::Result<BTreeSet<Offset>> {
-        let (mut next, mut cleaned_to) = (offsets.start, BTreeSet::new());
+        let mut next = offsets.start;
+        let mut cleaned_to = BTreeSet::new();
         loop {
             check_running(self.partition)?;
             let rest = next.max(self.partition.log_start())..offsets.end;
             if rest.is_empty() {
                 return Ok(cleaned_to);
             }
+
+            let is_whole_copy = scope == Scope::WholeLog;
             let request = RepairRequest { partition: self.partition.id, offsets: rest, is_whole_copy };
             let answer = source.read(self.partition, request)?;
             cleaned_to.extend([answer.cleaned_to.0, answer.cleaned_to.1]);
@@ -132,6 +152,7 @@ impl<'a> Rewrite<'a> {
             if bytes.is_empty() {
                 return Ok(cleaned_to);
             }
+
             self.metrics.repair_bytes.inc_by(bytes.len() as u64);
             for batch in Batches::new(&bytes, Crc::Check) {
                 let (header, range) = batch.map_err(io::Error::other)?;
@@ -148,7 +169,7 @@ impl<'a> Rewrite<'a> {
     fn fetch_part(&self, source: Source, part: &Damaged, each: EachBatch<'_>) -> io::Result<()> {
         let kept = part.from_offset.max(self.partition.log_start())..part.to_offset;
         let mut patch = Patch::new(kept, part.to - part.at);
-        self.fetch(source, part.from_offset..part.to_offset, false, &mut |header, batch| {
+        self.fetch(source, part.from_offset..part.to_offset, Scope::DamagedParts, &mut |header, batch| {
             // Logs may differ after an unclean election, and no checksum covers the epoch.
             let epoch = self.partition.status().epoch_at(header.last_offset());
             if epoch.is_some_and(|epoch| epoch != header.leader_epoch) {
@@ -160,9 +181,10 @@ impl<'a> Rewrite<'a> {
             patch.add(header.base_offset..header.next_offset(), header.record_count, batch.len());
             each(header, batch)
         })?;
-        match patch.fits(self.cleaned_to()) {
-            true => Ok(()),
-            false => Err(io::Error::other("its batches in the damaged range differ from this replica's")),
+        if patch.fits(self.cleaned_to()) {
+            Ok(())
+        } else {
+            Err(io::Error::other("its batches in the damaged range differ from this replica's"))
         }
     }
 
@@ -173,7 +195,8 @@ impl<'a> Rewrite<'a> {
             for (part, source) in damaged.iter().zip(sources) {
                 this.read_intact(old, Cursor { end: part.at, ..rest }, each)?;
                 this.fetch_part(*source, part, each)?;
-                (rest.at, rest.next) = (part.to, part.to_offset);
+                rest.at = part.to;
+                rest.next = part.to_offset;
             }
             this.read_intact(old, rest, each)
         })?;
@@ -200,29 +223,33 @@ impl<'a> Rewrite<'a> {
         if end < needed || Some(end) < self.cleaned_to() {
             return Err(io::Error::other("the segment has records above the last stable offset"));
         }
-        let (began, mut cleaned_to) = (Instant::now(), BTreeSet::new());
-        let revision = old.iter().map(|s| s.revision).max().unwrap_or(0);
-        let (mut new, mut from) = (Vec::new(), 0);
+
+        let began = Instant::now();
+        let revision = old.iter().map(|segment| segment.revision).max().unwrap_or(0);
+        let mut source_cleaned_to = BTreeSet::new();
+        let mut new: Vec<SegmentState> = Vec::new();
         for segment in &old {
             // Where compaction has removed a segment here, the other log may still have a tombstone or marker that it needs.
-            let base_offset = if new.is_empty() { segment.base_offset } else { from };
-            from = segment.end_offset;
-            new.push(self.write(
-                &SegmentState { base_offset, revision, ..segment.clone() },
-                |this, each| {
-                    cleaned_to.extend(this.fetch(source, base_offset..segment.end_offset, true, each)?);
+            let base_offset = new.last().map_or(segment.base_offset, |previous| previous.end_offset);
+            let offsets = base_offset..segment.end_offset;
+            let copy =
+                self.write(&SegmentState { base_offset, revision, ..segment.clone() }, |this, each| {
+                    source_cleaned_to.extend(this.fetch(source, offsets, Scope::WholeLog, each)?);
                     Ok(())
-                },
-            )?);
+                })?;
+            new.push(copy);
         }
+
+        // A slow copy may have got an old value early, and have come too late for its tombstone.
         let tombstones_stay_ms = self.partition.settings().topic.compaction.delete_retention_ms;
-        if cleaned_to.len() > 1
+        if source_cleaned_to.len() > 1
             && began.elapsed().as_millis() >= u128::from(tombstones_stay_ms.unsigned_abs())
         {
             return Err(io::Error::other(
                 "its log was compacted during the repair, which took longer than delete.retention.ms",
             ));
         }
+
         self.replace(&old, &new, Some(end))
     }
 
@@ -234,37 +261,47 @@ impl<'a> Rewrite<'a> {
     ) -> io::Result<SegmentState> {
         let disk = &self.partition.disk;
         let mut new = SegmentState { bytes: 0, verified_ms: disk.now_ms(), ..old.clone() };
-        // A file with the next name may be waiting for its removal.
-        let (path, file) = loop {
-            new.revision =
-                new.revision.checked_add(1).ok_or_else(|| io::Error::other("no revisions are left"))?;
-            let path = self.path_of(&new);
-            match File::create_new(&path) {
-                Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
-                created => break (path, created?),
-            }
-        };
+        let (path, file) = self.create_next_revision(&mut new)?;
         self.created.push(path.clone());
+
         let mut next = old.base_offset;
-        let (mut out, mut checked) = (disk.wal.pacer().writer(&file, &|| Pressure::NONE), 0);
+        let mut out = disk.wal.pacer().writer(&file, &|| Pressure::NONE);
+        let mut checked = 0;
         fill(self, &mut |header, batch| {
             if !disk.space.admits(batch.len() as u64) {
                 return Err(io::Error::other(free_space::REFUSED));
             }
             out.write_all(batch)?;
+
             new.is_dense &= std::mem::replace(&mut next, header.next_offset()) == header.base_offset;
             new.bytes += batch.len() as u64;
             new.max_timestamp = new.max_timestamp.max(latest_timestamp(header, batch));
+
             if new.bytes >= checked + CHECK_EVERY_BYTES {
                 checked = new.bytes;
                 check_running(self.partition)?;
             }
             Ok(())
         })?;
+
+        // The file and its name must be durable before a checkpoint refers to them.
         out.flush()?;
         path.parent().map_or(Ok(()), sync_dir)?;
         index::rebuild(&path, new.bytes)?;
         Ok(new)
+    }
+
+    /// Raises the revision of a segment, and creates its file. A file with the next name may be waiting for its removal.
+    fn create_next_revision(&self, segment: &mut SegmentState) -> io::Result<(PathBuf, File)> {
+        loop {
+            segment.revision =
+                segment.revision.checked_add(1).ok_or_else(|| io::Error::other("no revisions are left"))?;
+            let path = self.path_of(segment);
+            match File::create_new(&path) {
+                Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
+                created => return Ok((path, created?)),
+            }
+        }
     }
 
     /// Puts the new files to use. With `replaced_to`, the log below that offset is another replica's.

@@ -15,14 +15,27 @@ use crate::partition::replica::truncation;
 
 /// Unless WAL files are needed, the log grows by this multiple of a checkpoint's size before the next one.
 const BYTES_PER_CHECKPOINT_BYTE: u64 = 64;
+/// Keeps a very large `file.delete.delay.ms` from overflowing an [`Instant`].
+const DELETE_DELAY_MS_MAX: u64 = 1 << 40;
+
+#[derive(Clone, Copy)]
+pub(crate) enum CheckpointKind {
+    /// All data that is only in the WAL is written to segments first.
+    WithSegments,
+    /// Only releases the files that are no longer needed.
+    Alone,
+}
 
 impl SegmentWriter {
-    /// Writes all data that is only in the WAL to segments, writes a checkpoint, and releases WAL files. Without
-    /// `writes_segments`, only the checkpoint is written, which releases files that are no longer needed.
-    pub(crate) fn checkpoint(&mut self, writes_segments: bool) -> io::Result<()> {
+    /// Writes a checkpoint, and releases WAL files.
+    pub(crate) fn checkpoint(&mut self, kind: CheckpointKind) -> io::Result<()> {
         self.checkpoint_at = Instant::now();
         let truncated = self.truncate();
-        let written = if writes_segments { self.write_all_partitions() } else { Ok(()) };
+        let written = match kind {
+            CheckpointKind::WithSegments => self.write_all_partitions(),
+            CheckpointKind::Alone => Ok(()),
+        };
+
         // Write the checkpoint even if segments cannot be written: it releases files, which may free the space that is missing.
         let result = truncated.and(written).and(self.write_checkpoint());
         if self.truncating {
@@ -43,11 +56,13 @@ impl SegmentWriter {
                 .into_iter()
                 .filter_map(|(partition, run)| truncation::truncate(&partition, run).then_some(partition)),
         );
+
         // Two threads must not write the same partition.
         truncated.sort_by_key(|partition| partition.id);
         truncated.dedup_by_key(|partition| partition.id);
         // Nothing is appended to a log while it is being truncated.
         truncated.retain(|partition| partition.status().is_truncating());
+
         let written = self.write_partitions(&truncated, WalPosition(u64::MAX), usize::MAX).map(drop);
         if written.is_err() {
             self.truncated = truncated;
@@ -58,43 +73,72 @@ impl SegmentWriter {
     fn write_checkpoint(&mut self) -> io::Result<()> {
         let delivered = self.disk.wal.delivered();
         let all: ByPartition<Arc<Partition>> = self.partitions.load().as_ref().clone();
-        for partition in all.values() {
-            partition.checkpointing().release_deleted();
-        }
+
         // Files released after this point may be part of this checkpoint, and have to wait for the next one.
-        self.released.extend(all.values().flat_map(|p| {
-            let is_needed = self.disk.space.missing_headroom() > 0 && p.tier().is_some();
-            let delay = if is_needed { 0 } else { p.settings().topic.file_delete_delay_ms.unsigned_abs() };
-            let due = Instant::now() + Duration::from_millis(delay.min(1 << 40));
-            let files = p.checkpointing().take_released();
-            files.into_iter().map(move |path| (path, due))
-        }));
-        plant!(DeleteBeforeLogged => self.released.iter().for_each(|(path, _)| _ = std::fs::remove_file(path)));
+        self.collect_released_files(&all);
+        plant!(DeleteBeforeLogged => for (path, _) in &self.released { _ = std::fs::remove_file(path) });
+
         // Read the positions before the states: if data reaches segments meanwhile, the position is only lower than necessary.
         let is_wal_short = self.disk.wal.is_short();
         let needed =
             all.values().filter_map(|partition| partition.checkpointing().needed_position(is_wal_short));
         let position = Checkpoint::position_for(delivered, needed).max(self.released_to);
         assert!(position <= self.disk.wal.delivered(), "a checkpoint must not be ahead of the durable WAL");
-        let partitions = all.values().map(|p| (p.id, p.checkpointing().state_to_store())).collect();
-        let checkpoint = Checkpoint { position, partitions };
+
+        let states = all.values().map(|partition| (partition.id, partition.checkpointing().state_to_store()));
+        let checkpoint = Checkpoint { position, partitions: states.collect() };
         let pressure = self.upkeep_pressure();
         let bytes = self.checkpoints.write(&self.disk, &checkpoint, pressure)?;
+
+        // Only now that it is durable may anything go that the previous checkpoint needed (invariant 11).
         self.released_to = position;
         self.obsolete.append(&mut self.released);
-        if self.truncating {
-            self.remove_obsolete_of(all.values().filter(|p| p.status().is_truncating()));
+        let completed = self.complete_truncations(&all, &checkpoint);
+        self.retention_checked = false;
+        self.disk.wal.recycle(position);
+
+        self.next_checkpoint = WalPosition(delivered.0 + bytes as u64 * BYTES_PER_CHECKPOINT_BYTE);
+        completed
+    }
+
+    /// Notes the files that the partitions no longer need, and from when on they may be removed.
+    fn collect_released_files(&mut self, all: &ByPartition<Arc<Partition>>) {
+        for partition in all.values() {
+            partition.checkpointing().release_deleted();
         }
-        let completed = checkpoint
+
+        for partition in all.values() {
+            let is_space_needed = self.disk.space.missing_headroom() > 0 && partition.tier().is_some();
+            let delay_ms = if is_space_needed {
+                0
+            } else {
+                partition.settings().topic.file_delete_delay_ms.unsigned_abs()
+            };
+            let due = Instant::now() + Duration::from_millis(delay_ms.min(DELETE_DELAY_MS_MAX));
+
+            let files = partition.checkpointing().take_released();
+            self.released.extend(files.into_iter().map(|path| (path, due)));
+        }
+    }
+
+    /// Lets the partitions continue whose truncation this durable checkpoint has recorded.
+    fn complete_truncations(
+        &mut self,
+        all: &ByPartition<Arc<Partition>>,
+        checkpoint: &Checkpoint,
+    ) -> io::Result<()> {
+        if self.truncating {
+            self.remove_obsolete_of(all.values().filter(|partition| partition.status().is_truncating()));
+        }
+
+        let attempts = checkpoint
             .partitions
             .iter()
             .filter_map(|(id, state)| Some(truncation::complete(all.get(id)?, state.truncated_at)));
-        let completed = first_error(completed);
-        self.truncating = self.truncating && all.values().any(|p| p.status().is_truncating());
-        self.retention_checked = false;
-        self.disk.wal.recycle(position);
-        self.next_checkpoint = WalPosition(delivered.0 + bytes as u64 * BYTES_PER_CHECKPOINT_BYTE);
-        completed
+        let result = first_error(attempts);
+
+        self.truncating = self.truncating && all.values().any(|partition| partition.status().is_truncating());
+        result
     }
 }
 

@@ -24,10 +24,15 @@ pub(super) fn evict(disk: &Disk, partitions: &PartitionMap) {
     {
         return;
     }
+
     disk.space.check_now();
-    let (all, mut missing, mut evicted) = (partitions.load(), disk.space.missing_headroom(), 0);
-    let mut segments = Vec::from_iter(all.values().flat_map(uploaded_segments));
-    segments.sort_by_key(|it| (it.written_ms, it.partition.id, it.end));
+    let all = partitions.load();
+    let mut missing = disk.space.missing_headroom();
+
+    let mut segments: Vec<Uploaded<'_>> = all.values().flat_map(uploaded_segments).collect();
+    segments.sort_by_key(|segment| (segment.written_ms, segment.partition.id, segment.end));
+
+    let mut evicted = 0;
     // Segments that an earlier call has evicted count until a checkpoint has released them.
     for Uploaded { partition, end, bytes, .. } in segments {
         if missing == 0 {
@@ -38,6 +43,7 @@ pub(super) fn evict(disk: &Disk, partitions: &PartitionMap) {
             evicted += bytes;
         }
     }
+
     if evicted > 0 {
         tracing::info!(bytes = evicted, "disk space is low: deleting local segments that are in the tier");
     }

@@ -23,6 +23,7 @@ impl Helpers {
         {
             self.0.push(helper);
         }
+
         let own = jobs.split_off(self.0.len().min(jobs.len().saturating_sub(1)));
         let send = |(job, helper): (F, &Sender<Job>)| {
             let (done, result) = channel();
@@ -31,6 +32,7 @@ impl Helpers {
             result
         };
         let sent: Vec<Receiver<io::Result<T>>> = jobs.into_iter().zip(&self.0).map(send).collect();
+
         let own: Vec<io::Result<T>> = own.into_iter().map(|job| job()).collect();
         let receive = |result: Receiver<_>| {
             result.recv().unwrap_or_else(|_| Err(io::Error::other("a thread panicked")))
@@ -41,9 +43,11 @@ impl Helpers {
 
 fn start() -> io::Result<Sender<Job>> {
     let (helper, jobs) = channel::<Job>();
-    Builder::new()
-        .name("segment-helper".to_string())
-        .spawn(move || jobs.into_iter().for_each(|job| job()))?;
+    Builder::new().name("segment-helper".to_string()).spawn(move || {
+        for job in jobs {
+            job();
+        }
+    })?;
     Ok(helper)
 }
 

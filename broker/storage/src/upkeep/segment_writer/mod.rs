@@ -1,9 +1,9 @@
 //! The segment writer: writes durable batches from the write-ahead log to segments, syncs them, writes a checkpoint, and
 //! only then lets WAL files be reused (invariant 11).
 //!
-//! Partitions that grow fast are written continuously, a few megabytes at a time. All others are written together, when the log has
-//! grown by most of the memory for recent records, so that nothing has to be read back from it. A checkpoint follows. It is also due
-//! when half of the WAL files are in use.
+//! Partitions that grow fast are written continuously, a few megabytes at a time. All others are written together, when
+//! the log has grown by most of the memory for recent records, so that nothing has to be read back from it. A
+//! checkpoint follows. It is also due when half of the WAL files are in use.
 
 mod checkpointing;
 mod eviction;
@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 use chronik_core::wal::pacing::{Pressure, Rate, copy_lag};
 use chronik_protocol::ids::WalPosition;
 
+pub(crate) use self::checkpointing::CheckpointKind;
 use self::helpers::Helpers;
 pub(crate) use self::removal::remove_deleted;
 use super::checkpoints::CheckpointWriter;
@@ -47,6 +48,14 @@ const RETRY_AFTER_ERROR: Duration = Duration::from_secs(1);
 /// How often segments of compacted partitions are closed, if they are due before the next retention check.
 const CLOSE_EVERY: Duration = Duration::from_secs(1);
 const EVICT_EVERY: Duration = Duration::from_millis(500);
+
+/// What others have asked of one round of the writer. [`crate::partition::disk::work::Tasks`] explains the fields.
+struct Requests {
+    stop: bool,
+    urgent: bool,
+    has_truncations: bool,
+    removed: Vec<Arc<Partition>>,
+}
 
 pub struct SegmentWriter {
     pub disk: Arc<Disk>,
@@ -121,40 +130,62 @@ impl SegmentWriter {
                 self.disk.work.wait(TICK);
             }
             self.disk.space.check_regularly();
-            let (stop, urgent, truncates, removed) = {
-                let mut tasks = self.disk.work.lock();
-                tasks.wal_has_grown = false;
-                let urgent = std::mem::take(&mut tasks.urgent);
-                (tasks.stop, urgent, !tasks.truncations.is_empty(), std::mem::take(&mut tasks.removed))
-            };
-            if !stop {
+
+            let requests = self.take_requests();
+            if !requests.stop {
                 self.run_periodic_tasks();
             }
-            remove_deleted(&removed);
-            let (used, total) = self.disk.wal.fill();
-            let is_behind = self.is_behind();
-            if stop || urgent || used * 2 >= total || self.retention_checked {
-                let result = self.checkpoint(true);
-                self.handle_result(result, stop, urgent);
-            } else if is_behind && !truncates {
-                let is_checkpoint_due = self.disk.wal.delivered() >= self.next_checkpoint;
-                let result =
-                    if is_checkpoint_due { self.checkpoint(true) } else { self.write_all_partitions() };
-                self.handle_result(result, stop, urgent);
-            } else if truncates
-                || self.checkpoint_at.elapsed() >= RELEASE_EVERY
-                    && std::mem::take(&mut self.disk.work.lock().checkpoint_soon)
-            {
-                let result = self.checkpoint(false);
-                self.handle_result(result, stop, urgent);
-            } else if let Err(e) = self.write_early() {
-                self.handle_result(Err(e), stop, urgent);
-            }
-            if stop {
+            remove_deleted(&requests.removed);
+            self.write_what_is_due(&requests);
+
+            if requests.stop {
                 return;
             }
             is_busy = self.is_behind();
         }
+    }
+
+    fn take_requests(&self) -> Requests {
+        let mut tasks = self.disk.work.lock();
+        tasks.wal_has_grown = false;
+        Requests {
+            stop: tasks.stop,
+            urgent: std::mem::take(&mut tasks.urgent),
+            has_truncations: !tasks.truncations.is_empty(),
+            removed: std::mem::take(&mut tasks.removed),
+        }
+    }
+
+    /// Writes segments, a checkpoint, or both.
+    fn write_what_is_due(&mut self, requests: &Requests) {
+        let (used_files, total_files) = self.disk.wal.fill();
+        let is_wal_half_full = used_files * 2 >= total_files;
+        let is_behind = self.is_behind();
+
+        let result = if requests.stop || requests.urgent || is_wal_half_full || self.retention_checked {
+            self.checkpoint(CheckpointKind::WithSegments)
+        } else if is_behind && !requests.has_truncations {
+            if self.disk.wal.delivered() >= self.next_checkpoint {
+                self.checkpoint(CheckpointKind::WithSegments)
+            } else {
+                self.write_all_partitions()
+            }
+        } else if requests.has_truncations || self.take_checkpoint_request() {
+            self.checkpoint(CheckpointKind::Alone)
+        } else {
+            match self.write_early() {
+                // There may have been nothing to write, so this does not show that an earlier error is over.
+                Ok(()) => return,
+                Err(e) => Err(e),
+            }
+        };
+        self.handle_result(result, requests);
+    }
+
+    /// Whether a checkpoint was asked for. The request stays until the last one is [old enough](RELEASE_EVERY).
+    fn take_checkpoint_request(&self) -> bool {
+        self.checkpoint_at.elapsed() >= RELEASE_EVERY
+            && std::mem::take(&mut self.disk.work.lock().checkpoint_soon)
     }
 
     /// Whether it is time to write all partitions.
@@ -171,13 +202,15 @@ impl SegmentWriter {
             eviction::evict(&self.disk, &self.partitions);
             self.evicted_at = Instant::now();
         }
+
         let every = Duration::from_millis(self.disk.live.load().retention_check_ms).max(TICK);
         let due = match self.retention_checked_at {
             Some(at) => at.elapsed() >= every,
             None => self.started.elapsed() >= every.min(FIRST_RETENTION_CHECK),
         };
         if due {
-            (self.retention_checked, self.retention_checked_at) = (true, Some(Instant::now()));
+            self.retention_checked = true;
+            self.retention_checked_at = Some(Instant::now());
             self.apply_retention();
         } else if self.closed_at.elapsed() >= CLOSE_EVERY {
             self.closed_at = Instant::now();
@@ -186,7 +219,7 @@ impl SegmentWriter {
     }
 
     /// Logs the result of an attempt if it has changed, and waits a while after an error.
-    fn handle_result(&mut self, result: io::Result<()>, stop: bool, urgent: bool) {
+    fn handle_result(&mut self, result: io::Result<()>, requests: &Requests) {
         match result {
             Ok(()) => {
                 if self.last_error.take().is_some() {
@@ -198,15 +231,17 @@ impl SegmentWriter {
                     // Producers must not be admitted for the whole pause below.
                     self.disk.space.check_now();
                 }
+
                 let text = e.to_string();
                 if self.last_error.as_ref() != Some(&text) {
                     tracing::error!("the segment writer failed and will retry: {text}");
                     self.last_error = Some(text);
                 }
-                if !stop {
+
+                if !requests.stop {
                     self.disk.wal.pacer().throttle_wal(Duration::ZERO);
                     std::thread::sleep(RETRY_AFTER_ERROR);
-                    self.disk.work.lock().urgent |= urgent;
+                    self.disk.work.lock().urgent |= requests.urgent;
                 }
             }
         }
@@ -217,6 +252,7 @@ impl SegmentWriter {
     pub(crate) fn write_early(&mut self) -> io::Result<()> {
         let unwritten = self.disk.work.lock().unwritten.clone();
         let now_ms = self.disk.now_ms();
+
         let is_awaited = |partition: &Partition| {
             self.closes_early(partition).is_some_and(|age_ms| {
                 let written_ms = partition.segment_files().written_ms();
@@ -228,6 +264,7 @@ impl SegmentWriter {
             0 => false,
             bytes => bytes >= early_bytes || is_awaited(partition),
         };
+
         let due: Vec<Arc<Partition>> = unwritten.iter().filter(is_due).cloned().collect();
         self.write_partitions(&due, self.disk.wal.delivered(), YIELD_AFTER_BYTES).map(drop)
     }
@@ -246,7 +283,8 @@ impl SegmentWriter {
         written.map(drop)
     }
 
-    /// The part of the write-ahead log within which records should reach their segments, in bytes: the part that is still in memory.
+    /// The part of the write-ahead log within which records should reach their segments, in bytes: the part that is
+    /// still in memory.
     fn write_window_bytes(&self) -> u64 {
         (self.disk.tail_bytes_max() as u64).max(WRITE_WINDOW_BYTES_MIN).min(self.disk.wal.capacity() / 4)
     }

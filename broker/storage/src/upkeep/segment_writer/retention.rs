@@ -62,8 +62,9 @@ impl SegmentWriter {
 
 /// The age at which a segment is closed even if it is not full: only closed ones can be compacted.
 fn closing_age_ms(config: &TopicConfig) -> i64 {
-    match config.cleanup.compact {
-        true => config.segment_ms.min(config.compaction.max_lag_ms),
-        false => config.segment_ms,
+    if config.cleanup.compact {
+        config.segment_ms.min(config.compaction.max_lag_ms)
+    } else {
+        config.segment_ms
     }
 }

@@ -53,13 +53,16 @@ impl SegmentWriter {
         let waiting =
             |index: usize| Some(Reverse((partitions[index].segment_writing().oldest_needed()?, index)));
         let mut queue: BinaryHeap<_> = (0..partitions.len()).filter_map(waiting).collect();
-        let (mut first_error, mut written_bytes) = (None, 0);
+        let mut first_error = None;
+        let mut written_bytes = 0;
+
         while let Some(&Reverse((oldest, _))) = queue.peek() {
             if written_bytes >= yield_after_bytes
                 && (self.truncating || !self.disk.work.lock().truncations.is_empty())
             {
                 break;
             }
+
             let lag = Pressure::of_lag(
                 self.disk.wal.delivered().0.saturating_sub(oldest.0),
                 self.write_window_bytes(),
@@ -73,6 +76,7 @@ impl SegmentWriter {
             let results = self.take_turns(next.iter().map(|index| &partitions[*index]).collect(), pressure);
             self.disk.wal.pacer().throttle_wal(lag.time_per_mib(&self.write_rate));
             written_bytes += results.iter().flatten().map(|written| written.bytes).sum::<usize>();
+
             for (index, result) in next.into_iter().zip(results) {
                 match result {
                     Ok(Written { bytes: 0, .. }) => {}
@@ -100,11 +104,13 @@ impl SegmentWriter {
             TURN_BYTES.min(8 * piece_bytes)
         };
         let turn = Turn { bytes, piece_bytes: piece_bytes.min(bytes), pressure };
+
         let job = |partition: &Arc<Partition>| {
             let partition = partition.clone();
             move || turn.take(&partition)
         };
         let results = self.helpers.run(partitions.into_iter().map(job).collect());
+
         let written = || results.iter().flatten();
         let worked = written().map(|written| written.worked).max().unwrap_or_default();
         self.write_rate.add(written().map(|written| written.bytes as u64).sum(), worked);
@@ -112,14 +118,15 @@ impl SegmentWriter {
     }
 }
 
-/// Takes the partitions of the next turn. If each has much to write, they are few: more threads that copy would keep the write-ahead
-/// log from the processors.
+/// Takes the partitions of the next turn. If each has much to write, they are few: more threads that copy would keep
+/// the write-ahead log from the processors.
 fn next_turn(
     oldest_first: impl Iterator<Item = usize>,
     pressure: Pressure,
     bytes_of: impl Fn(usize) -> usize,
 ) -> Vec<usize> {
-    let (mut next, mut bytes) = (Vec::new(), 0);
+    let mut next = Vec::new();
+    let mut bytes = 0;
     for index in oldest_first.take(if pressure.is_high() { THREADS } else { 1 }) {
         next.push(index);
         bytes += bytes_of(index);
@@ -160,7 +167,8 @@ impl Turn {
     }
 
     fn write_pieces(self, partition: &Arc<Partition>) -> io::Result<Written> {
-        let (mut written, mut started) = (Written::default(), Instant::now());
+        let mut written = Written::default();
+        let mut started = Instant::now();
         let mut write = (!partition.is_deleted()).then(|| SegmentWrite::begin(partition));
         while let Some(mut unfinished) = write.take() {
             partition.disk.space.check_regularly();

@@ -4,7 +4,8 @@
 use std::io;
 use std::sync::Arc;
 
-use chronik_core::log::{self, SegmentBatches};
+use bytes::Bytes;
+use chronik_core::log::{self, Run, SegmentBatches};
 
 use crate::partition::Partition;
 use crate::segments::{Chunk, Limits};
@@ -26,8 +27,10 @@ impl<'a> SegmentWrite<'a> {
         let limits = Limits::of(&partition.settings().topic);
         let (producers, next) = partition.producer_states().segment_producers_and_end();
         let synced_end = partition.segment_writing().synced_end();
+
         // The records also name the producers that the log has forgotten since.
-        let (producers_max, known) = (producers.limit(), partition.producer_states().count());
+        let producers_max = producers.limit();
+        let known = partition.producer_states().count();
         let producers = producers.with_limit(producers_max.min(known + known / 4 + log::PRODUCERS_MIN));
         SegmentWrite {
             partition,
@@ -48,32 +51,35 @@ impl<'a> SegmentWrite<'a> {
         let max_bytes = max_bytes.min(usize::try_from(self.limits.bytes / 2).unwrap_or(max_bytes)).max(1);
         let runs = self.partition.segment_writing().runs_from(self.state.next(), max_bytes);
         let run_bytes = runs.iter().map(|run| run.span.len as usize).sum();
+
         // One write for the whole chunk, since a run may be as small as a record.
         let mut batches = SegmentBatches::for_runs(&runs);
         for run in runs {
-            let bytes = match &run.bytes {
-                Some(bytes) => bytes.clone(),
-                None => self
-                    .partition
-                    .reader()
-                    .read_span(run.span)
-                    .map_err(|e| io::Error::other(UnreadableWal(e)))?
-                    .ok_or_else(|| {
-                        io::Error::other(format!(
-                            "WAL position {} was reused before it reached a segment",
-                            run.span.position
-                        ))
-                    })?,
-            };
+            let bytes = self.bytes_of(&run)?;
             self.state.take(&run, bytes, &mut batches, |offset| {
                 self.partition.producer_states().producers_at(offset)
             });
         }
+
         if let Some(first) = batches.first {
             let chunk = Chunk { pieces: &batches.into_pieces(), first, next: self.state.next(), now_ms };
             self.partition.segment_writing().append_chunk(&chunk, &self.limits)?;
         }
         Ok(run_bytes)
+    }
+
+    /// The batches of a run: from memory, or else from the write-ahead log.
+    fn bytes_of(&self, run: &Run) -> io::Result<Bytes> {
+        if let Some(bytes) = &run.bytes {
+            return Ok(bytes.clone());
+        }
+
+        let read =
+            self.partition.reader().read_span(run.span).map_err(|e| io::Error::other(UnreadableWal(e)))?;
+        let position = run.span.position;
+        read.ok_or_else(|| {
+            io::Error::other(format!("WAL position {position} was reused before it reached a segment"))
+        })
     }
 
     /// Syncs the segments. From then on, the written batches are read from there.
