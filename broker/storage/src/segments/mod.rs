@@ -353,6 +353,12 @@ impl Segments {
     /// Replaces segments by rewritten ones, which must be synced. Returns false and does nothing if the old segments have
     /// changed meanwhile.
     pub fn replace(&mut self, old: &[SegmentState], new: &[SegmentState]) -> bool {
+        let offsets = |states: &[SegmentState]| Some(states.first()?.base_offset..states.last()?.end_offset);
+        assert!(
+            new.is_empty() || offsets(new) == offsets(old),
+            "rewritten segments must cover the offsets of the old ones"
+        );
+
         let written_to = self.unsynced.as_ref().map(|unsynced| unsynced.state.base_offset);
         if !old.iter().all(|s| self.has(s)) || old.iter().any(|s| Some(s.base_offset) == written_to) {
             return false;

@@ -105,6 +105,11 @@ fn open_generation(
     base: WalPosition,
     durable: WalPosition,
 ) -> io::Result<(std::fs::File, ActiveFile)> {
+    assert!(
+        durable <= base,
+        "the header of a WAL file must not call more durable than was written before it"
+    );
+
     let file = files::open_for_groups(&files::path_of(&options.dir, slot), flush)?;
     if file.metadata()?.len() > file_bytes {
         file.set_len(file_bytes)?;
@@ -472,6 +477,9 @@ impl Committer {
 
     fn deliver(&mut self, groups: impl Iterator<Item = DurableGroup>) {
         for group in groups {
+            let delivered = self.shared.delivered.load(Ordering::Relaxed);
+            assert!(group.position.0 == delivered, "groups must be delivered in order, without gaps");
+
             let len = (group.end.0 - group.position.0) as usize;
             for run in group.runs {
                 let logged = logged(&run, &group.buf.bytes);
