@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use chronik_core::clock::{Clock, Now, STORE_EVERY_MS, Span};
@@ -84,11 +84,8 @@ fn read() -> (i64, i64) {
 fn log_step(step_ms: i64) {
     static LOGGED: Mutex<Option<Instant>> = Mutex::new(None);
     let by = Duration::from_secs(step_ms.unsigned_abs() / 1000);
-    let what = match step_ms > 0 {
-        true => "was set ahead, or the machine was suspended,",
-        false => "was set back",
-    };
-    let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+    let what = if step_ms > 0 { "was set ahead, or the machine was suspended," } else { "was set back" };
+    let mut logged = lock(&LOGGED);
     if logged.is_some_and(|at| at.elapsed() < LOG_EVERY) {
         return tracing::debug!("the system clock {what} by {by:?}");
     }
@@ -117,7 +114,8 @@ impl SystemClock {
 
     /// Notes who leads the partitions of a coordinator's topic now.
     pub fn see_terms(&self, topic: &TopicImage) {
-        let (now_ms, mut all) = (self.now().clock_ms, lock(&self.terms));
+        let now_ms = self.now().clock_ms;
+        let mut all = lock(&self.terms);
         let known = all.entry(topic.id).or_default();
         known.resize_with(topic.partitions.len(), Terms::default);
         for (terms, partition) in known.iter_mut().zip(&topic.partitions) {
@@ -182,7 +180,8 @@ impl SystemClock {
             };
             if self.has_unstored_terms.swap(false, Ordering::Relaxed) || !stored.is_some_and(is_stored) {
                 stored = Some((from_ms, Instant::now()));
-                let (clock, data_dir) = (self.clone(), data_dir.clone());
+                let clock = self.clone();
+                let data_dir = data_dir.clone();
                 let _ = tokio::task::spawn_blocking(move || clock.store(&data_dir)).await;
             }
             tokio::time::sleep(CHECK_EVERY).await;

@@ -35,7 +35,7 @@ use crate::partition::waiting::Waiter;
 use crate::partition::{Accepted, Partition, Refused, Settings};
 use crate::upkeep::cleaner::Cleaner;
 use crate::upkeep::segment_writer;
-use crate::upkeep::segment_writer::SegmentWriter;
+use crate::upkeep::segment_writer::{CheckpointKind, SegmentWriter};
 use crate::wal::{ChosenMode, Engine, Entry, FlushMode, LoggedRun, WalClient, WalOptions, files};
 
 const BROKER: BrokerId = BrokerId(1);
@@ -267,7 +267,7 @@ impl TestStorage {
 
     /// Removes the partition's records from memory, as newer ones would.
     pub fn evict(&self, id: TopicIdPartition) {
-        self.partition(id).unwrap().state().log.evict(usize::MAX);
+        self.partition(id).unwrap().state_for_test().log.evict(usize::MAX);
     }
 
     /// The bytes that reads and searches have taken from files.
@@ -278,14 +278,14 @@ impl TestStorage {
     /// Keeps the partition's segments locked while `during` runs, as a write to a hanging disk does.
     pub fn hang_segments(&self, id: TopicIdPartition, during: impl FnOnce()) {
         let partition = self.partition(id).unwrap();
-        let _locked = partition.on_disk();
+        let _locked = partition.on_disk_for_test();
         during();
     }
 
     /// Sets up to where other replicas have the records, as if there were any.
     pub fn set_commit_limit(&self, id: TopicIdPartition, limit: Offset) {
         let answer = |waiter: Waiter| _ = waiter.send(Ok(()));
-        self.partition(id).unwrap().state().set_commit_limit(limit, answer);
+        self.partition(id).unwrap().state_for_test().set_commit_limit(limit, answer);
     }
 
     /// Appends a batch like a producer whose transaction, if any, is known to its coordinator.
@@ -312,6 +312,7 @@ impl TestStorage {
         }
         let profile = partition.settings().profile.index;
         partition
+            .appender()
             .append(&batch, bytes.clone(), profile, Some(Until::Committed), limits.now_ms)
             .map(|accepted| (batch, accepted))
     }
@@ -333,7 +334,7 @@ impl TestStorage {
     pub fn wait_for_deletions(&mut self, partition: &Partition) -> bool {
         self.wait_until(|_| {
             std::thread::yield_now();
-            !partition.state().is_deleting()
+            !partition.state_for_test().is_deleting()
         })
     }
 
@@ -371,7 +372,8 @@ impl TestStorage {
             std::mem::take(&mut tasks.removed)
         };
         segment_writer::remove_deleted(&removed);
-        running.writer.checkpoint(writes_segments)?;
+        let kind = if writes_segments { CheckpointKind::WithSegments } else { CheckpointKind::Alone };
+        running.writer.checkpoint(kind)?;
         running.writer.remove_obsolete();
         Ok(())
     }
@@ -451,7 +453,7 @@ impl TestStorage {
     pub fn restart(&mut self) {
         let mut running = self.running.take().unwrap();
         running.logs.stop();
-        running.writer.checkpoint(true).unwrap();
+        running.writer.checkpoint(CheckpointKind::WithSegments).unwrap();
         let dir = running.dir.clone();
         drop(running);
         self.open(dir);
@@ -465,7 +467,7 @@ impl TestStorage {
         copy_tree(&old.dir, &dir);
         let partitions = old.logs.partitions.load_full();
         let newest = partitions.values().filter_map(|p| {
-            let on_disk = p.on_disk();
+            let on_disk = p.on_disk_for_test();
             let state = on_disk.segments.states().pop()?;
             let path = on_disk.segments.path_of(&state);
             Some((dir.join(path.strip_prefix(&old.dir).unwrap()), state.bytes))
@@ -587,10 +589,7 @@ fn copy_tree(from: &Path, to: &Path) {
     sorted.sort();
     for path in sorted {
         let target = to.join(path.file_name().unwrap());
-        match path.is_dir() {
-            true => copy_tree(&path, &target),
-            false => _ = fs::copy(&path, &target).unwrap(),
-        }
+        if path.is_dir() { copy_tree(&path, &target) } else { _ = fs::copy(&path, &target).unwrap() }
     }
 }
 

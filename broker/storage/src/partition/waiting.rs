@@ -56,9 +56,10 @@ impl Confirmation {
     /// # Errors
     /// See [`Unconfirmed`].
     pub async fn until(&mut self, until: Instant) -> Result<(), Unconfirmed> {
-        match self.for_others {
-            true => tokio::time::timeout_at(until.into(), self).await.unwrap_or(Err(Unconfirmed::TimedOut)),
-            false => self.await,
+        if self.for_others {
+            tokio::time::timeout_at(until.into(), self).await.unwrap_or(Err(Unconfirmed::TimedOut))
+        } else {
+            self.await
         }
     }
 }
@@ -99,7 +100,7 @@ mod tests {
         storage.set_commit_limit(id, 2);
         assert_eq!((storage.runtime.block_on(second), partition.high_watermark()), (Ok(()), 2));
         let third = append(&storage);
-        partition.resign();
+        partition.replication().resign();
         assert_eq!(storage.runtime.block_on(third), Err(Unconfirmed::NotLeader));
     }
 }

@@ -2,11 +2,13 @@
 
 use std::fs::File;
 use std::io::{self, Write};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use chronik_core::wal::pacing::{PAUSE_MAX, Pressure, Rate, usual_flush_us};
+
+use crate::lock;
 
 /// A log that has written nothing for this long needs no pauses.
 const IDLE_AFTER_US: u64 = 1_000_000;
@@ -18,8 +20,8 @@ pub struct Pacer {
     flush_us: AtomicU64,
     /// When the log counts as idle, in microseconds after `origin`.
     idle_at_us: AtomicU64,
-    /// When the pauses for all pieces so far are over. Threads share it instead of taking turns with a lock, so that one whose disk
-    /// hangs, or which has a low priority, holds up no other.
+    /// When the pauses for all pieces so far are over. Threads share it instead of taking turns with a lock, so that
+    /// one whose disk hangs, or which has a low priority, holds up no other.
     rested_at: Mutex<Instant>,
     log_ns_per_mib: AtomicU64,
 }
@@ -60,7 +62,7 @@ impl Pacer {
             return Duration::ZERO;
         }
         let now = Instant::now();
-        let mut rested_at = self.rested_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rested_at = lock(&self.rested_at);
         *rested_at = (now.max(*rested_at + worked) + pressure.pause(worked)).min(now + PAUSE_MAX);
         rested_at.saturating_duration_since(now)
     }

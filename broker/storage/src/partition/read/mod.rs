@@ -7,7 +7,7 @@ pub(super) mod search;
 pub(super) mod threads;
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Mutex;
 
 use bytes::Bytes;
 use chronik_core::log::{Closed, ReadPlan, ReadRequest, ReadUpTo, WalSpan, trim_run};
@@ -16,6 +16,7 @@ use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::{Batches, Crc, RecordIter};
 
 use super::{Partition, ReadBytes, ReadError, Rest, State, check_open};
+use crate::lock;
 use crate::segments::Selection;
 
 /// How often a read is tried. It fails if the segment writer moves the bytes from the write-ahead log into a segment
@@ -38,7 +39,11 @@ enum Source {
 
 fn plan(state: &State, wanted: Selection, check: Check) -> Result<Source, ReadError> {
     check(state)?;
-    let (Selection { from, to, max_bytes, min_one }, log) = (wanted, &state.log);
+    let Selection { from, to, max_bytes, min_one } = wanted;
+    let log = &state.log;
+
+    // The log reads up to one of its own ends: take the first that covers `to`.
+
     let (limit, up_to) = match (log.last_stable_offset(), log.high_watermark()) {
         (stable, _) if to <= stable => (stable, ReadUpTo::LastStableOffset),
         (_, committed) if to <= committed => (committed, ReadUpTo::HighWatermark),
@@ -68,6 +73,7 @@ fn plan(state: &State, wanted: Selection, check: Check) -> Result<Source, ReadEr
         }
     }
 
+    // A Fetch has to know whether more records follow, to decide whether it waits.
     let end = read.end().unwrap_or(from);
     if end < to.min(limit) {
         read.rest = match log.read(&ReadRequest { from: end, max_bytes: 0, at_least_one: true, up_to }) {
@@ -87,9 +93,15 @@ pub(super) fn rest_in(batches: &Bytes, end: Offset, to: Offset) -> Option<Rest> 
     (!next.is_empty()).then_some(Rest::TooLarge(next.len()))
 }
 
-impl Partition {
+/// Reads the records that this broker has of a partition.
+#[derive(Clone, Copy)]
+pub struct Reader<'a> {
+    pub(super) partition: &'a Partition,
+}
+
+impl Reader<'_> {
     pub(crate) async fn read_pieces(
-        self: Arc<Self>,
+        self,
         from: Offset,
         to: Offset,
         max_bytes: usize,
@@ -100,7 +112,7 @@ impl Partition {
 
     /// For saving the records of a replica, not for serving them.
     async fn read_even_if_fenced(
-        self: Arc<Self>,
+        self,
         from: Offset,
         to: Offset,
         max_bytes: usize,
@@ -112,25 +124,21 @@ impl Partition {
         self.read_checked(Selection { from, to, max_bytes, min_one: true }, check).await
     }
 
-    async fn read_checked(self: Arc<Self>, wanted: Selection, check: Check) -> Result<ReadBytes, ReadError> {
-        let source = plan(&self.state(), wanted, check)?;
+    async fn read_checked(self, wanted: Selection, check: Check) -> Result<ReadBytes, ReadError> {
+        let source = plan(&self.partition.state(), wanted, check)?;
         if let Source::Memory(read) = source {
             return Ok(read);
         }
-        let this = self.clone();
-        self.disk.readers.run(move || Ok(disk::read(&this, wanted, check))).await?
+        let this = self.partition.arc();
+        self.partition.disk.readers.run(move || Ok(disk::read(&this, wanted, check))).await?
     }
 
     /// Reads about `max_bytes` for a follower: also records that are still being flushed here.
     ///
     /// # Errors
     /// When they cannot be read, or do not exist.
-    pub async fn read_for_follower(
-        self: &Arc<Self>,
-        from: Offset,
-        max_bytes: usize,
-    ) -> Result<Bytes, ReadError> {
-        let mut read = self.clone().read_pieces(from, Offset::MAX, max_bytes, true).await?;
+    pub async fn read_for_follower(self, from: Offset, max_bytes: usize) -> Result<Bytes, ReadError> {
+        let mut read = self.read_pieces(from, Offset::MAX, max_bytes, true).await?;
         Ok(match read.pieces.len() {
             1 => read.pieces.remove(0),
             _ => read.pieces.concat().into(),
@@ -140,17 +148,17 @@ impl Partition {
     /// Reads records together with the aborted transactions among them. The transactions are looked up after the records.
     /// If compaction has removed any meanwhile, its records may have been read without it, so the read is repeated.
     pub(crate) async fn read_decided(
-        self: Arc<Self>,
+        self,
         from: Offset,
         to: Offset,
         max_bytes: usize,
         min_one: bool,
     ) -> Result<ReadBytes, ReadError> {
         for _ in 0..MAX_ATTEMPTS {
-            let removals = self.state().log.transactions().removals();
-            let mut read = self.clone().read_pieces(from, to, max_bytes, min_one).await?;
+            let removals = self.partition.state().log.transactions().removals();
+            let mut read = self.read_pieces(from, to, max_bytes, min_one).await?;
             let Some(end) = read.end() else { return Ok(read) };
-            let state = self.state();
+            let state = self.partition.state();
             if state.log.transactions().removals() == removals {
                 read.aborted = state.log.aborted_between(from, end);
                 return Ok(read);
@@ -162,11 +170,17 @@ impl Partition {
     }
 
     /// Reads a run from the write-ahead log, and verifies the checksum of every batch.
-    pub(crate) fn read_span(&self, span: WalSpan) -> io::Result<Option<Bytes>> {
-        let Some(bytes) = self.disk.wal.read(span.position, span.len as usize)? else { return Ok(None) };
+    pub(crate) fn read_span(self, span: WalSpan) -> io::Result<Option<Bytes>> {
+        let Some(bytes) = self.partition.disk.wal.read(span.position, span.len as usize)? else {
+            return Ok(None);
+        };
         if let Some(e) = Batches::new(&bytes, Crc::Check).find_map(Result::err) {
-            self.disk.wal.mark_damaged(span.position);
-            return Err(io::Error::other(format!("{}: WAL position {}: {e}", self.name(), span.position)));
+            self.partition.disk.wal.mark_damaged(span.position);
+            return Err(io::Error::other(format!(
+                "{}: WAL position {}: {e}",
+                self.partition.name(),
+                span.position
+            )));
         }
         Ok(Some(bytes))
     }
@@ -179,7 +193,7 @@ impl Partition {
 pub fn with_records<T>(batch: &Bytes, read: impl FnOnce(RecordIter<'_>) -> T) -> io::Result<T> {
     // Decompress one batch at a time, since a small batch may become large.
     static OPENING: Mutex<()> = Mutex::new(());
-    let _one = OPENING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _one = lock(&OPENING);
     let opened = compression::decompress_batch(batch)?;
     Ok(read(RecordIter::new(&opened).map_err(io::Error::other)?))
 }

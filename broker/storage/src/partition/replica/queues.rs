@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::AtomicU16;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
 use chronik_core::metadata::PartitionImage;
 use chronik_protocol::ids::BrokerId;
 
 use super::fetchers::FetcherQueues;
+use crate::lock;
 use crate::partition::changed::ChangedPartitions;
 
 /// The partitions that need attention, queued by the task that is to handle them.
@@ -26,7 +27,7 @@ pub struct ReplicaQueues {
     pub controller: Arc<ChangedPartitions>,
     /// Partitions that have records to [set aside](super::set_aside_pending).
     pub set_aside: Arc<ChangedPartitions>,
-    /// Partitions whose logs have to be [compared](crate::partition::Partition::log_report) to find a leader.
+    /// Partitions whose logs have to be [compared](super::Comparison::log_report) to find a leader.
     pub comparisons: Arc<ChangedPartitions>,
     /// Brokers that are being drained. Their replicas are not proposed for the ISR, unless they are needed.
     pub draining: ArcSwap<BTreeSet<BrokerId>>,
@@ -62,5 +63,5 @@ impl ReplicaQueues {
 }
 
 fn changes_for(all: &Mutex<HashMap<BrokerId, Arc<FetcherQueues>>>, id: BrokerId) -> Arc<FetcherQueues> {
-    all.lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_default().clone()
+    lock(all).entry(id).or_default().clone()
 }

@@ -2,7 +2,7 @@
 //! election. Its log is replaced like a follower's, with the tier as the leader. Each step may be repeated after a crash.
 
 use std::io;
-use std::sync::{Arc, MutexGuard};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerId};
 use chronik_protocol::record_batch::EndMarker;
 
 use super::set_aside::save_whole;
-use super::{Assignment, Role, answer};
+use super::{Assignment, answer};
 use crate::clock::now_ms;
 use crate::partition::disk::free_space;
 use crate::partition::{Partition, State};
@@ -29,27 +29,16 @@ fn stale() -> io::Error {
 /// The steps by which the replica that was elected in `epoch` continues at the end of the tier.
 #[derive(Clone, Copy)]
 pub struct Takeover<'a> {
-    partition: &'a Arc<Partition>,
-    epoch: LeaderEpoch,
-}
-
-impl Partition {
-    pub fn takeover(self: &Arc<Self>, epoch: LeaderEpoch) -> Takeover<'_> {
-        Takeover { partition: self, epoch }
-    }
-
-    /// Whether this replica is elected in `epoch`, and can begin to take the tier's records over.
-    pub fn awaits_tier_in(&self, epoch: LeaderEpoch) -> bool {
-        lock_if_elected(self, epoch).is_ok_and(|(_, state)| state.log.awaits_tier())
-    }
-
-    /// [`chronik_core::log::PartitionLog::differs_from_tier`]
-    pub fn differs_from_tier(&self) -> bool {
-        self.state().log.differs_from_tier()
-    }
+    pub(in crate::partition) partition: &'a Partition,
+    pub(in crate::partition) epoch: LeaderEpoch,
 }
 
 impl Takeover<'_> {
+    /// Whether this replica is elected in the epoch, and can begin to take the tier's records over.
+    pub fn can_begin(self) -> bool {
+        lock_if_elected(self.partition, self.epoch).is_ok_and(|(_, state)| state.log.awaits_tier())
+    }
+
     /// Sets all records aside, unless the tier, whose state at its end is `tiered`, has them, too.
     ///
     /// # Errors
@@ -80,7 +69,13 @@ impl Takeover<'_> {
         {
             let (_assignment, mut state) = lock_if_elected(self.partition, self.epoch)?;
             state.log.replace_at(offset, start, now_ms()).map_err(io::Error::other)?;
-            self.partition.submit(EntryKind::Truncate, offset..offset, state.log.epoch(), 0, Bytes::new());
+            self.partition.appender().submit(
+                EntryKind::Truncate,
+                offset..offset,
+                state.log.epoch(),
+                0,
+                Bytes::new(),
+            );
         }
         self.wait_while(|state| state.log.awaits_replacement() || state.log.is_truncating()).await;
         Ok(())
@@ -97,7 +92,7 @@ impl Takeover<'_> {
         {
             let (_assignment, mut state) = lock_if_elected(self.partition, self.epoch)?;
             let entries = state.replicate(&batches, now_ms()).map_err(io::Error::other)?;
-            self.partition.submit_all(&batches, &entries);
+            self.partition.appender().submit_all(&batches, &entries);
             let end = state.log.log_end();
             state.set_commit_limit(end, answer);
         }
@@ -115,20 +110,25 @@ impl Takeover<'_> {
     /// get their markers first. `commits` says whether a producer's transaction was committed.
     pub fn lead_after_tier(self, commits: impl Fn(ProducerId) -> bool) {
         let Ok((mut assignment, mut state)) = lock_if_elected(self.partition, self.epoch) else { return };
-        let Some(assignment) = assignment.as_mut().filter(|it| it.successor.is_none()) else { return };
+        let Some(assignment) = assignment.as_mut().filter(|assignment| assignment.successor.is_none()) else {
+            return;
+        };
+
         if state.log.awaits_tier() && !state.log.differs_from_tier() {
-            let Ok(role) = Role::lead(&mut state, &assignment.image, assignment.min_in_sync) else { return };
-            (assignment.role, assignment.matched_in) = (role, Some(self.epoch));
-            assignment.subscribers = assignment.queues.followers_of(&assignment.image);
+            if assignment.lead(&mut state).is_err() {
+                return;
+            }
+
             let markers = state.log.abort_markers(state.log.tier().map_or(0, |tier| tier.end()));
-            self.partition.append_markers(
+            self.partition.appender().append_markers(
                 &mut state,
-                markers.into_iter().map(|it| EndMarker { commit: commits(it.producer_id), ..it }),
+                markers.into_iter().map(|abort| EndMarker { commit: commits(abort.producer_id), ..abort }),
             );
-            self.partition.abort_copied_transactions(&mut state);
+            self.partition.linked().abort_copied_transactions(&mut state);
         }
+
         drop(state);
-        self.partition.take_role(assignment);
+        self.partition.replication().take_role(assignment);
     }
 }
 
@@ -137,10 +137,12 @@ fn lock_if_elected(
     partition: &Partition,
     epoch: LeaderEpoch,
 ) -> io::Result<(MutexGuard<'_, Option<Assignment>>, MutexGuard<'_, State>)> {
-    let (assignment, state) = (partition.assignment(), partition.state());
-    let is_elected = assignment
-        .as_ref()
-        .is_some_and(|it| (it.image.leader, it.image.leader_epoch) == (it.queues.me, epoch));
+    let assignment = partition.assignment();
+    let state = partition.state();
+
+    let is_elected = assignment.as_ref().is_some_and(|Assignment { image, queues, .. }| {
+        image.leader == queues.me && image.leader_epoch == epoch
+    });
     let log = &state.log;
     let is_idle = state.closed().is_none() && log.leading().is_none() && !log.is_truncating();
     (is_elected && is_idle).then_some((assignment, state)).ok_or_else(stale)

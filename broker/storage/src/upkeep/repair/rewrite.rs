@@ -24,7 +24,6 @@ use crate::partition::Partition;
 use crate::partition::disk::free_space;
 use crate::partition::repair::source::RepairRequest;
 use crate::segments::{Cursor, Damaged, UncachedFile, files_of, index, walk_from};
-use crate::upkeep::cleaner::random_id;
 use crate::wal::files::sync_dir;
 
 /// How often a repair checks whether it is still needed.
@@ -32,7 +31,15 @@ const CHECK_EVERY_BYTES: u64 = 4 << 20;
 
 type EachBatch<'a> = &'a mut dyn FnMut(&BatchHeader, &[u8]) -> io::Result<()>;
 
-/// One attempt to repair a segment. The caller has the [claim](crate::partition::SegmentClaim).
+/// How much a repair takes from its source.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    DamagedParts,
+    /// Only a replica that is in sync can be the source.
+    WholeLog,
+}
+
+/// One attempt to repair a segment. The caller has the [claim](crate::partition::upkeep::SegmentFiles::claim).
 pub struct Rewrite<'a> {
     partition: &'a Partition,
     metrics: &'a ScrubMetrics,
@@ -53,7 +60,7 @@ impl Drop for Rewrite<'_> {
 
 impl<'a> Rewrite<'a> {
     pub fn new(partition: &'a Partition, metrics: &'a ScrubMetrics) -> Self {
-        let truncated_at = partition.state().log.truncated_at();
+        let truncated_at = partition.repairing().truncated_at();
         Rewrite { partition, metrics, truncated_at, created: Vec::new() }
     }
 
@@ -61,16 +68,24 @@ impl<'a> Rewrite<'a> {
         if damaged.iter().any(|part| part.to_offset > self.partition.high_watermark()) {
             return Err(io::Error::other("the damaged records are not known to be committed"));
         }
+
         // Nothing is written before each part is known to be available.
-        let find = |part| self.try_sources(false, |source| self.fetch_part(source, part, &mut |_, _| Ok(())));
-        let sources = match damaged.iter().map(find).collect::<io::Result<Vec<Source>>>() {
-            Ok(sources) => self.patch(old, damaged, &sources).map(|()| sources)?,
-            Err(e) if self.cleaned_to().is_none() => return Err(e),
-            Err(_) => {
-                let attempt = || Rewrite::new(self.partition, self.metrics);
-                vec![self.try_sources(true, |source| attempt().replace_all(source, old.end_offset))?]
-            }
+        let find = |part| {
+            self.try_sources(Scope::DamagedParts, |source| self.fetch_part(source, part, &mut |_, _| Ok(())))
         };
+        let sources =
+            match damaged.iter().map(find).collect::<io::Result<Vec<Source>>>() {
+                Ok(sources) => self.patch(old, damaged, &sources).map(|()| sources)?,
+                // Only compaction explains why no source has the same batches.
+                Err(e) if self.cleaned_to().is_none() => return Err(e),
+                Err(_) => {
+                    let attempt = || Rewrite::new(self.partition, self.metrics);
+                    vec![self.try_sources(Scope::WholeLog, |source| {
+                        attempt().replace_all(source, old.end_offset)
+                    })?]
+                }
+            };
+
         let sources: BTreeSet<String> = sources.iter().map(Source::to_string).collect();
         let damage: Vec<String> =
             damaged.iter().map(|d| format!("bytes {} to {}: {}", d.at, d.to, d.why)).collect();
@@ -79,29 +94,30 @@ impl<'a> Rewrite<'a> {
             partition = self.partition.name(),
             file = %file.display(),
             "a damaged segment was repaired from {} ({}). If this happens again, replace the disk",
-            Vec::from_iter(sources).join(", "),
+            sources.into_iter().collect::<Vec<_>>().join(", "),
             damage.join("; ")
         );
         Ok(())
     }
 
     fn path_of(&self, state: &SegmentState) -> PathBuf {
-        self.partition.on_disk().segments.path_of(state)
+        self.partition.segment_files().path_of(state)
     }
 
     /// How far this log is compacted; `None` if its topic is not, and never was.
     fn cleaned_to(&self) -> Option<Offset> {
-        let cleaned_to = self.partition.on_disk().cleaned_to;
+        let cleaned_to = self.partition.compaction().cleaned_to();
         (cleaned_to > 0 || self.partition.settings().topic.cleanup.compact).then_some(cleaned_to)
     }
 
     /// Returns the first source with which `act` succeeds.
-    fn try_sources(&self, only_in_sync: bool, act: impl Fn(Source) -> io::Result<()>) -> io::Result<Source> {
+    fn try_sources(&self, scope: Scope, act: impl Fn(Source) -> io::Result<()>) -> io::Result<Source> {
         let mut reasons = Vec::new();
         for source in Source::all(self.partition) {
-            let result = match only_in_sync && !source.is_in_sync() {
-                true => Err(io::Error::other("it is not in sync")),
-                false => act(source),
+            let result = if scope == Scope::WholeLog && !source.is_in_sync() {
+                Err(io::Error::other("it is not in sync"))
+            } else {
+                act(source)
             };
             match result {
                 Ok(()) => return Ok(source),
@@ -116,16 +132,19 @@ impl<'a> Rewrite<'a> {
         &self,
         source: Source,
         offsets: Range<Offset>,
-        is_whole_copy: bool,
+        scope: Scope,
         each: EachBatch<'_>,
     ) -> io::Result<BTreeSet<Offset>> {
-        let (mut next, mut cleaned_to) = (offsets.start, BTreeSet::new());
+        let mut next = offsets.start;
+        let mut cleaned_to = BTreeSet::new();
         loop {
             check_running(self.partition)?;
             let rest = next.max(self.partition.log_start())..offsets.end;
             if rest.is_empty() {
                 return Ok(cleaned_to);
             }
+
+            let is_whole_copy = scope == Scope::WholeLog;
             let request = RepairRequest { partition: self.partition.id, offsets: rest, is_whole_copy };
             let answer = source.read(self.partition, request)?;
             cleaned_to.extend([answer.cleaned_to.0, answer.cleaned_to.1]);
@@ -133,6 +152,7 @@ impl<'a> Rewrite<'a> {
             if bytes.is_empty() {
                 return Ok(cleaned_to);
             }
+
             self.metrics.repair_bytes.inc_by(bytes.len() as u64);
             for batch in Batches::new(&bytes, Crc::Check) {
                 let (header, range) = batch.map_err(io::Error::other)?;
@@ -149,9 +169,9 @@ impl<'a> Rewrite<'a> {
     fn fetch_part(&self, source: Source, part: &Damaged, each: EachBatch<'_>) -> io::Result<()> {
         let kept = part.from_offset.max(self.partition.log_start())..part.to_offset;
         let mut patch = Patch::new(kept, part.to - part.at);
-        self.fetch(source, part.from_offset..part.to_offset, false, &mut |header, batch| {
+        self.fetch(source, part.from_offset..part.to_offset, Scope::DamagedParts, &mut |header, batch| {
             // Logs may differ after an unclean election, and no checksum covers the epoch.
-            let epoch = self.partition.state().log.leader_epochs().epoch_for(header.last_offset());
+            let epoch = self.partition.status().epoch_at(header.last_offset());
             if epoch.is_some_and(|epoch| epoch != header.leader_epoch) {
                 return Err(io::Error::other(format!(
                     "its batch at offset {} has a different leader epoch",
@@ -161,9 +181,10 @@ impl<'a> Rewrite<'a> {
             patch.add(header.base_offset..header.next_offset(), header.record_count, batch.len());
             each(header, batch)
         })?;
-        match patch.fits(self.cleaned_to()) {
-            true => Ok(()),
-            false => Err(io::Error::other("its batches in the damaged range differ from this replica's")),
+        if patch.fits(self.cleaned_to()) {
+            Ok(())
+        } else {
+            Err(io::Error::other("its batches in the damaged range differ from this replica's"))
         }
     }
 
@@ -174,7 +195,8 @@ impl<'a> Rewrite<'a> {
             for (part, source) in damaged.iter().zip(sources) {
                 this.read_intact(old, Cursor { end: part.at, ..rest }, each)?;
                 this.fetch_part(*source, part, each)?;
-                (rest.at, rest.next) = (part.to, part.to_offset);
+                rest.at = part.to;
+                rest.next = part.to_offset;
             }
             this.read_intact(old, rest, each)
         })?;
@@ -187,7 +209,7 @@ impl<'a> Rewrite<'a> {
             return Ok(());
         }
         let path = self.path_of(old);
-        let suspect = || self.partition.on_disk().segments.suspect(old.base_offset);
+        let suspect = || self.partition.integrity().suspect(old.base_offset);
         let file = UncachedFile::open(&path).inspect_err(|_| suspect())?;
         let read = &mut |at, len| file.read(at, len);
         let damage = walk_from(read, range, &mut |_, header, batch| each(header, batch).map(|()| true))?;
@@ -196,41 +218,38 @@ impl<'a> Rewrite<'a> {
 
     /// Replaces all segments without undecided records by the log of another replica, at least those below `needed`.
     fn replace_all(&mut self, source: Source, needed: Offset) -> io::Result<()> {
-        let decided = self.partition.state().log.last_stable_offset();
-        let mut old = {
-            // If it was replicated from a leader, even the newest segment may lack tombstones.
-            let segments = &mut self.partition.on_disk().segments;
-            segments.seal();
-            segments.closed()
-        };
-        old.retain(|segment| segment.end_offset <= decided);
+        let old = self.partition.repairing().close_decided();
         let end = old.last().map_or(0, |segment| segment.end_offset);
         if end < needed || Some(end) < self.cleaned_to() {
             return Err(io::Error::other("the segment has records above the last stable offset"));
         }
-        let (began, mut cleaned_to) = (Instant::now(), BTreeSet::new());
-        let revision = old.iter().map(|s| s.revision).max().unwrap_or(0);
-        let (mut new, mut from) = (Vec::new(), 0);
+
+        let began = Instant::now();
+        let revision = old.iter().map(|segment| segment.revision).max().unwrap_or(0);
+        let mut source_cleaned_to = BTreeSet::new();
+        let mut new: Vec<SegmentState> = Vec::new();
         for segment in &old {
             // Where compaction has removed a segment here, the other log may still have a tombstone or marker that it needs.
-            let base_offset = if new.is_empty() { segment.base_offset } else { from };
-            from = segment.end_offset;
-            new.push(self.write(
-                &SegmentState { base_offset, revision, ..segment.clone() },
-                |this, each| {
-                    cleaned_to.extend(this.fetch(source, base_offset..segment.end_offset, true, each)?);
+            let base_offset = new.last().map_or(segment.base_offset, |previous| previous.end_offset);
+            let offsets = base_offset..segment.end_offset;
+            let copy =
+                self.write(&SegmentState { base_offset, revision, ..segment.clone() }, |this, each| {
+                    source_cleaned_to.extend(this.fetch(source, offsets, Scope::WholeLog, each)?);
                     Ok(())
-                },
-            )?);
+                })?;
+            new.push(copy);
         }
+
+        // A slow copy may have got an old value early, and have come too late for its tombstone.
         let tombstones_stay_ms = self.partition.settings().topic.compaction.delete_retention_ms;
-        if cleaned_to.len() > 1
+        if source_cleaned_to.len() > 1
             && began.elapsed().as_millis() >= u128::from(tombstones_stay_ms.unsigned_abs())
         {
             return Err(io::Error::other(
                 "its log was compacted during the repair, which took longer than delete.retention.ms",
             ));
         }
+
         self.replace(&old, &new, Some(end))
     }
 
@@ -242,37 +261,47 @@ impl<'a> Rewrite<'a> {
     ) -> io::Result<SegmentState> {
         let disk = &self.partition.disk;
         let mut new = SegmentState { bytes: 0, verified_ms: disk.now_ms(), ..old.clone() };
-        // A file with the next name may be waiting for its removal.
-        let (path, file) = loop {
-            new.revision =
-                new.revision.checked_add(1).ok_or_else(|| io::Error::other("no revisions are left"))?;
-            let path = self.path_of(&new);
-            match File::create_new(&path) {
-                Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
-                created => break (path, created?),
-            }
-        };
+        let (path, file) = self.create_next_revision(&mut new)?;
         self.created.push(path.clone());
+
         let mut next = old.base_offset;
-        let (mut out, mut checked) = (disk.wal.pacer().writer(&file, &|| Pressure::NONE), 0);
+        let mut out = disk.wal.pacer().writer(&file, &|| Pressure::NONE);
+        let mut checked = 0;
         fill(self, &mut |header, batch| {
             if !disk.space.admits(batch.len() as u64) {
                 return Err(io::Error::other(free_space::REFUSED));
             }
             out.write_all(batch)?;
+
             new.is_dense &= std::mem::replace(&mut next, header.next_offset()) == header.base_offset;
             new.bytes += batch.len() as u64;
             new.max_timestamp = new.max_timestamp.max(latest_timestamp(header, batch));
+
             if new.bytes >= checked + CHECK_EVERY_BYTES {
                 checked = new.bytes;
                 check_running(self.partition)?;
             }
             Ok(())
         })?;
+
+        // The file and its name must be durable before a checkpoint refers to them.
         out.flush()?;
         path.parent().map_or(Ok(()), sync_dir)?;
         index::rebuild(&path, new.bytes)?;
         Ok(new)
+    }
+
+    /// Raises the revision of a segment, and creates its file. A file with the next name may be waiting for its removal.
+    fn create_next_revision(&self, segment: &mut SegmentState) -> io::Result<(PathBuf, File)> {
+        loop {
+            segment.revision =
+                segment.revision.checked_add(1).ok_or_else(|| io::Error::other("no revisions are left"))?;
+            let path = self.path_of(segment);
+            match File::create_new(&path) {
+                Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
+                created => return Ok((path, created?)),
+            }
+        }
     }
 
     /// Puts the new files to use. With `replaced_to`, the log below that offset is another replica's.
@@ -282,25 +311,9 @@ impl<'a> Rewrite<'a> {
         new: &[SegmentState],
         replaced_to: Option<Offset>,
     ) -> io::Result<()> {
-        // Both locks: no reader may combine the records of one log with the aborted transactions of the other.
-        let mut on_disk = self.partition.on_disk();
-        let mut state = self.partition.state();
-        let repaired = old.iter().filter(|s| on_disk.segments.is_damaged(s.base_offset)).count();
-        let is_cut = state.log.is_truncating() || state.log.truncated_at() != self.truncated_at;
-        if is_cut || !on_disk.segments.replace(old, new) {
-            return Err(io::Error::other("the log was truncated or deleted meanwhile"));
-        }
+        let repaired = self.partition.repairing().replace(self.truncated_at, old, new, replaced_to)?;
         self.created.clear();
-        if let Some(end) = replaced_to {
-            let aborted = state.log.transactions().aborted_below(end);
-            let markers: Vec<Offset> = aborted.map(|transaction| transaction.last_offset).collect();
-            state.log.remove_markers(&markers);
-            state.log.compacted_to(end);
-            // It is not known which tombstones and markers the other log lacks.
-            state.log.removed_below(end, random_id());
-            on_disk.cleaned_to = 0;
-        }
-        drop((state, on_disk));
+
         self.metrics.repaired_segments.inc_by(repaired as u64);
         self.partition.disk.work.request(|tasks| tasks.checkpoint_soon = true);
         Ok(())

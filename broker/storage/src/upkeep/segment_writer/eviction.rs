@@ -24,41 +24,36 @@ pub(super) fn evict(disk: &Disk, partitions: &PartitionMap) {
     {
         return;
     }
+
     disk.space.check_now();
-    let (all, mut missing, mut evicted) = (partitions.load(), disk.space.missing_headroom(), 0);
-    let mut segments = Vec::from_iter(all.values().flat_map(uploaded_segments));
-    segments.sort_by_key(|it| (it.written_ms, it.partition.id, it.end));
+    let all = partitions.load();
+    let mut missing = disk.space.missing_headroom();
+
+    let mut segments: Vec<Uploaded<'_>> = all.values().flat_map(uploaded_segments).collect();
+    segments.sort_by_key(|segment| (segment.written_ms, segment.partition.id, segment.end));
+
+    let mut evicted = 0;
     // Segments that an earlier call has evicted count until a checkpoint has released them.
     for Uploaded { partition, end, bytes, .. } in segments {
         if missing == 0 {
             break;
         }
         missing = missing.saturating_sub(bytes);
-        let Some(mut state) = partition.state_if_matched() else { continue };
-        if Some(end) <= partition.evictable_end(&state)
-            && partition.begin_deletion(&mut state, end) == Ok(true)
-        {
+        if partition.retention().evict_before(end) {
             evicted += bytes;
         }
     }
+
     if evicted > 0 {
         tracing::info!(bytes = evicted, "disk space is low: deleting local segments that are in the tier");
     }
 }
 
-/// The segments that can be evicted. A partition's only segment is closed if a part of it is uploaded, so that it can be later.
 fn uploaded_segments(partition: &Arc<Partition>) -> Vec<Uploaded<'_>> {
-    let Some(limit) = partition.state_if_matched().and_then(|state| partition.evictable_end(&state)) else {
-        return Vec::new();
-    };
-    let segments = &mut partition.on_disk().segments;
-    if segments.active_base().is_some_and(|base| base < limit) && segments.closed().is_empty() {
-        segments.seal();
-    }
     let mut written_ms = i64::MIN;
-    let uploaded = segments.states().into_iter().take_while(|it| it.end_offset <= limit).map(|it| {
-        written_ms = written_ms.max(it.written_ms);
-        Uploaded { partition, written_ms, end: it.end_offset, bytes: it.bytes }
+    let uploaded = partition.retention().evictable_segments().into_iter().map(|segment| {
+        written_ms = written_ms.max(segment.written_ms);
+        Uploaded { partition, written_ms, end: segment.end_offset, bytes: segment.bytes }
     });
     uploaded.collect()
 }

@@ -16,6 +16,7 @@ use super::writing::{SegmentWrite, UnreadableWal};
 use super::{SegmentWriter, is_full};
 use crate::partition::Partition;
 use crate::partition::replica::DivergentRecords;
+use crate::partition::upkeep::{Remedy, WriteFailure};
 
 /// About the bytes that all partitions of one turn write together. Until the turn ends, these records count twice as used space.
 const TURN_BYTES: usize = 8 << 20;
@@ -49,15 +50,19 @@ impl SegmentWriter {
         end: WalPosition,
         yield_after_bytes: usize,
     ) -> io::Result<bool> {
-        let waiting = |index: usize| Some(Reverse((partitions[index].oldest_needed()?, index)));
+        let waiting =
+            |index: usize| Some(Reverse((partitions[index].segment_writing().oldest_needed()?, index)));
         let mut queue: BinaryHeap<_> = (0..partitions.len()).filter_map(waiting).collect();
-        let (mut first_error, mut written_bytes) = (None, 0);
+        let mut first_error = None;
+        let mut written_bytes = 0;
+
         while let Some(&Reverse((oldest, _))) = queue.peek() {
             if written_bytes >= yield_after_bytes
                 && (self.truncating || !self.disk.work.lock().truncations.is_empty())
             {
                 break;
             }
+
             let lag = Pressure::of_lag(
                 self.disk.wal.delivered().0.saturating_sub(oldest.0),
                 self.write_window_bytes(),
@@ -71,6 +76,7 @@ impl SegmentWriter {
             let results = self.take_turns(next.iter().map(|index| &partitions[*index]).collect(), pressure);
             self.disk.wal.pacer().throttle_wal(lag.time_per_mib(&self.write_rate));
             written_bytes += results.iter().flatten().map(|written| written.bytes).sum::<usize>();
+
             for (index, result) in next.into_iter().zip(results) {
                 match result {
                     Ok(Written { bytes: 0, .. }) => {}
@@ -98,11 +104,13 @@ impl SegmentWriter {
             TURN_BYTES.min(8 * piece_bytes)
         };
         let turn = Turn { bytes, piece_bytes: piece_bytes.min(bytes), pressure };
+
         let job = |partition: &Arc<Partition>| {
             let partition = partition.clone();
             move || turn.take(&partition)
         };
         let results = self.helpers.run(partitions.into_iter().map(job).collect());
+
         let written = || results.iter().flatten();
         let worked = written().map(|written| written.worked).max().unwrap_or_default();
         self.write_rate.add(written().map(|written| written.bytes as u64).sum(), worked);
@@ -110,14 +118,15 @@ impl SegmentWriter {
     }
 }
 
-/// Takes the partitions of the next turn. If each has much to write, they are few: more threads that copy would keep the write-ahead
-/// log from the processors.
+/// Takes the partitions of the next turn. If each has much to write, they are few: more threads that copy would keep
+/// the write-ahead log from the processors.
 fn next_turn(
     oldest_first: impl Iterator<Item = usize>,
     pressure: Pressure,
     bytes_of: impl Fn(usize) -> usize,
 ) -> Vec<usize> {
-    let (mut next, mut bytes) = (Vec::new(), 0);
+    let mut next = Vec::new();
+    let mut bytes = 0;
     for index in oldest_first.take(if pressure.is_high() { THREADS } else { 1 }) {
         next.push(index);
         bytes += bytes_of(index);
@@ -134,40 +143,38 @@ impl Turn {
     /// [`WRITE_RETRY_PERIOD`] the partition gets a new segment, and [`free_wal_of`] is called if the WAL is nearly full.
     fn take(self, partition: &Arc<Partition>) -> io::Result<Written> {
         let written = self.write_pieces(partition);
-        let mut on_disk = partition.on_disk();
         let Err(e) = written else {
-            on_disk.failing_since = None;
+            partition.segment_writing().write_succeeded();
             return written;
         };
-        on_disk.segments.abandon();
-        if is_full(&e) {
-            drop(on_disk);
+
+        let failure = if is_full(&e) {
+            WriteFailure::DiskFull
+        } else if e.get_ref().is_some_and(|cause| cause.is::<UnreadableWal>()) {
+            WriteFailure::UnreadableWal
+        } else {
+            WriteFailure::Other
+        };
+
+        match partition.segment_writing().write_failed(failure, WRITE_RETRY_PERIOD) {
             // Otherwise producers would be admitted by the last estimate until after the retry.
-            partition.disk.space.check_now();
-        } else if on_disk.failing_since.is_some()
-            && e.get_ref().is_some_and(|cause| cause.is::<UnreadableWal>())
-        {
-            drop(on_disk);
-            // After the second attempt, before the followers that wait for these records leave the ISR.
-            resynchronize(partition, &e);
-        } else if on_disk.failing_since.get_or_insert_with(Instant::now).elapsed() >= WRITE_RETRY_PERIOD {
-            on_disk.segments.seal();
-            drop(on_disk);
-            if partition.disk.wal.is_short() {
-                free_wal_of(partition, &e);
-            }
+            Remedy::CheckSpace => partition.disk.space.check_now(),
+            Remedy::Resynchronize => resynchronize(partition, &e),
+            Remedy::FreeWal if partition.disk.wal.is_short() => free_wal_of(partition, &e),
+            Remedy::FreeWal | Remedy::None => {}
         }
         Err(io::Error::new(e.kind(), format!("{}: {e}", partition.name())))
     }
 
     fn write_pieces(self, partition: &Arc<Partition>) -> io::Result<Written> {
-        let (mut written, mut started) = (Written::default(), Instant::now());
+        let mut written = Written::default();
+        let mut started = Instant::now();
         let mut write = (!partition.is_deleted()).then(|| SegmentWrite::begin(partition));
         while let Some(mut unfinished) = write.take() {
             partition.disk.space.check_regularly();
             written.bytes += unfinished.chunk(self.piece_bytes, partition.disk.now_ms())?;
             if written.bytes < self.bytes && unfinished.has_more() {
-                partition.flush_segments()?;
+                partition.segment_writing().flush_segments()?;
                 write = Some(unfinished);
             } else {
                 unfinished.finish()?;
@@ -185,7 +192,7 @@ impl Turn {
 fn free_wal_of(partition: &Partition, cause: &io::Error) {
     plant!(CheckpointBlocked => return);
     if partition.disk.live.load().feature_level >= INTEGRITY_LEVEL
-        && let Some(dir) = partition.on_disk().segments.use_fallback()
+        && let Some(dir) = partition.segment_writing().use_fallback()
     {
         return tracing::error!(
             partition = partition.name(),
@@ -199,8 +206,8 @@ fn free_wal_of(partition: &Partition, cause: &io::Error) {
 
 /// Starts a resynchronization. The replica is served until the controller has elected another leader.
 fn resynchronize(partition: &Partition, cause: &io::Error) {
-    let is_pending = partition.state().log.is_incomplete();
-    if !is_pending && partition.resynchronize(DivergentRecords::SetAside).is_ok() {
+    let is_pending = partition.status().is_incomplete();
+    if !is_pending && partition.withdrawing().resynchronize(DivergentRecords::SetAside).is_ok() {
         tracing::error!(
             partition = partition.name(),
             "resynchronizing this replica from another one, because it cannot write its segments: {cause}"

@@ -1,68 +1,72 @@
 //! Appends a batch on the leader: assigns its offsets, and submits it to the write-ahead log. [`super::durability`] continues
 //! when it is flushed.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+mod backpressure;
+mod gate;
+mod internal;
+mod shared_ids;
 
 use bytes::{Bytes, BytesMut};
 use chronik_core::log::{Appended, Until};
 use chronik_core::plant;
 use chronik_core::wal::commit::ENTRY_BYTES_MAX;
 use chronik_core::wal::format::EntryKind;
-use chronik_protocol::ids::{LeaderEpoch, Offset};
+use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use chronik_protocol::record_batch::{
-    BatchLimits, BatchSummary, Origin, Stamp, TimestampType, check_produced, patch_base,
+    BatchLimits, BatchSummary, Origin, Stamp, TimestampType, Verified, check_produced, patch_base,
 };
 
+pub(crate) use self::backpressure::Reservation;
+pub(super) use self::gate::Gate;
 use super::disk::free_space;
 use super::waiting::Confirmation;
 use super::{Accepted, Acknowledge, Partition, Refused, State, check_open};
 use crate::wal::Entry;
 
-/// The free disk space that an append requires.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum RequiredSpace {
-    /// `chronik.disk.reserve.bytes`
-    Reserve,
-    None,
+/// Appends batches to a partition, and finds room for them in the queues of the write-ahead log.
+#[derive(Clone, Copy)]
+pub struct Appender<'a> {
+    pub(super) partition: &'a Partition,
 }
 
-impl Partition {
+impl Appender<'_> {
     /// Assigns offsets to a validated batch and submits it to the write-ahead log. The caller must have reserved room for it
     /// in the queues. With `until`, the result confirms when the batch has reached that stage.
     pub fn append(
-        self: &Arc<Self>,
+        self,
         batch: &BatchSummary,
         body: Bytes,
         profile: usize,
         until: Option<Until>,
         now_ms: i64,
     ) -> Result<Accepted, Refused> {
-        self.append_checked(batch, body, profile, until, now_ms, RequiredSpace::Reserve)
+        self.check_space_for(body.len() as u64)?;
+        self.assign_and_submit(batch, body, profile, until, now_ms)
     }
 
     /// Appends a batch that the broker itself writes to an internal topic. It may use the reserved disk space, and is
     /// acknowledged only when it is committed, whatever the profile says.
     ///
     /// # Errors
-    /// As [`Partition::append`].
-    pub fn append_own(self: &Arc<Self>, body: Bytes, now_ms: i64) -> Result<Confirmation, Refused> {
+    /// As [`Self::append`].
+    pub fn append_own(self, body: Bytes, now_ms: i64) -> Result<Confirmation, Refused> {
         let batch = check_own(&body, now_ms)?;
         if body.len() as u64 > ENTRY_BYTES_MAX {
             return Err(Refused::TooLarge);
         }
-        if !batch.header.is_control() && self.disk.is_exhausted() {
+        if !batch.header.is_control() && self.partition.disk.is_exhausted() {
             return Err(Refused::Storage(free_space::EXHAUSTED.to_string()));
         }
-        let profile = self.settings().profile.clone();
+
+        let profile = self.partition.settings().profile.clone();
         let reservation =
             self.force_reserve(&profile, u64::from(batch.record_count.unsigned_abs()), body.len() as u64);
         let until = Some(Until::Committed);
-        let accepted =
-            self.append_checked(&batch, body, profile.index, until, now_ms, RequiredSpace::None)?;
+        let accepted = self.assign_and_submit(&batch, body, profile.index, until, now_ms)?;
         if accepted.queued {
             reservation.submitted();
         }
+
         match accepted.acknowledge {
             Acknowledge::When(committed) => Ok(committed),
             Acknowledge::Now => {
@@ -72,11 +76,11 @@ impl Partition {
     }
 
     /// Refuses producers if this disk, or that of a required follower, is full. May ask the file system, so no lock may be held.
-    pub(super) fn check_space_for(&self, bytes: u64) -> Result<(), Refused> {
-        if !self.disk.space.admits(bytes) {
+    pub(super) fn check_space_for(self, bytes: u64) -> Result<(), Refused> {
+        if !self.partition.disk.space.admits(bytes) {
             return Err(Refused::Storage(free_space::REFUSED.to_string()));
         }
-        if self.has_full_replica.load(Ordering::Relaxed) {
+        if self.partition.gate.has_full_replica() {
             return Err(Refused::Storage(format!(
                 "a follower that min.insync.replicas requires is out of disk space: {}",
                 free_space::REFUSED
@@ -85,38 +89,28 @@ impl Partition {
         Ok(())
     }
 
-    fn append_checked(
-        self: &Arc<Self>,
+    /// Gives a batch its offsets, and submits it. A retry gets those of its original, and waits for that one instead.
+    fn assign_and_submit(
+        self,
         batch: &BatchSummary,
         body: Bytes,
         profile: usize,
         mut until: Option<Until>,
         now_ms: i64,
-        required_space: RequiredSpace,
     ) -> Result<Accepted, Refused> {
-        if required_space == RequiredSpace::Reserve {
-            self.check_space_for(body.len() as u64)?;
-        }
         let mut body = stamped(batch, body)?;
         // With early acknowledgements, followers get the batch before the write-ahead log has made its copy.
-        let ahead = self.acknowledges_early.load(Ordering::Relaxed).then(|| BytesMut::from(&body[..]));
-        let mut state = self.state();
+        let ahead = self.partition.gate.acknowledges_early().then(|| BytesMut::from(&body[..]));
+
+        let mut state = self.partition.state();
         check_writable(&state)?;
         let log_start = state.log.first_offset();
-        let wait_for = |state: &mut State, last_offset, until: Option<Until>| {
-            let Some(until) = until.filter(|until| !state.has_reached(last_offset, *until)) else {
-                return Acknowledge::Now;
-            };
-            let for_others = until != Until::Durable && state.log.has_other_replicas();
-            let (waiter, waiting) = Confirmation::begin(for_others);
-            state.wait(last_offset, until, waiter);
-            Acknowledge::When(waiting)
-        };
+
         match state.append(batch, now_ms)? {
             Appended::Duplicate { base_offset, last_offset, append_time_ms, crc } => {
                 plant!(DuplicatesNotCommitted => until = Some(Until::Durable));
                 plant!(AnswerDuplicatesEarly => until = None);
-                let acknowledge = wait_for(&mut state, last_offset, until);
+                let acknowledge = acknowledge_when(&mut state, last_offset, until);
                 Ok(Accepted {
                     base_offset,
                     append_time_ms,
@@ -127,7 +121,8 @@ impl Partition {
                 })
             }
             Appended::New { base_offset, last_offset, leader_epoch, append_time_ms } => {
-                let acknowledge = wait_for(&mut state, last_offset, until);
+                let acknowledge = acknowledge_when(&mut state, last_offset, until);
+
                 let is_sent_ahead = ahead.is_some();
                 if let Some(mut copy) = ahead
                     && patch_base(&mut copy, base_offset, leader_epoch).is_ok()
@@ -135,10 +130,11 @@ impl Partition {
                     body = copy.freeze();
                     state.log.send_ahead(base_offset, body.clone());
                 }
+
                 // Submit while the lock is held, so that entries are in the order of their offsets.
-                self.disk.wal.submit(Entry {
+                self.partition.disk.wal.submit(Entry {
                     kind: EntryKind::Append,
-                    tp: self.id,
+                    tp: self.partition.id,
                     first: base_offset,
                     last: last_offset,
                     leader_epoch,
@@ -146,11 +142,12 @@ impl Partition {
                     patch: true,
                     body,
                     profile,
-                    client: self.clone(),
+                    client: self.partition.arc(),
                 });
                 drop(state);
+
                 if is_sent_ahead {
-                    self.notify_subscribers();
+                    self.partition.replication().notify_subscribers();
                 }
                 Ok(Accepted {
                     base_offset,
@@ -165,8 +162,8 @@ impl Partition {
     }
 
     /// The result resolves when the records below `end`, which were acknowledged, are committed. `None` if they already are.
-    pub fn until_committed(&self, end: Offset) -> Option<Confirmation> {
-        let mut state = self.state();
+    pub fn until_committed(self, end: Offset) -> Option<Confirmation> {
+        let mut state = self.partition.state();
         let last_offset = end.min(state.log.acknowledged_end()).saturating_sub(1);
         (!state.has_reached(last_offset, Until::Committed)).then(|| {
             let (waiter, committed) = Confirmation::begin(true);
@@ -174,6 +171,34 @@ impl Partition {
             committed
         })
     }
+
+    /// Checks whether [`Self::append_own`] would accept the producer of this batch now.
+    pub fn check_own_append(self, batch: &[u8], verified: Verified) -> Result<(), Refused> {
+        let batch = BatchSummary { verified, ..check_own(batch, 0)? };
+        Ok(self.partition.state().log.check_append(&batch)?)
+    }
+
+    /// The verification that a producer's records need. `None` if its transaction is already ongoing here.
+    pub fn verification(self, id: ProducerId, epoch: ProducerEpoch, from_zero: bool) -> Option<Verified> {
+        self.partition.state().log.verification(id, epoch, from_zero)
+    }
+
+    /// [`chronik_core::log::PartitionLog::acknowledges_early`], without the lock.
+    pub(crate) fn acknowledges_early(self) -> bool {
+        self.partition.gate.acknowledges_early()
+    }
+}
+
+/// Registers a wait for the record at `last_offset` to reach the stage `until`, unless there is nothing to wait for.
+fn acknowledge_when(state: &mut State, last_offset: Offset, until: Option<Until>) -> Acknowledge {
+    let Some(until) = until.filter(|until| !state.has_reached(last_offset, *until)) else {
+        return Acknowledge::Now;
+    };
+
+    let for_others = until != Until::Durable && state.log.has_other_replicas();
+    let (waiter, confirmation) = Confirmation::begin(for_others);
+    state.wait(last_offset, until, waiter);
+    Acknowledge::When(confirmation)
 }
 
 pub(super) fn check_writable(state: &State) -> Result<(), Refused> {
@@ -181,7 +206,7 @@ pub(super) fn check_writable(state: &State) -> Result<(), Refused> {
 }
 
 /// Validates a batch that the broker itself writes.
-pub(crate) fn check_own(batch: &[u8], now_ms: i64) -> Result<BatchSummary, Refused> {
+fn check_own(batch: &[u8], now_ms: i64) -> Result<BatchSummary, Refused> {
     let limits = BatchLimits {
         max_message_bytes: usize::MAX,
         before_max_ms: i64::MAX,
