@@ -83,7 +83,7 @@ impl Replication {
             if its_rank != rank || fetches.len() == limits.partitions {
                 behind.add(id);
             } else if let Some(fetch) =
-                self.logs.get(id).and_then(|partition| partition.next_fetch(leader, true))
+                self.logs.get(id).and_then(|partition| partition.follower().next_fetch(leader, true))
             {
                 fetches.push((id, fetch));
                 unanswered.insert(id);
@@ -143,7 +143,7 @@ impl Replication {
         let mut waiting = Vec::new();
         for id in behind.take() {
             let Some(partition) = self.logs.get(id) else { continue };
-            if let Some((its_leader, is_urgent)) = partition.is_behind()
+            if let Some((its_leader, is_urgent)) = partition.follower().is_behind()
                 && its_leader == leader
             {
                 let throttle = Throttle::of_follower(&image, id);
@@ -167,7 +167,7 @@ impl Replication {
         for (id, _, answer) in answers {
             lock(&self.throttles).spend(throttle, answer.record_bytes());
             let Some(partition) = self.logs.get(id) else { continue };
-            match partition.fetch_answered(answer) {
+            match partition.follower().fetch_answered(answer) {
                 Ok(Appended::Records) => written.push(id),
                 Ok(Appended::NothingToWaitFor | Appended::Mismatch) => {}
                 Err(why) => {

@@ -50,7 +50,9 @@ pub async fn run(replication: Arc<Replication>) {
 
             sleep(RETRY).await;
             // Partitions learn of a change before the image shows it.
-            ids.retain(|id| replication.logs.get(*id).is_some_and(|partition| partition.awaits_comparison()));
+            ids.retain(|id| {
+                replication.logs.get(*id).is_some_and(|partition| partition.comparison().awaits_comparison())
+            });
         }
     }
 }
@@ -78,7 +80,7 @@ impl Replication {
     /// Answers another replica, or this one.
     pub(super) fn log_reports(&self, asked: &[(TopicIdPartition, LeaderEpoch)]) -> Vec<Option<LogReport>> {
         let report = |(id, epoch): &(TopicIdPartition, LeaderEpoch)| {
-            self.logs.get(*id)?.log_report(self.own_epoch().ok()?, *epoch)
+            self.logs.get(*id)?.comparison().log_report(self.own_epoch().ok()?, *epoch)
         };
         asked.iter().map(report).collect()
     }
@@ -140,7 +142,7 @@ impl Replication {
                     if broker_id == self.logs.queues.me
                         && let Some(log) = self.logs.get(id)
                     {
-                        log.catch_up_on_deletion(leader_epoch, log_start);
+                        log.comparison().catch_up_on_deletion(leader_epoch, log_start);
                     }
                 }
             }

@@ -136,7 +136,9 @@ impl Replication {
     /// Whether the leader may send more, although some is not flushed yet.
     fn has_room(&self, session: &mut Session) -> bool {
         let is_flushed = |records: &mut Unflushed| {
-            self.logs.get(records.partition).is_none_or(|partition| partition.has_flushed(records.end))
+            self.logs
+                .get(records.partition)
+                .is_none_or(|partition| partition.follower().has_flushed(records.end))
         };
         while let Some(flushed) = session.unflushed.pop_front_if(is_flushed) {
             session.unflushed_bytes -= flushed.bytes;
@@ -168,7 +170,7 @@ impl Replication {
                 continue;
             }
 
-            let next = self.logs.get(id).and_then(|partition| partition.next_fetch(leader, false));
+            let next = self.logs.get(id).and_then(|partition| partition.follower().next_fetch(leader, false));
             let Some(fetch) = next else {
                 // It was deleted, is behind, or has another leader. Or it is added again when it is truncated.
                 if session.streams.remove(&id).is_some() {
@@ -229,13 +231,13 @@ impl Replication {
 
             let bytes = answer.record_bytes();
             let next = answer.next();
-            match partition.fetch_answered(answer) {
+            match partition.follower().fetch_answered(answer) {
                 Ok(Appended::Records) => {
                     let end = next.map_or(0, |next| next.from);
                     session.unflushed.push_back(Unflushed { bytes, partition: id, end });
                     session.unflushed_bytes += bytes;
                     session.unflushed_bytes_max =
-                        session.unflushed_bytes_max.max(partition.unflushed_bytes_max());
+                        session.unflushed_bytes_max.max(partition.follower().unflushed_bytes_max());
                 }
                 Ok(Appended::NothingToWaitFor) => {}
                 Ok(Appended::Mismatch) => {

@@ -69,15 +69,17 @@ impl Replication {
         self.count_idle_followers();
         let all = self.logs.all();
         for partition in all.iter() {
-            partition.check_space();
+            partition.follower().check_space();
         }
         all
     }
 
     /// Withdraws the replicas that must not be elected from the ISR and the ELR.
     async fn withdraw(&self, partitions: &[Arc<Partition>]) -> Outcome {
-        let due: Vec<_> =
-            partitions.iter().filter_map(|partition| Some((partition, partition.withdrawal()?))).collect();
+        let due: Vec<_> = partitions
+            .iter()
+            .filter_map(|partition| Some((partition, partition.withdrawing().withdrawal()?)))
+            .collect();
         let Some(broker_epoch) = self.own_epoch().ok().filter(|_| !due.is_empty()) else {
             return Outcome::Done;
         };
@@ -100,7 +102,7 @@ impl Replication {
 
         for ((partition, withdrawal), result) in due.iter().zip(&results) {
             match result {
-                Ok(()) => partition.withdrawn(withdrawal),
+                Ok(()) => partition.withdrawing().withdrawn(withdrawal),
                 Err(why) => {
                     tracing::debug!(partition = partition.name(), "the replica was not withdrawn: {why}")
                 }
@@ -115,7 +117,7 @@ impl Replication {
         let epoch_of =
             |id: BrokerId| image.broker(id).map_or(BrokerEpoch::default(), |broker| broker.broker_epoch);
         let due = partitions.iter().filter_map(|partition| {
-            let (proposal, change) = partition.isr_change(steady_ms(), self.lag_max_ms, epoch_of)?;
+            let (proposal, change) = partition.leader().isr_change(steady_ms(), self.lag_max_ms, epoch_of)?;
             Some(((partition, proposal), change))
         });
         let (proposals, changes): (Vec<_>, Vec<_>) = due.unzip();
@@ -140,7 +142,7 @@ impl Replication {
                 Ok(()) => changed.push((*partition, proposal)),
                 Err(why) => {
                     tracing::debug!(partition = partition.name(), "the ISR change was refused: {why}");
-                    partition.isr_refused(proposal);
+                    partition.leader().isr_refused(proposal);
                 }
             }
         }

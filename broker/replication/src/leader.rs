@@ -131,7 +131,7 @@ impl Replication {
         // The reports may move high watermarks. This happens without the lock of the session.
         for (partition, report) in flushed {
             if let Some(log) = self.logs.get(partition) {
-                log.fetched((*follower, broker_epoch), &report, now_ms);
+                log.leader().fetched((*follower, broker_epoch), &report, now_ms);
             }
         }
         Ok(())
@@ -181,7 +181,7 @@ impl Replication {
 
             // What has not fitted into its share goes into the next answer.
             if let Some(next) = next
-                && self.logs.get(partition).is_some_and(|log| log.has_records_from(next.from))
+                && self.logs.get(partition).is_some_and(|log| log.leader().has_records_from(next.from))
             {
                 changed.add(partition);
             }
@@ -205,7 +205,7 @@ impl Replication {
         // For a new stream, the follower's log is compared with this one first.
         let is_new = state == StreamState::New;
         let from = if is_new {
-            match log.fetched(follower, to, steady_ms()) {
+            match log.leader().fetched(follower, to, steady_ms()) {
                 Some(Ok(from)) => from,
                 Some(Err(found)) => return Ok(Some(found)),
                 None => return Ok(None),
@@ -213,13 +213,13 @@ impl Replication {
         } else {
             to.from.max(log.log_start())
         };
-        if !is_new && !log.has_records_from(from) {
+        if !is_new && !log.leader().has_records_from(from) {
             // Only the high watermark or the start of the log has changed.
-            return Ok(log.found(to, Bytes::new()));
+            return Ok(log.leader().found(to, Bytes::new()));
         }
 
-        let read = log.read_for_follower(from, bytes_max).await;
-        if read.is_err() && log.bounds(to.leader_epoch).is_none() {
+        let read = log.reader().read_for_follower(from, bytes_max).await;
+        if read.is_err() && log.leader().bounds(to.leader_epoch).is_none() {
             // Another broker leads by now, and this log may have been truncated.
             return Ok(None);
         }
@@ -232,10 +232,10 @@ impl Replication {
                 );
             }
             if matches!(why, ReadError::Damaged(_)) {
-                log.yield_to(follower.0, from);
+                log.withdrawing().yield_to(follower.0, from);
             }
         })?;
-        Ok(log.found(to, batches))
+        Ok(log.leader().found(to, batches))
     }
 
     /// Adds high watermarks that the follower does not know yet, and completes the answer.
@@ -248,7 +248,9 @@ impl Replication {
             for partition in std::mem::take(&mut wanted.moved) {
                 let Some(stream) = wanted.open(partition) else { continue };
                 let log = self.logs.get(partition);
-                let Some(found) = log.and_then(|log| log.bounds(stream.next.leader_epoch)) else { continue };
+                let Some(found) = log.and_then(|log| log.leader().bounds(stream.next.leader_epoch)) else {
+                    continue;
+                };
                 let FetchResult::Records { high_watermark, log_start, .. } = found else { continue };
                 let bounds = (high_watermark, log_start);
                 if stream.sent_bounds.replace(bounds) != Some(bounds) {
@@ -334,7 +336,7 @@ impl Replication {
             if (last_ms >= silent_before_ms || is_in_isr(follower.0, partition))
                 && let Some(log) = self.logs.get(partition)
             {
-                log.fetched(follower, &fetch, last_ms);
+                log.leader().fetched(follower, &fetch, last_ms);
             }
         }
     }

@@ -196,7 +196,7 @@ async fn replicated_with(lag_max_ms: i64, min_in_sync: usize) -> ([Member; 3], T
     until("all know it", || members.iter().all(|member| member.logs.get(id).is_some())).await;
     let leads = |partition| {
         let partition = members[2].logs.get(TopicIdPartition { partition, ..id });
-        partition.is_some_and(|partition| partition.replica_lag().is_some())
+        partition.is_some_and(|partition| partition.leader().replica_lag().is_some())
     };
     until("the last one leads", || leads(0) && leads(1)).await;
     (members, id)
@@ -219,7 +219,7 @@ fn append(partition: &Arc<Partition>, value: &str, until: Until) -> Confirmation
     };
     let summary = check_produced(&batch, &limits).unwrap();
     let profile = partition.settings().profile.index;
-    match partition.append(&summary, batch, profile, Some(until), 0).unwrap().acknowledge {
+    match partition.appender().append(&summary, batch, profile, Some(until), 0).unwrap().acknowledge {
         Acknowledge::When(confirmation) => confirmation,
         Acknowledge::Now => panic!("acknowledged before it was written"),
     }
@@ -244,14 +244,14 @@ async fn records_are_committed_by_the_replicas_in_sync() {
     let mut waiting = append(&leader, "c", Until::Committed);
     until("the leader is alone", || state(&members[2]).isr == [BrokerId(3)]).await;
     assert_eq!(waiting.until(Instant::now()).await, Err(Unconfirmed::TimedOut));
-    assert_eq!((members[2].high_watermark(id), leader.replica_lag()), (2, Some(2)));
+    assert_eq!((members[2].high_watermark(id), leader.leader().replica_lag()), (2, Some(2)));
 
     // Two are enough.
     let again = &mut members[0];
     again.replication =
         Replication::start(again.logs.clone(), again.node.store().clone(), LAG_MAX_MS, 1, MEMORY_BYTES)
             .unwrap();
-    again.partition(id).notify_subscribers();
+    again.partition(id).replication().notify_subscribers();
     waiting.await.unwrap();
     until("it has everything", || members[0].high_watermark(id) == 3).await;
     assert_eq!(members[0].values(id).await, ["a", "b", "c"]);
@@ -325,7 +325,7 @@ async fn a_follower_changes_its_number_of_fetchers() {
             MEMORY_BYTES,
         )
         .unwrap();
-        ids.iter().for_each(|id| again.partition(*id).notify_subscribers());
+        ids.iter().for_each(|id| again.partition(*id).replication().notify_subscribers());
         for id in ids {
             append(&members[2].partition(id), "a", Until::Committed).await.unwrap();
             until("the follower learns it", || members[0].high_watermark(id) == end).await;
@@ -346,7 +346,7 @@ async fn a_replica_that_was_away_catches_up() {
     let is_missed = |member: &Member| state(member).isr == [BrokerId(3), BrokerId(2)];
     until("it is missed", || members.iter().all(is_missed)).await;
     // It lacks nothing, and the leader still has its session, but that has fallen silent.
-    let proposal = || leader.isr_change(steady_ms(), 3_600_000, |_| BrokerEpoch::default());
+    let proposal = || leader.leader().isr_change(steady_ms(), 3_600_000, |_| BrokerEpoch::default());
     until("the leader has settled", || proposal().is_none()).await;
     members[2].replication.count_idle_followers();
     assert_eq!(proposal().map(|(proposal, _)| proposal.isr), None);
@@ -355,18 +355,20 @@ async fn a_replica_that_was_away_catches_up() {
     for _ in 0..60 {
         append(&leader, &text, Until::Committed).await.unwrap();
     }
-    assert_eq!(members[0].partition(id).is_behind(), Some((BrokerId(3), false)));
+    assert_eq!(members[0].partition(id).follower().is_behind(), Some((BrokerId(3), false)));
     // It is not wanted until it has nothing more to report. Then the requests of its session let it join.
     members[2].logs.queues.draining.store(Arc::new(BTreeSet::from([BrokerId(1)])));
     let again = &mut members[0];
     again.replication =
         Replication::start(again.logs.clone(), again.node.store().clone(), LAG_MAX_MS, 1, MEMORY_BYTES)
             .unwrap();
-    until("it has everything", || members[0].high_watermark(id) == 61 && leader.replica_lag() == Some(0))
-        .await;
+    until("it has everything", || {
+        members[0].high_watermark(id) == 61 && leader.leader().replica_lag() == Some(0)
+    })
+    .await;
     members[2].logs.queues.draining.store(Arc::default());
     until("it is in sync again", || state(&members[2]).isr.len() == 3).await;
-    until("it follows like the others", || members[0].partition(id).is_behind().is_none()).await;
+    until("it follows like the others", || members[0].partition(id).follower().is_behind().is_none()).await;
 
     // Nobody remembers what is gone.
     let asked =
@@ -400,7 +402,7 @@ async fn a_marker_is_committed_although_no_disk_has_a_free_byte() {
     }
     let (producer_id, producer_epoch) = (ProducerId(7), ProducerEpoch(0));
     let marker = EndMarker { producer_id, producer_epoch, coordinator_epoch: 0, commit: true };
-    let committed = members[2].partition(id).append_own(marker.batch(0).into(), 0).unwrap();
+    let committed = members[2].partition(id).appender().append_own(marker.batch(0).into(), 0).unwrap();
     tokio::time::timeout(Duration::from_secs(30), committed).await.unwrap().unwrap();
 }
 
@@ -421,7 +423,7 @@ async fn a_deletion_is_acknowledged_when_all_in_sync_replicas_have_it() {
     let leader = members[2].partition(id);
     for offset in 1..=20 {
         append(&leader, "a", Until::Committed).await.unwrap();
-        leader.delete_before(offset).unwrap().unwrap().await.unwrap();
+        leader.deleter().delete_before(offset).unwrap().unwrap().await.unwrap();
         assert_eq!(members.each_ref().map(|member| member.partition(id).log_start()), [offset; 3]);
     }
 }
@@ -431,7 +433,7 @@ async fn a_leader_that_is_resynchronized_hands_over_first() {
     let (members, id) = replicated_with(3_600_000, 2).await;
     let old = members[2].partition(id);
     append(&old, "a", Until::Committed).await.unwrap();
-    old.resynchronize(chronik_storage::partition::replica::DivergentRecords::Discard).unwrap();
+    old.withdrawing().resynchronize(chronik_storage::partition::replica::DivergentRecords::Discard).unwrap();
     let is_back = || {
         let now = state(&members[2]);
         now.leader == BrokerId(1) && now.isr.len() == 3 && old.high_watermark() == 1
@@ -525,11 +527,11 @@ async fn a_consumer_reads_from_the_follower_in_its_rack() {
     let (producer_id, producer_epoch) = (ProducerId(7), ProducerEpoch(0));
     let batch = BatchBuilder::new().producer(producer_id, producer_epoch, 0).transactional();
     let batch = batch.record(0, Some(b"k"), Some(b"aborted")).build();
-    leader.append_own(batch.into(), 0).unwrap().await.unwrap();
+    leader.appender().append_own(batch.into(), 0).unwrap().await.unwrap();
     let marker = EndMarker { producer_id, producer_epoch, coordinator_epoch: 0, commit: false };
     let abort_later = async {
         until("a request waits", || !first.partition(id).listeners().is_empty()).await;
-        leader.append_own(marker.batch(0).into(), 0).unwrap().await.unwrap();
+        leader.appender().append_own(marker.batch(0).into(), 0).unwrap().await.unwrap();
     };
     let ask_committed = ask(2).with_isolation_level(1);
     let (found, ()) = tokio::join!(fetch(&near, &ask_committed), abort_later);
@@ -548,8 +550,8 @@ async fn a_consumer_reads_from_the_follower_in_its_rack() {
     assert_eq!(error, ResponseError::NotLeaderOrFollower.code(), "it does not know of followers");
 
     // An earlier version may delete more at a follower than at the leader, which must not send anybody there for it.
-    let is_sent = |offset| leader.preferred_read_replica(offset, |id| id == BrokerId(1)).is_some();
-    first.partition(id).delete_before(1).unwrap();
+    let is_sent = |offset| leader.leader().preferred_read_replica(offset, |id| id == BrokerId(1)).is_some();
+    first.partition(id).deleter().delete_before(1).unwrap();
     until("the leader knows what was deleted", || !is_sent(0) && is_sent(1)).await;
 
     // Without the follower, the leader has the records.

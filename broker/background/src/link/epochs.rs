@@ -125,7 +125,7 @@ impl Copier {
         let mut checked = Vec::new();
         for &Outdated { copy, stored_epoch, current_epoch } in copies {
             let id = copy.partition.id;
-            let Some(log) = copy.partition.copied_log(copy.epoch) else { continue };
+            let Some(log) = copy.partition.linked().copied_log(copy.epoch) else { continue };
 
             // There is no answer if no epoch was stored, or if the source is too old for the request.
             let verdict = match ends.remove(&(copy.partition.topic.to_string(), id.partition)) {

@@ -54,7 +54,7 @@ impl Written {
         drop(self.memory);
         if let Some((began, copy)) = self.paced {
             let worked = began.elapsed();
-            sleep(copy.partition.pacer().pause_after(worked, PRESSURE).min(worked)).await;
+            sleep(copy.partition.linked().pacer().pause_after(worked, PRESSURE).min(worked)).await;
         }
     }
 }

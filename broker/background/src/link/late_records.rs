@@ -185,7 +185,8 @@ impl LinkService {
         for (topic, linked) in image.topics_of_link(name) {
             for ((partition, p), own) in (0..).zip(&topic.partitions).zip(&linked.own_epochs) {
                 let id = TopicIdPartition { topic_id: topic.id, partition };
-                let Some(log) = self.logs.get(id).filter(|log| log.bounds(p.leader_epoch).is_some()) else {
+                let Some(log) = self.logs.get(id).filter(|log| log.leader().bounds(p.leader_epoch).is_some())
+                else {
                     continue;
                 };
                 let Some((_, end)) = log.end_offset_for_epoch(LeaderEpoch(own.0 - 1)) else { continue };

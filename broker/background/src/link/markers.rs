@@ -43,7 +43,7 @@ pub(super) async fn add_missing_aborts(
     new: &NewBatches,
     data: &PartitionData,
 ) -> Result<Option<Bytes>> {
-    let mut markers = copy.partition.abort_markers();
+    let mut markers = copy.partition.linked().abort_markers();
     let Some([_, last]) = new.ends.filter(|_| !markers.is_empty()) else {
         return Ok(Some(new.bytes.clone()));
     };

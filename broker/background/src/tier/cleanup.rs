@@ -40,7 +40,9 @@ impl PartitionLeader {
             let every = Duration::from_millis(self.tier.number(setting!("log.retention.check.interval.ms")));
             sleep(every.clamp(PAUSE_MIN, PAUSE_MAX)).await;
             // While retention is paused, a short disk has to be noticed sooner.
-            if checked.is_some_and(|at| at.elapsed() < every) && !self.partition.has_spared_records() {
+            if checked.is_some_and(|at| at.elapsed() < every)
+                && !self.partition.retention().has_spared_records()
+            {
                 continue;
             }
             checked = Some(Instant::now());
@@ -62,14 +64,14 @@ impl PartitionLeader {
         };
 
         // After a restore, retention is paused, unless a disk needs the space.
-        let is_spared = self.partition.has_spared_records();
+        let is_spared = self.partition.retention().has_spared_records();
         if is_spared && !self.needs_retention_for_space() {
             return Ok(());
         }
 
         let page = state.readable();
         let readable_end = page.map_or(state.start, |page| page.extent.end);
-        let local = self.partition.stretches_from(readable_end).await?;
+        let local = self.partition.retention().stretches_from(readable_end).await?;
         let entries = known_entries(&state, oldest.take());
         let now_ms = self.tier.logs.clock().now().confirmed_ms();
         let mut expiry = Expiry { retention, now_ms, start: state.start, entries, local };

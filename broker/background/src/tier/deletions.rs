@@ -148,12 +148,18 @@ impl PartitionLeader {
 
     async fn has_damage_between(&self, from: Offset, to: Offset) -> Result<bool, Failure> {
         Ok(from < to
-            && self.partition.damaged_offsets().await?.iter().any(|part| part.start < to && part.end > from))
+            && self
+                .partition
+                .uploader()
+                .damaged_offsets()
+                .await?
+                .iter()
+                .any(|part| part.start < to && part.end > from))
     }
 
     async fn complete_deletion(&self, offset: Offset) -> Result<(), Failure> {
         self.commit(TierOp::Start { offset, position: None }).await?;
-        self.partition.follow_tier_start();
+        self.partition.retention().follow_tier_start();
         Ok(())
     }
 }

@@ -14,8 +14,13 @@ use super::leaders::PartitionLeader;
 impl PartitionLeader {
     /// Lets uploads continue after the records at `base`, if these are damaged. Returns whether they are.
     pub(super) async fn skip_damage(&self, base: Offset) -> Result<bool, Failure> {
-        let Some(damaged) =
-            self.partition.damaged_offsets().await?.into_iter().find(|range| range.contains(&base))
+        let Some(damaged) = self
+            .partition
+            .uploader()
+            .damaged_offsets()
+            .await?
+            .into_iter()
+            .find(|range| range.contains(&base))
         else {
             return Ok(false);
         };

@@ -141,8 +141,8 @@ impl PartitionLeader {
     async fn lead(&self) {
         let mut retry = Retry::new();
         let mut wait = PAUSE;
-        while self.partition.uploadable(self.epoch).is_none() {
-            if self.partition.awaits_tier_in(self.epoch) {
+        while self.partition.uploader().uploadable(self.epoch).is_none() {
+            if self.partition.takeover(self.epoch).can_begin() {
                 let what = format!("continue {} at the tier's end", self.partition.name());
                 retry.check(&self.tier, what, self.take_over().await).await;
             }
@@ -189,7 +189,7 @@ impl PartitionLeader {
 
     /// Whether [`PartitionLeader::lag`] covers all records.
     pub fn knows_lag(&self) -> bool {
-        self.partition.uploadable(self.epoch).is_some_and(|log| {
+        self.partition.uploader().uploadable(self.epoch).is_some_and(|log| {
             let uploaded = self.upload_start(self.partition.tier().as_deref(), &log);
             uploaded >= *self.inherited_end.get_or_init(|| log.end)
         })
@@ -199,7 +199,7 @@ impl PartitionLeader {
     pub fn lag(&self) -> Backlog {
         let mut lag = lock(&self.lag);
         let now = Instant::now();
-        if let Some(log) = self.partition.uploadable(self.epoch) {
+        if let Some(log) = self.partition.uploader().uploadable(self.epoch) {
             let uploaded = self.upload_start(self.partition.tier().as_deref(), &log);
             self.inherited_end.get_or_init(|| log.end);
             // Not the high watermark: records above it may be acknowledged.

@@ -34,7 +34,7 @@ impl Tier {
             report.lag_bytes += bytes;
             report.size_bytes += led.partition.tier().map_or(0, |state| state.bytes());
 
-            if led.partition.awaits_tier_in(led.epoch) {
+            if led.partition.takeover(led.epoch).can_begin() {
                 report.waiting_partitions += 1;
                 if report.waiting.len() < NAMED_MAX {
                     report.waiting.push(led.partition.name());

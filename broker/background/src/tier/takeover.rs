@@ -78,7 +78,7 @@ impl PartitionLeader {
         let end = state.end();
         let footer = self.tier.reader.footer(&dir, &head.page.object).await?;
 
-        if self.partition.differs_from_tier() {
+        if self.partition.status().differs_from_tier() {
             self.partition.takeover(self.epoch).save_if_divergent(&footer.state, end).await?;
             if head.is_backup {
                 self.download(state, head, &footer).await?;
@@ -104,7 +104,7 @@ impl PartitionLeader {
     }
 
     async fn continue_without_footer(&self, state: &TierState, head: &Head) -> Result<(), Failure> {
-        if self.partition.differs_from_tier() {
+        if self.partition.status().differs_from_tier() {
             let end = state.end();
             let epochs = head.last_epoch.map(|epoch| EpochStart { epoch, start_offset: end - 1 });
             let start = StartState { epochs: epochs.into_iter().collect(), ..StartState::default() };

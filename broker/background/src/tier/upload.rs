@@ -113,7 +113,7 @@ impl PartitionLeader {
     }
 
     fn log(&self) -> Result<Uploadable, Failure> {
-        self.partition.uploadable(self.epoch).ok_or_else(|| stale("this broker does not lead it"))
+        self.partition.uploader().uploadable(self.epoch).ok_or_else(|| stale("this broker does not lead it"))
     }
 
     /// The outcome of all transactions below this offset is known. A restored linked log gets the last markers only when its link
@@ -123,7 +123,7 @@ impl PartitionLeader {
             .head
             .as_ref()
             .is_some_and(|head| head.is_backup && head.page.object.cluster != self.tier.cluster_id);
-        if is_restored && self.partition.copied_log(self.epoch).is_some() {
+        if is_restored && self.partition.linked().copied_log(self.epoch).is_some() {
             log.last_stable.max(state.end().min(log.high_watermark))
         } else {
             log.last_stable
@@ -136,7 +136,7 @@ impl PartitionLeader {
         let config = self.partition.settings().topic.clone();
         let log = self.log()?;
         let state = self.partition.tier();
-        self.partition.follow_tier_start();
+        self.partition.retention().follow_tier_start();
 
         if let Some(op) = self.change_without_upload(&config, &log, state.as_deref()) {
             if matches!(op, TierOp::Clear { .. })
@@ -178,7 +178,14 @@ impl PartitionLeader {
 
         // The lag counts the bytes that arrive, so those from before this leader are measured once.
         if !progress.is_backlog_measured {
-            let size = self.partition.stretches_from(base).await?.iter().map(|stretch| stretch.bytes).sum();
+            let size = self
+                .partition
+                .retention()
+                .stretches_from(base)
+                .await?
+                .iter()
+                .map(|stretch| stretch.bytes)
+                .sum();
             lock(&self.lag).bytes = size;
             progress.is_backlog_measured = true;
         }
@@ -233,7 +240,7 @@ impl PartitionLeader {
         let is_unwanted =
             |head: &Head| config.tier.is_turned_off || head.is_backup && !config.tier.is_enabled;
         if state.head.as_ref().is_some_and(is_unwanted) {
-            Some(TierOp::Clear { generation, start: self.partition.common_start() })
+            Some(TierOp::Clear { generation, start: self.partition.leader().common_start() })
         } else if !config.tier.is_enabled && state.is_unused() && log.committed_start >= state.start {
             Some(TierOp::Remove { generation })
         } else {
@@ -245,7 +252,7 @@ impl PartitionLeader {
         let end = match config.tier.copy_lag.filter(|_| !config.cleanup.compact) {
             None => Offset::MAX,
             Some(lag) => {
-                let stretches = self.partition.stretches_from(state.end()).await?;
+                let stretches = self.partition.retention().stretches_from(state.end()).await?;
                 deletable(&lag, &stretches, self.tier.logs.clock().now().confirmed_ms()).unwrap_or(0)
             }
         };
@@ -297,7 +304,7 @@ impl PartitionLeader {
         let is_wasteful = state.bytes() > BACKUP_GROWTH_MAX * size || is_due && objects >= objects_max;
 
         // An upload of the whole log would fail at the damage, and hold back the new records.
-        Ok(is_wasteful && self.partition.damaged_offsets().await?.is_empty())
+        Ok(is_wasteful && self.partition.uploader().damaged_offsets().await?.is_empty())
     }
 
     /// Uploads and commits the next object. Returns its end.
@@ -366,7 +373,7 @@ impl PartitionLeader {
 
     /// Uploads the whole log, and commits it in place of what the tier has. Returns its end.
     async fn upload_full_log(&self, state: &TierState, purpose: Purpose) -> Result<Option<Offset>, Failure> {
-        let _hold = self.partition.hold_compaction();
+        let _hold = self.partition.uploader().hold_compaction();
         let before = self.log()?;
         let generation = state.generation;
         let size = self.partition.size_bytes();
@@ -435,7 +442,7 @@ impl PartitionLeader {
             return Ok(None);
         }
 
-        let (mut aborted, log_state) = self.partition.footer_state(base, end);
+        let (mut aborted, log_state) = self.partition.uploader().footer_state(base, end);
         // Only a restored linked log is uploaded beyond its last stable offset (see `stable_end`). The outcome of its open
         // transactions is in the footer that it was restored from.
         if let Some(head) = state.head.as_ref().filter(|_| before.last_stable < end) {
@@ -476,7 +483,11 @@ impl PartitionLeader {
         while object.extent().end < limit && object.extent().bytes() < bytes_max {
             let from = object.extent().end;
             let bytes_left = (bytes_max - object.extent().bytes()) as usize;
-            let pieces = match self.partition.read_for_upload(from, limit, bytes_left.min(CHUNK_BYTES)).await
+            let pieces = match self
+                .partition
+                .uploader()
+                .read_for_upload(from, limit, bytes_left.min(CHUNK_BYTES))
+                .await
             {
                 // The records before the damage are uploaded.
                 Err(ReadError::Damaged(_) | ReadError::Repairing) if from > next.base && !next.is_backup => {

@@ -198,7 +198,7 @@ impl PartitionCopy {
 
     /// The copy's log, if it is committed up to its end.
     fn committed_log(&self) -> Option<CopiedLog> {
-        self.partition.copied_log(self.epoch).filter(|log| log.high_watermark == log.end)
+        self.partition.linked().copied_log(self.epoch).filter(|log| log.high_watermark == log.end)
     }
 
     pub fn report(&self) -> Option<LinkReport> {
@@ -322,11 +322,11 @@ impl PartitionCopy {
 
     /// Deletes what the source has deleted, as far as that is committed here.
     pub async fn follow_log_start(&self) {
-        let Some(log) = self.partition.copied_log(self.epoch) else { return };
+        let Some(log) = self.partition.linked().copied_log(self.epoch) else { return };
         let offset = lock(&self.state).delete_below.min(log.high_watermark);
         if offset > log.start && PartitionHandle::delete_in_tier(&*self.partition, offset).await.is_ok() {
             // After an error, the start is still lower the next time.
-            let _ = self.partition.delete_before(offset);
+            let _ = self.partition.deleter().delete_before(offset);
         }
     }
 }

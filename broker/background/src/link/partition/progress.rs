@@ -17,7 +17,7 @@ const UNSERVED_SHOWN_AFTER: Duration = Duration::from_secs(10);
 impl PartitionCopy {
     /// `None` if this broker no longer leads the partition.
     pub fn progress(&self) -> Option<PartitionProgress> {
-        let log = self.partition.copied_log(self.epoch)?;
+        let log = self.partition.linked().copied_log(self.epoch)?;
         let state = lock(&self.state);
 
         // What the source has deleted is not waited for.
@@ -38,7 +38,7 @@ impl PartitionCopy {
             leader_epoch: self.epoch,
             high_watermark: log.high_watermark,
             end: log.end,
-            open_transactions: self.partition.abort_markers().len(),
+            open_transactions: self.partition.linked().abort_markers().len(),
             is_verified,
             lag: Lag {
                 records,

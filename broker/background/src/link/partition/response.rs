@@ -105,7 +105,7 @@ impl PartitionCopy {
             return false;
         }
         let is_current = copier.is_active(self.partition.id)
-            && self.partition.copied_log(self.epoch).is_some_and(|log| log.end == cursor.end);
+            && self.partition.linked().copied_log(self.epoch).is_some_and(|log| log.end == cursor.end);
         if !is_current {
             self.interrupt(None);
         }
@@ -127,7 +127,7 @@ impl PartitionCopy {
             if self.may_lack_tombstone(cursor, new) && !self.ensure_warning(TOMBSTONES_MISSED) {
                 return None;
             }
-            match self.partition.append_copied(self.epoch, batches).await {
+            match self.partition.linked().append_copied(self.epoch, batches).await {
                 Ok(confirmation) => durable = confirmation,
                 Err(e) => {
                     self.interrupt(Some(format!("The copied records cannot be stored here: {e}.")));
@@ -190,7 +190,7 @@ impl PartitionCopy {
 
         // Some servers rebuild their batches for each fetch, so one that differs may still have the same records.
         if matches!(selected, Err(Mismatch::Differs(_)))
-            && self.partition.copied_log(self.epoch)?.start < cursor.end
+            && self.partition.linked().copied_log(self.epoch)?.start < cursor.end
         {
             let last =
                 self.read_last(cursor.end).await.map_err(|e| self.interrupt(Some(e.to_string()))).ok()?;
@@ -238,7 +238,7 @@ impl PartitionCopy {
         );
 
         // The markers of open transactions may be among them.
-        let markers = self.partition.abort_markers();
+        let markers = self.partition.linked().abort_markers();
         if is_loss && !copier.spec.skip_deleted {
             let name = &copier.name;
             self.fail(

@@ -203,7 +203,7 @@ fn acks_say_how_many_replicas_must_have_the_records() {
             while storage.reader(id).offsets().log_end < 4 {
                 tokio::task::yield_now().await;
             }
-            partition.resign();
+            partition.replication().resign();
         };
         assert_eq!(tokio::join!(produce(-1, i32::MAX), leave).0, 6, "no longer the leader");
     });
