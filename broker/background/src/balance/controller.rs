@@ -10,7 +10,7 @@ use chronik_controller::{
 use chronik_core::balance::{BalancePlan, PlannedMove, Usage};
 use chronik_core::feature_level::BALANCE_LEVEL;
 use chronik_core::metadata::MetadataImage;
-use chronik_core::setting;
+use chronik_core::metadata::config::{BalanceMode, settings};
 use chronik_core::units::readable;
 use chronik_peer::message::balance::{BalanceRequest, BalanceResponse};
 use chronik_protocol::ids::BrokerId;
@@ -65,9 +65,8 @@ enum Pace {
 
 impl Round {
     fn is_next_due(&self, image: &MetadataImage, now_ms: i64) -> bool {
-        let mode = setting!("chronik.balance");
-        let is_outdated =
-            image.brokers() != self.image.brokers() || mode.value(image) != mode.value(&self.image);
+        let mode = settings::BALANCE;
+        let is_outdated = image.brokers() != self.image.brokers() || mode.get(image) != mode.get(&self.image);
         let pause_ms = if is_outdated {
             FRESH_MS.min(balance_interval_ms(image))
         } else if self.pace == Pace::Busy {
@@ -110,8 +109,8 @@ impl Balance {
     async fn round(self: &Arc<Self>, kept: &mut Balancer) -> Pace {
         // Also with `off`: new partitions and decommissions use the reports.
         let image = self.collect().await;
-        let mode = setting!("chronik.balance").value(&image);
-        if mode == "off" {
+        let mode = settings::BALANCE.get(&image);
+        if mode == BalanceMode::Off {
             *kept = Balancer::default();
             // People and the operator still start moves.
             let stalled = spawn_blocking(move || stalled_moves(&image)).await.unwrap_or(0);
@@ -122,7 +121,7 @@ impl Balance {
         // Planning may take long, so the balancer goes to a thread that may block, and comes back with the result.
         let mut balancer = std::mem::take(kept);
         let planned_on = image.clone();
-        let is_auto = mode == "auto";
+        let is_auto = mode == BalanceMode::Auto;
         let planned = spawn_blocking(move || {
             let advice = balancer.advise(&planned_on, steady_ms());
             let is_due = is_auto && advice.move_count > 0;

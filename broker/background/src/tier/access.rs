@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chronik_core::feature_level::TIER_LEVEL;
+use chronik_core::metadata::config::settings;
 use chronik_core::metadata::tier::TierOwner;
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
-use chronik_core::setting;
 use chronik_protocol::ids::Uuid;
 use chronik_tier::{Location, adopter_key, owners_key};
 use tokio::time::{Instant, sleep};
@@ -37,8 +37,8 @@ pub(super) async fn watch(tier: Arc<Tier>) {
     let mut read = Instant::now();
     let mut checked = Instant::now();
     loop {
-        tier.upload_rate.set(tier.number(setting!("remote.log.manager.copy.max.bytes.per.second")));
-        tier.reader.rate.set(tier.number(setting!("remote.log.manager.fetch.max.bytes.per.second")));
+        tier.upload_rate.set(tier.setting(settings::REMOTE_LOG_MANAGER_COPY_MAX_BYTES_PER_SECOND));
+        tier.reader.rate.set(tier.setting(settings::REMOTE_LOG_MANAGER_FETCH_MAX_BYTES_PER_SECOND));
 
         if read.elapsed() >= CREDENTIALS_READ_EVERY {
             let store = tier.store.clone();

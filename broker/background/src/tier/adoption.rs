@@ -2,10 +2,10 @@
 
 use chronik_client::readable;
 use chronik_config::time::show;
+use chronik_core::metadata::config::settings;
 use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::metadata::config::tier::ADOPTED;
 use chronik_core::metadata::tier::Restore;
-use chronik_core::setting;
 use chronik_storage::clock::steady_ms;
 use chronik_storage::handle::Logs;
 use chronik_tier::{Adopter, Adoption, Adoptions};
@@ -48,8 +48,7 @@ impl Tier {
     fn adopter(&self) -> Adopter {
         let image = self.metadata.image();
         let logs = self.logs.clone();
-        let ids = BrokerSetting::named(ADOPTED).value(&image).split(',');
-        let ms = |setting| i64::try_from(self.number(setting)).unwrap_or(i64::MAX);
+        let ids = settings::TIER_ADOPTED.get(&image).split(',');
         Adopter {
             reader: self.reader.clone(),
             id: self.cluster_id.to_string(),
@@ -61,8 +60,8 @@ impl Tier {
                 .collect(),
             steady_ms: steady_ms(),
             age_ms: Box::new(move |taken_ms| logs.clock().now().age_ms(taken_ms)),
-            grace_ms: ms(setting!("chronik.tier.grace.period.ms")),
-            upload_interval_ms: ms(setting!("chronik.tier.upload.interval.ms")),
+            grace_ms: settings::TIER_GRACE_PERIOD_MS.get(&image),
+            upload_interval_ms: settings::TIER_UPLOAD_INTERVAL_MS.get(&image),
         }
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use chronik_core::log::retention::Retention;
-use chronik_core::setting;
+use chronik_core::metadata::config::settings;
 use chronik_core::tier::{Entry, Mark, TierOp, TierState};
 use chronik_storage::clock::now_ms;
 use chronik_storage::handle::Logs;
@@ -37,7 +37,7 @@ impl PartitionLeader {
         let mut oldest = None;
         let mut checked: Option<Instant> = None;
         loop {
-            let every = Duration::from_millis(self.tier.number(setting!("log.retention.check.interval.ms")));
+            let every = Duration::from_millis(self.tier.setting(settings::LOG_RETENTION_CHECK_INTERVAL_MS));
             sleep(every.clamp(PAUSE_MIN, PAUSE_MAX)).await;
             // While retention is paused, a short disk has to be noticed sooner.
             if checked.is_some_and(|at| at.elapsed() < every)

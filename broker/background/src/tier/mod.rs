@@ -35,7 +35,7 @@ use chronik_common::metrics::TierMetrics;
 use chronik_controller::ControllerError;
 use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::metadata::config::tier::RESTORE_NAME;
-use chronik_core::setting;
+use chronik_core::metadata::config::{Setting, Value, settings};
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use chronik_quorum::MetadataStore;
 use chronik_storage::handle::Logs;
@@ -241,10 +241,9 @@ impl Tier {
         lock(&self.tasks).abort_all();
     }
 
-    /// A live setting that is a number.
-    fn number(&self, setting: &'static BrokerSetting) -> u64 {
-        // The value was validated when it was set.
-        setting.value(&self.metadata.image()).parse().unwrap_or(u64::MAX)
+    /// The current value of a live setting.
+    fn setting<T: Value>(&self, setting: Setting<T>) -> T {
+        setting.get(&self.metadata.image())
     }
 
     /// `chronik.restore.name`
@@ -262,7 +261,7 @@ impl Tier {
     }
 
     fn upload_interval(&self) -> Duration {
-        Duration::from_millis(self.number(setting!("chronik.tier.upload.interval.ms")))
+        Duration::from_millis(self.setting(settings::TIER_UPLOAD_INTERVAL_MS).unsigned_abs())
     }
 
     /// The upload lag beyond which the tier counts as behind.
@@ -272,14 +271,14 @@ impl Tier {
 
     /// How long group offsets and deletions wait for uploads: the grace period, but at least an hour.
     fn stuck_after(&self) -> Duration {
-        let grace = Duration::from_millis(self.number(setting!("chronik.tier.grace.period.ms")));
+        let grace = Duration::from_millis(self.setting(settings::TIER_GRACE_PERIOD_MS).unsigned_abs());
         grace.max(STUCK_MIN).max(self.lag_max())
     }
 
     /// Whether a grace period that has begun at this time is over.
     fn is_grace_over(&self, since_ms: i64) -> bool {
         let age_ms = u64::try_from(self.logs.clock().now().age_ms(since_ms)).unwrap_or(0);
-        age_ms >= self.number(setting!("chronik.tier.grace.period.ms"))
+        age_ms >= self.setting(settings::TIER_GRACE_PERIOD_MS).unsigned_abs()
     }
 
     /// Notes that something has failed, for the log, the metrics and the status page.

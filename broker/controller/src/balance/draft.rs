@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core::balance::{BrokerLoad, Goal, PartitionLoad};
 use chronik_core::controller::{Assignment, Layout};
-use chronik_core::metadata::config::{ConfigSource, broker_values};
+use chronik_core::metadata::config::{ConfigSource, settings};
 use chronik_core::metadata::{ConfigResource, MetadataImage, PartitionImage};
-use chronik_core::setting;
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 
 use super::stalls::{Stall, Stalls};
@@ -110,13 +109,10 @@ fn change(sum: &mut BrokerLoad, load: PartitionLoad, leads: bool, by: fn(u64, u6
 
 /// The rate at which a broker copies new replicas. A value in its own configuration file is not known here.
 pub fn throttle(image: &MetadataImage, id: BrokerId) -> u64 {
-    let setting = setting!("chronik.reassignment.bytes.per.second");
-    let own = image.config(&ConfigResource::Broker(id)).and_then(|settings| settings.get(setting.name));
-    let shared = broker_values(image, setting).find(|(_, source)| *source != ConfigSource::DynamicBroker);
-    own.map(String::as_str)
-        .or(shared.map(|(value, _)| value))
-        .and_then(|value| value.parse().ok())
-        .unwrap_or(u64::MAX)
+    let setting = settings::REASSIGNMENT_BYTES_PER_SECOND;
+    let own = image.config(&ConfigResource::Broker(id)).and_then(|values| values.get(setting.name()));
+    let shared = || setting.get_from(image, |source| source != ConfigSource::DynamicBroker).0;
+    own.and_then(|text| text.parse().ok()).unwrap_or_else(shared)
 }
 
 pub struct Draft<'a> {
@@ -184,10 +180,7 @@ impl<'a> Draft<'a> {
             members,
             total,
             sharing: image.uncordoned().count().max(1) as u64,
-            least_rate: setting!("chronik.balance.traffic.min.bytes.per.second")
-                .value(image)
-                .parse()
-                .unwrap_or(0),
+            least_rate: settings::BALANCE_TRAFFIC_MIN_BYTES_PER_SECOND.get(image),
             leader_traffic_max_for_counts: 0,
             moves_per_broker: scope.moves_per_broker,
         }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use chronik_core::balance::{BrokerLoad, DISK_TARGET_PERCENT, Goal};
 use chronik_core::controller::{COUNT_GAINS, led_by};
-use chronik_core::setting;
+use chronik_core::metadata::config::settings;
 use chronik_protocol::ids::BrokerId;
 
 use super::draft::{Draft, LEADER_TRAFFIC, WRITES};
@@ -85,7 +85,7 @@ impl Goals {
 
     /// The order of the replicas matters only if somebody elects the preferred leaders.
     pub fn includes_leaders(&self, draft: &Draft<'_>) -> bool {
-        self.evens_all_counts || setting!("auto.leader.rebalance.enable").value(draft.image) == "true"
+        self.evens_all_counts || settings::AUTO_LEADER_REBALANCE_ENABLE.get(draft.image)
     }
 }
 

@@ -24,8 +24,8 @@ mod unmet;
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core::balance::{BalancePlan, DISK_LIMIT_PERCENT, DISK_TARGET_PERCENT, PlannedMove};
+use chronik_core::metadata::config::{BalanceMode, settings};
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
-use chronik_core::setting;
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use draft::{Draft, Scope};
 use goals::{BUSY_PERCENT, Goals};
@@ -48,7 +48,7 @@ const LEADER_REST_INTERVALS: i64 = 60;
 
 /// `chronik.balance.interval.ms`, of which all other times of balancing are multiples.
 pub fn balance_interval_ms(image: &MetadataImage) -> i64 {
-    setting!("chronik.balance.interval.ms").value(image).parse().unwrap_or(30_000)
+    settings::BALANCE_INTERVAL_MS.get(image)
 }
 
 /// The plan for `chronik cluster rebalance` and for new brokers. It waits for nothing, and begins at the thresholds at which the
@@ -120,7 +120,8 @@ impl Balancer {
         }
         let mut advice = plan(draft, &self.goals(image, now_ms));
 
-        let is_progressing = advice.mode == "auto" && advice.moving > advice.stalled;
+        let is_auto = settings::BALANCE.get(image) == BalanceMode::Auto;
+        let is_progressing = is_auto && advice.moving > advice.stalled;
         let is_waiting = advice.stalled > 0 || advice.move_count > 0 && !is_progressing;
         // A restart of a broker does not end the wait.
         if !advice.is_blocked {
@@ -128,7 +129,7 @@ impl Balancer {
         }
         advice.waiting_seconds = self.waiting_since_ms.map_or(0, |since_ms| now_ms.abs_diff(since_ms) / 1000);
 
-        if advice.mode == "auto" && advice.move_count > 0 {
+        if is_auto && advice.move_count > 0 {
             advice.obstacles.extend(why_no_start(image));
             if !image.usage().has_rates() {
                 advice
@@ -211,7 +212,7 @@ pub fn start_moves(
     planned_on: &MetadataImage,
     moves: &[PlannedMove],
 ) -> Result<(Vec<MetadataRecord>, Vec<PlannedMove>), ControllerError> {
-    let is_allowed = setting!("chronik.balance").value(image) == "auto"
+    let is_allowed = settings::BALANCE.get(image) == BalanceMode::Auto
         && why_no_plan(image).or_else(|| why_no_start(image)).is_none()
         && is_plan_current(image, planned_on);
     let mut records = Vec::new();

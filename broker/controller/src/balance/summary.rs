@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core::balance::{BalancePlan, BrokerBalance, BrokerLoad, Goal, PlannedMove};
-use chronik_core::setting;
+use chronik_core::metadata::config::settings;
 use chronik_protocol::ids::BrokerId;
 
 use super::draft::{Draft, add, throttle};
@@ -76,7 +76,7 @@ fn figures(draft: &Draft<'_>) -> BalancePlan {
     let seconds = incoming.iter().map(|(id, bytes)| bytes.div_ceil(throttle(draft.image, *id))).max();
 
     BalancePlan {
-        mode: setting!("chronik.balance").value(draft.image).to_string(),
+        mode: settings::BALANCE.get(draft.image).to_string(),
         brokers: brokers(draft),
         move_count: moves.len(),
         moves,

@@ -18,9 +18,9 @@ pub(crate) mod reach;
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core::feature_level::INTEGRITY_LEVEL;
+use chronik_core::metadata::config::settings;
 use chronik_core::metadata::image::{NO_LEADER, PartitionImage};
 use chronik_core::metadata::{BrokerRegistration, Changes, MetadataImage, MetadataRecord, TopicImage};
-use chronik_core::setting;
 use chronik_protocol::ids::{BrokerEpoch, BrokerId, TopicIdPartition};
 use fitness::{DiskDelay, Fitness};
 use reach::Reach;
@@ -437,7 +437,7 @@ impl Sessions {
         image: &MetadataImage,
         now_ms: i64,
     ) -> Result<Vec<MetadataRecord>, ControllerError> {
-        if now_ms < self.balance_at_ms || setting!("auto.leader.rebalance.enable").value(image) == "false" {
+        if now_ms < self.balance_at_ms || !settings::AUTO_LEADER_REBALANCE_ENABLE.get(image) {
             return Ok(Vec::new());
         }
 

@@ -14,7 +14,7 @@ fn kafkas_throttle_replaces_the_default_one() {
     let image = with_setting(
         &reassigned(&image, &[1, 2]),
         ConfigResource::BrokerDefault,
-        Throttle::Follower.setting(),
+        Throttle::Follower.setting().name(),
         "5",
     );
     for (replicas, is_listed) in [("", false), ("0:2,1:1", false), ("1:2, 0:1", true), ("*", true)] {

@@ -1,7 +1,7 @@
 //! How many partitions a cluster accepts. Each replica costs its broker memory, and time at each checkpoint and start.
 
+use chronik_core::metadata::config::settings;
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
-use chronik_core::setting;
 use kafka_protocol::error::ResponseError;
 
 use crate::ControllerError;
@@ -16,8 +16,7 @@ pub(crate) struct Capacity {
 
 impl Capacity {
     pub fn of(image: &MetadataImage) -> Capacity {
-        let per_broker =
-            setting!("chronik.partitions.per.broker.max").value(image).parse().unwrap_or(usize::MAX);
+        let per_broker = settings::PARTITIONS_PER_BROKER_MAX.get(image);
         let partitions = image.topics().flat_map(|topic| topic.partitions.iter());
         Capacity {
             per_broker,

@@ -12,7 +12,7 @@ use chronik_core::metadata::config::tls::TlsKey;
 use chronik_core::metadata::config::wal_profiles::{self, ProfileEdits};
 use chronik_core::metadata::config::{
     CORDONED, ConfigError, ConfigKind, DELETION_PROTECTION, MIN_IN_SYNC, Update, broker_value,
-    broker_value_of, check_cordoned, groups, table, topic_fallbacks,
+    broker_value_of, check_cordoned, groups, settings, table, topic_fallbacks,
 };
 use chronik_core::metadata::link::LinkedTopic;
 use chronik_core::metadata::{ConfigResource, MetadataImage, MetadataRecord};
@@ -193,10 +193,17 @@ fn check_lags([min, max]: [&'static str; 2], value: impl Fn(&str) -> i64) -> Res
 
 /// One of [`TOPIC_LAGS`] for a topic with these settings.
 fn value_for_topic(image: &MetadataImage, own: Option<&BTreeMap<String, String>>, name: &str) -> i64 {
-    let own = own.and_then(|own| own.get(name)).map(String::as_str);
-    let default =
-        || broker_value_of(image, if name == TOPIC_LAGS[0] { BROKER_LAGS[0] } else { BROKER_LAGS[1] });
-    own.unwrap_or_else(default).parse().unwrap_or_default()
+    let own = own.and_then(|own| own.get(name)?.parse().ok());
+    own.unwrap_or_else(|| broker_lag(image, name))
+}
+
+/// The brokers' value for one of [`TOPIC_LAGS`] or [`BROKER_LAGS`].
+fn broker_lag(image: &MetadataImage, name: &str) -> i64 {
+    if name.ends_with(TOPIC_LAGS[0]) {
+        settings::LOG_CLEANER_MIN_COMPACTION_LAG_MS.get(image)
+    } else {
+        settings::LOG_CLEANER_MAX_COMPACTION_LAG_MS.get(image)
+    }
 }
 
 /// A controller of an older version would ignore these settings, and so delete a protected topic.
@@ -453,7 +460,7 @@ fn check_changed_lags(
     if changed_settings(records).any(|name| TOPIC_LAGS.contains(&name)) {
         check_lags(TOPIC_LAGS, |name| value_for_topic(next, next.config(resource), name))
     } else if changed_settings(records).any(|name| BROKER_LAGS.contains(&name)) {
-        check_lags(BROKER_LAGS, |name| broker_value_of(next, name).parse().unwrap_or_default())
+        check_lags(BROKER_LAGS, |name| broker_lag(next, name))
     } else {
         Ok(())
     }

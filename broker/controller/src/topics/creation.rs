@@ -6,11 +6,9 @@ use std::ops::Range;
 use chronik_core::feature_level::KAFKA_PLACEMENT_LEVEL;
 use chronik_core::internal_topics::INTERNAL_TOPICS;
 use chronik_core::link::status::State;
-use chronik_core::metadata::config::table::BrokerSetting;
-use chronik_core::metadata::config::{ConfigEntry, DEFAULT_FACTOR, describe_topic, leader_racks};
+use chronik_core::metadata::config::{ConfigEntry, describe_topic, leader_racks, settings};
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::metadata::{ConfigResource, MetadataImage, MetadataRecord};
-use chronik_core::setting;
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicId, TopicIdPartition};
 use kafka_protocol::error::ResponseError;
 
@@ -210,9 +208,8 @@ fn placed_partitions(
     topic_id: TopicId,
     leader_racks: &[String],
 ) -> Result<Vec<NewPartition>, ControllerError> {
-    let default = |setting: &'static BrokerSetting| setting.value(image).parse::<i32>().unwrap_or(1);
     let count = match topic.num_partitions {
-        -1 => default(setting!("num.partitions")),
+        -1 => settings::NUM_PARTITIONS.get(image),
         count if count > 0 => count,
         _ => {
             let message = "Number of partitions was set to an invalid non-positive value.";
@@ -220,7 +217,7 @@ fn placed_partitions(
         }
     };
     let factor = match topic.replication_factor {
-        -1 => i16::try_from(default(setting!(DEFAULT_FACTOR))).unwrap_or(i16::MAX),
+        -1 => settings::DEFAULT_REPLICATION_FACTOR.get(image),
         factor if factor > 0 => factor,
         _ => {
             let message = "Replication factor must be larger than 0, or -1 to use the default value.";
@@ -307,7 +304,7 @@ pub fn auto_create_topics(
     names: &[String],
     fresh_id: &mut dyn FnMut() -> TopicId,
 ) -> (Vec<MetadataRecord>, TopicResults<CreatedTopic>) {
-    let is_enabled = setting!("auto.create.topics.enable").value(image) == "true";
+    let is_enabled = settings::AUTO_CREATE_TOPICS_ENABLE.get(image);
     // A link may be about to create the topic.
     let links = image.links().links.values().filter(|link| link.state != State::Promoted);
     let filters: Vec<_> = links.filter_map(|link| link.spec.check().ok()).collect();

@@ -1,7 +1,7 @@
 //! Which topics may take the dead letters of share groups (KIP-1191).
 
+use chronik_core::metadata::config::settings;
 use chronik_core::metadata::{ConfigResource, MetadataImage, TopicImage};
-use chronik_core::setting;
 
 use crate::NewTopic;
 
@@ -13,7 +13,7 @@ const ENABLE: &str = "errors.deadletterqueue.group.enable";
 /// # Errors
 /// Why no dead-letter topic may have this name.
 pub fn check_name(image: &MetadataImage, name: &str) -> Result<(), String> {
-    let prefix = setting!("errors.deadletterqueue.topic.name.prefix").value(image);
+    let prefix = settings::ERRORS_DEADLETTERQUEUE_TOPIC_NAME_PREFIX.get(image);
     if !name.starts_with(prefix) {
         return Err(format!(
             "its name must begin with {prefix:?} (errors.deadletterqueue.topic.name.prefix)"
@@ -29,7 +29,7 @@ pub fn check_name(image: &MetadataImage, name: &str) -> Result<(), String> {
 pub fn topic<'a>(image: &'a MetadataImage, name: &str) -> Result<Option<&'a TopicImage>, String> {
     check_name(image, name)?;
     let Some(topic) = image.topic(name) else {
-        let may_create = setting!("errors.deadletterqueue.auto.create.topics.enable").value(image) == "true";
+        let may_create = settings::ERRORS_DEADLETTERQUEUE_AUTO_CREATE_TOPICS_ENABLE.get(image);
         return if may_create {
             Ok(None)
         } else {

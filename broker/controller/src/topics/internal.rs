@@ -1,8 +1,7 @@
 //! Internal topics, which the cluster creates by itself.
 
 use chronik_core::internal_topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
-use chronik_core::metadata::config::table::broker_setting;
-use chronik_core::metadata::config::{ConfigSource, broker_value, broker_value_of};
+use chronik_core::metadata::config::{ConfigSource, Setting, settings};
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
 use chronik_protocol::ids::TopicId;
 use kafka_protocol::error::ResponseError;
@@ -10,37 +9,53 @@ use kafka_protocol::error::ResponseError;
 use super::{NewTopic, create_topics};
 use crate::ControllerError;
 
-/// How the names of an internal topic's settings begin; `None` for other topics.
-fn settings_prefix(name: &str) -> Option<&'static str> {
+/// The broker settings that define an internal topic.
+struct InternalSettings {
+    partitions: Setting<i32>,
+    replication_factor: Setting<i16>,
+    segment_bytes: Setting<i32>,
+}
+
+/// `None` for other topics.
+fn settings_of(name: &str) -> Option<InternalSettings> {
     match name {
-        OFFSETS_TOPIC => Some("offsets.topic"),
-        TRANSACTIONS_TOPIC => Some("transaction.state.log"),
-        SHARE_STATE_TOPIC => Some("share.coordinator.state.topic"),
+        OFFSETS_TOPIC => Some(InternalSettings {
+            partitions: settings::OFFSETS_TOPIC_NUM_PARTITIONS,
+            replication_factor: settings::OFFSETS_TOPIC_REPLICATION_FACTOR,
+            segment_bytes: settings::OFFSETS_TOPIC_SEGMENT_BYTES,
+        }),
+        TRANSACTIONS_TOPIC => Some(InternalSettings {
+            partitions: settings::TRANSACTION_STATE_LOG_NUM_PARTITIONS,
+            replication_factor: settings::TRANSACTION_STATE_LOG_REPLICATION_FACTOR,
+            segment_bytes: settings::TRANSACTION_STATE_LOG_SEGMENT_BYTES,
+        }),
+        SHARE_STATE_TOPIC => Some(InternalSettings {
+            partitions: settings::SHARE_COORDINATOR_STATE_TOPIC_NUM_PARTITIONS,
+            replication_factor: settings::SHARE_COORDINATOR_STATE_TOPIC_REPLICATION_FACTOR,
+            segment_bytes: settings::SHARE_COORDINATOR_STATE_TOPIC_SEGMENT_BYTES,
+        }),
         _ => None,
     }
 }
 
 /// How many replicas an internal topic should have once there are enough brokers; `None` for other topics.
 pub(crate) fn wanted_factor(image: &MetadataImage, name: &str) -> Option<u16> {
-    broker_value_of(image, &format!("{}.replication.factor", settings_prefix(name)?)).parse().ok()
+    Some(settings_of(name)?.replication_factor.get(image).unsigned_abs())
 }
 
 /// The definition of an internal topic according to the settings; `None` for other names.
 pub fn internal_topic(image: &MetadataImage, name: &str) -> Option<NewTopic> {
-    let settings = settings_prefix(name)?;
-    let value = |of: &str| broker_value_of(image, &format!("{settings}.{of}"));
-    // The settings were validated when they were set.
-    let number = |of: &str| value(of).parse::<i32>().unwrap_or(1);
+    let settings = settings_of(name)?;
     let set = |name: &str, value: &str| (name.to_string(), Some(value.to_string()));
     Some(NewTopic {
         name: name.to_string(),
-        num_partitions: number("num.partitions"),
-        replication_factor: replication_factor(image, &format!("{settings}.replication.factor")),
+        num_partitions: settings.partitions.get(image),
+        replication_factor: replication_factor(image, &settings.replication_factor),
         assignments: Vec::new(),
         configs: vec![
             set("cleanup.policy", "compact"),
             set("compression.type", "producer"),
-            set("segment.bytes", value("segment.bytes")),
+            set("segment.bytes", &settings.segment_bytes.get(image).to_string()),
         ],
     })
 }
@@ -56,11 +71,8 @@ pub(crate) fn check_cleanup(image: &MetadataImage, name: &str) -> Result<(), Con
 
 /// The replication factor in `setting`. Its default is limited to the number of brokers, so that a single broker can
 /// have the topic.
-fn replication_factor(image: &MetadataImage, setting: &str) -> i16 {
-    let Some((value, source)) = broker_setting(setting).map(|setting| broker_value(image, setting)) else {
-        return 1;
-    };
-    let factor = value.parse().unwrap_or(1);
+fn replication_factor(image: &MetadataImage, setting: &Setting<i16>) -> i16 {
+    let (factor, source) = setting.get_from(image, |_| true);
     let brokers = image.uncordoned().count();
     match source {
         ConfigSource::Default => factor.min(i16::try_from(brokers).unwrap_or(i16::MAX)).max(1),

@@ -20,8 +20,8 @@ use arc_swap::ArcSwap;
 use chronik_common::metrics::LoadMetrics;
 use chronik_controller::BrokerRequest;
 use chronik_coordinators::coordinator::partition_of_id;
+use chronik_core::metadata::config::settings;
 use chronik_core::metadata::{Changes, MetadataImage, TopicImage};
-use chronik_core::setting;
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, ProducerEpoch, ProducerId};
 use chronik_protocol::record_batch::Verified;
 use chronik_quorum::MetadataStore;
@@ -94,9 +94,7 @@ impl<M: Machine> Coordinator<M> {
     /// Starts the coordinator: loads the partitions led by this broker, and follows changes of the metadata.
     pub(crate) fn start(setup: Setup<M>) -> Arc<Coordinator<M>> {
         let loads = Arc::new(Semaphore::new(MAX_CONCURRENT_LOADS));
-        // The value was validated when it was set.
-        let limit_ms = setting!("offsets.commit.timeout.ms").value(&setup.metadata.image()).parse();
-        let commit_limit = Duration::from_millis(limit_ms.unwrap_or_default());
+        let commit_limit = settings::OFFSETS_COMMIT_TIMEOUT.get(&setup.metadata.image());
         let parts = Parts { setup: Arc::new(setup), timer: Arc::default(), loads, commit_limit };
         let coordinator =
             Arc::new(Coordinator { parts, shards: ArcSwap::default(), stopping: AtomicBool::new(false) });

@@ -15,8 +15,8 @@ use chronik_core::clock::Now;
 use chronik_core::internal_topics::OFFSETS_TOPIC;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::table::{BrokerSetting, broker_setting};
-use chronik_core::metadata::config::{ConfigSource, broker_values};
-use chronik_core::{plant, setting};
+use chronik_core::metadata::config::{ConfigSource, broker_values, settings};
+use chronik_core::plant;
 use chronik_protocol::ids::{BrokerId, ProducerEpoch, ProducerId, Uuid};
 use chronik_protocol::record_batch::EndMarker;
 use chronik_quorum::MetadataStore;
@@ -193,35 +193,30 @@ pub fn host_of(address: IpAddr) -> String {
 }
 
 fn config_of(image: &MetadataImage) -> GroupConfig {
-    // The values were validated when they were set.
-    let number = |setting: &'static BrokerSetting| setting.value(image).parse::<i64>().unwrap_or_default();
-    let int = |setting: &'static BrokerSetting| i32::try_from(number(setting)).unwrap_or(i32::MAX);
-    let size = |setting: &'static BrokerSetting| usize::try_from(number(setting)).unwrap_or(usize::MAX);
-    let assignors = setting!("group.consumer.assignors").value(image).split(',');
-    let policy = MigrationPolicy::parse(setting!("group.consumer.migration.policy").value(image));
+    let assignors = settings::GROUP_CONSUMER_ASSIGNORS.get(image).split(',');
+    let policy = MigrationPolicy::parse(settings::GROUP_CONSUMER_MIGRATION_POLICY.get(image));
     GroupConfig {
-        min_session_timeout_ms: int(setting!("group.min.session.timeout.ms")),
-        max_session_timeout_ms: int(setting!("group.max.session.timeout.ms")),
-        initial_rebalance_delay_ms: int(setting!("group.initial.rebalance.delay.ms")),
-        max_size: size(setting!("group.max.size")),
-        consumer_session_timeout_ms: int(setting!("group.consumer.session.timeout.ms")),
-        consumer_heartbeat_interval_ms: int(setting!("group.consumer.heartbeat.interval.ms")),
-        consumer_assignment_interval_ms: fixed_int(image, "group.consumer.assignment.interval.ms"),
-        consumer_max_size: size(setting!("group.consumer.max.size")),
+        min_session_timeout_ms: settings::GROUP_MIN_SESSION_TIMEOUT_MS.get(image),
+        max_session_timeout_ms: settings::GROUP_MAX_SESSION_TIMEOUT_MS.get(image),
+        initial_rebalance_delay_ms: settings::GROUP_INITIAL_REBALANCE_DELAY_MS.get(image),
+        max_size: settings::GROUP_MAX_SIZE.get(image),
+        consumer_session_timeout_ms: settings::GROUP_CONSUMER_SESSION_TIMEOUT_MS.get(image),
+        consumer_heartbeat_interval_ms: settings::GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS.get(image),
+        consumer_assignment_interval_ms: static_assignment_interval_ms(image),
+        consumer_max_size: settings::GROUP_CONSUMER_MAX_SIZE.get(image),
         consumer_assignors: assignors.filter_map(AssignorKind::parse).collect(),
         consumer_migration_policy: policy.unwrap_or(MigrationPolicy::Bidirectional),
-        consumer_regex_refresh_interval_ms: int(setting!("group.consumer.regex.refresh.interval.ms")),
-        offset_metadata_max_bytes: size(setting!("offset.metadata.max.bytes")),
-        offsets_retention_ms: number(setting!("offsets.retention.minutes")).saturating_mul(60_000),
-        offsets_retention_check_interval_ms: number(setting!("offsets.retention.check.interval.ms")),
+        consumer_regex_refresh_interval_ms: settings::GROUP_CONSUMER_REGEX_REFRESH_INTERVAL_MS.get(image),
+        offset_metadata_max_bytes: settings::OFFSET_METADATA_MAX_BYTES.get(image),
+        offsets_retention_ms: settings::OFFSETS_RETENTION_MINUTES.get(image).saturating_mul(60_000),
+        offsets_retention_check_interval_ms: settings::OFFSETS_RETENTION_CHECK_INTERVAL_MS.get(image),
         ..GroupConfig::default()
     }
 }
 
-/// The static value of a setting that can also be altered dynamically. The shard reads the dynamic value from the metadata.
-fn fixed_int(image: &MetadataImage, name: &str) -> i32 {
-    let fixed = [ConfigSource::StaticBroker, ConfigSource::Default];
-    let mut values = broker_setting(name).into_iter().flat_map(|setting| broker_values(image, setting));
-    let value = values.find(|(_, source)| fixed.contains(source));
-    value.and_then(|(value, _)| value.parse().ok()).unwrap_or_default()
+/// The setting can also be altered dynamically. The shard reads that value from the metadata.
+fn static_assignment_interval_ms(image: &MetadataImage) -> i32 {
+    settings::GROUP_CONSUMER_ASSIGNMENT_INTERVAL_MS
+        .get_from(image, |source| source == ConfigSource::StaticBroker)
+        .0
 }

@@ -26,9 +26,10 @@ use chronik_coordinators::txn::{
 use chronik_core::clock::Now;
 use chronik_core::internal_topics::TRANSACTIONS_TOPIC;
 use chronik_core::metadata::MetadataImage;
+use chronik_core::metadata::config::settings;
 use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::metadata::image::NO_LEADER;
-use chronik_core::{plant, setting};
+use chronik_core::plant;
 use chronik_peer::message::transactions::{
     TransactionAnswer, TransactionAnswers, TransactionBatch, TransactionRequest,
 };
@@ -446,17 +447,11 @@ fn outcome(step: Step) -> Outcome<Shard> {
 }
 
 fn config_of(image: &MetadataImage) -> TxnConfig {
-    // The values were validated when they were set.
-    let number = |setting: &'static BrokerSetting| setting.value(image).parse::<i64>().unwrap_or_default();
     TxnConfig {
-        max_timeout_ms: i32::try_from(number(setting!("transaction.max.timeout.ms"))).unwrap_or(i32::MAX),
-        id_expiration_ms: number(setting!("transactional.id.expiration.ms")),
-        abort_timed_out_interval_ms: number(setting!(
-            "transaction.abort.timed.out.transaction.cleanup.interval.ms"
-        )),
-        remove_expired_interval_ms: number(setting!(
-            "transaction.remove.expired.transaction.cleanup.interval.ms"
-        )),
+        max_timeout_ms: settings::TRANSACTION_MAX_TIMEOUT_MS.get(image),
+        id_expiration_ms: settings::TRANSACTIONAL_ID_EXPIRATION_MS.get(image),
+        abort_timed_out_interval_ms: settings::TRANSACTION_ABORT_INTERVAL_MS.get(image),
+        remove_expired_interval_ms: settings::TRANSACTION_REMOVE_INTERVAL_MS.get(image),
         ..TxnConfig::default()
     }
 }

@@ -3,7 +3,7 @@
 
 use chronik_protocol::ids::TopicIdPartition;
 
-use crate::metadata::config::broker_value_of;
+use crate::metadata::config::{Setting, settings};
 use crate::metadata::{MetadataImage, PartitionImage, TopicImage};
 
 /// One of a broker's limits, which all partitions that it applies to share.
@@ -35,16 +35,17 @@ impl Throttle {
     }
 
     /// The broker setting with its rate.
-    pub fn setting(self) -> &'static str {
+    pub fn setting(self) -> Setting<u64> {
         match self {
-            Throttle::Leader => "leader.replication.throttled.rate",
-            Throttle::Follower => "follower.replication.throttled.rate",
-            Throttle::Reassignment => "chronik.reassignment.bytes.per.second",
+            Throttle::Leader => settings::LEADER_REPLICATION_THROTTLED_RATE,
+            Throttle::Follower => settings::FOLLOWER_REPLICATION_THROTTLED_RATE,
+            Throttle::Reassignment => settings::REASSIGNMENT_BYTES_PER_SECOND,
         }
     }
 
     fn bytes_per_second(self, image: &MetadataImage) -> i64 {
-        broker_value_of(image, self.setting()).parse().unwrap_or(i64::MAX)
+        // The table allows no more.
+        self.setting().get(image).cast_signed()
     }
 }
 
@@ -99,7 +100,7 @@ mod tests {
     use crate::metadata::testing::{founded, with_setting};
 
     fn with_rate(image: &MetadataImage, throttle: Throttle, rate: &str) -> MetadataImage {
-        with_setting(image, ConfigResource::BrokerDefault, throttle.setting(), rate)
+        with_setting(image, ConfigResource::BrokerDefault, throttle.setting().name(), rate)
     }
 
     #[test]

@@ -10,8 +10,8 @@ use axum::{Extension, Json};
 use chronik_common::metrics::TierReport;
 use chronik_controller::{BrokerRequest, require_level};
 use chronik_core::feature_level::TIER_LEVEL;
+use chronik_core::metadata::config::settings;
 use chronik_core::metadata::{MetadataImage, TopicImage};
-use chronik_core::setting;
 use chronik_protocol::ids::kafka_text;
 use chronik_server::monitoring::report;
 use futures::future::join_all;
@@ -100,7 +100,7 @@ pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<TierStatus>,
     let brokers: BTreeMap<i32, Option<TierReport>> =
         reports.into_iter().map(|(id, report)| (id.0, report.and_then(|report| report.tier))).collect();
 
-    let grace_ms: i64 = setting!("chronik.tier.grace.period.ms").value(&image).parse().unwrap_or(0);
+    let grace_ms: i64 = settings::TIER_GRACE_PERIOD_MS.get(&image);
     let uncopied_partitions = uncopied_partitions(&image, &brokers);
     let states = image.tier().states.iter().filter(|(id, _)| image.topic_by_id(id.topic_id).is_some());
     let pending_deletions = states.filter(|(_, state)| state.pending_start.is_some()).count();

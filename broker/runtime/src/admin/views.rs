@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use chronik_common::metrics::TierReport;
 use chronik_core::feature_level::FEATURE_LEVEL;
+use chronik_core::metadata::config::settings;
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::metadata::{Impairment, MetadataImage, PartitionImage};
-use chronik_core::setting;
 use chronik_server::broker::Broker;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -136,7 +136,7 @@ impl Identity {
             flush_mode: wal.mode.flush.to_string(),
             wal_in_flight: wal.mode.in_flight,
             wal_mode_reason: wal.reason.clone(),
-            wal_profile: setting!("chronik.wal.profile").value(&image).to_string(),
+            wal_profile: settings::WAL_PROFILE.get(&image).to_string(),
             incarnation: image
                 .broker(broker.config.broker_id)
                 .map(|b| b.incarnation.to_string())

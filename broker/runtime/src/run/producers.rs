@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chronik_core::log::ProducerBudget;
+use chronik_core::metadata::config::settings;
 use chronik_core::metadata::config::table::BrokerSetting;
-use chronik_core::setting;
 use chronik_server::broker::Broker;
 use chronik_storage::handle::Logs;
 use chronik_storage::logs::LogManager;
@@ -15,12 +15,8 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// Removes the state of inactive idempotent producers. Runs until dropped.
 pub(super) async fn expire(logs: Arc<LogManager>, broker: Arc<Broker>) {
-    let setting_ms = |setting: &'static BrokerSetting| -> u32 {
-        setting.value(&broker.metadata.image()).parse().unwrap_or(u32::MAX)
-    };
-    let expiration_ms = || setting_ms(setting!("producer.id.expiration.ms"));
-    let interval =
-        Duration::from_millis(setting_ms(setting!("producer.id.expiration.check.interval.ms")).into());
+    let expiration_ms = || settings::PRODUCER_ID_EXPIRATION_MS.get(&broker.metadata.image());
+    let interval = settings::PRODUCER_ID_EXPIRATION_CHECK_INTERVAL.get(&broker.metadata.image());
     loop {
         // Sleep first: recovery knows producers only by the timestamps of their records, which may be old. Producers that
         // are still active write again before the first check.

@@ -8,7 +8,7 @@ use chronik_config::Config;
 use chronik_core::feature_level::FEATURE_LEVEL;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::overruled_settings;
-use chronik_core::setting;
+use chronik_core::metadata::config::settings;
 use chronik_server::build_info;
 use chronik_storage::wal::filesystem::needs_space_to_overwrite;
 
@@ -86,7 +86,7 @@ fn log_storage(config: &Config, image: &MetadataImage, wal: &WalSetup) {
     }
     let current = wal.mode.load();
     tracing::info!("WAL flush mode {} ({})", current.mode, current.reason);
-    tracing::info!("default WAL profile {}", setting!("chronik.wal.profile").value(image));
+    tracing::info!("default WAL profile {}", settings::WAL_PROFILE.get(image));
 }
 
 /// What an administrator should change.

@@ -10,7 +10,7 @@ use chronik_coordinators::group::lag::{
     FirstEnds, GroupLag, Oldest, PartitionLag, SeriesBudget, Unread, first_ends,
 };
 use chronik_core::metadata::MetadataImage;
-use chronik_core::setting;
+use chronik_core::metadata::config::settings;
 use chronik_peer::message::monitoring::UnreadRequest;
 use chronik_peer::{PeerRequest, PeerResponse};
 use chronik_protocol::ids::{BrokerId, Offset, TopicIdPartition};
@@ -108,8 +108,7 @@ async fn ask_all(broker: &Broker, by_leader: &RequestsByLeader) -> Vec<(Position
 
 /// The groups of all partitions that have been loaded, and the number of those beyond the limit.
 async fn loaded_groups(broker: &Broker, image: &MetadataImage, ends: &FirstEnds) -> (Vec<GroupLag>, usize) {
-    // The value was validated when it was set.
-    let left = setting!("chronik.metrics.lag.series.max").value(image).parse().unwrap_or(0);
+    let left = settings::METRICS_LAG_SERIES_MAX.get(image);
     let (mut groups, mut budget) = {
         let budget = RefCell::new(SeriesBudget { left, omitted: 0 });
         let by_shard = broker.groups.inspect(|shard| shard.lags(&mut budget.borrow_mut(), ends));

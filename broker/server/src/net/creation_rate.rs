@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use chronik_core::metadata::config::settings;
 use chronik_core::security::quota::Limit;
-use chronik_core::setting;
 use tokio::sync::Semaphore;
 
 use crate::broker::Broker;
@@ -41,8 +41,7 @@ impl CreationRateLimiter {
         }
 
         // The limit for the whole broker delays connections, but refuses none.
-        let rate =
-            setting!("max.connection.creation.rate").value(&metadata.image()).parse().unwrap_or(i32::MAX);
+        let rate = settings::MAX_CONNECTION_CREATION_RATE.get(&metadata.image());
         if rate < i32::MAX {
             let limit = Limit::of_all_connections(f64::from(rate));
             let pause = throttler.charge(limit, 1.0);

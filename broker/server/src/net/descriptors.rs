@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use chronik_config::Config;
 use chronik_core::metadata::MetadataImage;
-use chronik_core::setting;
+use chronik_core::metadata::config::settings;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The descriptors for segments, snapshots, the metadata WAL, listeners and runtimes. A segment is open only while a
@@ -57,7 +57,7 @@ impl DescriptorLimits {
 
     /// Tells the administrator if `max.connections` cannot be reached.
     pub fn warn_if_short(&self, image: &MetadataImage) {
-        let wanted: usize = setting!("max.connections").value(image).parse().unwrap_or(0);
+        let wanted: usize = settings::MAX_CONNECTIONS.get(image);
         if self.clients < wanted {
             tracing::warn!(
                 "the limit of {} open files leaves {} connections for clients, fewer than max.connections={wanted}; \

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use chronik_common::logging::LineLimit;
+use chronik_core::metadata::config::settings;
 use chronik_core::metadata::config::table::BrokerSetting;
-use chronik_core::setting;
 use chronik_storage::{BoxFuture, lock};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -94,8 +94,7 @@ impl Connections {
     /// connections.
     fn limits(&self) -> (usize, usize) {
         let image = self.broker.metadata.image();
-        let number = |setting: &'static BrokerSetting| setting.value(&image).parse().unwrap_or(usize::MAX);
-        (number(setting!("max.connections")), number(setting!("max.connections.per.ip")))
+        (settings::MAX_CONNECTIONS.get(&image), settings::MAX_CONNECTIONS_PER_IP.get(&image))
     }
 
     /// Starts the task of a connection, unless a limit is reached or the broker is stopping.

@@ -105,7 +105,7 @@ async fn apply(
 
 pub async fn set_throttle(client: &mut Client, options: &MoveOptions, out: &mut impl Write) -> Result<()> {
     if let Some(rate) = options.throttle {
-        let name = Throttle::Reassignment.setting();
+        let name = Throttle::Reassignment.setting().name();
         client.alter_configs(&Resource::ClusterDefault, &[(name.to_owned(), Some(rate.to_string()))]).await?;
         writeln!(out, "From now on, reassignments are limited to {}/s per broker ({name}).", readable(rate))?;
     }

@@ -1,7 +1,7 @@
 //! ShareGroupHeartbeat: a member joins, stays or leaves with it, and receives its assignment.
 
 use chronik_core::metadata::config::groups::number;
-use chronik_core::setting;
+use chronik_core::metadata::config::settings;
 use chronik_protocol::ids::TopicId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::share_group_heartbeat_response::{Assignment, TopicPartitions};
@@ -132,7 +132,7 @@ impl ShareGroup {
     fn admit(&self, ctx: &Context<'_>, request: &ShareGroupHeartbeatRequest) -> Result<(), Refusal> {
         let id = &request.member_id;
         let epoch = request.member_epoch;
-        let max: usize = setting!("group.share.max.size").value(ctx.image).parse().unwrap_or_default();
+        let max: usize = settings::GROUP_SHARE_MAX_SIZE.get(ctx.image);
         let Some(member) = self.members.get(id) else {
             return match epoch {
                 JOIN if self.deleting_until_ms.is_some_and(|until_ms| ctx.now.steady_ms < until_ms) => {

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use regex::Regex;
 
 use super::table::{self, Check, NOT_NEGATIVE_INT, POSITIVE_INT, broker_setting};
-use super::{ConfigError, ConfigKind, ConfigSource, broker_value_of, broker_values, unsupported};
+use super::{ConfigError, ConfigKind, ConfigSource, broker_value_of, broker_values, settings, unsupported};
 use crate::metadata::image::{ConfigMap, MetadataImage};
 use crate::metadata::record::ConfigResource;
 
@@ -174,12 +174,12 @@ pub const ASSIGNMENT_INTERVAL: &str = "consumer.assignment.interval.ms";
 pub const HEARTBEAT_INTERVAL: &str = "consumer.heartbeat.interval.ms";
 pub const SESSION_TIMEOUT: &str = "consumer.session.timeout.ms";
 
-/// The broker setting that lists the protocols groups may use.
-const PROTOCOLS: &str = "group.coordinator.rebalance.protocols";
-
 /// Whether groups may use the new protocol.
 pub fn consumer_protocol(image: &MetadataImage) -> bool {
-    broker_value_of(image, PROTOCOLS).split(',').any(|protocol| protocol == "consumer")
+    settings::GROUP_COORDINATOR_REBALANCE_PROTOCOLS
+        .get(image)
+        .split(',')
+        .any(|protocol| protocol == "consumer")
 }
 
 pub fn group_setting(name: &str) -> Option<&'static GroupSetting> {

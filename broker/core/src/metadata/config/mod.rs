@@ -3,7 +3,8 @@
 //! [`table`] lists every supported setting once ([`groups`] those of consumer groups, [`client_metrics`] those of
 //! subscriptions to clients' metrics). [`resolve`] finds the value in
 //! effect: the topic's own, else this broker's dynamic one, else the cluster-wide dynamic one, else the one in the static
-//! configuration, else the default. [`describe`] reports where each value comes from, for DescribeConfigs.
+//! configuration, else the default. Code reads it through [`settings`].
+//! [`describe`] reports where each value comes from, for DescribeConfigs.
 
 mod check;
 pub mod client_metrics;
@@ -11,9 +12,11 @@ mod cordon;
 pub mod describe;
 pub mod groups;
 pub mod resolve;
+pub mod settings;
 pub mod table;
 pub mod tier;
 pub mod tls;
+mod typed;
 pub mod unsupported;
 pub mod wal_profiles;
 
@@ -34,6 +37,7 @@ pub use table::{
     BROKER_SETTINGS, BrokerSetting, Check, DELETION_PROTECTION, TOPIC_SETTINGS, TopicSetting, Update,
 };
 use thiserror::Error;
+pub use typed::{BalanceMode, Setting, Value};
 
 /// The type of a setting's value, by Kafka's numbers (DescribeConfigs `ConfigType`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -214,14 +214,7 @@ pub fn broker_value<'a>(
     broker_values(image, setting).next().unwrap_or((setting.default, ConfigSource::Default))
 }
 
-impl BrokerSetting {
-    /// Its value on the broker that holds the image. It was validated when it was set.
-    pub fn value<'a>(&'static self, image: &'a MetadataImage) -> &'a str {
-        broker_value(image, self).0
-    }
-}
-
-/// Like [`BrokerSetting::value`], for a name from another table. For a literal name, use [`setting!`](crate::setting).
+/// The text of a broker setting whose name comes from another table. For a known one, use [`settings`](super::settings).
 pub fn broker_value_of<'a>(image: &'a MetadataImage, name: &str) -> &'a str {
     debug_assert!(broker_setting(name).is_some(), "there is no setting {name}");
     broker_setting(name).map_or("", |setting| broker_value(image, setting).0)

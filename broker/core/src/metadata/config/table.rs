@@ -1475,18 +1475,9 @@ pub fn broker_setting(name: &str) -> Option<&'static BrokerSetting> {
     BROKER_SETTINGS.iter().find(|s| s.name == name)
 }
 
-/// The [`BrokerSetting`] of this name. A name that is not in the table does not compile.
-#[macro_export]
-macro_rules! setting {
-    ($name:expr) => {
-        const { $crate::metadata::config::table::BrokerSetting::named($name) }
-    };
-}
-
 impl BrokerSetting {
-    /// For [`setting!`], which calls it while compiling.
-    #[doc(hidden)]
-    pub const fn named(name: &str) -> &'static BrokerSetting {
+    /// Like [`broker_setting`], for constants.
+    pub(super) const fn named(name: &str) -> &'static BrokerSetting {
         let mut rest: &[BrokerSetting] = &BROKER_SETTINGS;
         while let [setting, others @ ..] = rest {
             if setting.name.eq_ignore_ascii_case(name) {

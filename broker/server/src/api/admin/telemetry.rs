@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use chronik_coordination::group::host_of;
-use chronik_core::setting;
+use chronik_core::metadata::config::settings;
 use chronik_core::telemetry::{Client, Push, Readings, otlp};
 use chronik_protocol::compression::decompress_up_to;
 use chronik_protocol::ids::Uuid;
@@ -118,7 +118,7 @@ fn client(request: &Request, instance_id: Uuid) -> Client {
 
 /// The limit for the metrics of one push.
 fn bytes_max(broker: &Broker) -> i32 {
-    setting!("telemetry.max.bytes").value(&broker.metadata.image()).parse().unwrap_or_default()
+    settings::TELEMETRY_MAX_BYTES.get(&broker.metadata.image())
 }
 
 #[cfg(test)]

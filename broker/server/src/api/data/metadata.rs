@@ -7,8 +7,8 @@ use std::time::Duration;
 use chronik_common::audit::Actor;
 use chronik_controller::{BrokerAnswer, BrokerRequest, check_topic_name};
 use chronik_core::internal_topics::INTERNAL_TOPICS;
+use chronik_core::metadata::config::settings;
 use chronik_core::metadata::{MetadataImage, PartitionImage, TopicImage};
-use chronik_core::setting;
 use chronik_protocol::ids::{self, TopicId, Uuid};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::metadata_response::{
@@ -174,12 +174,12 @@ fn invalid_request(body: MetadataRequest, version: i16, code: i16) -> MetadataRe
 /// Charges the creation of a topic to the client's quota. Above the quota, the topic is reported as unknown, and the
 /// client retries.
 fn is_within_quota(request: &Request, image: &MetadataImage, name: &str) -> bool {
-    let partitions = setting!("num.partitions").value(image).parse().unwrap_or(1);
+    let partitions = settings::NUM_PARTITIONS.get(image).unsigned_abs() as usize;
     check_topic_name(name).is_err() || Mutations::of(request, API.min).admit(partitions).is_ok()
 }
 
 fn auto_create(image: &MetadataImage) -> bool {
-    setting!("auto.create.topics.enable").value(image) == "true"
+    settings::AUTO_CREATE_TOPICS_ENABLE.get(image)
 }
 
 /// Fills in the brokers that the client can reach, the controller and the cluster's id.

@@ -10,7 +10,7 @@ use chronik_coordination::share::SharePartition;
 use chronik_coordinators::share::acknowledgement::{Acknowledgement, parse};
 use chronik_coordinators::share::config::ShareConfig;
 use chronik_coordinators::share::session::SessionKey;
-use chronik_core::setting;
+use chronik_core::metadata::config::settings;
 use chronik_protocol::ids::{Offset, TopicIdPartition};
 use chronik_storage::clock::steady_ms;
 use kafka_protocol::error::ResponseError;
@@ -57,9 +57,8 @@ impl Applied {
         };
         let changes = acknowledged.into_iter().map(|(id, batches)| (id, apply(id, batches))).collect();
 
-        let limit_ms =
-            setting!("share.coordinator.write.timeout.ms").value(&image).parse().unwrap_or_default();
-        Applied { changes, until: Instant::now() + Duration::from_millis(limit_ms) }
+        let limit = settings::SHARE_COORDINATOR_WRITE_TIMEOUT.get(&image);
+        Applied { changes, until: Instant::now() + limit }
     }
 
     /// Waits until the acknowledgements are stored, and returns the result for each partition.

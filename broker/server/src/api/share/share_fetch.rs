@@ -12,7 +12,7 @@ use chronik_coordinators::share::config::ShareConfig;
 use chronik_coordinators::share::session::{CLOSE, OPEN, SessionKey};
 use chronik_coordinators::share::window::Demand;
 use chronik_core::metadata::MetadataImage;
-use chronik_core::setting;
+use chronik_core::metadata::config::settings;
 use chronik_protocol::ids::TopicIdPartition;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::share_fetch_response::{
@@ -192,8 +192,7 @@ fn update_session(
     let mut sessions = shares.sessions();
     let session = match body.share_session_epoch {
         OPEN => {
-            let sessions_max =
-                setting!("group.share.max.share.sessions").value(&image).parse().unwrap_or_default();
+            let sessions_max = settings::GROUP_SHARE_MAX_SHARE_SESSIONS.get(&image);
             sessions.open(key, request.conn.id, sessions_max)?
         }
         CLOSE => return sessions.next(key, CLOSE).map(|_| SessionPartitions::default()),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use chronik_core::metadata::MetadataImage;
+use chronik_core::metadata::config::settings;
 use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::metadata::tier::SparedRecords;
 use chronik_core::{scrub, setting};
@@ -29,24 +30,19 @@ impl Default for LiveSettings {
 
 impl LiveSettings {
     pub fn of(image: &MetadataImage) -> LiveSettings {
-        // The values were validated when they were set.
-        let number =
-            |setting: &'static BrokerSetting| setting.value(image).parse::<u64>().unwrap_or_default();
         LiveSettings {
             feature_level: image.feature_level(),
             has_had_link: image.next_producer_id() >= chronik_core::log::LINKED_PRODUCER_IDS,
             spared_records: image.tier().spared_records(),
-            retention_check_ms: number(setting!("log.retention.check.interval.ms")),
-            cleaner_backoff_ms: number(setting!("log.cleaner.backoff.ms")),
-            cleaner_key_bytes: usize::try_from(number(setting!("log.cleaner.dedupe.buffer.size")))
-                .unwrap_or(usize::MAX),
-            cleaner_bytes_per_second: number(setting!("log.cleaner.io.max.bytes.per.second")),
-            replica_wait_ms: i64::try_from(number(setting!("chronik.compaction.replica.wait.ms")))
-                .unwrap_or(i64::MAX),
+            retention_check_ms: settings::LOG_RETENTION_CHECK_INTERVAL_MS.get(image),
+            cleaner_backoff_ms: settings::LOG_CLEANER_BACKOFF_MS.get(image),
+            cleaner_key_bytes: settings::LOG_CLEANER_DEDUPE_BUFFER_SIZE.get(image),
+            cleaner_bytes_per_second: settings::LOG_CLEANER_IO_MAX_BYTES_PER_SECOND.get(image),
+            replica_wait_ms: settings::COMPACTION_REPLICA_WAIT_MS.get(image),
             scrub: scrub::Policy {
                 // -1 turns the scrub off.
-                interval_ms: setting!("chronik.scrub.interval.ms").value(image).parse().unwrap_or_default(),
-                bytes_per_second_max: number(setting!("chronik.scrub.bytes.per.second")),
+                interval_ms: settings::SCRUB_INTERVAL_MS.get(image),
+                bytes_per_second_max: settings::SCRUB_BYTES_PER_SECOND.get(image),
             },
         }
     }
