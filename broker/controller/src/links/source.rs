@@ -62,9 +62,9 @@ pub fn follow_source(
         left_out: BTreeMap::new(),
     };
 
-    // A paused link copies no ACLs and quotas, unless one of its topics is being promoted.
-    let is_promoting = || image.topics_of_link(name).any(|(_, linked)| linked.state == State::Promoting);
-    if link.state.is_active() || is_promoting() {
+    // While any records are copied, a right that the source revokes must end here, too.
+    let has_active_topic = || image.topics_of_link(name).any(|(_, linked)| linked.state.is_active());
+    if link.state.is_active() || has_active_topic() {
         (plan.records, plan.findings.notes) = follow_access(image, (name, filters), source);
         // ACLs are written before the topics that they protect.
         if !plan.records.is_empty() {

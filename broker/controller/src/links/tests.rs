@@ -371,6 +371,16 @@ fn no_change_of_the_sources_acls_reaches_a_promoted_topic() {
 }
 
 #[test]
+fn rights_follow_the_source_while_one_topic_of_a_paused_link_is_copied() {
+    let paused = changed(&with_rules(&linked(), &["app Read a"]), LinkChange::Pause(Selection::default()));
+    assert_eq!(rules_of(&with_rules(&paused, &[])), rules(&["app Read a"]));
+
+    let resumed = changed(&paused, LinkChange::Resume(some("a", false)));
+    assert_eq!(states(&resumed), "paused: a mirroring, b paused");
+    assert_eq!(rules_of(&with_rules(&resumed, &[])), rules(&[]));
+}
+
+#[test]
 fn no_link_brings_rules_for_the_topics_that_are_writable_here() {
     let theirs = ["* Write *", "app Read a", "app Read own"];
     let image = changed(&with_topics(&linked(), &[topic("own", 1)]), LinkChange::Promote(some("a", true)));
