@@ -55,6 +55,7 @@ use self::history::HistoryCheck;
 use self::leaders::PartitionLeader;
 pub use self::recovery::finish_recovery;
 pub use self::restore_source::{backup_at, choose_source};
+pub use self::survey::Flush;
 use self::survey::Survey;
 
 /// The largest object, unless the memory is too small for four of them.

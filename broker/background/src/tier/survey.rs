@@ -46,12 +46,6 @@ pub enum Flush {
 }
 
 /// From the flag in [`PeerRequest::UploadLag`].
-impl From<bool> for Flush {
-    fn from(is_requested: bool) -> Flush {
-        if is_requested { Flush::Now } else { Flush::WhenDue }
-    }
-}
-
 fn leaders(topic: &TopicImage) -> impl Iterator<Item = (BrokerId, LeaderEpoch)> {
     topic.partitions.iter().map(|p| (p.leader, p.leader_epoch))
 }
@@ -215,13 +209,8 @@ impl Tier {
     }
 
     /// The upload lag of this broker, once it has the metadata up to `offset`. `None` if it is unknown.
-    pub async fn upload_lag(
-        &self,
-        offset: u64,
-        by_topic: bool,
-        flush: impl Into<Flush>,
-    ) -> Option<UploadLag> {
-        if flush.into() == Flush::Now {
+    pub async fn upload_lag(&self, offset: u64, by_topic: bool, flush: Flush) -> Option<UploadLag> {
+        if flush == Flush::Now {
             *lock(&self.flush_requested) = Some(Instant::now());
         }
         timeout(ANSWER_LIMIT, self.metadata.reached(offset)).await.ok()?;

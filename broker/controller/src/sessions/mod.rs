@@ -51,7 +51,7 @@ const REFUSED_MS: i64 = 400;
 const BALANCE_MS: i64 = 10_000;
 
 /// How often moves that lack space or reports are planned again, while the metadata stays the same.
-pub const STUCK_MOVES_MS: i64 = 3_000;
+const STUCK_MOVES_MS: i64 = 3_000;
 
 /// Keeps a planner that has found no move from running again, until the metadata changes or [`STUCK_MOVES_MS`] have passed.
 #[derive(Clone, Copy, Debug, Default)]

@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, Weak};
 
-use chronik_controller::{ControllerError, STUCK_MOVES_MS, current_evacuations, decommissioning, evacuate};
+use chronik_controller::{ControllerError, PlanningPause, current_evacuations, decommissioning, evacuate};
 use chronik_core::metadata::MetadataImage;
 use chronik_storage::clock::steady_ms;
 use kafka_protocol::error::ResponseError;
@@ -13,30 +13,17 @@ use tokio::time::sleep;
 use super::HEARTBEAT;
 use crate::MetadataStore;
 
-/// When planning last started no move. It is repeated after a change of the metadata, or after a few seconds.
-struct Idle {
-    metadata_offset: u64,
-    planned_ms: i64,
-}
-
-impl Idle {
-    fn is_current(&self, image: &MetadataImage) -> bool {
-        self.metadata_offset == image.offset() && steady_ms() - self.planned_ms < STUCK_MOVES_MS
-    }
-}
-
 /// Runs until the store is dropped.
 pub(super) async fn run(metadata: Weak<MetadataStore>) {
-    let mut idle: Option<Idle> = None;
+    let mut pause = PlanningPause::default();
     while let Some(metadata) = metadata.upgrade() {
         let image = metadata.image_with_usage();
         let is_due = metadata.leading_term().is_some()
             && !decommissioning(&image).is_empty()
-            && !idle.as_ref().is_some_and(|idle| idle.is_current(&image));
+            && pause.is_over(&image, steady_ms());
 
         if is_due {
-            let metadata_offset = image.offset();
-            match begin_moves(&metadata, image).await {
+            match begin_moves(&metadata, image.clone()).await {
                 Ok(0) => {}
                 Ok(_) => continue,
                 Err(e) if e.code == ResponseError::NotController => {}
@@ -44,7 +31,7 @@ pub(super) async fn run(metadata: Weak<MetadataStore>) {
                     tracing::warn!("the active controller cannot begin the moves of a decommission: {e}")
                 }
             }
-            idle = Some(Idle { metadata_offset, planned_ms: steady_ms() });
+            pause.begin(&image, steady_ms());
         }
 
         drop(metadata);

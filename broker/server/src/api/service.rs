@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use chronik_background::tier::Flush;
 use chronik_peer::{PeerRequest, PeerResponse, Service, ServiceError};
 use chronik_protocol::ids::BrokerId;
 use chronik_storage::BoxFuture;
@@ -33,7 +34,10 @@ async fn answer(
         PeerRequest::Unread(requests) => PeerResponse::Unread(lag::answer(&broker, &requests).await),
         PeerRequest::Report => PeerResponse::Report(Box::new(report::own(&broker).await)),
         PeerRequest::UploadLag { offset, by_topic, flush } => match &broker.tier {
-            Some(tier) => PeerResponse::UploadLag(tier.upload_lag(offset, by_topic, flush).await),
+            Some(tier) => {
+                let flush = if flush { Flush::Now } else { Flush::WhenDue };
+                PeerResponse::UploadLag(tier.upload_lag(offset, by_topic, flush).await)
+            }
             None => PeerResponse::UploadLag(None),
         },
         PeerRequest::Link(request) => match &broker.links {
