@@ -1,4 +1,4 @@
-//! The segment writer's part in a follower's truncation (`core/log/following.rs`).
+//! The segment writer's part in a follower's truncation (`core/log/partition_log/following.rs`).
 
 use std::io;
 
