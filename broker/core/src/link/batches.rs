@@ -75,7 +75,6 @@ pub fn new_batches(fetched: &Bytes, end: Offset, last: Option<&BatchHeader>) -> 
 
 fn is_plausible(header: &BatchHeader) -> bool {
     header.base_offset >= 0
-        && header.last_offset_delta >= 0
         && header.next_offset() < Offset::MAX
         && (0..=i64::from(header.last_offset_delta) + 1).contains(&header.record_count.into())
 }

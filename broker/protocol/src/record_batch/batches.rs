@@ -5,6 +5,7 @@ use std::ops::Range;
 use super::check::check_crc;
 use super::error::BatchError;
 use super::header::BatchHeader;
+use crate::ids::Offset;
 
 /// Whether to verify each batch's checksum. Not necessary for bytes that another checksum has covered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,7 +14,7 @@ pub enum Crc {
     Skip,
 }
 
-/// Yields each batch's header and its range in `bytes`.
+/// Yields each batch's header and its range in `bytes`. For each header, `base_offset <= last_offset() < next_offset()`.
 ///
 /// Ends after the first error. `Truncated` is an incomplete last batch, with which a fetch response or a file may
 /// end; any other error is damage. [`Batches::position`] is then the end of the last complete batch.
@@ -43,6 +44,12 @@ impl<'a> Batches<'a> {
         }
         if self.crc == Crc::Check {
             check_crc(&header, rest)?;
+        }
+
+        // A valid checksum does not rule this out, and a log would end before the batch, or beyond the last offset.
+        let BatchHeader { base_offset, last_offset_delta, .. } = header;
+        if last_offset_delta < 0 || header.last_offset() == Offset::MAX {
+            return Err(BatchError::Offsets { base_offset, last_offset_delta });
         }
         Ok((header, self.position..self.position + want))
     }

@@ -30,6 +30,9 @@ pub enum BatchError {
     /// The CRC32C does not match the bytes.
     #[error("record batch checksum {stored:#010x} does not match its bytes ({computed:#010x})")]
     Checksum { stored: u32, computed: u32 },
+    /// A stored batch ends before it begins, or no offset is left after it.
+    #[error("the record batch at offset {base_offset} has the invalid last offset delta {last_offset_delta}")]
+    Offsets { base_offset: i64, last_offset_delta: i32 },
     /// Larger than `max.message.bytes`.
     #[error("the record batch has {size} bytes, max.message.bytes is {max}")]
     TooLarge { size: usize, max: usize },
@@ -129,6 +132,7 @@ impl BatchError {
             | BatchError::OldMagic(_)
             | BatchError::TrailingBytes(_)
             | BatchError::BaseOffset(_)
+            | BatchError::Offsets { .. }
             | BatchError::Count { .. }
             | BatchError::Control
             | BatchError::Compressed

@@ -355,6 +355,22 @@ fn a_cut_batch_is_told_from_a_damaged_one() {
     assert_eq!(bases, [0, 3]);
 }
 
+#[test]
+fn a_stored_batch_must_end_after_its_start_and_before_the_last_offset() {
+    let read = |base_offset: i64, last_offset_delta: i32, crc: Crc| {
+        let batch = with(empty_batch(base_offset, LeaderEpoch(1)), 23, &last_offset_delta.to_be_bytes());
+        Batches::new(&batch, crc).next().unwrap().map(|(header, _)| header.next_offset())
+    };
+    for crc in [Crc::Check, Crc::Skip] {
+        for (base_offset, last_offset_delta) in [(5, -1), (5, i32::MIN), (i64::MAX, 0), (i64::MAX - 1, 2)] {
+            let error = BatchError::Offsets { base_offset, last_offset_delta };
+            assert_eq!(read(base_offset, last_offset_delta, crc), Err(error));
+        }
+        assert_eq!(read(5, 0, crc), Ok(6));
+        assert_eq!(read(i64::MAX - 2, 1, crc), Ok(i64::MAX));
+    }
+}
+
 proptest! {
     #[test]
     fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {

@@ -1,7 +1,7 @@
 //! A follower appends what its leader sends, and nothing else.
 
 use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
-use chronik_protocol::record_batch::{BatchBuilder, BatchHeader, Verified};
+use chronik_protocol::record_batch::{BatchBuilder, BatchError, BatchHeader, Verified};
 
 use crate::log::*;
 
@@ -59,6 +59,22 @@ fn what_does_not_fit_is_refused_as_a_whole() {
     assert!(matches!(refused(&mut log, batch(4, 2)[..70].to_vec()), ReplicationError::Batch(_)));
     log.become_leader(LeaderEpoch(4)).unwrap();
     assert_eq!(log.replicate(&batch(2, 2), 7), Err(ReplicationError::NotFollowing));
+}
+
+#[test]
+fn a_batch_that_ends_before_it_begins_does_not_move_the_log_end_back() {
+    let mut log = follower(3);
+    log.replicate(&batch(0, 2), 7).unwrap();
+    for last_offset_delta in [-1, -2, i32::MIN] {
+        let mut backwards = batch(2, 2);
+        backwards[23..27].copy_from_slice(&last_offset_delta.to_be_bytes());
+        let crc = crc32c::crc32c(&backwards[21..]);
+        backwards[17..21].copy_from_slice(&crc.to_be_bytes());
+
+        let error = BatchError::Offsets { base_offset: 2, last_offset_delta };
+        assert_eq!(log.replicate(&backwards, 7), Err(ReplicationError::Batch(error)));
+        assert_eq!((log.log_end(), log.producers().end_offset()), (2, 2));
+    }
 }
 
 #[test]
