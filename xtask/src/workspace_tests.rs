@@ -86,10 +86,10 @@ fn all_test_commands_use_the_same_features() {
     let harness = HARNESS.map(|name| format!("--package {name}")).join(" ");
     for selection in commands.chain([harness, "--edges no-dev".into(), "--workspace --edges no-dev".into()]) {
         let mut different = &with_features(&selection) - &all;
-        // Its unit tests do not use its library.
-        different
-            .retain(|line| selection != "--package chronik-storage" || !line.starts_with("chronik-storage "));
-        assert!(different.is_empty(), "add to xtask/deps what {selection} lacks: {different:#?}");
+        // A crate's unit tests do not use its library.
+        let own = selection.strip_prefix("--package ");
+        different.retain(|line| line.split(' ').next() != own);
+        assert!(different.is_empty(), "{selection} lacks features; run `cargo hakari generate`: {different:#?}");
     }
 }
 
