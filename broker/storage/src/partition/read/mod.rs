@@ -43,7 +43,6 @@ fn plan(state: &State, wanted: Selection, check: Check) -> Result<Source, ReadEr
     let log = &state.log;
 
     // The log reads up to one of its own ends: take the first that covers `to`.
-
     let (limit, up_to) = match (log.last_stable_offset(), log.high_watermark()) {
         (stable, _) if to <= stable => (stable, ReadUpTo::LastStableOffset),
         (_, committed) if to <= committed => (committed, ReadUpTo::HighWatermark),

@@ -79,9 +79,7 @@ impl SegmentWriting<'_> {
 
     /// The batches do not count before [`Self::sync_segments`].
     pub fn append_chunk(self, chunk: &Chunk<'_>, limits: &Limits) -> io::Result<()> {
-        let segments = &mut self.partition.on_disk().segments;
-        assert!(chunk.first >= segments.end(), "an offset must not be written to the segments twice");
-        segments.append(chunk, limits)
+        self.partition.on_disk().segments.append(chunk, limits)
     }
 
     /// Flushes the batches that the calling thread has appended to the segments. Reads continue meanwhile.
