@@ -89,7 +89,10 @@ fn all_test_commands_use_the_same_features() {
         // A crate's unit tests do not use its library.
         let own = selection.strip_prefix("--package ");
         different.retain(|line| line.split(' ').next() != own);
-        assert!(different.is_empty(), "{selection} lacks features; run `cargo hakari generate`: {different:#?}");
+        assert!(
+            different.is_empty(),
+            "{selection} lacks features; run `cargo hakari generate`: {different:#?}"
+        );
     }
 }
 

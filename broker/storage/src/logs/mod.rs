@@ -235,7 +235,8 @@ impl LogManager {
                 next: run.last_offset + 1,
                 now_ms: now_ms(),
             };
-            segments.append(&chunk, &Limits::of(&topic.config))?;
+            // A write that failed after it had closed a segment has left more there than the checkpoint counts.
+            segments.append_missing(&chunk, &Limits::of(&topic.config))?;
         }
         segments.sync()
     }

@@ -24,6 +24,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use bookmarks::Bookmarks;
+use chronik_core::log::trim_run;
 use chronik_core::metadata::TopicConfig;
 use chronik_core::plant;
 use chronik_core::store::checkpoint::SegmentState;
@@ -381,6 +382,21 @@ impl Segments {
     /// Takes the list of files that can be removed after the next checkpoint.
     pub fn take_released(&mut self) -> Vec<PathBuf> {
         std::mem::take(&mut self.released)
+    }
+
+    /// Like [`Segments::append`], but leaves out the batches that are in synced segments already.
+    pub fn append_missing(&mut self, chunk: &Chunk<'_>, limits: &Limits) -> io::Result<()> {
+        let first = self.end();
+        if first <= chunk.first {
+            return self.append(chunk, limits);
+        }
+
+        let missing = chunk.pieces.iter().map(|piece| trim_run(piece, first, usize::MAX, true, chunk.next));
+        let pieces: Vec<_> = missing.filter(|piece| !piece.is_empty()).collect();
+        if pieces.is_empty() {
+            return Ok(());
+        }
+        self.append(&Chunk { pieces: &pieces, first, ..*chunk }, limits)
     }
 
     /// Appends complete batches. They do not count before [`Segments::sync`].

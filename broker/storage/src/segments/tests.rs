@@ -62,6 +62,22 @@ fn an_abandoned_append_gives_its_space_back() {
 }
 
 #[test]
+fn batches_that_the_segments_have_are_not_appended_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut segments = filled(dir.path());
+    let before = segments.bytes();
+    for (first, next) in [(96, 98), (98, 102), (102, 103)] {
+        let run: Vec<u8> = (first..next).flat_map(|offset| batch(offset, 10)).collect();
+        segments.append_missing(&Chunk { pieces: &[run.into()], first, next, now_ms: 0 }, &LIMITS).unwrap();
+    }
+    segments.sync().unwrap();
+
+    assert_eq!(segments.end(), 103);
+    assert_eq!(segments.bytes() - before, 3 * batch(0, 10).len() as u64);
+    assert!(segments.states().last().unwrap().is_dense);
+}
+
+#[test]
 fn synced_batches_are_read_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let states = filled(dir.path()).states();
