@@ -3,7 +3,6 @@
 use chronik_client::readable;
 use chronik_config::time::show;
 use chronik_core::metadata::config::settings;
-use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::metadata::config::tier::ADOPTED;
 use chronik_core::metadata::tier::Restore;
 use chronik_storage::clock::steady_ms;

@@ -33,7 +33,6 @@ use std::time::Duration;
 
 use chronik_common::metrics::TierMetrics;
 use chronik_controller::ControllerError;
-use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::metadata::config::tier::RESTORE_NAME;
 use chronik_core::metadata::config::{Setting, Value, settings};
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};

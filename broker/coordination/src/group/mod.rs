@@ -14,8 +14,7 @@ use chronik_coordinators::group::{
 use chronik_core::clock::Now;
 use chronik_core::internal_topics::OFFSETS_TOPIC;
 use chronik_core::metadata::MetadataImage;
-use chronik_core::metadata::config::table::{BrokerSetting, broker_setting};
-use chronik_core::metadata::config::{ConfigSource, broker_values, settings};
+use chronik_core::metadata::config::{ConfigSource, settings};
 use chronik_core::plant;
 use chronik_protocol::ids::{BrokerId, ProducerEpoch, ProducerId, Uuid};
 use chronik_protocol::record_batch::EndMarker;

@@ -27,7 +27,6 @@ use chronik_core::clock::Now;
 use chronik_core::internal_topics::TRANSACTIONS_TOPIC;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::settings;
-use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::plant;
 use chronik_peer::message::transactions::{

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use chronik_core::log::ProducerBudget;
 use chronik_core::metadata::config::settings;
-use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_server::broker::Broker;
 use chronik_storage::handle::Logs;
 use chronik_storage::logs::LogManager;

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use chronik_common::logging::LineLimit;
 use chronik_core::metadata::config::settings;
-use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_storage::{BoxFuture, lock};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use chronik_controller::ControllerError;
 use chronik_coordination::share::SharePartition;

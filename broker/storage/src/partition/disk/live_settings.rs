@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::settings;
-use chronik_core::metadata::config::table::BrokerSetting;
 use chronik_core::metadata::tier::SparedRecords;
-use chronik_core::{scrub, setting};
+use chronik_core::scrub;
 
 /// Broker settings that can change while the broker runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
