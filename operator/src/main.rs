@@ -133,7 +133,8 @@ async fn run(args: RunArgs) -> Result<()> {
     lead_and_reconcile(args, metrics, &server, stopped).await
 }
 
-/// Waits for the lease, then reconciles until `stopped` completes or the lease is lost.
+/// Waits for the Lease that elects one replica of the operator as the leader, then runs the controllers. Returns `Ok`
+/// when `stopped` completes, and an error if the Lease is lost or a controller ends.
 async fn lead_and_reconcile(
     args: RunArgs,
     metrics: Arc<Metrics>,
@@ -146,6 +147,7 @@ async fn lead_and_reconcile(
     let lease_namespace = args.lease_namespace.unwrap_or_else(|| namespace.clone());
     let identity = args.identity.unwrap_or_else(|| format!("chronik-operator-{}", std::process::id()));
     let client = kube::Client::try_from(config).context("cannot connect to the Kubernetes API")?;
+    // Readiness does not depend on the Lease, so a replica that stands by is ready, too.
     tokio::select! {
         () = wait_for_api(&client) => server.set_ready(),
         () = &mut stopped => return Ok(()),
@@ -157,7 +159,7 @@ async fn lead_and_reconcile(
         tokio::select! {
             () = leader.acquire() => (),
             () = &mut stopped => {
-                // The lease may have been acquired at the same moment.
+                // The lease may have been acquired just as the signal to stop arrived.
                 leader.release().await;
                 return Ok(());
             }
@@ -176,6 +178,7 @@ async fn lead_and_reconcile(
     };
     let mut controllers = start_controllers(Arc::new(Context::new(client, options, metrics.clone())));
 
+    // Renews the lease, and completes only when it is lost. Without leader election, it never completes.
     let lost = async {
         match &mut leader {
             Some(leader) => leader.keep().await,

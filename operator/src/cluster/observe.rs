@@ -1,4 +1,8 @@
 //! Turns the facts into the input of the planner, and asks the brokers what else an operation needs to know.
+//!
+//! The facts are the Kubernetes objects and the answers of the brokers' admin API. A claim is a PersistentVolumeClaim,
+//! and a member is a broker that is registered in the cluster's metadata. A new broker's share is the part of the
+//! existing partitions that is moved to it. The brokers propose these moves in rebalancing plans.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -101,19 +105,24 @@ impl Observed<'_> {
         }
     }
 
-    /// What the planner needs to know about one broker, as far as the facts tell.
+    /// What the planner needs to know about one broker, as far as the facts tell. [`Self::brokers`] fills in the fields
+    /// that are left at their defaults here.
     fn broker(&self, pool: &Pool, id: i32) -> Broker {
         let Observed { names, facts, .. } = *self;
         let pod_name = names.pod(&pool.name, id);
         let answers = facts.answers.get(&id).cloned().unwrap_or_default();
 
-        // The annotations of the data claim record how far the broker has come in joining the cluster.
+        // The annotations of the data claim record how far the broker has come in joining the cluster. `DISK_UUID` is set
+        // once it has started on the volume, and `NEEDS_SHARE` while it waits for its share.
         let data = facts.claims.get(&names.data_claim(&pool.name, id));
         let is_marked =
             |annotation: &str| data.is_some_and(|claim| claim.annotations().contains_key(annotation));
+        // The value of `NEEDS_SHARE` counts the plans that are used up. The planner follows only a limited number.
         let plans_used =
             data.and_then(|claim| claim.annotations().get(NEEDS_SHARE)?.parse().ok()).unwrap_or(0);
 
+        // The node of a local volume is lost if it is deleted or declared shut down. If the status has no time for that
+        // loss yet, it was noticed just now.
         let lost = nodes::lost(names, facts, pool, id).map(|name| LostNode {
             name,
             since: nodes::lost_since(self.cluster, id).map_or_else(Timestamp::now, |time| time.0),
@@ -123,9 +132,11 @@ impl Observed<'_> {
         let pod = facts.pods.get(&pod_name).map(PodFacts::of);
         let node = pod.as_ref().and_then(|pod| facts.nodes.get(pod.node.as_ref()?));
         let listeners = &self.cluster.spec.listeners;
-        let no_address = listeners
+        // The first error in finding the addresses that the broker advertises. Without a node, nothing is checked.
+        let why_no_address = listeners
             .iter()
             .find_map(|listener| address::advertised(names, facts, listener, pool, id, node?).err());
+        // The current pod keeps other brokers off its node, but its replacement will not.
         let will_share_node =
             facts.pods.get(&pod_name).is_some_and(|pod| nodes::has_obsolete_anti_affinity(names, pool, pod));
         let claims =
@@ -133,16 +144,19 @@ impl Observed<'_> {
 
         Broker {
             id,
-            no_address,
+            no_address: why_no_address,
             is_node_down: node.is_some_and(|node| !nodes::is_ready(node)),
             displaced_by: nodes::displaced_by(self.cluster, names, facts, pool, id),
             will_share_node,
             pod,
             pod_name,
             controller: facts.view().is_some_and(|view| view.controller_id == Some(id)),
+            // The broker's own reasons for not being ready.
             waits_for: answers.readiness.map(|readiness| readiness.reasons).unwrap_or_default(),
+            // Its answers to whether it can be restarted safely, and whether it has caught up after a restart.
             pre_restart: answers.pre_restart,
             post_restart: answers.post_restart,
+            // Why its records would be lost if its pod stopped: one of its claims is marked for deletion.
             at_risk: storage::at_risk(names, facts, pool, id),
             member: facts.member(id).cloned(),
             joining: !is_marked(DISK_UUID) && facts.member(id).is_none(),

@@ -360,17 +360,21 @@ impl Reconciler<'_> {
         Ok(())
     }
 
-    /// Builds the objects, plans the next step, applies everything and carries the decision out.
+    /// Builds the Kubernetes objects, plans the next step, applies the objects and carries the decision out. The results
+    /// are collected in `self.outcome`, for the status. For a paused cluster, this ends after the planning.
     async fn apply_spec(&mut self) -> Result<(), ReconcileError> {
         let mut objects = self.build()?;
         old_listeners::keep_reachable(&mut objects, &self.cluster, &self.facts);
+        // This plan is only about the sizes of the volumes. The next step for the brokers is `decision`, below.
         let plan = storage::plan(&self.cluster, &self.names, &self.facts);
         self.outcome.cannot_grow.clone_from(&plan.refused);
         self.check_objects(&objects).await?;
         let sets = &objects.stateful_sets;
+        // Pods of older operators lack some hash annotations, which must be written before the StatefulSets change.
         self.annotate_pods(template::missing_hashes(&self.cluster, &self.names, &self.facts, sets)).await?;
 
         let (brokers, lease) = self.observe_brokers(&objects.config_hash).await;
+        // `wanted`, what a pod should run, is unknown until the StatefulSet controller has processed the latest template.
         self.outcome.revision_unknown = brokers.iter().any(|b| b.wanted.is_none() && !b.retired);
         let decision = self.decide(&brokers, lease.clone()).await;
         if self.cluster.spec.paused {
@@ -381,7 +385,9 @@ impl Reconciler<'_> {
             return Ok(());
         }
 
-        // Nodes must not be drained while somebody else disrupts a broker.
+        // The PodDisruptionBudget decides whether a node drain may evict brokers: any one broker if `disruptable`, and
+        // the `released_pods`, which share a node with a broker that is already down. Neither is allowed while somebody
+        // else holds the disruption lease, and so may be disrupting a broker.
         let is_leased = matches!(lease, Lease::Taken(_));
         if !is_leased {
             self.outcome.released_pods = self.released_pods(&brokers, &decision);
@@ -398,7 +404,8 @@ impl Reconciler<'_> {
         let mut actor = Actor::new(self.ctx, self.observed(), lease);
         let decision = actor.carry_out(decision, self.read_at).await;
         self.outcome.lease = actor.lease_status();
-        // The facts still contain the deleted pod. It must not be called: see `fetch::admin`.
+        // After the deletion of a pod, the facts still contain it. Calls to it could hang until they time out, so the
+        // settings that running brokers accept are left to a later reconciliation.
         if !matches!(decision, Decision::Delete(_)) {
             self.apply_live_settings().await;
         }

@@ -26,7 +26,9 @@ use crate::cluster::names::CLUSTER_LABEL;
 use crate::context::scoped;
 use crate::crd::ChronikCluster;
 
-/// The queue of objects to reconcile. It also fills the store.
+/// The queue of objects to reconcile, merged from three watches: of the objects of kind `K` themselves, of the clusters,
+/// and of Secrets. Polling it also fills the store behind `writer`, the cache of all objects of kind `K`. Without a
+/// `namespace`, all namespaces are watched.
 pub fn queue<K: Dependent>(
     client: &Client,
     namespace: Option<&str>,
@@ -55,7 +57,8 @@ pub fn queue<K: Dependent>(
         None => Vec::new(),
     });
 
-    // Only the metadata of labelled Secrets is transferred, and none is kept.
+    // Secrets are only watched for a kind whose objects have one, which is made from the Secrets of their cluster. The
+    // watch transfers only the metadata of Secrets with the cluster label, and caches nothing.
     let secrets = K::HAS_SECRET.then(|| {
         let api = scoped::<PartialObjectMeta<Secret>>(client, namespace);
         watcher(api, config().labels(CLUSTER_LABEL)).default_backoff().touched_objects()

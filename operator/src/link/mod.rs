@@ -1,4 +1,7 @@
 //! Reconciles `ChronikLink` objects: gives the brokers access to the source, and then changes the link through their admin API.
+//!
+//! A link copies topics from another cluster, its source. A promotion ends the copying, for a migration or a failover.
+//! `object` is the ChronikLink in Kubernetes, and `link` is the state that the brokers report.
 
 mod access;
 mod decide;
@@ -141,8 +144,8 @@ async fn contact(scope: &Scope, cluster: &ChronikCluster, name: &str) -> Result<
     Err(failure)
 }
 
-/// Creates or changes the link at the brokers, so that it matches the spec. Leaves the latest state in `link`, also after a
-/// failure.
+/// Creates or changes the link at the brokers, so that it matches the spec, and returns what the conditions should say.
+/// Leaves the latest state in `link` for the status, also after a failure.
 async fn sync(
     scope: &Scope,
     object: &mut ChronikLink,
@@ -157,17 +160,20 @@ async fn sync(
         scope.add_finalizer(object).await?;
     }
 
-    // These come first, because a failover must not depend on the source or its Secret.
+    // A forced promotion or a pause comes first, because a failover must not depend on the source or its Secret.
     if let Some(Change { verb, selection }) = link.as_ref().and_then(|link| decide::stop(&object.spec, link))
     {
         *link = Some(links.change(&name, verb, &selection).await?);
     }
+    // A promoted link no longer reads from its source, so nothing is left to set up.
     if let Some(link) = link.as_ref().filter(|link| decide::is_promoted(link)) {
         return Ok(status::verdict(link));
     }
 
-    // The brokers get access to the source before the link is defined with it.
     decide::check_creation(&object.spec, link.as_ref())?;
+
+    // Before the link is defined, the brokers get access to the source: a NetworkPolicy and a file with client
+    // properties, as far as the source needs them.
     let access = Access::new(&scope.ctx, cluster, object);
     let source = source::resolve(&scope.ctx.client, object, cluster).await?;
     let properties_path = access.grant(&source, &pods).await?;
@@ -176,6 +182,8 @@ async fn sync(
         Some(link) if link.spec == wanted => link,
         _ => match links.put(&name, &wanted).await {
             Ok(defined) => link.insert(defined),
+            // The kubelet has not put that file into the broker's pod yet. It is prompted to, and a later reconciliation
+            // tries again.
             Err(AdminError::Refused { text, .. }) if access.is_file_missing(&text) => {
                 return Ok(access.trigger_reload(&pods).await?);
             }
@@ -183,6 +191,7 @@ async fn sync(
         },
     };
 
+    // With the definition in place, the link or its topics are paused, resumed or promoted as the spec says.
     decide::check_promotion(&object.spec, link)?;
     for Change { verb, selection } in decide::changes(object, link) {
         *link = links.change(&name, verb, &selection).await?;

@@ -27,7 +27,8 @@ pub struct Source {
     pub cluster: Option<(ChronikCluster, Listener)>,
 }
 
-/// Reads the Secrets and the cluster that the source of a link refers to.
+/// Reads the Secrets and the cluster that the source of a link refers to, and returns how to connect to it. `target` is
+/// the cluster that the link copies to.
 pub async fn resolve(
     client: &Client,
     object: &ChronikLink,
@@ -40,7 +41,7 @@ pub async fn resolve(
         cluster: None,
     };
 
-    // `None` without TLS, and empty for the system's authorities.
+    // The certificate authorities to trust, as PEM: `None` without TLS, and empty for those of the system.
     let mut trust = spec.tls.as_ref().map(|_| String::new());
     if let Some(name) = spec.tls.as_ref().and_then(|tls| tls.ca_secret_name.as_ref()) {
         trust = Some(authorities(&required_secret(client, target, name).await?)?);
@@ -120,6 +121,8 @@ pub(super) fn authorities(secret: &Secret) -> Result<String, Verdict> {
 ///
 /// `trust`: `None` without TLS, and empty for the system's authorities. The `ca.crt` of `credentials` is not trusted:
 /// in Strimzi's Secrets it is the authority of the clients.
+///
+/// Fails if the Secret `credentials` has neither such a file, nor a login, nor a certificate with its key.
 pub(super) fn client_properties(
     credentials: Option<&Secret>,
     trust: Option<&str>,
@@ -130,6 +133,7 @@ pub(super) fn client_properties(
         settings.extend([("ssl.truststore.type", "PEM"), ("ssl.truststore.certificates", trust)]);
     }
 
+    // A complete file from the user takes precedence over all other keys of the Secret.
     if let Some(given) = credentials.and_then(|secret| secret.data.as_ref()?.get("client.properties")) {
         return Ok(Some(complete_given_file(&given.0, settings)));
     }
@@ -144,7 +148,8 @@ pub(super) fn client_properties(
         ]);
     }
 
-    // A file that was made into a Secret usually ends with a line break.
+    // The SASL login is a given JAAS configuration, or else one made from the user name and the password. Line breaks
+    // at the end of these values are dropped, since a file that was made into a Secret usually ends with one.
     let line = |key: &str| value(key).map(|text| text.trim_end_matches(['\r', '\n']));
     let login =
         line("username").zip(line("password")).map(|(user, password)| properties::jaas(user, password));

@@ -87,7 +87,11 @@ impl Disk<'_> {
         json!({"name": name, "ownerReferences": owners})
     }
 
-    /// The pod has the broker's scheduling and security settings, so that it may use the same nodes and files.
+    /// The pod that runs `chronik quorum COMMAND` once on the broker's volumes. It has the broker's scheduling and
+    /// security settings, so that it may use the same nodes and files.
+    ///
+    /// `reports` names the ConfigMaps with the output of `chronik quorum inspect` for the other disks. Each has one key,
+    /// which equals its name and becomes the name of the file.
     fn manifest(&self, command: &str, reports: &[&str], options: &[&str]) -> Result<Value> {
         let template = self.set.spec.as_ref().and_then(|spec| spec.template.spec.as_ref());
         let template = template.context("the StatefulSet has no pod template")?;
@@ -98,6 +102,7 @@ impl Disk<'_> {
             broker.volume_mounts.iter().flatten().filter(|mount| [DATA, WAL].contains(&&*mount.name));
         let (mut mounts, mut volumes): (Vec<Value>, Vec<Value>) = on_disk
             .map(|mount| {
+                // This is how a StatefulSet names the claims of its pods.
                 let claim = json!({"claimName": format!("{}-{}", mount.name, self.pod)});
                 (json!(mount), json!({"name": mount.name, "persistentVolumeClaim": claim}))
             })

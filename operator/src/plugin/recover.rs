@@ -105,8 +105,10 @@ pub fn to_inspect<'a>(cluster: &'a ChronikCluster, lost: &[i32]) -> Result<Vec<&
     Ok(reachable)
 }
 
-/// Stops the brokers, reads their disks, shows the plan and, if it is accepted, rewrites the newest disk.
+/// Stops the brokers, reads their disks, shows the plan and, if it is accepted, rewrites the disk with the newest
+/// metadata. `brokers` are those whose nodes are not lost. Also returns `Ok` if no recovery turns out to be needed.
 async fn recover(found: &ClusterHandle, brokers: &[&BrokerStatus], args: &Args) -> Result<()> {
+    // The DNS domain is left empty, since only the names of objects are needed.
     let names = Names::of(&found.cluster, "");
     let sets = tokio::time::timeout(STOP_LIMIT, stop(found, &names, brokers)).await.map_err(|_| {
         anyhow!("the brokers have not stopped: check that the operator runs, and has this plugin's version")
@@ -115,6 +117,7 @@ async fn recover(found: &ClusterHandle, brokers: &[&BrokerStatus], args: &Args) 
 
     let lost_options: Vec<String> = lost.iter().map(|id| format!("--lost={id}")).collect();
     let mut options: Vec<&str> = lost_options.iter().map(String::as_str).collect();
+    // Without `--execute`, the command only prints what it would do.
     let (newest, printed) = plan(&survivors, &reports, &options).await?;
     let Some((plan, _)) = printed.split_once(END_OF_PLAN) else {
         return print("The surviving disks are a majority of the voters. No recovery is needed.\n");
@@ -137,6 +140,7 @@ async fn recover(found: &ClusterHandle, brokers: &[&BrokerStatus], args: &Args) 
         .run("recover", &reports, &options)
         .await?
         .map_err(|why| anyhow!("the recovery has failed: {why}"))?;
+    // The brokers of `--lost` still have their nodes, so the operator does not replace their claims.
     for broker in brokers.iter().filter(|broker| args.lost.contains(&broker.id)) {
         allow_empty_disk(found, &broker.pod).await?;
     }
@@ -170,6 +174,7 @@ async fn inspect<'a>(
     for BrokerStatus { id, pod, disk_uuid, .. } in brokers {
         let claim =
             found.api::<PersistentVolumeClaim>().get_opt(&format!("{DATA}-{pod}")).await.map_err(explain)?;
+        // A broker without a bound claim has no disk to read.
         if claim.and_then(|claim| claim.spec?.volume_name).is_none() {
             continue;
         }
@@ -183,20 +188,23 @@ async fn inspect<'a>(
 
         // A disk is only given up if it is unreadable and the user says so, too.
         let is_declared_lost = declared_lost.contains(id);
+        // The outer error of `run` is a failure to run the pod. The inner result, matched here, is that of the command.
         let printed = match disk.run("inspect", &BTreeMap::new(), &["--json"]).await? {
             Ok(_) if is_declared_lost => bail!("the disk of broker {id} can be read: leave it out of --lost"),
             Ok(printed) => printed,
             Err(_) if is_declared_lost => continue,
-            // The broker has never started. Its volume might have been restored from a backup.
+            // No disk is known for this broker and its volume is empty, so it has never started. The volume had to be
+            // read all the same, since it might have been restored from a backup.
             Err(why) if disk_uuid.is_none() && UNUSED.iter().any(|words| why.contains(words)) => continue,
             Err(why) => {
                 bail!("cannot read the disk of broker {id}: {why}\nTo discard that disk, add --lost {id}")
             }
         };
 
-        // The output of a pod also has its warnings.
+        // The log of the pod mixes warnings with the report, which is a JSON array on one line.
         let report = printed.lines().rfind(|line| line.starts_with("[{")).unwrap_or_default();
         let read: Vec<Report> = serde_json::from_str(report).with_context(|| printed.clone())?;
+        // All registered brokers count as lost at first. Those with a report are taken out after the loop.
         inspection.lost.extend(read.into_iter().flat_map(|report| report.brokers));
         inspection.reports.insert(*id, report.to_string());
         inspection.survivors.push(disk);

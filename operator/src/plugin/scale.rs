@@ -61,7 +61,8 @@ pub async fn run(args: &Args) -> Result<()> {
     print("Requested. `kubectl chronik status` shows the progress.\n")
 }
 
-/// What scaling a pool to this number of replicas would do, and the patch for it. `None` if nothing would change.
+/// What scaling a pool to `replicas` brokers would do, and the patch for it. `None` if nothing would change. The name of
+/// the `pool` may be left out if the cluster has only one.
 pub fn plan(
     cluster: &ChronikCluster,
     topics: &[ChronikTopic],
@@ -78,7 +79,8 @@ pub fn plan(
     }
 
     let shrinks = replicas < pool.replicas;
-    // How many brokers will have a role. `None` if this pool lacks the role.
+    // How many brokers of the whole cluster will have a role. `None` if this pool lacks the role, so that the number does
+    // not change.
     let after = |role| {
         let before: i32 = pools.iter().filter(|each| each.has_role(role)).map(|each| each.replicas).sum();
         pool.has_role(role).then_some(before + replicas - pool.replicas)
@@ -99,6 +101,7 @@ pub fn plan(
             required_broker_counts(cluster, topics).into_iter().filter(|(_, needed)| *needed > brokers)
         {
             text += &format!("  too few for {what}, which needs {needed}\n");
+            // A pool may always grow, even if the brokers are still too few afterwards.
             blocked = shrinks;
         }
     }

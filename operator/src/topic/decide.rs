@@ -1,5 +1,9 @@
 //! Decides what to do about a topic. Pure functions: the same facts lead to the same decision, and after the actions
 //! of a few decisions have been carried out, the next one has none.
+//!
+//! The object is the ChronikTopic in Kubernetes, and the topic is the one at the brokers. An object manages a topic once
+//! its status has the topic's id; to adopt a topic is to record that id. A verdict is the reason and the message for the
+//! object's conditions. Drift is a change that another client has made to a topic that matched the spec.
 
 use std::collections::BTreeMap;
 
@@ -172,7 +176,8 @@ fn adopt_topic(object: &ChronikTopic, cluster: &ClusterView, topic: &Topic) -> D
     }
 
     let unequal = all_differences(object, topic);
-    // If the response to the creation got lost, this object has created the topic.
+    // If the status says that a creation was under way and the topic equals the spec, it is assumed that this object has
+    // created it and the response got lost. Then `adoptionPolicy` does not apply.
     let created_here = was_creating(object) && unequal.is_empty();
     match object.spec.adoption_policy {
         _ if created_here => {}
@@ -211,17 +216,19 @@ fn update_topic(
     let unknown_profile = unknown_profile(object, cluster);
     let differences = differences(object, topic);
     let lacks_partitions = topic.partitions < object.spec.partitions;
+    // `actions` is only non-empty during an adoption. The differences of a topic that was not managed before are no
+    // drift.
     let drifted = actions.is_empty() && drifts(object);
     let mut observed = Observed { id: Some(topic.id.clone()), ..observe(topic) };
     if drifted {
         observed.drift = all_differences(object, topic);
     }
 
-    // A setting that the replicas of the topic do not allow yet is held back.
+    // A higher `min.insync.replicas` is held back while too few replicas are in sync, since it would stop producers.
     let held = differences.iter().find(|d| replicas::is_premature(object, topic, d));
     let mut changes = Vec::new();
     if !cluster.paused {
-        // An unknown profile is not sent.
+        // Neither the held setting nor a WAL profile that the cluster lacks is sent to the brokers.
         let is_sent = |d: &&Difference| {
             Some(*d) != held && !(d.setting == PROFILE_SETTING && unknown_profile.is_some())
         };
@@ -230,6 +237,7 @@ fn update_topic(
     let changing = !changes.is_empty();
     actions.extend(changes);
 
+    // The first case that applies is reported.
     let verdict = if changing {
         Verdict::new(Reason::Applying, "changes are being applied")
     } else if let Some(unknown) = unknown_profile {
@@ -288,7 +296,8 @@ fn changes_for(
     actions
 }
 
-/// Decides for an object that is being deleted.
+/// Decides for an object that is being deleted. The decision deletes its topic, lets the object go without deleting a
+/// topic, or keeps both until the topic can be deleted.
 fn decide_deletion(object: &ChronikTopic, facts: &Facts) -> Decision {
     if !has_finalizer(object) {
         // Kubernetes deletes the object by itself.
@@ -303,6 +312,7 @@ fn decide_deletion(object: &ChronikTopic, facts: &Facts) -> Decision {
     if facts.parent_deletion == Some(ParentDeletion::Namespace) {
         return keep("the namespace is being deleted");
     }
+    // Without a topic id in its status, the object manages no topic.
     let Some(own) = owned_id(object) else {
         if was_creating(object) {
             return keep("it may exist, but it is not certain that this object has created it");
@@ -326,6 +336,7 @@ fn decide_deletion(object: &ChronikTopic, facts: &Facts) -> Decision {
         TopicFacts::Found(_) if cluster.paused => {
             wait(Reason::ClusterPaused, &format!("the cluster {} is paused", object.spec.cluster_ref.name))
         }
+        // The spec decides on the protection. Only if it says nothing does the topic's own setting count.
         TopicFacts::Found(topic) if object.spec.deletion_protection.unwrap_or(is_protected(topic)) => wait(
             Reason::DeletionProtected,
             "it is protected against deletion. To delete it with its records, set deletionProtection to false",

@@ -52,12 +52,15 @@ impl Dependent for ChronikTopic {
     }
 }
 
-/// Decides and acts until nothing is left to do, and then updates the status. `None` if the object may be deleted now.
+/// Decides and acts until nothing is left to do, an action fails, or `ROUNDS` is reached, and then updates the status.
+/// Returns the verdict, which is what the conditions say, or `None` if the object may be deleted now.
 async fn reconcile(scope: &Scope, object: ChronikTopic) -> Result<Option<Verdict>, ReconcileError> {
     let observation = fetch::observe(scope, &object).await?;
     let mut work = Work::new(object, observation);
 
     let mut decision = decide(&work.object, &work.observation.facts);
+    // Drift lists the changes that other clients have made to the topic. It is saved from the first decision, since the
+    // actions undo these changes.
     let drift =
         decision.observed.as_mut().map(|observed| std::mem::take(&mut observed.drift)).unwrap_or_default();
     let mut failed = None;
@@ -71,7 +74,8 @@ async fn reconcile(scope: &Scope, object: ChronikTopic) -> Result<Option<Verdict
             Outcome::Failed(verdict) => failed = Some(verdict),
         }
 
-        // The topic is read again, unless the brokers have just been unreachable.
+        // The topic is read again, unless the brokers have just been unreachable. In that case, what was observed before
+        // the actions may be outdated, so it is dropped and the status keeps its last known state.
         if failed.as_ref().is_none_or(|verdict| !verdict.reason.is_unobserved()) {
             work.observation.refresh(&work.object).await;
             decision = decide(&work.object, &work.observation.facts);
@@ -80,6 +84,7 @@ async fn reconcile(scope: &Scope, object: ChronikTopic) -> Result<Option<Verdict
         }
     }
 
+    // Without the finalizer, Kubernetes may delete the object at any moment, so no status is written.
     if is_being_deleted(&work.object) && !has_finalizer(&work.object) {
         return Ok(None);
     }

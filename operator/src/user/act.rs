@@ -70,8 +70,10 @@ async fn change_user(
     action: &Action,
 ) -> Result<(), Failure> {
     let user = object.managed_name();
+    // A missing connection only fails the actions that use `kafka?`. The Secret can be written without the brokers.
     let kafka = observation.kafka.as_mut().map_err(|verdict| Failure::Reported(verdict.clone()));
-    // If the user has matched this spec before, another client must have changed it.
+    // If the user has matched this spec before, another client must have changed it. That is drift, and its correction is
+    // reported as a warning.
     let mut is_drift = was_synced(object);
 
     let (reason, note) = match action {
@@ -89,6 +91,7 @@ async fn change_user(
         }
         Action::WriteSecret(cause) => {
             write_secret(scope, object, &mut observation.facts).await?;
+            // The Secret also changes without another client, for example when a certificate is renewed.
             is_drift = false;
             ("SecretWritten", format!("the Secret {} has {}", object.name_any(), content(*cause)))
         }
@@ -99,7 +102,8 @@ async fn change_user(
             let (password, salt) = found.context("the Secret was stored without its password")?;
             kafka?.set_password(&user, *mechanism, password, salt).await?;
 
-            // A new password in the Secret is no drift.
+            // The status records the revision of the Secret whose password the brokers have. If the Secret has changed
+            // since, that explains the action, and it is no drift.
             let status = object.status.get_or_insert_default();
             let revision = stored.map(secret::revision);
             is_drift &= status.password_revision == revision;
@@ -110,6 +114,7 @@ async fn change_user(
             kafka?.delete_password(&user, *mechanism).await?;
             ("PasswordDeleted", format!("deleted the password of {user} for {}", mechanism.name()))
         }
+        // `carry_out` handles these itself.
         Action::AddFinalizer | Action::AllowDeletion { .. } => return Ok(()),
     };
 

@@ -144,7 +144,8 @@ fn credentials(object: &ChronikUser, facts: &Facts, account: &Account) -> Result
     Ok(actions)
 }
 
-/// The actions for an object that is being deleted. Kubernetes deletes the Secret with its owner.
+/// The actions for an object that is being deleted: they remove its user from the brokers, if possible, and then the
+/// finalizer. `Err` says why the deletion has to wait. Kubernetes deletes the Secret with its owner.
 fn deletion(object: &ChronikUser, facts: &Facts) -> Result<Vec<Action>, Verdict> {
     if !has_finalizer(object) {
         return Ok(Vec::new());
@@ -167,15 +168,17 @@ fn deletion(object: &ChronikUser, facts: &Facts) -> Result<Vec<Action>, Verdict>
 
     match account {
         Ok(account) => {
-            // The passwords go first, so that nobody logs in while the rules that deny are being removed.
+            // The passwords go first, so that nobody logs in while the ACLs that deny access are being removed. They are
+            // only deleted if this object manages passwords, which is when it has a SCRAM mechanism.
             let passwords = account.passwords.iter().copied().filter(|_| wanted::mechanism(object).is_some());
             let mut actions: Vec<Action> = passwords.map(Action::DeletePassword).collect();
             actions.extend(some(account.acls.iter().flatten().cloned()).map(Action::RemoveAcls));
+            // With no wanted quotas, all existing ones are removed.
             actions.extend(quotas(&BTreeMap::new(), &account));
             actions.push(Action::AllowDeletion { kept: None });
             Ok(actions)
         }
-        // The finalizer must not block the deletion of the CRD.
+        // The finalizer must not block the deletion of the CRD. The other parent, the namespace, was handled above.
         Err(verdict) if facts.parent_deletion.is_some() => keep(&verdict.message),
         Err(Verdict { reason, message }) => {
             let why = format!(

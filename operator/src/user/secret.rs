@@ -178,6 +178,7 @@ fn content(
     settings.push(("security.protocol", facts.protocol));
     let mut data = settings.clone();
 
+    // These are declared here because `settings` and `data` borrow them beyond the `match`.
     let (name, jaas);
     match credential {
         Credential::Password(password) => {
@@ -198,6 +199,7 @@ fn content(
             data.extend([(CERTIFICATE, certificate.as_str()), (KEY, key)]);
         }
     }
+    // The certificate authorities that clients must trust, if those of their system are not enough.
     if let Some(trust) = &facts.trust {
         settings.extend([("ssl.truststore.type", "PEM"), ("ssl.truststore.certificates", trust)]);
         data.push((CA_CERTIFICATE, trust));

@@ -1,4 +1,7 @@
 //! Reads and writes the Secrets of a secured cluster, and makes sure that the brokers load them.
+//!
+//! The brokers mount one Secret with all their certificates and keys. Its revision is a hash that changes with any of its
+//! files.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,12 +48,16 @@ pub struct Outcome {
 
 /// Brings the Secrets up to date, and sets `facts.tls`. This continues while a cluster is paused or its spec is invalid,
 /// since certificates expire then, too.
+///
+/// A Secret that cannot be updated or used is reported as the `blocker` of the outcome. `Err` means that the brokers'
+/// Secret could not be read, or that a pod could not be annotated.
 pub async fn maintain(
     ctx: &Context,
     cluster: &ChronikCluster,
     names: &Names,
     facts: &mut Facts,
 ) -> Result<Outcome, kube::Error> {
+    // Whether any pod or pod template has certificates, even if the spec no longer asks for them.
     let is_in_use = PeerTls::present(facts).any(PeerTls::is_on);
     if !is_in_use && (cluster.spec.paused || !cluster.spec.is_secured()) {
         return Ok(Outcome::default());
@@ -79,21 +86,25 @@ pub async fn maintain(
         Err(why) => secrets.problems.push(why),
     }
 
-    // A revision only counts as loaded when all brokers have it, because the next step of a key waits for that.
+    // A revision only counts as loaded when no pod is `behind`, that is, still has older files. The replacement of a
+    // certificate authority's key waits for that before it takes its next step.
     let mut behind = BTreeSet::new();
     if facts.tls.is_some() && secrets.status.loaded_revision != files::revision(&files) {
         behind = secrets.deliver(facts, &files).await?;
         secrets.status.loaded_revision = files::revision(&files).filter(|_| behind.is_empty());
     }
 
+    // `key_replacement` describes the next step of such a replacement. The pods that delay it are added to that text.
     let Secrets { mut status, problems, .. } = secrets;
     if let Some(step) = status.key_replacement.as_mut().filter(|_| problems.is_empty() && !behind.is_empty())
     {
         let pods: Vec<&str> = behind.iter().map(String::as_str).collect();
         *step += &format!("; waiting for {}", pods.join(", "));
     }
+    // The `.pem` files hold the certificates that have a private key here, as opposed to those that are only trusted.
     let own = files.iter().filter(|(file, _)| file.ends_with(".pem"));
     status.certificates_expire_at = own.filter_map(|(_, text)| certificates::expiry(text)).min().map(Time);
+    // TLS between brokers is turned on in stages, and the status shows the lowest stage of any pod or pod template.
     status.peer_tls = PeerTls::present(facts).min().unwrap_or(PeerTls::Required).name().to_string();
     status.uses_operator_listener = uses_operator_listener(cluster, facts);
 

@@ -14,7 +14,7 @@ use crate::broker::admin::ADMIN_PORT;
 use crate::broker::kafka::OPERATOR_PORT;
 use crate::cluster::names::PEER_PORT;
 
-/// `None` if `networkPolicy.enabled` is false.
+/// The policy for connections to the broker pods. `None` if `networkPolicy.enabled` is false.
 pub fn build(input: &Input<'_>) -> Option<NetworkPolicy> {
     let spec = &input.cluster.spec;
     if !spec.network_policy.enabled {
@@ -31,13 +31,15 @@ pub fn build(input: &Input<'_>) -> Option<NetworkPolicy> {
     let mut rules: Vec<NetworkPolicyIngressRule> = Vec::new();
     for listener in &spec.listeners {
         let mut from = listener.network_policy_peers.clone();
-        // A listener that is restricted to some clients stays open to the operator and the brokers.
+        // A listener that is restricted to some clients stays open to the operator and the brokers. An empty list has to
+        // stay empty, since it opens the port to everyone.
         if !from.is_empty() {
             from.extend([operator.clone(), brokers.clone()]);
         }
         rules.push(rule(listener.port, from));
     }
-    // Tools in a broker's pod use the operator's listener, too.
+    // The brokers only have a listener for the operator while TLS between them is on. Tools in a broker's pod use it,
+    // too.
     if input.peer_tls.is_on() {
         rules.push(rule(OPERATOR_PORT, vec![operator.clone(), brokers.clone()]));
     }
@@ -52,6 +54,7 @@ pub fn build(input: &Input<'_>) -> Option<NetworkPolicy> {
         }
     }
     rules.push(monitoring);
+    // The brokers talk to each other on this port.
     rules.push(rule(PEER_PORT, vec![brokers]));
 
     Some(NetworkPolicy {

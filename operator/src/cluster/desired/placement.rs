@@ -81,8 +81,9 @@ pub fn changes(
         let found = PodFacts::of(pod);
         let Some(node) = found.node.as_ref().filter(|_| !found.terminating) else { continue };
 
-        // Only a listener that the spec lacks counts here. A pod may lack a new listener for long, for example while its
-        // Secret is missing.
+        // A pod with a listener that the spec lacks is left as it is. If it has not got its addresses yet (`placed`), it
+        // is reported as blocked. The opposite case is no obstacle: a pod may lack a new listener of the spec for long,
+        // for example while the listener's Secret is missing.
         if own_listeners(cluster, &found).count() < found.listeners.len() {
             if !found.placed {
                 blocked.insert(broker, "its listeners no longer match those of the cluster".to_string());
@@ -168,15 +169,18 @@ fn bootstrap(
     pool: &Pool,
     broker: i32,
 ) -> Result<String, String> {
+    // This broker has had a disk, so an empty one means that its volume was replaced or wiped.
     if recorded_disk(names, facts, pool, broker).is_some() {
         return Ok("forbidden".to_string());
     }
 
     let brokers = names::brokers(cluster);
+    // The founder is the broker that may bootstrap the cluster. If it has left the spec, the lowest id takes its place.
     let first = brokers.get_key_value(&names::first_broker(cluster)).or(brokers.first_key_value());
     let founder = first.map_or(broker, |(id, _)| *id);
 
-    // Claims that a user has made for old volumes have no recorded disk.
+    // A claim without the cluster's label was made by a user, for an old volume. It is expected to have data, even though
+    // no disk is recorded on it.
     let is_restored = |pool: &Pool, id: i32| {
         let claim = facts.claims.get(&names.data_claim(&pool.name, id));
         claim.is_some_and(|claim| !claim.labels().contains_key(CLUSTER_LABEL))
@@ -188,7 +192,7 @@ fn bootstrap(
         .filter(|(id, pool)| recorded_disk(names, facts, pool, **id).is_some() || is_restored(pool, **id));
     let mut seeds: Vec<_> = seeds.collect();
     if seeds.len() > SEEDS_MAX {
-        // The first ones may all have been on the same lost node.
+        // Ready brokers are preferred, since those with the lowest ids may all have been on the same lost node.
         seeds.sort_by_cached_key(|(id, pool)| {
             !facts.pods.get(&names.pod(&pool.name, id)).is_some_and(|pod| PodFacts::of(pod).ready)
         });

@@ -53,11 +53,12 @@ pub async fn objects(ctx: &Context, cluster: &ChronikCluster, names: &Names) -> 
         ..Facts::default()
     };
 
-    // Unrelated pods may carry this cluster's labels.
+    // Unrelated pods may carry this cluster's labels, and so may those of an earlier cluster with the same name.
     let uid = cluster.uid().unwrap_or_default();
     let is_broker = |pod: &str| cluster.spec.pools.iter().any(|pool| names.broker_of(pool, pod).is_some());
     let ours = |name: &String, pod: &Pod| is_broker(name) && !facts.is_left_over(&uid, pod);
     facts.pods = pods.into_iter().filter(|(name, pod)| ours(name, pod)).collect();
+    // Claims of another cluster are taken out of `facts.claims`, so that nothing annotates, resizes or deletes them.
     facts.claim_conflicts = foreign_claims::remove(cluster, names, &mut facts);
 
     facts.nodes = nodes(client, facts.pods.values()).await?;
@@ -65,6 +66,7 @@ pub async fn objects(ctx: &Context, cluster: &ChronikCluster, names: &Names) -> 
     facts.tls_routes = gateway::fetch(client, cluster, names, &facts.services).await?;
 
     // Listing all nodes and volumes is expensive, and only needed to tell whether the node of a broker is lost.
+    // Without the permission to list both, the facts keep only the nodes of the pods.
     let brokers = names::brokers(cluster);
     if brokers.into_iter().any(|(broker, pool)| may_be_stranded(cluster, names, &facts, pool, broker))
         && let (Some(nodes), Some(volumes)) =

@@ -89,7 +89,8 @@ fn affinity(volume: &PersistentVolume) -> Option<&NodeSelector> {
 }
 
 /// The brokers that prevent the pod of this broker from being scheduled, by occupying all nodes that have its volumes and
-/// fit its pool.
+/// fit its pool: one broker for each such node. Empty if the pod is not unschedulable, or if the cause may be another
+/// one.
 pub fn displaced_by(
     cluster: &ChronikCluster,
     names: &Names,
@@ -102,6 +103,7 @@ pub fn displaced_by(
         return Vec::new();
     }
 
+    // Whether the volume of a claim can be mounted on a node.
     let reaches = |node: &Node, claim: &String| {
         let volume = facts.claims.get(claim).and_then(|claim| facts.volumes.get(volume_name(claim)?));
         volume.is_some_and(|volume| affinity(volume).is_none_or(|selector| selects(selector, node)))
@@ -109,18 +111,23 @@ pub fn displaced_by(
     let fits =
         |node: &Node| accepts(node, pool) && names.claims(pool, broker).iter().all(|c| reaches(node, c));
 
+    // For each node, the brokers that take up room there, in ascending order of their ids.
     let mut occupants = BTreeMap::<String, Vec<i32>>::new();
     for (id, other) in names::brokers(cluster) {
+        // `brokers_per_node` limits only the brokers of the same pool. Without it, the pod's anti-affinity applies to the
+        // brokers of all pools.
         let competes = pool.brokers_per_node.is_none() || other.name == pool.name;
         if let Some(node) = pod(other, id).and_then(|pod| pod.node).filter(|_| competes) {
             occupants.entry(node).or_default().push(id);
         }
     }
 
-    // The highest id is the one that has come last, and that leaves first.
+    // Of the brokers on a full node, the one with the highest id is named: a pool that shrinks loses its highest id
+    // first.
     let mut others = Vec::new();
     for (name, _) in facts.nodes.iter().filter(|(_, node)| fits(node)) {
         let ids = occupants.get(name).map_or(&[][..], Vec::as_slice);
+        // Without a limit, a single broker is taken to fill its node.
         let is_full = limit_per_node(pool).is_none_or(|limit| ids.len() >= limit);
         match ids.last() {
             Some(last) if is_full => others.push(*last),
@@ -129,7 +136,9 @@ pub fn displaced_by(
         }
     }
 
-    // Brokers that share nodes without a limit compete for CPU and memory, but so does every other pod.
+    // The anti-affinity of a pool that does not share nodes, or a limit per node, is a rule that explains the failure.
+    // Without either, brokers only compete for CPU and memory, as every other pod does. Then a broker is only named if
+    // just one node fits, so that the pod has nowhere else to go.
     let is_certain = others.len() == 1 || !pool.shares_nodes() || pool.brokers_per_node.is_some();
     if is_certain { others } else { Vec::new() }
 }

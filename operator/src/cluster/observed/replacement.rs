@@ -51,7 +51,8 @@ pub async fn refusals(
     Ok(refused)
 }
 
-/// The pod that the StatefulSet controller would create.
+/// The pod with this name that the StatefulSet controller would create from `set`, the wanted StatefulSet. `live` is the
+/// one that exists in Kubernetes, and only provides the name and UID of the pod's owner.
 fn pod(set: &StatefulSet, live: &StatefulSet, name: &str) -> Pod {
     let spec = set.spec.clone().unwrap_or_default();
     let template = spec.template.metadata.unwrap_or_default();

@@ -66,12 +66,14 @@ impl LostNode {
     }
 }
 
-/// Checks that the volumes can be replaced now.
+/// Checks that the volumes of `broker` can be replaced now. The error is the first obstacle: `pending` if it goes away by
+/// itself, `blocked` if a user has to act.
 fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), Obstacle> {
     let policy = input.on_node_lost;
     if !policy.replace {
         return lost.blocked("bring it back, or set onNodeLost.replace to true");
     }
+    // Brokers that are `joining` have never been part of the cluster, so they have no copies of its records.
     let is_alone = input.brokers.iter().all(|other| other.id == broker.id || other.joining);
     if is_alone && !policy.allow_unreplicated_loss {
         return lost.blocked(
@@ -83,7 +85,9 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), Obst
         return lost.blocked(NO_MAJORITY);
     }
 
-    // A recovery or a person has removed it from the cluster, which never accepts its old disk again.
+    // A broker that has run (`has_disk`) but is not registered was removed by a recovery or a person. The cluster never
+    // accepts its old disk again, so waiting for the node is of no use. Without a quorum, the list of registered brokers
+    // may be out of date.
     let is_unregistered = input.has_quorum && broker.has_disk && broker.member.is_none();
     match policy.after.parse::<SignedDuration>().and_then(|after| lost.since.checked_add(after)) {
         Ok(due) if due <= input.now || is_unregistered => (),
@@ -101,12 +105,14 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), Obst
     if let Some(pod) = broker.pod.as_ref().filter(|pod| pod.node.is_some()) {
         return lost.pending(&format!("Kubernetes has not removed pod {} from it yet", pod.name));
     }
+    // `refused` says why Kubernetes would not create a new pod for the broker.
     if let Some(why) = lost.why_no_other_node.as_ref().or(broker.refused.as_ref()) {
         return lost.blocked(why);
     }
     check_other_brokers(input, lost)?;
 
-    // The others need not be asked if there are none, or if the broker is not a member of their cluster.
+    // The others need not be asked if there are none, or if the broker is not a member of their cluster. `joining` is
+    // only reliable if some broker responds, which a known feature level shows.
     if is_alone || is_unregistered || (broker.joining && input.feature_level.is_some()) {
         return Ok(());
     }

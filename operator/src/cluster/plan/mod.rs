@@ -71,7 +71,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// Reason and note of the action's Event.
+    /// The reason and the note of the Kubernetes Event that reports this action. `id` is the broker of the operation.
     pub fn describe(&self, id: i32) -> (&'static str, String) {
         let names = |claims: &[Claim]| claims.iter().map(|claim| &*claim.name).collect::<Vec<_>>().join(", ");
         match self {

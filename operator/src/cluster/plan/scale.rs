@@ -3,6 +3,10 @@
 //! New brokers join by themselves, and then get their `share` of the partitions. If the others have the `space`,
 //! leaving brokers are decommissioned together, so that no replica moves twice. Then each in turn is stopped and
 //! unregistered, and its claims are deleted.
+//!
+//! A broker is `joining` until it has first become part of the cluster, `leaving` once the spec no longer has it, and
+//! `retired` once it is taken out of its StatefulSet. Its `member` is its registration in the cluster's metadata. A
+//! decommission moves all replicas off a broker.
 
 mod share;
 mod space;
@@ -66,9 +70,10 @@ pub fn why_not_all_in_service(input: &Input<'_>) -> Option<Vec<String>> {
         .or(drained.map(|b| vec![format!("broker {} is being restarted", b.id)]))
 }
 
-/// The next step of a scale-down.
+/// The next step of a scale-down, or what it waits for. If the spec has a decommissioning broker again, the step is to
+/// cancel its decommission. `Nothing` if no broker leaves.
 pub fn down(input: &Input<'_>) -> Decision {
-    // The number of replicas was raised again before this broker had left.
+    // The pool was enlarged again before this broker had left.
     if let Some(staying) = input.brokers.iter().find(|b| b.is_decommissioning() && !b.leaving) {
         return input.act(
             OperationKind::ScaleUp,
@@ -86,6 +91,7 @@ pub fn down(input: &Input<'_>) -> Decision {
                    If it cannot start, delete the cluster and its claims, and apply it again";
         return input.wait(OperationKind::ScaleDown, last.id, Step::Blocked, vec![why.to_string()]);
     }
+    // The feature level is unknown if no broker responds. Then it is not known either which brokers are registered.
     if input.feature_level.is_none() {
         return input.wait(
             OperationKind::ScaleDown,
@@ -95,7 +101,8 @@ pub fn down(input: &Input<'_>) -> Decision {
         );
     }
 
-    // All leaving brokers are emptied first. A broker that is already retired is removed as soon as it is empty.
+    // All leaving brokers are emptied before one is retired. A broker that is already retired is removed as soon as it is
+    // empty. `pending` returns `None` only if the decommission is known to be done.
     let is_empty = |b: &Broker| b.member.is_none() || (b.is_decommissioning() && pending(b).is_none());
     if let Some(retired) = leaving().find(|b| b.retired && is_empty(b)) {
         return remove(input, retired);
@@ -107,6 +114,7 @@ pub fn down(input: &Input<'_>) -> Decision {
         let mut why = pending(moving).unwrap_or_default();
         why.extend(moving.is_fenced().then(|| stopped_broker_advice(input, moving)));
         let wait = || input.wait(OperationKind::ScaleDown, moving.id, Step::Decommissioning, why);
+        // The moves may depend on a broker that cannot run until a leaving one has freed its node.
         return leaving().find_map(|broker| evict(input, broker)).unwrap_or_else(wait);
     }
 
@@ -192,6 +200,7 @@ fn takes_replicas(broker: &Broker) -> bool {
 fn decommission(input: &Input<'_>, broker: &Broker) -> Decision {
     let wait = |step: Step, why: String| input.wait(OperationKind::ScaleDown, broker.id, step, vec![why]);
     let staying = input.brokers.iter().filter(|b| takes_replicas(b)).count();
+    // `widest_topic` is the topic with the highest replication factor. Each of its replicas needs a broker of its own.
     if let Some(Ok(Some((topic, factor)))) = &input.widest_topic
         && *factor > staying
     {
@@ -203,6 +212,7 @@ fn decommission(input: &Input<'_>, broker: &Broker) -> Decision {
     }
 
     if let Some(mut why) = why_not_all_in_service(input) {
+        // A broker that only waits for the node of a leaving one (`is_displaced`) does not hold up the scale-down.
         let is_dead = |b: &&Broker| !b.leaving && b.is_fenced() && !input.is_displaced(b);
         if let Some(dead) = input.brokers.iter().find(is_dead) {
             why.push(format!(
@@ -214,6 +224,7 @@ fn decommission(input: &Input<'_>, broker: &Broker) -> Decision {
         return input.wait(OperationKind::ScaleDown, broker.id, Step::Pending, why);
     }
 
+    // The check of the replication factor above was skipped if the topics could not be read.
     match &input.widest_topic {
         Some(Ok(_)) => (),
         Some(Err(why)) => return wait(Step::Pending, why.clone()),

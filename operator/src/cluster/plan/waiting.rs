@@ -68,7 +68,8 @@ pub struct Unsettled {
     pub waits_for: Vec<String>,
 }
 
-/// What a broker lacks to be in service; `None` if it is.
+/// What a broker lacks to be in service; `None` if it is. To be in service, it must be ready, not be fenced by the other
+/// brokers, and have caught up if the operator has just restarted it.
 pub fn unsettled(input: &Input<'_>, broker: &Broker) -> Option<Unsettled> {
     let found = |step, waits_for| Some(Unsettled { id: broker.id, step, waits_for });
     let name = &broker.pod_name;
@@ -99,6 +100,8 @@ pub fn unsettled(input: &Input<'_>, broker: &Broker) -> Option<Unsettled> {
     }
 
     // Only a broker that was restarted by the operator has to catch up. Others may lag behind for other reasons.
+    // `input.last` is the operation of the previous reconciliation. It restarts this broker if it is about this broker,
+    // has begun, and is not a scaling: all other kinds give their broker a new pod.
     if input.last.is_none_or(|last| last.broker_id != broker.id || !last.has_begun() || last.is_scaling()) {
         return None;
     }

@@ -44,12 +44,14 @@ pub struct Input<'a> {
     pub facts: &'a Facts,
     pub cluster_keys: &'a Keys,
     pub clients_keys: &'a Keys,
+    /// The files that the brokers' Secret has now.
     pub before: &'a Files,
     pub now: Timestamp,
 }
 
 impl Input<'_> {
-    /// Adds all other files to those from the user's Secrets.
+    /// Returns the new content of the brokers' Secret: `files`, which come from the user's Secrets, and all that the
+    /// operator generates. Certificates from `before` are reused until they are due for renewal.
     pub fn complete(&self, mut files: Files) -> Result<Files> {
         let trust = Purpose::Cluster.file();
         // For tools in a broker's pod.
@@ -72,7 +74,8 @@ impl Input<'_> {
 
         for listener in &self.cluster.spec.listeners {
             let file = listener_file(listener);
-            // With an expired certificate, a broker would not start, not even for its other listeners.
+            // The operator issues the certificate of a TLS listener if the user names no Secret for it, or if the user's
+            // certificate has expired. With an expired one, a broker would not start, not even for its other listeners.
             let expiry = files.get(&file).and_then(|given| certificates::expiry(given));
             if listener.tls.as_ref().is_some_and(|tls| tls.secret_name.is_none())
                 || expiry.is_some_and(|end| end <= self.now)
@@ -83,6 +86,8 @@ impl Input<'_> {
             }
         }
 
+        // Old files stay while a broker may still need them. This includes the admin certificate, so the comparison below
+        // finds no difference unless another file has changed.
         for (file, text) in self.before.iter().filter(|(file, _)| self.may_be_in_use(file)) {
             files.entry(file.clone()).or_insert_with(|| text.clone());
         }

@@ -8,7 +8,9 @@ use crate::cluster::observed::facts::PodFacts;
 
 const UNREACHABLE: &str = "BrokerUnreachable";
 
+/// Whether the cluster is available, with the reason and the message of the condition.
 pub fn condition(input: &Input<'_>) -> (bool, Why) {
+    // The view is the description of the cluster by the broker with the newest metadata.
     let Some(cluster) = input.facts.view() else {
         return (false, ("NoBroker", "no broker responds to the operator".to_string()));
     };
@@ -22,7 +24,8 @@ pub fn condition(input: &Input<'_>) -> (bool, Why) {
         }
     }
 
-    // Without a quorum nobody is fenced, and the metadata shows the partitions as they were before.
+    // Without a quorum, no broker can be marked as down (fenced), and the metadata shows the partitions as they were
+    // before. So this comes before the checks that rely on the metadata.
     if !input.facts.has_quorum() {
         let effect = "no majority of the voters responds, so no leaders can be elected";
         return match first_down {
@@ -37,13 +40,14 @@ pub fn condition(input: &Input<'_>) -> (bool, Why) {
     if let Some(why) = producers_rejected(input) {
         return (false, ("ProducersRejected", why));
     }
+    // A broker can serve although Kubernetes has taken its pod out of the Services, for either of these reasons.
     if serving.iter().all(|pod| pod.terminating || pod.unready_sidecar.is_some()) {
         let why = "no pod is ready, so new clients cannot connect through the bootstrap Services";
         return (false, ("NoEndpoints", why.to_string()));
     }
 
     let message = match first_down {
-        // If it is dead, the others notice within seconds.
+        // Only the operator misses this broker so far. If it is dead, the other brokers notice within seconds.
         Some((UNREACHABLE, why)) => format!("{why}, but the others still count it as running"),
         Some((_, why)) => format!("{why}, but the others serve all partitions"),
         None => "all brokers are ready and registered".to_string(),

@@ -91,7 +91,7 @@ pub fn status(input: &Input<'_>) -> ChronikClusterStatus {
     status
 }
 
-/// Updates all conditions. `status` already has the brokers.
+/// Updates all conditions. `status` must already have the new state of the brokers, and still the old conditions.
 fn set_conditions(input: &Input<'_>, status: &mut ChronikClusterStatus) {
     let spec = &input.cluster.spec;
     let problems = problems(input, &status.brokers);
@@ -149,11 +149,13 @@ fn ready(input: &Input<'_>, problems: &[Problem]) -> (bool, Why) {
     (true, ("Ready", message.to_string()))
 }
 
-/// The status of one broker. Its disk is the recorded one, even if it reports another one now.
+/// The status of one broker. `disk_uuid` is the id that is recorded on its data claim, even if the broker reports another
+/// one now. The reported id is only used until one is recorded.
 fn broker(input: &Input<'_>, pool: &Pool, id: i32) -> BrokerStatus {
     let pod_name = input.names.pod(&pool.name, id);
     let pod = input.facts.pods.get(&pod_name).map(PodFacts::of);
     let answers = input.facts.answers.get(&id);
+    // What the broker reports about itself. `None` if it does not respond.
     let identity = answers.and_then(|a| a.identity.as_ref());
 
     let lost = nodes::lost(input.names, input.facts, pool, id);
@@ -162,7 +164,9 @@ fn broker(input: &Input<'_>, pool: &Pool, id: i32) -> BrokerStatus {
         None => phase(input, id, pod.as_ref(), answers),
     };
 
-    // Without a quorum the metadata is outdated, so neither a controller nor under-replicated partitions are reported.
+    // `member` is the broker's registration in the metadata, and `quorum` its role in the metadata quorum. Unless a
+    // majority of the voters responds (`has_quorum`), the metadata may be outdated, so neither a controller nor
+    // under-replicated partitions are reported.
     let member = input.facts.member(id);
     let has_quorum = input.facts.has_quorum();
     let quorum = member.map(|member| match input.facts.view().and_then(|view| view.controller_id) {
@@ -176,6 +180,7 @@ fn broker(input: &Input<'_>, pool: &Pool, id: i32) -> BrokerStatus {
         rack: member.and_then(|member| member.rack.clone()),
         quorum: quorum.map(str::to_string),
         partitions: member.and_then(|member| member.replicas),
+        // The time at which the loss was first noticed is carried over from the previous status.
         node_lost_at: lost.map(|_| nodes::lost_since(input.cluster, id).unwrap_or_else(|| input.now.clone())),
         pod: pod_name,
         node: pod.as_ref().and_then(|pod| pod.node.clone()),

@@ -236,8 +236,9 @@ fn not_grown(input: &Input<'_>) -> Option<String> {
     Some(all.join("; ")).filter(|why| !why.is_empty())
 }
 
-/// Why the cluster is not ready yet, if that will resolve by itself.
+/// The first reason why the cluster is not ready yet, of those that resolve by themselves. `None` if there is none.
 fn in_progress(input: &Input<'_>, brokers: &[BrokerStatus]) -> Option<Problem> {
+    // A scheduled operation only waits for its maintenance window, and the cluster is ready meanwhile.
     if let Some(operation) = input.decision.operation().filter(|operation| !operation.is_scheduled()) {
         let reason = match operation.kind {
             OperationKind::ReplaceDisk => "ReplacingDisk",
@@ -259,6 +260,8 @@ fn in_progress(input: &Input<'_>, brokers: &[BrokerStatus]) -> Option<Problem> {
         return Some(Problem::transient(reason, what));
     }
 
+    // `sets_changed`: a StatefulSet has changed since the facts were read, so they do not show yet which pods must
+    // restart.
     if input.revision_unknown || input.applied.sets_changed {
         let why = "waiting for the StatefulSet controller to report which pods are outdated";
         return Some(Problem::transient("Rolling", why));
@@ -268,6 +271,7 @@ fn in_progress(input: &Input<'_>, brokers: &[BrokerStatus]) -> Option<Problem> {
         return Some(Problem::transient("Rolling", why));
     }
 
+    // Live settings are those that brokers accept without a restart. They are not applied to a paused cluster.
     match input.live {
         live::Outcome::NotAttempted if !input.cluster.spec.paused => Some(Problem::transient(
             "Starting",
