@@ -124,7 +124,8 @@ impl Pass<'_> {
             return Ok(Cleaned::Kept);
         }
 
-        // A deadline counts only if this log's cleaner has seen the batch before, and not just another replica's.
+        // The delete horizon is the time after which the batch's tombstones may be removed. It counts only if this log's
+        // cleaner has seen the batch before (it is below `cleaned_to`), and not just another replica's.
         let own_horizon = header.delete_horizon_ms().filter(|_| header.base_offset < self.cleaned_to);
         let rules = RecordRules {
             keys: self.keys,
@@ -152,7 +153,7 @@ impl Pass<'_> {
             }
         }
 
-        // Tombstones that are seen for the first time get their deadline, which is stored in the batch.
+        // Tombstones that are seen for the first time get their horizon, which is stored in the batch.
         let new_horizon = (keeps_tombstone && own_horizon.is_none()).then(|| self.new_horizon_ms());
         if !some_stay && !must_stay {
             return Ok(Cleaned::Removed);

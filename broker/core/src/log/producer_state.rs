@@ -436,6 +436,7 @@ impl ProducerStateMap {
         // A marker ends nothing if its transaction has written no records here, or if it is repeated.
         let first_offset = ongoing?;
         self.ongoing.remove(&first_offset);
+        // Despite its name, this type also describes a committed transaction: `Ended::commit` says which it is.
         let transaction = AbortedTransaction {
             producer_id: id,
             first_offset,

@@ -323,6 +323,8 @@ impl<W> Replica<W> {
         done.inspect_err(|_| self.close(Closed::Failed))
     }
 
+    /// Adds a flushed run of batches to the log. Calls `answer` for each request that need not wait any longer; the other
+    /// requests for these batches go on to wait in `uncommitted`.
     fn records_durable(
         &mut self,
         item: &Item,

@@ -85,7 +85,7 @@ impl MetadataImage {
     ) -> Result<(MetadataImage, Changes, Applied), MetadataError> {
         let mut base = self.clone();
         let begun = base.unfinished.take().filter(|begun| begun.term == term);
-        // The result for a batch that changes nothing but the offset, and which parts wait for their last one.
+        // The result for a batch that changes only the offset. `unfinished` are the parts that still wait for their last one.
         let skip = |mut base: MetadataImage, unfinished, applied| {
             base.offset = offset;
             base.unfinished = unfinished;
@@ -102,6 +102,7 @@ impl MetadataImage {
         }
 
         // Any other batch than the next part means that the controller has abandoned the unfinished decision.
+        // A `Part` record follows `DecidedIn`. A batch without one is a whole decision: its first part, and its last.
         let (number, is_last) = match records.get(1) {
             Some(MetadataRecord::Part { number, is_last }) => (*number, *is_last),
             _ => (0, true),
@@ -125,6 +126,7 @@ impl MetadataImage {
         for record in batches.iter().flat_map(|batch| batch.iter()).chain(records) {
             match delta.replay(record) {
                 Ok(()) => {}
+                // Only a batch that begins with `DecidedIn` may be skipped. In any other, a contradiction is an error.
                 Err(MetadataError::Inconsistent(why)) if decided_in.is_some() => {
                     return skip(base, None, Applied::Contradictory(why));
                 }

@@ -331,6 +331,7 @@ impl MetadataDelta<'_> {
         Arc::make_mut(&mut self.next.disk_starts).remove(&disk_uuid);
     }
 
+    /// Applies a `RegisterBroker` record, which replaces any earlier registration of the broker.
     fn register_broker(&mut self, record: &MetadataRecord) -> Result<(), MetadataError> {
         let MetadataRecord::RegisterBroker {
             broker_id,
@@ -473,6 +474,7 @@ impl MetadataDelta<'_> {
         Ok(())
     }
 
+    /// Applies a `Partition` record: appends a partition to its topic.
     fn add_partition(&mut self, record: &MetadataRecord) -> Result<(), MetadataError> {
         let MetadataRecord::Partition {
             topic_id,
@@ -517,6 +519,7 @@ impl MetadataDelta<'_> {
         })
     }
 
+    /// Applies a `PartitionChange` record, if its epochs follow those of the partition.
     fn change_partition(&mut self, record: &MetadataRecord) -> Result<(), MetadataError> {
         let MetadataRecord::PartitionChange {
             topic_id,
@@ -534,13 +537,15 @@ impl MetadataDelta<'_> {
             unreachable!("called only for PartitionChange records")
         };
 
-        // Older versions could not read a last leader in a snapshot.
+        // A partition that loses its leader remembers it as `last_leader`, but only from this feature level on: older
+        // versions could not read that in a snapshot.
         let keeps_last_leader = self.next.feature_level >= SAFE_DEFAULTS_LEVEL;
         self.edit_topic(*topic_id, |topic| {
             let name = topic.name.clone();
             let p = partition_of(topic, *partition)?;
 
-            // Each change has the next partition epoch, and another leader needs a higher leader epoch (invariant 5).
+            // Each change has the next partition epoch, and another leader needs a higher leader epoch
+            // (invariant 5 in ARCHITECTURE.md).
             let is_stale = *leader_epoch < p.leader_epoch
                 || Some(partition_epoch.0) != p.partition_epoch.0.checked_add(1);
             let new_leader = leader.filter(|leader| *leader != p.leader);
@@ -613,6 +618,7 @@ fn partition_of(topic: &mut TopicImage, partition: i32) -> Result<&mut Partition
 
 /// Records about settings.
 impl MetadataDelta<'_> {
+    /// Sets a setting of a resource, or removes it if `value` is `None`.
     fn set_config(
         &mut self,
         resource: &ConfigResource,
@@ -642,7 +648,8 @@ impl MetadataDelta<'_> {
         }
         self.changes.configs_changed.insert(resource.clone());
 
-        // This must happen with the same record, before any election can use the ELR.
+        // With another minimum, an ISR may be large enough, and then its partition has no eligible leader replicas (ELR).
+        // They must be cleared with the same record, before any election can use them.
         match resource {
             ConfigResource::Topic(topic) if name == MIN_IN_SYNC => {
                 self.clear_elr_where_min_isr_is_met(&[Arc::from(&**topic)])

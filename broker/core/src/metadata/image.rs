@@ -438,7 +438,7 @@ impl MetadataImage {
         &self.usage
     }
 
-    /// Records that recreate this image from [`MetadataImage::empty`] (invariant 13).
+    /// Records that recreate this image from [`MetadataImage::empty`] (invariant 13 in ARCHITECTURE.md).
     pub fn to_records(&self) -> Vec<MetadataRecord> {
         let mut records = Vec::new();
         if !self.cluster_id.is_empty() {
@@ -469,6 +469,7 @@ impl MetadataImage {
         records.extend(self.tier.to_records());
         records.extend(self.links.to_records());
 
+        // Replay uses only `next_producer_id`, so broker and epoch are placeholders.
         if self.next_producer_id > ProducerId(0) {
             records.push(MetadataRecord::ProducerIds {
                 broker_id: BrokerId(-1),
@@ -477,7 +478,8 @@ impl MetadataImage {
             });
         }
 
-        // Everything from the first `DecidedIn` on has no effect yet.
+        // Last come the parts of a decision that still waits for its final batch. They begin with a `DecidedIn` record, and
+        // have no effect yet.
         records.extend(self.unfinished.iter().flat_map(Unfinished::records).cloned());
         records
     }

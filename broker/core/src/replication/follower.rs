@@ -136,6 +136,7 @@ impl Follower {
         }
 
         match &answer.found {
+            // `Deleted` means that this log cannot be continued, and is replaced by an empty one that starts at `begins`.
             FetchResult::Deleted { begins, restart: Some(restart) } => {
                 if let RestartReason::Unproven { known_from } = restart.why {
                     self.check_cut(known_from, log)?;
@@ -151,6 +152,8 @@ impl Follower {
                 plant!(TruncatedByHighWatermark
                     if log.last_epoch() < Some(self.epoch) && log.high_watermark() < log.log_end()
                     => return Ok(self.truncate(log.high_watermark())));
+                // Compaction keeps tombstones and markers from `held_from` on, since not all replicas have them. The leader
+                // sends this offset only if it is below the high watermark.
                 log.set_held_from(held_from.unwrap_or(*high_watermark));
                 Ok(Step::Append)
             }

@@ -132,6 +132,8 @@ impl FetchResult {
     /// The response to a follower whose log does not diverge. `batches` must be read before this call, at the offset
     /// that [`Leader::fetched`] has returned. If the log has changed since the read, the follower then learns of it.
     ///
+    /// The result is `Deleted` if the follower's log cannot be continued, and has to be replaced by an empty one.
+    ///
     /// A new replica begins at the tier's end only if the store `is_verified`. Otherwise the leader's records may be the last
     /// copies, which a reassignment would delete.
     pub fn records(
@@ -155,15 +157,21 @@ impl FetchResult {
             return FetchResult::Deleted { begins, restart: None };
         }
 
+        // The reason why the follower's log cannot be continued, if there is one.
         let why = if !supports_restart {
             None
         } else if to.flushed < 0 {
+            // A follower with an incomplete log sends -1 as its flushed end.
             Some(RestartReason::Incomplete)
         } else if let Some(known_from) = to.unproven_from(log) {
+            // The follower's last epoch is too old to compare the two logs.
             Some(RestartReason::Unproven { known_from })
         } else if lacks_deleted || (to.from == 0 && tiered_end.is_some()) {
+            // The follower's next records are deleted here, or it is new and can skip what the tier has.
             Some(RestartReason::Deleted)
         } else if removals.exact_from > to.from && to.copy_of != Some(removals.id) {
+            // Compaction may have removed tombstones or markers that the follower has not fetched yet. That is harmless only
+            // if its log was copied from this one since the last such removal.
             Some(RestartReason::Compacted)
         } else if first.is_some_and(|first| first < to.from) {
             Some(RestartReason::WithinBatch)

@@ -230,6 +230,8 @@ impl Partition {
         }
     }
 
+    /// Replays a run of batches whose `body` is at `position` in the WAL. A gap before the run fences the partition.
+    /// [`Replay::group`] explains `keep`.
     fn append(
         &mut self,
         item: &Item,
@@ -254,7 +256,7 @@ impl Partition {
             });
             self.fenced.get_or_insert(why);
         }
-        // A continuous offset proves that nothing of this partition was lost before.
+        // A possible loss is now resolved: either the offsets continue and nothing was lost, or the partition is fenced.
         self.possible_loss = None;
 
         // What a follower has appended may begin after a part that was compacted.
@@ -287,6 +289,8 @@ impl Partition {
         max_timestamp
     }
 
+    /// The partition's state at the end of the WAL, as if it had no other replicas: all of its records count as committed.
+    /// [`Replayed::with_other_replicas`] corrects that.
     fn finish(self) -> Replayed {
         // A fence from the checkpoint is not new damage: the checkpoint says itself whether the log is incomplete.
         let is_newly_fenced = self.fenced.is_some() && self.state.fenced.is_none();
@@ -299,10 +303,10 @@ impl Partition {
         let committed = checkpointed.min(self.next).max(log_start);
 
         // A log's tail has no gaps. So the runs of a fenced partition go to segments first, and its log continues after them.
-        let is_complete = fenced.is_none();
-        let segment_end = if is_complete { self.state.segment_end.max(log_start) } else { self.next };
+        let is_fenced = fenced.is_some();
+        let segment_end = if is_fenced { self.next } else { self.state.segment_end.max(log_start) };
 
-        // Needed because the last batches may have had no producer.
+        // The producer state has to reach the end of the log, even if the last batches have had no producer.
         let producers = self.producers.reaching(self.next);
         Replayed {
             log: Recovered {
@@ -317,7 +321,7 @@ impl Partition {
                 transactions: self.transactions,
                 undo: self.undo,
                 removals: self.state.removals,
-                runs: if is_complete { self.runs.clone() } else { Vec::new() },
+                runs: if is_fenced { Vec::new() } else { self.runs.clone() },
             },
             committed,
             segments: self.state.segments,
@@ -325,7 +329,7 @@ impl Partition {
             is_incomplete: is_damaged || ends_below_committed || self.state.incomplete,
             segment_producers: self.segment_producers,
             fenced,
-            salvaged: if is_complete { Vec::new() } else { self.runs },
+            salvaged: if is_fenced { self.runs } else { Vec::new() },
         }
     }
 }

@@ -170,7 +170,7 @@ impl Clients {
         // Clients choose their ids, so the number of states must be limited.
         let id = client.instance_id;
         if self.known.len() >= CLIENTS_MAX && !self.known.contains_key(&id) {
-            // It asks again after an interval.
+            // The refused client asks again after an interval.
             return Err(ResponseError::ThrottlingQuotaExceeded);
         }
 

@@ -4,6 +4,9 @@
 //! is due; entries that arrive while the device is busy form the next group. Groups may complete out of order, but
 //! are reported durable in the order of their positions only.
 //!
+//! Each group's header records the position that was durable when the group was formed. A *seal* is a group without
+//! entries, which an idle log writes only to record that its last entries are durable.
+//!
 //! ```text
 //! durable <= next position;  in flight: durable..next, without gaps;  recorded <= durable
 //! ```
@@ -370,6 +373,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
         let mut entries = std::mem::take(&mut self.forming);
         let Dequeued { tallies, bytes, oldest_us } = self.dequeue(&mut entries, now_us);
         let is_seal = entries.is_empty();
+        // A series of small groups for which no other entry waits indicates a single producer (`has_lone_producer`).
         let is_lone = entries.len() <= 1 && bytes <= LONE_BYTES_MAX && !self.is_contended();
         self.lone_groups = if is_lone { self.lone_groups.saturating_add(1) } else { 0 };
 
@@ -487,7 +491,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
         }
         let mut durable = Vec::new();
         if self.failed {
-            return durable; // Nothing is acknowledged after a failed write or flush (invariant 12).
+            return durable; // Nothing is acknowledged after a failed write or flush (ARCHITECTURE.md, invariant 12).
         }
 
         // A group that has overtaken an earlier one waits for it: recovery would stop at the hole.
@@ -521,7 +525,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
             });
         }
 
-        // The wait for a seal begins.
+        // The log is idle from now on. A seal is due if it stays so for `SEAL_AFTER_US`.
         if self.in_flight.is_empty() {
             self.idle_since_us = now_us;
         }

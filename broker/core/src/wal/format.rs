@@ -512,8 +512,8 @@ impl Layout {
         self.group_len - 2 * (GROUP_HEADER_LEN + self.items.len() * ITEM_LEN) - self.payload_len as usize
     }
 
-    /// Writes the [`Layout::group_len`] bytes of the group into `out`, which must be empty. This is the only copy of the record
-    /// bytes, and base offsets and leader epochs are set in it.
+    /// Writes the [`Layout::group_len`] bytes of the group into `out`, which must be empty. The WAL copies the record
+    /// bytes only here, and sets base offsets and leader epochs in this copy.
     pub fn encode<C>(
         &self,
         entries: &[Entry<C>],

@@ -273,6 +273,8 @@ struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
+    /// Reads the headers of the files of the log `wal`, and places the walk at the checkpoint, or without one at the start of
+    /// the oldest file that has content. Files without a readable header are listed in `blank`.
     fn open(
         media: &'a mut dyn Media,
         wal: DiskUuid,
@@ -296,6 +298,7 @@ impl<'a> Walk<'a> {
 
         files.sort_by_key(|f| f.header.generation);
         let mut window = Window::new(media);
+        // A file's `limit` is the end of its valid range. The planted bug, which only tests switch on, reads beyond that.
         if bugs.parse_stale_groups {
             for file in &mut files {
                 file.limit = file.capacity_end();

@@ -171,6 +171,7 @@ pub fn check_produced(bytes: &[u8], limits: &BatchLimits) -> Result<BatchSummary
     }
 
     let records = bytes.get(HEADER_LEN..).unwrap_or_default();
+    // The latest timestamp of the records. For compressed ones, which are not read here, it is taken from the header.
     let latest = match compression {
         Compression::None => walk(&header, &mut Cursor(records), &RecordRules::of(limits, &header))?,
         codec => {

@@ -1,4 +1,7 @@
 //! The partitions of this broker: recovered from disk at startup, and kept in sync with the metadata image.
+//!
+//! A partition is *closed* while it is not served. One reason is that it is *fenced*: it has lost records, or may have.
+//! Its log is *incomplete* if it may lack committed records that other replicas have; it is then replaced by the leader's.
 
 mod recovery;
 
@@ -81,7 +84,8 @@ impl LogManager {
     }
 
     /// Opens the partitions that the image assigns to this broker, with the recovered data. Recovered partitions that are
-    /// not in the image were deleted; their files are removed. Those that have moved away are discarded after the registration.
+    /// not in the image were deleted; their files are removed. Replicas that have moved to other brokers are opened, too,
+    /// and discarded after this broker has registered with the controller.
     pub(super) fn open(
         broker_id: BrokerId,
         disk: Arc<Disk>,
@@ -107,6 +111,7 @@ impl LogManager {
                 let partition = match found {
                     Some(found) => manager.reopen(id, topic, found)?,
                     None if !manager.has_replica(topic, id) => continue,
+                    // Nothing was recovered. If an unidentified part of the WAL was lost, it may have had the records.
                     None => manager.create(id, topic, fence_unknown.clone().map(Closed::Fenced)),
                 };
                 partition.set_tier(image.tier().states.get(&id).cloned());
@@ -124,6 +129,7 @@ impl LogManager {
         }
         manager.remove_deleted_topics(image);
 
+        // Replayed records that are only in the WAL still have to be written to segments.
         for partition in partitions.values().filter(|p| p.segment_writing().oldest_needed().is_some()) {
             partition.segment_writing().queue_for_writer();
         }
@@ -178,7 +184,11 @@ impl LogManager {
         Partition::new(id, topic.name.clone(), self.disk.clone(), settings, log, closed, on_disk)
     }
 
-    /// A partition with recovered data.
+    /// Opens a partition from what replay has `found`. It is fenced if replay says so, or if the check of its segment files
+    /// fails.
+    ///
+    /// # Errors
+    /// When the records of a fenced partition cannot be saved in segments, or the recovered offsets contradict each other.
     fn reopen(
         &self,
         id: TopicIdPartition,
@@ -186,26 +196,31 @@ impl LogManager {
         found: Replayed,
     ) -> Result<Arc<Partition>, OpenError> {
         let has_others = self.has_others(topic, id);
+        // Replay counts all records as committed. With other replicas, the high watermark is lowered to what certainly is.
         let found = if has_others { found.with_other_replicas() } else { found };
         let mut is_incomplete = found.is_incomplete;
         let mut segments = Segments::of(&self.disk.data_dir, id, found.segments);
         let dir = segments.dir().to_path_buf();
         let io = |source| OpenError::Io { path: dir.clone(), source };
 
+        // The segment writer continues from the producer state at the end of the segments.
+        let mut segment_producers = found.segment_producers;
+
         // Damage in the write-ahead log or in a segment fences only this partition.
-        let mut producers = found.segment_producers;
-        let closed = if let Some(why) = found.fenced {
+        let why_fenced = if let Some(why) = found.fenced {
             self.save_salvaged(&found.salvaged, &mut segments, topic).map_err(io)?;
-            producers = found.log.producers.clone();
+            // The segments now reach the end of the log, so the producer state at that end applies.
+            segment_producers = found.log.producers.clone();
             Some(why)
         } else if let Err(e) = segments.check() {
+            // Nothing more is appended to a file that may be damaged.
             segments.seal();
             is_incomplete = true;
             Some(format!("a segment is damaged: {e}"))
         } else {
             None
         };
-        if let Some(why) = &closed {
+        if let Some(why) = &why_fenced {
             tracing::error!(
                 topic = &*topic.name,
                 partition = id.partition,
@@ -213,14 +228,19 @@ impl LogManager {
             );
         }
 
-        // An incomplete log is replaced by that of another replica, if there is one.
-        let closed = closed.map(Closed::Fenced);
+        let closed = why_fenced.map(Closed::Fenced);
         let mut log = PartitionLog::new(found.log).map_err(|e| OpenError::Partition(id, e))?;
+        // An incomplete log is replaced by that of another replica, if there is one.
         if has_others && is_incomplete {
             log.set_incomplete();
         }
 
-        let on_disk = OnDisk { segments, producers, cleaned_to: found.cleaned_to, failing_since: None };
+        let on_disk = OnDisk {
+            segments,
+            producers: segment_producers,
+            cleaned_to: found.cleaned_to,
+            failing_since: None,
+        };
         let settings = self.settings(topic);
         Ok(Partition::new(id, topic.name.clone(), self.disk.clone(), settings, log, closed, on_disk))
     }
@@ -289,6 +309,7 @@ impl LogManager {
     }
 
     /// Creates the partitions that are new on this broker, and closes those of deleted topics. Returns the new ones.
+    /// `before` is the map of this broker's partitions without these changes.
     fn create_and_delete(
         &self,
         before: &ByPartition<Arc<Partition>>,
@@ -300,6 +321,7 @@ impl LogManager {
 
         let mut created = Vec::new();
         let of_new_topics = changes.topics_created.iter().flat_map(|topic| partition_ids(topic));
+        // A changed partition is new here if a reassignment has added a replica on this broker.
         let others = changes.partitions_created.iter().chain(&changes.partitions_changed).copied();
         for id in of_new_topics.chain(others).filter(|id| !before.contains_key(id)) {
             if let Some(topic) = image.topic_by_id(id.topic_id).filter(|topic| self.has_replica(topic, id)) {
@@ -341,6 +363,7 @@ impl LogManager {
         }
     }
 
+    /// Records in the write-ahead log that a partition was created or deleted, so that replay knows of it.
     fn log_event(&self, partition: &Arc<Partition>, kind: EntryKind) {
         self.disk.wal.submit(Entry {
             kind,

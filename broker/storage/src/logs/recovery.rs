@@ -78,6 +78,9 @@ pub fn inspect(
 }
 
 /// Replays what `read` finds in the write-ahead log after the checkpoint.
+///
+/// `read` walks over the log from a position, and passes what it finds to a callback. Its result is returned with the
+/// partitions; `recovered` selects the part of that result which lists the log's files.
 fn replay<T>(
     data_dir: &Path,
     producers: ProducerBudget,
@@ -91,9 +94,11 @@ fn replay<T>(
     let position = checkpoint.position;
 
     let mut replay = Replay::new(checkpoint, PRODUCERS_MAX);
+    // The bytes replayed since the number of known producers was last checked against the budget `producers`.
     let mut unchecked_bytes = 0;
     let result = read(position, &mut |event| match event {
         Event::Group(group) => {
+            // The callback returns `None`, so no replayed records are kept in memory.
             replay.group(&group, &mut |_: &[u8]| -> Option<Bytes> { None });
             unchecked_bytes += group.items.iter().map(|item| group.body(item).len() as u64).sum::<u64>();
             if unchecked_bytes >= ProducerBudget::CHECK_EVERY_BYTES {

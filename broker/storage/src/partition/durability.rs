@@ -39,9 +39,10 @@ impl WalClient for Partition {
         }
     }
 
+    /// Applies a flushed run to the log, answers the requests that waited for it, and wakes the tasks that it concerns.
     fn durable(self: Arc<Self>, run: LoggedRun) {
         if run.item.kind == EntryKind::Truncate {
-            // The segment writer applies it, so that no segment is written at the same time.
+            // The segment writer applies the truncation, so that no segment is written at the same time.
             return self.disk.work.request(|tasks| tasks.truncations.push((self.clone(), run)));
         }
 
@@ -53,7 +54,8 @@ impl WalClient for Partition {
             let before = SentToFollowers::of(state);
             let effect = state.durable(&item, position, bytes, answer);
 
-            // A follower reports each flush. A leader has usually sent the records already, and commits them later.
+            // A follower reports each flush to its leader. A leader has usually sent appended records already, and commits
+            // them later: it has news only for another kind of entry, or if the flush has moved an offset that it passes on.
             let has_news = state.log.leading().is_none()
                 || item.kind != EntryKind::Append
                 || SentToFollowers::of(state) != before;

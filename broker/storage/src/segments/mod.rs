@@ -408,6 +408,7 @@ impl Segments {
         let max_timestamp = batches.iter().map(|(_, latest)| *latest).fold(NO_TIMESTAMP, i64::max);
 
         // A batch that does not fit by size or age begins a new file, after the current one is synced.
+        // Age is the distance between record timestamps, so a file without a first timestamp is never too old.
         let is_young = |s: &SegmentState| {
             s.first_timestamp < 0 || max_timestamp.saturating_sub(s.first_timestamp) <= limits.age_ms
         };
@@ -431,6 +432,7 @@ impl Segments {
         let file = self.open_active(&state)?;
         chunk.write_to(file, state.bytes)?;
 
+        // Index the batches. The file stays dense as long as there is no gap between its offsets.
         for (header, latest) in batches {
             index.entries.extend(index.indexed.as_mut().and_then(|indexed| indexed.note(&header, latest)));
             state.is_dense &= header.base_offset == state.end_offset;

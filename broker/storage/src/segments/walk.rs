@@ -116,7 +116,8 @@ fn named_if_needed(path: &Path, e: io::Error) -> io::Error {
     if is_damage(&e) { e } else { named(path, e) }
 }
 
-/// Like [`walk_part`], with any way to read.
+/// Like [`walk_part`], but gets the bytes from `read`. Returns the first damage, or `None` if the walk has reached the end or
+/// `each` has returned false.
 pub fn walk_from<E: From<io::Error>>(
     read: ReadAt<'_>,
     from: Cursor,
@@ -133,11 +134,12 @@ pub fn walk_from<E: From<io::Error>>(
         let buf = match read(at, len) {
             Ok(buf) => buf,
             Err(e) if is_damage(&e) && len > batch_bytes.max(SMALL_BYTES) => {
-                // Read what is before the unreadable position.
+                // Retry with a smaller read, to get the intact batches before the unreadable position.
                 read_bytes = (read_bytes / 16).max(SMALL_BYTES);
                 continue;
             }
             Err(e) if is_damage(&e) => {
+                // Even the smallest read fails. Where the next batch begins is known only if this one's size is.
                 let next_at = (batch_bytes > 0).then_some(at + batch_bytes as u64);
                 return Ok(Some(Damage::new(at, order.next, next_at, e)));
             }

@@ -194,9 +194,12 @@ impl Cleaner {
     }
 
     /// One pass: collects the keys of the dirty part, then rewrites all segments up to its end.
+    ///
+    /// The dirty part is what has not been compacted yet. If segments are deleted meanwhile, the pass ends early with `Ok`.
     pub(crate) fn clean(&mut self, work: &PlannedPass) -> Result<(), PassError> {
         let began = Instant::now();
         let partition = &work.partition;
+        // Compaction is paused for restored records. `may_compact` lets such a partition through only to free space.
         if partition.retention().has_spared_records() {
             tracing::warn!(
                 partition = partition.name(),
@@ -208,7 +211,8 @@ impl Cleaner {
         let transactions = Transactions::new(partition.compaction().aborted_between(from, work.plan.end));
         let (keys, keys_end) = self.keys(work, &transactions)?;
 
-        // Later batches may still be truncated.
+        // The last offset of each producer, whose batch has to stay. It is taken at the high watermark, because later
+        // batches may still be truncated.
         let last_of: HashMap<ProducerId, Offset> =
             partition.producer_states().producers_at(partition.high_watermark()).last_offsets().collect();
         let delete_retention_ms = partition.settings().topic.compaction.delete_retention_ms;
@@ -220,6 +224,7 @@ impl Cleaner {
             now: self.disk.now(),
             delete_retention_ms,
             transactions,
+            // `rewrite_all` sets this for each group of segments.
             hold: Hold::NOTHING,
             removed_below: None,
         };
@@ -358,7 +363,8 @@ impl Cleaner {
         Ok(Some(new))
     }
 
-    /// Writes the remaining records of some segments to the file at `path`, and syncs it.
+    /// Writes the remaining records of the `old` segments to the file at `path`, and syncs it. Updates the size and the
+    /// timestamps in `new`, the state of that file. `last_of` has the last offset of each producer.
     fn write(
         &mut self,
         partition: &Arc<Partition>,
@@ -375,10 +381,11 @@ impl Cleaner {
 
         for segment in old {
             self.each_batch(partition, segment, &mut |cleaner, header, batch| {
-                // A producer's last batch has its sequence.
+                // A producer's last batch stays, because its next sequence number is recovered from it.
                 let is_last =
                     header.has_producer() && last_of.get(&header.producer_id) == Some(&header.last_offset());
                 let must_stay = is_last || header.next_offset() >= log_end;
+                // A batch of which nothing remains is left out. `Ok(true)` continues with the next one.
                 let Some(bytes) = cleaner.clean_batch(partition, pass, header, batch, must_stay)? else {
                     return Ok(true);
                 };

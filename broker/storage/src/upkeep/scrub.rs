@@ -183,6 +183,7 @@ impl Scrub {
 }
 
 /// Verifies a closed segment, if it still exists, and records the result. `throttle` is called with the size of each batch.
+/// `base` is the base offset of the segment. The result says how what is known about its damage has changed.
 pub(crate) fn verify_segment<E: From<io::Error>>(
     partition: &Partition,
     base: Offset,
@@ -191,6 +192,7 @@ pub(crate) fn verify_segment<E: From<io::Error>>(
 ) -> Result<Change, E> {
     let Some((state, path)) = partition.integrity().closed_at(base) else { return Ok(Change::Gone) };
 
+    // Unless `has_all_timestamps` is set, the segment's latest timestamp may be too low, and is completed from the records.
     let mut latest = state.max_timestamp;
     let found = verify_file(&path, &Extent::of(&state), &mut |header, batch| {
         if !state.has_all_timestamps {
@@ -214,6 +216,7 @@ pub(crate) fn verify_segment<E: From<io::Error>>(
     match change {
         Change::Gone | Change::None => {}
         Change::Damaged => {
+            // The damage is logged here only if no repair can be expected soon.
             if !partition.disk.repairs.request(partition) {
                 log_damage(partition, &path, &damaged);
             }

@@ -191,8 +191,10 @@ const NO_EPOCH: LeaderEpoch = LeaderEpoch(-1);
 const ALONE: Offset = Offset::MAX;
 
 impl PartitionLog {
+    /// Continues a log from the state that was recovered from the disk. The log does not lead yet.
+    ///
     /// # Errors
-    /// When what was recovered breaks the inequalities above.
+    /// When what was recovered breaks the inequalities of [`PartitionLog`].
     pub fn new(recovered: Recovered) -> Result<PartitionLog, LogError> {
         let Recovered {
             log_start,

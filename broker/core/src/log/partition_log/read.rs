@@ -7,7 +7,7 @@ use crate::log::read::{OffsetOutOfRange, ReadPlan, ReadRequest, ReadUpTo, Timest
 use crate::log::tail::{Run, trim_run};
 
 impl PartitionLog {
-    /// Plans a fetch. It never includes a batch that reaches the limit or beyond.
+    /// Plans a fetch. It never includes a batch with records at or beyond the limit, the offset that `request.up_to` selects.
     ///
     /// # Errors
     /// [`OffsetOutOfRange`] below the log's start or beyond its end. Between limit and end the plan is `Empty`.
@@ -27,7 +27,8 @@ impl PartitionLog {
             return Ok(ReadPlan::Segment { from, up_to: limit.min(self.segment_end()) });
         }
 
-        // As many runs from memory as fit. A plan has a single source, so an evicted run ends it.
+        // As many runs from memory as fit. A plan has a single source, so it ends at an evicted run: one whose bytes are no
+        // longer in memory.
         let mut slices = Vec::new();
         let mut bytes_left = max_bytes;
         for run in self.tail.from(from).chain(self.sealed_from(from)) {

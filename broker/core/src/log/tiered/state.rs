@@ -147,7 +147,8 @@ impl TierState {
             return None;
         }
 
-        // For the operations that can leave garbage, which needs another mark.
+        // Garbage is objects that are no longer needed, and a `Mark` is a snapshot from which they are collected later.
+        // `changed` is the basis for the operations that can leave new garbage, which needs another mark.
         let changed = TierState { is_marked: false, ..self.clone() };
         let mut next = match op {
             TierOp::Start { offset, position } => self.starting_at(*offset, *position, generation),
@@ -159,6 +160,7 @@ impl TierState {
                 TierState { start: self.first_offset().max(*start), generation, head: None, ..changed }
             }
             TierOp::Mark { now_ms, .. } => {
+                // The previous mark's garbage is deleted. A new mark is needed only if something has changed since.
                 let mark = (!self.is_marked).then(|| self.mark_at(*now_ms, generation));
                 TierState { mark, is_marked: true, ..self.clone() }
             }

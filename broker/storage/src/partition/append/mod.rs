@@ -90,6 +90,9 @@ impl Appender<'_> {
     }
 
     /// Gives a batch its offsets, and submits it. A retry gets those of its original, and waits for that one instead.
+    ///
+    /// `profile` is the index of the topic's WAL profile. `until` is the stage that the batch must reach before it is
+    /// acknowledged; with `None` it is acknowledged at once.
     fn assign_and_submit(
         self,
         batch: &BatchSummary,

@@ -153,13 +153,15 @@ impl FreeSpace {
 
     /// Asks the file systems, and updates all estimates.
     fn check(&self) {
+        // A disk whose capacity is unknown counts as having unlimited free space.
         let data = Capacity::known(&self.data_dir);
         let data_free = data.as_ref().map_or(u64::MAX, |disk| disk.free_bytes);
         let data_size = data.map_or(0, |disk| disk.size_bytes);
         let wal_free = Capacity::known(&self.wal_dir).map_or(u64::MAX, |disk| disk.free_bytes);
         let wal_only = self.wal_only_bytes.load(Ordering::Relaxed);
 
-        // The headroom must also be enough for a batch that was refused.
+        // The headroom is the space beyond the reserve that is kept free by evicting uploaded segments. It must also be
+        // enough for a batch that was refused.
         let headroom =
             (data_size / HEADROOM_PART).min(self.reserve_bytes.saturating_mul(HEADROOM_RESERVES_MAX));
         let headroom = headroom.max(self.refused_bytes.load(Ordering::Relaxed).unsigned_abs());

@@ -37,6 +37,8 @@ enum Source {
     Segment(Offset),
 }
 
+/// Finds the first of the `wanted` records, without any I/O. Records in memory are returned; for those on a disk, the
+/// result says where to read.
 fn plan(state: &State, wanted: Selection, check: Check) -> Result<Source, ReadError> {
     check(state)?;
     let Selection { from, to, max_bytes, min_one } = wanted;
@@ -61,11 +63,12 @@ fn plan(state: &State, wanted: Selection, check: Check) -> Result<Source, ReadEr
         ReadPlan::Empty => {}
     }
 
-    // The log may have grown since the caller chose `to`.
+    // The log may have grown since the caller chose `to`, so batches beyond `to` are cut off, from the last piece backwards.
     while limit > to
         && let Some(last) = read.pieces.pop()
     {
-        let kept = trim_run(&last, from, usize::MAX, false, to);
+        let at_least_one = false;
+        let kept = trim_run(&last, from, usize::MAX, at_least_one, to);
         if !kept.is_empty() {
             read.pieces.push(kept);
             break;
@@ -75,6 +78,7 @@ fn plan(state: &State, wanted: Selection, check: Check) -> Result<Source, ReadEr
     // A Fetch has to know whether more records follow, to decide whether it waits.
     let end = read.end().unwrap_or(from);
     if end < to.min(limit) {
+        // A read of zero bytes with `at_least_one` finds just the next batch.
         read.rest = match log.read(&ReadRequest { from: end, max_bytes: 0, at_least_one: true, up_to }) {
             Ok(ReadPlan::Memory(next)) => {
                 next.first().and_then(|next| rest_in(next, end, to)).unwrap_or_default()

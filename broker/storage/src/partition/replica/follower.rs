@@ -174,6 +174,9 @@ impl Following<'_> {
 
     /// Appends the answer's records if it continues this log. Otherwise the log has to be truncated, or, if that would lose
     /// committed records, set aside or fenced.
+    ///
+    /// To *set aside* records is to save them in `set-aside/` before they are removed. In all cases but an append, the result
+    /// is `Mismatch`.
     fn apply_answer(self, answer: Answer, records: Records) -> Result<Appended, AppendRefused> {
         let partition = self.partition;
         let mut assignment_guard = partition.assignment();
@@ -183,6 +186,7 @@ impl Following<'_> {
         let mut state = partition.state();
 
         // An incomplete log is about to be replaced, and cannot tell which of its records the leader lacks.
+        // So all of them are set aside if it was not compared with a leader's log since the last unclean election.
         if state.log.is_incomplete() && may_have_lost_records(&state.log, *matched_in, image) {
             let log_start = state.log.log_start();
             assignment.begin_set_aside(partition.id, log_start, log_start);
@@ -193,6 +197,7 @@ impl Following<'_> {
             Ok(Step::Ignore) => Ok(Appended::Mismatch),
             Ok(Step::Truncate(end)) => {
                 self.log_truncation(&state, &answer.found, end, image.leader);
+                // The WAL entry has only the new end of the log: 0 records, and an empty body.
                 partition.appender().submit(EntryKind::Truncate, end..end, follower.epoch(), 0, Bytes::new());
                 Ok(Appended::Mismatch)
             }
@@ -201,6 +206,8 @@ impl Following<'_> {
                 let Received { has_records, leader_high_watermark } =
                     self.replicate(&mut state, answer.found)?;
 
+                // `is_behind` means outside the ISR and not caught up yet. An answer whose records were dropped for lack of
+                // disk space is empty, too, but does not show that this replica has caught up.
                 let has_caught_up = !has_records || state.log.log_end() >= leader_high_watermark;
                 if *is_behind && records == Records::AsSent && has_caught_up {
                     // From here on, it fetches like an in-sync replica, and may join the ISR.
@@ -224,6 +231,7 @@ impl Following<'_> {
                 Ok(Appended::Mismatch)
             }
             Err(why) => {
+                // The log cannot follow this leader. The partition is fenced, and queued for a request to the controller.
                 queues.controller.add(partition.id);
                 drop(state);
                 drop(assignment_guard);

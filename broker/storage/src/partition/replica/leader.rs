@@ -42,8 +42,10 @@ impl Leading<'_> {
         self.partition.gate.set_acknowledges_early(state.log.acknowledges_early());
     }
 
-    /// Handles a follower's fetch request. The result is where its next records begin, or where the logs differ. `None`
-    /// if this broker does not lead the partition in the follower's epoch.
+    /// Handles a follower's fetch request. The result is `Ok` with the offset at which its next records begin, or `Err`
+    /// with the answer that says where the logs differ. It is `None` if this broker does not lead the partition in the
+    /// follower's epoch or resigns because of this request, if the follower is not a replica, or if the request is from
+    /// before the follower's restart.
     pub fn fetched(
         self,
         (follower, broker_epoch): (BrokerId, BrokerEpoch),
@@ -71,7 +73,8 @@ impl Leading<'_> {
         if leader.should_transfer_leadership(follower, fetch, &state.log)
             && queues.feature_level.load(Ordering::Relaxed) >= INTEGRITY_LEVEL
         {
-            // Under this lock, so that nothing is committed any more.
+            // The follower has committed records that this replica lacks. Resign while the state is locked, so that nothing
+            // is committed any more. The requests that were waiting fail with `NotLeader`.
             not_leader(state.resign());
             stop_committing(&mut state);
             drop(state);
@@ -94,7 +97,8 @@ impl Leading<'_> {
             partition.gate.pause_until(now_ms + pause_ms);
         }
 
-        // Most fetches cannot lead to a proposal, and need not look for one.
+        // A fetch leads to a proposal to the controller only if a replica may join the ISR, if this follower's disk is full,
+        // or if the rule for acknowledgements is to change. With `NEVER_MS`, no replica is removed for its lag here.
         let may_change =
             image.isr.len() < image.replicas.len() || fetch.is_full || leader.may_change_ack_rule();
         if may_change && leader.proposal(&state.log, now_ms, NEVER_MS, &queues.draining.load()).is_some() {

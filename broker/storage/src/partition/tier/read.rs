@@ -83,7 +83,7 @@ impl TieredReader<'_> {
         isolation: Isolation,
     ) -> Result<ReadBytes, ReadError> {
         let reader = self.partition.reader();
-        let is_decided = isolation == Isolation::ReadCommitted;
+        let is_read_committed = isolation == Isolation::ReadCommitted;
         loop {
             let local = match isolation {
                 Isolation::ReadCommitted => reader.read_decided(from, to, max_bytes, min_one).await,
@@ -93,6 +93,7 @@ impl TieredReader<'_> {
             let Some(remote) = self.remote_instead(local_error, from)? else { return local };
 
             let is_damaged = matches!(local_error, ReadError::Damaged(_));
+            // A limit of one byte asks for a single batch, and after damage the tier only fills in for the damaged part.
             let reads_ahead = max_bytes > 1 && !is_damaged;
             let mut read = remote.tier.read(remote.log, from, reads_ahead).await?;
 
@@ -104,7 +105,8 @@ impl TieredReader<'_> {
             }
 
             let Some(chunk) = read.pieces.pop() else {
-                // A follower may not know the newest objects yet. At a leader, the records before its local log start are lost.
+                // The tier has nothing from `from` on. A follower may not know the newest objects yet, so it fails. At a
+                // leader, the records before its local log start are lost, and the read continues after them.
                 self.partition.state().log.leading().ok_or(ReadError::TierUnavailable)?;
                 from = remote.end;
                 continue;
@@ -118,9 +120,9 @@ impl TieredReader<'_> {
             }
 
             // Only `read_committed` gets aborted transactions, and only those that begin before the end of its records.
-            let end = read.end().filter(|_| is_decided).unwrap_or(Offset::MIN);
+            let end = read.end().filter(|_| is_read_committed).unwrap_or(Offset::MIN);
             read.aborted.retain(|transaction| transaction.first_offset < end);
-            plant!(AbortedFromLocalLog if is_decided =>
+            plant!(AbortedFromLocalLog if is_read_committed =>
                 read.aborted = self.partition.state().log.aborted_between(from, end));
             return Ok(read);
         }

@@ -50,6 +50,8 @@ impl SegmentWriter {
         end: WalPosition,
         yield_after_bytes: usize,
     ) -> io::Result<bool> {
+        // The queue has the index of each partition with records that are not in segments yet, and the WAL position of the
+        // oldest of them. `Reverse` puts the lowest position on top.
         let waiting =
             |index: usize| Some(Reverse((partitions[index].segment_writing().oldest_needed()?, index)));
         let mut queue: BinaryHeap<_> = (0..partitions.len()).filter_map(waiting).collect();
@@ -63,6 +65,8 @@ impl SegmentWriter {
                 break;
             }
 
+            // Pressure is how urgent the writing is. It rises with the bytes of the WAL that follow the oldest unwritten
+            // record, and is full while others wait for the writer.
             let lag = Pressure::of_lag(
                 self.disk.wal.delivered().0.saturating_sub(oldest.0),
                 self.write_window_bytes(),
@@ -79,6 +83,7 @@ impl SegmentWriter {
 
             for (index, result) in next.into_iter().zip(results) {
                 match result {
+                    // A partition gets another turn only if this one has made progress.
                     Ok(Written { bytes: 0, .. }) => {}
                     Ok(_) => queue.extend(waiting(index).filter(|Reverse((oldest, _))| *oldest < end)),
                     Err(e) if is_full(&e) => return Err(first_error.unwrap_or(e)),
