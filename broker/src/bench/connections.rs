@@ -51,6 +51,8 @@ async fn hold(args: &ConnectionsArgs, connections: u32) -> Result<()> {
     Ok(())
 }
 
+/// Opens connections for `args.duration`, several at a time, and prints their rate and latency. The first failure ends the
+/// run.
 async fn measure(args: &ConnectionsArgs) -> Result<()> {
     let mut latency = histogram();
     let cpu_before = cpu_time();
@@ -69,6 +71,7 @@ async fn measure(args: &ConnectionsArgs) -> Result<()> {
     }
 
     let rate = latency.len() as f64 / begun.elapsed().as_secs_f64();
+    // The generator is this process. This is its CPU time for each connection.
     let generator_us = cpu_time().saturating_sub(cpu_before).as_secs_f64() * 1e6 / latency.len() as f64;
     let [p50_us, p99_us] = [0.5, 0.99].map(|quantile| latency.value_at_quantile(quantile) as f64 / 1e3);
 

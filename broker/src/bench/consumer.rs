@@ -91,11 +91,13 @@ impl Consumer {
     ) -> Result<Histogram<u64>> {
         let mut latency = histogram();
         // In a fetch session, a request names only the partitions whose offset has changed.
+        // The session id 0 means no session, and the epoch 0 asks the broker for a new one.
         let mut session = 0;
         let mut epoch = 0;
         let mut changed = self.offsets.clone();
 
         loop {
+            // This is read before the fetch, so that an empty response shows that nothing was left after the load had ended.
             let is_last = *ended.borrow();
             let request = self.request(&changed).with_session_id(session).with_session_epoch(epoch);
             let response = self.connection.call(&request).await?;

@@ -185,6 +185,7 @@ impl<'a> Engine<'a> {
     /// # Errors
     /// When no server accepts connections any more, or epoll fails.
     pub fn run(mut self, mut on_second: impl FnMut(&Second)) -> Result<Outcome> {
+        // All points in time here are nanoseconds since the start of the run.
         let measured_from = self.load.warmup.as_nanos() as u64;
         let ends = measured_from + self.load.duration.as_nanos() as u64;
 
@@ -195,7 +196,7 @@ impl<'a> Engine<'a> {
         let mut events = Vec::with_capacity(self.producers.len() + 1);
         let mut next_second = SECOND_NS;
         let mut next_connection_check = 0;
-        let mut last_alive = 0;
+        let mut last_connected = 0;
         let mut cpu_from = Duration::ZERO;
         let mut measuring = false;
 
@@ -228,8 +229,8 @@ impl<'a> Engine<'a> {
             if now >= next_connection_check {
                 next_connection_check = now + RECONNECT_EVERY.as_nanos() as u64;
                 if self.check_connections(now) {
-                    last_alive = now;
-                } else if now - last_alive > ABORT_AFTER.as_nanos() as u64 {
+                    last_connected = now;
+                } else if now - last_connected > ABORT_AFTER.as_nanos() as u64 {
                     bail!("no server has accepted a connection for {} s", ABORT_AFTER.as_secs());
                 }
             }
@@ -324,7 +325,8 @@ impl<'a> Engine<'a> {
         Ok(())
     }
 
-    /// Handles the response to the oldest unanswered request.
+    /// Handles the response to the oldest unanswered request of the producer `index`. `measured` is whether it counts for
+    /// the measurement. An error means that the producer's connection has to be closed.
     fn handle_result(
         &mut self,
         index: usize,
@@ -339,6 +341,7 @@ impl<'a> Engine<'a> {
             .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a response out of order"))?;
 
         // For an idempotent producer, a duplicate is the success of an earlier attempt.
+        // Only an idempotent producer has an `identity`.
         let duplicate = result.code == DUPLICATE && producer.identity.is_some();
         if result.code != 0 && !duplicate {
             self.stats.refused(result.code);
@@ -352,12 +355,15 @@ impl<'a> Engine<'a> {
         producer.pending.pop_front();
 
         self.stats.duplicates += u64::from(duplicate);
+        // Several requests that were due may have been sent as one. With a fixed rate, the latency of each counts from when
+        // it was due.
         for request in entry.request..entry.request + entry.count {
             let since_ns = self.load.due_ns(producer.number, request).unwrap_or(entry.since_ns);
             self.stats.acknowledged(now.saturating_sub(since_ns), measured);
         }
 
         if self.load.keep_ledger {
+            // The ledger keeps the acknowledgements for verification, with offsets relative to the start of the run.
             let start = self.plan.targets[entry.target as usize].start_offset;
             let offset = (!duplicate && result.base_offset >= 0).then(|| result.base_offset - start);
             if !self.ledger.acknowledge(producer.number, entry.request, offset) {

@@ -126,7 +126,9 @@ pub fn serve(dir: &Path, flush: Flush) -> Result<()> {
     writeln!(io::stdout(), "{}", listener.local_addr()?)?;
 
     let cpu_time_at_start = cpu_time();
+    // The connections, `None` once closed. The index of each is its epoll tag.
     let mut wires: Vec<Option<Wire>> = Vec::new();
+    // The requests that wait for the next write: the index of the connection, and the correlation id.
     let mut waiting: Vec<(usize, [u8; 4])> = Vec::new();
     let mut events = Vec::with_capacity(1024);
     loop {

@@ -41,6 +41,7 @@ pub fn run(args: &PlanningArgs) -> Result<()> {
 
     let mut rows = Vec::new();
     let mut usage = Arc::default();
+    // Runs one step, and adds its row to the table. `work` returns the number of moves that the step has produced.
     let mut measure = |step: &str, work: &mut dyn FnMut() -> usize| -> Result<()> {
         // This resets the process's peak of memory.
         std::fs::write("/proc/self/clear_refs", "5")?;
@@ -59,6 +60,7 @@ pub fn run(args: &PlanningArgs) -> Result<()> {
     })?;
     let image = image.with_usage(usage);
 
+    // The balancer is always given 0 as the current time in milliseconds, so no time passes between the steps.
     let mut balancer = Balancer::default();
     let mut next = Vec::new();
     measure("advise, a tenth of the disks too full", &mut || balancer.advise(&image, 0).move_count)?;

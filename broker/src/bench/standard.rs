@@ -72,6 +72,7 @@ impl StandardArgs {
         let processors = std::thread::available_parallelism().map_or(1, |count| count.get() as u32);
         let threads = self.threads.map_or(processors / 2, NonZeroU32::get).clamp(1, load.producers);
         let generate = |thread: u32| -> Result<(Report, Outcome)> {
+            // Over all threads, these quotients add up to `load.producers`, and differ by at most one.
             let producers = (load.producers + thread) / threads;
             let rate = load.rate.map(|rate| rate * u64::from(producers) / u64::from(load.producers));
             let part = Load { producers, rate, ..load.clone() };
@@ -95,7 +96,8 @@ impl StandardArgs {
             all.add(&outcome.stats.latency)?;
         }
         let sum = |value: fn(&Report) -> f64| parts.iter().map(|(report, _)| value(report)).sum::<f64>();
-        // Each part has the processor time of the whole process.
+        // Each thread has measured the processor time of the whole process, so the first outcome gives the average of a
+        // thread.
         let busy = parts[0].1.stats.cpu.div_duration_f64(parts[0].1.elapsed) / f64::from(threads);
 
         let latency = Latency::of(&all);

@@ -147,11 +147,13 @@ impl Verifier {
     /// Counts a record as foreign, corrupt, misplaced, found or unacknowledged. The run began at the offset `start`.
     fn record(&mut self, partition: i32, start: i64, record: &Record) {
         let value = record.value.as_deref().unwrap_or_default();
+        // The mark in a value names its run (by the seed), producer, request and place in the batch.
         let mark = Mark::read(value).filter(|mark| mark.seed == self.seed);
         let at = || format!("partition {partition} offset {}", record.offset);
 
         let Some(mark) = mark else {
             self.result.foreign += 1;
+            // Records of others are a fault only in a topic that was created for this run.
             if self.created {
                 self.result.fault(|| format!("{}: not a record of this run", at()));
             }
@@ -166,6 +168,7 @@ impl Verifier {
 
         // The base offset that the batch must have if this record is at the right offset.
         let base = record.offset - start - i64::from(mark.place);
+        // The ledger has the acknowledged base offset of each request, relative to `start`; `None` if it was never sent.
         let is_right_offset = match self.ledger.state(mark.producer, mark.request) {
             None => false,
             Some(AckState::At(offset)) => i64::from(offset) == base,

@@ -197,7 +197,7 @@ pub(super) async fn read_selection(
     Ok(())
 }
 
-/// The start and end positions in all selected partitions.
+/// The start and end positions in the selected partitions. A partition whose cursor is already at its end is left out.
 async fn cursors(reader: &mut Reader<'_>, topic: &Topic, selection: &Selection) -> Result<Vec<Cursor>> {
     let selected = |index: &i32| selection.partition.is_none_or(|partition| partition == *index);
     let indices: Vec<i32> = topic.partitions.iter().map(|p| p.index).filter(selected).collect();
@@ -220,7 +220,7 @@ async fn cursors(reader: &mut Reader<'_>, topic: &Topic, selection: &Selection) 
                 offset_at_time(reader.client, &topic.name, partition, time).await?.unwrap_or(bounds.end)
             }
             Start::Offset(offset) => {
-                // An offset in an open transaction is valid, too.
+                // An offset in an open transaction is valid, too, although `bounds` ends before it with `read_committed`.
                 let end = reader.client.list_offset(&topic.name, partition, Position::Latest).await?;
                 let start = bounds.start;
                 ensure!(

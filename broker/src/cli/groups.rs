@@ -208,6 +208,7 @@ fn uncommitted_records(row: &Row) -> Option<i64> {
     row.start.zip(row.end).map(|(start, end)| (end - start).max(0))
 }
 
+/// The description of a group as JSON: its members, and one entry for each of `rows`, whose keys are topic and partition.
 fn as_json(group: &Group, rows: &BTreeMap<(String, i32), Row>) -> Value {
     let assignment = |partitions: &[(String, i32)]| -> Value {
         partitions.iter().map(|(topic, index)| json!({ "topic": topic, "partition": index })).collect()

@@ -254,8 +254,10 @@ impl Sender<'_> {
         bail!("{} could not be sent; the lines after line {last} were not read", count(self.failed, "line"))
     }
 
-    /// Adds a line to the next batch of its partition.
+    /// Adds a line to the next batch of its partition, and sends the batch when it is full. `number` counts the lines from
+    /// 1. A line without the key separator is reported as failed, unless it is empty.
     async fn take(&mut self, number: u64, line: Bytes) -> Result<()> {
+        // A first line with only a bracket is probably the start of a formatted JSON document.
         if number == 1 && matches!(line.as_ref(), b"{" | b"[") {
             note(
                 "Each line becomes a record. To send a document of several lines as one, use --whole with `chronik produce`.",

@@ -189,11 +189,14 @@ fn print_files(recovered: &Recovered, out: &mut impl Write) -> Result<()> {
     Ok(())
 }
 
+/// Prints the files and the damaged ranges of the write-ahead log in `dir` as JSON. The commit groups are always counted,
+/// but listed only with [`Detail::Groups`].
 fn inspect_as_json(dir: &Path, detail: Detail, out: &mut impl Write) -> Result<()> {
     let mut groups: Vec<Value> = Vec::new();
     let mut group_count = 0u64;
     let mut entry_count = 0u64;
-    let recovered = walk(dir, None, &mut |event| {
+    let no_checkpoint = None;
+    let recovered = walk(dir, no_checkpoint, &mut |event| {
         let Event::Group(group) = event else { return };
         group_count += 1;
         entry_count += group.items.len() as u64;

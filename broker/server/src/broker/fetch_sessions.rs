@@ -214,8 +214,10 @@ impl FetchSessions {
         }
     }
 
-    /// Applies an incremental request to its session. The session's lock is released before it is removed, because eviction
-    /// takes the two locks in the other order.
+    /// Applies an incremental request to its session, and returns all partitions that the session has then. A session that
+    /// has none left is removed, and the request is served without one.
+    /// The session's lock is released before the session is removed from the map, because eviction locks the map first and
+    /// then the sessions.
     fn resume(
         &self,
         fields: SessionFields<'_>,
@@ -247,6 +249,7 @@ impl FetchSessions {
         }
 
         // A session that has outgrown the memory is evicted. Its client then sends a full request.
+        // `room` has one permit for each partition, up to the most that the session has ever had.
         let added = state.partitions.len().saturating_sub(state.room.num_permits());
         if added > 0 {
             let Some(room) = self.room_for(added) else {

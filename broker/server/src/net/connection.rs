@@ -113,6 +113,7 @@ async fn serve_requests(
         }
     });
 
+    // The reader usually ends first. A client that does not authenticate in time ends both at once.
     let shutdown = tokio::select! {
         biased;
         shutdown = &mut reader => shutdown,
@@ -306,9 +307,12 @@ impl Reader<'_> {
         FrameSplitter::new(self.sasl_limit().unwrap_or(self.broker.config.request_bytes_max))
     }
 
-    /// Processes one request until its response is in the writer's queue. A large frame comes with its charge.
+    /// Processes one request until its response is in the writer's queue. `charge` is the memory that is already reserved
+    /// for a large frame; a small frame has none yet. An error ends the reader, and says what becomes of the writer.
     async fn request(&mut self, mut frame: Bytes, charge: Option<Charge>) -> Result<(), Shutdown> {
         let received = self.received;
+        // On a listener with SASL, the session answers the frames of a client that is not authenticated, or that
+        // authenticates again. If that fails, `last` is the response after which the connection is closed.
         if let Some(session) = self.session.as_mut().filter(|session| !session.admits(&frame, received)) {
             drop(charge);
             return match Box::pin(session.answer(frame)).await {
@@ -337,13 +341,15 @@ impl Reader<'_> {
             None => self.budget.charge(bytes + cost).await,
             Some(mut charge) => {
                 self.budget.grow_to_decode(&mut charge, cost).await;
-                // Its batches are needed until the write-ahead log has copied them, which may be before or after the response.
+                // The batches of a Produce request are needed until the write-ahead log has copied them, which may be before
+                // or after the response. So the frame carries its own part of the charge.
                 if head.api_key == ApiKey::Produce as i16 {
                     frame = self.budget.attach(&mut charge, frame);
                 }
                 charge
             }
         };
+        // Slots limit how many requests of all connections are in progress at once.
         let mut slot = Some(self.budget.slot().await);
 
         frame.advance(header_bytes);
@@ -356,13 +362,14 @@ impl Reader<'_> {
             received,
         };
         let mut handler = pin!(async {
+            // A client with a quota has an account, which is charged for the request.
             match Account::of(&request) {
                 None => api::dispatch(request).await,
                 Some(account) => Box::pin(account.dispatch(request, bytes)).await,
             }
         });
         let reply = poll_fn(|context| {
-            // Released after the first poll, so no handler can keep it while it waits.
+            // The slot is released after the first poll, so no handler can keep it while it waits.
             let _slot = slot.take();
             handler.as_mut().poll(context)
         })

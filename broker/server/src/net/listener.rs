@@ -105,6 +105,7 @@ impl Connections {
     ) {
         let network = &self.broker.metrics.network;
         let (max, max_per_address) = self.limits();
+        // An IPv4 address that is mapped into IPv6 counts as that IPv4 address.
         let address = peer.ip().to_canonical();
 
         let mut open = self.open();
@@ -141,6 +142,7 @@ impl Connections {
         open.tasks.spawn(async move {
             let _guard = ConnectionGuard { connections: this.clone(), id, address };
             connection::serve(stream, conn, this.broker.clone(), this.budget.clone(), activity).await;
+            // The connection's place among the process's file descriptors is free only now that its socket is closed.
             drop(descriptor);
         });
     }

@@ -99,6 +99,7 @@ async fn drive(args: &CompareArgs, cases: &[Case]) -> Result<Vec<Verdict>> {
         Side::open("the broker", &args.server, &topics)
     )?;
 
+    // `sent` is the end offset after the second round, whose index is 1.
     let mut verdicts: Vec<Verdict> =
         cases.iter().map(|case| Verdict { sent: case.end(1), logs: None, differences: Vec::new() }).collect();
     // The timestamps for which both servers are asked for an offset.
@@ -115,6 +116,7 @@ async fn drive(args: &CompareArgs, cases: &[Case]) -> Result<Vec<Verdict>> {
 
         for (at, (case, verdict)) in cases.iter().zip(&mut verdicts).enumerate() {
             let (a, b) = tokio::try_join!(reference.read(at, case, &times), broker.read(at, case, &times))?;
+            // The logs are compared only if the case determines which offsets must remain after this round.
             if case.left(round).is_some() {
                 let pair = Pair { case, round, reference: &a, broker: &b };
                 let found = pair.differences();

@@ -136,7 +136,8 @@ fn retention_fault(run: &Run, partition: &Partition, start: i64, bytes: u64, now
     }
 }
 
-/// Reads a partition. Returns the existing offsets and the size of their batches; `None` if retention has moved the start.
+/// Reads a partition from `start` to `end`, and checks its records. Returns the offsets that exist and the size of their
+/// batches; `None` if retention has moved the start.
 async fn read(
     run: &Run,
     partition: &Partition,
@@ -148,10 +149,11 @@ async fn read(
     let mut there = BTreeSet::new();
     let mut at = start;
     let mut bytes = 0;
-    let mut moved = Instant::now();
+    let mut last_progress = Instant::now();
 
     while at < end {
-        let fetched = match client.fetch(place.topic, place.index, at, FETCH_BYTES, 0).await {
+        let wait_ms = 0;
+        let fetched = match client.fetch(place.topic, place.index, at, FETCH_BYTES, wait_ms).await {
             Ok(fetched) => fetched,
             Err(error) if is_out_of_range(&error) => return Ok(None),
             Err(error) => return Err(error.into()),
@@ -166,13 +168,13 @@ async fn read(
         }
 
         if at > before {
-            moved = Instant::now();
+            last_progress = Instant::now();
         } else if fetched.high_watermark <= at || place.kind.compacts() {
             // The rest must be empty, since compaction keeps the newest record of each key.
             break;
         }
         ensure!(
-            moved.elapsed() < STALLED_AFTER,
+            last_progress.elapsed() < STALLED_AFTER,
             "{}-{}: no records are returned at {at} of {end}",
             place.topic,
             place.index

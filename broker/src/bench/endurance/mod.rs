@@ -100,6 +100,7 @@ async fn drive(args: &EnduranceArgs) -> Result<Report> {
         create(&mut client, topic).await?;
     }
     if args.cold_mib > 0 {
+        // Cold records are written before the load, so that they are old when the last phase reads them.
         print_phase("filling");
         cold::fill(&args.server, args.cold_mib << 20, seed).await?;
     }
@@ -110,6 +111,7 @@ async fn drive(args: &EnduranceArgs) -> Result<Report> {
 
     let begun = Instant::now();
     let quarter = args.duration / 4;
+    // The durations of the phases, in the order of `PHASES`. The one of `args.compare` is the baseline for the last phase.
     let mut durations = vec![args.warmup, quarter, quarter, quarter, quarter];
     if args.cold_mib > 0 {
         durations.push(args.compare);

@@ -103,7 +103,8 @@ async fn find_admin_server(server: &Server, args: &RebalanceArgs) -> Result<Admi
     found.context("cannot get the controller's plan (--by-counts makes a simpler one without it)")
 }
 
-/// Executes plans until there is nothing left to move.
+/// Executes `plan` and those that follow it, until there is nothing left to move. With `--no-wait`, it only starts the
+/// first. Fails if further moves stall, or if moves are left after [`PLANS_MAX`] plans.
 async fn execute(
     client: &mut Client,
     mut admin: AdminServer,
@@ -112,8 +113,9 @@ async fn execute(
     out: &mut impl Write,
 ) -> Result<()> {
     let options = &args.options;
+    // A plan is blocked if the controller cannot plan now, as when a broker is down.
     if options.throttle.is_some() && !plan.is_blocked {
-        // The throttle decides which partitions can move at all.
+        // The throttle decides which partitions can move at all, so the plan is requested again after setting it.
         set_throttle(client, options, out).await?;
         plan = admin.get(args.path()).await?;
     }

@@ -26,7 +26,8 @@ pub async fn start(reader: &mut Reader<'_>, partition: i32, bounds: Range<i64>, 
     .await
 }
 
-/// Counts records backwards from the end, one window of offsets at a time, since not every offset has a record.
+/// Returns the offset from which `bounds` has `count` records, or its start if it has fewer. Counts records backwards from
+/// the end, one window of offsets at a time, since not every offset has a record.
 ///
 /// `read` fetches once, and returns the offsets of the records and that of the next fetch.
 async fn search(
@@ -34,7 +35,7 @@ async fn search(
     count: i64,
     mut read: impl AsyncFnMut(i64) -> Result<(Vec<i64>, i64)>,
 ) -> Result<i64> {
-    // The records from `high` on are counted.
+    // The records from `high` on have been counted, and `missing` more are needed. The next window is `width` offsets wide.
     let mut high = bounds.end;
     let mut missing = count;
     let mut width = count;

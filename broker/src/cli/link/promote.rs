@@ -1,4 +1,7 @@
 //! `chronik link promote`: starts a promotion, shows its progress, and cancels it on Ctrl-C or a timeout.
+//!
+//! A link copies topics from another cluster, and they are read-only here. A promotion ends the copying, and makes them
+//! writable.
 
 use std::io::{IsTerminal, Write};
 
@@ -58,6 +61,7 @@ pub async fn run(
     let filter = topic_filter(topics.as_deref().unwrap_or(".*")).map_err(anyhow::Error::msg)?;
     let selection = Selection { topics, force: options.force };
     let began = Instant::now();
+    // The status from before the promotion is kept for the reports at the end.
     let before = link.status().await?;
     let mut signals = Signals::new()?;
     let mut progress = Progress::new();
@@ -69,6 +73,7 @@ pub async fn run(
 
     let limit = seconds.map_or(Duration::MAX, Duration::from_secs).saturating_sub(began.elapsed());
     let ending = tokio::select! {
+        // If the promotion ends at the same moment as the time limit or a signal, its result counts.
         biased;
         waited = wait(&mut link, (&selection, &filter), &mut status, &mut progress, out) => {
             waited.with_context(|| unknown_outcome(&link))?;

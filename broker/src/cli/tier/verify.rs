@@ -87,15 +87,19 @@ pub async fn run(args: &VerifyArgs, out: &mut impl Write) -> Result<()> {
 }
 
 impl<W: Write> Verifier<'_, W> {
-    /// Reports missing and damaged objects. Other errors of the store end the verification.
+    /// Checks the objects of one partition in the order of their offsets, and reports gaps between them, and missing and
+    /// damaged objects. Other errors of the store end the verification.
     async fn check_partition(&mut self, name: &str, dir: &Directory, state: &TierState) -> Result<()> {
+        // The head leads to the list of objects. A partition without one has nothing to check.
         let Some(head) = &state.head else { return Ok(()) };
         let reader = &self.reader.clone();
         let is_quick = self.is_quick;
+        // The offset at which the next object should begin.
         let mut next = state.start;
 
         // Several objects are checked at once, and their results arrive in the order of their offsets.
         let checks = reader.entries(dir, &head.page, state.start).map(|(entry, listed)| async move {
+            // A page of the list that cannot be read comes in place of its objects, with the error in `listed`.
             let result = if listed.is_ok() {
                 check_object(reader, dir, &entry.object, is_quick).await
             } else {

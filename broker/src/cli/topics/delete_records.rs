@@ -47,7 +47,8 @@ struct Change {
     end: i64,
 }
 
-/// A partition that fails does not stop the others, since the disk may be full.
+/// Deletes the records before `args.before` in the selected partitions, and prints the old and new start of each. A
+/// partition that fails does not stop the others, since the disk may be full. The command then fails at the end.
 pub async fn run(client: &mut Client, args: DeleteRecordsArgs, out: &mut impl Write) -> Result<()> {
     let topic = find_topic(client, &String::from(args.topic)).await?;
     let is_selected = |partition: &&Partition| args.partition.is_none_or(|index| index == partition.index);

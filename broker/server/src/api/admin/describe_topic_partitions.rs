@@ -105,6 +105,7 @@ fn page(
             continue;
         };
 
+        // The request's cursor says at which partition of its topic this page begins. Other topics begin at partition 0.
         let at_cursor = body.cursor.as_ref().filter(|cursor| **cursor.topic_name == *name);
         let first = at_cursor.map_or(0, |cursor| cursor.partition_index);
         let numbered = (0i32..).zip(&known.partitions).filter(|(index, _)| *index >= first);
@@ -114,7 +115,7 @@ fn page(
         partitions_left -= shown.len();
         response.topics.push(topic(known, shown));
 
-        // The page is full if the topic has partitions left.
+        // If the topic has partitions that were not shown, the page is full, and the next one begins with them.
         if let Some(end) = end.filter(|end| known.partition(*end).is_some()) {
             response.next_cursor = cursor_at(&name, end);
             break;

@@ -18,6 +18,7 @@ use crate::api::{Api, Close, Reply, Request};
 pub const API: Api =
     Api { key: ApiKey::IncrementalAlterConfigs, min: 0, max: 1, serve: crate::api::Serve::Controller(serve) };
 
+/// Applies the changes of each resource, such as a topic or a broker, and responds with one result for each resource.
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let tls = listener_tls::check(&request);
     let (body, access) = request.open::<IncrementalAlterConfigsRequest>()?;
@@ -32,6 +33,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         // Log levels belong to this process. Everything else is stored in the metadata, by the controller.
         let stored = body.resources.iter().filter(|r| r.resource_type != BROKER_LOGGER);
         let parsed: Vec<_> = stored.map(|r| parse(&access, r, &checks, this_broker)).collect();
+        // Only the resources without an error go to the controller. `outcomes` puts the errors of the others back in place.
         let changes: Vec<(ConfigResource, Vec<ConfigOp>)> = parsed.iter().flatten().cloned().collect();
         let validate_only = body.validate_only;
         let decided = broker

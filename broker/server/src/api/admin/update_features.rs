@@ -27,6 +27,7 @@ const UPGRADE_TYPES: std::ops::RangeInclusive<i8> = 1..=3;
 /// From this version on, the response has no results for single features.
 const WITHOUT_RESULTS_FROM: i16 = 2;
 
+/// Applies all updates of the request, or none if one of them is rejected.
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<UpdateFeaturesRequest>()?;
     if let Err(e) = access.require(Operation::Alter, Resource::Cluster) {
@@ -48,6 +49,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     request.later(async move {
         let wanted = updates.clone();
         let controller = broker.controller.clone();
+        // The closure returns the metadata records to commit, and the result for the client. A request that fails or only
+        // validates commits no records.
         let decided =
             broker.change(CHANGE_MS, move |image| match decide(image, &wanted, controller.as_deref()) {
                 Ok(records) if !body.validate_only => (records, Ok(())),

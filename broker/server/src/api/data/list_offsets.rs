@@ -104,7 +104,8 @@ async fn list(
     let entries = entries(body);
     let listed_twice = listed_twice(&entries);
 
-    // The waits for all partitions begin now, so that the same flushes end them.
+    // A partition with acknowledged records that the client cannot see yet waits for their commit before its lookup. The
+    // waits for all partitions begin now, so that the same flushes end them.
     let commit_deadline = Instant::now() + COMMIT_WAIT;
     let mut commits = awaited_commits(broker, &image, &entries, visible_end);
 
@@ -129,6 +130,7 @@ async fn list(
     }
     let answers: Vec<_> = stream::iter(lookups).buffered(LOOKUPS_MAX).collect().await;
 
+    // `buffered` keeps the order, so the answers line up with the partitions in `by_topic`.
     let mut answers = answers.into_iter();
     let topics = by_topic.iter().map(|(topic, partitions)| {
         let partitions = partitions.iter().zip(&mut answers).map(|((index, _), answer)| {

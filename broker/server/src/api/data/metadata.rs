@@ -53,6 +53,7 @@ pub(crate) fn check_metadata_is_current(broker: &Broker) -> Result<(), Close> {
     Ok(())
 }
 
+/// Responds at once, unless requested topics have to be created automatically. Then it responds after that attempt.
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<MetadataRequest>()?;
     check_metadata_is_current(&request.broker)?;
@@ -84,7 +85,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let to_create = topics_to_create(&request, &image, &wanted, &view);
     if to_create.is_empty() {
         fill_cluster(&mut response, &request.broker, &view.listener, &image);
-        response.topics = topics(&image, &wanted, &[], &view);
+        let no_failed_creations = &[];
+        response.topics = topics(&image, &wanted, no_failed_creations, &view);
         return request.reply(&response);
     }
 

@@ -86,6 +86,8 @@ pub async fn serve(request: Request) -> Result<Reply, Close> {
     Ok(respond_when_stored(request, draft, appended, until))
 }
 
+/// Checks each batch and appends it to its partition, without waiting for the flush. Adds one outcome for each batch to
+/// `appended`, in the order of the request. A rejected batch does not stop the others.
 async fn append_all(request: &ParsedRequest<'_>, verifications: &Verifications, appended: &mut Appended) {
     let acks = match request.acks {
         0 => Acks::None,
@@ -97,11 +99,15 @@ async fn append_all(request: &ParsedRequest<'_>, verifications: &Verifications, 
     for batches in request::by_topic(&request.batches) {
         let topic = writable_topic(request, batches[0].topic);
         for batch in batches {
+            // What the transaction coordinator has said about this batch. The number of outcomes so far is the batch's
+            // position in the request.
             let verification = || verifications.of(appended.outcomes.len());
             let checked = match &topic {
                 Ok(topic) => check_batch(request, topic, batch, verification),
                 Err(refused) => Err(refused.clone()),
             };
+            // A batch is unpacked only if the topic wants another compression, or if its compressed records have to be
+            // checked.
             let checked = match checked {
                 Ok(checked) if repack::is_needed(&checked, &request.broker.config) => {
                     Box::pin(repack::as_stored(checked, request.broker)).await

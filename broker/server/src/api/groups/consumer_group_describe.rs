@@ -16,11 +16,14 @@ use crate::api::{Api, Close, NOT_REQUESTED, Reply, Request, text};
 pub const API: Api =
     Api { key: ApiKey::ConsumerGroupDescribe, min: 0, max: 1, serve: crate::api::Serve::Call(serve) };
 
+/// Asks the group coordinator for each group, and responds with a description or an error for each, in the order of the
+/// request.
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<ConsumerGroupDescribeRequest>()?;
     let version = request.head.version;
     let broker = request.broker.clone();
     let response = ConsumerGroupDescribeResponse::default();
+    // If the cluster has the consumer protocol turned off, every group gets the same error.
     if !consumer_protocol(&broker.metadata.image()) {
         let e = ResponseError::UnsupportedVersion;
         let reject = |id| {

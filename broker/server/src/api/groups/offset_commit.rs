@@ -20,6 +20,8 @@ use crate::api::{Api, Close, Reply, Request, name_of};
 pub const API: Api =
     Api { key: ApiKey::OffsetCommit, min: 2, max: 10, serve: crate::api::Serve::Call(serve) };
 
+/// Passes the offsets to the group coordinator, except those of partitions that do not exist or that the client may not
+/// read. The response has the results of both kinds.
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (WithTopicIds(mut body), access) = request.open::<WithTopicIds<OffsetCommitRequest>>()?;
     if let Err(e) = access.check(Operation::Read, Resource::Group(&body.group_id)) {
@@ -37,8 +39,9 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     }
     let unknown = take_unknown(&access, &image, &mut body.topics, by_id);
 
-    // Kept for the case that the coordinator fails the request as a whole.
+    // The remaining partitions, with the error code 0. `all_failed` sets their error if the commit fails as a whole.
     let requested: Vec<OffsetCommitResponseTopic> = body.topics.iter().map(|t| result(t, 0)).collect();
+    // The coordinator is not asked if all topics were rejected here. A request that had no topics still goes to it.
     let nothing_left = body.topics.is_empty() && !unknown.is_empty();
     let pending = (!nothing_left).then(|| {
         let group_id = body.group_id.clone();

@@ -1,5 +1,9 @@
 //! ShareFetch (78): acknowledges records, and acquires others from the partitions of the member's session. It waits if
 //! there are none.
+//!
+//! To acquire a record is to lock it for one member of a share group, until the member acknowledges it or the lock expires.
+//! A session is the set of partitions that a member fetches from this broker. Its epoch in a request is `OPEN` to begin it,
+//! `CLOSE` to end it, and otherwise a sequence number.
 
 mod acquire;
 
@@ -36,6 +40,8 @@ pub const API: Api = Api { key: ApiKey::ShareFetch, min: 1, max: 2, serve: Serve
 /// The acquire mode `record_limit`.
 const STRICT: i8 = 1;
 
+/// Updates the session and applies the acknowledgements at once. The returned future waits for their confirmation, and then
+/// acquires records.
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (decoded, access) = request.open::<WithModes<ShareFetchRequest>>()?;
     let WithModes { request: body, renews, .. } = &decoded;
@@ -49,11 +55,12 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let broker = request.broker.clone();
     let config = ShareConfig::of(&broker.metadata.image(), &key.group);
     let applied = Applied::new(&broker, &access, &key, &config, *renews, acknowledgements(body));
-    // Closed after the acknowledgements, because it releases the records that the member still has.
+    // The session is closed after the acknowledgements, because closing releases the records that the member still has.
     let closes = body.share_session_epoch == CLOSE;
     if closes {
         broker.shares.close(&key);
     }
+    // The group may have been empty, and its offsets reset, so the state of the added partitions is checked again.
     broker.shares.revalidate(&key.group, &added);
 
     let account = Account::of(&request);
@@ -64,8 +71,9 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         key,
         config,
         access,
-        // These requests only acknowledge.
+        // A request that closes its session or renews locks only acknowledges.
         partitions: if closes || *renews { Vec::new() } else { all },
+        // Whole batches rarely fill the limit, so half of it is enough to respond.
         min_bytes: usize::try_from(body.min_bytes).unwrap_or(0).min(max_bytes / 2),
         max_bytes,
         deadline,
@@ -75,10 +83,12 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let listener = request.conn.listener.clone();
     let (responder, _permit) = request.into_responder();
     Ok(Reply::Later(Box::pin(async move {
+        // A client that is over its quota gets no records.
         if account.is_some_and(|account| account.withholds_records()) {
             fetch.partitions.clear();
         }
-        // Awaited before the fetch; otherwise acquired records could wait here until the lease has ended.
+        // The confirmation is awaited before the fetch. Otherwise acquired records could wait here until the lease has
+        // ended, which is the time for which this broker may deliver them.
         let acknowledged = applied.confirmed().await;
         let (mut fetched, trailer) = fetch.run(&broker).await;
         include(&mut fetched, added);
@@ -183,7 +193,8 @@ fn update_session(
     body: &ShareFetchRequest,
 ) -> Result<SessionPartitions, ResponseError> {
     let shares = &request.broker.shares;
-    // The broker may not have noticed yet that the old connection is closed, and will not find its session when it does.
+    // A member that has reconnected may still have a session on its old connection. That session is closed here: when the
+    // broker notices the end of the old connection, it will no longer find it.
     if body.share_session_epoch == OPEN && shares.sessions().has_other_connection(key, request.conn.id) {
         shares.close(key);
     }
@@ -195,6 +206,7 @@ fn update_session(
             let sessions_max = settings::GROUP_SHARE_MAX_SHARE_SESSIONS.get(&image);
             sessions.open(key, request.conn.id, sessions_max)?
         }
+        // The session is only checked here. `serve` closes it after the acknowledgements.
         CLOSE => return sessions.next(key, CLOSE).map(|_| SessionPartitions::default()),
         epoch => sessions.next(key, epoch)?,
     };

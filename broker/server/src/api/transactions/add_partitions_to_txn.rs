@@ -113,6 +113,8 @@ async fn add(
         verify(broker, &id, producer, partitions).await
     } else {
         let count = partitions.len();
+        // With V0, a client adds its partitions itself. With V2, the first write to a partition adds it, through the broker
+        // that sends this request.
         let client = if version < BROKERS_FROM { TransactionVersion::V0 } else { TransactionVersion::V2 };
         let added = broker.txn.add_partitions(&id, producer, partitions, client).await;
         vec![added.err(); count]

@@ -12,6 +12,8 @@ use crate::api::{Api, Close, Reply, Request};
 pub const API: Api =
     Api { key: ApiKey::ListTransactions, min: 0, max: 2, serve: crate::api::Serve::Call(serve) };
 
+/// Asks all of this broker's shards of the transaction coordinator, which filter by state, producer and duration. The
+/// pattern and the client's rights are applied here.
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<ListTransactionsRequest>()?;
     let pattern = body.transactional_id_pattern.filter(|pattern| !pattern.is_empty());

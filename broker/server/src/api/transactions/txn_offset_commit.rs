@@ -39,6 +39,8 @@ const KNOWS_ABORTABLE: i16 = 4;
 /// From this version on, the group's partition is added to the transaction.
 const ADDS_FROM: i16 = 5;
 
+/// Commits the offsets, except those of partitions that do not exist or that the client may not read. The response has the
+/// results of both kinds.
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (TxnOffsets(mut body, ids), access) = request.open()?;
     let image = request.broker.metadata.image();
@@ -58,8 +60,9 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let broker = request.broker.clone();
 
     request.later(async move {
-        // Kept for the case that the commit fails as a whole.
+        // The remaining partitions, with the error code 0. `all_failed` sets their error if the commit fails as a whole.
         let requested: Vec<_> = body.topics.iter().map(|topic| result(topic, 0)).collect();
+        // The coordinator is not asked if all topics were rejected here. A request that had no topics still goes to it.
         let nothing_left = requested.is_empty() && !unknown.is_empty();
         let answered = if nothing_left {
             Ok(TxnOffsetCommitResponse::default())

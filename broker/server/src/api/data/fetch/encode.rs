@@ -153,6 +153,7 @@ pub fn encode(response: FetchResponseBody, head: &RequestHead) -> Result<Frame, 
     finish(out)
 }
 
+/// Writes one partition of a response, with the fields that `version` has.
 fn partition(out: &mut Writer, partition: PartitionResponse, version: i16) -> Result<(), FrameError> {
     out.buffer.put_i32(partition.index);
     out.buffer.put_i16(partition.error_code);
@@ -174,15 +175,17 @@ fn partition(out: &mut Writer, partition: PartitionResponse, version: i16) -> Re
         None => out.null_array(),
     }
     if version >= 11 {
+        // -1 means that the consumer is not sent to another replica.
         out.buffer.put_i32(partition.preferred_read_replica.map_or(-1, |id| id.0));
     }
 
-    // Never null: librdkafka rejects a response with null records.
+    // The length of the records in bytes, encoded like that of an array. It is never null, which librdkafka rejects.
     out.array(partition.records.iter().map(Bytes::len).sum())?;
     // The records are not copied: `finish` inserts their buffers at this position.
     out.splices.push((out.buffer.len(), partition.records));
 
     if out.flexible {
+        // Flexible versions end each structure with its optional, tagged fields: first their number, then the fields.
         let tag_count =
             u8::from(partition.diverging.is_some()) + u8::from(partition.current_leader.is_some());
         out.buffer.put_u8(tag_count);

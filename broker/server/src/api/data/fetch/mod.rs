@@ -3,6 +3,10 @@
 //! A request reads its partitions once. If that was all they have, and it is less than `min.bytes`, it waits until there is
 //! enough or its time is up, and reads again. It holds no permit while it waits. If too many partitions are waited for, it is
 //! answered at once, and its connection pauses instead.
+//!
+//! One reading of all requested partitions is a pass. The permit is the request's charge against the broker's memory for
+//! requests. Records are charged to another budget, `fetch_memory`. The trailer is an empty buffer at the end of a response,
+//! which keeps the memory of its records reserved until it is sent. The tier is the object store that has the older records.
 
 mod encode;
 mod pass;
@@ -54,6 +58,7 @@ const HINTS_FROM: i16 = 16;
 /// The longest pause of a client whose request could not wait. It is the default of `fetch.max.wait.ms`.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
+/// Validates the request and applies it to its fetch session at once. The records are read later, in the returned future.
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<FetchRequest>()?;
     let version = request.head.version;
@@ -62,6 +67,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     }
 
     let account = Account::of(&request);
+    // The most bytes that the quota of the client allows in one response.
     let quota_bytes = account.as_ref().and_then(Account::fetch_bytes_max).unwrap_or(i64::MAX);
     let mut reader = reader(&request, &body, access, quota_bytes);
 
@@ -213,11 +219,13 @@ async fn read_enough(
         }
 
         for_waiting = for_waiting.or_else(|| broker.fetch_memory.admit_wait(wanted.len()));
-        // Without that memory, a request that waits for its batch or for the tier stays charged as a request.
+        // The memory for waiting replaces the permit. If none is free, a request that waits for the memory of its first
+        // batch or for the tier keeps its permit.
         if for_waiting.is_some() {
             drop(std::mem::take(&mut permit));
         }
 
+        // The first batch did not fit. The next pass has the memory for it, or leaves it out if this wait times out.
         if let Some(batch_bytes) = pass.needs_memory {
             drop((pass, memory));
             for_batch = broker.fetch_memory.reserve_batch(batch_bytes, max_bytes, deadline).await;
@@ -225,7 +233,8 @@ async fn read_enough(
             continue;
         }
 
-        // Too many partitions are waited for already, so the connection pauses instead.
+        // There is no memory for waiting, so the request is answered now, and its connection pauses to keep the client from
+        // asking again at once. A download from the tier is still waited for, since dropping it would cancel the read.
         if for_waiting.is_none() && pass.results.iter().all(|result| result.download.is_none()) {
             conn.read_pause.begin(time_left.min(PAUSE_MAX));
             let trailer = memory.into_trailer(pass.bytes);

@@ -2,6 +2,8 @@
 //!
 //! Partitions get their space in the order of the request. They are read side by side as long as all their limits fit,
 //! so nothing is read that cannot be sent.
+//!
+//! A partition's backlog is the records that the client may read and does not have yet.
 
 use chronik_core::metadata::MetadataImage;
 use chronik_storage::partition::Rest;
@@ -51,6 +53,7 @@ impl Pass {
     ) -> Pass {
         let bytes_left = usize::try_from(reader.max_bytes).unwrap_or(0).min(memory_bytes);
         let mut pass = Pass { results: Vec::with_capacity(wanted.len()), bytes_left, ..Pass::default() };
+        // The reads that have their space in the response, and will run side by side.
         let mut planned: Vec<PlannedRead<'_>> = Vec::new();
 
         for (index, wanted) in wanted.iter().enumerate() {
@@ -63,6 +66,7 @@ impl Pass {
             // As in Kafka, a negative limit of the request fails only its first partition.
             let is_invalid = wanted.max_bytes < 0 || (index == 0 && reader.max_bytes < 0);
             let (result, backlog) = match inspect(broker, image, wanted, reader) {
+                // An invalid limit matters only if the partition has a backlog.
                 Ok((_, Some(_))) if is_invalid => {
                     (rejected(image, wanted, ResponseError::InvalidRequest), None)
                 }
@@ -71,8 +75,11 @@ impl Pass {
             };
             pass.results.push(result);
 
+            // Once a first batch needs more memory, the caller repeats the whole pass, so nothing more is read.
             let Some(backlog) = backlog.filter(|_| pass.needs_memory.is_none()) else { continue };
             let read = PlannedRead { index, wanted, backlog, max_bytes: limit.min(pass.bytes_left) };
+            // Until the response has records, partitions are read one by one, since only its first batch may exceed the
+            // limits.
             if pass.bytes == 0 {
                 let too_large = pass.read_first(image, &read, memory_bytes).await;
                 pass.needs_memory = too_large.filter(|_| reader.waits_for_memory);

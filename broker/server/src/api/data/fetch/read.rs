@@ -128,7 +128,8 @@ impl Backlog {
     }
 }
 
-/// A partition's part of the response without records, and the records that there are to read.
+/// Returns a partition's part of the response without records, and the records that there are to read. There are none if the
+/// client has them all, is over its quota, is sent to a follower, or has read records that this log does not have.
 pub fn inspect(
     broker: &Broker,
     image: &MetadataImage,
@@ -151,6 +152,7 @@ pub fn inspect(
         preferred_read_replica: preferred_read_replica(broker, image, &*log, wanted.offset, reader),
         records: Vec::new(),
     };
+    // The last stable offset is below the high watermark while a transaction is open.
     let is_blocked = reader.read_committed && offsets.last_stable < offsets.high_watermark;
     let source = Some(Source {
         log: log.clone(),
@@ -164,7 +166,7 @@ pub fn inspect(
         return Ok((PartitionResult { response, source, download: None }, None));
     }
 
-    // At a follower, this sends the consumer back to the leader, which may have the offset.
+    // At a follower, this error sends the consumer back to the leader, which may have the offset.
     if wanted.offset < offsets.log_start || wanted.offset > offsets.log_end {
         return Err(ResponseError::OffsetOutOfRange);
     }

@@ -35,6 +35,7 @@ const HINTS_FROM: i16 = 10;
 pub fn draft(head: &RequestHead, batches: &[ProducedBatch<'_>], outcomes: &[Outcome]) -> Option<Bytes> {
     let version = head.version;
     let is_flexible = head.version >= FLEXIBLE_FROM;
+    // Flexible versions end each structure with the number of its tagged fields. Older versions have nothing there.
     let no_tags: &[u8] = if is_flexible { &[0] } else { &[] };
     // An empty list of record errors, a null message, and no tags.
     let no_errors: &[u8] = match version {
@@ -59,6 +60,7 @@ pub fn draft(head: &RequestHead, batches: &[ProducedBatch<'_>], outcomes: &[Outc
         for (batch, outcome) in batches.iter().zip(&mut outcomes) {
             let (base_offset, append_time_ms, log_start) = match outcome {
                 Ok(accepted) => (accepted.base_offset, accepted.append_time_ms, accepted.log_start),
+                // The protocol has -1 for an offset or a time that is not known.
                 Err(_) => (-1, -1, -1),
             };
             out.put_i32(batch.partition);

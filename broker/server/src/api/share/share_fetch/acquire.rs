@@ -1,4 +1,8 @@
 //! Acquires records from several share-partitions, and waits until there are any.
+//!
+//! A share-partition is the state of one share group in one partition. Its leader delivers records only while it has the
+//! lease, which lasts for [`LEASE`] after it has sent a write of that state that succeeded. A pass tries each partition of
+//! the request once. The partitions take turns at being the first, so that none starves the others.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -95,6 +99,7 @@ impl Fetch {
         let lease_deadline = self.deadline.max(Instant::now() + LEASE);
         let mut for_batch: Option<(Reservation, usize)> = None;
         loop {
+            // A session that has been closed in the meantime acquires nothing more.
             if !broker.shares.sessions().is_open(&self.key) {
                 self.partitions.clear();
             }
@@ -112,6 +117,7 @@ impl Fetch {
             let mut waiting = Waiting::default();
             let mut results = self.pass(broker, min_bytes, max_bytes, &mut waiting).await;
 
+            // The first batch did not fit. The next pass has the memory for it, or leaves it out if this wait times out.
             if let Some(batch_bytes) = waiting.needs_memory {
                 drop(memory);
                 let reserved =
@@ -128,6 +134,8 @@ impl Fetch {
             let mut pending: FuturesUnordered<_> = all.filter_map(|fetched| fetched.pending.take()).collect();
             results.retain(|_, result| !result.as_ref().is_ok_and(|fetched| fetched.acquired.is_empty()));
 
+            // Records are returned at once. Without any, a lease that is being renewed is waited for first, even in the last
+            // pass or after an error, because its partition has records to deliver.
             let has_records = results.values().any(Result::is_ok);
             if has_records || (!awaits_lease && (is_last || has_urgent_error(&results))) {
                 self.advance_turn(broker, &results, &waiting);
@@ -185,12 +193,15 @@ impl Fetch {
                 }
             };
 
+            // Each fetch subtracts what it acquires from the demand, so this says whether an earlier partition has
+            // delivered.
             let has_records = self.demand.records < records_wanted;
             let may_renew = waiting.renewing.len() < RENEWALS_MAX;
             // Later partitions wait for the lease of the one whose turn it is. Otherwise a slow member would read only the
             // partition whose lease its acknowledgements renew.
             if !has_records && !waiting.renewing.is_empty() {
-                // Their leases are renewed at the same time, since that partition may turn out to be unreadable.
+                // The leases of later partitions are renewed at the same time, since the awaited one may turn out to be
+                // unreadable.
                 if may_renew && partition.prepare(&self.config) {
                     waiting.renewing.push((*id, partition));
                 }
@@ -206,6 +217,7 @@ impl Fetch {
             let result =
                 partition.fetch(&mut self.demand, &self.config, (min_bytes, max_bytes), may_renew).await;
             if let Ok(fetched) = &result {
+                // Only the first batch of a response may exceed the limit. `run` reserves its memory, and repeats the pass.
                 if self.waits_for_memory && !has_records && fetched.oversized_batch.is_some() {
                     waiting.needs_memory = fetched.oversized_batch;
                     break;
