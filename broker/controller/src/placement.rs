@@ -111,6 +111,7 @@ pub fn place(
         return Err(unreachable(&format!("only {usable} broker(s) are {state}")));
     }
 
+    // These are indices into `running`. If no running broker is in the `leader_racks`, any of them may lead.
     let mut leaders: Vec<usize> =
         (0..running.len()).filter(|at| is_in_racks(image, leader_racks, running[*at].id)).collect();
     if leaders.is_empty() {

@@ -116,7 +116,9 @@ pub enum BrokerAnswer {
     NotCreated(Vec<(String, ControllerError)>),
 }
 
-/// Decides on a request, on the newest committed image. `fresh_id` returns random ids.
+/// Decides on a request, on the newest committed image. Returns the records to write to the metadata log, and the answer for
+/// the broker. `fresh_id` returns random ids. [`BrokerAnswer::Isrs`] answers every request that has one result per change of a
+/// partition, also if no ISR changes.
 ///
 /// # Errors
 /// When the request as a whole is rejected.

@@ -1,4 +1,7 @@
 //! A plan while it is made: where each partition would be, and what each broker would have.
+//!
+//! A *plan* is a set of changes to the replicas of partitions that balances the brokers. The first replica of a partition is its
+//! preferred leader, and counts as its leader here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -137,6 +140,7 @@ pub struct Draft<'a> {
 }
 
 impl<'a> Draft<'a> {
+    /// A draft without changes: it sums up each broker's load and moves from the partitions of the `image`.
     pub fn new(image: &'a MetadataImage, scope: Scope) -> Draft<'a> {
         let stalls = Stalls::of(image);
         let member = |id: BrokerId| Member {
@@ -158,6 +162,7 @@ impl<'a> Draft<'a> {
                 add(&mut total, part.load, position == 0);
             }
 
+            // A move that makes progress counts against `moves_per_broker` on the brokers that gain or lose a replica.
             if p.reassignment.is_some() && part.stall.is_none() {
                 for id in p.adding().chain(p.removing()) {
                     members.entry(id).or_default().moves += 1;
@@ -181,6 +186,7 @@ impl<'a> Draft<'a> {
             total,
             sharing: image.uncordoned().count().max(1) as u64,
             least_rate: settings::BALANCE_TRAFFIC_MIN_BYTES_PER_SECOND.get(image),
+            // `Goals::pursue` sets this once it has evened out the traffic of leaders.
             leader_traffic_max_for_counts: 0,
             moves_per_broker: scope.moves_per_broker,
         }

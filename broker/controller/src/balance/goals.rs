@@ -256,9 +256,9 @@ fn relieve(draft: &mut Draft<'_>, from: BrokerId, goal: Goal) {
     }
 }
 
-/// Evens out the numbers of replicas, with the smallest partitions that do it. Unless it is to be exact, it leaves the
-/// spread of each topic as it is, and only brings brokers within the tolerance. Returns whether further moves have to
-/// wait for these.
+/// Evens out the numbers of replicas, with the smallest partitions that do it. Without `is_exact`, it leaves the
+/// spread of each topic as it is, and only brings brokers within the tolerance. Returns whether a useful move is left that has
+/// to wait until other moves have ended; false also if no broker is left to even out, or the plan is at its limit of moves.
 fn spread_replicas(draft: &mut Draft<'_>, is_exact: bool) -> bool {
     let mut brokers = brokers_to_even_out(draft, is_exact);
     if brokers.is_empty() {
@@ -279,6 +279,7 @@ fn spread_replicas(draft: &mut Draft<'_>, is_exact: bool) -> bool {
     };
 
     // The moves that gain most come first. A move may make others useful, so each round is repeated until it finds none.
+    // `least` is the gain that a move must exceed: for the counts of its topic, and for those of all topics together.
     for least in COUNT_GAINS.into_iter().skip(usize::from(!is_exact)) {
         let mut has_moved = true;
         while std::mem::take(&mut has_moved) {
@@ -298,7 +299,7 @@ fn spread_replicas(draft: &mut Draft<'_>, is_exact: bool) -> bool {
         }
     }
 
-    // The plan is partial only if such a move is still useful after those above.
+    // A move that had to wait matters only if it still gains anything after the moves that were planned above.
     let search = CountSearch { brokers: &brokers, is_exact, least: (0, 0) };
     let is_possible_later = |reasons: &mut dyn Iterator<Item = Reason>| is_allowed_later(reasons);
     was_throttled.get() && order.iter().any(|at| search.best_move(draft, *at, is_possible_later).is_some())

@@ -148,7 +148,8 @@ fn of_disk(draft: &Draft<'_>, id: BrokerId) -> String {
     format!("The disk of {owners} stays at {percent}% ({} of {})", readable(used), readable(capacity))
 }
 
-/// The cause, and what a person can do.
+/// Words for one `reason` why a change for the `goal` is not made: the cause, and advice if a person can do something about it.
+/// The `refusal` may name the partition and the broker that would have got it; general words stand in for those that it lacks.
 fn of_reason(
     draft: &Draft<'_>,
     goal: Goal,

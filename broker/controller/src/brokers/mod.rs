@@ -130,10 +130,12 @@ pub fn register_broker(
 
     // The only broker is the controller itself, whose metadata is the newest there is.
     let is_alone = image.brokers().keys().all(|other| *other == id);
+    // The stop was clean only if the incarnation that flushed its records is the one that was registered last.
     let mut is_clean = before.map(|b| b.incarnation) == request.clean_stop;
     plant!(CrashedReplicaLeads => is_clean = true);
     let restart = Restart { image, request, is_alone, is_clean, has_lost_disk: replaced.is_some() };
 
+    // One change more than fits into an entry shows that the registration needs several entries.
     let limit = if is_alone { usize::MAX } else { ENTRY_PARTITIONS_MAX + 1 };
     let mut unclean_elections = Vec::new();
     let changes = partition_changes(all_partitions(image), limit, |located| {
@@ -198,6 +200,8 @@ impl Restart<'_> {
     ) -> Option<(PartitionImage, NewEpoch)> {
         let Restart { image, request, is_alone, .. } = *self;
         let id = request.broker_id;
+        // A candidate is in the ISR or the ELR. A former member has left the ISR, but may hold records that were acknowledged
+        // early, that is, before they were committed.
         if !p.is_candidate(id) && !p.early_acks.former.contains_key(&id) {
             return None;
         }
@@ -205,12 +209,14 @@ impl Restart<'_> {
         let others = p.isr.iter().copied().filter(|other| *other != id).collect();
         let mut next = if p.is_candidate(id) { with_isr(topic, p, others) } else { p.clone() };
         if !self.is_clean {
+            // After a crash, the replica can be trusted to have only what it had flushed.
             next.early_acks.reduce(id, Kept::Flushed);
         }
 
         let is_damaged = request.damaged.get(&topic.id).is_some_and(|numbers| numbers.contains(&number));
+        // A damaged log is given up unless it is the last one that may be elected.
         let is_dispensable = next.has_candidate_besides(id) || !p.is_candidate(id);
-        // Even a replica that was out of sync may have more than a backup.
+        // A disk that was restored from a backup yields to any other replica: even one that was out of sync may have more.
         let has_other_replicas =
             || p.replicas.iter().any(|other| *other != id && image.broker(*other).is_some());
         if self.has_lost_disk
@@ -229,6 +235,7 @@ impl Restart<'_> {
         // Invariant 8: the new incarnation is fenced at first, unless it is alone.
         assert!(is_alone || !next.isr.contains(&id), "broker {id} would stay in an ISR after its restart");
 
+        // The only broker stays the leader, so only a new leader epoch tells its two incarnations apart.
         let new_epoch = if is_alone && p.leader == id { NewEpoch::Always } else { NewEpoch::IfNeeded };
         Some((next, new_epoch))
     }

@@ -277,7 +277,8 @@ fn matching<'a>(
     Ok(topics)
 }
 
-/// Pauses, resumes or begins to promote the selected topics. Without a selection, the link itself gets the state, too.
+/// Pauses, resumes (`State::Mirroring`) or begins to promote the selected topics. If the selection has no list of topics, the
+/// link itself gets the state, too. Only a promotion can have a `deadline_ms`.
 fn set_state(
     image: &MetadataImage,
     name: &str,
@@ -309,7 +310,7 @@ fn set_state(
     let dismisses = topics.iter().all(|(_, linked)| linked.state == State::Mirroring);
     let changed = topics.into_iter().filter_map(|(topic, linked)| match (linked.state, state) {
         (State::Mirroring, State::Mirroring) if dismisses => dismiss((topic, linked)),
-        // A pause must not hide a failure.
+        // A pause must not hide a failure, and a copy that has diverged from its source stays failed.
         (State::Failed, _) if state == State::Paused || linked.has_diverged() => None,
         _ => with_state((topic, linked), state, deadline_ms),
     });

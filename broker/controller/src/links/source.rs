@@ -1,4 +1,7 @@
 //! Makes the topics and settings of this cluster follow the source of a link.
+//!
+//! The *source* is the cluster that the link copies from; a [`Source`] is what was last read from it. What cannot be followed is
+//! reported as [`Findings`]: a *problem* belongs to a topic and needs attention, and a *note* tells of something that is skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +47,8 @@ fn replacement_value(name: &str) -> Option<&'static str> {
     ESSENTIAL.iter().find(|(essential, _)| *essential == name).and_then(|(_, value)| *value)
 }
 
-/// The next records that make the cluster follow the source, and what cannot be followed. To be repeated until there are none.
+/// The next records that make the cluster follow the source, and what cannot be followed. The caller applies the records
+/// and calls again, until there are no records. Only that last call is sure to return all findings.
 pub fn follow_source(
     image: &MetadataImage,
     (name, filters): (&str, &Filters),
@@ -85,6 +89,7 @@ pub fn follow_source(
             return (fail(image, (topic, linked), &why), plan.findings);
         }
 
+        // The metadata keeps the topic's id on the source once it is known, and how long the source keeps tombstones.
         let next = LinkedTopic {
             source_id: linked.source_id.or(found.id),
             source_tombstones: plan.tombstones(linked.source_tombstones, source, &topic.name, now_ms),
@@ -306,6 +311,7 @@ impl Plan<'_> {
     /// The topics to create now. Each other selected topic that the link does not have yet gets a problem or a note.
     fn new_topics(&mut self, link: &Link, source: &Source) -> Vec<NewTopic> {
         let image = self.image;
+        // These are the topics that would be exposed by outdated copies of the source's ACLs.
         let unprotected = unprotected(image, self.name, source);
         let mut new = Vec::new();
         let mut partitions = 0;
@@ -327,6 +333,7 @@ impl Plan<'_> {
                 continue;
             }
 
+            // The limits do not apply to the first topic below, or a very large topic would wait for ever.
             let is_over_limit =
                 new.len() == NEW_TOPICS_MAX || partitions + found.partitions > MAX_PARTITIONS_PER_REQUEST;
             if found.partitions > 0 && found.starts.is_empty() {
@@ -396,6 +403,7 @@ impl Plan<'_> {
         let Plan { image, filters, .. } = *self;
         let notes = &mut self.findings.notes;
 
+        // These settings decide which records are deleted.
         let mut not_copied = vec!["cleanup.policy", "retention.bytes", "retention.ms"];
         not_copied.retain(|name| !filters.has_setting(name));
         if !not_copied.is_empty() {
@@ -419,6 +427,7 @@ impl Plan<'_> {
             notes.push(format!("The source has no topic {missing}, or does not let the link describe it."));
         }
 
+        // A narrower filter does not remove the topics and ACLs that were already copied.
         let dropped = image
             .topics_of_link(self.name)
             .filter(|(topic, _)| topic.active_link().is_some() && !filters.has_topic(&topic.name));

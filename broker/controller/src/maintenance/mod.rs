@@ -64,10 +64,12 @@ pub struct MaintenanceRequest {
     pub enable: bool,
 }
 
-/// Begins an operation, or undoes it. Replicas that a decommission has moved stay where they are.
+/// Begins an operation on a broker, or undoes it if `enable` is false. There are no records if that is already the case.
+/// Replicas that a decommission has moved stay where they are.
 ///
 /// # Errors
-/// Without the current lease, for an unknown broker, and if the other brokers cannot take its replicas.
+/// Without the current lease, for an unknown broker, for ending the cordon of a broker that is being decommissioned, and for a
+/// decommission if the other brokers cannot take its replicas.
 pub fn maintain(
     image: &MetadataImage,
     request: &MaintenanceRequest,
@@ -83,7 +85,8 @@ pub fn maintain(
         return Ok(Vec::new());
     }
 
-    // The empty value overrides the broker's configuration file.
+    // A cordon is the setting `cordoned.log.dirs`, where `*` means all directories. To end it, the setting is removed, or set to
+    // the empty value if that is needed to override a cordon in the broker's configuration file.
     let uncordoned = broker.log_dir.as_ref().filter(|dir| dir.cordoned).map(|_| String::new());
     let cordon = MetadataRecord::Config {
         resource: ConfigResource::Broker(broker_id),

@@ -76,7 +76,8 @@ fn not_needed() -> ControllerError {
     ControllerError::new(ResponseError::ElectionNotNeeded, "Leader election not needed for topic partition.")
 }
 
-/// The records that elect the requested leader of one partition.
+/// The records that elect a leader for one partition: its first replica in a preferred election; in an unclean one, which is
+/// only for partitions without a leader, a replica that runs. Fails if no election is needed, or no such replica can lead.
 fn elect(
     image: &MetadataImage,
     election: ElectionType,
@@ -116,6 +117,7 @@ fn elect(
         ]);
     }
 
+    // Only an unclean election gets here: no replica that is sure to have all committed records can lead.
     let Some(leader) = best_replica(partition, |id| is_active(image, id)) else {
         let why = "Eligible topic partition leaders are not available.";
         return Err(ControllerError::new(ResponseError::EligibleLeadersNotAvailable, why));

@@ -78,7 +78,8 @@ pub(crate) fn locate_in_epoch(
     Ok((topic, number, p))
 }
 
-/// The record for one change, if the leader knows the current state and the new ISR is valid.
+/// The record for one change; `None` if the partition stays as it is. Fails unless the leader knows the current state and the
+/// new ISR is valid.
 fn change_isr(
     image: &MetadataImage,
     leader: BrokerId,
@@ -109,6 +110,8 @@ fn change_isr(
         return reject(ResponseError::InvalidRequest, message);
     }
 
+    // With `acks`, the leader reports that the ISR has flushed all records that were acknowledged early (before they were
+    // committed), and names the rule for acknowledgements from now on.
     let next = match change.acks {
         None => with_isr(topic, p, isr),
         Some(_) if isr.len() != p.isr.len() || !isr.iter().all(|id| p.isr.contains(id)) => {
@@ -119,7 +122,7 @@ fn change_isr(
         }
         Some(AckChange { rule, are_committed }) => {
             require_level(image, EARLY_ACKS_LEVEL, "An early acknowledgement")?;
-            // Unless they were committed, the eligible replicas may lack the records that were acknowledged early.
+            // The eligible replicas (ELR) are sure to have the records that were acknowledged early only if those are committed.
             let elr = if are_committed { p.elr.clone() } else { Vec::new() };
             let early_acks = EarlyAcks { rule, ..EarlyAcks::default() };
             // The rule may change how many must be in sync.

@@ -48,7 +48,8 @@ pub fn change_tiers(
     (records.collect(), results)
 }
 
-/// The partition's state in the tier after one change; `None` if it has none any more.
+/// The partition's state in the tier after one change; `None` if it has none any more. Fails if the change does not come
+/// from the current leader, or does not apply to the present `state`.
 fn change_tier(
     image: &MetadataImage,
     leader: BrokerId,
@@ -67,6 +68,7 @@ fn change_tier(
     let generation = next_generation(image);
     // The outer `None` means that the operation does not apply to this state.
     let next = match (state, op) {
+        // Only these two operations, which delete or hide the oldest records, can create a partition's first state.
         (None, TierOp::Start { offset, .. }) if config.tier.is_enabled => {
             Some(Some(TierState::empty(topic.id, *offset, generation)))
         }
@@ -74,7 +76,8 @@ fn change_tier(
             TierState::empty(topic.id, *log_start, generation).after(op, generation)
         }
         (None, _) => None,
-        // The topic has become compacted since the upload began.
+        // The topic has become compacted since the upload began. A compacted log stays complete on the brokers, so it may
+        // have a backup in the tier, but must not get its first records that are read from there.
         (Some(state), TierOp::Append { head, .. })
             if config.cleanup.compact && !head.is_backup && state.readable().is_none() =>
         {

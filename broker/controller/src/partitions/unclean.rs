@@ -124,7 +124,9 @@ pub fn give_up(
     decide_each(partitions, |id| *id, |id| give_up_one(image, &mut layout, *id, lost))
 }
 
-/// Takes the way that loses the fewest records: a comparison of logs, a replica that runs, or an empty one on another broker.
+/// Lets an offline partition continue in the way that loses the fewest records: by a comparison of logs, with a replica that
+/// runs, or with an empty one on another broker. With `lost`, only that broker's records are given up; with `None`, those of
+/// all stopped brokers.
 fn give_up_one<'a>(
     image: &'a MetadataImage,
     layout: &mut Layout<'a>,

@@ -80,9 +80,9 @@ fn choose(
     })
 }
 
-/// Fences the survivors, unregisters all other brokers and retires their disks. These keep their places in the lists of
-/// replicas, for new brokers with the same ids. `unused` is a random id, which takes the skipped generations. The disks of the
-/// `restored` survivors are backups.
+/// Fences the survivors, unregisters all other brokers and retires their disks. The lost brokers keep their places in the
+/// lists of replicas, for new brokers with the same ids. `unused` is the random id of a disk that does not exist: it is given a
+/// high disk generation, so that the lower ones are skipped. The disks of the `restored` survivors come from backups.
 ///
 /// # Errors
 /// If there are no survivors.
@@ -95,6 +95,7 @@ pub fn recover(
     let invalid = |why: String| ControllerError::new(ResponseError::InvalidRequest, why);
 
     let mut partitions = BTreeMap::new();
+    // The survivors take turns to host the partitions of which no replica is left.
     let mut hosts = survivors.keys().copied().cycle();
     for (topic, partition, p) in all_partitions(image) {
         let id = TopicIdPartition { topic_id: topic.id, partition };
@@ -109,11 +110,13 @@ pub fn recover(
     }
 
     let offset = image.offset().saturating_add(SKIPPED_OFFSETS);
-    // A decision whose last part is missing has no effect.
+    // The records from the first `DecidedIn` on are parts of a decision whose last part is missing, so they have no effect.
     let records =
         image.to_records().into_iter().take_while(|r| !matches!(r, MetadataRecord::DecidedIn { .. }));
     let mut records: Vec<_> = records.filter_map(|record| carry_over(record, offset, &partitions)).collect();
 
+    // The tier may have a newer backup of the metadata. `recovered_from` is the offset to compare it with; the value of an
+    // earlier recovery stays if that comparison is still to come.
     if let Some(owner) = image.tier().owner.filter(|owner| owner.is_stored) {
         let recovered_from = owner.recovered_from.or(Some(image.offset()));
         records.push(MetadataRecord::TierOwner(TierOwner { recovered_from, ..owner }));
@@ -150,7 +153,7 @@ fn skipped_numbers(image: &MetadataImage, unused: DiskUuid) -> [MetadataRecord; 
     ]
 }
 
-/// Adapts a record of the last image to the recovered cluster; `None` drops it.
+/// Adapts a record of the last image to the recovered cluster; `None` drops it. `offset` is that of the recovered metadata.
 fn carry_over(
     mut record: MetadataRecord,
     offset: u64,
@@ -167,9 +170,9 @@ fn carry_over(
         // Leaders are chosen by what the logs contain, so a restored disk is as good as any other.
         MetadataRecord::DiskStart { .. } | MetadataRecord::LastLeader { .. } => return None,
 
-        // The logs may have records from later epochs of the source than the recorded ones.
+        // The logs may have records from later leader epochs of the link's source cluster than the recorded ones.
         MetadataRecord::LinkedTopic { state, .. } => state.source_epochs.clear(),
-        // The handshake then refuses any process from before.
+        // With a new broker epoch, the handshake refuses any broker process from before the recovery.
         MetadataRecord::RegisterBroker { broker_epoch, .. } | MetadataRecord::LogDir { broker_epoch, .. } => {
             *broker_epoch = BrokerEpoch(i64::try_from(offset).unwrap_or(i64::MAX));
         }

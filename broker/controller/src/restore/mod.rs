@@ -1,6 +1,10 @@
 //! Metadata that comes from the tier: the restore of another cluster's topics, settings, ACLs and links, the undeletion of a
 //! topic, and a backup that is newer than a recovered quorum (`newer_backup`). The leaders of such topics continue at the tier's
 //! end.
+//!
+//! The *tier* is the object store that has the records of partitions and the backups of the metadata. In this file, `source` is
+//! the metadata in the backup, and `image` is that of the cluster which is being changed. A partition's *state* is its
+//! [`TierState`], which says what the tier has of it.
 
 pub(crate) mod newer_backup;
 
@@ -73,6 +77,7 @@ impl Definition<'_> {
         let takes_replicas = |id: &BrokerId| is_active(image, *id) && !image.is_cordoned(*id);
         for ((partition, placed), (epoch, state)) in (0..).zip(placed).zip(&self.partitions) {
             let id = TopicIdPartition { topic_id, partition };
+            // The replicas that a person has chosen win over the computed placement, if all of their brokers can take replicas.
             let manual = self.manual.get(&partition).filter(|replicas| replicas.iter().all(takes_replicas));
             let replicas = manual.map_or(placed, |replicas| replicas.to_vec());
             let Some(new) = NewPartition::new(image, replicas) else { break };
@@ -80,7 +85,8 @@ impl Definition<'_> {
             let mut step = Step::new();
             step.extend(state.as_ref().map(|state| moved(image, id, state)));
             step.push(new.record_in(*epoch, topic_id, partition));
-            step.extend(manual.and_then(|_| manual_assignment(image, id, true)));
+            let is_manual = true;
+            step.extend(manual.and_then(|_| manual_assignment(image, id, is_manual)));
             steps.push(step);
         }
         Ok(steps)
@@ -140,20 +146,26 @@ pub fn restore_steps(
     Ok(steps)
 }
 
-/// All that the new cluster still lacks, apart from the topics.
+/// The records for all that the new cluster takes over from the `source` apart from the topics: settings, users, ACLs, quotas,
+/// WAL profiles, links, producer ids and deleted topics. What an interrupted restore has written is left out, except for
+/// ACLs and quotas, which are written again.
 fn cluster_records(image: &MetadataImage, source: &MetadataImage) -> Vec<MetadataRecord> {
     let mut records: Vec<_> =
         source.to_records().into_iter().filter(|record| is_missing(image, record)).collect();
 
+    // Cluster links come back, and the active ones are paused.
     for (name, link) in source.links().links.iter().filter(|(name, _)| image.link(name).is_none()) {
         records.push(Link { state: paused(link.state), ..Link::clone(link) }.record(name));
     }
+    // Each link remembers what it has copied, such as ACLs and quotas, so that it removes only its own.
     for name in source.links().links.keys() {
         let missing = source.links().copied_by(name).filter(|item| !image.links().has_copied(name, item));
-        records.extend(missing.map(|item| item.clone().record(name, true)));
+        let exists = true;
+        records.extend(missing.map(|item| item.clone().record(name, exists)));
     }
 
-    // The settings from the source's configuration file become live settings, where nothing else sets them.
+    // The settings from the source's configuration file (`local`) become live settings, which are defaults for all brokers in
+    // the metadata. A live setting of either cluster wins over them, and so does this broker's own file.
     let resource = ConfigResource::BrokerDefault;
     for (name, value) in source.local().settings.iter() {
         let is_live_in = |image: &MetadataImage| {
@@ -168,7 +180,8 @@ fn cluster_records(image: &MetadataImage, source: &MetadataImage) -> Vec<Metadat
         }
     }
 
-    // The source may have given out more producer ids after its backup.
+    // The source may have given out more producer ids after its backup, so many are skipped. No broker gets the skipped ids,
+    // which is what the id and the epoch -1 stand for.
     let next_producer_id = ProducerId(source.next_producer_id().0.saturating_add(SKIPPED_PRODUCER_IDS));
     if image.next_producer_id() < next_producer_id {
         records.push(MetadataRecord::ProducerIds {
@@ -201,6 +214,7 @@ fn topic_steps(
     for (number, p) in (0..).zip(&topic.partitions) {
         // Pending deletions are undone: the backup may lack the output that was made from their records.
         let state = state_of(number).map(|state| TierState { pending_start: None, ..state.clone() });
+        // The source may have used more leader epochs after its backup, and clients ignore a leader with a lower one.
         partitions.push((LeaderEpoch(p.leader_epoch.0.saturating_add(SKIPPED_EPOCHS)), state));
         if p.is_manual {
             manual.insert(number, p.target());
@@ -226,7 +240,7 @@ fn topic_steps(
         steps[0].push(MetadataRecord::KafkaPlacement { topic_id: topic.id });
     }
 
-    // Coordinators lower the offsets of groups to these ends.
+    // Each partition's step records where its restored records end. Coordinators lower the offsets of groups to these ends.
     for (number, step) in (0..).zip(&mut steps[1..]) {
         if let Some(end) = state_of(number).map(TierState::end).filter(|end| *end > 0) {
             let partition = id_of(number);
@@ -314,13 +328,14 @@ pub fn undelete_topic(
     let mut records = definition.steps(image)?.concat();
 
     if image.tier().cleanup_paused_ms().is_some() {
-        // The pause spares restored records, which these are.
+        // Retention and compaction are paused for restored records. `RestoredEnd` makes the undeleted ones count as such.
         for (old, state) in image.tier().states_of(old_id).filter(|(_, state)| state.end() > 0) {
             let partition = TopicIdPartition { topic_id: new_id, partition: old.partition };
             records.push(MetadataRecord::RestoredEnd { partition, end: state.end(), earlier: Vec::new() });
         }
     }
 
+    // If the cluster has room for the partitions, the topic leaves the list of deleted topics.
     Capacity::of(image).with(&records)?;
     records.push(MetadataRecord::DeletedTopic { topic_id: old_id, topic: None });
     Ok(records)

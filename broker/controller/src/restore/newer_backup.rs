@@ -40,16 +40,19 @@ pub fn catch_up_with_backup(
     if backup.feature_level() > image.feature_level() {
         records.push(MetadataRecord::FeatureLevel { level: backup.feature_level() });
     }
+    // `rest` is the image without the topics that were just removed.
     let rest = after(image, &records)?;
 
-    // A deleted topic that was brought back shares its objects with the new one, so it must not expire.
+    // The backup's list of deleted topics replaces the image's. One of these may have been undeleted since: it then shares its
+    // objects with the new topic, so it must not expire.
     for &topic_id in rest.tier().deleted_topics.keys() {
         records.push(MetadataRecord::DeletedTopic { topic_id, topic: None });
     }
     let unused = rest.tier().states.keys().filter(|id| !backup.tier().states.contains_key(id));
     records.extend(unused.map(|&partition| MetadataRecord::Tier { partition, state: None }));
 
-    // The older ACLs and passwords may admit users who were never allowed to read the newer records.
+    // The older ACLs and passwords may admit users who were never allowed to read the newer records, so the backup's replace
+    // them. The backup also supplies missing WAL profiles and links, what links have copied, and its deleted topics.
     records.extend(image.to_records().into_iter().filter_map(access_removal));
     records.extend(backup.to_records().into_iter().filter(|record| match record {
         MetadataRecord::Acl { .. } | MetadataRecord::ScramCredential { .. } => true,

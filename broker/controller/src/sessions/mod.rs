@@ -355,6 +355,7 @@ impl Sessions {
             return Ok(Vec::new());
         }
         if image.offset() > self.seen {
+            // It is not known what has changed since `seen`, so a change may be due for any partition.
             self.unsettled = Unsettled::AllPartitions;
             self.seen = image.offset();
         }
@@ -381,6 +382,7 @@ impl Sessions {
             return Ok(unclean_elections);
         }
 
+        // Topics with too few replicas get more. After a search that finds nothing to do, the next one waits for a pause.
         if self.growth_pause.is_over(image, now_ms) {
             let growth = grow(image)?;
             if !growth.is_empty() {
@@ -389,6 +391,7 @@ impl Sessions {
             self.growth_pause.begin(image, now_ms);
         }
 
+        // Nothing else is due, so leadership may go back to the preferred leaders.
         self.settle(image);
         self.elect_preferred(image, now_ms)
     }

@@ -267,7 +267,7 @@ pub fn alter_configs(
     })
 }
 
-/// The value of a setting after one operation.
+/// The value of a setting after one operation; `None` if the resource no longer has a value of its own.
 fn evaluate(
     image: &MetadataImage,
     resource: &ConfigResource,
@@ -293,6 +293,7 @@ fn evaluate(
             table::broker_setting(&op.name).map(|s| (s.kind, broker_value(image, s).0))
         }
     };
+    // An unknown setting is refused like any other that is not a list.
     let (kind, default) = known.unwrap_or((ConfigKind::String, ""));
     if kind != ConfigKind::List {
         let verb = if op.op == AlterOp::Append { "APPEND" } else { "SUBTRACT" };
@@ -532,7 +533,7 @@ fn check_group(image: &MetadataImage, name: &str, value: &str) -> Result<String,
     Ok(value)
 }
 
-/// Like [`check`], for one broker or the default of all brokers.
+/// Checks the new value of a setting of one broker, or of the default of all brokers, and returns it as it is to be stored.
 fn check_broker(
     image: &MetadataImage,
     resource: &ConfigResource,
@@ -545,7 +546,8 @@ fn check_broker(
     }
 
     if let Some(key) = TlsKey::parse(name) {
-        // Only the broker itself can read its files. It has checked the value.
+        // A TLS key without a `kind` cannot be altered. The value is not checked here: only the broker itself can read its
+        // files, and it has checked the value.
         key.kind.ok_or_else(read_only)?;
         if key.listener.is_none() || *resource == ConfigResource::BrokerDefault {
             return Err(invalid_request(format!(

@@ -31,7 +31,8 @@ pub fn delete_topics(image: &MetadataImage, topics: &[TopicRef]) -> (Vec<Metadat
     delete_topics_within(image, topics, &|_| Ok(()))
 }
 
-/// Like [`delete_topics`], within a quota.
+/// Like [`delete_topics`], within the client's quota: `admit` gets the number of partitions of each topic that could be
+/// deleted, and its error keeps that topic. Returns the records, and one answer for each distinct name or id.
 pub fn delete_topics_within(
     image: &MetadataImage,
     topics: &[TopicRef],

@@ -76,6 +76,7 @@ pub(crate) fn grow(image: &MetadataImage) -> Result<Vec<MetadataRecord>, Control
     if image.wanted_replicas().is_empty() {
         return Ok(Vec::new());
     }
+    // This many brokers can take a new replica now.
     let hosts =
         image.uncordoned().filter(|b| is_in_service(image, b.broker_id) && b.impairment.is_none()).count();
 
@@ -85,6 +86,7 @@ pub(crate) fn grow(image: &MetadataImage) -> Result<Vec<MetadataRecord>, Control
     for (topic_id, count) in image.wanted_replicas() {
         let Some(topic) = image.topic_by_id(*topic_id) else { continue };
         let count = usize::from(*count);
+        // `original` is a partition's replicas before its reassignment, if it has one, and `target` those after it.
         if topic.partitions.iter().all(|p| p.original().len() >= count) {
             records.push(MetadataRecord::WantedReplicas { topic_id: *topic_id, count: None });
         }
@@ -103,6 +105,7 @@ pub(crate) fn grow(image: &MetadataImage) -> Result<Vec<MetadataRecord>, Control
         let limit = ENTRY_PARTITIONS_MAX.saturating_sub(records.len());
         let moves = partition_changes(lacking, limit, |(topic, number, p)| {
             let kept: Vec<BrokerId> = p.target().iter().copied().filter(|id| !is_gone(p, *id)).collect();
+            // Growth never leaves a partition with fewer replicas than it has.
             let size = factor.max(kept.len()).max(p.original().len());
             let bytes = image.usage().load(topic.id, number).bytes;
             let layout = planned.get_or_insert_with(|| layout(image));

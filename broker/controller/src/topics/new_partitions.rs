@@ -76,6 +76,7 @@ pub(crate) fn added_partitions(
         // The error code is sufficient; Kafka sends no message either.
         return reject(ResponseError::UnknownTopicOrPartition, "");
     };
+    // `now` is the number of partitions that the topic has, and so the number of the first new one.
     let now = topic.partitions.len();
     let added = count_added(topic, request)?;
 

@@ -187,6 +187,7 @@ pub(crate) fn completed(
     may_lead: impl Fn(BrokerId) -> bool,
 ) -> Option<PartitionImage> {
     let Reassignment { original, target, .. } = p.reassignment.as_deref()?;
+    // A reassignment that only changes the order removes no replica, so it need not wait for early acknowledgements.
     let is_same_set = original.len() == target.len() && target.iter().all(|id| original.contains(id));
     if !is_same_set && !p.early_acks.is_none() {
         // The replicas that stay may not have flushed what was acknowledged. The leader reports when they have.
@@ -206,6 +207,7 @@ pub(crate) fn completed(
     let in_sync_before = original.iter().filter(|id| p.isr.contains(id)).count();
     let min_in_sync = topic.min_in_sync(&next);
     let is_available = p.isr.len() >= topic.min_in_sync(p);
+    // As many stay in sync as before the move, as far as the target has room. A partition that has its minimum keeps it.
     let needed = in_sync_before.min(target.len()).max(if is_available { min_in_sync } else { 0 });
     // Eligible replicas have all committed records, too. Without them, one more lost disk might lose those.
     let copies = |p: &PartitionImage| p.isr.len() + p.elr.len();

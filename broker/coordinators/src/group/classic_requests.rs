@@ -15,7 +15,8 @@ use super::classic::join::Joining;
 use super::context::{Context, own};
 use super::{Answer, Caller, Group, Groups, Ticket, consumer, record};
 
-/// Handles a JoinGroup, and creates the group if it does not exist. The answer may have to wait for the other members.
+/// Handles a JoinGroup, and creates the group if it does not exist. The answer may have to wait for the other members, so
+/// it is sent by the `ticket`, not returned. `random` becomes part of a new member's id.
 pub(crate) fn join_group(
     ctx: &mut Context<'_>,
     groups: &mut Groups,
@@ -27,6 +28,7 @@ pub(crate) fn join_group(
     let waiting = PendingJoin { ticket, version };
     let joining = Joining::new(request, waiting, caller.clone(), random);
 
+    // A text is writable if it fits into the group's records. An empty member id means that the member is new.
     let sessions = ctx.config.min_session_timeout_ms..=ctx.config.max_session_timeout_ms;
     let error = if request.group_id.is_empty() || !record::writable(&request.group_id) {
         Some(ResponseError::InvalidGroupId)
@@ -55,7 +57,7 @@ pub(crate) fn join_group(
         Some(Group::Consumer(_)) if !request.member_id.is_empty() => {
             return waiting.reject(ctx, request.member_id.clone(), ResponseError::UnknownMemberId);
         }
-        // The group becomes a classic one.
+        // An empty consumer group is deleted, and a classic one takes its id below.
         Some(Group::Consumer(group)) => ctx.step.records.extend(group.tombstones()),
         Some(Group::Share(_)) => {
             return waiting.reject(ctx, Default::default(), ResponseError::InconsistentGroupProtocol);

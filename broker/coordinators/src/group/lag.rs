@@ -221,7 +221,9 @@ impl Shard {
         lags
     }
 
-    /// `None` if the group does not fit into the budget.
+    /// The group with its partitions and committed offsets, before the leaders have measured anything. Its series of metrics are
+    /// taken from the `budget`; `None` if they do not fit. `known` has, for partitions without a committed offset, where each
+    /// ended when it was first measured.
     fn lag_of(
         &self,
         id: &StrBytes,
@@ -234,7 +236,7 @@ impl Shard {
         let uncommitted =
             if budget.left > 0 { self.uncommitted(id, group, known) } else { Uncommitted::new() };
 
-        // Each topic and each partition costs series. A topic counts once, even if it has both kinds of partitions.
+        // Each topic and each partition costs series. A topic counts once, even if it has partitions with and without offsets.
         let mut count: usize = committed().map(|(_, partitions)| 1 + partitions.len()).sum();
         for (topic, partitions) in &uncommitted {
             let is_counted = offsets.is_some_and(|topics| topics.contains_key(topic.as_bytes()));

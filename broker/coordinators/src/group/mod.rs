@@ -232,7 +232,8 @@ impl Shard {
         self.replay_at(None, producer, key, value)
     }
 
-    /// Like [`Shard::replay`], for a record of any broker. `at_ms` [replaces](chronik_core::terms::Terms) its times.
+    /// Like [`Shard::replay`], for a record that another broker may have written. That broker's clock cannot be trusted, so
+    /// `at_ms`, if set, [replaces](chronik_core::terms::Terms) the times in the record. A `value` of `None` is a tombstone.
     ///
     /// # Errors
     /// When the record cannot be decoded. The state is unchanged then.
@@ -250,7 +251,8 @@ impl Shard {
                     value = value.committed_at(at_ms);
                 }
 
-                // A record of an earlier version has only the name.
+                // A record of an earlier version has only the topic's name. It gets the id that this name has now, and is
+                // noted below, to be written again with that id.
                 let has_id = value.topic_id.is_some();
                 value.topic_id = value.topic_id.or_else(|| self.image.topic(&topic).map(|topic| topic.id));
 
@@ -332,7 +334,8 @@ impl Shard {
         ctx.step
     }
 
-    /// Handles a call. `random` becomes part of a new member's id.
+    /// Handles a call. Its answer carries the `ticket`, and is in the returned step unless it waits for other members. `random`
+    /// becomes part of a new member's id.
     #[expect(clippy::too_many_lines, reason = "a flat table from each call to its handler")]
     pub fn handle(&mut self, now: impl Into<Now>, ticket: Ticket, call: Call, random: Uuid) -> Step {
         let Shard { config, image, groups, offsets, timers } = self;
@@ -433,7 +436,7 @@ impl Shard {
                     None => {}
                 },
 
-                // A member of a consumer group that is late would hold up the others, so it is removed.
+                // A member of a consumer group that is late would hold up the others, so `fence` removes it.
                 Timer::Revocation(id, member_id) => {
                     if let Some(Group::Consumer(group)) = groups.get(&id)
                         && group.revocation_is_overdue(&member_id)

@@ -44,7 +44,7 @@ impl<'a> DeadLetterBatch<'a> {
     }
 
     /// Adds a dead letter, and returns false if the batch is full. A record that is too large for any batch loses its
-    /// key and value.
+    /// key and value. The arguments describe the original record; `deliveries` is how often it was given to a consumer.
     pub fn add(&mut self, offset: Offset, deliveries: i16, key: Option<&[u8]>, value: Option<&[u8]>) -> bool {
         // Kafka's words, which applications may compare.
         let message = if deliveries >= self.deliveries_max {
@@ -73,6 +73,7 @@ impl<'a> DeadLetterBatch<'a> {
         let parts = headers.iter().map(|(_, value)| *value).chain([key.or(own_key), value]);
         let bytes = OVERHEAD_BYTES + parts.flatten().map(<[u8]>::len).sum::<usize>();
         if bytes > self.bytes_left {
+            // The record may fit into the next batch. If even an empty batch is too small, it never will.
             if !self.is_empty {
                 return false;
             }

@@ -1,4 +1,8 @@
 //! The records of a share-partition that are in flight, as ranges of offsets in the same state.
+//!
+//! A *share-partition* is a partition as one share group (KIP-932) reads it. A member *acquires* records: they are locked for it
+//! until it acknowledges them or the lock ends. Records that were delivered often without success are *suspect*; see
+//! `suspect_from`.
 
 #[cfg(test)]
 mod tests;
@@ -174,6 +178,7 @@ impl Window {
     }
 
     /// Acquires records of the batches that a read from the offset `from` has returned. Offsets between them have no records.
+    /// Returns the acquired ranges, and lowers `demand.records`: to 0 if the member is to get nothing more with them.
     pub fn acquire(
         &mut self,
         from: Offset,
@@ -190,6 +195,7 @@ impl Window {
         let limit = suspects_end.unwrap_or(Offset::MAX);
 
         for Batch { offsets, is_deliverable } in batches {
+            // Beyond the window's end, continuing would skip offsets that the window has not taken in.
             if at > self.end() || at >= limit || demand.records <= 0 {
                 break;
             }
@@ -205,6 +211,7 @@ impl Window {
 
                 let end = offsets.end.min(limit);
                 let wanted = offsets.start.max(at).min(end)..end;
+                // A delivery of suspect records withholds none (`i16::MAX`); any other stops before the first suspect one.
                 let withheld_from = if suspects_end.is_some() { i16::MAX } else { suspect_from(config) };
                 self.acquire_in(&wanted, &lock, demand, withheld_from, &mut acquired);
             }
@@ -253,6 +260,7 @@ impl Window {
             let Span { first, end, deliveries, state: State::Available } = self.spans[index] else {
                 continue;
             };
+            // Suspect records must not be delivered with others, so a member that has got some already gets no more.
             if deliveries >= withheld_from {
                 if !acquired.is_empty() {
                     demand.records = 0;

@@ -21,7 +21,8 @@ pub(super) struct Request {
 }
 
 /// Makes the caller the only producer of its transactional id, by raising the epoch. Fails if the caller names a
-/// producer that has been fenced. `None` if a fresh producer id is needed.
+/// producer that has been fenced. `None` if a new producer id is needed and `fresh` has none: nothing has changed then, and the
+/// request is to be repeated with one.
 pub(super) fn init_producer_id(
     ctx: &mut Context<'_>,
     transactions: &mut Transactions,
@@ -39,6 +40,7 @@ pub(super) fn init_producer_id(
         Some(known) => known.clone(),
         None => Transaction::new(fresh?, timeout_ms, ctx.now_ms),
     };
+    // The markers of a commit or an abort are still being written. The client retries.
     if transaction.state.pending_outcome().is_some() {
         return Some(Err(ResponseError::ConcurrentTransactions));
     }
@@ -56,7 +58,8 @@ pub(super) fn init_producer_id(
 
     // The producer gets the next epoch, or a new id if that is not possible. A retry gets the same answer again.
     let needs_next_epoch = expected.is_none_or(|expected| expected.epoch == transaction.producer.epoch);
-    // Its next epoch could be one that partitions reject, or whose batches they take for retries.
+    // A producer id from before a recovery of the metadata quorum is replaced when a new producer starts: its next epoch could
+    // be one that partitions reject, or whose batches they take for retries.
     let is_unreliable = expected.is_none() && transaction.producer.id < first_reliable_id;
     let next = if transaction.epochs_exhausted() && needs_next_epoch || is_unreliable {
         let last = expected.map(|_| transaction.producer.epoch);

@@ -263,7 +263,8 @@ impl Shard {
         (transactions, Context { now_ms, now, config, timers, loaded_ms, step: Step::default() })
     }
 
-    /// Handles a call. Its answer may be sent when the records of the step are committed.
+    /// Handles a call. Its answer carries the `ticket`, and may be sent when the records of the step are committed.
+    /// [`Answer::NeedsProducerId`] asks for the same call again, with an unused producer id in `fresh`.
     pub fn handle(&mut self, now: impl Into<Now>, ticket: Ticket, call: Call) -> Step {
         let (transactions, mut ctx) = self.context(now.into());
 

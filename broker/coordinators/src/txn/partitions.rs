@@ -23,7 +23,8 @@ pub(super) fn add(
     }
     let known = transactions.get(id).ok_or(ResponseError::InvalidProducerIdMapping)?;
     if known.state.pending_outcome().is_some() {
-        // Checked first, because the producer may know its new id and epoch before the markers are written.
+        // The previous transaction is still being committed or aborted. This is checked before the producer, because
+        // the producer may know its new id and epoch before the markers are written.
         return Err(ResponseError::ConcurrentTransactions);
     }
     check_producer(known, producer)?;
@@ -47,6 +48,7 @@ pub(super) fn add(
         transaction.started_ms = Some(ctx.now_ms);
     }
     transaction.state = State::Ongoing;
+    // The producer has used its current id, so retries with an earlier one are no longer accepted.
     transaction.previous_id = transaction.producer.id;
     transaction.updated_ms = ctx.now_ms;
     transaction.version = version;

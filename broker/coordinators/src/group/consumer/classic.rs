@@ -4,6 +4,8 @@
 //!
 //! A member joins to reach the epoch of the target assignment, which is its generation. If it must revoke partitions
 //! first, it gets errors that make it rejoin until it has.
+//!
+//! A *static* member has an instance id, by which a restarted client replaces its earlier self; a *dynamic* one has none.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -33,7 +35,10 @@ type Result<T> = std::result::Result<T, ResponseError>;
 /// From this version of JoinGroup on, new members must join again with their member id (KIP-394).
 const WITH_MEMBER_ID: i16 = 4;
 
-/// A JoinGroup for a group that has members.
+/// Handles a JoinGroup for a consumer group that has members. It adds or updates the member, moves it towards its target
+/// assignment, and answers at once, without waiting for other members. `random` is the id for a new member.
+///
+/// `MemberIdRequired` is returned as a response and not as an error, because it has to carry the new id.
 pub(in super::super) fn join(
     ctx: &mut Context<'_>,
     groups: &mut Groups,
@@ -56,16 +61,19 @@ pub(in super::super) fn join(
     let mut records = Vec::new();
     let (member, replaced) = group.joining_member(&member_id, request, &mut records)?;
 
-    // If it replaces the last member that uses the consumer protocol, the group becomes a classic one again.
+    // If the joining member replaces the last one that uses the consumer protocol, the group becomes a classic one again. It
+    // needs no new target assignment then.
     let existing = request.group_instance_id.as_ref().and_then(|id| group.static_member(id));
+    let joining = 1;
     let downgrades =
-        existing.is_some_and(|(id, _)| migrate::can_downgrade(ctx, group, std::slice::from_ref(id), 1));
+        existing.is_some_and(|(id, _)| migrate::can_downgrade(ctx, group, std::slice::from_ref(id), joining));
     let mode = if downgrades { TargetMode::Existing } else { TargetMode::Refresh };
 
     let protocol = request.protocols.first().ok_or(ResponseError::InconsistentGroupProtocol)?;
-    // Kafka returns the same error.
+    // Kafka, too, answers a subscription that it cannot decode with `UnknownServerError`.
     let subscription =
         Subscription::decode(&protocol.metadata).map_err(|_| ResponseError::UnknownServerError)?;
+    // Version 0 of JoinGroup has no rebalance timeout, so the session timeout serves as one.
     let timeout_ms = if version == 0 { request.session_timeout_ms } else { request.rebalance_timeout_ms };
     let metadata = updated_metadata(&member.metadata, request, (&subscription, timeout_ms), caller);
 
@@ -73,15 +81,19 @@ pub(in super::super) fn join(
     let update = GroupUpdate { ctx, caller, group, member_id: &member_id, owned: Some(&owned), records };
     let result = update.run(MemberUpdate { member, replaced, metadata }, mode).map_err(error_of)?;
     let resubscribed = result.resubscribed;
-    let member = commit_update(ctx, groups, (id, &member_id), None, result).map_err(error_of)?;
+    let new_group = None;
+    let member = commit_update(ctx, groups, (id, &member_id), new_group, result).map_err(error_of)?;
 
     let response = JoinGroupResponse::default()
         .with_member_id(member_id.clone())
         .with_generation_id(member.current.epoch)
         .with_protocol_type(Some(StrBytes::from_static_str(CONSUMER)))
         .with_protocol_name(Some(own(&protocol.name)));
+
+    // The member has joined in time. If the group stays a consumer group, it must now send its SyncGroup in time.
     ctx.timers.cancel(Timer::MemberJoin(own(id), member_id.clone()));
     if downgrades {
+        // No member is left out (`&[]`): the update has already removed the one that was replaced.
         migrate::downgrade(ctx, groups, id, &[], resubscribed);
     } else {
         ctx.schedule(Timer::MemberSync(own(id), member_id), timeout_ms);

@@ -175,7 +175,7 @@ impl ConsumerGroup {
             || self.regexes.values().any(|regex| regex.topics.contains(topic))
     }
 
-    /// Applies a record, either a new one or one that is being loaded.
+    /// Applies a record, either a new one or one that is being loaded. A value of `None` is a tombstone.
     pub fn apply(&mut self, record: ConsumerRecord) {
         match record {
             ConsumerRecord::Epoch(Some(value)) => {
@@ -186,6 +186,7 @@ impl ConsumerGroup {
             ConsumerRecord::Epoch(None) => {}
             ConsumerRecord::PartitionMetadata(exists) => self.has_partition_metadata = exists,
 
+            // A member's metadata. `static_members` and `regex_subscribers` follow it: `unregister` takes the old one out.
             ConsumerRecord::Member(id, Some(value)) => {
                 self.unregister(&id);
                 if let Some(instance_id) = &value.instance_id {
@@ -205,6 +206,7 @@ impl ConsumerGroup {
 
             // The target assignment: what the members should have.
             ConsumerRecord::TargetEpoch(value) => {
+                // Without a target assignment, the epoch is -1, which is older than any epoch of the group.
                 self.assignment_epoch = value.map_or(-1, |value| value.epoch);
                 self.assignment_ms = value.map_or(0, |value| value.timestamp_ms);
             }

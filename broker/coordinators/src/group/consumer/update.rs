@@ -1,4 +1,7 @@
 //! How a member's request changes its group: the changes are computed as records first, then written and applied.
+//!
+//! The *target* assignment is what the members should have; the *current* one is what a member has now. A member's *metadata* is
+//! what it says about itself, such as its subscription; the cluster's metadata is the `image`.
 
 use std::borrow::Cow;
 
@@ -63,7 +66,9 @@ pub(super) struct UpdateResult {
     pub reassigned: bool,
     /// The member's subscription has changed.
     pub resubscribed: bool,
+    /// Set if all regular expressions were matched again.
     matched: Option<Matched>,
+    /// The hash of the subscribed topics was computed for the current image.
     refreshed: bool,
 }
 
@@ -98,6 +103,7 @@ impl<'a> GroupUpdate<'a, '_> {
         };
 
         // Then the member takes its next step towards the target assignment.
+        // The step is left out if the group becomes a classic one and the subscription has changed: that group rebalances.
         if mode == TargetMode::Refresh || !resubscribed {
             let target = self.target(&updated, epoch, metadata, mode);
             if let Some(next) = self.reconcile(&updated, &member, metadata, &target, resubscribed)? {
@@ -138,7 +144,8 @@ impl<'a> GroupUpdate<'a, '_> {
     }
 
     /// Evaluates regular expressions if that is due. Kafka does this asynchronously, and the group gets its new epoch
-    /// afterwards; here it is done synchronously.
+    /// afterwards; here it is done synchronously. `before` and `after` are the requesting member's metadata, and `replaced` says
+    /// whether it replaces a static member. Fails if the member brings a new expression that is not valid.
     fn match_regexes(
         &mut self,
         before: &ConsumerMemberValue,
@@ -151,7 +158,7 @@ impl<'a> GroupUpdate<'a, '_> {
         let old = &before.subscribed_regex;
         let new = &after.subscribed_regex;
 
-        // A member that is not in the group yet is counted with the id of the one that it replaces.
+        // `subscribers` counts the member's old expression if the member is in the group, or replaces one that is.
         let counted = replaced || group.members.contains_key(self.member_id);
         // An expression is removed with its last subscriber, and checked with its first.
         if counted && old != new && subscribers.get(old).is_some_and(|count| *count <= 1) {
@@ -254,7 +261,8 @@ struct MatchedRegexes<'a> {
     rematched: bool,
 }
 
-/// Writes and applies the changes. If the records exceed the size limit, nothing is changed.
+/// Writes and applies the changes, renews the member's session, and returns the member as it is now. With `new_group`, that
+/// group is created first. If the records exceed the size limit, nothing is changed.
 pub(super) fn commit_update<'g>(
     ctx: &mut Context<'_>,
     groups: &'g mut Groups,
@@ -280,6 +288,7 @@ pub(super) fn commit_update<'g>(
     }
 
     let Some(Group::Consumer(group)) = groups.get_mut(id) else { return Err(not_found(id)) };
+    // The group remembers which checks were made, so that the next requests can skip them.
     if result.matched.is_some() {
         group.regexes_matched = result.matched;
     }

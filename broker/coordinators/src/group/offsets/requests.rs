@@ -78,7 +78,8 @@ fn fetched(index: i32, committed: Option<&Committed>) -> OffsetFetchResponsePart
         .with_metadata(Some(metadata))
 }
 
-/// Handles an OffsetDelete.
+/// Handles an OffsetDelete: removes a group's committed offsets of the requested partitions. A partition without an offset is
+/// answered with success, too, unless the group subscribes to its topic.
 pub(in super::super) fn delete(
     ctx: &mut Context<'_>,
     groups: &Groups,
@@ -89,7 +90,7 @@ pub(in super::super) fn delete(
     let group = match groups.get(id) {
         _ if id.is_empty() => Err(ResponseError::InvalidGroupId),
         Some(Group::Share(_)) | None => Err(ResponseError::GroupIdNotFound),
-        // Members that are not consumers may use any topic.
+        // The subscriptions of members that are not consumers are not known, so they may use any topic.
         Some(Group::Classic(group)) if !group.is_empty() && !group.has_consumer_type() => {
             Err(ResponseError::NonEmptyGroup)
         }

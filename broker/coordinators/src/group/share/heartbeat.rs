@@ -74,8 +74,9 @@ impl ShareGroup {
             return Ok((response.with_member_epoch(LEAVE), Vec::new()));
         }
 
-        // The topics are hashed again only after a change of the metadata.
         let is_changed = self.update_member(ctx, request, caller)?;
+        // The group gets a new epoch if the member or the subscribed topics have changed. The topics are hashed again only
+        // after a change of the metadata: `checked_at` keeps the metadata offset of this check for the next heartbeat.
         let may_have_other_topics = self.checked_at.replace(ctx.image.offset()) != Some(ctx.image.offset());
         if is_changed
             || may_have_other_topics
@@ -84,6 +85,7 @@ impl ShareGroup {
             self.raise_epoch(ctx);
         }
 
+        // A new epoch needs a new assignment, but two assignments are at least `pause_ms` apart.
         let mut interval_ms = number(ctx.image, &self.id, "share.heartbeat.interval.ms");
         if self.assignment_epoch < self.stored.epoch {
             let pause_ms = i64::from(number(ctx.image, &self.id, "share.assignment.interval.ms"));
