@@ -207,6 +207,7 @@ impl Client {
         let configs = topic.configs.iter().map(|(name, value)| {
             CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
         });
+        // With -1, the server uses its default.
         let new_topic = CreatableTopic::default()
             .with_name(topic_name(&topic.name))
             .with_num_partitions(topic.partitions.unwrap_or(-1))
@@ -224,7 +225,8 @@ impl Client {
         let what = || format!("create topic {}", topic.name);
         let result = first(response.topics, what)?;
 
-        // A repeated request finds the topic that its own first attempt has created.
+        // If the request was sent again, its own first attempt may have created the topic. That counts as success if the topic
+        // was not seen before, and has the requested numbers of partitions and replicas.
         if is_new
             && was_repeated
             && result.error_code == ResponseError::TopicAlreadyExists.code()
@@ -232,7 +234,7 @@ impl Client {
         {
             let partitions = found.partitions.len() as i32;
             let replicas = found.partitions.first().map_or(0, |first| first.replicas.len() as i16);
-            // Otherwise, somebody else has created it.
+            // With other numbers, somebody else has created it.
             if topic.partitions.is_none_or(|wanted| wanted == partitions)
                 && topic.replication_factor.is_none_or(|wanted| wanted == replicas)
             {

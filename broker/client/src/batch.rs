@@ -354,7 +354,8 @@ impl Iterator for Batches {
 }
 
 impl Batches {
-    /// Reads a complete batch. `head` is positioned at the CRC.
+    /// Takes the first batch from `data`, which must have all its `length` bytes, including the header. `offset` is its base
+    /// offset, and `head` is the rest of its header, from the CRC on. The records are not decoded yet.
     fn read(
         &mut self,
         offset: i64,
@@ -389,6 +390,7 @@ impl Batches {
             attributes,
             count,
             max_timestamp,
+            // A negative id means that the batch has no idempotent producer.
             producer: Some(producer).filter(|producer| producer.id >= 0),
             base_sequence,
             leader_epoch,

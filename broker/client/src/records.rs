@@ -132,6 +132,7 @@ impl Client {
         self.produce_as(None, (topic, partition), acks, batch).await
     }
 
+    /// Like [`Client::produce`], within the transaction of `transactional_id` if there is one.
     pub(super) async fn produce_as(
         &mut self,
         transactional_id: Option<TransactionalId>,
@@ -139,7 +140,8 @@ impl Client {
         acks: Acks,
         batch: Bytes,
     ) -> Result<Option<i64>, ClientError> {
-        // The leader recognizes a repetition by the producer id, which is negative if there is none.
+        // The leader recognizes a repeated batch by its producer id, which is negative if there is none. The id is big-endian,
+        // so its first byte has the sign.
         let is_idempotent = batch.get(header::PRODUCER_ID).is_some_and(|first| first.cast_signed() >= 0);
 
         let data = PartitionProduceData::default().with_index(partition).with_records(Some(batch));
@@ -156,7 +158,6 @@ impl Client {
             return Ok(None);
         }
 
-        // Only a batch that the leader would recognize may be sent again.
         let code = |r: &ProduceResponse| {
             first_error(
                 r.responses
@@ -165,6 +166,7 @@ impl Client {
                     .map(|result| result.error_code),
             )
         };
+        // `self.call` retries, which could duplicate the records of a batch that is not idempotent. Such a batch is sent once.
         let response = if is_idempotent {
             self.call(leader, &request, code).await?
         } else {
@@ -174,6 +176,7 @@ impl Client {
         let what = || format!("produce to {topic}-{partition}");
         let result = first(first(response.responses, what)?.partition_responses, what)?;
         if result.error_code != 0 {
+            // The leader may have changed, so the next request looks it up again.
             self.forget_leader(topic, partition);
         }
         check(result.error_code, result.error_message.as_deref(), what)?;

@@ -1,4 +1,7 @@
 //! A member of a share group. It has no background task: it sends its heartbeats when it fetches.
+//!
+//! It has a *session* with each leader of its partitions, in which it acquires and acknowledges records. The requests of a
+//! session are numbered by an *epoch*: 0 opens the session, and the others count from 1, also after an overflow.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -148,6 +151,8 @@ impl ShareMember {
         }
     }
 
+    /// Sends one ShareFetch request to the leader whose turn it is. The result is empty if there are no records, if no
+    /// partition is assigned, or after an error code that a later fetch may not get.
     async fn fetch_once(
         &mut self,
         client: &mut Client,
@@ -165,6 +170,7 @@ impl ShareMember {
         let request = self.fetch_request(leader, epoch, max_records, wait);
         let due = std::mem::replace(&mut self.heartbeat_due, Instant::now());
 
+        // The request has version 2, which the codec lacks. Its response can be decoded as version 1.
         let read = |body: &mut Bytes| ShareFetchResponse::decode(body, 1).ok();
         let response = client
             .broker(leader)
@@ -178,9 +184,9 @@ impl ShareMember {
         check(response.error_code, response.error_message.as_deref(), what)?;
 
         let mut acquired = Vec::new();
-        let mut is_complete = true;
+        let mut all_succeeded = true;
         for data in response.responses.into_iter().flat_map(|topic| topic.partitions) {
-            is_complete &= data.error_code == 0;
+            all_succeeded &= data.error_code == 0;
             if !is_retriable(data.error_code) {
                 check(data.error_code, data.error_message.as_deref(), what)?;
             }
@@ -188,7 +194,7 @@ impl ShareMember {
         }
 
         // Records are acknowledged in the session that has acquired them, so it is kept even if other partitions have failed.
-        if is_complete || !acquired.is_empty() {
+        if all_succeeded || !acquired.is_empty() {
             self.sessions.insert(leader, epoch.checked_add(1).unwrap_or(1));
             self.heartbeat_due = due;
         }

@@ -1,4 +1,7 @@
 //! Connections to other brokers, and the requests on them.
+//!
+//! A broker's *addresses* are those that it advertises, in its handshakes or in the metadata. Its *routes* are what is dialed:
+//! these addresses, and perhaps the IP address of its last connection. Its *process* is an id that is new with each start.
 
 use std::collections::HashMap;
 use std::io;
@@ -47,7 +50,7 @@ struct State {
     open: Option<Arc<Connection>>,
     failed: Option<Failures>,
     /// The broker's process as it was known at the last attempt. A new one is tried without a pause.
-    tried: Uuid,
+    tried_process: Uuid,
 }
 
 /// The failed attempts since the last connection.
@@ -109,8 +112,11 @@ impl PeerClient {
         timeout(limit, call).await.map_err(timed_out)?
     }
 
-    /// The open connection, or a new one. An attempt continues if its caller is cancelled: some have less time than it
-    /// takes to connect.
+    /// Returns the open connection, or opens a new one. An attempt to connect continues if its caller is cancelled, since
+    /// some callers have less time than it takes.
+    ///
+    /// `addresses` only decide whether the open connection is kept: it must lead to one of them. A new connection is made
+    /// on the routes that `peers` knows by then.
     async fn connection(
         &self,
         peers: &Arc<Peers>,
@@ -122,26 +128,27 @@ impl PeerClient {
             return Ok(open.clone());
         }
 
-        // During the pause after a failure, callers get that error at once.
+        // During the pause after a failed attempt, callers get its error at once. The pause ends early if the broker has
+        // restarted since, because the failure says nothing about its new process.
         let mut process = peers.process_of(self.to);
         if let Some(failures) = &state.failed
-            && state.tried == *process.borrow()
+            && state.tried_process == *process.borrow()
             && Instant::now() < failures.retry_at
         {
             return Err(failures.last_error.clone());
         }
 
-        // The task holds the lock, so that other callers wait for this attempt instead of making their own.
+        // The task holds the lock on `state`, so that other callers wait for this attempt instead of making their own.
         let &PeerClient { to, channel, .. } = self;
         let runtime = peers.runtime(channel.purpose);
         let peers = peers.clone();
         let attempt = runtime.spawn(async move {
             let opened = loop {
-                state.tried = *process.borrow_and_update();
+                state.tried_process = *process.borrow_and_update();
                 tokio::select! {
                     biased;
                     opened = open_any(&peers, to, channel) => break opened,
-                    // The broker has restarted, and may have another address now.
+                    // The broker has restarted, and may have another address now, so the attempt begins again.
                     Ok(()) = process.changed() => {}
                 }
             };

@@ -164,6 +164,7 @@ impl Messages {
         loop {
             if let Some(frame) = self.splitter.next_frame(&mut self.buffer).map_err(wrong)? {
                 if frame.len() > KEPT_BUFFER_BYTES {
+                    // The bytes after the frame move to a new buffer, so that the large one is freed with the message.
                     self.buffer = BytesMut::from(&self.buffer[..]);
                 }
                 return decode(&frame)
@@ -171,6 +172,8 @@ impl Messages {
                     .map_err(|why| invalid(format!("a malformed message: {why}")));
             }
 
+            // If the announced size is moderate, room is made for the whole message. Otherwise, and while the size is
+            // not known, the splitter grows the buffer in steps.
             match self.splitter.size(&self.buffer).map_err(wrong)? {
                 Some(size @ READ_BUFFER_MIN..=FIRST_BUFFER_BYTES) => {
                     self.buffer.reserve(SIZE_LEN + size - self.buffer.len())
@@ -181,13 +184,13 @@ impl Messages {
             // Between messages, a connection may be silent for as long as it likes.
             let in_message = !self.buffer.is_empty();
             let reading = self.read.read_buf(&mut self.buffer);
-            let arrived = if in_message {
+            let bytes_read = if in_message {
                 let stalled = |_| invalid("timed out waiting for the rest of a message");
                 timeout(STALL_LIMIT, reading).await.map_err(stalled)??
             } else {
                 reading.await?
             };
-            match arrived {
+            match bytes_read {
                 0 if in_message => return Err(io::ErrorKind::UnexpectedEof.into()),
                 0 => return Ok(None),
                 _ => {}

@@ -218,6 +218,11 @@ fn clock_error(other: &Introduction, theirs_ms: i64, mine_ms: i64) -> Option<Str
 }
 
 /// Introduces this broker to the one at `address`. Returns who that is.
+/// `to` is the broker that is expected there; `None` accepts any.
+///
+/// # Errors
+/// [`PeerError::Refused`] if either side does not accept the other, [`PeerError::Itself`] if `address` leads to this broker,
+/// and [`PeerError::Unreachable`] if no valid reply arrives in time.
 pub async fn connect(
     peers: &Peers,
     address: &str,
@@ -245,7 +250,8 @@ pub async fn connect(
 
     match reply.map_err(failed)? {
         Reply::Refused { why, reason } => {
-            // These reasons make this broker stop, or join again as a new member: see `Peers::excluded`.
+            // Two reasons are published for `Peers::excluded`, since they make this broker stop, or join again as a new
+            // member. The refused claim is kept with `Restored`, which counts only while this broker makes that claim.
             if reason == Reason::Excluded {
                 peers.excluded.send_replace(Some(why.clone()));
             }

@@ -106,6 +106,7 @@ impl Peers {
 }
 
 /// Makes the handshake, and then has the requests served, until the connection ends or a newer one replaces it.
+/// `number` is its [`Served::number`], and `place` its slot within the listener's limit of connections.
 async fn connection(
     peers: Arc<Peers>,
     stream: TcpStream,
@@ -115,6 +116,7 @@ async fn connection(
     place: Place,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
+    // In both handshakes, `None` is not a failure: the other side may only have checked whether this broker runs.
     let Some((read, mut write)) = stream::accept(peers.tls.as_ref(), stream).await? else { return Ok(()) };
     let mut messages = Messages::new(read);
     let Some((caller, channel)) = handshake::accept(&peers, &mut messages, &mut write).await? else {
@@ -127,7 +129,8 @@ async fn connection(
     if let Some(port) = caller.address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()) {
         peers.record_handshake(&caller, SocketAddr::new(from.ip().to_canonical(), port));
     }
-    // Additional fetchers must not take the connection slots that the quorum needs.
+    // A kept connection is never closed to make room for a new one. Only additional replica fetchers have an index above 0.
+    // They are not kept, since they must not take the slots that the quorum needs.
     if channel.fetcher == 0 {
         place.keep();
     }
@@ -142,7 +145,8 @@ async fn connection(
         Served { number, task: serving.spawn_on(requests, &runtime) }
     };
     match super::lock(open).entry(key) {
-        // After a pause of this process, abandoned connections may still be waiting to be accepted.
+        // The caller has abandoned this connection for a later one, whose handshake has finished first. That happens after
+        // a pause of this process, when both were waiting to be accepted.
         Entry::Occupied(newer) if newer.get().number > number => return Ok(()),
         Entry::Occupied(mut last) => {
             last.get().task.abort();
@@ -159,7 +163,12 @@ async fn connection(
     }
 }
 
-/// Serves the requests of a connection. Most run within its task, since one for each would cost as much as the answer.
+/// Serves the requests of a connection until it ends. Most run within this task, since a task for each would cost as much
+/// as the answer.
+///
+/// # Errors
+/// When the caller sends an invalid message or is no longer accepted, or the connection cannot be moved to this runtime.
+/// A connection that is closed or breaks is not an error.
 async fn serve_requests(
     peers: Arc<Peers>,
     messages: Messages,
@@ -168,6 +177,7 @@ async fn serve_requests(
     caller: Introduction,
     purpose: Purpose,
 ) -> io::Result<()> {
+    // The socket was accepted on the listener's runtime, and this task may run on another.
     let (mut messages, write) = messages.moved(write)?;
     // Requests are answered concurrently, and take turns to write.
     let write = &tokio::sync::Mutex::new(write);
@@ -178,6 +188,7 @@ async fn serve_requests(
             Purpose::Clients => answer_in_task(peers.clone(), caller.broker_id, request).await?,
             _ => answer(peers, caller.broker_id, request).await?,
         };
+        // Only tests isolate a broker, or make it lose requests (below), to imitate a broken network.
         if peers.is_isolated() {
             return Ok(());
         }
@@ -207,6 +218,7 @@ async fn serve_requests(
 
     tracing::debug!(%from, "{caller} has disconnected: {why}");
     if purpose == Purpose::Quorum {
+        // The caller may be the active controller, and may have exited. This makes the quorum check that at once.
         peers.departures.send_replace(());
     }
     Ok(())

@@ -3,6 +3,9 @@
 //! openraft draws its timeout once per process, so that two voters could tie for ever, and it deposes a leader that all
 //! others hear. Therefore its own elections are off, and this module asks for one when the leader has been silent for a time
 //! that is drawn again each time, or as soon as its process has ended, and a majority of the voters agrees.
+//!
+//! The *leader* is the active controller. A *departing* voter is one whose removal is in its log, but not known to be
+//! committed. It still stands for election, with a [`Campaign`], since openraft starts no election for it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,7 +134,9 @@ impl Elections {
     async fn step(&mut self) -> Result<(), RaftError<NodeId>> {
         let view = LeaderView::of(&self.raft).await?;
         let (state, voters) = self.state_and_voters();
+        // While the voters are being changed, there are two sets of them: the old and the new one.
         let is_voter = voters.iter().any(|voters| voters.contains(&self.me));
+        // The leader needs no election, and a member that is neither a voter nor a departing one cannot stand in any.
         if state == ServerState::Leader || (!is_voter && !may_still_vote(&self.raft, self.me).await) {
             sleep(LEASE).await;
             return Ok(());
@@ -144,8 +149,8 @@ impl Elections {
             return Ok(());
         }
 
-        // Other voters go first: a departing voter would have to be deposed again, and one that has resigned may still
-        // be unfit.
+        // From here on, `!is_voter` means a departing voter. It lets the others go first, since it would have to be deposed
+        // again. So does a voter that has recently resigned as the leader, since the others may still not reach it.
         let waited = view.silence.unwrap_or_else(|| self.started.elapsed());
         if (!is_voter || self.resignation.is_recent()) && waited < HEAD_START {
             sleep(HEAD_START - waited).await;

@@ -1,4 +1,8 @@
 //! How a broker with an empty disk finds a cluster, and how one that has a cluster finds out that its seeds have another.
+//!
+//! *Seeds* are the peer addresses at which a broker looks for its cluster. They come from its configuration, or from *placement
+//! files*, which may change while it runs. A disk's *generation* is the number that the cluster gives it when it joins. A
+//! *restored* disk is an old copy of a member's disk, and joins again to get a new generation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +43,7 @@ pub struct Seeds {
 }
 
 /// Asks the brokers at the addresses `seeds` until one belongs to a cluster that takes this broker. Returns the cluster's id
-/// and the generation of the disk. Meanwhile, `report` is told what it waits for.
+/// and the generation of the disk. After each round without success, `report` is told what the broker waits for.
 ///
 /// # Errors
 /// When a cluster refuses this broker. Waiting would not help.
@@ -50,9 +54,11 @@ pub async fn join_cluster(
     report: impl Fn(&str),
 ) -> Result<(String, u32), JoinError> {
     let mut waiting = WaitLog::new();
-    let is_placed = seeds.current.is_some();
-    // With placement files, as on Kubernetes, addresses are reused: a name may still lead to another cluster.
-    let is_handshake_refusal_final = !is_placed && !join.is_restored;
+    let has_placement_files = seeds.current.is_some();
+    // A seed that refuses the handshake usually ends the search. It does not with placement files, as on Kubernetes, where
+    // addresses are reused and a name may still lead to another cluster. Nor does it for a restored disk, which already
+    // belongs to a cluster, and only has to reach that one.
+    let is_handshake_refusal_final = !has_placement_files && !join.is_restored;
 
     loop {
         if let Some(current) = &seeds.current
@@ -60,6 +66,7 @@ pub async fn join_cluster(
         {
             seeds.addresses = addresses;
         }
+        // A broker cannot join through itself.
         seeds.addresses.retain(|seed| *seed != join.address);
 
         let mut reasons = Vec::new();
@@ -74,6 +81,7 @@ pub async fn join_cluster(
                         return Ok((cluster_id, generation));
                     }
                 }
+                // The active controller has refused the request itself, and its successor would do the same.
                 Ok((_, PeerResponse::Controller(Err(e)))) if !e.is_for_next_controller() => {
                     return Err(refused(e.message));
                 }
@@ -86,7 +94,7 @@ pub async fn join_cluster(
             }
         }
 
-        let why = why_waiting(join, is_placed, &reasons.join("; "));
+        let why = why_waiting(join, has_placement_files, &reasons.join("; "));
         report(&why);
         if waiting.is_due(&why) {
             tracing::info!("{why}");
@@ -96,13 +104,13 @@ pub async fn join_cluster(
 }
 
 /// What a broker that no seed has taken yet is waiting for, and what its administrator can do.
-fn why_waiting(join: &Join, is_placed: bool, reasons: &str) -> String {
+fn why_waiting(join: &Join, has_placement_files: bool, reasons: &str) -> String {
     if join.is_restored {
         format!(
             "this disk is a backup, and waits until the other voters have elected a controller: {reasons}. \
              If a majority of the voters is lost, see `chronik quorum recover`"
         )
-    } else if is_placed {
+    } else if has_placement_files {
         format!("waiting for a cluster to join: {reasons}")
     } else {
         format!(

@@ -225,7 +225,7 @@ enum OnFullDisk {
     Fail,
 }
 
-/// Writes a snapshot on a thread for blocking I/O, and gives its bytes back.
+/// Writes a snapshot on a thread for blocking I/O. Returns `bytes` unchanged, so that the caller needs no copy of them.
 async fn write(
     dir: SnapshotDir,
     meta: SnapshotMeta,
@@ -243,6 +243,7 @@ async fn write(
     let bytes = Arc::new(bytes);
     let mut is_logged = false;
     loop {
+        // The permit allows one write at a time. There is none once the directory is closed.
         let permit = dir.write_permit().await.ok_or_else(|| error(&SnapshotError::Closed))?;
         let dir = dir.clone();
         let meta = meta.clone();

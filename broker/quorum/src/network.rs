@@ -40,7 +40,7 @@ pub struct Remote {
     resignation: Arc<Resignation>,
     newer_leader: watch::Sender<Vote>,
     log: LogStore,
-    /// The end of the last message with entries, until it is answered.
+    /// The last entry of the last message with entries, until that message is answered.
     unanswered: Option<LogId>,
     /// The vote of the last candidate that this member has reported.
     candidate: Option<Vote>,
@@ -158,19 +158,24 @@ impl Remote {
 }
 
 impl RaftNetwork<TypeConfig> for Remote {
-    /// A slow member may take longer for a message than openraft waits, and for its repetition as well. So it is first asked
-    /// whether it has the entries by then.
+    /// Sends log entries to the member, or a heartbeat, which has none.
+    ///
+    /// A slow member may take longer for a message than openraft waits, and would do so for each repetition as well. So before
+    /// unanswered entries are sent again, the member is asked whether it has them by now. If it has, nothing is sent, and the
+    /// result is `Success`, or `PartialSuccess` if `rpc` has further entries.
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, RpcError> {
-        // openraft keeps this task after a leader has stepped down, while the log is purged and truncated under it.
+        // If this broker's own vote is newer than the message's, it has stepped down. openraft keeps this task running even
+        // then, while the log is purged and truncated under it, so its entries must not be sent.
         if self.log.vote().is_some_and(|own| own.leader_id > rpc.vote.leader_id) {
             return Err(unreachable("this broker is no longer the active controller").into());
         }
 
         let last = rpc.entries.last().map(|entry| entry.log_id);
+        // The message is a repetition if the last unanswered entry is one of its entries.
         let repeated = self.unanswered.filter(|end| Some(*end) > rpc.prev_log_id && Some(*end) <= last);
         if let Some(end) = repeated {
             // A message without entries succeeds only if the member has the entry that it names as the previous one.
@@ -195,7 +200,7 @@ impl RaftNetwork<TypeConfig> for Remote {
             }
         }
 
-        // Recorded before sending, because openraft may stop waiting at any moment.
+        // Recorded before sending, because openraft may stop waiting at any moment. A heartbeat leaves `unanswered` as it is.
         self.unanswered = last.or(self.unanswered);
         let answer = self.append(rpc, &option).await?;
         if last.is_some() {

@@ -63,8 +63,11 @@ pub struct RecoveryPlan<'a> {
 }
 
 impl<'a> RecoveryPlan<'a> {
+    /// Computes the metadata, the vote and the membership with which `disk` becomes the only voter. Writes nothing.
+    ///
     /// # Errors
-    /// Unless `disk` is the newest of the `survivors`, and every other broker is `lost`.
+    /// Unless `disk` is the newest of the `survivors`, each survivor is registered with its disk, and every broker is either a
+    /// survivor or `lost`.
     pub fn new(
         disk: &'a StoppedDisk,
         survivors: &Disks<'_>,
@@ -74,7 +77,7 @@ impl<'a> RecoveryPlan<'a> {
             return Err(RecoveryError::NotNewest(survivors.newest.broker_id));
         }
 
-        let mut logs = BTreeMap::new();
+        let mut replicas = BTreeMap::new();
         let mut members = BTreeMap::new();
         let mut term = 0;
         for (&id, report) in &survivors.all {
@@ -84,18 +87,21 @@ impl<'a> RecoveryPlan<'a> {
             if disk.image.broker(id).is_none_or(|broker| broker.disk_uuid != report.disk_uuid) {
                 return Err(RecoveryError::NotRegistered(id));
             }
-            logs.insert(id, report.replicas.iter().copied().collect());
+            replicas.insert(id, report.replicas.iter().copied().collect());
             members.insert(report.node_id(), Voter { disk_uuid: report.disk_uuid });
             term = term.max(report.term.saturating_add(SKIPPED_TERMS));
         }
 
         // Each broker must be either a survivor or declared lost, so that none is given up by mistake.
-        if let Some(id) = disk.report.brokers.iter().find(|id| !logs.contains_key(*id) && !lost.contains(id))
+        if let Some(id) =
+            disk.report.brokers.iter().find(|id| !replicas.contains_key(*id) && !lost.contains(id))
         {
             return Err(RecoveryError::Unaccounted(*id));
         }
 
-        let outcome = recover(&disk.image, &logs, &survivors.restored(), DiskUuid(Uuid::new_v4()))?;
+        // The recovery skips disk generations, and assigns them to a disk that does not exist.
+        let unused_disk = DiskUuid(Uuid::new_v4());
+        let outcome = recover(&disk.image, &replicas, &survivors.restored(), unused_disk)?;
 
         // This disk is the only voter. The other survivors follow it.
         let me = disk.report.node_id();

@@ -5,6 +5,9 @@
 //! Partitions that have too few replicas in sync come first, and at full speed, since producers wait for them. All others
 //! are written through the pacer, like the broker's background work, and keep to the [`Throttle`]s. Of several partitions,
 //! the leader completes those first that lack the least.
+//!
+//! The queue `behind` has the partitions to fetch from one leader. A partition that is taken from it is not fetched again
+//! until it is added again: by this module, or by the partition itself when its fetched records are flushed.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -52,7 +55,7 @@ struct Rank {
     throttle: Option<Throttle>,
 }
 
-/// Runs until it is aborted.
+/// Fetches records for the replicas that are behind `leader`, whenever there are any. Runs until it is aborted.
 pub async fn catch_up(replication: Arc<Replication>, leader: BrokerId) {
     let behind = replication.logs.queues.behind(leader).queue(0).clone();
     let mut limits =
@@ -64,10 +67,12 @@ pub async fn catch_up(replication: Arc<Replication>, leader: BrokerId) {
 }
 
 impl Replication {
-    /// Fetches some records, and waits until they are flushed.
+    /// Makes one request for the queued partitions of the lowest [`Rank`], appends the records, and waits until they are
+    /// flushed, or for [`FLUSH_LIMIT`]. Adjusts `limits` for the next request.
     async fn fetch_behind(&self, leader: BrokerId, behind: &Arc<ChangedPartitions>, limits: &mut Limits) {
         let waiting = self.take_by_rank(leader, behind);
         let Some(&(rank, _)) = waiting.first() else { return };
+        // If the throttle holds back even the first partition, nothing is fetched for now.
         if rank.is_used_up {
             for (_, id) in waiting {
                 behind.add(id);
@@ -77,13 +82,14 @@ impl Replication {
         }
 
         // Partitions that do not get into this request go back into the queue.
+        let is_behind = true;
         let mut fetches = Vec::new();
         let mut unanswered = HashSet::new();
         for (its_rank, id) in waiting {
             if its_rank != rank || fetches.len() == limits.partitions {
                 behind.add(id);
             } else if let Some(fetch) =
-                self.logs.get(id).and_then(|partition| partition.follower().next_fetch(leader, true))
+                self.logs.get(id).and_then(|partition| partition.follower().next_fetch(leader, is_behind))
             {
                 fetches.push((id, fetch));
                 unanswered.insert(id);
@@ -103,6 +109,7 @@ impl Replication {
             unanswered.remove(id);
         }
 
+        // The pause after the last write applies only to partitions that no producer waits for.
         if rank.can_wait && limits.write_after > Instant::now() {
             sleep_until(limits.write_after).await;
         }
@@ -111,7 +118,8 @@ impl Replication {
 
         limits.partitions =
             if unanswered.is_empty() { (limits.partitions * 2).min(PARTITIONS_MAX) } else { PARTITIONS_MIN };
-        // The remaining partitions did not fit into the answer. Without any answer, they are retried after a pause.
+        // If the leader has answered for some partitions, the others probably did not fit, and are asked for again at once.
+        // Without any answer, they are retried after a pause.
         for id in unanswered {
             if has_answers {
                 behind.add(id);
@@ -125,7 +133,8 @@ impl Replication {
         let _ = timeout(FLUSH_LIMIT, flushed).await;
         if rank.can_wait && !written.is_empty() {
             let worked = started.elapsed();
-            // It does not wait for the pauses of other work: a replica must catch up faster than its leader's log grows.
+            // The pacer's pause includes those of other background work. It is cut to the time of this work, since a replica
+            // must catch up faster than its leader's log grows.
             let pause = self.logs.disk.wal.pacer().pause_after(worked, PRESSURE).min(worked);
             limits.write_after = Instant::now() + pause;
         }

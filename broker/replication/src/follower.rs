@@ -3,6 +3,9 @@
 //!
 //! Mostly, two requests are under way. The leader answers one as soon as it has records, and the next one reports what
 //! was flushed of earlier ones. So records keep coming while others are being flushed.
+//!
+//! A *session* is a series of numbered requests of one fetcher. A *stream* is a partition that was asked for in the session:
+//! the leader keeps sending its new records without being asked again, until the follower drops it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -151,7 +154,12 @@ impl Replication {
         session.unflushed_bytes < session.window.bytes().max(share).min(self.window_bytes_max())
     }
 
-    /// The next request of a session. It mentions only the partitions that have changed since the last one.
+    /// Builds the next request of a session from the fetcher's queue, which it empties, and updates the session's streams to
+    /// match. Each queued partition opens a stream (`fetches`), reports its progress on an open one (`flushed`), or ends its
+    /// stream (`dropped`). Partitions that have not changed since the last request are not mentioned.
+    ///
+    /// # Errors
+    /// If this broker is not registered.
     fn request(
         &self,
         leader: BrokerId,
@@ -165,21 +173,25 @@ impl Replication {
         for id in queues.queue(fetcher.index).take() {
             let owner = Fetcher::of(id, fetcher.count);
             if owner != fetcher {
-                // It was added while there was only one fetcher.
+                // The partition was queued while there was only one fetcher, and belongs to another one now.
                 queues.queue(owner.index).add(id);
                 continue;
             }
 
-            let next = self.logs.get(id).and_then(|partition| partition.follower().next_fetch(leader, false));
+            let is_behind = false;
+            let next =
+                self.logs.get(id).and_then(|partition| partition.follower().next_fetch(leader, is_behind));
             let Some(fetch) = next else {
-                // It was deleted, is behind, or has another leader. Or it is added again when it is truncated.
+                // The partition was deleted, is behind, or has another leader. Or its log is being truncated, after which
+                // it is queued again.
                 if session.streams.remove(&id).is_some() {
                     dropped.push(id);
                 }
                 continue;
             };
 
-            // If the leader is sending this partition already, it only needs to know what was flushed.
+            // If the leader is sending this partition already, it only needs to know what was flushed. A stream of another
+            // leader epoch, or one that has lost its number because an answer could not be appended, is opened again.
             let epoch = fetch.leader_epoch;
             let stream = session.streams.get(&id).filter(|stream| stream.epoch == epoch);
             if stream.is_some_and(|stream| stream.number.is_some()) {

@@ -1,4 +1,8 @@
 //! Answers the followers of partitions that this broker leads.
+//!
+//! Each fetcher of a follower has a [`Session`]. A *stream* is a partition asked for in that session: its new records
+//! are sent without being asked for again. The session's set `changed` has the partitions to look at for the next answer.
+//! A partition's *bounds* are its high watermark and its log start offset.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,7 +99,8 @@ impl Replication {
         session.cloned().ok_or(ReplicationError::UnknownSession)
     }
 
-    /// Notes what a follower wants, and what it has flushed.
+    /// Applies a request to its session: ends the streams that are `dropped`, opens those in `fetches`, and counts what the
+    /// follower has `flushed`. Fails if another session has replaced this one.
     fn record_request(&self, session: &Session, request: ReplicateRequest) -> Result<(), ReplicationError> {
         let ReplicateRequest { number, broker_epoch, fetches, flushed, dropped, has_room, bytes_max, .. } =
             request;
@@ -118,7 +123,8 @@ impl Replication {
             for (partition, report) in &flushed {
                 if let Some(stream) = wanted.streams.get_mut(partition) {
                     stream.reported = *report;
-                    // It could not follow the start of the log while its records were not flushed.
+                    // The follower could not adopt the log start that was sent while its records were not flushed. If its own
+                    // is still lower, the sent bounds are forgotten, so that they are sent again.
                     if stream.sent_bounds.take_if(|(_, log_start)| *log_start > report.log_start).is_some() {
                         changed.add(*partition);
                     }
@@ -126,6 +132,7 @@ impl Replication {
             }
             order.arrive(has_room);
         })?;
+        // The oldest request may be waiting for records, and may be due now, or allowed to send some.
         changed.wake();
 
         // The reports may move high watermarks. This happens without the lock of the session.
@@ -137,13 +144,15 @@ impl Replication {
         Ok(())
     }
 
-    /// Finds what is new in the partitions that a follower wants.
+    /// Reads what is new in the session's changed partitions, up to about the size of one answer, and moves their streams
+    /// past it. Returns each partition with the number of the request that opened its stream, and its answer. Partitions that
+    /// have more to send stay in `changed`. Fails if another session has replaced this one.
     async fn find_records(
         &self,
         session: &Session,
     ) -> Result<Vec<(TopicIdPartition, u64, Answer)>, ReplicationError> {
         let changed = &session.changed;
-        // Taken within the session, so that the next one finds its own changes.
+        // Taken under the session's lock, so that a session that has ended cannot take the changes that its successor needs.
         let (taken, mut left) = session.with(|wanted| (changed.take(), wanted.answer_bytes))?;
         let count = taken.len();
 
@@ -158,7 +167,7 @@ impl Replication {
             })?;
             let Some((number, to, state)) = open else { continue };
 
-            // A partition with many records must not hold back all others.
+            // The remaining partitions divide the bytes that are left, so that a busy one cannot hold back the others.
             let share = (left / (count - index)).max(SHARE_BYTES_MIN);
             let found = match self.find(session.follower, partition, &to, state, share).await {
                 Ok(Some(found)) => found,
@@ -172,6 +181,8 @@ impl Replication {
 
             let answer = Answer { to, found };
             let next = answer.next();
+            // Nothing is sent if the follower has dropped or reopened the stream during the read. Nor is an answer without
+            // records: `add_bounds` sends its bounds.
             if session.with(|wanted| wanted.advance(partition, number, &answer.found, next))?
                 == Delivery::Skip
             {
@@ -191,7 +202,7 @@ impl Replication {
     }
 
     /// What to answer a follower about a partition: the records that it lacks, about `bytes_max` of them, or where its log
-    /// differs. `None` if this broker does not lead the partition in the follower's epoch.
+    /// differs. `to` is the fetch that is answered. `None` if this broker does not lead the partition in the follower's epoch.
     async fn find(
         &self,
         follower: (BrokerId, BrokerEpoch),
@@ -207,6 +218,7 @@ impl Replication {
         let from = if is_new {
             match log.leader().fetched(follower, to, steady_ms()) {
                 Some(Ok(from)) => from,
+                // The logs differ, and `found` says where.
                 Some(Err(found)) => return Ok(Some(found)),
                 None => return Ok(None),
             }
@@ -232,6 +244,8 @@ impl Replication {
                 );
             }
             if matches!(why, ReadError::Damaged(_)) {
+                // If the damaged records are uncommitted and no other replica is in sync, nobody can repair them. This
+                // broker may then give up its leadership to the follower.
                 log.withdrawing().yield_to(follower.0, from);
             }
         })?;

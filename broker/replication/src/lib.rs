@@ -110,6 +110,7 @@ impl Replication {
         Replication::start_polling(logs, metadata, lag_max_ms, fetchers, memory_bytes, poll)
     }
 
+    /// Like [`Replication::start`], with a given [`Replication::poll`] instead of one that is derived from `lag_max_ms`.
     fn start_polling(
         logs: Arc<LogManager>,
         metadata: Arc<MetadataStore>,
@@ -134,6 +135,7 @@ impl Replication {
             tasks: Mutex::default(),
         });
         peers.services().register(Part::Replication, &replication);
+        // Lets partitions replace damaged batches with those of other replicas.
         repair::connect(&replication);
 
         replication.spawn_tasks();
@@ -148,6 +150,7 @@ impl Replication {
                 replication.brokers_changed.notify_one();
             }
         }));
+        // The subscription reports only later changes. `image` has the brokers that have registered before.
         replication.follow(image.brokers().keys());
         Some(replication)
     }

@@ -130,7 +130,8 @@ impl Signals {
     }
 }
 
-/// The life of a broker: its start, its service, and its shutdown.
+/// Starts a broker, serves clients until `stop` resolves, and shuts down. Returns `Ok` after `stop`, even if that comes during
+/// the startup, and an error if the broker cannot start or cannot go on.
 async fn serve(
     config: Config,
     workers: Arc<Workers>,
@@ -149,6 +150,7 @@ async fn serve(
     // The admin server starts first: it reports what the rest of the startup is waiting for.
     let mut admin = AdminServer::start(&config, &health, &metrics, &audit).await?;
 
+    // The channel has `None` until the WAL fails, and then the reason.
     let (wal_failure, mut wal_failed) = watch::channel(None);
     let mut open = tokio::select! {
         opened = open::open(config, process, &health, &metrics, audit, wal_failure) => opened?,
@@ -160,6 +162,7 @@ async fn serve(
     };
     admin.set_broker(&open.broker);
 
+    // If the cluster is being restored from a backup in the tier, clients are not accepted until it has all its topics.
     tokio::select! {
         () = until_restored(&open.broker, &health) => {}
         why = open.broker.metadata.failed() => bail!("the metadata quorum failed: {why}"),

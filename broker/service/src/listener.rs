@@ -75,7 +75,7 @@ pub async fn accept<Serving: Future<Output = ()> + Send + 'static>(
             // If all places are kept, the new connection is the one that is closed.
             let Some(surplus) = surplus(&open) else { continue };
             surplus.task.abort();
-            // Only then is a file descriptor free.
+            // A file descriptor is free only when a task has ended, which the aborted one does soon.
             tasks.join_next().await;
         }
 

@@ -28,7 +28,8 @@ pub(super) struct LagSeries(pub Arc<Lags>);
 impl Collector for LagSeries {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let Lags { at_ms, groups, omitted, .. } = &*self.0;
-        // Each metric walks over these again. A series whose value is not known is left out.
+        // `topics` and `partitions` yield the labels and the lags of each group's topics and partitions. They are closures,
+        // since each metric iterates again. A series whose value is not known is left out.
         let topics = || {
             groups.iter().flat_map(|group| {
                 let labels = |topic| [("consumergroup", group.id.as_str()), ("topic", topic)];

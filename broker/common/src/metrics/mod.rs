@@ -152,7 +152,7 @@ impl Metrics {
         self.network.tls_expiry.get_or_create(&[("listener", listener.to_string())]).clone()
     }
 
-    /// `apis` are the served APIs with their names.
+    /// Creates and registers the metrics of a broker. `apis` are the keys and the names of the Kafka APIs that it serves.
     pub fn new(apis: impl IntoIterator<Item = (i16, &'static str)>) -> Metrics {
         let mut registry = Registry::with_prefix("chronik");
         let build = Info::new(vec![("version", env!("CARGO_PKG_VERSION"))]);

@@ -403,7 +403,8 @@ fn log_broker_change(record: MetadataRecord) {
     }
 }
 
-/// Runs until the controller is dropped.
+/// Sends this broker's heartbeats to the active controller, and publishes each answer in [`Controller::answer`], or `None`
+/// after a failure. Runs until `controller`, which is this broker's own part in the heartbeats, is dropped.
 async fn send_heartbeats(controller: Weak<Controller>, peers: Arc<Peers>) {
     let Some(mut states) = controller.upgrade().map(|controller| controller.state.subscribe()) else {
         return;
@@ -417,18 +418,20 @@ async fn send_heartbeats(controller: Weak<Controller>, peers: Arc<Peers>) {
             _ = ticks.tick() => {}
             changed = states.changed() => if changed.is_err() { return },
         }
-        let state = *states.borrow_and_update();
+        let registration = *states.borrow_and_update();
         let Some(controller) = controller.upgrade() else { return };
 
         if let Some(active) = controller.metadata.leader()
-            && state.is_none()
+            && registration.is_none()
         {
-            // While this broker recovers its logs, the controller must not take its silence for a broken network.
+            // This broker cannot send heartbeats until it has recovered its logs and registered. It pings instead, so that
+            // the active controller does not take its silence for a broken network.
             let peers = peers.clone();
             tokio::spawn(async move { peers.call_within(HEARTBEAT, active, PeerRequest::Ping).await });
         }
 
-        let Some(state) = state.filter(|_| controller.has_others()) else { continue };
+        // The only broker of a cluster sends no heartbeats.
+        let Some(state) = registration.filter(|_| controller.has_others()) else { continue };
         match controller.send_heartbeat(&peers, state).await.map_err(|e| e.to_string()) {
             Ok(answer) => {
                 last_error = None;

@@ -1,4 +1,8 @@
 //! Changes the metadata on the active controller, one decision at a time.
+//!
+//! A *decision* is the records of one change. It is written as one or more *batches*, each of which is an entry of the log.
+//! The lock `deciding` is held from reading the image until the decision is applied. Its value is the Raft term of this
+//! broker's last write, if that has succeeded: in that term, the image is known to contain all earlier entries.
 
 use std::time::Duration;
 
@@ -32,7 +36,8 @@ impl MetadataStore {
         self.change_at(decide).await.map(|(outcome, _)| outcome)
     }
 
-    /// Like [`MetadataStore::change`]. Returns the offset at which the outcome is true, too.
+    /// Like [`MetadataStore::change`]. Also returns the offset of the metadata log from which the outcome holds:
+    /// that of the last written batch, or that of the image if nothing was written.
     pub(super) async fn change_at<T>(
         &self,
         mut decide: impl FnMut(&MetadataImage) -> Result<(Vec<MetadataRecord>, T), ControllerError>,
@@ -47,7 +52,8 @@ impl MetadataStore {
             plant!(DecidedOnOldMetadata => term = Some(current));
             let Some(term) = term else {
                 // Committing an entry of the new term also commits and applies everything before it.
-                self.write(deciding, vec![Vec::new()]).await?;
+                let empty_batch = Vec::new();
+                self.write(deciding, vec![empty_batch]).await?;
                 continue;
             };
 
@@ -55,7 +61,8 @@ impl MetadataStore {
             let decided = decide(&image);
             let writes = decided.as_ref().is_ok_and(|(records, _)| !records.is_empty());
             if !writes && self.peers.is_some() {
-                // A controller that was cut off may not know yet that others have decided since.
+                // A controller that was cut off may not know yet that others have decided since. A write would reveal that.
+                // Without one, the voters are asked before the outcome or the error is returned.
                 self.confirm().await?;
             }
             let (records, outcome) = decided?;
@@ -64,6 +71,8 @@ impl MetadataStore {
             }
 
             self.check(&image, &records)?;
+            // `batches` splits a large decision, and marks each batch with `term`, so that it is skipped if it gets into the
+            // log in another term. Lower feature levels do not have these marks.
             let batches = if image.feature_level() >= SEVERAL_BROKERS_LEVEL {
                 batches(term, &records)
             } else {

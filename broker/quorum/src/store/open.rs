@@ -33,8 +33,10 @@ use crate::{election, members, missing_snapshot};
 
 /// If the only voter does not become leader within this time, the start fails.
 const LEAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// A follower that starts tells the others where it is as often as this, until it has caught up.
+/// A starting broker announces itself: it connects to the others, so that they learn its address. This is the longest that
+/// it waits for one announcement.
 const ANNOUNCE: Duration = Duration::from_millis(500);
+/// The pause between the announcements that are made while a request waits for its answer.
 const ANNOUNCE_AGAIN: Duration = Duration::from_secs(5);
 /// A part of a snapshot must be answered within this time, and the last part when the snapshot is installed.
 /// Unit tests have small snapshots, and drop requests to isolate a member.
@@ -226,6 +228,7 @@ impl MetadataStore {
         let shared = machine.shared();
         let config = raft_config(options)?;
         let resignation = Arc::new(Resignation::default());
+        // On this channel, the network passes the vote of a leader that has replaced this one to `follow_newer_leaders`.
         let (newer_leader, newer_leaders) = tokio::sync::watch::channel(Vote::default());
         let network = Network {
             peers: options.peers.clone(),
@@ -235,7 +238,7 @@ impl MetadataStore {
         };
 
         let control = options.peers.as_ref().map_or_else(Handle::current, |peers| peers.control().clone());
-        // openraft spawns all its tasks on the runtime that creates it.
+        // openraft spawns all its tasks on the runtime that creates it. With peers, that must be the control thread's.
         let raft = control.spawn(Raft::new(me, config, network, log.clone(), machine));
         let raft = raft.await.map_err(failed)?.map_err(failed)?;
 
@@ -249,6 +252,7 @@ impl MetadataStore {
             deciding: Arc::default(),
             snapshots: dir,
             wal,
+            // The block is empty: no producer ids are reserved yet.
             producer_ids: Mutex::new(ProducerIdBlock { first: ProducerId(0), count: 0 }),
             refreshed: Mutex::default(),
             snapshot_every: options.snapshot_every.max(1),
@@ -350,6 +354,7 @@ impl MetadataStore {
         let asking = async {
             let mut waiting = WaitLog::new();
             loop {
+                // Only an error that another active controller might not return leads to a further attempt.
                 let e = match self.ask_controller(request).await {
                     Err(e) if e.is_for_next_controller() => e,
                     answer => return answer,
@@ -367,7 +372,8 @@ impl MetadataStore {
             }
         };
 
-        // A controller that restarts after its answer has forgotten the address of a broker that is not registered yet.
+        // `asking` announces this broker only after a failure, which is not enough: a controller that restarts after its
+        // answer has forgotten the address of a broker that is not registered yet.
         let announcing = async {
             loop {
                 sleep(ANNOUNCE_AGAIN).await;

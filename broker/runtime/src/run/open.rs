@@ -1,4 +1,7 @@
 //! Startup: from the configuration to a broker that is ready to serve.
+//!
+//! *Seeds* are the addresses at which a broker looks for its cluster. Its *placement* is the advertised listeners and the rack,
+//! if they come from files instead of the configuration. An *incarnation* is a random id for one start of the broker.
 
 mod joining;
 mod recovery;
@@ -72,7 +75,9 @@ struct Identities {
 }
 
 /// Opens the directories, recovers the logs, joins the quorum and registers the broker, once its placement is known.
-/// Nothing is served before all of this is done.
+/// No client is served before all of this is done.
+///
+/// Each stage that is completed is reported to `health`. `failure` gets the reason if the WAL fails at any later time.
 pub(super) async fn open(
     config: Config,
     Process { started_at, workers, peer_connections }: Process,
@@ -88,6 +93,7 @@ pub(super) async fn open(
     let clock = Arc::new(SystemClock::open(&config.data_dir));
     let listeners = bind_all(&config).await?;
     let peering = joining::listen_to_peers(&config, peer_connections, &ids.data, metrics).await?;
+    // Both are `None` for a broker without a peer listener, which runs alone.
     let (peers, peer_listener) = peering.unzip();
 
     // An empty disk joins a cluster, or else founds one, which may be restored from the tier.

@@ -26,6 +26,8 @@ use crate::run::wal_setup::WalSetup;
 
 /// Records that may wait for the write-ahead log, over all WAL profiles.
 const QUEUE_RECORDS: u64 = 1_000_000;
+/// The fewest files that the data WAL works with.
+const WAL_FILES_MIN: usize = 2;
 
 impl Startup<'_> {
     /// Recovers the metadata log, and catches up with the quorum. A disk that turns out to be a backup joins as a new member.
@@ -75,6 +77,7 @@ impl Startup<'_> {
     }
 
     /// Replays the data WAL and opens the partitions, which then follow the metadata. Returns the number of replayed bytes, too.
+    /// `failure` gets the reason if the WAL fails later.
     pub(super) async fn recover_logs(
         &self,
         metadata: &Arc<MetadataStore>,
@@ -89,17 +92,19 @@ impl Startup<'_> {
             profiles.define(name, definition);
         }
 
-        // Queued records keep the memory of their requests. The other half is for the requests that arrive meanwhile.
+        // Records that wait for the WAL keep the memory of their requests, so they may take only half of that memory. The
+        // other half is for the requests that arrive meanwhile.
         let queue = Admission::new(QUEUE_RECORDS, config.request_memory_bytes as u64 / 2);
         let observer = Arc::new(DataObserver::new(profiles, queue, metrics.storage.wal("data"), failure));
 
-        let files = usize::try_from(config.wal_size_bytes / config.wal_file_bytes.max(1)).unwrap_or(2);
+        let files =
+            usize::try_from(config.wal_size_bytes / config.wal_file_bytes.max(1)).unwrap_or(WAL_FILES_MIN);
         let options = WalOptions {
             name: "data",
             dir: config.wal_dir.clone(),
             id: wal_id.disk_uuid,
             file_bytes: config.wal_file_bytes,
-            max_files: files.max(2),
+            max_files: files.max(WAL_FILES_MIN),
             engine: wal_setup.engine,
             mode: wal_setup.mode.clone(),
             other_modes: wal_setup.other_modes.clone(),

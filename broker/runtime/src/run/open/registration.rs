@@ -1,4 +1,7 @@
 //! Registers a broker that has recovered its logs with the active controller.
+//!
+//! The disk and the metadata both count the broker's starts. A disk with a lower count than the metadata's is *restored*: it
+//! is an old copy, such as a backup. An *incarnation* is a random id for one start, by which a clean stop is recorded.
 
 use std::sync::Arc;
 
@@ -95,8 +98,8 @@ impl Startup<'_> {
         let &Startup { config, peers, seeds, .. } = self;
         let (listeners, rack) = addresses.advertised(config, metadata.image().feature_level());
 
-        // The start is counted on the disk before the metadata records it, so that a current disk never looks old. That
-        // removes the mark of a clean stop, which is therefore read first.
+        // The start is counted on the disk before the metadata records it, so that a current disk never looks old.
+        // Counting removes the mark of a clean stop, which is therefore read first.
         let process = peers.map_or_else(Uuid::new_v4, |peers| peers.me().process);
         let last_start = metadata.image().disk_starts().get(&ids.data.disk_uuid).copied();
         let clean_stop = restored::clean_stop(config)?;
@@ -121,6 +124,7 @@ impl Startup<'_> {
         // Everything is recovered and may be served, as soon as the active controller knows that.
         let broker_epoch = request_registration(metadata, seeds, registration).await?;
         if is_restored {
+            // With the registration, the controller has taken this broker out of every ISR, so it is an ordinary follower.
             restored::clear_restored_mark(config)?;
         }
 
@@ -129,7 +133,8 @@ impl Startup<'_> {
             // Tell all running brokers the current address, since this broker's name may still resolve to its previous one.
             let running =
                 metadata.image().brokers().values().filter(|b| !b.fenced).map(|b| b.broker_id).collect();
-            peers.control().spawn(peers.clone().greet(running, &[]));
+            let no_seeds: &'static [String] = &[];
+            peers.control().spawn(peers.clone().greet(running, no_seeds));
         }
         Ok((broker_epoch, incarnation))
     }
