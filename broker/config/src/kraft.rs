@@ -94,6 +94,7 @@ fn derive(
         None => listener.as_ref().is_some_and(|(_, bind)| is_own(&voter.address, bind, config, process)),
     };
     let this = voters.iter().find(is_this);
+    // A single voter needs no peers if it is this broker. A loopback address without an id is taken to be this broker, too.
     if let [only] = &voters[..]
         && (this.is_some() || only.id.is_none() && only.address.is_loopback())
     {

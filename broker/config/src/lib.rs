@@ -373,7 +373,8 @@ impl Config {
         wrong.filter_map(error).collect()
     }
 
-    /// Applies the values of all sources, and validates the result.
+    /// Applies the values of all sources, derives the keys that were not set, and validates the result. It does not stop at
+    /// a wrong value, and returns `errors` with those that it has found added.
     fn build(
         mut self,
         mut values: Values,
@@ -403,6 +404,7 @@ impl Config {
             memory::fit_wal(config, &mut values, disk_bytes);
         }
 
+        // `kraft::apply` has found the peer listener by this key of Kafka, so the key does have an effect.
         if config.is_kraft_voter {
             values.without_effect.remove(kraft::CONTROLLER_LISTENERS);
         }

@@ -218,7 +218,8 @@ fn protocol_named(name: &str) -> Option<SecurityProtocol> {
 
 /// Assigns each listener its advertised address, and adds what is wrong to `invalid_keys`. The address is the one in
 /// `advertised` (`NAME://HOST:PORT,…`), or else the one it is bound to. As in Kafka, `this_host`, the name of the machine,
-/// stands for a host that is left out.
+/// stands for a host that is left out. `controllers` names Kafka's controller listeners, whose entries in `advertised` are
+/// ignored.
 pub(super) fn advertise(
     binds: Vec<Bind>,
     advertised: &str,
@@ -246,7 +247,8 @@ pub(super) fn advertise(
             address.host = host.to_string();
         }
 
-        // If `advertised` cannot be parsed, the address may be missing only because of that.
+        // Clients cannot connect to a wildcard address. If `advertised` cannot be parsed, a listener may lack its entry
+        // only because of that, and gets no second error.
         if address.is_wildcard() && is_given {
             let why = format!(
                 "no client can connect to {address}; advertise an address of this machine for listener {name}"

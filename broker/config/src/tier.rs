@@ -152,7 +152,8 @@ fn hide_secrets(errors: &mut [ConfigError]) -> bool {
     has_wrong_value
 }
 
-/// Checks the keys against each other.
+/// Checks the keys against each other, and hides secrets in the `errors` so far. With a store, it also turns
+/// `SYSTEM_ENABLE` on, unless that is set.
 pub(super) fn check(config: &Config, values: &mut Values, errors: &mut Vec<ConfigError>) {
     let has_wrong_value = hide_secrets(errors);
 
@@ -170,6 +171,7 @@ pub(super) fn check(config: &Config, values: &mut Values, errors: &mut Vec<Confi
     let is_newest = config.restore.choice == Some(Choice::Newest);
     let has_source = config.restore.from.is_some() || is_newest;
     let needs_url = "needs chronik.tier.url";
+    // Each rule has: whether it is broken, the key to blame, and the message.
     let rules = [
         (
             !has_store && is_true(SYSTEM_ENABLE),

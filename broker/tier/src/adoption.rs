@@ -114,6 +114,8 @@ impl Adoptions {
         Ok(())
     }
 
+    /// Takes the adoption of `cluster` through steps 1 and 2 of the module's description, as far as is possible now, and
+    /// returns how far it is.
     async fn advance(&mut self, adopter: &Adopter, cluster: &str) -> Result<Adoption, TierError> {
         let store = &adopter.reader.store;
         let owners = store.owners(cluster).await?;
@@ -135,6 +137,7 @@ impl Adoptions {
             return Ok(Adoption::Retired);
         };
 
+        // The first call remembers the newest backup. Another one at a later call shows that the cluster has written since.
         let has_written =
             self.first_seen.entry(cluster.to_string()).or_insert_with(|| newest.clone()) != newest;
         let silence_ms = adopter.silence_ms(&backups);
@@ -149,7 +152,8 @@ impl Adoptions {
             return Ok(Adoption::Waiting { until_ms: newest.taken_ms.saturating_add(wait_ms) });
         }
 
-        // In this order, since its backups have fenced old copies of its disks so far.
+        // So far, its backups have kept old copies of its disks from changing the store. The retirement takes that over, so it
+        // comes before their deletion.
         store.retire(cluster, &owners).await?;
         let keys: Vec<String> = backups.into_iter().map(|backup| backup.key).collect();
         store.delete(&keys).await?;

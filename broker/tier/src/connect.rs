@@ -59,7 +59,11 @@ fn needs(kind: Kind, credentials: &Credentials) -> Needs {
     }
 }
 
-/// Reads the credentials. Blocks.
+/// Reads the credentials from the environment, or from a directory with a file for each variable. The first complete set
+/// among the alternatives of `needs` is used. A store that is not a bucket needs none. Blocks.
+///
+/// # Errors
+/// If no source of credentials is set, no set is complete, or a value cannot be an HTTP header.
 pub fn variables(settings: &Settings) -> Result<Variables, TierError> {
     let Some(Location::Bucket { kind, .. }) = &settings.location else { return Ok(Variables::default()) };
     let credentials = settings.credentials.as_ref();
@@ -71,6 +75,7 @@ pub fn variables(settings: &Settings) -> Result<Variables, TierError> {
             Credentials::Directory(dir) => std::fs::read_to_string(dir.join(name)).ok()?,
             _ => std::env::var(name).ok()?,
         };
+        // A file may begin with a byte order mark, and end with a newline.
         let value = text.trim_start_matches('\u{feff}').trim();
         (!value.is_empty()).then(|| (*name, value.to_string()))
     };

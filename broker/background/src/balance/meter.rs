@@ -73,8 +73,8 @@ pub struct Meter {
 }
 
 impl Meter {
-    /// Adds a measurement of all replicas. The rates of a partition that has left this broker fade while they grow on
-    /// its new leader.
+    /// Adds a measurement of all replicas, and returns the averaged load. `interval_ms` is the usual time between two
+    /// measurements. The rates of a partition that has left this broker fade while they grow on its new leader.
     pub fn report(
         &mut self,
         samples: Vec<Sample>,
@@ -100,6 +100,7 @@ impl Meter {
             self.partitions.insert(sample.id, last.with(&sample, seconds, kept));
         }
 
+        // A partition without a sample has left this broker. It is forgotten when its rates fall below one byte per second.
         let left = before.into_iter().map(|(id, last)| (id, last.faded(kept)));
         self.partitions
             .extend(left.filter(|(_, average)| average.rates.written.max(average.rates.read) >= 1.0));

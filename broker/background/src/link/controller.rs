@@ -24,6 +24,8 @@ use super::{LinkService, METADATA_UNAVAILABLE};
 /// The bounds of the pause between rounds. Rounds take at most a tenth of the time, so a large source is read less often.
 const INTERVAL: Duration = Duration::from_secs(2);
 const INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// Within those bounds, the pause is this many times as long as the round before it.
+const PAUSE_PER_ROUND_TIME: u32 = 10;
 /// The pause between rounds during a promotion, for which clients wait.
 const PROMOTION_INTERVAL: Duration = Duration::from_millis(100);
 /// A problem is logged when it has lasted this long, and again at this interval.
@@ -44,7 +46,8 @@ fn client_for(link: &Link) -> SourceClient {
     SourceClient::new(&link.spec, Some(&link.source_cluster_id))
 }
 
-/// Runs until it is aborted.
+/// Runs the rounds of the link `name`, and publishes the report of each in `service.reports`. The supervisor aborts it when
+/// the link is gone, or this broker is no longer the active controller.
 pub(super) async fn run(service: Arc<LinkService>, name: String) {
     let mut changed = service.changed.subscribe();
     let Some(mut link) = service.metadata.image().link(&name).cloned() else { return };
@@ -68,6 +71,7 @@ pub(super) async fn run(service: Arc<LinkService>, name: String) {
             rounds.source = client_for(newer);
         }
 
+        // Each topic has a state of its own, so it may be followed or promoted while the link as a whole is not.
         let states = || image.topics_of_link(&name).map(|(_, linked)| linked.state);
         let is_active = link.state.is_active() || states().any(State::is_active);
         let is_promoting = link.state == State::Promoting || states().any(|state| state == State::Promoting);
@@ -98,7 +102,7 @@ pub(super) async fn run(service: Arc<LinkService>, name: String) {
         } else if has_failed {
             INTERVAL
         } else {
-            (began.elapsed() * 10).clamp(INTERVAL, INTERVAL_MAX)
+            (began.elapsed() * PAUSE_PER_ROUND_TIME).clamp(INTERVAL, INTERVAL_MAX)
         };
         // An error means that the pause is over.
         let _ = timeout(pause, changed.changed()).await;

@@ -1,5 +1,9 @@
 //! Copies the partitions of one link that this broker leads: finds their leaders on the source, and runs a [`fetcher`]
 //! for each of those.
+//!
+//! The copy of a partition is *opened* at a leader on the source, and has that leader's address while it is fetched from
+//! there. It is *interrupted* when fetching stops until it is opened again. Its *report* is a failure, a warning or a set
+//! of aborted transactions that the active controller has to store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -118,7 +122,7 @@ impl Copier {
         all
     }
 
-    /// Runs until it is aborted.
+    /// Keeps the partitions being fetched, and deletes from them what the source has deleted. Runs until it is aborted.
     pub async fn run(self: Arc<Self>) {
         tokio::join!(self.route(), self.follow_log_starts());
     }
@@ -137,6 +141,7 @@ impl Copier {
                 self.send_report(copy).await;
             }
 
+            // A refresh also looks up the leaders of the copies that are being fetched.
             let is_refresh = refreshed.elapsed() >= REFRESH;
             let due: Vec<_> =
                 all.iter().filter(|copy| copy.is_due() || is_refresh && copy.address().is_some()).collect();
@@ -147,6 +152,7 @@ impl Copier {
                 refreshed = Instant::now();
             }
 
+            // Exactly the source brokers at which a copy is open have a fetcher.
             let addresses: BTreeSet<Arc<str>> = all.iter().filter_map(|copy| copy.address()).collect();
             for (_, task) in fetchers.extract_if(.., |address, _| !addresses.contains(address)) {
                 task.abort();
@@ -159,6 +165,7 @@ impl Copier {
             self.fetchers.store(fetchers.len(), Ordering::Relaxed);
             while tasks.try_join_next().is_some() {}
 
+            // While a copy has to be opened or has a report, the loop polls. Otherwise it waits for a notification.
             sleep(RETRY).await;
             if !all.iter().any(|copy| copy.is_waiting()) {
                 // An error means that it is time to refresh.

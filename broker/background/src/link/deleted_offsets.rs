@@ -23,7 +23,11 @@ fn is_copied(image: &MetadataImage, topology: &Topology, topic: &str, partition:
 }
 
 impl LinkService {
-    /// Fills [`SourceOffsets::deleted`]. Returns a problem if not all coordinators here have answered.
+    /// Fills [`SourceOffsets::deleted`] with the group offsets that `link` has copied and the source no longer has. Returns
+    /// a problem if not all coordinators here have answered.
+    ///
+    /// # Errors
+    /// If the source cannot be read. `offsets.deleted` may then have entries that are not fully checked.
     pub(super) async fn find_deleted_offsets(
         &self,
         link: &str,
@@ -37,7 +41,8 @@ impl LinkService {
             return Ok(None);
         }
 
-        // An offset that is missing in the source's listing is only a suspect, about which the source is asked again.
+        // An offset that is missing in the source's listing, `offsets.committed`, may only be hidden by missing rights. So
+        // `confirm_deleted` asks for it by name, and adds it to `offsets.deleted` if it is really gone.
         let mut problem = None;
         for (broker, answer) in self.ask_all(LinkRequest::ListCopied(link.to_owned()), LIST_LIMIT).await {
             let Some(LinkResponse::Listed(Some(copied))) = answer else {
@@ -66,7 +71,7 @@ impl LinkService {
         let topics: BTreeSet<&str> =
             offsets.deleted.values().flatten().map(|offset| offset.topic.as_str()).collect();
         if !topics.is_empty() {
-            // Their topics may have been deleted meanwhile.
+            // The source may have deleted a topic since `topology` was read. The offsets of such a topic stay here.
             let topology = source.topology(Some(topics.into_iter().collect())).await?;
             for of_group in offsets.deleted.values_mut() {
                 of_group.retain(|offset| is_copied(&image, &topology, &offset.topic, offset.partition));

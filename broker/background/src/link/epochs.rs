@@ -2,6 +2,9 @@
 //!
 //! An epoch is stored before anything is copied in it. So unless the source was truncated, that epoch ends there no
 //! earlier than the copy.
+//!
+//! To *interrupt* the copy of a partition is to stop fetching it until it is opened again, with a problem to show or with
+//! `None`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -101,13 +104,18 @@ impl Copier {
         self.store(change).await
     }
 
-    /// Advances the epochs of the copies of one source leader. A copy that fails its check keeps the stored epoch.
+    /// Checks the copies of one source leader for truncation, and stores that leader's epoch for those that pass. The
+    /// others keep the stored epoch: a truncated one fails, and one that cannot be checked is interrupted.
+    ///
+    /// # Errors
+    /// The problem to show for all `copies`, if the source cannot be asked or the epochs cannot be stored.
     async fn advance_with(
         &self,
         source: &mut SourceClient,
         leader: i32,
         copies: &[Outdated<'_>],
     ) -> Result<(), String> {
+        // The source is asked where the stored epoch ends, for each copy that has one.
         let mut queries = Vec::new();
         for &Outdated { copy, stored_epoch, current_epoch } in copies {
             if stored_epoch >= 0 {
@@ -131,6 +139,7 @@ impl Copier {
             let verdict = match ends.remove(&(copy.partition.topic.to_string(), id.partition)) {
                 None => Ok(()),
                 Some(Err(e)) => Err(e.to_string()),
+                // The stored epoch ends before the copy does. A negative end is unknown, and proves nothing.
                 Some(Ok((_, end))) if (0..log.end).contains(&end) => {
                     let why = format!(
                         "the source was truncated, and has no or other records at offset {end}, while the \
@@ -141,6 +150,8 @@ impl Copier {
                     continue;
                 }
                 Some(Ok((epoch, _))) => {
+                    // The source answers with an earlier epoch if it lacks the requested one, whose records may then be
+                    // lost. Comparing the copy's last batch shows that, unless compaction has removed the batch.
                     let lacks_stored_epoch = (0..stored_epoch).contains(&epoch);
                     if lacks_stored_epoch && log.end > 0 && copy.source_compaction().is_enabled {
                         self.warn_unless_comparable(source, leader, copy, log.end).await

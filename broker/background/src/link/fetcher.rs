@@ -1,5 +1,8 @@
 //! Fetches the partitions of a link from one broker of its source, as a consumer that also reads uncommitted records.
 //! The next request is under way while the last response is being flushed.
+//!
+//! To *interrupt* the copy of a partition is to stop fetching it until it is opened again, with a problem to show or with
+//! `None`. The [`Copier`] opens it, which gives it a [`Cursor`]: the leader and the offset of its next fetch.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,6 +32,8 @@ const BYTES_MAX: usize = 8 << 20;
 /// The pause after a small response. A request names all partitions, so the more there are, the fewer are sent.
 const LINGER: Duration = Duration::from_millis(5);
 const LINGER_PER_PARTITION: Duration = Duration::from_micros(50);
+/// The pause before a fetcher without partitions looks for some again.
+const IDLE_PAUSE: Duration = Duration::from_millis(20);
 const THROTTLE_MAX: Duration = Duration::from_secs(30);
 /// As for replicas that catch up: the pacer's pause is as long as the work before it.
 const PRESSURE: Pressure = Pressure(1.0 / 3.0);
@@ -59,7 +64,8 @@ impl Written {
     }
 }
 
-/// Runs until it is aborted.
+/// Fetches, round after round, the copies that are open at the source broker with this `address`. A failed round drops the
+/// connection, and interrupts all of its copies. The copier aborts this task when no copy is open there any more.
 pub(super) async fn run(copier: Arc<Copier>, address: Arc<str>) {
     let mut connection = None;
     let mut written = Written::default();
@@ -73,7 +79,7 @@ pub(super) async fn run(copier: Arc<Copier>, address: Arc<str>) {
             .collect();
         if requested.is_empty() {
             std::mem::take(&mut written).wait_until_durable().await;
-            sleep(LINGER * 4).await;
+            sleep(IDLE_PAUSE).await;
             continue;
         }
 
@@ -97,13 +103,18 @@ pub(super) async fn run(copier: Arc<Copier>, address: Arc<str>) {
             }
         }
 
+        // The copier has to open the interrupted copies again, and to send what they have to report.
         if requested.iter().any(|(copy, _)| copy.is_waiting()) {
             copier.interrupted.notify_one();
         }
     }
 }
 
-/// Fetches once, and appends what arrives. Meanwhile it waits until the records of the round `before` are durable.
+/// Fetches once, appends what arrives, and pauses if needed. While the request is under way, it waits until the records of
+/// the round `before` are durable. Returns what the next round has to wait for in turn.
+///
+/// # Errors
+/// If the connection fails, or the source refuses the whole request. An error for one partition affects only its copy.
 async fn round(
     copier: &Copier,
     connection: &mut Connection,
@@ -146,7 +157,8 @@ async fn round(
         handle_out_of_range(connection, &out_of_range).await?;
     }
 
-    // A backlog is copied at the pace that the disk allows. Otherwise the fetcher lingers, so that records collect.
+    // A response that is at least half full counts as a backlog: the source probably has more. That is copied at the pace
+    // that the disk allows. Otherwise the fetcher lingers, so that records collect.
     let is_backlog = bytes >= bytes_max / 2;
     written.paced = requested.first().filter(|_| is_backlog).map(|(copy, _)| (began, copy.clone()));
     let linger =

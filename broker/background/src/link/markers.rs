@@ -1,5 +1,8 @@
 //! Asks the source whether it still has batches of the transactions that are open in a copy. If so, it has their markers, too
 //! (`core/link/markers`).
+//!
+//! A *gap* is a range of offsets that the source's batches skip, because it has removed what was there. An added abort
+//! marker needs such an offset, since the copy keeps the source's offsets.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,7 +34,7 @@ const RECORDS_HIDDEN: &str = "The source has compacted away the records of a tra
 type Starts = BTreeMap<ProducerId, Offset>;
 
 /// The batches of `new`, with an abort marker for each transaction whose marker the source may have removed. `None` if they
-/// cannot be copied now.
+/// cannot be copied now: the copy has failed, the source does not answer, or aborts or a warning have to be stored first.
 ///
 /// # Errors
 /// If the connection fails.
@@ -44,6 +47,7 @@ pub(super) async fn add_missing_aborts(
     data: &PartitionData,
 ) -> Result<Option<Bytes>> {
     let mut markers = copy.partition.linked().abort_markers();
+    // `markers` has an abort marker for each open transaction. Without one, or without new batches, nothing is added.
     let Some([_, last]) = new.ends.filter(|_| !markers.is_empty()) else {
         return Ok(Some(new.bytes.clone()));
     };
@@ -56,7 +60,8 @@ pub(super) async fn add_missing_aborts(
         return Ok(Some(new.bytes.clone()));
     }
 
-    // The metadata has the transactions that were found to be aborted earlier. About the other suspects, the source is asked.
+    // `stored` has the first offsets of the transactions that were found to be aborted earlier. About the other suspects,
+    // the source is asked.
     let (mut aborts, mut unknown): (Starts, Starts) = PartitionHandle::producers(&*copy.partition)
         .into_iter()
         .filter_map(|producer| Some((producer.id, producer.transaction_start?)))
@@ -72,7 +77,8 @@ pub(super) async fn add_missing_aborts(
     }
     markers.retain(|marker| aborts.contains_key(&marker.producer_id));
 
-    // Retention also deletes committed records that nothing has replaced, and this copy may be meant to keep those.
+    // A transaction that began before the source's log start may have been removed by retention. That also deletes
+    // committed records which nothing has replaced, and a copy that does not follow retention is meant to keep those.
     let may_abort = copier.follows_retention || removed.values().all(|start| *start >= data.log_start_offset);
     // A single abort takes the gap's first offset. With several, an append that fails after the gap would leave no
     // sign that the other transactions must be aborted.
@@ -97,7 +103,8 @@ pub(super) async fn add_missing_aborts(
         copy.store_aborts(aborts.into_values().collect());
         return Ok(None);
     }
-    // Compaction here would remove those records anyway.
+    // An added abort hides the transaction's records, which needs a warning unless compaction here would remove them
+    // anyway.
     let hides_records = batches != new.bytes && !copy.partition.settings().topic.cleanup.compact;
     if hides_records && !copy.ensure_warning(RECORDS_HIDDEN) {
         return Ok(None);
@@ -108,6 +115,9 @@ pub(super) async fn add_missing_aborts(
 /// The transactions among `starts` of which the source has no batch any more; `None` if it does not answer.
 ///
 /// The source is asked after it has sent the new batches, so a batch that it has now proves that they lack no marker.
+///
+/// It reads the source's log from the earliest of `starts` up to the end of the copy, and drops each transaction of which
+/// it finds a batch. `source_start` is the source's log start offset.
 async fn removed_at_source(
     connection: &mut Connection,
     copy: &PartitionCopy,
@@ -131,6 +141,7 @@ async fn removed_at_source(
             response.responses.into_iter().flat_map(|topic| topic.partitions).next().unwrap_or_default();
 
         for (header, _) in Batches::new(&data.records.unwrap_or_default(), Crc::Check).map_while(Result::ok) {
+            // For a producer that is not looked for, `Offset::MAX` makes the range below empty.
             let start = starts.get(&header.producer_id).copied().unwrap_or(Offset::MAX);
             // An emptied batch keeps its marker, too.
             if (start..cursor.end).contains(&header.base_offset) {

@@ -147,11 +147,13 @@ impl LinkService {
     /// If it cannot be read, or the link would be refused.
     pub async fn preview(&self, name: &str, spec: &LinkSpec) -> Result<Preview> {
         let filters = spec.check().map_err(anyhow::Error::msg)?;
+        // The source's cluster id is not known yet, so the client accepts any.
         let mut client = SourceClient::new(spec, None);
         let source_cluster_id = client.cluster_id().await?;
         let topology = client.topology(None).await?;
         let mut source = client.survey(&topology, |topic| filters.has_topic(topic)).await?;
-        client.read_starts(&topology, &mut source, false, |_| true).await?;
+        let follows_retention = false;
+        client.read_starts(&topology, &mut source, follows_retention, |_| true).await?;
 
         // The controller's rules find the problems, as if the link were created now.
         let put =

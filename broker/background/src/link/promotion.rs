@@ -207,7 +207,11 @@ fn check_complete(copy: &PartitionProgress, partition: i32, end: Offset) -> Resu
 }
 
 impl Promotion {
-    /// Promotes the topics, or returns what the promotion waits for.
+    /// Promotes the topics if their copies are complete and the source has stayed unchanged for long enough, which takes
+    /// several rounds to see. Returns what the promotion waits for, which is empty once it is done.
+    ///
+    /// # Errors
+    /// If the source cannot be read.
     pub async fn advance(
         &mut self,
         service: &LinkService,
@@ -222,7 +226,8 @@ impl Promotion {
         let names: Vec<&str> = topics.iter().map(|(topic, _)| &*topic.name).collect();
         let mut waiting = round.obstacles(&image, &names);
 
-        // The end is read last, so that a record in between shows.
+        // A last stable offset below the end shows an open transaction. The end is read last, so that a record that is
+        // written between the two requests holds up the promotion, too.
         let stable_ends = source.offsets(topology, &names, Position::StableEnd).await?;
         let ends = source.offsets(topology, &names, Position::End).await?;
         let mut comparison = Comparison {
@@ -254,6 +259,7 @@ impl Promotion {
         }
 
         if waiting.is_empty() {
+            // There are no records if the partitions that are being promoted are no longer exactly those of `complete`.
             let decide = |image: &_| {
                 finish_promotion(image, name, &complete, now_ms())
                     .map(|records| (records.clone(), !records.is_empty()))
@@ -269,7 +275,8 @@ impl Promotion {
         Ok(waiting)
     }
 
-    /// Whether the source had been unchanged for `time` when the reading of `now` `began`.
+    /// Whether the source had been unchanged for `time` when the reading of `now` `began`. A snapshot that differs from the
+    /// last one replaces it, and the wait begins anew.
     fn is_quiet(&mut self, now: Snapshot, began: Instant, time: Duration) -> bool {
         match &self.seen {
             Some((before, since)) if *before == now => {

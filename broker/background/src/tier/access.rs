@@ -2,6 +2,9 @@
 //!
 //! A cluster claims the store with an empty *owner object*, whose random name is in its metadata. A second one means that another
 //! cluster with the same id has used the store. If the object is missing, this is not the store that has the cluster's records.
+//!
+//! A cluster that was restored from this one may *adopt* it, to clean up its objects. The adopter *retires* this cluster
+//! before it deletes this cluster's backups. From then on, this cluster must never change the store.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -67,10 +70,12 @@ impl Tier {
         Ok(())
     }
 
-    /// Looks for this cluster's owner object, and remembers the result for [`Tier::may_write`].
+    /// Looks for this cluster's owner object, and remembers the result for [`Tier::may_write`]. While the store is not
+    /// claimed yet, the active controller takes the next step of claiming it instead.
     ///
     /// # Errors
-    /// If the object is missing, or another cluster has retired this one.
+    /// If the feature level is too low, the store or the claim fails, the object is missing, or another cluster has
+    /// retired this one.
     pub(super) async fn check_owner(&self) -> Result<Claim, Failure> {
         let image = self.metadata.image();
         if image.feature_level() < TIER_LEVEL {
@@ -98,6 +103,7 @@ impl Tier {
                 owners.adopters.join(" or ")
             )
         });
+        // While this cluster is retired, that is reported as the cause of the tier's other failures, too.
         lock(&self.failures).lasting_cause.clone_from(&retirement);
         if let Some(retirement) = retirement {
             return Err(Failure::Other(retirement));

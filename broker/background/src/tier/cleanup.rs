@@ -1,4 +1,7 @@
 //! A leader's retention in the tier, and the sweep that deletes objects after the grace period.
+//!
+//! An *entry* describes one object, or a *page* of several. *Spared* records are restored ones, for which retention is
+//! paused. *Eviction* deletes the local copy of records that can be read from the tier.
 
 use std::time::Duration;
 
@@ -56,7 +59,8 @@ impl PartitionLeader {
         }
     }
 
-    /// Commits a new start offset of the tier. The store is not read as long as the cached `oldest` object stays.
+    /// Commits a new start offset of the tier if retention deletes records. `oldest` caches the entry of the first object
+    /// between calls: the store is not read as long as that object stays.
     async fn apply_retention(&self, oldest: &mut Option<Entry>) -> Result<(), Failure> {
         let retention = self.partition.settings().topic.retention();
         let Some(state) = self.partition.tier().filter(|_| retention != Retention::default()) else {
@@ -69,6 +73,7 @@ impl PartitionLeader {
             return Ok(());
         }
 
+        // Retention applies to the whole log: the records that can be read from the tier, and the `local` ones after them.
         let page = state.readable();
         let readable_end = page.map_or(state.start, |page| page.extent.end);
         let local = self.partition.retention().stretches_from(readable_end).await?;
@@ -86,6 +91,8 @@ impl PartitionLeader {
         }
         *oldest = first.filter(|first| !first.is_page()).cloned();
 
+        // The position counts the bytes before the first object that stays. It can advance without the start offset, since
+        // a start can be committed without its position.
         let position = first.map(|first| first.extent.base_position);
         if start > state.start || position > page.map(|page| page.extent.base_position) {
             self.commit(TierOp::Start { offset: start, position }).await?;

@@ -54,7 +54,8 @@ impl PartitionLeader {
         }
     }
 
-    /// Copies the objects that `page` lists to the place of `objects`. Returns the last one that is lost.
+    /// Copies the objects that `page` lists, up to `objects.end`, to this cluster's prefix for copies. Returns the lost
+    /// object with the highest offsets, or `None` if the copy is complete.
     async fn copy_page(
         &self,
         state: &TierState,
@@ -67,13 +68,14 @@ impl PartitionLeader {
         let from = &Directory { copied: state.copied.clone().filter(|copied| copied != objects), ..*current };
         let to = &Directory { copied: Some(objects.clone()), ..*current };
 
-        // This may not be the first attempt.
+        // The copies that earlier attempts have made are recognized by their end offsets and sizes.
         let mut done = BTreeSet::new();
         tier.store
             .visit_objects(&copies_key(&tier.cluster_id), to, |id| _ = done.insert((id.end, id.size)))
             .await?;
         let done = &done;
 
+        // `listed` is an error for a page that cannot be read, which then comes in place of its objects.
         let copy = |(Entry { object, extent, .. }, listed): (Entry, Result<(), TierError>)| async move {
             if done.contains(&(object.end, object.size)) {
                 return (extent, listed);

@@ -111,7 +111,8 @@ impl From<io::Error> for Failure {
 struct Failures {
     last: Option<(Instant, String)>,
     logged: Option<Instant>,
-    /// Explains all failures, and is shown instead of its effects, such as missing objects.
+    /// Set once another cluster has retired this one. That explains all failures, so this text is shown instead of its
+    /// effects, such as missing objects.
     lasting_cause: Option<String>,
 }
 
@@ -217,6 +218,7 @@ impl Tier {
             tasks: Mutex::default(),
         });
 
+        // The logs get only a weak reference, since the tier holds them.
         let weak = Arc::downgrade(&tier);
         tier.logs.disk.set_tier(weak);
 

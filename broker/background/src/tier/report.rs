@@ -7,6 +7,7 @@ use chronik_common::metrics::TierReport;
 use super::leaders::Backlog;
 use super::{LAG_TOLERATED, Tier, lock, millis};
 
+/// The maximum number of waiting partitions that a report names.
 const NAMED_MAX: usize = 20;
 
 impl Tier {
@@ -34,6 +35,7 @@ impl Tier {
             report.lag_bytes += bytes;
             report.size_bytes += led.partition.tier().map_or(0, |state| state.bytes());
 
+            // Such a partition refuses clients until its leader has taken the tier's records over.
             if led.partition.takeover(led.epoch).can_begin() {
                 report.waiting_partitions += 1;
                 if report.waiting.len() < NAMED_MAX {

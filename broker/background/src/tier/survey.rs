@@ -2,6 +2,8 @@
 //!
 //! Whether a topic uses the tier also depends on each broker's file. So it counts if any broker says so, and a leader that says
 //! otherwise holds it back.
+//!
+//! A topic *counts* if the recovery point has to wait for it: it is uploaded, and its uploads are not delayed on purpose.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,7 +47,7 @@ pub enum Flush {
     Now,
 }
 
-/// From the flag in [`PeerRequest::UploadLag`].
+/// The leader of each partition, with its epoch.
 fn leaders(topic: &TopicImage) -> impl Iterator<Item = (BrokerId, LeaderEpoch)> {
     topic.partitions.iter().map(|p| (p.leader, p.leader_epoch))
 }
@@ -153,7 +155,8 @@ impl Tier {
         Ok(survey)
     }
 
-    /// Asks all running brokers for their upload lag.
+    /// Asks all running brokers for their upload lag. A broker that does not answer leaves the lags of the topics that it
+    /// leads unknown; [`Survey::waited`] estimates those from the `earlier` survey.
     pub(super) async fn survey(&self, earlier: Option<&Survey>, flush: Flush) -> Result<Survey, Failure> {
         let before = self.metadata.image();
         let started = Instant::now();
@@ -169,7 +172,8 @@ impl Tier {
         let answers: BTreeMap<_, _> =
             ids.into_iter().zip(answers).filter_map(|(id, lag)| Some((id, lag?))).collect();
 
-        // This also shows whether a broker that has answered was still the leader.
+        // The newer metadata has the commits of the reported uploads, and shows whether a broker that has answered was
+        // still the leader.
         let image = self.current_image().await?;
 
         // A topic counts if this broker's settings say so, or those of any other.

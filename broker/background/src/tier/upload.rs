@@ -2,6 +2,10 @@
 //!
 //! The backup of a compacted log grows in the same way, until it is replaced by an upload of the whole log: several objects with
 //! one commit.
+//!
+//! Each object has a *manifest* that lists the objects before it. The *head* in a partition's [`TierState`] points to the
+//! manifest of the newest one, so committing an object commits all that it lists. A *position* counts bytes as an offset
+//! counts records.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -173,6 +177,8 @@ impl PartitionLeader {
         state: &TierState,
         log: &Uploadable,
     ) -> Result<Step, Failure> {
+        // The records from `base` to `limit` may be uploaded: their transactions are decided, and no copy lag holds them
+        // back.
         let limit = self.eligible_end(config, state).await?.min(log.last_stable);
         let base = self.upload_start(Some(state), log);
 
@@ -196,16 +202,19 @@ impl PartitionLeader {
         if self.tier.store.settings().location.is_none() && is_due {
             return Err(TierError::NoStore.into());
         }
+        // Nothing is uploaded while the store is not verified, or the log's stable part ends before the tier does.
         if !self.tier.may_write() || self.stable_end(state, log) < state.end() {
             return Ok(Step::Idle);
         }
 
+        // A compacted log gets a backup, unless the tier already has records of it that consumers can read.
         let is_backup = config.cleanup.compact && state.readable().is_none();
         let purpose = if is_backup { Purpose::Backup } else { Purpose::Reading };
         let end = if self.needs_full_upload(progress, state, log, purpose, is_due).await? {
             self.upload_full_log(state, purpose).await?
         } else if is_due {
-            // Another replica may have the records. A compacted log could lose a tombstone or a marker with them.
+            // Damaged records are skipped only as a last resort: another replica may have them, and a backup could lose a
+            // tombstone or a marker with them.
             if !is_backup && !log.has_other_replicas && self.skip_damage(base).await? {
                 return Ok(Step::Advanced);
             }
@@ -260,7 +269,8 @@ impl PartitionLeader {
         Ok(end)
     }
 
-    /// Whether the whole log has to be uploaded, rather than its new records.
+    /// Whether the whole log has to be uploaded, rather than its new records. That is so for the first backup, and to
+    /// replace one that cannot be continued or has grown wasteful. `is_due` says whether new records are due.
     async fn needs_full_upload(
         &self,
         progress: &mut Progress,
@@ -296,18 +306,20 @@ impl PartitionLeader {
         }
         progress.compared = Some(Instant::now());
 
-        // The log lacks the empty batches at the starts of epochs.
+        // A backup has empty batches at the starts of epochs, which the log lacks. The minimum of 1 KiB keeps them from
+        // making the backup of a tiny log look wasteful.
         let size = self.partition.size_bytes().max(1 << 10);
         let objects = progress.manifest_after(&head.page.object).map_or(0, |manifest| manifest.objects());
         let objects_max =
             BACKUP_OBJECTS_MAX + size / BACKUP_OBJECT_BYTES.min(self.tier.object_bytes_max) as u64;
         let is_wasteful = state.bytes() > BACKUP_GROWTH_MAX * size || is_due && objects >= objects_max;
 
-        // An upload of the whole log would fail at the damage, and hold back the new records.
+        // If the log has damaged records, an upload of all of it would fail at them, and hold back the new records.
         Ok(is_wasteful && self.partition.uploader().damaged_offsets().await?.is_empty())
     }
 
-    /// Uploads and commits the next object. Returns its end.
+    /// Uploads and commits the next object, which begins with `offsets` and may end before they do. For group offsets, it
+    /// uploads as many objects as `offsets` need. Returns the committed end; `None` if there was nothing to commit.
     async fn append(
         &self,
         progress: &mut Progress,
@@ -322,6 +334,7 @@ impl PartitionLeader {
         let generation = state.generation;
         let next = NextObject { base: offsets.start, position, earlier, generation, is_backup };
 
+        // `u64::MAX` asks for an object of the largest size.
         let wanted_bytes = if progress.was_full { u64::MAX } else { lock(&self.lag).bytes };
         let Some((mut id, mut footer)) = self.upload_object(state, next, offsets.end, wanted_bytes).await?
         else {
@@ -421,7 +434,9 @@ impl PartitionLeader {
         self.commit(TierOp::Append { generation, head: Box::new(head) }).await
     }
 
-    /// Uploads records below `limit`, which have about `wanted_bytes`. `None` if there are none.
+    /// Uploads one object, without committing it, with the records from `next.base` on that are below `limit` and fit.
+    /// `None` if there are none. `wanted_bytes` estimates their size, which bounds the object and the memory reserved for
+    /// it.
     async fn upload_object(
         &self,
         state: &TierState,
@@ -455,7 +470,8 @@ impl PartitionLeader {
                     .filter(|txn| txn.first_offset < end && txn.last_offset >= state.end()),
             );
         }
-        // This also shows that all was read from a leader's log. A backup needs only the transactions that span its end.
+        // The footer must list the object's aborted transactions, so none may have been forgotten during the read. A backup
+        // needs only those that span its end. `self.log()` also fails if this broker has stopped leading.
         if self.log()?.aborted_removals != before.aborted_removals && !is_backup {
             return Err(stale("aborted transactions were removed meanwhile"));
         }

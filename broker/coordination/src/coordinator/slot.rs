@@ -1,4 +1,8 @@
 //! One partition of a coordinator's internal topic, with its state machine.
+//!
+//! A *step* is one action of the machine, such as handling a request. It changes the machine at once, and yields records to
+//! append, answers, and *effects*: actions outside of the machine. A *ticket* is the number by which an answer finds its
+//! request.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -251,6 +255,7 @@ impl<M: Machine> Slot<M> {
         // The handler may have seen a change of which this slot has not been told yet.
         self.pass_metadata(state);
 
+        // Such a call does not wait for the records of earlier steps. During a load, it is refused instead of queued.
         let is_answered_at_once = M::is_answered_at_once(&call);
         let refusal = match &mut **state {
             State::Loading(loading) if !is_answered_at_once => {
@@ -265,6 +270,7 @@ impl<M: Machine> Slot<M> {
                 Some(ResponseError::CoordinatorNotAvailable)
             }
             State::Active(_) => {
+                // The machine cannot undo a step, so the log is asked first whether it would accept a transaction's data.
                 let refused = M::transactional(&call).and_then(|batch| self.check_own_append(&batch).err());
                 refused.map(|why| error_of(&why))
             }
@@ -276,6 +282,7 @@ impl<M: Machine> Slot<M> {
         }
 
         self.act(state, |active, now| {
+            // Whether the call is a query about things that no uncommitted step has changed.
             let shows_only_committed =
                 M::shown(&call).is_some_and(|shown| !active.uncommitted.has_any(&shown));
             let (mut outcome, ticket) = active.handle(now, call);
@@ -502,11 +509,10 @@ async fn release_in_order<M: Machine>(
     uncommitted: Arc<Uncommitted>,
     mut released: mpsc::UnboundedReceiver<Release<M>>,
 ) {
-    // The steps that are not committed yet, and how many of them have timed out.
+    // The steps that are not committed yet. The first `late` of them have timed out, and their requests were refused.
     let mut steps: VecDeque<Release<M>> = VecDeque::new();
     let mut late = 0;
-    // Whether all steps so far were committed.
-    let mut written = true;
+    let mut are_all_committed = true;
 
     loop {
         let next_late = steps.get(late).map(|step| step.until);
@@ -524,10 +530,10 @@ async fn release_in_order<M: Machine>(
         tokio::select! {
             biased;
             is_committed = first.is_committed() => {
-                written &= is_committed;
+                are_all_committed &= is_committed;
                 late = late.saturating_sub(1);
                 let Some(mut step) = steps.pop_front() else { continue };
-                if !written {
+                if !are_all_committed {
                     // If the log has failed, the broker is shutting down. The error is Kafka's for a storage error.
                     step.refuse(ResponseError::NotCoordinator);
                     continue;
@@ -545,6 +551,7 @@ async fn release_in_order<M: Machine>(
                 steps[late].refuse(ResponseError::CoordinatorNotAvailable);
                 late += 1;
             }
+            // Later steps have later deadlines, so another is needed only when all in the queue have timed out.
             Some(step) = released.recv(), if next_late.is_none() => steps.push_back(step),
         }
     }

@@ -1,5 +1,8 @@
 //! Writes the records that a share group could not process to its dead-letter topic. They stay in the window until that
 //! is committed.
+//!
+//! The *window* has the state of a share-partition's records in flight; those that wait for this module are *archiving*. A
+//! *letter* is the record in the dead-letter topic that stands for one of them.
 
 use std::iter::Peekable;
 use std::ops::{ControlFlow, Range};
@@ -52,7 +55,8 @@ struct Destination {
     topic: Option<Arc<TopicImage>>,
 }
 
-/// Runs as long as the share-partition is open.
+/// Writes letters for the waiting records, and then marks those as archived in the window. A failure is retried after a
+/// growing pause. Runs as long as the share-partition is open.
 pub(super) async fn run(shares: &Shares, partition: &SharePartition) {
     let mut stored = partition.stored.subscribe();
     let mut failures = 0;
@@ -62,16 +66,17 @@ pub(super) async fn run(shares: &Shares, partition: &SharePartition) {
             None => return,
         };
         if waiting.is_empty() {
-            // The partition has the sender.
+            // Waits for the next stored window. This cannot fail, since the partition has the sender.
             let _ = stored.changed().await;
             continue;
         }
 
-        // Otherwise the next leader might deliver a record that has a letter.
+        // The window that marks the records as waiting is stored first. Otherwise the next leader might deliver a record
+        // that has a letter.
         if partition.until_stored(version).await.is_err() {
             return;
         }
-        // The letters may have waited since before a reset of the group.
+        // The letters may have waited since before a reset of the group. Renewing the lease reveals such a reset.
         partition.until_leased().await;
 
         let tried = destination(shares, partition);
@@ -327,7 +332,7 @@ pub(super) async fn append(
     }
     let log = led.log().map_err(failed)?;
 
-    // The batch is checked like a producer's.
+    // The batch is checked like a producer's, except that its timestamps may be any distance from now.
     let config = log.config();
     let limits = BatchLimits {
         max_message_bytes: usize::try_from(config.max_message_bytes).unwrap_or(0),
@@ -351,7 +356,7 @@ pub(super) async fn append(
     if let Acknowledge::When(mut stored) = accepted.acknowledge {
         stored.until(until).await.map_err(|e| failed(e.response_error()))?;
     }
-    // The topic's profile may acknowledge early.
+    // The topic's WAL profile may acknowledge records before they are committed, so the commit is awaited, too.
     match log.until_committed(accepted.base_offset + i64::from(summary.record_count)) {
         Some(mut committed) => committed.until(until).await.map_err(|e| failed(e.response_error())),
         None => Ok(()),

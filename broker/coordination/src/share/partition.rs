@@ -1,4 +1,7 @@
 //! A share-partition at its leader, in one leader epoch: members acquire and acknowledge records here.
+//!
+//! A *share-partition* is one partition as one share group reads it. Its *window* has the state of the records in flight.
+//! To *acquire* records is to lock them for one member, which needs the leader's [`LEASE`].
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -150,7 +153,8 @@ impl SharePartition {
     }
 
     /// Acquires records, in batches of at most `max_bytes` together. Leaves the end of the log alone while it has fewer
-    /// than `min_bytes`. If the lease has ended, it is renewed only with `may_renew`.
+    /// than `min_bytes`. If the lease has ended, it is renewed only with `may_renew`. `demand` is lowered by the
+    /// acquired records.
     ///
     /// # Errors
     /// If the group does not read this partition, or the log cannot be read.
@@ -161,6 +165,7 @@ impl SharePartition {
         (min_bytes, max_bytes): (usize, usize),
         may_renew: bool,
     ) -> Result<Fetched, ResponseError> {
+        // After the time limit, the fetch goes on without its turn.
         let _turn = timeout(TURN_LIMIT, self.turn.lock()).await;
         if self.state().is_unknown {
             return Err(ResponseError::UnknownTopicOrPartition);
@@ -172,8 +177,8 @@ impl SharePartition {
         for _ in 0..READS_MAX {
             let offsets = self.log.offsets();
             let end = readable_end(&offsets, config);
-            let is_first = fetched.acquired.is_empty();
-            if demand.records <= 0 || !is_first && fetched.bytes() >= max_bytes {
+            let has_nothing = fetched.acquired.is_empty();
+            if demand.records <= 0 || !has_nothing && fetched.bytes() >= max_bytes {
                 return Ok(fetched);
             }
 
@@ -189,6 +194,7 @@ impl SharePartition {
             let useful = estimate.max(min_bytes).max(first_batch_bytes);
             let limit = useful.min(max_bytes.saturating_sub(fetched.bytes()));
             let mut reading = self.read(from, end, limit, config);
+            // Records before `local_start` are only in the tier, and are used now only if they are cached.
             let result = if from >= offsets.local_start {
                 reading.await
             } else if let Some(cached) = (&mut reading).now_or_never() {
@@ -198,16 +204,18 @@ impl SharePartition {
                 return Ok(Fetched { pending: Some(reading.map(drop).boxed()), ..fetched });
             };
 
+            // An oversized batch or an error is reported only if nothing was acquired: the member must get what is locked
+            // for it.
             let read = match result {
                 Ok(read) if !read.is_empty() => read,
-                Ok(ReadBytes { rest: Rest::TooLarge(bytes), .. }) if is_first => {
+                Ok(ReadBytes { rest: Rest::TooLarge(bytes), .. }) if has_nothing => {
                     if bytes > max_bytes {
                         return Ok(Fetched { oversized_batch: Some(bytes), ..fetched });
                     }
                     first_batch_bytes = bytes;
                     continue;
                 }
-                Err(e) if is_first && !is_temporary(&e) => {
+                Err(e) if has_nothing && !is_temporary(&e) => {
                     return Err(e.respond(self.key.partition, Some(from)));
                 }
                 Ok(_) | Err(_) => return Ok(fetched),
@@ -216,7 +224,8 @@ impl SharePartition {
 
             let (batches, bytes) = split(&read);
             let read_end = batches.last().map_or(from, |batch| batch.offsets.end);
-            if is_first && read.len() < min_bytes && read_end >= end {
+            // The read has reached the end of the log with too few bytes, so its records are not acquired yet.
+            if has_nothing && read.len() < min_bytes && read_end >= end {
                 return Ok(Fetched { withheld: read.len(), ..fetched });
             }
 
@@ -224,6 +233,7 @@ impl SharePartition {
             self.state().bytes_per_offset = read.len().div_ceil(covered.max(1) as usize);
             self.acquire(from, &batches, bytes, demand, config, &mut fetched);
         }
+        // All reads are used up, but there may be more records. The caller may try again as soon as other tasks have run.
         Ok(Fetched { pending: Some(tokio::task::yield_now().boxed()), ..fetched })
     }
 

@@ -1,4 +1,7 @@
 //! The task of a share-partition: loads its state, stores its changes, and expires its record locks.
+//!
+//! The *window* has the state of the records in flight. Each successful write of it renews the leader's [`LEASE`], without
+//! which no records are delivered.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -211,6 +214,7 @@ async fn write(
             partition.listeners.wake();
         }
 
+        // The next write is due when the window has changed, or the lease has to be renewed.
         let is_current = || {
             let state = partition.state();
             !state.needs_lease && state.window.as_ref().is_some_and(|window| window.version() == version)

@@ -172,7 +172,8 @@ impl Writer {
         let _ = completed.await;
     }
 
-    /// Retries until the marker is committed in one partition, across changes of its leader.
+    /// Retries until the marker is committed in one partition, across changes of its leader. `first` is the attempt that
+    /// the caller has already made; `None` means, as from [`Writer::attempt`], that another task or broker has taken over.
     async fn write(
         self: Arc<Self>,
         decision: Arc<Decision>,
@@ -252,6 +253,8 @@ impl Writer {
         Some(self.append_at_leader(&image, decision, topic, index))
     }
 
+    /// Hands the marker to the partition's leader according to `image`, which is this broker or another, without waiting.
+    /// The attempt's `appended` resolves with the outcome, and succeeds at once if the partition needs no marker.
     fn append_at_leader(
         &self,
         image: &MetadataImage,

@@ -272,6 +272,7 @@ impl Transactions {
                 self.begin(TransactionRequest::End { marker, own_epoch, topic, partition, leader_epoch })
             }
             TransactionRequest::Include { transactional_id, producer, partitions, add } => {
+                // A topic that a link copies counts as unknown, since it gets no markers.
                 let is_known = |(topic, index): &(String, i32)| {
                     image.topic(topic).is_some_and(|topic| {
                         topic.partition(*index).is_some() && topic.active_link().is_none()

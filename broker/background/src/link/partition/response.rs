@@ -1,4 +1,8 @@
 //! Handles the source's fetch response for one partition: checks that its batches continue the copy, and appends them.
+//!
+//! A copy that is *interrupted* is not fetched until it is opened again, while one that *fails* is reported to the active
+//! controller. A cursor or a response is *verified* if the source was seen to continue the copy: it has the copy's last
+//! batch, or has removed it.
 
 use std::time::Duration;
 
@@ -202,6 +206,7 @@ impl PartitionCopy {
 
         let partition = self.partition.id.partition;
         match selected {
+            // An earlier verification counts only while the source is not shorter than the copy.
             Ok(new) if new.is_verified || cursor.is_verified && data.high_watermark >= cursor.end => {
                 return Some(new);
             }
@@ -221,15 +226,17 @@ impl PartitionCopy {
         None
     }
 
-    /// The batches to append if the source's log begins after the end of the copy. `None` if the copy fails, or a
-    /// warning has to be stored first.
+    /// The batches to append if the source's log begins at `start`, after the end of the copy: an abort marker for each
+    /// open transaction, and then `new`. `None` if `new` is empty, the copy fails, or a warning has to be stored first.
     fn skip_to(&self, start: Offset, copier: &Copier, cursor: &Cursor, new: &NewBatches) -> Option<Bytes> {
         let [first, _] = new.ends?;
 
-        // The source may delete its backlog, the records before `first_offset`, without waiting for the copy. The
-        // others are a loss.
-        let is_backlog = cursor.end == 0 || copier.follows_retention && self.first_offset != Offset::MAX;
-        let needed = if is_backlog { self.first_offset.max(cursor.end) } else { cursor.end };
+        // `first_offset` was fixed when the topic was linked: the source may delete the records before it without waiting
+        // for the copy. That excuses a gap before an empty copy, and in one that follows the source's retention.
+        // `Offset::MAX` means that the offset is unknown: an empty copy may then begin anywhere, but later gaps are not
+        // excused. The records from `needed` on are a loss if they are gone.
+        let may_skip = cursor.end == 0 || copier.follows_retention && self.first_offset != Offset::MAX;
+        let needed = if may_skip { self.first_offset.max(cursor.end) } else { cursor.end };
         let is_loss = start.min(first.base_offset) > needed;
         let why = format!(
             "the source has deleted the offsets {} to {} before they were copied",
@@ -237,7 +244,7 @@ impl PartitionCopy {
             start - 1
         );
 
-        // The markers of open transactions may be among them.
+        // The deleted offsets may have held the markers of open transactions, so these transactions are aborted here.
         let markers = self.partition.linked().abort_markers();
         if is_loss && !copier.spec.skip_deleted {
             let name = &copier.name;
@@ -250,12 +257,14 @@ impl PartitionCopy {
             );
             return None;
         }
+        // Each abort marker needs one of the skipped offsets.
         if markers.len() as i64 > first.base_offset - cursor.end {
             self.fail(format_args!("{why}, and the outcome of transactions is unknown"), DIVERGED_ADVICE);
             return None;
         }
 
-        // The warning is recorded first, so that no crash can lose it.
+        // A loss takes two attempts, so that no crash can lose its warning. The first notes `needed` in `skips_from`, and
+        // stops the copy until the warning is stored. The second finds the same offset there, and goes on.
         if is_loss && lock(&self.state).skips_from.replace(needed) != Some(needed) {
             let aborted = if markers.is_empty() {
                 ""

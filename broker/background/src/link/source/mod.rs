@@ -359,6 +359,7 @@ impl SourceClient {
                 .with_topic(topic_name(of_topic[0].topic))
                 .with_partitions(partitions.collect())
         });
+        // The replica id -1 marks a consumer's request.
         let request = OffsetForLeaderEpochRequest::default()
             .with_replica_id(BrokerId(-1))
             .with_topics(topics.collect());
