@@ -160,10 +160,12 @@ impl Balance {
 
                 let Some(log) = log else { continue };
                 let footprint = log.footprint();
-                let [written, read] = log.traffic().map_or([0; 2], |traffic| traffic.bytes());
                 replicas.segment_bytes += footprint.segment_bytes;
                 replicas.lacks_store |= footprint.lacks_store;
-                let counters = Traffic { written, read };
+                let counters = log.traffic().map_or_else(Traffic::default, |traffic| Traffic {
+                    written: traffic.produced_bytes(),
+                    read: traffic.fetched_bytes(),
+                });
                 replicas.samples.push(Sample {
                     id,
                     is_led: p.leader == me,

@@ -62,9 +62,12 @@ impl ReplicaTraffic {
         self.fetched_bytes.fetch_add(bytes, Relaxed);
     }
 
-    /// The bytes produced and fetched so far.
-    pub fn bytes(&self) -> [u64; 2] {
-        [self.produced_bytes.load(Relaxed), self.fetched_bytes.load(Relaxed)]
+    pub fn produced_bytes(&self) -> u64 {
+        self.produced_bytes.load(Relaxed)
+    }
+
+    pub fn fetched_bytes(&self) -> u64 {
+        self.fetched_bytes.load(Relaxed)
     }
 }
 
