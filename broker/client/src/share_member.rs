@@ -170,7 +170,8 @@ impl ShareMember {
         let request = self.fetch_request(leader, epoch, max_records, wait);
         let due = std::mem::replace(&mut self.heartbeat_due, Instant::now());
 
-        // The request has version 2, which the codec lacks. Its response can be decoded as version 1.
+        // The request needs version 2 to make `max_records` a strict limit. The codec lacks that version, but its response
+        // can be decoded as version 1.
         let read = |body: &mut Bytes| ShareFetchResponse::decode(body, 1).ok();
         let response = client
             .broker(leader)

@@ -89,12 +89,14 @@ impl Meter {
         // The averages are exponential: the longer the time since the last measurement, the less of them is kept.
         let seconds = (now_ms - last_ms).max(1) as f64 / 1000.0;
         let kept = (-1000.0 * seconds / (AVERAGE_INTERVALS * interval_ms) as f64).exp();
-        // A new broker has had no traffic. Its averages must rise only as fast as those of the old leaders fade.
+        // The averages are divided by `weight`, so that they are not too low after a start. A broker that starts without
+        // replicas has had no traffic, so its past counts as measured: its averages must rise only as fast as those of the
+        // old leaders fade.
         self.weight = if is_first && samples.is_empty() { 1.0 } else { self.weight * kept + (1.0 - kept) };
 
         let mut before = std::mem::take(&mut self.partitions);
         for sample in samples {
-            // The first sample only shows where the counters stand.
+            // The first measurement only shows where the counters stand. A replica that appears later counts from zero.
             let counters = if is_first { sample.counters } else { Traffic::default() };
             let last = before.remove(&sample.id).unwrap_or(Average { counters, ..Average::default() });
             self.partitions.insert(sample.id, last.with(&sample, seconds, kept));

@@ -71,7 +71,8 @@ pub(super) async fn run(service: Arc<LinkService>, name: String) {
             rounds.source = client_for(newer);
         }
 
-        // Each topic has a state of its own, so it may be followed or promoted while the link as a whole is not.
+        // *Active* means mirroring or promoting. A promotion ends the copying of a topic, and makes it writable here. Each
+        // topic has a state of its own, so it may be active while the link as a whole is not.
         let states = || image.topics_of_link(&name).map(|(_, linked)| linked.state);
         let is_active = link.state.is_active() || states().any(State::is_active);
         let is_promoting = link.state == State::Promoting || states().any(|state| state == State::Promoting);
@@ -85,7 +86,8 @@ pub(super) async fn run(service: Arc<LinkService>, name: String) {
         let result = if is_active { rounds.run_round(is_promoting, &mut report).await } else { Ok(()) };
         report.notes.extend(rounds.watch_promoted().await);
 
-        // A promotion needs an unbroken view of the source, so it begins anew after a failure.
+        // A promotion waits until consecutive rounds have seen the source unchanged for some time. A failed round may have
+        // missed a change, so that wait begins anew.
         let has_failed = result.is_err();
         if !is_promoting || has_failed {
             rounds.promotion = Promotion::default();

@@ -141,7 +141,8 @@ impl Copier {
                 self.send_report(copy).await;
             }
 
-            // A refresh also looks up the leaders of the copies that are being fetched.
+            // A copy is due if it is not open, and can be opened now. A refresh also looks up the leaders of the open
+            // copies.
             let is_refresh = refreshed.elapsed() >= REFRESH;
             let due: Vec<_> =
                 all.iter().filter(|copy| copy.is_due() || is_refresh && copy.address().is_some()).collect();

@@ -133,6 +133,7 @@ impl Copier {
         let mut checked = Vec::new();
         for &Outdated { copy, stored_epoch, current_epoch } in copies {
             let id = copy.partition.id;
+            // There is no log if this broker has stopped copying the partition in its own leader epoch, `copy.epoch`.
             let Some(log) = copy.partition.linked().copied_log(copy.epoch) else { continue };
 
             // There is no answer if no epoch was stored, or if the source is too old for the request.

@@ -80,8 +80,9 @@ pub(super) async fn add_missing_aborts(
     // A transaction that began before the source's log start may have been removed by retention. That also deletes
     // committed records which nothing has replaced, and a copy that does not follow retention is meant to keep those.
     let may_abort = copier.follows_retention || removed.values().all(|start| *start >= data.log_start_offset);
-    // A single abort takes the gap's first offset. With several, an append that fails after the gap would leave no
-    // sign that the other transactions must be aborted.
+    // A single abort takes the gap's first offset, so the copy cannot pass the gap without it. With several, the copy may
+    // pass the gap before all are appended, and later fetches would not show that the others are needed. So they are stored
+    // in the metadata first, which needs `LINK_DETAILS_LEVEL`.
     let needs_storing = !removed.is_empty() && aborts.len() > 1;
     let can_store = copier.metadata.image().feature_level() >= LINK_DETAILS_LEVEL;
     let is_allowed = may_abort && (can_store || !needs_storing);
@@ -114,7 +115,8 @@ pub(super) async fn add_missing_aborts(
 
 /// The transactions among `starts` of which the source has no batch any more; `None` if it does not answer.
 ///
-/// The source is asked after it has sent the new batches, so a batch that it has now proves that they lack no marker.
+/// Compaction removes a marker only after all batches of its transaction. The source is asked after it has sent the new
+/// batches, so if it still has a batch of a transaction, that transaction's marker was not removed from them.
 ///
 /// It reads the source's log from the earliest of `starts` up to the end of the copy, and drops each transaction of which
 /// it finds a batch. `source_start` is the source's log start offset.
@@ -143,7 +145,8 @@ async fn removed_at_source(
         for (header, _) in Batches::new(&data.records.unwrap_or_default(), Crc::Check).map_while(Result::ok) {
             // For a producer that is not looked for, `Offset::MAX` makes the range below empty.
             let start = starts.get(&header.producer_id).copied().unwrap_or(Offset::MAX);
-            // An emptied batch keeps its marker, too.
+            // A batch counts even if compaction has removed all its records: the source keeps the marker as long as the
+            // batch.
             if (start..cursor.end).contains(&header.base_offset) {
                 starts.remove(&header.producer_id);
             }

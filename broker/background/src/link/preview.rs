@@ -194,8 +194,9 @@ impl LinkService {
         })
     }
 
-    /// Notes on what is left out of the source's ACLs, quotas and users. Only a preview asks for what the link does not
-    /// select: the source may log each refusal.
+    /// Notes on what is left out of the source's ACLs, quotas and users. Only a preview asks the source for ACLs or quotas
+    /// that the link does not select: the link's user may lack the right to list them, and the source may log a denied
+    /// request in every round.
     pub(super) async fn access_notes(
         &self,
         client: &mut SourceClient,

@@ -245,8 +245,9 @@ impl Promotion {
         let Comparison { mut snapshot, complete, .. } = comparison;
         snapshot.add_offsets(offsets, &names);
 
-        // Each copy must have had a response since the source last changed. One that waits on a dead connection
-        // has not seen a truncation, after which the source may have grown to the same end.
+        // Each copy must have had a response since the source last changed. One that waits on a dead connection has not
+        // seen a truncation, after which the source may have grown to the same end. For a complete copy, `lag.ms` is the
+        // time since a response last showed the source's end, as of when `progress` was gathered.
         let lag_ms = complete.keys().filter_map(|id| Some(progress.partitions.get(id)?.lag.ms)).max();
         let response_age = Duration::from_millis(lag_ms.unwrap_or(0)) + (began - progress_requested);
         let (quiet_period, checking) = snapshot.quiet_period(&offsets.in_use);

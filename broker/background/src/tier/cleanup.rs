@@ -63,6 +63,7 @@ impl PartitionLeader {
     /// between calls: the store is not read as long as that object stays.
     async fn apply_retention(&self, oldest: &mut Option<Entry>) -> Result<(), Failure> {
         let retention = self.partition.settings().topic.retention();
+        // The default retention has no limits, and so deletes nothing.
         let Some(state) = self.partition.tier().filter(|_| retention != Retention::default()) else {
             return Ok(());
         };
@@ -78,6 +79,7 @@ impl PartitionLeader {
         let readable_end = page.map_or(state.start, |page| page.extent.end);
         let local = self.partition.retention().stretches_from(readable_end).await?;
         let entries = known_entries(&state, oldest.take());
+        // This time follows a forward jump of the clock only after a delay, in which a wrong clock can be corrected.
         let now_ms = self.tier.logs.clock().now().confirmed_ms();
         let mut expiry = Expiry { retention, now_ms, start: state.start, entries, local };
         // The new start is valid also after an error, which is therefore returned last.
@@ -86,7 +88,8 @@ impl PartitionLeader {
         let start = expiry.start;
         let first = expiry.entries.first();
         if is_spared && start <= readable_end {
-            // This would free nothing that eviction does not.
+            // Retention would only delete records that can be read from the tier. Eviction frees their disk space without
+            // losing them, so the pause holds.
             return Ok(expanded?);
         }
         *oldest = first.filter(|first| !first.is_page()).cloned();

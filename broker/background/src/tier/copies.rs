@@ -64,7 +64,8 @@ impl PartitionLeader {
     ) -> Result<Option<LostObject>, Failure> {
         let tier = &self.tier;
         let current = &self.directory(state);
-        // After an incomplete attempt, the state already points to the copies, while the rest is still at the source.
+        // A `Directory` maps objects to their keys, and its `copied` selects the keys of copies. After an incomplete
+        // attempt, the state already points to the new copies, so `from` leaves that out to find the originals.
         let from = &Directory { copied: state.copied.clone().filter(|copied| copied != objects), ..*current };
         let to = &Directory { copied: Some(objects.clone()), ..*current };
 

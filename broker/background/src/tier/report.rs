@@ -28,7 +28,8 @@ impl Tier {
         for led in led {
             let Backlog { mut age, bytes } = led.lag();
             if led.has_group_offsets() {
-                // Group offsets normally wait for up to one interval for the other topics.
+                // Uploaded group offsets are committed only after the earlier records of the users' topics are in the tier.
+                // That normally takes up to one interval, which does not count as lag.
                 age = age.saturating_sub(self.upload_interval());
             }
             report.lag_ms = report.lag_ms.max(millis(age));
@@ -50,7 +51,8 @@ impl Tier {
             report.adoptions = lock(&self.adoptions).clone();
             report.uncopied_partitions = backup.uncopied_partitions;
 
-            // Group offsets wait for an interval after the records, and an idle cluster takes one backup in each.
+            // A backup may normally be three intervals old: records wait for one, group offsets for another after them, and
+            // an idle cluster takes only one backup in each.
             let is_old = backup.age() > self.upload_interval().saturating_mul(3) + 2 * LAG_TOLERATED;
             report.recovery_point_ms = backup.recovery_point.ok();
             report.recovery_point_age_ms = Some(millis(backup.age()));

@@ -177,8 +177,8 @@ impl PartitionLeader {
         state: &TierState,
         log: &Uploadable,
     ) -> Result<Step, Failure> {
-        // The records from `base` to `limit` may be uploaded: their transactions are decided, and no copy lag holds them
-        // back.
+        // The records from `base` to `limit` may be uploaded: their transactions are decided, and they are not held back by
+        // `copy_lag`, the topic's setting that delays uploads on purpose.
         let limit = self.eligible_end(config, state).await?.min(log.last_stable);
         let base = self.upload_start(Some(state), log);
 
@@ -284,7 +284,8 @@ impl PartitionLeader {
             return Ok(is_backup && is_due);
         };
 
-        // The backup is no longer wanted as one, may have missed a tombstone, or is another cluster's.
+        // The backup is replaced if the tier is now to hold records that consumers can read, or if it is another cluster's.
+        // It is also replaced if it may have missed a tombstone: the log is only sure to have all from `exact_from` on.
         if !is_backup
             || log.removals.exact_from > state.end()
             || head.page.object.cluster != self.tier.cluster_id
@@ -341,7 +342,8 @@ impl PartitionLeader {
             return Ok(None);
         };
 
-        // The commit of group offsets waits for up to an interval, so it covers all that are due.
+        // The commit of group offsets waits until the earlier records of the users' topics are in the tier, which may take
+        // an upload interval. So one commit covers all that are due.
         while self.has_group_offsets()
             && id.end < offsets.end
             && let Some(object) = self
@@ -351,7 +353,8 @@ impl PartitionLeader {
             (id, footer) = object;
         }
 
-        // A backup that lacks a tombstone would bring a deleted key back.
+        // A backup that lacks a tombstone would bring a deleted key back. Below `exact_from`, compaction may have removed
+        // some before they were read.
         if is_backup && self.log()?.removals.exact_from > offsets.start {
             return Err(stale("compaction has removed tombstones meanwhile"));
         }
@@ -470,8 +473,9 @@ impl PartitionLeader {
                     .filter(|txn| txn.first_offset < end && txn.last_offset >= state.end()),
             );
         }
-        // The footer must list the object's aborted transactions, so none may have been forgotten during the read. A backup
-        // needs only those that span its end. `self.log()` also fails if this broker has stopped leading.
+        // The footer must list the object's aborted transactions, so the log must not have forgotten any during the read. A
+        // backup is exempt: only a takeover reads it, which needs only those that span its end. `self.log()` also fails if
+        // this broker has stopped leading.
         if self.log()?.aborted_removals != before.aborted_removals && !is_backup {
             return Err(stale("aborted transactions were removed meanwhile"));
         }

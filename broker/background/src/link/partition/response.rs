@@ -186,13 +186,15 @@ impl PartitionCopy {
     async fn select_batches(&self, cursor: &Cursor, data: &PartitionData) -> Option<NewBatches> {
         let mut fetched = data.records.clone().unwrap_or_default();
         if fetched.is_empty() && cursor.source_start == Some(data.high_watermark) {
-            // The source has no records, and the log can only grow by a batch.
+            // The source has deleted all its records, and ends after the copy. The log here can only reach that end by an
+            // append, so an empty batch stands in for the source's last offset.
             fetched = empty_batch(data.high_watermark - 1, self.epoch).into();
         }
 
         let mut selected = new_batches(&fetched, cursor.end, cursor.last.as_ref());
 
-        // Some servers rebuild their batches for each fetch, so one that differs may still have the same records.
+        // Some servers rebuild their batches for each fetch, so one that differs may still have the same records. They are
+        // compared with those of the copy's last batch, unless the log here no longer has it.
         if matches!(selected, Err(Mismatch::Differs(_)))
             && self.partition.linked().copied_log(self.epoch)?.start < cursor.end
         {
@@ -231,8 +233,10 @@ impl PartitionCopy {
     fn skip_to(&self, start: Offset, copier: &Copier, cursor: &Cursor, new: &NewBatches) -> Option<Bytes> {
         let [first, _] = new.ends?;
 
-        // `first_offset` was fixed when the topic was linked: the source may delete the records before it without waiting
-        // for the copy. That excuses a gap before an empty copy, and in one that follows the source's retention.
+        // `first_offset` was fixed when the topic was linked: it is the source's log start at that time or, if the copy
+        // follows the source's retention and would delete the same records, its end. The source may delete the records
+        // before it without waiting for the copy. That excuses a gap before an empty copy, and in one that follows
+        // retention.
         // `Offset::MAX` means that the offset is unknown: an empty copy may then begin anywhere, but later gaps are not
         // excused. The records from `needed` on are a loss if they are gone.
         let may_skip = cursor.end == 0 || copier.follows_retention && self.first_offset != Offset::MAX;
