@@ -541,6 +541,7 @@ fn check_broker(
     value: &str,
 ) -> Result<String, Refusal> {
     let read_only = || ConfigError::ReadOnly { name: name.to_string() };
+    // A fixed setting is one that cannot change while the broker runs.
     if image.local().fixed(name).is_some() {
         return Err(read_only().into());
     }

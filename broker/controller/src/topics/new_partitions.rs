@@ -94,12 +94,14 @@ pub(crate) fn added_partitions(
             let mut assigned = Vec::new();
             for (at, replicas) in given.iter().enumerate() {
                 let number = i32::try_from(now + at).unwrap_or(i32::MAX);
+                // Since a factor is passed, an assignment with another number of replicas is refused.
                 assigned.push(assigned_partition(image, number, replicas, &mut Some(factor))?);
             }
             assigned
         }
         None => {
             let factor = i16::try_from(factor).unwrap_or(i16::MAX);
+            // The topic's id serves as the random number that makes topics start at different brokers.
             let placed =
                 place(image, now..now + added, factor, &topic.config.leader_racks, topic.id.0.as_u128())?;
             placed.into_iter().filter_map(|replicas| NewPartition::new(image, replicas)).collect()
@@ -109,6 +111,7 @@ pub(crate) fn added_partitions(
     let numbers = i32::try_from(now).unwrap_or(i32::MAX)..request.count;
     let mut records: Vec<_> =
         numbers.clone().zip(partitions).map(|(number, p)| p.record(topic.id, number)).collect();
+    // Partitions whose replicas the client has chosen are marked, so that balancing leaves them alone.
     if request.assignments.is_some() {
         records.extend(assigned_by_hand(image, topic.id, numbers));
     }

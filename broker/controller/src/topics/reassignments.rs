@@ -187,7 +187,9 @@ pub(crate) fn completed(
     may_lead: impl Fn(BrokerId) -> bool,
 ) -> Option<PartitionImage> {
     let Reassignment { original, target, .. } = p.reassignment.as_deref()?;
-    // A reassignment that only changes the order removes no replica, so it need not wait for early acknowledgements.
+    // With `ack: quorum` or `replicated`, producers get their response before the records are committed. `early_acks` says
+    // whether the ISR may not have flushed such records yet. A reassignment that only changes the order removes no replica,
+    // so it need not wait for that flush.
     let is_same_set = original.len() == target.len() && target.iter().all(|id| original.contains(id));
     if !is_same_set && !p.early_acks.is_none() {
         // The replicas that stay may not have flushed what was acknowledged. The leader reports when they have.

@@ -266,6 +266,8 @@ impl<M: Machine> Slot<M> {
             }
             State::Loading(_) => Some(ResponseError::CoordinatorLoadInProgress),
             State::Closed => Some(ResponseError::NotCoordinator),
+            // Too few replicas are in sync to commit records. Not every call that writes is refused then: members would lose
+            // their place in their group.
             State::Active(_) if M::needs_replicas(&call) && !self.can_commit() => {
                 Some(ResponseError::CoordinatorNotAvailable)
             }

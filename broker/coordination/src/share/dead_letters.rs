@@ -76,7 +76,8 @@ pub(super) async fn run(shares: &Shares, partition: &SharePartition) {
         if partition.until_stored(version).await.is_err() {
             return;
         }
-        // The letters may have waited since before a reset of the group. Renewing the lease reveals such a reset.
+        // The group's state for this partition may have been reset while the records waited. The lease (the leader's right
+        // to deliver records) is renewed by a write of that state, which reveals such a reset.
         partition.until_leased().await;
 
         let tried = destination(shares, partition);

@@ -152,9 +152,12 @@ impl SharePartition {
         stored.map(drop).ok_or(ResponseError::NotLeaderOrFollower)
     }
 
-    /// Acquires records, in batches of at most `max_bytes` together. Leaves the end of the log alone while it has fewer
-    /// than `min_bytes`. If the lease has ended, it is renewed only with `may_renew`. `demand` is lowered by the
-    /// acquired records.
+    /// Acquires records, in batches of at most `max_bytes` together, and lowers `demand` by their number. If fewer than
+    /// `min_bytes` are left before the readable end of the log, none are acquired, so that the request can wait for more.
+    ///
+    /// If there are records but the [`LEASE`] has ended, the result has `awaits_lease`, and with `may_renew` a renewal is
+    /// requested. Each renewal is a write of the state, so the caller turns `may_renew` off when its request already waits
+    /// for the maximum number of them.
     ///
     /// # Errors
     /// If the group does not read this partition, or the log cannot be read.
@@ -165,7 +168,8 @@ impl SharePartition {
         (min_bytes, max_bytes): (usize, usize),
         may_renew: bool,
     ) -> Result<Fetched, ResponseError> {
-        // After the time limit, the fetch goes on without its turn.
+        // Fetches take turns, or all would read the same records. The one that has the turn may belong to a blocked
+        // connection, so after the time limit, this one goes on without it.
         let _turn = timeout(TURN_LIMIT, self.turn.lock()).await;
         if self.state().is_unknown {
             return Err(ResponseError::UnknownTopicOrPartition);

@@ -263,6 +263,7 @@ impl Writer {
         index: i32,
     ) -> Attempt {
         let Decision { term, markers, .. } = decision;
+        // Whether each transaction of this producer has its own epoch, by which a late marker can be recognized.
         let own_epoch = markers.own_epoch;
         let marker = EndMarker {
             producer_id: markers.producer.id,
@@ -278,7 +279,8 @@ impl Writer {
         let leader_epoch = led.map(|led| led.leader_epoch).unwrap_or_default();
 
         let appended: Appended = match led.map(|led| led.leader) {
-            // The partition was deleted, or is in a linked topic, in which a marker would take an offset of the source.
+            // The partition was deleted, or a link copies its topic from a source cluster. In such a copy, a marker would
+            // take an offset that belongs to a record of the source.
             None => Box::pin(std::future::ready(Ok(()))),
             Some(NO_LEADER) => Box::pin(std::future::ready(Err(ResponseError::LeaderNotAvailable))),
             Some(leader) if leader == self.log.broker_id => {

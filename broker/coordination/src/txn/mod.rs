@@ -254,8 +254,9 @@ impl Transactions {
         self.peer_sessions.answer(from, batch, |request| self.begin(request)).await
     }
 
-    /// Begins one request of another broker at once, before the future is polled. One with topic ids is translated to
-    /// names first.
+    /// Begins one request of another broker at once, before the future is polled, so that the writes of a batch of requests
+    /// share a flush. A request with topic ids is translated to names first. For `Include`, see [`Self::include`]; `End`
+    /// appends a transaction's marker to one partition.
     pub fn begin(&self, request: TransactionRequest) -> BoxFuture<'static, TransactionAnswer> {
         let image = self.metadata.image();
         let text = StrBytes::from_string;
@@ -279,7 +280,8 @@ impl Transactions {
                     })
                 };
                 if !partitions.iter().all(is_known) {
-                    // The partitions are newer than this broker's metadata. They would get no marker, like deleted ones.
+                    // A partition may be newer than this broker's metadata. If it were included now, it would be taken for a
+                    // deleted one, and get no marker.
                     let unavailable = ResponseError::CoordinatorNotAvailable.code();
                     return Box::pin(std::future::ready(TransactionAnswer::Include(Err(unavailable))));
                 }

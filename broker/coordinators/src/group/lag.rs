@@ -233,6 +233,7 @@ impl Shard {
     ) -> Option<GroupLag> {
         let offsets = self.offsets.of(id);
         let committed = || offsets.into_iter().flatten();
+        // The partitions without a committed offset. With an empty budget, the group cannot fit, so they are not looked for.
         let uncommitted =
             if budget.left > 0 { self.uncommitted(id, group, known) } else { Uncommitted::new() };
 

@@ -191,6 +191,8 @@ impl Window {
         let mut at = from;
         let lock =
             State::Acquired { member: demand.member.clone(), until_ms: now_ms + i64::from(config.lock_ms) };
+        // Records are *suspect* once they have been delivered `suspect_from` times: one of them may crash its consumers. If
+        // the next records are suspect, this delivery has only those before `suspects_end`.
         let suspects_end = self.suspects_end(from, config);
         let limit = suspects_end.unwrap_or(Offset::MAX);
 
@@ -203,7 +205,8 @@ impl Window {
             // Offsets without records, and batches that nobody may get, are done without a delivery.
             self.skip(at..if *is_deliverable { offsets.start } else { offsets.end });
             if *is_deliverable {
-                // The window grows to take in the batch. Only a strict demand keeps it to its configured size.
+                // A window that is not full grows to take in the whole batch, up to `OFFSETS_MAX`. Only a strict demand,
+                // whose limit applies even within a batch (KIP-1206), keeps it to its configured size.
                 if offsets.end > self.end() && self.end() - self.base() < config.window {
                     let size = if demand.is_strict { config.window } else { OFFSETS_MAX };
                     self.extend(offsets.end.min(self.base() + size), State::Available, 0);
@@ -276,7 +279,8 @@ impl Window {
             demand.records -= count;
             self.counts.delivered += count.unsigned_abs();
 
-            // Adjacent records with the same delivery count are one range in the response.
+            // Adjacent records with the same delivery count are one range in the response. Unless the demand is strict, a
+            // range is not continued once it has `range_size` offsets, which is the request's `batch_size`.
             let continues = |last: &&mut Delivery| {
                 let is_full = !demand.is_strict && first - last.offsets.start >= demand.range_size;
                 last.offsets.end == first && last.deliveries == deliveries && !is_full

@@ -62,6 +62,7 @@ pub(super) fn init_producer_id(
     // be one that partitions reject, or whose batches they take for retries.
     let is_unreliable = expected.is_none() && transaction.producer.id < first_reliable_id;
     let next = if transaction.epochs_exhausted() && needs_next_epoch || is_unreliable {
+        // If the producer has asked for the change itself, its old epoch is kept in `last_epoch` to recognize a retry.
         let last = expected.map(|_| transaction.producer.epoch);
         Ok((Producer { id: fresh?, epoch: ProducerEpoch(0) }, last))
     } else {

@@ -176,7 +176,8 @@ impl<'a> GroupUpdate<'a, '_> {
             return Ok(MatchedRegexes { regexes, matched: None, rematched: false });
         }
 
-        // A new expression is matched at once. The others are matched again after a change of the metadata, or when they are old.
+        // A new expression is matched at once. The others are matched again after a change of the metadata, or after the
+        // refresh interval, but in both cases only if `MATCHING_INTERVAL_MIN_MS` have passed.
         let steady_ms = self.ctx.now.steady_ms;
         let version = self.ctx.image.offset();
         let is_due = group.regexes_matched.is_none_or(|last| {
@@ -191,6 +192,7 @@ impl<'a> GroupUpdate<'a, '_> {
             if known.is_some() && !is_due {
                 continue;
             }
+            // Only topics that the requesting client may describe match, even if the expression is another member's.
             let topics = regex::matching(regex, self.ctx.image, self.caller.subject.as_ref());
             if known.is_some_and(|known| known.topics == topics) {
                 continue;

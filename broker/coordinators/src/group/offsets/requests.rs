@@ -24,6 +24,7 @@ pub(in super::super) fn fetch(
     stable: bool,
 ) -> OffsetFetchResponseGroup {
     let id = &request.group_id.0;
+    // Only a consumer group (KIP-848) checks the member's id and epoch. A request that names neither passes.
     if let Some(Group::Consumer(group)) = groups.get(id)
         && let Err(error) = group.offset_fetch(request.member_id.as_ref(), request.member_epoch)
     {
