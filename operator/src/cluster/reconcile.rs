@@ -395,8 +395,11 @@ impl Reconciler<'_> {
         let disruptable = self.is_disruptable(&brokers, &decision) && !is_leased;
         let objects = self.with_budget(objects, disruptable);
 
+        // `withholds_config`: the ConfigMap and the StatefulSets stay as they are if a broker might not start with the new ones.
         self.outcome.applied = self.apply().all(&objects, &plan, self.withholds_config()).await;
         self.report_applied().await;
+        // Kubernetes rejected a missing pod before, and would accept it now. The StatefulSet controller is prompted to create
+        // it, since its backoff can last many minutes.
         if self.is_no_longer_refused(&brokers) {
             apply::retry_pods(&self.ctx.client, &self.names, &objects.stateful_sets).await?;
         }
@@ -670,6 +673,7 @@ impl Reconciler<'_> {
             let patch = json!({
                 "apiVersion": ChronikCluster::api_version(&()),
                 "kind": ChronikCluster::kind(&()),
+                // The UID keeps this status from being written to a new cluster with the same name.
                 "metadata": {"name": self.names.cluster, "uid": self.cluster.uid()},
                 "status": status,
             });

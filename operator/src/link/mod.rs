@@ -170,6 +170,7 @@ async fn sync(
         return Ok(status::verdict(link));
     }
 
+    // A link that does not exist yet is not created with a forced promotion: its empty topics would look complete.
     decide::check_creation(&object.spec, link.as_ref())?;
 
     // Before the link is defined, the brokers get access to the source: a NetworkPolicy and a file with client
@@ -191,7 +192,8 @@ async fn sync(
         },
     };
 
-    // With the definition in place, the link or its topics are paused, resumed or promoted as the spec says.
+    // With the definition in place, the link or its topics are paused, resumed or promoted as the spec says. None of
+    // this happens if `spec.promotion.topics` names a topic that the link is known to lack.
     decide::check_promotion(&object.spec, link)?;
     for Change { verb, selection } in decide::changes(object, link) {
         *link = links.change(&name, verb, &selection).await?;

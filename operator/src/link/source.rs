@@ -28,7 +28,7 @@ pub struct Source {
 }
 
 /// Reads the Secrets and the cluster that the source of a link refers to, and returns how to connect to it. `target` is
-/// the cluster that the link copies to.
+/// the cluster that the link copies to. The Secrets are read from its namespace, which is also that of the link.
 pub async fn resolve(
     client: &Client,
     object: &ChronikLink,

@@ -87,8 +87,8 @@ impl Disk<'_> {
         json!({"name": name, "ownerReferences": owners})
     }
 
-    /// The pod that runs `chronik quorum COMMAND` once on the broker's volumes. It has the broker's scheduling and
-    /// security settings, so that it may use the same nodes and files.
+    /// The pod that runs `chronik quorum COMMAND` once on the broker's volumes. It has the broker's node selector,
+    /// tolerations, priority and security settings, so that it may use the same nodes and files. The affinity is not copied.
     ///
     /// `reports` names the ConfigMaps with the output of `chronik quorum inspect` for the other disks. Each has one key,
     /// which equals its name and becomes the name of the file.

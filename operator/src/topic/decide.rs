@@ -164,6 +164,7 @@ fn create_topic(object: &ChronikTopic, cluster: &ClusterView) -> Decision {
 /// Decides for the case that there is a topic with this name that this object does not manage yet.
 fn adopt_topic(object: &ChronikTopic, cluster: &ClusterView, topic: &Topic) -> Decision {
     let name = topic_name(object);
+    // `id: None` keeps the topic's id out of the status, where it would mean that this object manages the topic.
     let exists = |why: String| {
         Decision::wait(
             Reason::TopicExists,
@@ -309,6 +310,7 @@ fn decide_deletion(object: &ChronikTopic, facts: &Facts) -> Decision {
     if object.spec.deletion_policy == TopicDeletionPolicy::Retain {
         return keep("deletionPolicy is Retain");
     }
+    // Deleting a namespace is no request to delete records, which may outlive it on retained volumes.
     if facts.parent_deletion == Some(ParentDeletion::Namespace) {
         return keep("the namespace is being deleted");
     }

@@ -157,6 +157,7 @@ fn deletion(object: &ChronikUser, facts: &Facts) -> Result<Vec<Action>, Verdict>
 
     let keep = |why: &str| Ok(vec![Action::AllowDeletion { kept: Some(why.to_string()) }]);
     let account = match &facts.cluster {
+        // The cluster is in the same namespace and goes with it. The user stays on the volumes, if they are retained.
         _ if facts.parent_deletion == Some(ParentDeletion::Namespace) => {
             return keep("the namespace is being deleted");
         }

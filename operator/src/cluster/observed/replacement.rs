@@ -62,6 +62,8 @@ fn pod(set: &StatefulSet, live: &StatefulSet, name: &str) -> Pod {
         name: live.name_any(),
         uid: live.uid().unwrap_or_default(),
         controller: Some(true),
+        // The controller sets this to true. An API server may allow that only to those who can update the finalizers of the
+        // StatefulSet, which has no bearing on whether the controller's pod is accepted.
         block_owner_deletion: None,
     };
 

@@ -81,6 +81,7 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), Obst
              onNodeLost.allowUnreplicatedLoss",
         );
     }
+    // If the broker is alone, the user has accepted the loss of everything, so no majority of the voters has to survive.
     if !is_alone && has_lost_majority(input) {
         return lost.blocked(NO_MAJORITY);
     }

@@ -114,7 +114,8 @@ pub fn down(input: &Input<'_>) -> Decision {
         let mut why = pending(moving).unwrap_or_default();
         why.extend(moving.is_fenced().then(|| stopped_broker_advice(input, moving)));
         let wait = || input.wait(OperationKind::ScaleDown, moving.id, Step::Decommissioning, why);
-        // The moves may depend on a broker that cannot run until a leaving one has freed its node.
+        // The moves may depend on a broker that cannot run until a leaving one has freed its node. `evict` stops that
+        // leaving broker before it is empty, if this is safe.
         return leaving().find_map(|broker| evict(input, broker)).unwrap_or_else(wait);
     }
 
@@ -231,6 +232,8 @@ fn decommission(input: &Input<'_>, broker: &Broker) -> Decision {
         None => return wait(Step::Pending, "the topics have not been read yet".to_string()),
     }
 
+    // `Decision::refused` is a blocked wait like the one above, with advice added. That advice also marks the wait as a
+    // refusal for the module `space`.
     match space::shortage(input, broker) {
         Some(why) => Decision::refused(
             &input.operation(OperationKind::ScaleDown, broker.id, Step::Blocked, Vec::new()),
