@@ -35,6 +35,7 @@ pub(super) fn add(
     {
         return Ok(());
     }
+    // The topic names are stored in the transaction's record, whose strings have at most `i16::MAX` bytes.
     if !partitions.iter().all(|(topic, _)| writable(topic)) {
         return Err(ResponseError::InvalidTopicException);
     }

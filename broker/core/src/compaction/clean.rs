@@ -106,7 +106,7 @@ impl RecordRules<'_> {
 
 impl Pass<'_> {
     /// Decides on the next batch of the log. `records` are its records, decompressed. With `must_stay` the
-    /// batch is kept even if no record is left in it.
+    /// batch is kept even if no record is left in it. The module's documentation says which batches need that.
     ///
     /// # Errors
     /// When the records cannot be read. The log must then be left unchanged.
@@ -120,12 +120,14 @@ impl Pass<'_> {
             return self.clean_marker(header, records, must_stay);
         }
         self.transactions.saw_batch(header);
+        // This pass has not collected the keys from `keys_end` on, so it leaves those batches to a later pass.
         if header.base_offset >= self.keys_end {
             return Ok(Cleaned::Kept);
         }
 
         // The delete horizon is the time after which the batch's tombstones may be removed. It counts only if this log's
-        // cleaner has seen the batch before (it is below `cleaned_to`), and not just another replica's.
+        // cleaner has seen the batch before (it is below `cleaned_to`). A horizon that was copied from another replica may be
+        // too early, because this log may have kept the deleted value for longer.
         let own_horizon = header.delete_horizon_ms().filter(|_| header.base_offset < self.cleaned_to);
         let rules = RecordRules {
             keys: self.keys,

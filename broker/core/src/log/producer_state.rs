@@ -368,6 +368,8 @@ impl ProducerStateMap {
         }
 
         match (known, marker) {
+            // An unknown producer counts as having `NO_EPOCH` (-1). So a batch with that epoch is accepted, and only a lower
+            // epoch is stale.
             (None, _) if epoch < NO_EPOCH => {
                 return Err(ProducerError::StaleEpoch { id, epoch, current: NO_EPOCH });
             }
@@ -412,6 +414,7 @@ impl ProducerStateMap {
         }
 
         let id = stored.producer_id;
+        // `get_or_insert` always returns `Some`: the `?` never skips a batch.
         let producer = self.get_or_insert(id, || Producer::new(stored.producer_epoch, now_ms))?;
         let epoch_before = producer.epoch;
         producer.renew(stored.producer_epoch);

@@ -350,6 +350,7 @@ impl<W> Replica<W> {
             bytes: Some(bytes),
         })?;
 
+        // `wal_only_bytes` counts what must still be written to segments, which a deleted partition's records never are.
         if !self.is_deleted() {
             self.wal_only_bytes += len;
         }

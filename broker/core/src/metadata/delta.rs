@@ -227,6 +227,7 @@ impl<'a> MetadataDelta<'a> {
                 self.changes.restore_changed = true;
             }
             R::RestoredEnd { partition, end, earlier } => {
+                // The list has the partition's end offset in each restore, newest first.
                 self.next.tier.restored_ends.insert_mut(*partition, [&[*end], &earlier[..]].concat());
             }
 
@@ -654,6 +655,7 @@ impl MetadataDelta<'_> {
             ConfigResource::Topic(topic) if name == MIN_IN_SYNC => {
                 self.clear_elr_where_min_isr_is_met(&[Arc::from(&**topic)])
             }
+            // There is no arm for `Broker(_)`, because `min_in_sync` ignores what is set for a single broker.
             ConfigResource::BrokerDefault if name == MIN_IN_SYNC => {
                 let all: Vec<Arc<str>> = self.next.topics.keys().cloned().collect();
                 self.clear_elr_where_min_isr_is_met(&all)

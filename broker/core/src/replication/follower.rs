@@ -143,7 +143,8 @@ impl Follower {
                 }
                 self.replace(log, *begins, &restart.state, now_ms)
             }
-            // A leader of an earlier version does not tell an incomplete log to resynchronize.
+            // An incomplete log may lack committed records, so it is replaced even if the response has no `restart`.
+            // A leader of an earlier version never sends one.
             _ if log.is_incomplete() => self.replace(log, 0, &StartState::default(), now_ms),
             FetchResult::Deleted { begins, restart: None } => {
                 self.replace(log, *begins, &StartState::default(), now_ms)
@@ -158,7 +159,8 @@ impl Follower {
                 Ok(Step::Append)
             }
             FetchResult::Diverges { epoch, end } => {
-                // The logs can be the same only as far as both have this epoch.
+                // The logs can be the same only as far as both have this epoch. `check_cut` fails if the records after that,
+                // which are to be truncated, may have been committed.
                 let own = log.leader_epochs().end_offset_for(*epoch, log.log_end());
                 let end = own.map_or(log.log_end(), |(_, own_end)| own_end).min(*end);
                 self.check_cut(end, log)?;

@@ -134,8 +134,8 @@ impl FetchResult {
     ///
     /// The result is `Deleted` if the follower's log cannot be continued, and has to be replaced by an empty one.
     ///
-    /// A new replica begins at the tier's end only if the store `is_verified`. Otherwise the leader's records may be the last
-    /// copies, which a reassignment would delete.
+    /// `is_verified` says that the object store is known to belong to this cluster's metadata. Only then does a new replica
+    /// begin at the tier's end. Otherwise the leader's records may be the last copies, which a reassignment would delete.
     pub fn records(
         to: &Fetch,
         batches: Bytes,
@@ -174,11 +174,13 @@ impl FetchResult {
             // if its log was copied from this one since the last such removal.
             Some(RestartReason::Compacted)
         } else if first.is_some_and(|first| first < to.from) {
+            // The follower's log ends in the middle of one of this log's batches.
             Some(RestartReason::WithinBatch)
         } else {
             None
         };
         let Some(why) = why else {
+            // `mark_starts` inserts an empty batch wherever compaction has removed the first batch of a leader epoch.
             return FetchResult::bounds(log.leader_epochs().mark_starts(batches, to.from), log);
         };
 

@@ -299,6 +299,7 @@ impl Partition {
         let fenced = self.fenced.or(self.possible_loss);
 
         let log_start = self.log_start.min(self.next);
+        // `committed` is the high watermark for `with_other_replicas`. Without other replicas, it is the end of the log.
         let checkpointed = self.state.high_watermark.unwrap_or(self.state.segment_end);
         let committed = checkpointed.min(self.next).max(log_start);
 

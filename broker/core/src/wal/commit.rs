@@ -409,7 +409,8 @@ impl<C: Clone, B> GroupCommit<C, B> {
         });
 
         self.next = end;
-        // The group's header has the durable position.
+        // The group's header has the durable position, so the entries before that position need no seal any more. A seal
+        // is a group without entries, which is written only to record that position.
         self.recorded = self.durable;
         if !is_seal {
             self.data_end = end;

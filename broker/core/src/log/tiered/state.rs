@@ -160,7 +160,8 @@ impl TierState {
                 TierState { start: self.first_offset().max(*start), generation, head: None, ..changed }
             }
             TierOp::Mark { now_ms, .. } => {
-                // The previous mark's garbage is deleted. A new mark is needed only if something has changed since.
+                // With this operation the leader reports that it has deleted the previous mark's garbage. A new mark is needed
+                // only if something has changed since the previous one.
                 let mark = (!self.is_marked).then(|| self.mark_at(*now_ms, generation));
                 TierState { mark, is_marked: true, ..self.clone() }
             }
@@ -178,7 +179,7 @@ impl TierState {
 
         // Forget what refers only to records that are gone.
         if next.head.is_none() {
-            // New objects may get the same offsets.
+            // Without a head, the partition has no records in the tier. New objects may get the offsets of the copied ones.
             next.copy_until = None;
             next.copied = None;
         }

@@ -95,7 +95,7 @@ impl Check {
                 Err(_) => Err("Not a number of type INT".to_string()),
             },
 
-            // Choices.
+            // Choices. For `OneOfAnyCase`, `Check::check` has already converted the value to lower case.
             Check::OneOf(words) | Check::OneOfAnyCase(words) if words.contains(&value) => {
                 Ok(value.to_string())
             }
@@ -113,6 +113,7 @@ impl Check {
                 is_replica_list(value),
                 "must be * or a list of PARTITION:BROKER, separated by commas",
             ),
+            // Any text passes here, since this check does not know which directories the broker has.
             Check::Directories => Ok(value.to_string()),
             Check::ClusterIds => {
                 let ids = items_of(value);

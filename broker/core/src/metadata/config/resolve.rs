@@ -350,6 +350,7 @@ impl<'a> Resolver<'a> {
             wal_profile_name,
             wal_profile,
             max_message_bytes: int("max.message.bytes"),
+            // `RECORD_BYTES_MAX`, the largest valid value, stands for no limit.
             max_decompressed_bytes: Some(int("max.decompressed.message.bytes"))
                 .filter(|max| *max < super::table::RECORD_BYTES_MAX),
             compression,
@@ -360,6 +361,7 @@ impl<'a> Resolver<'a> {
             },
             timestamp_before_max_ms: long("message.timestamp.before.max.ms"),
             timestamp_after_max_ms: long("message.timestamp.after.max.ms"),
+            // Not from `values`: the minimum must be the same on all brokers, so a single broker's setting does not count.
             min_insync_replicas: min_in_sync(self.image, own),
             unclean_election: text(UNCLEAN_ELECTION).trim().eq_ignore_ascii_case("true"),
             leader_racks: leader_racks(own),
@@ -373,6 +375,7 @@ impl<'a> Resolver<'a> {
             retention_bytes: long("retention.bytes"),
             tier: Tiering::new(
                 text(tier::ENABLE) == "true" && self.image.feature_level() >= TIER_LEVEL,
+                // `Tiering::is_turned_off` needs a `false` that is set on the topic itself, and not an inherited one.
                 own.and_then(|own| own.get(tier::ENABLE)).map(String::as_str),
                 text,
             ),
@@ -380,6 +383,7 @@ impl<'a> Resolver<'a> {
             throttled_as_leader: throttled("leader.replication.throttled.replicas"),
             throttled_as_follower: throttled("follower.replication.throttled.replicas"),
             compaction: Compaction {
+                // The ratio is kept in millionths.
                 min_dirty_ratio: (text("min.cleanable.dirty.ratio").parse().unwrap_or(0.5) * 1e6) as u32,
                 min_lag_ms: long("min.compaction.lag.ms"),
                 max_lag_ms: long("max.compaction.lag.ms"),
