@@ -363,7 +363,8 @@ impl<'a> Engine<'a> {
         }
 
         if self.load.keep_ledger {
-            // The ledger keeps the acknowledgements for verification, with offsets relative to the start of the run.
+            // The ledger keeps the acknowledgements for verification, with offsets relative to the start of the run. The entry
+            // is a single request here, because `--verify` cannot be combined with `--accumulate`.
             let start = self.plan.targets[entry.target as usize].start_offset;
             let offset = (!duplicate && result.base_offset >= 0).then(|| result.base_offset - start);
             if !self.ledger.acknowledge(producer.number, entry.request, offset) {

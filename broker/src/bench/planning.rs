@@ -43,7 +43,7 @@ pub fn run(args: &PlanningArgs) -> Result<()> {
     let mut usage = Arc::default();
     // Runs one step, and adds its row to the table. `work` returns the number of moves that the step has produced.
     let mut measure = |step: &str, work: &mut dyn FnMut() -> usize| -> Result<()> {
-        // This resets the process's peak of memory.
+        // Writing 5 to this file makes Linux reset the process's peak of resident memory to the current value.
         std::fs::write("/proc/self/clear_refs", "5")?;
         let before = peak_memory()?;
         let began = Instant::now();
@@ -68,12 +68,15 @@ pub fn run(args: &PlanningArgs) -> Result<()> {
         next = balancer.next_moves(&image, 0);
         next.len()
     })?;
+    // This step and the last take the current image and the one that the moves were planned on, and keep the moves that
+    // still apply. Both images are the same here.
     measure("start them, which other changes wait for", &mut || {
         start_moves(&image, &image, &next).map_or(0, |(_, started)| started.len())
     })?;
 
     let grown = with_new_broker(&image, reports.clone());
     measure("advise, with a new broker", &mut || Balancer::default().advise(&grown, 0).move_count)?;
+    // `false` leaves out the partitions whose replicas were assigned by hand.
     measure("plan a rebalance, with a new broker", &mut || requested_plan(&grown, false).move_count)?;
 
     let state = Maintenance { decommissioning: true, ..Maintenance::default() };

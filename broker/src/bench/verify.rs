@@ -172,7 +172,8 @@ impl Verifier {
         let is_right_offset = match self.ledger.state(mark.producer, mark.request) {
             None => false,
             Some(AckState::At(offset)) => i64::from(offset) == base,
-            // The offset was not known, so the first copy determines it.
+            // The request was not acknowledged, or without an offset. The first of its records that is read determines the
+            // offset, so that a second copy counts as misplaced. `acknowledge` returns false if the offset is invalid.
             Some(AckState::Open | AckState::NoOffset) => {
                 self.ledger.acknowledge(mark.producer, mark.request, Some(base))
             }

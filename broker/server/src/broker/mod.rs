@@ -103,6 +103,7 @@ impl Broker {
         logs: Arc<dyn Logs>,
         metrics: Arc<Metrics>,
     ) -> Broker {
+        // The memory of fetch sessions is limited separately: it is not taken from `fetch_memory`.
         let fetch_sessions =
             FetchSessions::new(config.fetch_sessions_max, config.fetch_memory_bytes / 2, &metrics);
 
@@ -124,6 +125,8 @@ impl Broker {
         let throttler = Throttler::new(&config, metadata.clone());
         let balance = Balance::new(&config, metadata.clone(), logs.clone(), metrics.balance.clone());
         let fetch_memory = FetchMemory::new(config.fetch_memory_bytes, metrics.network.memory_waits("fetch"));
+        // Produce requests that wait long for a transaction coordinator may hold only a part of the request memory, so that
+        // a hanging coordinator does not stop all other producers.
         let unverified_bytes =
             MemoryBudget::new(config.request_memory_bytes / 4, metrics.network.memory_waits("requests"));
 

@@ -329,7 +329,8 @@ impl Reader<'_> {
             client_id: facts.client_id.map(|id| self.client_id.of(&id)),
         };
         let header_bytes = facts.header_bytes;
-        // A body must pass the guard before it is decoded. Requests that are not served are not decoded.
+        // A body must pass the guard before it is decoded. The guard also says how much memory the decoded form will take.
+        // Requests that are not served are not decoded: `api::dispatch` closes the connection, or answers an ApiVersions.
         let mut cost = REQUEST_OVERHEAD_BYTES;
         if api::is_served(head.api_key, head.version) {
             let decoded_bytes = api::check_body(&head, &frame[header_bytes..]);
@@ -349,7 +350,7 @@ impl Reader<'_> {
                 charge
             }
         };
-        // Slots limit how many requests of all connections are in progress at once.
+        // Slots limit how many handlers of all connections run at once. A handler counts only until it first waits.
         let mut slot = Some(self.budget.slot().await);
 
         frame.advance(header_bytes);

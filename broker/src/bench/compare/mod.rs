@@ -91,7 +91,7 @@ pub fn run(args: &CompareArgs) -> Result<()> {
 /// Gives both servers the same records, round by round, and compares what their compaction leaves.
 async fn drive(args: &CompareArgs, cases: &[Case]) -> Result<Vec<Verdict>> {
     let began = now_ms();
-    // The last topic is only used to detect the end of compaction.
+    // The last topic is not compared. `one_round` uses it to detect the end of compaction, since it is compacted last.
     let topics = [cases, &[cases::sentinel()]].concat();
     let server = Server { bootstrap: args.reference.clone(), client_config: None };
     let (mut reference, mut broker) = tokio::try_join!(

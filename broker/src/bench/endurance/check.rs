@@ -170,7 +170,8 @@ async fn read(
         if at > before {
             last_progress = Instant::now();
         } else if fetched.high_watermark <= at || place.kind.compacts() {
-            // The rest must be empty, since compaction keeps the newest record of each key.
+            // No more records will come: the log ends here, or compaction may have removed the rest. The caller reports a
+            // record that is missing although it had to be kept, such as the newest of a key.
             break;
         }
         ensure!(

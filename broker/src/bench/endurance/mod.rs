@@ -111,7 +111,8 @@ async fn drive(args: &EnduranceArgs) -> Result<Report> {
 
     let begun = Instant::now();
     let quarter = args.duration / 4;
-    // The durations of the phases, in the order of `PHASES`. The one of `args.compare` is the baseline for the last phase.
+    // The durations of the phases, in the order of `PHASES`. All have the same load, and the measurement consists of four.
+    // The phase of `args.compare` has no reader of old records, and is the baseline for the last phase, which has one.
     let mut durations = vec![args.warmup, quarter, quarter, quarter, quarter];
     if args.cold_mib > 0 {
         durations.push(args.compare);

@@ -104,7 +104,8 @@ async fn find_admin_server(server: &Server, args: &RebalanceArgs) -> Result<Admi
 }
 
 /// Executes `plan` and those that follow it, until there is nothing left to move. With `--no-wait`, it only starts the
-/// first. Fails if further moves stall, or if moves are left after [`PLANS_MAX`] plans.
+/// first. Fails if a plan is blocked, if more moves stall than had when the plan was made, or if moves are left after
+/// [`PLANS_MAX`] plans.
 async fn execute(
     client: &mut Client,
     mut admin: AdminServer,
@@ -113,7 +114,8 @@ async fn execute(
     out: &mut impl Write,
 ) -> Result<()> {
     let options = &args.options;
-    // A plan is blocked if the controller cannot plan now, as when a broker is down.
+    // A plan is blocked if the controller cannot plan now, as when a broker is down. `show` fails for such a plan, so the
+    // throttle is left as it is.
     if options.throttle.is_some() && !plan.is_blocked {
         // The throttle decides which partitions can move at all, so the plan is requested again after setting it.
         set_throttle(client, options, out).await?;
@@ -136,7 +138,8 @@ async fn execute(
             return finish(client, options, out).await;
         }
 
-        // A plan that was cut short does not count against the limit, as long as it adds replicas.
+        // A partial plan has left moves to the next one, for example because of the throttle. It does not count against the
+        // limit if it copies a partition to another broker, so that a large rebalance can take as many plans as it needs.
         let announces_more = plan.is_partial && plan.moves.iter().any(PlannedMove::adds_replicas);
         plans_left -= usize::from(!announces_more);
         plan = admin.get(args.path()).await?;

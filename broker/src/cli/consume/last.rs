@@ -45,7 +45,8 @@ async fn search(
             return Ok(bounds.start);
         }
 
-        // A window with fewer offsets than `missing` cannot have too many records, and none is wider than the log.
+        // A window of `missing` offsets cannot have too many records, so none needs to be narrower. None may begin before
+        // `bounds.start`.
         width = width.clamp(missing, high - bounds.start);
         let low = high - width;
         let (mut offsets, mut next) = read(low).await?;

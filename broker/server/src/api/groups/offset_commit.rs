@@ -41,7 +41,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
 
     // The remaining partitions, with the error code 0. `all_failed` sets their error if the commit fails as a whole.
     let requested: Vec<OffsetCommitResponseTopic> = body.topics.iter().map(|t| result(t, 0)).collect();
-    // The coordinator is not asked if all topics were rejected here. A request that had no topics still goes to it.
+    // The coordinator is not asked if all topics were rejected here. A request that had no topics still goes to it, and
+    // is checked like any other commit.
     let nothing_left = body.topics.is_empty() && !unknown.is_empty();
     let pending = (!nothing_left).then(|| {
         let group_id = body.group_id.clone();

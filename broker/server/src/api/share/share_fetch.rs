@@ -40,8 +40,8 @@ pub const API: Api = Api { key: ApiKey::ShareFetch, min: 1, max: 2, serve: Serve
 /// The acquire mode `record_limit`.
 const STRICT: i8 = 1;
 
-/// Updates the session and applies the acknowledgements at once. The returned future waits for their confirmation, and then
-/// acquires records.
+/// Updates the session and applies the acknowledgements at once. The returned future waits until the acknowledgements are
+/// stored, and then acquires records.
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (decoded, access) = request.open::<WithModes<ShareFetchRequest>>()?;
     let WithModes { request: body, renews, .. } = &decoded;
@@ -60,7 +60,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     if closes {
         broker.shares.close(&key);
     }
-    // The group may have been empty, and its offsets reset, so the state of the added partitions is checked again.
+    // Before this member began to read the added partitions, the group may have been empty, and its offsets reset. This
+    // requests a write of their state, which reveals such a reset, and the state is then loaded again.
     broker.shares.revalidate(&key.group, &added);
 
     let account = Account::of(&request);
@@ -81,6 +82,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     };
 
     let listener = request.conn.listener.clone();
+    // The permit is released when this function returns, so a waiting fetch takes nothing from the request budget.
     let (responder, _permit) = request.into_responder();
     Ok(Reply::Later(Box::pin(async move {
         // A client that is over its quota gets no records.
@@ -96,6 +98,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let response =
             compose(&broker, &listener, fetched, acknowledged).with_acquisition_lock_timeout_ms(lock_ms);
         let mut frame = responder.respond(&Unchanged(response))?;
+        // The trailer has no bytes. It keeps the memory of the records reserved until the response has been sent.
         frame.pieces.extend(trailer);
         Ok(frame)
     })))
@@ -193,8 +196,8 @@ fn update_session(
     body: &ShareFetchRequest,
 ) -> Result<SessionPartitions, ResponseError> {
     let shares = &request.broker.shares;
-    // A member that has reconnected may still have a session on its old connection. That session is closed here: when the
-    // broker notices the end of the old connection, it will no longer find it.
+    // A member that has reconnected may still have a session on its old connection. Closing that session releases the records
+    // that the member had acquired. The end of the old connection would not do so, because the new session replaces the old.
     if body.share_session_epoch == OPEN && shares.sessions().has_other_connection(key, request.conn.id) {
         shares.close(key);
     }
@@ -228,6 +231,7 @@ fn update_session(
         }
     }
 
+    // The list is taken first, so it still has the unknown partitions that the session forgets below.
     let all = session.in_turn();
     forget_unknown(&image, &mut session.partitions);
     Ok(SessionPartitions { all, added: added.into_iter().collect() })

@@ -103,7 +103,8 @@ async fn add(
     let is_rejected =
         admitted.is_err() || partitions_of(&topics).any(|partition| refusal(&partition).is_some());
 
-    // As in Kafka, the response to a successful addition contains duplicates of the request.
+    // As in Kafka, a partition that the request names twice is also twice in the response to an addition. A rejection here
+    // and a verification name it once.
     let topics = if is_rejected || verify_only { deduplicate(&topics) } else { topics };
     let partitions: Vec<Partition> = partitions_of(&topics).collect();
     let errors = if is_rejected {
@@ -113,8 +114,8 @@ async fn add(
         verify(broker, &id, producer, partitions).await
     } else {
         let count = partitions.len();
-        // With V0, a client adds its partitions itself. With V2, the first write to a partition adds it, through the broker
-        // that sends this request.
+        // This is the version of Kafka's feature `transaction.version` that the producer uses. With V0, it adds its partitions
+        // itself. With V2, its first write to a partition adds it, through the broker that sends this request.
         let client = if version < BROKERS_FROM { TransactionVersion::V0 } else { TransactionVersion::V2 };
         let added = broker.txn.add_partitions(&id, producer, partitions, client).await;
         vec![added.err(); count]

@@ -42,6 +42,8 @@ const ADDS_FROM: i16 = 5;
 /// Commits the offsets, except those of partitions that do not exist or that the client may not read. The response has the
 /// results of both kinds.
 fn serve(mut request: Request) -> Result<Reply, Close> {
+    // From `TXN_TOPIC_IDS` on, a request has topic ids in place of names. The commit works with names, and `ids` turns them
+    // back into ids for the response.
     let (TxnOffsets(mut body, ids), access) = request.open()?;
     let image = request.broker.metadata.image();
     let ids = name_topics(&image, &mut body.topics, ids);
@@ -62,7 +64,8 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     request.later(async move {
         // The remaining partitions, with the error code 0. `all_failed` sets their error if the commit fails as a whole.
         let requested: Vec<_> = body.topics.iter().map(|topic| result(topic, 0)).collect();
-        // The coordinator is not asked if all topics were rejected here. A request that had no topics still goes to it.
+        // The coordinator is not asked if all topics were rejected here. A request that had no topics still goes to it, and
+        // is checked like any other commit.
         let nothing_left = requested.is_empty() && !unknown.is_empty();
         let answered = if nothing_left {
             Ok(TxnOffsetCommitResponse::default())

@@ -95,7 +95,8 @@ impl Drop for Waiting {
 impl Fetch {
     /// Returns the results, and the empty buffer that keeps the memory of their records reserved until the response is sent.
     pub async fn run(mut self, broker: &Broker) -> (Results, Option<Bytes>) {
-        // Even a request that does not want to wait has to wait for a lease, or a slow member would never get a record.
+        // Even a request that does not want to wait has to wait for a lease. Otherwise a member that fetches less often than
+        // once per `LEASE` would find the lease ended each time, and never get a record.
         let lease_deadline = self.deadline.max(Instant::now() + LEASE);
         let mut for_batch: Option<(Reservation, usize)> = None;
         loop {
@@ -113,6 +114,7 @@ impl Fetch {
                 for_batch.take().unwrap_or_else(|| (broker.fetch_memory.reserve(self.max_bytes), 0));
             // The first batch of a response may exceed the member's limit.
             let max_bytes = self.max_bytes.max(batch_bytes).min(memory.bytes());
+            // Whole batches rarely fill `max_bytes`, so half of it is enough to respond.
             let min_bytes = if is_last { 0 } else { self.min_bytes.min(max_bytes / 2) };
             let mut waiting = Waiting::default();
             let mut results = self.pass(broker, min_bytes, max_bytes, &mut waiting).await;
@@ -120,6 +122,7 @@ impl Fetch {
             // The first batch did not fit. The next pass has the memory for it, or leaves it out if this wait times out.
             if let Some(batch_bytes) = waiting.needs_memory {
                 drop(memory);
+                // The 0 asks for no memory beyond that of the batch.
                 let reserved =
                     broker.fetch_memory.reserve_batch(batch_bytes, 0, self.deadline.into_std()).await;
                 for_batch = reserved.map(|reserved| (reserved, batch_bytes));
@@ -129,7 +132,8 @@ impl Fetch {
 
             let awaits_lease = !waiting.renewing.is_empty() && Instant::now() < lease_deadline;
 
-            // Partitions without records are left out of the response, but may have something to wait for.
+            // Partitions without records are left out of the response. Their `pending` futures are taken first: each resolves
+            // when another pass may get more, in cases that `waiting.notify` does not signal.
             let all = results.values_mut().flatten();
             let mut pending: FuturesUnordered<_> = all.filter_map(|fetched| fetched.pending.take()).collect();
             results.retain(|_, result| !result.as_ref().is_ok_and(|fetched| fetched.acquired.is_empty()));
@@ -196,17 +200,19 @@ impl Fetch {
             // Each fetch subtracts what it acquires from the demand, so this says whether an earlier partition has
             // delivered.
             let has_records = self.demand.records < records_wanted;
+            // Each renewal of a lease is a write, so a pass limits their number.
             let may_renew = waiting.renewing.len() < RENEWALS_MAX;
             // Later partitions wait for the lease of the one whose turn it is. Otherwise a slow member would read only the
             // partition whose lease its acknowledgements renew.
             if !has_records && !waiting.renewing.is_empty() {
                 // The leases of later partitions are renewed at the same time, since the awaited one may turn out to be
-                // unreadable.
+                // unreadable. `prepare` starts the renewal and returns true if the partition has records but no lease.
                 if may_renew && partition.prepare(&self.config) {
                     waiting.renewing.push((*id, partition));
                 }
                 continue;
             }
+            // A full response gets no more records. The loop goes on, so that the errors of opening later partitions are found.
             let is_full = has_records && max_bytes == 0;
             if is_full {
                 continue;
@@ -224,7 +230,9 @@ impl Fetch {
                 }
 
                 count_traffic(&partition, fetched);
-                // Once there are records, the response is sent, so later partitions need not withhold theirs.
+                // A partition withholds the records at the end of its log while they are fewer bytes than `min_bytes`. These
+                // bytes count towards the minimum for later partitions. Once there are records, the response is sent, so
+                // later partitions need not withhold theirs.
                 min_bytes =
                     if record_count(fetched) > 0 { 0 } else { min_bytes.saturating_sub(fetched.withheld) };
                 max_bytes = max_bytes.saturating_sub(fetched.bytes());
