@@ -109,6 +109,7 @@ fn derive(
     {
         return Err(format!("listener {name} is secured, which needs chronik.peer.tls=required"));
     }
+    // Brokers whose directories have each founded a cluster of their own cannot be merged into one.
     let data_dir = config.raw.data_dir.clone().or_else(|| default_data_dir(process));
     if let Some(dir) = data_dir.filter(|dir| has_own_cluster(dir)) {
         return Err(format!("{} holds a cluster that was created without these voters", dir.display()));

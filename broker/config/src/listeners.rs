@@ -265,7 +265,8 @@ pub(super) fn advertise(
         resolved.push(Listener { name, bind, advertised: address });
     }
 
-    // What is left is advertised for a listener that does not exist.
+    // What is left is advertised for a listener that does not exist. If there are no listeners at all, `binds` has already
+    // reported that, and this error would only be its consequence.
     if let Some(name) = advertised.keys().next().filter(|_| !resolved.is_empty()) {
         reject("advertised.listeners", format!("there is no listener {name}"));
     }

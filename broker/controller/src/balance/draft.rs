@@ -130,9 +130,9 @@ pub struct Draft<'a> {
     members: BTreeMap<BrokerId, Member>,
     /// The load of all brokers together, which no move changes.
     total: BrokerLoad,
-    /// The brokers that share this load.
+    /// The number of brokers that share this load, for the mean: those that are not cordoned, but at least 1.
     sharing: u64,
-    /// `chronik.balance.traffic.min.bytes.per.second`
+    /// `chronik.balance.traffic.min.bytes.per.second`: a broker's traffic up to this rate is not worth a move.
     least_rate: u64,
     /// No change for the counts of leaders gives a broker more traffic as a leader than this.
     pub leader_traffic_max_for_counts: u64,

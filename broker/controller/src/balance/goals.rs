@@ -256,9 +256,10 @@ fn relieve(draft: &mut Draft<'_>, from: BrokerId, goal: Goal) {
     }
 }
 
-/// Evens out the numbers of replicas, with the smallest partitions that do it. Without `is_exact`, it leaves the
-/// spread of each topic as it is, and only brings brokers within the tolerance. Returns whether a useful move is left that has
-/// to wait until other moves have ended; false also if no broker is left to even out, or the plan is at its limit of moves.
+/// Evens out the numbers of replicas, with the smallest partitions that do it. With `is_exact`, even small differences are
+/// worth a move, also within one topic. Without it, moves only bring the brokers' totals within the tolerance, and make no
+/// topic less even. Returns whether a useful move is left that has to wait until other moves have ended; false also if no
+/// broker is left to even out, or the plan is at its limit of moves.
 fn spread_replicas(draft: &mut Draft<'_>, is_exact: bool) -> bool {
     let mut brokers = brokers_to_even_out(draft, is_exact);
     if brokers.is_empty() {
@@ -270,7 +271,8 @@ fn spread_replicas(draft: &mut Draft<'_>, is_exact: bool) -> bool {
     order.sort_by_key(|at| draft.parts[*at].load.bytes);
     order.truncate(COUNTED_PARTITIONS_MAX);
 
-    // The search also notes whether it has passed over a move that has to wait for other moves.
+    // The search also notes whether it has passed over a move that has to wait for other moves. Only that is meant by
+    // "throttled" here, not a limit on bytes per second.
     let was_throttled = Cell::new(false);
     let is_possible = |reasons: &mut dyn Iterator<Item = Reason>| {
         let first = reasons.next();
@@ -278,8 +280,10 @@ fn spread_replicas(draft: &mut Draft<'_>, is_exact: bool) -> bool {
         first.is_none()
     };
 
-    // The moves that gain most come first. A move may make others useful, so each round is repeated until it finds none.
-    // `least` is the gain that a move must exceed: for the counts of its topic, and for those of all topics together.
+    // A move's gain is the number of replicas by which its source exceeds its target, less 1. It is a pair: for the move's
+    // topic, and for all topics together. It must exceed `least`, and the topic's part is compared first. So the first round
+    // takes only moves that even out a topic, and is skipped without `is_exact`. The second, with `(0, 0)`, also takes those
+    // that only even out the totals. A move may make others useful, so each round is repeated until it finds none.
     for least in COUNT_GAINS.into_iter().skip(usize::from(!is_exact)) {
         let mut has_moved = true;
         while std::mem::take(&mut has_moved) {

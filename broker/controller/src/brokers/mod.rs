@@ -135,7 +135,8 @@ pub fn register_broker(
     plant!(CrashedReplicaLeads => is_clean = true);
     let restart = Restart { image, request, is_alone, is_clean, has_lost_disk: replaced.is_some() };
 
-    // One change more than fits into an entry shows that the registration needs several entries.
+    // One change more than fits into an entry of the metadata log shows that the registration needs several entries. The
+    // limit lets an entry reach the other voters in time, so the only broker needs none.
     let limit = if is_alone { usize::MAX } else { ENTRY_PARTITIONS_MAX + 1 };
     let mut unclean_elections = Vec::new();
     let changes = partition_changes(all_partitions(image), limit, |located| {
@@ -206,6 +207,7 @@ impl Restart<'_> {
             return None;
         }
 
+        // The broker leaves the ISR. `with_isr` keeps it in the ELR if fewer than `min.insync.replicas` remain in sync.
         let others = p.isr.iter().copied().filter(|other| *other != id).collect();
         let mut next = if p.is_candidate(id) { with_isr(topic, p, others) } else { p.clone() };
         if !self.is_clean {
@@ -225,6 +227,8 @@ impl Restart<'_> {
         {
             next = without_records_of(next, id);
         } else if is_damaged {
+            // No other replica may be elected, so the partition continues with this log. Forgetting the early
+            // acknowledgements makes the replica eligible although it may lack some of their records.
             next.early_acks = EarlyAcks::default();
             // Replicas that were out of sync may have the records that this one has lost.
             unclean_elections.extend(unclean_election(image, (topic, number, p)));

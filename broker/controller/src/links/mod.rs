@@ -130,7 +130,8 @@ pub fn change_link(image: &MetadataImage, name: &str, change: &LinkChange) -> De
             Ok(matching(image, name, selection)?.into_iter().filter_map(dismiss).collect())
         }
 
-        // These come from the leaders of linked partitions.
+        // These come from the leaders of linked partitions. They identify topics by id, so `name` is not needed. A leader
+        // stores the source's leader epoch before it copies in that epoch, to detect a truncation of the source later.
         LinkChange::SourceEpochs(epochs) => {
             let by_topic = epochs.chunk_by(|(one, ..), (next, ..)| one.topic_id == next.topic_id);
             Ok(by_topic.filter_map(|of_topic| raise_source_epochs(image, of_topic)).collect())
@@ -277,8 +278,9 @@ fn matching<'a>(
     Ok(topics)
 }
 
-/// Pauses, resumes (`State::Mirroring`) or begins to promote the selected topics. If the selection has no list of topics, the
-/// link itself gets the state, too. Only a promotion can have a `deadline_ms`.
+/// Pauses, resumes (`State::Mirroring`) or begins to promote the selected topics. A promotion ends the copying of a topic
+/// and makes it writable; a forced one does not come here. Resuming also retries failed topics and cancels promotions. If
+/// the selection has no list of topics, the link itself gets the state, too. Only a promotion can have a `deadline_ms`.
 fn set_state(
     image: &MetadataImage,
     name: &str,

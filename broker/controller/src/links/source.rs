@@ -66,7 +66,9 @@ pub fn follow_source(
         left_out: BTreeMap::new(),
     };
 
-    // While any records are copied, a right that the source revokes must end here, too.
+    // A link or a topic is active while it is mirroring or being promoted, and not when it is paused, failed or promoted. A
+    // single topic can be active in a paused link. While any records are copied, a right that the source revokes must end
+    // here, too.
     let has_active_topic = || image.topics_of_link(name).any(|(_, linked)| linked.state.is_active());
     if link.state.is_active() || has_active_topic() {
         (plan.records, plan.findings.notes) = follow_access(image, (name, filters), source);
@@ -337,8 +339,8 @@ impl Plan<'_> {
             let is_over_limit =
                 new.len() == NEW_TOPICS_MAX || partitions + found.partitions > MAX_PARTITIONS_PER_REQUEST;
             if found.partitions > 0 && found.starts.is_empty() {
-                // The topic still existed here when the source was read. Without the source's start offsets, records
-                // deleted long ago would count as lost.
+                // Start offsets are read only for topics that do not exist here, so this one still existed here when the
+                // source was read. Without these offsets, records that the source deleted long ago would count as lost.
                 self.problem(name, "The topic was just deleted here, and will be created again.");
             } else if unprotected.contains(name.as_str()) {
                 self.problem(

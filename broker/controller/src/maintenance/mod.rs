@@ -65,7 +65,8 @@ pub struct MaintenanceRequest {
 }
 
 /// Begins an operation on a broker, or undoes it if `enable` is false. There are no records if that is already the case.
-/// Replicas that a decommission has moved stay where they are.
+/// Undoing a decommission cancels the moves away from the broker and ends its cordon, even one that was requested
+/// separately. Replicas that have already moved stay where they are.
 ///
 /// # Errors
 /// Without the current lease, for an unknown broker, for ending the cordon of a broker that is being decommissioned, and for a

@@ -100,7 +100,8 @@ fn elect(
         return Err(not_needed());
     }
 
-    // Even for an unclean election, a replica with all committed records comes first.
+    // A broker that is being drained is not in service: it gets no leadership back, but may lead a partition that has no
+    // leader. Even for an unclean election, a replica with all committed records comes first.
     let next = match election {
         ElectionType::Preferred if partition.isr.contains(&preferred) && is_in_service(image, preferred) => {
             PartitionImage { leader: preferred, ..partition.clone() }

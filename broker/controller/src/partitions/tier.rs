@@ -66,7 +66,7 @@ fn change_tier(
 
     let config = &topic.config;
     let generation = next_generation(image);
-    // The outer `None` means that the operation does not apply to this state.
+    // The outer `None` means that the operation does not apply to this state, and the inner one that the state is removed.
     let next = match (state, op) {
         // Only these two operations, which delete or hide the oldest records, can create a partition's first state.
         (None, TierOp::Start { offset, .. }) if config.tier.is_enabled => {
@@ -76,8 +76,10 @@ fn change_tier(
             TierState::empty(topic.id, *log_start, generation).after(op, generation)
         }
         (None, _) => None,
-        // The topic has become compacted since the upload began. A compacted log stays complete on the brokers, so it may
-        // have a backup in the tier, but must not get its first records that are read from there.
+        // `Append` commits an upload, and `head` describes the partition's records in the tier after it. This upload is
+        // meant to be read by clients, but the topic has become compacted since it began. A compacted log stays complete on
+        // the brokers: it may have a backup in the tier, which only a restore reads, but must not get its first readable
+        // records there.
         (Some(state), TierOp::Append { head, .. })
             if config.cleanup.compact && !head.is_backup && state.readable().is_none() =>
         {

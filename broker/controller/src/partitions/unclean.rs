@@ -155,7 +155,8 @@ fn give_up_one<'a>(
 
     let located = (topic, id.partition, p);
 
-    // If records were acknowledged early, the longest of the other logs may still have all of them.
+    // If records were acknowledged early (before they were committed), no single replica may be known to have all of them.
+    // The longest of the other logs may still have them, so the logs are compared if enough of their brokers run.
     if let Some(lost) = lost.filter(|lost| !is_active(image, *lost) && p.awaits_comparison()) {
         let rest = without_records_of(p.clone(), lost);
         if can_compare(image, &rest) {

@@ -81,11 +81,12 @@ fn choose(
 }
 
 /// Fences the survivors, unregisters all other brokers and retires their disks. The lost brokers keep their places in the
-/// lists of replicas, for new brokers with the same ids. `unused` is the random id of a disk that does not exist: it is given a
-/// high disk generation, so that the lower ones are skipped. The disks of the `restored` survivors come from backups.
+/// lists of replicas, for new brokers with the same ids. The disks of the `restored` survivors come from backups. Each disk
+/// in the quorum has a *generation*, a number that no other disk may ever get. `unused` is the random id of a disk that does
+/// not exist: it is given a high generation, so that those which the lost voters may have given out are skipped.
 ///
 /// # Errors
-/// If there are no survivors.
+/// If there are partitions but no survivors, or the resulting metadata is not valid.
 pub fn recover(
     image: &MetadataImage,
     survivors: &Survivors,
@@ -167,10 +168,12 @@ fn carry_over(
         | MetadataRecord::Impairment { .. }
         | MetadataRecord::DisruptionLease { .. }
         | MetadataRecord::Voters { .. } => return None,
-        // Leaders are chosen by what the logs contain, so a restored disk is as good as any other.
+        // `DiskStart` serves to recognize a disk that was restored from a backup, and `LastLeader` names a partition's
+        // previous leader. Neither matters any more, because leaders are chosen by what the logs contain.
         MetadataRecord::DiskStart { .. } | MetadataRecord::LastLeader { .. } => return None,
 
-        // The logs may have records from later leader epochs of the link's source cluster than the recorded ones.
+        // A link detects a truncation of its source by the newest source epoch in which it has copied. The recorded epochs
+        // may be older than the records in the logs, so they count as unknown.
         MetadataRecord::LinkedTopic { state, .. } => state.source_epochs.clear(),
         // With a new broker epoch, the handshake refuses any broker process from before the recovery.
         MetadataRecord::RegisterBroker { broker_epoch, .. } | MetadataRecord::LogDir { broker_epoch, .. } => {

@@ -65,6 +65,7 @@ impl Definition<'_> {
         }));
 
         let factor = i16::try_from(factor).unwrap_or(i16::MAX);
+        // The topic's id serves as the random number that selects the first leader.
         let placed = place(
             image,
             0..self.partitions.len(),
@@ -80,6 +81,7 @@ impl Definition<'_> {
             // The replicas that a person has chosen win over the computed placement, if all of their brokers can take replicas.
             let manual = self.manual.get(&partition).filter(|replicas| replicas.iter().all(takes_replicas));
             let replicas = manual.map_or(placed, |replicas| replicas.to_vec());
+            // A partition whose replicas are all fenced cannot be created. The later ones are left out too, to leave no gap.
             let Some(new) = NewPartition::new(image, replicas) else { break };
 
             let mut step = Step::new();
@@ -212,7 +214,8 @@ fn topic_steps(
     let mut partitions = Vec::new();
     let mut manual = BTreeMap::new();
     for (number, p) in (0..).zip(&topic.partitions) {
-        // Pending deletions are undone: the backup may lack the output that was made from their records.
+        // Records that DeleteRecords has only hidden so far come back. An application may have deleted them after processing
+        // them, and the backup may lack the output that it wrote to other topics.
         let state = state_of(number).map(|state| TierState { pending_start: None, ..state.clone() });
         // The source may have used more leader epochs after its backup, and clients ignore a leader with a lower one.
         partitions.push((LeaderEpoch(p.leader_epoch.0.saturating_add(SKIPPED_EPOCHS)), state));
@@ -237,10 +240,12 @@ fn topic_steps(
     };
     let mut steps = definition.steps(image)?;
     if topic.kafka_placement {
+        // Group ids must map to the same partitions of this internal topic as they did in the source.
         steps[0].push(MetadataRecord::KafkaPlacement { topic_id: topic.id });
     }
 
     // Each partition's step records where its restored records end. Coordinators lower the offsets of groups to these ends.
+    // `earlier` has the ends from previous restores, if the source was itself restored.
     for (number, step) in (0..).zip(&mut steps[1..]) {
         if let Some(end) = state_of(number).map(TierState::end).filter(|end| *end > 0) {
             let partition = id_of(number);
@@ -314,13 +319,14 @@ pub fn undelete_topic(
         state.map(|state| TierState::clone(state))
     };
     let numbers = (0..).take(topic.partitions);
+    // This epoch is greater than those of all partitions of the deleted topic.
     let leader_epoch = LeaderEpoch(topic.leader_epoch);
     let definition = Definition {
         name,
         id: new_id,
         replicas: topic.replicas,
         settings: Some(&topic.settings),
-        // A topic that was linked comes back as a promoted one.
+        // A topic that a cluster link had copied comes back promoted: it is writable, and follows its source no more.
         link: topic.link.as_ref().map(|linked| linked.promoted(numbers.clone().map(|_| leader_epoch))),
         partitions: numbers.map(|number| (leader_epoch, state_of(number))).collect(),
         manual: BTreeMap::new(),
@@ -335,7 +341,8 @@ pub fn undelete_topic(
         }
     }
 
-    // If the cluster has room for the partitions, the topic leaves the list of deleted topics.
+    // If the cluster has room for the partitions, the topic leaves the list of deleted topics. That also removes the states
+    // under its old id.
     Capacity::of(image).with(&records)?;
     records.push(MetadataRecord::DeletedTopic { topic_id: old_id, topic: None });
     Ok(records)

@@ -43,8 +43,8 @@ pub fn catch_up_with_backup(
     // `rest` is the image without the topics that were just removed.
     let rest = after(image, &records)?;
 
-    // The backup's list of deleted topics replaces the image's. One of these may have been undeleted since: it then shares its
-    // objects with the new topic, so it must not expire.
+    // The backup's list of deleted topics replaces the image's. A topic in the image's list may have been undeleted before
+    // the backup. It then shares its objects with the new topic, so it must not expire, which would delete them.
     for &topic_id in rest.tier().deleted_topics.keys() {
         records.push(MetadataRecord::DeletedTopic { topic_id, topic: None });
     }
