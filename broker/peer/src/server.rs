@@ -185,6 +185,7 @@ async fn serve_requests(
     let peers = &peers;
     let respond = |request: Numbered<PeerRequest>| async move {
         let frame = match purpose {
+            // These requests may keep a worker busy for long, which in this task would hold up the connection's others.
             Purpose::Clients => answer_in_task(peers.clone(), caller.broker_id, request).await?,
             _ => answer(peers, caller.broker_id, request).await?,
         };

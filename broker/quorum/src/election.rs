@@ -142,6 +142,7 @@ impl Elections {
             return Ok(());
         }
 
+        // openraft would let a leader that is no longer a voter keep leading, so a voter replaces it by an election.
         if self.should_depose(view.leader) {
             tracing::info!("the active controller is no longer a voter: starting an election");
             self.raft.trigger().elect().await?;

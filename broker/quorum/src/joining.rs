@@ -43,7 +43,8 @@ pub struct Seeds {
 }
 
 /// Asks the brokers at the addresses `seeds` until one belongs to a cluster that takes this broker. Returns the cluster's id
-/// and the generation of the disk. After each round without success, `report` is told what the broker waits for.
+/// and the generation of the disk, which tells it apart from this broker's earlier disks in the quorum. After each round
+/// without success, `report` is told what the broker waits for.
 ///
 /// # Errors
 /// When a cluster refuses this broker. Waiting would not help.

@@ -220,8 +220,9 @@ const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
 /// What the write of a snapshot does when the disk is full.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OnFullDisk {
-    /// It tries again until there is space.
+    /// It tries again until there is space. This is for a snapshot of the broker's own state, whose entries the log still has.
     Wait,
+    /// It returns the error. This is for a snapshot that was received from the leader.
     Fail,
 }
 

@@ -99,7 +99,8 @@ impl<'a> RecoveryPlan<'a> {
             return Err(RecoveryError::Unaccounted(*id));
         }
 
-        // The recovery skips disk generations, and assigns them to a disk that does not exist.
+        // The lost voters may have given out disk generations that no survivor knows of. So that none is used twice, the
+        // recovery records a much higher generation, for a disk that does not exist.
         let unused_disk = DiskUuid(Uuid::new_v4());
         let outcome = recover(&disk.image, &replicas, &survivors.restored(), unused_disk)?;
 

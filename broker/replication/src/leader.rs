@@ -132,7 +132,8 @@ impl Replication {
             }
             order.arrive(has_room);
         })?;
-        // The oldest request may be waiting for records, and may be due now, or allowed to send some.
+        // The session's oldest unanswered request may be waiting for records. It must look again: with too many requests
+        // behind it, it is answered even without records, and `has_room` may now allow it to send some.
         changed.wake();
 
         // The reports may move high watermarks. This happens without the lock of the session.

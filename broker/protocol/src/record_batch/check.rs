@@ -180,6 +180,8 @@ pub fn check_produced(bytes: &[u8], limits: &BatchLimits) -> Result<BatchSummary
         }
     };
     let (max_timestamp, stamp) = stamp(&header, latest, limits);
+    // A client's transactional batch has yet to be verified with its transaction coordinator (KIP-890). A coordinator's own
+    // batch needs no such check.
     let verified = match limits.origin {
         Origin::Client => Verified::Not,
         Origin::Coordinator => Verified::Own,

@@ -46,7 +46,8 @@ impl MetadataStore {
             let deciding = self.deciding.clone().lock_owned().await;
             self.check_leads()?;
 
-            // The term of an earlier leadership does not count: others may have decided since.
+            // `deciding` holds the term in which this broker, as the leader, has applied all earlier entries, so that its
+            // image is complete. The term of an earlier leadership does not count: others may have decided since.
             let current = self.raft.metrics().borrow().current_term;
             let mut term = deciding.filter(|term| *term == current);
             plant!(DecidedOnOldMetadata => term = Some(current));

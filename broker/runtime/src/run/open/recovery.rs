@@ -87,6 +87,7 @@ impl Startup<'_> {
         failure: watch::Sender<Option<String>>,
     ) -> Result<(Arc<LogManager>, u64)> {
         let &Startup { config, metrics, wal_setup, .. } = self;
+        // A WAL profile is a topic's rule for when its records are written, and when they are acknowledged.
         let profiles = Arc::new(ProfileTable::new(metrics.storage.clone()));
         for (name, definition) in metadata.image().wal_profiles() {
             profiles.define(name, definition);

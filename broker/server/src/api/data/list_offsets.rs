@@ -104,6 +104,7 @@ async fn list(
     let entries = entries(body);
     let listed_twice = listed_twice(&entries);
 
+    // With an early acknowledgement, a producer gets its response before the records are committed.
     // A partition with acknowledged records that the client cannot see yet waits for their commit before its lookup. The
     // waits for all partitions begin now, so that the same flushes end them.
     let commit_deadline = Instant::now() + COMMIT_WAIT;

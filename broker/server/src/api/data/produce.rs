@@ -89,6 +89,7 @@ pub async fn serve(request: Request) -> Result<Reply, Close> {
 /// Checks each batch and appends it to its partition, without waiting for the flush. Adds one outcome for each batch to
 /// `appended`, in the order of the request. A rejected batch does not stop the others.
 async fn append_all(request: &ParsedRequest<'_>, verifications: &Verifications, appended: &mut Appended) {
+    // The only other valid value is -1. With an invalid one, `check_batch` rejects each batch.
     let acks = match request.acks {
         0 => Acks::None,
         1 => Acks::Leader,
@@ -116,6 +117,7 @@ async fn append_all(request: &ParsedRequest<'_>, verifications: &Verifications, 
             };
 
             match checked {
+                // `_memory` keeps the memory of a recompressed batch reserved until the batch is in the WAL's queue.
                 Ok(Checked { partition, summary, body, memory: _memory, .. }) => {
                     let Produced { result, waited, metrics } =
                         partition.produce(&summary, body, acks, request.now_ms).finish().await;

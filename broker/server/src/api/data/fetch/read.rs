@@ -154,6 +154,7 @@ pub fn inspect(
     };
     // The last stable offset is below the high watermark while a transaction is open.
     let is_blocked = reader.read_committed && offsets.last_stable < offsets.high_watermark;
+    // If the request has to wait, it compares the log with this state to see whether more can be read.
     let source = Some(Source {
         log: log.clone(),
         committed_bytes: offsets.committed_bytes,
