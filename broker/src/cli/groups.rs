@@ -203,12 +203,14 @@ pub(super) fn lag(row: &Row) -> Option<i64> {
     row.share_lag.or(row.offset.zip(row.end).map(|(offset, end)| (end - offset).max(0)))
 }
 
-/// The greatest possible lag without a committed offset. Only the consumer knows where it has begun.
+/// The greatest possible lag of a partition without a committed offset: only the consumer knows where it has begun.
+/// `None` if there is a committed offset, since `row.start` is then not set.
 fn uncommitted_records(row: &Row) -> Option<i64> {
     row.start.zip(row.end).map(|(start, end)| (end - start).max(0))
 }
 
 /// The description of a group as JSON: its members, and one entry for each of `rows`, whose keys are topic and partition.
+/// The epochs and the members' `target` are null for a classic group, whose protocol has neither.
 fn as_json(group: &Group, rows: &BTreeMap<(String, i32), Row>) -> Value {
     let assignment = |partitions: &[(String, i32)]| -> Value {
         partitions.iter().map(|(topic, index)| json!({ "topic": topic, "partition": index })).collect()

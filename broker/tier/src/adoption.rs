@@ -121,6 +121,7 @@ impl Adoptions {
         let owners = store.owners(cluster).await?;
         let backups = store.backups(cluster).await?;
 
+        // A cluster may adopt only one that it was restored from, directly or not. A recorded adoption is not checked again.
         if !owners.has_adopter(&adopter.id) && !adopter.descends_from(cluster).await? {
             return Ok(Adoption::Unrelated);
         }
@@ -129,7 +130,9 @@ impl Adoptions {
         }
 
         let Some(newest) = backups.last() else {
-            // An earlier version has deleted the backups without leaving a fence. A prefix that a person has deleted stays empty.
+            // If only the owner objects are left, an earlier version of Chronik has deleted the backups without marking the
+            // cluster as retired, so that is done now. If `owners` is empty, nothing is written, so that a prefix of the
+            // store that a person has deleted stays empty.
             if !owners.is_empty() {
                 adopter.record(cluster, &owners).await?;
                 store.retire(cluster, &owners).await?;

@@ -90,7 +90,7 @@ impl<W: Write> Verifier<'_, W> {
     /// Checks the objects of one partition in the order of their offsets, and reports gaps between them, and missing and
     /// damaged objects. Other errors of the store end the verification.
     async fn check_partition(&mut self, name: &str, dir: &Directory, state: &TierState) -> Result<()> {
-        // The head leads to the list of objects. A partition without one has nothing to check.
+        // The head names the newest object, which lists the earlier ones. Without it, the tier has no records to check.
         let Some(head) = &state.head else { return Ok(()) };
         let reader = &self.reader.clone();
         let is_quick = self.is_quick;
@@ -110,6 +110,8 @@ impl<W: Write> Verifier<'_, W> {
         let mut checks = checks.buffered(OBJECTS_AHEAD);
 
         while let Some((entry, result)) = checks.next().await {
+            // A backup is a copy of a compacted log, which only a restore reads. It begins at the broker's log start, which
+            // may be after `state.start`, so offsets without an object are not reported for it.
             if entry.extent.base > next && !head.is_backup {
                 self.problems += 1;
                 writeln!(

@@ -48,7 +48,8 @@ struct Change {
 }
 
 /// Deletes the records before `args.before` in the selected partitions, and prints the old and new start of each. A
-/// partition that fails does not stop the others, since the disk may be full. The command then fails at the end.
+/// partition that fails does not stop the others, since the command may be needed to free space on a full disk. It then
+/// fails at the end.
 pub async fn run(client: &mut Client, args: DeleteRecordsArgs, out: &mut impl Write) -> Result<()> {
     let topic = find_topic(client, &String::from(args.topic)).await?;
     let is_selected = |partition: &&Partition| args.partition.is_none_or(|index| index == partition.index);

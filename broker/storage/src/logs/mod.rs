@@ -85,7 +85,8 @@ impl LogManager {
 
     /// Opens the partitions that the image assigns to this broker, with the recovered data. Recovered partitions that are
     /// not in the image were deleted; their files are removed. Replicas that have moved to other brokers are opened, too,
-    /// and discarded after this broker has registered with the controller.
+    /// and discarded after this broker has registered with the controller. After an unclean election, they may have records
+    /// that no other replica has, and these are saved first.
     pub(super) fn open(
         broker_id: BrokerId,
         disk: Arc<Disk>,
@@ -184,8 +185,8 @@ impl LogManager {
         Partition::new(id, topic.name.clone(), self.disk.clone(), settings, log, closed, on_disk)
     }
 
-    /// Opens a partition from what replay has `found`. It is fenced if replay says so, or if the check of its segment files
-    /// fails.
+    /// Opens a partition from what replay has `found`. It is fenced, that is, not served, if replay says so, or if the check
+    /// of its segment files fails.
     ///
     /// # Errors
     /// When the records of a fenced partition cannot be saved in segments, or the recovered offsets contradict each other.
@@ -230,7 +231,7 @@ impl LogManager {
 
         let closed = why_fenced.map(Closed::Fenced);
         let mut log = PartitionLog::new(found.log).map_err(|e| OpenError::Partition(id, e))?;
-        // An incomplete log is replaced by that of another replica, if there is one.
+        // An incomplete log lacks records that other replicas may have. It is replaced by the log of one, if there is any.
         if has_others && is_incomplete {
             log.set_incomplete();
         }

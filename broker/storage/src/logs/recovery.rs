@@ -113,6 +113,7 @@ fn replay<T>(
                 row = %hole.row,
                 "the write-ahead log is damaged in a range that was already acknowledged"
             );
+            // The replay continues after the damage. Partitions that may have lost records in it are fenced.
             replay.hole(hole);
         }
     })?;

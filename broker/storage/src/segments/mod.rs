@@ -399,7 +399,7 @@ impl Segments {
         self.append(&Chunk { pieces: &pieces, first, ..*chunk }, limits)
     }
 
-    /// Appends complete batches. They do not count before [`Segments::sync`].
+    /// Appends complete batches. They are not durable, and [`Segments::end`] leaves them out, until [`Segments::sync`].
     pub fn append(&mut self, chunk: &Chunk<'_>, limits: &Limits) -> io::Result<()> {
         let Chunk { first, next, now_ms, .. } = *chunk;
         let batches = chunk.batches();

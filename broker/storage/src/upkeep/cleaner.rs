@@ -199,7 +199,8 @@ impl Cleaner {
     pub(crate) fn clean(&mut self, work: &PlannedPass) -> Result<(), PassError> {
         let began = Instant::now();
         let partition = &work.partition;
-        // Compaction is paused for restored records. `may_compact` lets such a partition through only to free space.
+        // Spared records were restored from the tier, and compaction is paused for them. `may_compact` lets a partition
+        // with such records through only to free space.
         if partition.retention().has_spared_records() {
             tracing::warn!(
                 partition = partition.name(),
@@ -377,6 +378,8 @@ impl Cleaner {
         // The last closed batch is always kept, so that a reader can reach the end of the log.
         let log_end = partition.compaction().compactable_end();
         let file = File::options().write(true).create(true).truncate(true).open(path)?;
+        // This writer syncs the file on each `flush`. Without pressure, it pauses between pieces while the write-ahead log
+        // is busy.
         let mut writer = partition.disk.wal.pacer().writer(&file, &|| Pressure::NONE);
 
         for segment in old {

@@ -46,8 +46,8 @@ pub struct Outcome {
     pub behind: BTreeSet<String>,
 }
 
-/// Brings the Secrets up to date, and sets `facts.tls`. This continues while a cluster is paused or its spec is invalid,
-/// since certificates expire then, too.
+/// Brings the Secrets up to date, and sets `facts.tls`. If the certificates are in use, this continues while a cluster
+/// is paused or its spec is invalid, since they expire then, too.
 ///
 /// A Secret that cannot be updated or used is reported as the `blocker` of the outcome. `Err` means that the brokers'
 /// Secret could not be read, or that a pod could not be annotated.

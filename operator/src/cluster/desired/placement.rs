@@ -81,9 +81,9 @@ pub fn changes(
         let found = PodFacts::of(pod);
         let Some(node) = found.node.as_ref().filter(|_| !found.terminating) else { continue };
 
-        // A pod with a listener that the spec lacks is left as it is. If it has not got its addresses yet (`placed`), it
-        // is reported as blocked. The opposite case is no obstacle: a pod may lack a new listener of the spec for long,
-        // for example while the listener's Secret is missing.
+        // A pod with a listener that the spec lacks is left as it is, since a listener's address is derived from the spec.
+        // If it has not got its addresses yet (`placed`), it is reported as blocked. The opposite case is no obstacle: a
+        // pod may lack a new listener of the spec for long, for example while the listener's Secret is missing.
         if own_listeners(cluster, &found).count() < found.listeners.len() {
             if !found.placed {
                 blocked.insert(broker, "its listeners no longer match those of the cluster".to_string());
@@ -203,6 +203,8 @@ fn bootstrap(
         .map(|(id, pool)| format!("{}:{PEER_PORT}", names.pod_host(&pool.name, id)))
         .collect();
 
+    // Seeds come first, so that not even the founder starts a second cluster beside them. Without seeds, the founder may
+    // bootstrap, even on a claim that a user has made. Any other broker with such a claim starts only if its disk has data.
     if !seeds.is_empty() {
         Ok(format!("join {}", seeds.join(",")))
     } else if broker == founder {

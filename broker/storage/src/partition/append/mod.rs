@@ -102,7 +102,8 @@ impl Appender<'_> {
         now_ms: i64,
     ) -> Result<Accepted, Refused> {
         let mut body = stamped(batch, body)?;
-        // With early acknowledgements, followers get the batch before the write-ahead log has made its copy.
+        // With early acknowledgements, followers get the batch before the write-ahead log has made its copy and set the
+        // offset in it. So they need a copy of their own, which is made before the lock is taken.
         let ahead = self.partition.gate.acknowledges_early().then(|| BytesMut::from(&body[..]));
 
         let mut state = self.partition.state();
@@ -142,6 +143,7 @@ impl Appender<'_> {
                     last: last_offset,
                     leader_epoch,
                     records: batch.record_count as u32,
+                    // The write-ahead log sets the base offset and the leader epoch in its own copy of the batch.
                     patch: true,
                     body,
                     profile,

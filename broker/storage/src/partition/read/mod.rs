@@ -44,7 +44,8 @@ fn plan(state: &State, wanted: Selection, check: Check) -> Result<Source, ReadEr
     let Selection { from, to, max_bytes, min_one } = wanted;
     let log = &state.log;
 
-    // The log reads up to one of its own ends: take the first that covers `to`.
+    // `log.read` cannot stop at any offset, only at one of the log's ends: take the first that covers `to`. The sealed end
+    // includes the records that are still being written to the write-ahead log.
     let (limit, up_to) = match (log.last_stable_offset(), log.high_watermark()) {
         (stable, _) if to <= stable => (stable, ReadUpTo::LastStableOffset),
         (_, committed) if to <= committed => (committed, ReadUpTo::HighWatermark),

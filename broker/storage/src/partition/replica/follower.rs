@@ -189,6 +189,7 @@ impl Following<'_> {
         // So all of them are set aside if it was not compared with a leader's log since the last unclean election.
         if state.log.is_incomplete() && may_have_lost_records(&state.log, *matched_in, image) {
             let log_start = state.log.log_start();
+            // Both offsets are the log start, so the leader is assumed to have none of the records.
             assignment.begin_set_aside(partition.id, log_start, log_start);
             return Ok(Appended::Mismatch);
         }
@@ -231,7 +232,8 @@ impl Following<'_> {
                 Ok(Appended::Mismatch)
             }
             Err(why) => {
-                // The log cannot follow this leader. The partition is fenced, and queued for a request to the controller.
+                // The log cannot follow this leader, so the partition is fenced. It is queued in case this replica has to ask
+                // the controller to exclude it from the ISR and from elections.
                 queues.controller.add(partition.id);
                 drop(state);
                 drop(assignment_guard);

@@ -74,7 +74,8 @@ impl Leading<'_> {
             && queues.feature_level.load(Ordering::Relaxed) >= INTEGRITY_LEVEL
         {
             // The follower has committed records that this replica lacks. Resign while the state is locked, so that nothing
-            // is committed any more. The requests that were waiting fail with `NotLeader`.
+            // is committed any more. The requests that were waiting fail with `NotLeader`. The controller is then asked
+            // to make the `successor` the leader, which is done only from `INTEGRITY_LEVEL` on.
             not_leader(state.resign());
             stop_committing(&mut state);
             drop(state);

@@ -78,6 +78,7 @@ impl SegmentWriter {
             let next = next_turn(oldest_first, pressure, bytes_of);
 
             let results = self.take_turns(next.iter().map(|index| &partitions[*index]).collect(), pressure);
+            // If the lag is high, the write-ahead log is slowed down, so that the segments can catch up.
             self.disk.wal.pacer().throttle_wal(lag.time_per_mib(&self.write_rate));
             written_bytes += results.iter().flatten().map(|written| written.bytes).sum::<usize>();
 
