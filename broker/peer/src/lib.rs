@@ -398,7 +398,10 @@ impl Peers {
             && !rpc.entries.is_empty()
         {
             let delay = self.entries_delay_ms.load(std::sync::atomic::Ordering::SeqCst);
-            tokio::time::sleep(Duration::from_millis(delay)).await;
+            // Even a sleep of no time waits for the timer's next tick, and ordinary builds may have this feature.
+            if delay > 0 {
+                tokio::time::sleep(Duration::from_millis(delay)).await;
+            }
         }
     }
 
