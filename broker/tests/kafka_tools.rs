@@ -339,3 +339,26 @@ async fn a_group_continues_when_its_coordinator_dies() -> Result<()> {
     consumer.stop()?;
     Ok(())
 }
+
+#[tokio::test]
+async fn a_group_notices_a_truncation_since_its_commit() -> Result<()> {
+    let mut cluster = Cluster::new(3, "")?;
+    cluster.voters(&[1, 2, 3]).await?;
+    let shell = Shell::of_cluster(&cluster)?;
+    let unclean = "--config unclean.leader.election.enable=true --config min.insync.replicas=1";
+    shell.output(&format!("kafka-topics $B --create --topic t --replication-factor 2 {unclean}"))?;
+    let replicas = cluster.client().await?.topic("t").await?.partitions.remove(0).replicas;
+    let (leader, follower) = (u16::try_from(replicas[0])?, u16::try_from(replicas[1])?);
+    let consume = "kafka-console-consumer $B --topic t --group g --from-beginning --max-messages 3 >> read";
+
+    cluster.shell.output("produce --topic t", b"1")?;
+    cluster.kill(follower);
+    cluster.shell.output("produce --topic t", b"2\n3")?;
+    shell.output(consume)?;
+
+    cluster.kill(leader);
+    cluster.start(follower)?;
+    cluster.shell.output("produce --topic t", b"4\n5\n6\n7\n8")?;
+    shell.output(consume)?;
+    shell.await_lines("read", &[1, 2, 3, 4, 5, 6]).await
+}

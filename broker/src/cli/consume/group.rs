@@ -85,19 +85,16 @@ impl GroupConsumer {
         Ok(is_committed)
     }
 
-    async fn positions(&self, reader: &mut Reader<'_>, partitions: &[i32]) -> Result<Vec<Cursor>> {
-        let committed = reader.client.committed(&self.options.id).await?;
-        let mut cursors = Vec::new();
+    async fn positions(&mut self, reader: &mut Reader<'_>, partitions: &[i32]) -> Result<Vec<Cursor>> {
+        // Only a fetch can tell whether a committed offset is out of range: a new leader's high watermark may still be below it.
+        let mut cursors = self.member.committed(reader.client, partitions).await?;
         for &partition in partitions {
-            // Only a fetch can tell whether a committed offset is out of range: a new leader's high watermark may still
-            // be below it.
-            let known = committed.iter().find(|at| at.topic == reader.topic && at.partition == partition);
-            let next = match known {
-                Some(known) => known.offset,
-                None => self.options.reset.offset_in(&reader.bounds(partition).await?),
-            };
-            cursors.push(Cursor::new(partition, next, None));
+            if !cursors.iter().any(|cursor| cursor.partition == partition) {
+                let next = self.options.reset.offset_in(&reader.bounds(partition).await?);
+                cursors.push(Cursor::new(partition, next, None));
+            }
         }
+        cursors.sort_by_key(|cursor| cursor.partition);
         Ok(cursors)
     }
 }

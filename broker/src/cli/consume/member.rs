@@ -13,10 +13,11 @@ use kafka_protocol::messages::leave_group_request::MemberIdentity;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
+use kafka_protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::{
     ConsumerProtocolAssignment, ConsumerProtocolSubscription, GroupId, HeartbeatRequest, JoinGroupRequest,
-    LeaveGroupRequest, OffsetCommitRequest, SyncGroupRequest, TopicName,
+    LeaveGroupRequest, OffsetCommitRequest, OffsetFetchRequest, SyncGroupRequest, TopicName,
 };
 use kafka_protocol::protocol::{Encodable, Request, StrBytes, VersionRange};
 
@@ -117,6 +118,7 @@ impl Member {
             OffsetCommitRequestPartition::default()
                 .with_partition_index(cursor.partition)
                 .with_committed_offset(cursor.next)
+                .with_committed_leader_epoch(cursor.leader_epoch.unwrap_or(-1))
         };
         let topic = OffsetCommitRequestTopic::default()
             .with_name(TopicName(self.topic.clone()))
@@ -133,6 +135,40 @@ impl Member {
         };
         let response = self.call(client, OffsetCommitRequest::SUPPORTED, &request, first_error).await?;
         self.is_current("commit the offsets of", first_error(&response))
+    }
+
+    /// A cursor for each partition with a committed offset. Its leader epoch reveals a truncation since the commit.
+    pub async fn committed(&mut self, client: &mut Client, partitions: &[i32]) -> Result<Vec<Cursor>> {
+        let topic = OffsetFetchRequestTopics::default()
+            .with_name(TopicName(self.topic.clone()))
+            .with_partition_indexes(partitions.to_vec());
+        let group = OffsetFetchRequestGroup::default()
+            .with_group_id(self.group.clone())
+            .with_topics(Some(vec![topic]));
+        let request = OffsetFetchRequest::default().with_groups(vec![group]);
+        let code = |response: &<OffsetFetchRequest as Request>::Response| {
+            response.groups.first().map_or(0, |group| group.error_code)
+        };
+        let response = self.call(client, OffsetFetchRequest::SUPPORTED, &request, code).await?;
+
+        let check = |code: i16| match code {
+            0 => Ok(()),
+            _ => Err(refusal(format!("fetch the offsets of group {}", *self.group), code)),
+        };
+        check(code(&response))?;
+
+        let mut cursors = Vec::new();
+        let topics = response.groups.iter().flat_map(|group| &group.topics);
+        for found in topics.flat_map(|topic| &topic.partitions) {
+            check(found.error_code)?;
+            if found.committed_offset >= 0 {
+                let mut cursor = Cursor::new(found.partition_index, found.committed_offset, None);
+                cursor.leader_epoch =
+                    (found.committed_leader_epoch >= 0).then_some(found.committed_leader_epoch);
+                cursors.push(cursor);
+            }
+        }
+        Ok(cursors)
     }
 
     /// Without this, the member's partitions would get no other member until its session expires.

@@ -30,7 +30,7 @@ pub struct Cursor {
     /// The offset at which to stop; `None` if new records are waited for.
     end: Option<i64>,
     /// The leader epoch of the last batch that was read.
-    leader_epoch: Option<i32>,
+    pub leader_epoch: Option<i32>,
 }
 
 impl Cursor {
@@ -206,6 +206,7 @@ impl<P: Printer> Poller<P> {
                 self.printer.print(cursor.partition, batch, record)?;
                 self.printed += 1;
                 cursor.next = record.offset + 1;
+                cursor.leader_epoch = Some(batch.leader_epoch);
                 if self.is_done() {
                     return Ok(());
                 }
