@@ -18,13 +18,13 @@ mod life;
 mod load;
 pub mod partitions;
 pub(crate) mod perf_tools;
+mod results;
 mod rows;
 mod security;
-mod starts;
+pub(crate) mod table;
 pub mod throughput;
 pub(crate) mod tier;
 mod used;
-pub(crate) mod verdict;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -38,8 +38,8 @@ use chronik_rig::workspace::{build_dist, target_dir};
 use crate::place::Place;
 use host::{Disk, machine};
 use load::{Setup, Size};
+use results::Results;
 use rows::{Load, Measured, ROWS, Row, Target};
-use verdict::Results;
 
 /// With `--cluster`, no round begins that would take longer than this in all.
 const CLUSTER_LIMIT: Duration = Duration::from_secs(12 * 60);
@@ -84,11 +84,8 @@ pub struct Args {
     /// Measure replication by num.replica.fetchers, through proxies that limit each connection.
     #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "rows", "previous"])]
     fetchers: bool,
-    /// Start a broker twenty times beside a busy disk, and compare the sizes of its groups.
-    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "rows", "previous"])]
-    starts: bool,
     /// Measure what a GiB costs with the buffers of a large machine; needs strace, and 16 GiB in /dev/shm.
-    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "starts", "rows"])]
+    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "rows"])]
     large: bool,
     /// With --counts: fail if a request costs more than expected in the profile `ci`.
     #[arg(long, requires = "counts")]
@@ -127,10 +124,6 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     }
     if args.fetchers {
         fetchers::run(&program, &dir, &args.place.set, args.duration.unwrap_or(8.0))?;
-        return Ok(fs::remove_dir_all(&dir)?);
-    }
-    if args.starts {
-        starts::run(&mut Setup::new(&program, None, &dir, &disk), &args.place.set)?;
         return Ok(fs::remove_dir_all(&dir)?);
     }
     if args.large {
@@ -350,12 +343,10 @@ fn publish(out: &Path, disk: &Disk, args: &Args, results: &Results) -> Result<()
         println!("{}", security::table(results));
     } else {
         println!("{}", if args.cluster { cluster::table(results) } else { results.table() });
-        println!("{}", results.goals());
     }
     let json = serde_json::json!({
         "machine": machine,
         "results": results,
-        "verdicts": results.verdicts(),
     });
     let json = serde_json::to_string_pretty(&json)?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();

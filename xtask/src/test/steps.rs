@@ -225,7 +225,7 @@ fn page(shell: &Shell<'_>) -> Result<()> {
 
 /// No figure is judged, only that everything that measures runs, and that all acknowledged records are read back.
 fn bench(shell: &Shell<'_>) -> Result<()> {
-    let short = ["--quick", "--no-kafka", "--no-life", "--rows", "fixed,adaptive,floor"];
+    let short = ["--quick", "--no-kafka", "--no-life", "--rows", "lone,adaptive,floor"];
     with_broker(shell, "bench", &short, "--program")?;
     with_broker(shell, "bench", &["--quick", "--no-kafka", "--latency", "--duration", "1"], "--program")
 }

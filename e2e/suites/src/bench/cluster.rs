@@ -1,6 +1,7 @@
 //! The table of `--cluster`: three brokers beside three nodes of Kafka.
 
-use super::verdict::{Results, cell, columns, grouped, ms, runs};
+use super::results::{Results, runs};
+use super::table::{cell, columns, grouped, ms};
 
 const COLUMNS: [&str; 10] =
     ["", "to Kafka", "records/s", "p50 ms", "p99 ms", "flushes", "messages", "bytes", "CPU us", "runs"];

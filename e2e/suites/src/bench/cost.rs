@@ -13,7 +13,7 @@ use chronik_rig::workspace::{build_dist, target_dir};
 use super::host::{Disk, machine, processor_s};
 use super::perf_tools::PerfTools;
 use super::rows::median;
-use super::verdict::{cell, columns, grouped};
+use super::table::{cell, columns, grouped};
 use crate::place::Place;
 
 const CODECS: [&str; 5] = ["none", "lz4", "snappy", "zstd", "gzip"];

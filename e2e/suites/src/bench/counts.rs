@@ -13,7 +13,7 @@ use chronik_rig::process::Run;
 use chronik_rig::server::{Server, chronik_cluster};
 
 use self::dump::{Call, Dump};
-use super::verdict::{columns, grouped};
+use super::table::{columns, grouped};
 
 /// The connection's task in the profile `ci`. Lower these when they have become too high.
 const EXPECTED: Counts = Counts { instructions: 13_850.0, system_calls: 2.0, allocations: 6.2 };

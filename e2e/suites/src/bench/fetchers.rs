@@ -10,7 +10,7 @@ use chronik_rig::process::Run;
 use chronik_rig::proxy::Proxy;
 use chronik_rig::server::Server;
 
-use super::verdict::{columns, ms};
+use super::table::{columns, ms};
 
 const FETCHERS: [u8; 4] = [1, 2, 4, 8];
 /// So low that the processors are not the limit.

@@ -13,7 +13,7 @@ use chronik_rig::server::{Server, chronik_cluster};
 
 use super::load::{Setup, Size};
 use super::rows::{self, Measured, Target};
-use super::verdict::{cell, columns, grouped, ms};
+use super::table::{cell, columns, grouped, ms};
 
 const PRODUCERS: [u32; 4] = [1, 8, 128, 1024];
 /// Titles and profiles. The first one is compared with the best of the others.
@@ -22,6 +22,14 @@ const POLICIES: [(&str, &str); 4] = [
     ("pipelined", "bench-pipelined"),
     ("hybrid, 0.4 ms or 64", "bench-short"),
     ("hybrid, 5 ms", "ultra"),
+];
+/// The settings that define those profiles.
+const PROFILES: [&str; 5] = [
+    "chronik.wal.profile.bench-pipelined.policy=pipelined",
+    "chronik.wal.profile.bench-pipelined.max.delay.us=100000",
+    "chronik.wal.profile.bench-short.policy=hybrid",
+    "chronik.wal.profile.bench-short.max.delay.us=400",
+    "chronik.wal.profile.bench-short.max.group.records=64",
 ];
 /// Without a delay, the WAL is on the real disk. With one, it is on a file system in memory that flushes one group at a time.
 const DISKS: [(&str, Option<Duration>); 3] = [
@@ -54,7 +62,7 @@ pub fn run(setup: &mut Setup<'_>, settings: &[String], rounds: usize, size: Size
     }
     let (mut cells, slow_dir) = (Vec::new(), setup.dir.join("slow"));
     for (disk, delay) in DISKS {
-        let (dir, mut settings) = (setup.dir.join("grid"), [&rows::profiles(), settings].concat());
+        let (dir, mut settings) = (setup.dir.join("grid"), [&PROFILES.map(String::from), settings].concat());
         let slow = delay.map(|delay| slow_wal(&slow_dir, delay, &mut settings)).transpose()?;
         // A broker tunes itself to the policy in use, so each policy gets its own.
         let start = |(_, profile): &(&str, &str)| {

@@ -10,7 +10,7 @@ use chronik_rig::server::Server;
 use super::counts::wrapper_script;
 use super::host::{io_counter, thread_times};
 use super::life;
-use super::verdict::{columns, grouped, ms};
+use super::table::{columns, grouped, ms};
 
 const GIB: f64 = (1_u64 << 30) as f64;
 /// Twice the largest cache.

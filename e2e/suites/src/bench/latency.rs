@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::host::{CpuTime, thread_times};
 use super::rows::{self, CLUSTER};
-use super::verdict::{grouped, ms};
+use super::table::{grouped, ms};
 use probe::Probe;
 
 /// Records per second, of 1 KiB each.

@@ -14,8 +14,8 @@ use serde::Serialize;
 
 use crate::bench::host::{Disk, machine, resident_mib};
 use crate::bench::rows::median;
+use crate::bench::table::columns;
 use crate::bench::used::Used;
-use crate::bench::verdict::{Verdict, columns, verdict};
 use crate::place::Place;
 
 /// The topic under load.
@@ -90,7 +90,7 @@ struct Figures {
     deaths: Vec<Death>,
 }
 
-/// Measures both clusters, and prints a table and verdicts.
+/// Measures both clusters, and prints a table.
 ///
 /// # Errors
 /// When something cannot be built or started, or takes too long.
@@ -113,7 +113,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     println!("\n{}", machine(&disk));
     println!("3 brokers, 3 replicas, acks=all, {} records/s to {} partitions\n", args.rate, args.loaded);
     println!("{}", table(&few, &many));
-    let json = serde_json::json!({ "few": few, "many": many, "verdicts": verdicts(&few, &many) });
+    let json = serde_json::json!({ "few": few, "many": many });
     fs::write(out.join("latest.json"), serde_json::to_string_pretty(&json)?)?;
     fs::remove_dir_all(&dir)?;
     Ok(())
@@ -281,45 +281,6 @@ fn all_are_led(cluster: &serde_json::Value, dead: u64) -> bool {
     brokers.into_iter().any(is_fenced) && cluster["partitions"]["offline"] == 0
 }
 
-fn longest(figures: &Figures, of: fn(&Death) -> f64) -> Option<f64> {
-    figures.deaths.iter().map(of).reduce(f64::max)
-}
-
-fn verdicts(few: &Figures, many: &Figures) -> Vec<Verdict> {
-    let more = |of: fn(&Figures) -> f64| Some(of(many) - of(few));
-    let ms = |ms: f64| format!("{ms:.1} ms more");
-    let seconds = |s: f64| format!("{s:.2} s");
-    let replicas = (many.partitions - few.partitions) as f64 * 3.0;
-    let kib = more(|f| f.idle.memory_mib).map(|mib| mib * 1024.0 / replicas);
-    vec![
-        verdict(
-            "idle: at most 10 ms more processor time a second",
-            more(|f| f.idle.processor_ms),
-            ms,
-            |ms| ms <= 10.0,
-        ),
-        verdict(
-            "loaded: at most 1.1 times the processor time",
-            Some(many.loaded.processor_ms / few.loaded.processor_ms),
-            |times| format!("{times:.2} times"),
-            |times| times <= 1.1,
-        ),
-        verdict(
-            "at most 8 KiB of memory for an idle replica",
-            kib,
-            |kib| format!("{kib:.1} KiB"),
-            |k| k <= 8.0,
-        ),
-        verdict("after a death, leaders within 5 s", longest(many, |d| d.leaders_s), seconds, |s| s <= 5.0),
-        verdict(
-            "after a death, records acknowledged within 5 s",
-            longest(many, |d| d.acknowledged_s),
-            seconds,
-            |s| s <= 5.0,
-        ),
-    ]
-}
-
 fn table(few: &Figures, many: &Figures) -> String {
     let mut lines =
         vec![vec!["partitions".to_owned(), few.partitions.to_string(), many.partitions.to_string()]];
@@ -346,7 +307,8 @@ fn table(few: &Figures, many: &Figures) -> String {
         of("started again, ready", |d| d.ready_s);
         of("started again, in sync", |d| d.in_sync_s);
     }
-    let mut goals = vec![["goal", "figure", "verdict"].map(str::to_owned).to_vec()];
-    goals.extend(verdicts(few, many).into_iter().map(|v| vec![v.goal, v.figure, v.verdict.to_owned()]));
-    columns(&lines) + "\n" + &columns(&goals)
+
+    let idle_replicas = (many.partitions - few.partitions) as f64 * 3.0;
+    let kib = (many.idle.memory_mib - few.idle.memory_mib) * 1024.0 / idle_replicas;
+    format!("{}An idle replica takes {kib:.1} KiB.\n", columns(&lines))
 }

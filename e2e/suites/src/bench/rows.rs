@@ -78,16 +78,12 @@ const fn secured(key: &'static str, title: &'static str, target: Target, load: L
 pub const CLUSTER: usize = 3;
 
 /// All rows, in the order in which they run in a round.
-pub const ROWS: [Row; 40] = [
+pub const ROWS: [Row; 36] = [
     row("adaptive", "Chronik, adaptive (profile high)", Target::Chronik("high"), 128, 3),
     row("previous", "previous Chronik", Target::Previous("high"), 128, 3),
     row("kafka", "Kafka 4.4.0 as it ships (no flush)", Target::Kafka(false), 128, 3),
     row("floor", "floor: receive, write, flush, answer", Target::Floor, 128, 3),
-    row("fixed", "Chronik, fixed 100 ms", Target::Chronik("bench-fixed"), 128, 3),
     row("kafka-flush", "Kafka 4.4.0, flush.messages=1", Target::Kafka(true), 128, 3),
-    row("hybrid", "Chronik, hybrid", Target::Chronik("bench-hybrid"), 128, 3),
-    row("pipelined", "Chronik, pipelined", Target::Chronik("bench-pipelined"), 128, 3),
-    row("thresholds", "Chronik, adaptive, old thresholds", Target::Chronik("bench-thresholds"), 128, 3),
     row("partitions-1", "Chronik, 1 partition", Target::Chronik("high"), 128, 1),
     row("partitions-100", "Chronik, 100 partitions", Target::Chronik("high"), 128, 100),
     row("partitions-1000", "Chronik, 1,000 partitions", Target::Chronik("high"), 128, 1000),
@@ -146,20 +142,7 @@ pub const EARLY_ACKS: [&str; 2] = ["quorum", "replicated"];
 
 /// Settings for Chronik that define the WAL profiles of the rows.
 pub fn profiles() -> Vec<String> {
-    let policies = [
-        ("bench-fixed", "fixed"),
-        ("bench-hybrid", "hybrid"),
-        ("bench-pipelined", "pipelined"),
-        ("bench-thresholds", "adaptive-thresholds"),
-    ];
-    let mut settings = EARLY_ACKS.map(|ack| format!("chronik.wal.profile.{ack}.ack={ack}")).to_vec();
-    for (name, policy) in policies {
-        settings.push(format!("chronik.wal.profile.{name}.policy={policy}"));
-        settings.push(format!("chronik.wal.profile.{name}.max.delay.us=100000"));
-    }
-    let short = ["policy=hybrid", "max.delay.us=400", "max.group.records=64"];
-    settings.extend(short.map(|field| format!("chronik.wal.profile.bench-short.{field}")));
-    settings
+    EARLY_ACKS.map(|ack| format!("chronik.wal.profile.{ack}.ack={ack}")).to_vec()
 }
 
 /// One run of one row.

@@ -10,8 +10,9 @@ use chronik_rig::server::Server;
 
 use super::host::resident_mib;
 use super::load::Setup;
+use super::results::{Results, runs};
 use super::rows::{Row, Target};
-use super::verdict::{Results, cell, columns, grouped, ms, runs};
+use super::table::{cell, columns, grouped, ms};
 use crate::credentials::{Authority, Identity, Mechanism};
 use crate::secured::Secured;
 

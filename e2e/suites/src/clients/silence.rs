@@ -16,7 +16,7 @@ use super::work::Work;
 use super::{PARTITIONS, Places};
 
 /// The client, its file of settings, and those that the manual advises.
-const ADVISED: [(&str, &str, &str); 2] = [
+const SHORTER_TIMEOUTS: [(&str, &str, &str); 2] = [
     ("java", "client.properties", "request.timeout.ms=10000\n"),
     ("confluent", "librdkafka.properties", "socket.timeout.ms=10000\n"),
 ];
@@ -32,7 +32,7 @@ struct Pause {
 }
 
 pub fn is_measured(client: &Client) -> bool {
-    ADVISED.iter().any(|(name, ..)| *name == client.name)
+    SHORTER_TIMEOUTS.iter().any(|(name, ..)| *name == client.name)
 }
 
 pub fn measure(places: &Places, clients: &[&Client], bin: &Path, dir: &Path, report: &Report) -> Result<()> {
@@ -43,7 +43,7 @@ pub fn measure(places: &Places, clients: &[&Client], bin: &Path, dir: &Path, rep
     advised.prefix = "advised".to_owned();
     advised.settings_dir = Some(dir.to_owned());
     std::fs::write(dir.join("mechanism"), "none")?;
-    for (_, file, settings) in ADVISED {
+    for (_, file, settings) in SHORTER_TIMEOUTS {
         std::fs::write(dir.join(file), settings)?;
     }
 

@@ -2,7 +2,7 @@
 
 use super::Course;
 use super::watch::Usage;
-use crate::bench::verdict::columns;
+use crate::bench::table::columns;
 
 const FIRST: &str = "quarter 1";
 const LAST: &str = "quarter 4";

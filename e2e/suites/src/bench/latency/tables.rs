@@ -1,7 +1,7 @@
 //! The tables of the latency benchmark.
 
 use super::super::host::CpuTime;
-use super::super::verdict::{cell, columns, grouped, ms};
+use super::super::table::{cell, columns, grouped, ms};
 use super::{KAFKA, Latency, Measured, Report};
 
 fn header(names: &str) -> Vec<Vec<String>> {

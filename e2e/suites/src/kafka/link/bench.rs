@@ -15,7 +15,7 @@ use super::Args;
 use super::commands::Link;
 use crate::bench::host::{Disk, machine, processor_s};
 use crate::bench::perf_tools::PerfTools;
-use crate::bench::verdict::columns;
+use crate::bench::table::columns;
 
 const TOPIC: &str = "backlog";
 const PARTITIONS: usize = 12;
