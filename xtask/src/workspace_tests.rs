@@ -8,7 +8,7 @@ use crate::test::steps::HARNESS;
 
 /// The crates of the product, as in ARCHITECTURE.md. Each uses only those of earlier layers.
 const LAYERS: [&[&str]; 13] = [
-    &["protocol", "tls"],
+    &["protocol", "tls", "workload"],
     &["core", "service"],
     &["client", "controller", "coordinators", "tier"],
     &["storage"],

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use chronik_client::{Batch, Connection, Transport, batches, error_name};
+use chronik_workload::Mark;
 use hdrhistogram::Histogram;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{FetchRequest, TopicName};
@@ -15,7 +16,6 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::engine::Load;
-use super::payload::Mark;
 use super::plan::Plan;
 use super::stats::histogram;
 use crate::cli::runtime;

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::BufMut;
 use chronik_client::{Acks, Producer, batch_header as batch};
+use chronik_workload::Mark;
 use uuid::Uuid;
-
-use super::payload::Mark;
 
 /// The supported Produce versions. From version 13 on, topics are identified by id (KIP-516).
 pub const VERSIONS: std::ops::RangeInclusive<i16> = 9..=13;

@@ -1,23 +1,14 @@
 //! How every request was acknowledged, in four bytes each, for verifying the offsets of all records afterwards.
 
+use chronik_workload::Delivery;
+
 /// The request has not been acknowledged.
 const OPEN: u32 = u32::MAX;
 /// The request was acknowledged as a duplicate, without an offset.
 const NO_OFFSET: u32 = u32::MAX - 1;
 
-/// Whether and how a request was acknowledged.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AckState {
-    /// Not acknowledged. The log may contain its records once, or not at all.
-    Open,
-    /// Acknowledged without an offset. The log must contain its records exactly once.
-    NoOffset,
-    /// Acknowledged with this offset of its first record, relative to the start of the run.
-    At(u32),
-}
-
 /// The states of all requests, by producer and request number.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub struct Ledger {
     states: Vec<Vec<u32>>,
 }
@@ -50,13 +41,13 @@ impl Ledger {
         true
     }
 
-    /// The state of a request; `None` if it was never sent.
-    pub fn state(&self, producer: u32, request: u32) -> Option<AckState> {
+    /// The state of a request, with the offset of its first record relative to the start of the run; `None` if it was never sent.
+    pub fn state(&self, producer: u32, request: u32) -> Option<Delivery> {
         let state = *self.states.get(producer as usize)?.get(request as usize)?;
         Some(match state {
-            OPEN => AckState::Open,
-            NO_OFFSET => AckState::NoOffset,
-            offset => AckState::At(offset),
+            OPEN => Delivery::Unknown,
+            NO_OFFSET => Delivery::AcknowledgedWithoutOffset,
+            offset => Delivery::Acknowledged(offset.into()),
         })
     }
 
@@ -78,9 +69,9 @@ mod tests {
         }
         assert!(ledger.acknowledge(1, 0, Some(0)));
         assert!(ledger.acknowledge(1, 2, None));
-        assert_eq!(ledger.state(1, 0), Some(AckState::At(0)));
-        assert_eq!(ledger.state(1, 1), Some(AckState::Open));
-        assert_eq!(ledger.state(1, 2), Some(AckState::NoOffset));
+        assert_eq!(ledger.state(1, 0), Some(Delivery::Acknowledged(0)));
+        assert_eq!(ledger.state(1, 1), Some(Delivery::Unknown));
+        assert_eq!(ledger.state(1, 2), Some(Delivery::AcknowledgedWithoutOffset));
         assert_eq!(ledger.state(1, 3), None);
         assert_eq!(ledger.state(0, 0), None);
         assert_eq!(ledger.requests().collect::<Vec<_>>(), [0, 3]);
@@ -93,7 +84,7 @@ mod tests {
         for offset in [-1, i64::from(NO_OFFSET), i64::from(OPEN), i64::MAX] {
             assert!(!ledger.acknowledge(0, 0, Some(offset)), "{offset}");
         }
-        assert_eq!(ledger.state(0, 0), Some(AckState::Open));
+        assert_eq!(ledger.state(0, 0), Some(Delivery::Unknown));
         assert!(!ledger.acknowledge(0, 1, Some(0)));
     }
 }

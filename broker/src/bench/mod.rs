@@ -10,7 +10,6 @@ mod engine;
 mod floor;
 mod frame;
 mod ledger;
-mod payload;
 mod plan;
 mod planning;
 mod producer;
@@ -319,11 +318,8 @@ impl BenchArgs {
         let plan = runtime.block_on(plan::prepare(client, topic, identities))?;
         let (outcome, end_to_end) = self.produce_and_consume(runtime, &plan, load)?;
 
-        let mut report = Report::new("broker", &self.server.bootstrap, load, &outcome);
+        let mut report = Report::new("broker", &self.server.bootstrap, &plan, load, &outcome);
         report.end_to_end = end_to_end;
-        report.topic.clone_from(&plan.topic);
-        report.produce_version = plan.version;
-        report.partitions = plan.targets.len();
         report.idempotent = self.idempotent;
 
         let acknowledged = outcome.stats.requests_all;
@@ -407,10 +403,7 @@ fn run_floor(args: &FloorArgs) -> Result<()> {
     };
 
     let outcome = args.load.run(Engine::new(&plan, &load, Dialer::Plaintext)?)?;
-    let mut report = Report::new("floor", &floor.address, &load, &outcome);
-    report.topic.clone_from(&plan.topic);
-    report.produce_version = plan.version;
-    report.partitions = plan.targets.len();
+    let mut report = Report::new("floor", &floor.address, &plan, &load, &outcome);
     report.floor = Some(floor.finish()?);
     args.load.publish(&report)?;
     ensure!(outcome.stats.requests_all > 0, "nothing was acknowledged");

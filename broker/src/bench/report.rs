@@ -7,6 +7,7 @@ use hdrhistogram::Histogram;
 use serde::Serialize;
 
 use super::engine::{Load, Outcome};
+use super::plan::Plan;
 use super::stats::Second;
 use super::verify::Verification;
 use crate::cli::count;
@@ -139,16 +140,16 @@ pub struct Report {
 
 impl Report {
     /// Creates the report of a run.
-    pub fn new(target: &'static str, bootstrap: &str, load: &Load, outcome: &Outcome) -> Self {
+    pub fn new(target: &'static str, bootstrap: &str, plan: &Plan, load: &Load, outcome: &Outcome) -> Self {
         let stats = &outcome.stats;
         let seconds = outcome.elapsed.as_secs_f64();
         let records = stats.requests * u64::from(load.records_per_batch);
         Self {
             target,
             bootstrap: bootstrap.to_owned(),
-            topic: String::new(),
-            produce_version: 0,
-            partitions: 0,
+            topic: plan.topic.clone(),
+            produce_version: plan.version,
+            partitions: plan.targets.len(),
             producers: load.producers,
             in_flight: load.in_flight,
             record_bytes: load.record_bytes,

@@ -4,10 +4,10 @@ use std::time::Instant;
 
 use anyhow::{Context, Result};
 use chronik_client::{Client, Position, Record, batches};
+use chronik_workload::{Checker, Delivery, Fault, Id, Mark};
 use serde::Serialize;
 
-use super::ledger::{AckState, Ledger};
-use super::payload::Mark;
+use super::ledger::Ledger;
 use super::plan::Plan;
 
 const FETCH_BYTES: i32 = 8 << 20;
@@ -47,57 +47,24 @@ impl Verification {
     }
 }
 
-/// One bit for each request.
-#[derive(Default)]
-struct Bits(Vec<Vec<u64>>);
-
-impl Bits {
-    fn of(requests: impl Iterator<Item = usize>) -> Self {
-        Self(requests.map(|count| vec![0; count.div_ceil(64)]).collect())
-    }
-
-    fn set(&mut self, producer: u32, request: u32) {
-        if let Some(word) =
-            self.0.get_mut(producer as usize).and_then(|words| words.get_mut(request as usize / 64))
-        {
-            *word |= 1 << (request % 64);
-        }
-    }
-
-    fn get(&self, producer: u32, request: u32) -> bool {
-        let word = self.0.get(producer as usize).and_then(|words| words.get(request as usize / 64));
-        word.is_some_and(|word| word >> (request % 64) & 1 == 1)
-    }
-}
-
 /// Compares the acknowledgements of a run with the records in the topic.
 pub struct Verifier {
     ledger: Ledger,
     seed: u64,
     records_per_batch: u32,
     created: bool,
-    /// Requests that had been acknowledged before reading began.
-    acknowledged: Bits,
-    /// Requests whose last record has been found.
-    found: Bits,
+    checker: Checker,
+    /// A copy of the ledger, in which batches without an acknowledged offset get the one at which they are first read.
+    bases: Ledger,
     result: Verification,
 }
 
 impl Verifier {
     /// Prepares the comparison. `created` is whether the topic was created for this run.
     pub fn new(ledger: Ledger, seed: u64, records_per_batch: u32, created: bool) -> Self {
-        let mut acknowledged = Bits::of(ledger.requests());
-        let mut result = Verification::default();
-        for (count, producer) in ledger.requests().zip(0u32..) {
-            for request in 0..count as u32 {
-                if !matches!(ledger.state(producer, request), None | Some(AckState::Open)) {
-                    acknowledged.set(producer, request);
-                    result.acknowledged += u64::from(records_per_batch);
-                }
-            }
-        }
-        let found = Bits::of(ledger.requests());
-        Self { ledger, seed, records_per_batch, created, acknowledged, found, result }
+        let bases = ledger.clone();
+        let (checker, result) = (Checker::default(), Verification::default());
+        Self { ledger, seed, records_per_batch, created, checker, bases, result }
     }
 
     /// Reads all partitions, from where the run began to the end. Calls `on_progress` with the number of records about once
@@ -166,48 +133,61 @@ impl Verifier {
             return;
         }
 
-        // The base offset that the batch must have if this record is at the right offset.
+        // The ledger has the base offsets of batches, relative to `start`, so that is how offsets are compared.
         let base = record.offset - start - i64::from(mark.place);
-        // The ledger has the acknowledged base offset of each request, relative to `start`; `None` if it was never sent.
-        let is_right_offset = match self.ledger.state(mark.producer, mark.request) {
-            None => false,
-            Some(AckState::At(offset)) => i64::from(offset) == base,
-            // The request was not acknowledged, or without an offset. The first of its records that is read determines the
-            // offset, so that a second copy counts as misplaced. `acknowledge` returns false if the offset is invalid.
-            Some(AckState::Open | AckState::NoOffset) => {
-                self.ledger.acknowledge(mark.producer, mark.request, Some(base))
-            }
+        let delivery = self.delivery(&mark, partition, base);
+        let is_in_place = match self.checker.read(mark.id(self.records_per_batch), delivery, base) {
+            None => true,
+            // If this is the acknowledged copy, the earlier one has been counted as misplaced.
+            Some(Fault::Doubled) => delivery == Delivery::Acknowledged(base),
+            Some(_) => false,
         };
-        if !is_right_offset || mark.partition != partition || mark.place >= self.records_per_batch {
+
+        if !is_in_place {
             self.result.misplaced += 1;
             self.result.fault(|| format!("{}: {mark:?} is at a wrong offset or duplicated", at()));
-            return;
-        }
-
-        // A request counts as found with its last record.
-        if mark.place + 1 == self.records_per_batch {
-            self.found.set(mark.producer, mark.request);
-        }
-        if self.acknowledged.get(mark.producer, mark.request) {
+        } else if delivery.is_acknowledged() {
             self.result.found += 1;
         } else {
             self.result.unacknowledged += 1;
         }
     }
 
+    /// What is known of a record that was read in `partition`, as part of a batch that begins at `base`.
+    fn delivery(&mut self, mark: &Mark, partition: i32, base: i64) -> Delivery {
+        if mark.partition != partition || mark.place >= self.records_per_batch {
+            return Delivery::NotSent;
+        }
+
+        match self.ledger.state(mark.producer, mark.request) {
+            None => Delivery::NotSent,
+            Some(delivery @ Delivery::Acknowledged(_)) => delivery,
+            // Without an acknowledged offset, a batch may be anywhere, but it was sent in one piece.
+            Some(delivery) => {
+                let is_in_its_batch = match self.bases.state(mark.producer, mark.request) {
+                    Some(Delivery::Acknowledged(first_base)) => first_base == base,
+                    _ => self.bases.acknowledge(mark.producer, mark.request, Some(base)),
+                };
+                if is_in_its_batch { delivery } else { Delivery::NotSent }
+            }
+        }
+    }
+
+    /// Counts the acknowledged records, and those of them that are missing.
     fn finish(mut self) -> Verification {
-        self.result.missing = self.result.acknowledged.saturating_sub(self.result.found);
-        if self.result.missing > 0 {
-            for (count, producer) in self.ledger.requests().zip(0u32..) {
-                for request in 0..count as u32 {
-                    if self.acknowledged.get(producer, request) && !self.found.get(producer, request) {
-                        let state = self.ledger.state(producer, request);
-                        self.result.fault(|| {
-                            format!(
-                                "missing although acknowledged: request {request} of producer {producer}, {state:?}"
-                            )
-                        });
-                    }
+        let records = u64::from(self.records_per_batch);
+        for (producer, count) in self.ledger.requests().enumerate() {
+            for request in 0..count as u64 {
+                let state = self.ledger.state(producer as u32, request as u32);
+                let Some(delivery) = state.filter(|state| state.is_acknowledged()) else { continue };
+                let ids = (0..records).map(|place| Id { producer, number: request * records + place });
+                let missing = ids.filter(|id| self.checker.is_lost(*id, delivery)).count();
+
+                self.result.acknowledged += records;
+                self.result.missing += missing as u64;
+                if missing > 0 {
+                    let what = format!("request {request} of producer {producer}, {delivery:?}");
+                    self.result.fault(|| format!("missing although acknowledged: {what}"));
                 }
             }
         }
@@ -225,8 +205,7 @@ mod tests {
     const START: i64 = 100;
 
     fn record(offset: i64, request: u32, place: u32) -> Record {
-        let mut value = vec![0; 40];
-        Mark { seed: SEED, producer: 0, partition: 0, request, place }.write(&mut value);
+        let value = Mark { seed: SEED, producer: 0, partition: 0, request, place }.value(40);
         Record { offset, timestamp: 0, key: None, value: Some(value.into()), headers: Vec::new() }
     }
 

@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::journal::{History, Outcome, Problem, Sent, Verdict};
+use chronik_workload::{Checker, Delivery, Fault, Id};
+
+use crate::journal::{History, Problem, Sent, Verdict};
 use crate::readback::Log;
 use crate::records::{identify, key_of, record_for};
 use crate::topics::{Cleanup, Part};
@@ -36,7 +38,7 @@ pub fn check(
     verdict: &mut Verdict,
 ) {
     let mut found: BTreeMap<Vec<u8>, Newest> = BTreeMap::new();
-    let mut ids = BTreeSet::new();
+    let mut checker = Checker::default();
     let mut next = log.start;
     for batch in &log.batches {
         let base = batch.base_offset;
@@ -56,18 +58,18 @@ pub fn check(
                 let what = format!("{part}@{at}: {sent:?} was sent, but {:?} was read", batch.writer);
                 verdict.add(Problem::Wrong(what));
             }
-            if *record != record_for(seed, id.0, id.1) {
+            if *record != record_for(seed, id.producer, id.number) {
                 verdict.add(Problem::Wrong(format!("{part}@{at}: the record differs from what was sent")));
             }
-            if !ids.insert(id) {
+            let batch_start = at - (id.number - sent.first) as i64;
+            if checker.read(id, sent.outcome, batch_start) == Some(Fault::Doubled) {
                 verdict.add(Problem::Duplicate(format!("{part}@{at}: record {id:?} was read before")));
             }
-            let batch_start = at - (id.1 - sent.first) as i64;
-            let before = compacted_logs.base_offsets.insert((id.0, index), batch_start);
-            if before.is_none() && sent.outcome == Outcome::InDoubt {
+            let before = compacted_logs.base_offsets.insert((id.producer, index), batch_start);
+            if before.is_none() && sent.outcome == Delivery::Unknown {
                 verdict.recovered += 1;
             }
-            let acked = if let Outcome::Acked(offset) = sent.outcome { Some(offset) } else { None };
+            let acked = if let Delivery::Acknowledged(offset) = sent.outcome { Some(offset) } else { None };
             if let Some(previous_start) = acked.or(before).filter(|offset| *offset != batch_start) {
                 let what =
                     format!("{part}: {sent:?} has moved from offset {previous_start} to {batch_start}");
@@ -115,7 +117,7 @@ fn expected(
         for sent in history.batches.iter().filter(|sent| sent.part == part) {
             for n in 0..sent.count {
                 let (key, is_tombstone) = key_of(seed, producer, sent.first + n);
-                if let Outcome::Acked(base) = sent.outcome {
+                if let Delivery::Acknowledged(base) = sent.outcome {
                     let this = Newest { offset: base + n as i64, is_tombstone };
                     let newest = expected.entry(key).or_insert(this);
                     *newest = this.max(*newest);
@@ -129,11 +131,11 @@ fn expected(
 }
 
 /// The batch in which a record was sent, and its index in the producer's history.
-fn find(producers: &[History], (producer, record): (usize, u64)) -> Option<(usize, Sent)> {
+fn find(producers: &[History], Id { producer, number }: Id) -> Option<(usize, Sent)> {
     let batches = &producers.get(producer)?.batches;
-    let index = batches.partition_point(|sent| sent.first <= record).checked_sub(1)?;
+    let index = batches.partition_point(|sent| sent.first <= number).checked_sub(1)?;
     let sent = batches[index];
-    (record < sent.first + sent.count).then_some((index, sent))
+    (number < sent.first + sent.count).then_some((index, sent))
 }
 
 #[cfg(test)]
@@ -153,7 +155,7 @@ mod tests {
     fn histories(part: Part) -> Vec<History> {
         let mut histories = vec![History::default(); KINDS.len()];
         for n in 0..BATCHES {
-            let (count, writer, outcome) = (1, Writer::PLAIN, Outcome::Acked(n as i64));
+            let (count, writer, outcome) = (1, Writer::PLAIN, Delivery::Acknowledged(n as i64));
             histories[keyed()].batches.push(Sent { part, first: n, count, writer, outcome });
         }
         histories
@@ -239,7 +241,7 @@ mod tests {
     fn records_that_were_read_before_must_stay() {
         let mut compacted_logs = CompactedLogs::default();
         let mut in_doubt = histories(part(Cleanup::Compacted));
-        in_doubt[keyed()].batches.iter_mut().for_each(|sent| sent.outcome = Outcome::InDoubt);
+        in_doubt[keyed()].batches.iter_mut().for_each(|sent| sent.outcome = Delivery::Unknown);
         let log = |batches| Log { start: 0, end: BATCHES as i64, batches };
         let mut verdict = Verdict::default();
         check(part(Cleanup::Compacted), &log(newest()), SEED, &in_doubt, &mut compacted_logs, &mut verdict);

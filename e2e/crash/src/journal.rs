@@ -14,31 +14,18 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use anyhow::Result;
+use chronik_workload::{Checker, Delivery, Fault, Id};
 
 use crate::batch::{ReadBatch, Record, Writer};
 use crate::compacted::{self, CompactedLogs};
 use crate::kafka::Connection;
 use crate::log_starts::LogStarts;
 use crate::readback::{Log, read_log};
-use crate::records::{Id, identify, record_for};
+use crate::records::{identify, record_for};
 use crate::topics::Part;
 
 /// Problems that are listed individually; the others are only counted.
 const LISTED: usize = 12;
-
-/// What a producer knows of a batch it sent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// No response, or an inconclusive one: the batch may be in the log once, or not at all.
-    InDoubt,
-    /// Acknowledged with the offset of its first record.
-    Acked(i64),
-    /// Sent only once and not acknowledged, and not in the log when it was read after the crash: it must never
-    /// appear.
-    Missing,
-    /// Acknowledged as a duplicate of an earlier batch, without an offset.
-    AckedAsDuplicate,
-}
 
 /// A batch that was sent, once or (by an idempotent producer) several times.
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +36,8 @@ pub struct Sent {
     pub count: u64,
     /// The producer fields in the batch's header.
     pub writer: Writer,
-    pub outcome: Outcome,
+    /// With the offset of the first record. A batch has failed if it was sent only once, and was missing after the crash.
+    pub outcome: Delivery,
 }
 
 /// All that one producer sent, in the order of sending.
@@ -68,8 +56,7 @@ impl History {
 
     /// How many records were acknowledged.
     pub fn acked_records(&self) -> u64 {
-        let acked = |batch: &&Sent| matches!(batch.outcome, Outcome::Acked(_) | Outcome::AckedAsDuplicate);
-        self.batches.iter().filter(acked).map(|batch| batch.count).sum()
+        self.batches.iter().filter(|batch| batch.outcome.is_acknowledged()).map(|batch| batch.count).sum()
     }
 }
 
@@ -127,6 +114,14 @@ impl Verdict {
     }
 }
 
+/// The batches that one check has read, each under the id of its first record.
+#[derive(Default)]
+struct Found {
+    checker: Checker,
+    /// Where those are that were acknowledged with another offset.
+    moved_to: BTreeMap<Id, i64>,
+}
+
 /// All producers' histories, and what the logs held when they were last read.
 #[derive(Clone, Debug)]
 pub struct Journal {
@@ -154,7 +149,7 @@ impl Journal {
     /// Batches in doubt that were sent since the last check.
     pub fn in_doubt(&self) -> u64 {
         let batches = self.producers.iter().flat_map(|history| &history.batches[history.checked..]);
-        batches.filter(|batch| batch.outcome == Outcome::InDoubt).count() as u64
+        batches.filter(|batch| batch.outcome == Delivery::Unknown).count() as u64
     }
 
     /// Reads every partition and compares.
@@ -166,8 +161,7 @@ impl Journal {
 
     fn check(&mut self, logs: Vec<(Part, Result<Log>)>) -> Verdict {
         let mut verdict = Verdict::default();
-        let mut found: Vec<Vec<Option<i64>>> =
-            self.producers.iter().map(|history| vec![None; history.batches.len()]).collect();
+        let mut found = Found::default();
         let mut starts = BTreeMap::new();
         for (part, log) in logs {
             let log = match log {
@@ -196,14 +190,14 @@ impl Journal {
     }
 
     /// Remembers which batches of plain producers are not in the log: they must never appear.
-    fn mark_missing(&mut self, found: &[Vec<Option<i64>>], starts: &BTreeMap<Part, i64>) {
-        for (history, found) in self.producers.iter_mut().zip(found) {
-            for (sent, found) in history.batches.iter_mut().zip(found).skip(history.checked) {
+    fn mark_missing(&mut self, found: &Found, starts: &BTreeMap<Part, i64>) {
+        for (producer, history) in self.producers.iter_mut().enumerate() {
+            for sent in &mut history.batches[history.checked..] {
+                let is_missing = !found.checker.has_read(Id { producer, number: sent.first });
                 // A record that is missing in a compacted log may have been there.
                 let read = starts.contains_key(&sent.part) && !sent.part.cleanup().is_compacted();
-                if read && sent.outcome == Outcome::InDoubt && sent.writer == Writer::PLAIN && found.is_none()
-                {
-                    sent.outcome = Outcome::Missing;
+                if read && sent.outcome == Delivery::Unknown && sent.writer == Writer::PLAIN && is_missing {
+                    sent.outcome = Delivery::Failed;
                 }
             }
             history.checked = history.batches.len();
@@ -212,13 +206,7 @@ impl Journal {
 
     /// Checks that each record was sent to this partition and is there only once. Returns the id of the record at
     /// each offset.
-    fn check_log(
-        &self,
-        part: Part,
-        log: &Log,
-        found: &mut [Vec<Option<i64>>],
-        verdict: &mut Verdict,
-    ) -> Vec<Id> {
+    fn check_log(&self, part: Part, log: &Log, found: &mut Found, verdict: &mut Verdict) -> Vec<Id> {
         let mut ids = Vec::new();
         // Deleted records may be a part of the first batch.
         let mut next = log.batches.first().map_or(log.start, |batch| batch.base_offset.min(log.start));
@@ -246,16 +234,21 @@ impl Journal {
                     "{part}@{at}: the records differ from what producer {producer} sent"
                 )));
             }
-            if let Some(before) = found[producer][index].replace(at) {
-                let what = format!("{part}: producer {producer}'s {sent:?} at {before} and at {at}");
-                verdict.add(Problem::Duplicate(what));
-            } else if sent.outcome == Outcome::InDoubt && index >= self.producers[producer].checked {
-                verdict.recovered += 1;
-            } else if sent.outcome == Outcome::Missing {
-                let what = format!("{part}@{at}: producer {producer}'s {sent:?} was missing before");
-                verdict.add(Problem::Wrong(what));
+
+            let id = Id { producer, number: sent.first };
+            let named = |what: &str| format!("{part}@{at}: producer {producer}'s {sent:?} {what}");
+            match found.checker.read(id, sent.outcome, at) {
+                Some(Fault::Doubled) => verdict.add(Problem::Duplicate(named("was read before"))),
+                Some(Fault::Rejected | Fault::NeverSent) => {
+                    verdict.add(Problem::Wrong(named("was missing before")))
+                }
+                Some(Fault::Moved) => _ = found.moved_to.insert(id, at),
+                None => {
+                    let is_new = index >= self.producers[producer].checked;
+                    verdict.recovered += u64::from(is_new && sent.outcome == Delivery::Unknown);
+                }
             }
-            ids.extend((sent.first..sent.first + sent.count).map(|record| (producer, record)));
+            ids.extend((sent.first..sent.first + sent.count).map(|number| Id { producer, number }));
         }
         if next != log.end {
             verdict.add(Problem::Wrong(format!("{part}: read to {next}, but the log ends at {}", log.end)));
@@ -284,18 +277,18 @@ impl Journal {
     }
 
     /// Checks that every acknowledged batch is at the offset that was acknowledged.
-    fn check_acked(&self, found: &[Vec<Option<i64>>], starts: &BTreeMap<Part, i64>, verdict: &mut Verdict) {
+    fn check_acked(&self, found: &Found, starts: &BTreeMap<Part, i64>, verdict: &mut Verdict) {
         for (producer, history) in self.producers.iter().enumerate() {
-            let batches = history.batches.iter().zip(&found[producer]);
-            for (sent, found) in batches.filter(|(sent, _)| !sent.part.cleanup().is_compacted()) {
+            for sent in history.batches.iter().filter(|sent| !sent.part.cleanup().is_compacted()) {
                 let start = starts.get(&sent.part).copied().unwrap_or(0);
-                let right = match sent.outcome {
-                    Outcome::InDoubt | Outcome::Missing => true,
-                    Outcome::Acked(offset) => *found == Some(offset) || offset + sent.count as i64 <= start,
-                    Outcome::AckedAsDuplicate => found.is_some() || start > 0,
+                let may_be_deleted = match sent.outcome {
+                    Delivery::Acknowledged(offset) => offset + sent.count as i64 <= start,
+                    _ => start > 0,
                 };
-                if !right {
-                    let what = match found {
+
+                let id = Id { producer, number: sent.first };
+                if !may_be_deleted && found.checker.is_lost(id, sent.outcome) {
+                    let what = match found.moved_to.get(&id) {
                         None => format!("producer {producer}: {sent:?} is not in the log"),
                         Some(at) => format!("producer {producer}: {sent:?} is at {at}"),
                     };
@@ -307,9 +300,9 @@ impl Journal {
 
     /// The producer and the index of the sent batch, from the id in its first record.
     fn find(&self, batch: &ReadBatch) -> Option<(usize, usize)> {
-        let (producer, record) = identify(batch.records.first()?)?;
+        let Id { producer, number } = identify(batch.records.first()?)?;
         let batches = &self.producers.get(producer)?.batches;
-        let index = batches.binary_search_by_key(&record, |sent| sent.first).ok()?;
+        let index = batches.binary_search_by_key(&number, |sent| sent.first).ok()?;
         Some((producer, index))
     }
 }
@@ -322,7 +315,9 @@ mod tests {
 
     fn journal() -> Journal {
         let mut journal = Journal::new(SEED, 1);
-        for (n, outcome) in [Outcome::Acked(0), Outcome::Acked(2), Outcome::InDoubt].into_iter().enumerate() {
+        for (n, outcome) in
+            [Delivery::Acknowledged(0), Delivery::Acknowledged(2), Delivery::Unknown].into_iter().enumerate()
+        {
             let (first, count, writer) = (n as u64 * 2, 2, Writer::PLAIN);
             journal.producers[0].batches.push(Sent { part: Part(0), first, count, writer, outcome });
         }

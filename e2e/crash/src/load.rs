@@ -10,9 +10,10 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
 use chronik_faultfs::seed::Seed;
+use chronik_workload::Delivery;
 
 use crate::batch::{Writer, encode};
-use crate::journal::{History, Outcome, Sent};
+use crate::journal::{History, Sent};
 use crate::kafka::{Connection, Produced, error};
 use crate::records::record_for;
 use crate::topics::{Cleanup, Part};
@@ -163,7 +164,7 @@ impl Producer {
         }
         let resend = match self.kind.idempotent {
             true => (0..history.batches.len())
-                .filter(|&i| history.batches[i].outcome == Outcome::InDoubt)
+                .filter(|&i| history.batches[i].outcome == Delivery::Unknown)
                 .collect(),
             false => VecDeque::new(),
         };
@@ -210,7 +211,9 @@ impl Producer {
     /// Whether the broker may not know this producer in a partition yet. Like Kafka, it would then accept a later batch after refusing
     /// the first one, which could never be written (KAFKA-14359).
     fn awaits_first_batch(&self, history: &History, part: Part) -> bool {
-        self.first_batches.get(&part).is_some_and(|index| history.batches[*index].outcome == Outcome::InDoubt)
+        self.first_batches
+            .get(&part)
+            .is_some_and(|index| history.batches[*index].outcome == Delivery::Unknown)
     }
 
     /// Up to three new batches for as many partitions.
@@ -237,7 +240,7 @@ impl Producer {
             };
             let first = round.history.next_record();
             indices.push(round.history.batches.len());
-            round.history.batches.push(Sent { part, first, count, writer, outcome: Outcome::InDoubt });
+            round.history.batches.push(Sent { part, first, count, writer, outcome: Delivery::Unknown });
         }
         indices
     }
@@ -272,8 +275,8 @@ impl Producer {
     fn handle_response(&mut self, round: &mut Round<'_>, index: usize, produced: Produced) {
         let sent = &mut round.history.batches[index];
         let outcome = match produced.error {
-            0 => Outcome::Acked(produced.base_offset),
-            error::DUPLICATE_SEQUENCE_NUMBER if self.kind.idempotent => Outcome::AckedAsDuplicate,
+            0 => Delivery::Acknowledged(produced.base_offset),
+            error::DUPLICATE_SEQUENCE_NUMBER if self.kind.idempotent => Delivery::AcknowledgedWithoutOffset,
             code => {
                 let follows_failure = code == error::OUT_OF_ORDER_SEQUENCE_NUMBER && round.draining;
                 if !RETRIABLE.contains(&code) && !follows_failure {

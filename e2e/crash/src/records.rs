@@ -2,6 +2,7 @@
 //! the latter two as its id.
 
 use chronik_faultfs::seed::Seed;
+use chronik_workload::{Id, Mark, VALUE_BYTES_MIN};
 
 use crate::batch::Record;
 use crate::load::KINDS;
@@ -11,25 +12,19 @@ const KEYS: u64 = 40;
 /// The header with the id of a keyed record, since a tombstone has no value to contain it.
 const NAME: &[u8] = b"name";
 
-/// A record by its producer and its number.
-pub type Id = (usize, u64);
-
-/// The record that a producer sends under a number: its id in the first 12 bytes (in a header, if it is keyed), then
-/// pseudo-random bytes.
+/// The record that a producer sends under a number: its mark (in a header, if it is keyed), then pseudo-random bytes.
 pub fn record_for(seed: u64, producer: usize, record: u64) -> Record {
     let mut random = random_for(seed, producer, record);
-    let mut name = Vec::with_capacity(12);
-    name.extend((producer as u32).to_le_bytes());
-    name.extend(record.to_le_bytes());
+    let mark = Mark::of(seed, Id { producer, number: record });
     if is_keyed(producer) {
         let (key, is_tombstone) = draw_key(&mut random);
-        let value = (!is_tombstone).then(|| add_random_bytes(&mut random, Vec::new()));
+        let value = (!is_tombstone).then(|| draw_value(&mut random, mark).split_off(VALUE_BYTES_MIN));
         // Two headers of the same name, one of them empty: brokers must not change the list.
-        let headers = vec![(NAME.to_vec(), name), (NAME.to_vec(), Vec::new())];
+        let headers = vec![(NAME.to_vec(), mark.value(VALUE_BYTES_MIN)), (NAME.to_vec(), Vec::new())];
         return Record { key: Some(key), value, headers };
     }
     let key = random.one_in(3).then(|| record.to_le_bytes().to_vec());
-    Record { key, value: Some(add_random_bytes(&mut random, name)), headers: Vec::new() }
+    Record { key, value: Some(draw_value(&mut random, mark)), headers: Vec::new() }
 }
 
 /// A record with nothing but a value.
@@ -48,9 +43,7 @@ pub fn identify(record: &Record) -> Option<Id> {
         Some((_, name)) => name,
         None => record.value.as_ref()?,
     };
-    let (producer, rest) = name.split_first_chunk::<4>()?;
-    let number = rest.first_chunk::<8>()?;
-    Some((u32::from_le_bytes(*producer) as usize, u64::from_le_bytes(*number)))
+    Some(Mark::read(name)?.id(1))
 }
 
 fn is_keyed(producer: usize) -> bool {
@@ -65,11 +58,8 @@ fn draw_key(random: &mut Seed) -> (Vec<u8>, bool) {
     (format!("key-{}", random.below(KEYS)).into_bytes(), random.one_in(6))
 }
 
-fn add_random_bytes(random: &mut Seed, mut value: Vec<u8>) -> Vec<u8> {
-    let from = value.len();
+fn draw_value(random: &mut Seed, mark: Mark) -> Vec<u8> {
     // Mostly small, now and then larger than a block.
     let filler = if random.one_in(50) { random.between(4_000, 12_000) } else { random.between(0, 250) };
-    value.resize(from + filler as usize, 0);
-    random.fill(&mut value[from..]);
-    value
+    mark.value(VALUE_BYTES_MIN + filler as usize)
 }

@@ -5,20 +5,8 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
+use chronik_workload::Delivery;
 use serde::{Deserialize, Serialize};
-
-/// The result of a record, as far as its producer knows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Delivery {
-    /// Acknowledged with this offset.
-    Acknowledged(i64),
-    /// Given up after every attempt was rejected: it must not be in the log.
-    Failed,
-    /// Given up after at least one attempt got no response: it may be in the log.
-    Unknown,
-    /// Never sent, because too many records were waiting.
-    NotSent,
-}
 
 /// The ledger entry of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,6 +65,7 @@ impl Ledger {
         for entry in &self.entries {
             let (delivery, offset) = match entry.delivery {
                 Delivery::Acknowledged(offset) => ("acknowledged", offset),
+                Delivery::AcknowledgedWithoutOffset => ("duplicate", -1),
                 Delivery::Failed => ("failed", -1),
                 Delivery::Unknown => ("unknown", -1),
                 Delivery::NotSent => ("not-sent", -1),
@@ -102,9 +91,12 @@ impl Ledger {
     /// The longest time without an acknowledgement, in microseconds, between the first due record and the end of the
     /// run.
     pub fn longest_silence_us(&self) -> u64 {
-        let acknowledged = |entry: &&Entry| matches!(entry.delivery, Delivery::Acknowledged(_));
-        let mut times: Vec<u64> =
-            self.entries.iter().filter(acknowledged).map(|entry| entry.settled_us).collect();
+        let mut times: Vec<u64> = self
+            .entries
+            .iter()
+            .filter(|entry| entry.delivery.is_acknowledged())
+            .map(|entry| entry.settled_us)
+            .collect();
         times.push(self.entries.first().map_or(0, |entry| entry.due_us));
         times.push(self.head.ended_us);
         times.sort_unstable();
@@ -113,11 +105,10 @@ impl Ledger {
 
     /// A quantile (0 to 1) of the time from due to acknowledged, in microseconds.
     pub fn latency_us(&self, quantile: f64) -> u64 {
-        let acknowledged = |entry: &&Entry| matches!(entry.delivery, Delivery::Acknowledged(_));
         let mut times: Vec<u64> = self
             .entries
             .iter()
-            .filter(acknowledged)
+            .filter(|entry| entry.delivery.is_acknowledged())
             .map(|entry| entry.settled_us.saturating_sub(entry.due_us))
             .collect();
         times.sort_unstable();
@@ -131,6 +122,7 @@ fn entry(line: &str) -> Result<Entry> {
     ensure!(fields.len() == 5, "expected five fields");
     let delivery = match fields[3] {
         "acknowledged" => Delivery::Acknowledged(fields[4].parse()?),
+        "duplicate" => Delivery::AcknowledgedWithoutOffset,
         "failed" => Delivery::Failed,
         "unknown" => Delivery::Unknown,
         "not-sent" => Delivery::NotSent,

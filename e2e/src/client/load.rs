@@ -12,9 +12,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use chronik_client::{Acks, BatchBuilder, Client, ClientError, NewRecord, Producer};
+use chronik_workload::Delivery;
 use tokio::sync::mpsc;
 
-use super::ledger::{Delivery, Entry, Ledger};
+use super::ledger::{Entry, Ledger};
 use super::record::Generator;
 use super::retry::{classify, connect, connect_to_next, name};
 

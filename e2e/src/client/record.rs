@@ -1,6 +1,9 @@
 //! Generates keys and values from the name of the run and the number of the record, so that they do not have to be
 //! stored for the comparison.
 
+use chronik_workload::random::next;
+use chronik_workload::{Id, Mark};
+
 /// Generates the records of one run.
 #[derive(Clone, Debug)]
 pub struct Generator {
@@ -19,16 +22,11 @@ impl Generator {
         format!("{}/{number}", self.run)
     }
 
-    /// A pseudorandom value with 0.5 to 1.5 times the average length.
+    /// A value with 0.5 to 1.5 times the average length, but at least that of its mark.
     pub fn value(&self, number: u64) -> Vec<u8> {
         let mut state = seed(&self.run) ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let length = self.value_bytes / 2 + (next(&mut state) as usize) % self.value_bytes.max(1);
-        let mut value = Vec::with_capacity(length + 8);
-        while value.len() < length {
-            value.extend_from_slice(&next(&mut state).to_le_bytes());
-        }
-        value.truncate(length);
-        value
+        Mark::of(seed(&self.run), Id { producer: 0, number }).value(length)
     }
 
     /// The number of the record with this key; `None` if it belongs to another run.
@@ -43,15 +41,6 @@ fn seed(run: &str) -> u64 {
     run.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
     })
-}
-
-/// SplitMix64.
-pub(crate) fn next(state: &mut u64) -> u64 {
-    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let mut z = *state;
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
 }
 
 #[cfg(test)]

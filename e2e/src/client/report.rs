@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use chronik_workload::Delivery;
 use serde::{Deserialize, Serialize};
 
-use super::ledger::{Delivery, ErrorCount, Ledger};
+use super::ledger::{ErrorCount, Ledger};
 use super::verify::Verdict;
 
 /// The result of a run.
@@ -48,7 +49,7 @@ impl Report {
             rate: ledger.head.rate,
             seconds: (ledger.head.ended_us as f64 / 10_000.0).round() / 100.0,
             sent: ledger.entries.len() as u64 - not_sent,
-            acknowledged: count(|delivery| matches!(delivery, Delivery::Acknowledged(_))),
+            acknowledged: count(|delivery| delivery.is_acknowledged()),
             failed: count(|delivery| *delivery == Delivery::Failed),
             unknown: count(|delivery| *delivery == Delivery::Unknown),
             not_sent,

@@ -1,12 +1,14 @@
 //! Reads a topic back and compares it with the ledger of a run, record by record.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use chronik_client::{Client, Position, batches};
+use chronik_workload::{Delivery, Fault, Id};
 use serde::{Deserialize, Serialize};
 
-use super::ledger::{Delivery, Ledger};
+use super::ledger::{Entry, Ledger};
 use super::record::Generator;
 use super::retry::{connect, retried};
 
@@ -46,6 +48,11 @@ impl Verdict {
         self.lost + self.unexplained_duplicates + self.refused_written + self.wrong + self.gaps == 0
     }
 
+    fn add_wrong(&mut self, what: String) {
+        self.wrong += 1;
+        self.problem(what);
+    }
+
     fn problem(&mut self, what: String) {
         if self.problems.len() < LISTED {
             self.problems.push(what);
@@ -58,21 +65,19 @@ impl Verdict {
 pub struct Checker<'a> {
     ledger: &'a Ledger,
     generator: Generator,
-    /// How often each record was read.
-    times: Vec<u32>,
-    /// Whether each record was read at the acknowledged offset.
-    in_place: Vec<bool>,
+    found: chronik_workload::Checker,
+    /// How often records were read that were read more than once, by number.
+    copies: HashMap<u64, u32>,
     verdict: Verdict,
 }
 
 impl<'a> Checker<'a> {
     pub fn new(ledger: &'a Ledger) -> Checker<'a> {
-        let records = ledger.entries.len();
         Checker {
             ledger,
             generator: Generator::new(&ledger.head.run, ledger.head.value_bytes),
-            times: vec![0; records],
-            in_place: vec![false; records],
+            found: chronik_workload::Checker::default(),
+            copies: HashMap::new(),
             verdict: Verdict::default(),
         }
     }
@@ -84,25 +89,40 @@ impl<'a> Checker<'a> {
             self.verdict.foreign += 1;
             return;
         };
+        let named = |what: &str| format!("{partition}@{offset}: record {number} {what}");
         let Some(entry) = self.ledger.entries.get(number as usize) else {
-            self.verdict.wrong += 1;
-            self.verdict.problem(format!("{partition}@{offset}: record {number} was never sent"));
-            return;
+            return self.verdict.add_wrong(named("was never sent"));
         };
-        if entry.delivery == Delivery::NotSent || self.ledger.partition(number) != partition {
-            self.verdict.wrong += 1;
-            self.verdict.problem(format!("{partition}@{offset}: record {number} was not sent there"));
-            return;
-        }
         if value != Some(self.generator.value(number).as_slice()) {
-            self.verdict.wrong += 1;
-            self.verdict
-                .problem(format!("{partition}@{offset}: record {number} has other bytes than were sent"));
-            return;
+            return self.verdict.add_wrong(named("has other bytes than were sent"));
         }
-        self.times[number as usize] += 1;
-        if entry.delivery == Delivery::Acknowledged(offset) {
-            self.in_place[number as usize] = true;
+
+        let is_its_partition = self.ledger.partition(number) == partition;
+        let delivery = if is_its_partition { entry.delivery } else { Delivery::NotSent };
+        match self.found.read(Id { producer: 0, number }, delivery, offset) {
+            Some(Fault::NeverSent) => self.verdict.add_wrong(named("was not sent there")),
+            Some(Fault::Doubled) => self.count_duplicate(number, entry),
+            Some(Fault::Rejected) => {
+                self.verdict.refused_written += 1;
+                self.verdict.problem(format!("record {number} was rejected, but exists"));
+            }
+            // An earlier attempt may have written this copy. The record is lost unless the acknowledged one follows.
+            Some(Fault::Moved) => {}
+            None => self.verdict.unknown_written += u64::from(delivery == Delivery::Unknown),
+        }
+    }
+
+    /// Each attempt that was acknowledged or is in doubt explains one copy of a record.
+    fn count_duplicate(&mut self, number: u64, entry: &Entry) {
+        let explained = entry.in_doubt + u32::from(entry.delivery.is_acknowledged());
+        let copies = self.copies.entry(number).or_insert(1);
+        *copies += 1;
+        if *copies <= explained {
+            self.verdict.duplicates += 1;
+        } else {
+            self.verdict.unexplained_duplicates += 1;
+            self.verdict
+                .problem(format!("record {number} exists {copies} times; retries explain {explained}"));
         }
     }
 
@@ -115,38 +135,15 @@ impl<'a> Checker<'a> {
 
     /// Returns the result after all records have been read.
     pub fn finish(mut self) -> Verdict {
-        for (number, entry) in self.ledger.entries.iter().enumerate() {
-            let (times, in_place) = (self.times[number], self.in_place[number]);
-            let partition = self.ledger.partition(number as u64);
-            let may_exist = match entry.delivery {
-                Delivery::Acknowledged(offset) => {
-                    self.verdict.acknowledged += 1;
-                    if !in_place {
-                        self.verdict.lost += 1;
-                        self.verdict.problem(format!(
-                            "record {number}, acknowledged at {partition}@{offset}, is missing"
-                        ));
-                    }
-                    1 + entry.in_doubt
-                }
-                Delivery::Unknown => {
-                    self.verdict.unknown_written += u64::from(times > 0);
-                    entry.in_doubt
-                }
-                Delivery::Failed | Delivery::NotSent => {
-                    if times > 0 {
-                        self.verdict.refused_written += 1;
-                        self.verdict.problem(format!("record {number} was rejected, but exists"));
-                    }
-                    continue;
-                }
-            };
-            if times > may_exist {
-                self.verdict.unexplained_duplicates += u64::from(times - may_exist);
+        for (number, entry) in (0..).zip(&self.ledger.entries) {
+            let Delivery::Acknowledged(offset) = entry.delivery else { continue };
+            self.verdict.acknowledged += 1;
+            if self.found.is_lost(Id { producer: 0, number }, entry.delivery) {
+                let partition = self.ledger.partition(number);
+                self.verdict.lost += 1;
                 self.verdict
-                    .problem(format!("record {number} exists {times} times; retries explain {may_exist}"));
+                    .problem(format!("record {number}, acknowledged at {partition}@{offset}, is missing"));
             }
-            self.verdict.duplicates += u64::from(times.min(may_exist).saturating_sub(1));
         }
         self.verdict
     }
@@ -199,7 +196,6 @@ async fn read(client: &mut Client, topic: &str, partition: i32, checker: &mut Ch
 
 #[cfg(test)]
 mod tests {
-    use super::super::ledger::Entry;
     use super::*;
 
     /// Records 0 and 1 acknowledged at offset 0 of their partitions, 2 in doubt, 3 refused, 4 not sent.

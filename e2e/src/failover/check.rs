@@ -1,21 +1,16 @@
 //! Compares what the clients of a run saw with the log that is there at its end, in the manner of Jepsen's workload for
-//! Kafka.
+//! Kafka. The producer in a record's id is one of the loads, which sends ascending numbers to each partition.
 
 use std::collections::{BTreeMap, HashMap};
 
-/// A record: its number in one of the loads. In each partition, a load has one producer, which sends ascending numbers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Value {
-    pub load: u16,
-    pub number: u64,
-}
+use chronik_workload::{Checker, Delivery, Fault, Id, Order};
 
 /// A record that a client knows to be at an offset. All times are in microseconds since the start of the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seen {
     pub partition: i32,
     pub offset: i64,
-    pub value: Value,
+    pub value: Id,
     pub at_us: u64,
 }
 
@@ -121,30 +116,29 @@ pub fn check(history: &History) -> Vec<Anomaly> {
 }
 
 struct Log {
-    values: HashMap<(i32, i64), Value>,
+    values: HashMap<(i32, i64), Id>,
     /// Where each value is first.
-    places: HashMap<Value, (i32, i64)>,
+    places: HashMap<Id, (i32, i64)>,
 }
 
 impl Log {
     fn new(readings: &[Reading], found: &mut Vec<Anomaly>) -> Log {
         let mut log = Log { values: HashMap::new(), places: HashMap::new() };
-        let mut last: HashMap<(i32, u16), u64> = HashMap::new();
+        let mut checker = Checker::default();
+        let mut order = Order::default();
         for seen in readings.iter().flat_map(|reading| &reading.seen) {
             let Seen { partition, offset, value, at_us } = *seen;
             log.values.insert((partition, offset), value);
-            if let Some((_, first)) = log.places.get(&value) {
-                let what = format!("{partition}@{offset}: {value} is also at offset {first}");
+            let (_, first) = *log.places.entry(value).or_insert((partition, offset));
+
+            // Several clients know where a record should be. `compare` checks that for each of them.
+            if checker.read(value, Delivery::Unknown, offset) == Some(Fault::Doubled) {
+                let what = format!("{partition}@{offset}: {} is also at offset {first}", name(value));
                 found.push(Anomaly { kind: Kind::Duplicated, at_us, what });
-                continue;
-            }
-            log.places.insert(value, (partition, offset));
-            let last = last.entry((partition, value.load)).or_insert(value.number);
-            if value.number < *last {
-                let what = format!("{partition}@{offset}: {value} comes after number {last}");
+            } else if let Some(later) = order.read(partition, value) {
+                let what = format!("{partition}@{offset}: {} comes after number {later}", name(value));
                 found.push(Anomaly { kind: Kind::Reordered, at_us, what });
             }
-            *last = value.number.max(*last);
         }
         log
     }
@@ -156,13 +150,13 @@ impl Log {
         if there == Some(&value) {
             return;
         }
-        let there = there.map_or("nothing".to_owned(), Value::to_string);
+        let there = there.copied().map_or("nothing".to_owned(), name);
         let kind = if self.places.contains_key(&value) { Kind::Inconsistent } else { fate };
         let elsewhere = match self.places.get(&value) {
             Some((partition, offset)) => format!("which is at {partition}@{offset}"),
             None => "which is nowhere".to_owned(),
         };
-        let what = format!("{partition}@{offset}: has {there} instead of {value}, {elsewhere}");
+        let what = format!("{partition}@{offset}: has {there} instead of {}, {elsewhere}", name(value));
         found.push(Anomaly { kind, at_us, what });
     }
 }
@@ -209,10 +203,8 @@ fn find_offsets_that_went_back(offsets: &[GroupOffset], found: &mut Vec<Anomaly>
     }
 }
 
-impl std::fmt::Display for Value {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "record {} of load {}", self.number, self.load)
-    }
+fn name(id: Id) -> String {
+    format!("record {} of load {}", id.number, id.producer)
 }
 
 #[cfg(test)]
@@ -220,7 +212,7 @@ mod tests {
     use super::*;
 
     fn seen(partition: i32, offset: i64, number: u64) -> Seen {
-        Seen { partition, offset, value: Value { load: 0, number }, at_us: 7 }
+        Seen { partition, offset, value: Id { producer: 0, number }, at_us: 7 }
     }
 
     fn reading(from: i64, seen: &[Seen]) -> Reading {
@@ -294,7 +286,7 @@ mod tests {
         };
         assert_eq!(found(swapped), [Kind::Reordered]);
         // Another load has numbers of its own.
-        let other = Value { load: 1, number: 0 };
+        let other = Id { producer: 1, number: 0 };
         assert_eq!(found(|history| history.log[0].seen.push(Seen { value: other, ..seen(0, 3, 0) })), []);
     }
 

@@ -11,12 +11,12 @@ use chronik_broker::clock::now_ms;
 use chronik_client::{
     Acks, BatchBuilder, Client, ClientError, NewRecord, NewTopic, Position, Producer, batches,
 };
+use chronik_workload::random::next;
 use tokio::task::JoinSet;
 
 use super::cluster::{Cluster, MIN_IN_SYNC, REPLICAS};
 use super::reader::ANSWER;
 use super::{PATIENCE, broker};
-use crate::client::record::next;
 
 const COMPACTED: &str = "compacted";
 const TRIMMED: &str = "trimmed";

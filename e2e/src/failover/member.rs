@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use chronik_client::{ClientError, Connection, Refusal, RequestVersion};
+use chronik_workload::random::next;
 use kafka_protocol::messages::consumer_group_heartbeat_request::TopicPartitions;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -17,7 +18,6 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::check::{GroupOffset, Progress, Reading};
 use super::reader::{ANSWER, Clients, Reader, TOPIC};
-use crate::client::record::next;
 use crate::client::retry::{classify, connect_to_next};
 
 const PAUSE: Duration = Duration::from_millis(50);

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use chronik_client::{Move, Resource};
+use chronik_workload::random::next;
 
 use super::PATIENCE;
 use super::broker::BROKERS_MAX;
 use super::cluster::{Cluster, REPLICAS, TOPICS};
 use super::plan::{Fault, Kind};
 use super::reader::TOPIC;
-use crate::client::record::next;
 
 /// How long the cluster gets to accept an operation. A fault may keep it from that.
 const BEGINNING: Duration = Duration::from_secs(3);

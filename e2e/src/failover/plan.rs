@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::client::record::next;
+use chronik_workload::random::next;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Kind {

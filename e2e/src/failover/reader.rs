@@ -5,8 +5,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
 use chronik_client::{Client, ClientError, Record, batches};
+use chronik_workload::Id;
 
-use super::check::{Reading, Seen, Value};
+use super::check::{Reading, Seen};
 use crate::client::record::Generator;
 use crate::client::retry::{classify, connect_to_next};
 
@@ -38,7 +39,7 @@ impl Clients {
     }
 
     /// The number of a record, if it is one that a load writes.
-    fn value(&self, record: &Record) -> Option<Value> {
+    fn value(&self, record: &Record) -> Option<Id> {
         let key = record.key.as_deref()?;
         let number = |generator: &Generator| generator.number(key);
         let (load, number) = self
@@ -47,7 +48,7 @@ impl Clients {
             .enumerate()
             .find_map(|(load, generator)| Some((load, number(generator)?)))?;
         let is_whole = record.value.as_deref() == Some(self.generators[load].value(number).as_slice());
-        is_whole.then_some(Value { load: load as u16, number })
+        is_whole.then_some(Id { producer: load, number })
     }
 }
 

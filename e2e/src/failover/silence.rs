@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use super::inject::Happened;
 use super::plan::Kind;
-use crate::client::ledger::{Delivery, Ledger};
+use crate::client::ledger::Ledger;
 
 /// The time from `at_us` until the first record that became due afterwards was acknowledged. `None` if none was.
 fn silence_us(ledgers: &[Ledger], partition: i32, at_us: u64) -> Option<u64> {
@@ -13,9 +13,7 @@ fn silence_us(ledgers: &[Ledger], partition: i32, at_us: u64) -> Option<u64> {
         let later = ledger.entries.partition_point(|entry| entry.due_us < at_us);
         let entries = ledger.entries.iter().enumerate().skip(later);
         let mut mine = entries.filter(|(number, _)| ledger.partition(*number as u64) == partition);
-        mine.find_map(|(_, entry)| {
-            matches!(entry.delivery, Delivery::Acknowledged(_)).then(|| entry.settled_us - at_us)
-        })
+        mine.find_map(|(_, entry)| entry.delivery.is_acknowledged().then(|| entry.settled_us - at_us))
     };
     ledgers.iter().filter_map(first).min()
 }
@@ -27,7 +25,7 @@ pub fn longest_us(ledgers: &[Ledger], during_us: &Range<u64>) -> u64 {
     for ledger in ledgers {
         let mut last_us = vec![None; ledger.head.partitions as usize];
         for (entry, number) in ledger.entries.iter().zip(0..) {
-            if matches!(entry.delivery, Delivery::Acknowledged(_))
+            if entry.delivery.is_acknowledged()
                 && let Some(from_us) = last_us[ledger.partition(number) as usize].replace(entry.settled_us)
                 && from_us < during_us.end
                 && entry.settled_us > during_us.start
@@ -73,6 +71,8 @@ pub fn table(happened: &[Happened], ledgers: &[Ledger], partitions: i32) -> Stri
 
 #[cfg(test)]
 mod tests {
+    use chronik_workload::Delivery;
+
     use super::*;
     use crate::client::ledger::Entry;
 

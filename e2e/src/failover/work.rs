@@ -8,14 +8,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use chronik_client::{Acks, Client, Position};
+use chronik_workload::{Delivery, Id};
 use tokio::task::JoinSet;
 
-use super::check::{GroupOffset, History, Reading, Seen, Value};
+use super::check::{GroupOffset, History, Reading, Seen};
 use super::cluster::Cluster;
 use super::member::{Member, group_name};
 use super::reader::{ANSWER, Clients, Reader, TOPIC};
 use super::{PARTITIONS, PATIENCE, broker};
-use crate::client::ledger::{Delivery, Ledger};
+use crate::client::ledger::Ledger;
 use crate::client::load;
 use crate::client::record::Generator;
 use crate::client::retry::connect;
@@ -134,7 +135,7 @@ impl Work {
         let mut history = History::default();
         for (load, ledger) in ledgers.iter().enumerate() {
             check_errors(ledger)?;
-            history.acknowledged.extend(acknowledged(load as u16, ledger));
+            history.acknowledged.extend(acknowledged(load, ledger));
         }
 
         let mut client = connect(&clients.servers, ANSWER).await?;
@@ -213,18 +214,17 @@ fn check_errors(ledger: &Ledger) -> Result<()> {
     let fatal: Vec<&String> =
         ledger.head.errors.iter().filter(|(_, seen)| !seen.retriable).map(|(name, _)| name).collect();
     ensure!(fatal.is_empty(), "a producer got errors that it does not retry: {fatal:?}");
-    let is_acknowledged = |delivery| matches!(delivery, Delivery::Acknowledged(_));
-    let others = ledger.entries.iter().filter(|entry| !is_acknowledged(entry.delivery)).count();
+    let others = ledger.entries.iter().filter(|entry| !entry.delivery.is_acknowledged()).count();
     ensure!(others == 0, "{others} records were not acknowledged within {PATIENCE:?}");
     Ok(())
 }
 
-fn acknowledged(load: u16, ledger: &Ledger) -> impl Iterator<Item = Seen> {
+fn acknowledged(load: usize, ledger: &Ledger) -> impl Iterator<Item = Seen> {
     ledger.entries.iter().zip(0..).filter_map(move |(entry, number)| match entry.delivery {
         Delivery::Acknowledged(offset) => Some(Seen {
             partition: ledger.partition(number),
             offset,
-            value: Value { load, number },
+            value: Id { producer: load, number },
             at_us: entry.settled_us,
         }),
         _ => None,

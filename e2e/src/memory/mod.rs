@@ -14,13 +14,13 @@ use chronik_client::{Acks, Client, CommittedOffset, Connection, NewTopic, Positi
 use chronik_rig::process::peak_resident_bytes;
 use chronik_rig::server::{Server, chronik_cluster};
 use chronik_rig::system::skip_named;
+use chronik_workload::random::next;
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until, timeout};
 
 use self::cgroup::Cgroup;
 use self::clients::{Acknowledged, Kind, LARGE, LARGE_BATCH_BYTES, TIMEOUT, WIDE, batch};
-use crate::client::record::next;
 
 const BURST_INTERVAL: Duration = Duration::from_secs(20);
 /// The average number of clients in a burst, which `--scale` multiplies.

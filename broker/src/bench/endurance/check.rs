@@ -1,6 +1,6 @@
 //! After the load, reads all records that must still exist, and compares them with what was sent.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use chronik_client::{Client, Position, Record, batch_header, batches};
 use chronik_storage::clock::now_ms;
+use chronik_workload::{Checker, Delivery, Fault};
 use serde::Serialize;
 
 use super::consume::is_out_of_range;
@@ -48,6 +49,15 @@ impl ReadBack {
     }
 }
 
+/// What was read of one partition.
+#[derive(Default)]
+struct Found {
+    checker: Checker,
+    records: u64,
+    /// The size of their batches.
+    bytes: u64,
+}
+
 /// Reads all partitions. Missing or wrong records are added to the faults of the run.
 ///
 /// # Errors
@@ -85,25 +95,27 @@ async fn one(run: &Run, partition: &Partition, client: &mut Client) -> Result<Re
         let latest = client.list_offset(place.topic, place.index, Position::Latest).await?;
         let start = client.list_offset(place.topic, place.index, Position::Earliest).await?;
         let now = now_ms();
-        let Some((there, bytes)) = read(run, partition, client, start, end).await? else { continue };
+        let Some(found) = read(run, partition, client, start, end).await? else { continue };
 
         if latest != end {
             run.fault(named(format!("the log ends at {latest}, but {end} was acknowledged")));
         }
+        let is_lost =
+            |offset: &i64| found.checker.is_lost(place.id(*offset), Delivery::Acknowledged(*offset));
         let missing = if place.kind.compacts() {
-            last_of_keys(partition, start, end).into_iter().find(|offset| !there.contains(offset))
+            last_of_keys(partition, start, end).into_iter().find(is_lost)
         } else {
-            (start..end).find(|offset| !there.contains(offset))
+            (start..end).find(is_lost)
         };
         if let Some(missing) = missing {
             run.fault(named(format!("the record at {missing} is missing ({start}..{end})")));
         }
-        if let Some(fault) = retention_fault(run, partition, start, bytes, now) {
+        if let Some(fault) = retention_fault(run, partition, start, found.bytes, now) {
             run.fault(named(fault));
         }
 
         let offsets_left = (end - start).max(0) as u64;
-        let read = there.len() as u64;
+        let read = found.records;
         return Ok(ReadBack {
             partitions: 1,
             acknowledged: end as u64,
@@ -136,19 +148,17 @@ fn retention_fault(run: &Run, partition: &Partition, start: i64, bytes: u64, now
     }
 }
 
-/// Reads a partition from `start` to `end`, and checks its records. Returns the offsets that exist and the size of their
-/// batches; `None` if retention has moved the start.
+/// Reads a partition from `start` to `end`, and checks its records. Returns `None` if retention has moved the start.
 async fn read(
     run: &Run,
     partition: &Partition,
     client: &mut Client,
     start: i64,
     end: i64,
-) -> Result<Option<(BTreeSet<i64>, u64)>> {
+) -> Result<Option<Found>> {
     let place = &partition.place;
-    let mut there = BTreeSet::new();
+    let mut found = Found::default();
     let mut at = start;
-    let mut bytes = 0;
     let mut last_progress = Instant::now();
 
     while at < end {
@@ -158,12 +168,12 @@ async fn read(
             Err(error) if is_out_of_range(&error) => return Ok(None),
             Err(error) => return Err(error.into()),
         };
-        bytes += whole_bytes(&fetched.records);
+        found.bytes += whole_bytes(&fetched.records);
 
         let before = at;
         for batch in batches(fetched.records) {
             let batch = batch?;
-            check_records(run, partition, &batch.records()?, at, &mut there);
+            check_records(run, partition, &batch.records()?, at, &mut found);
             at = at.max(batch.next_offset);
         }
 
@@ -181,21 +191,25 @@ async fn read(
             place.index
         );
     }
-    Ok(Some((there, bytes)))
+    Ok(Some(found))
 }
 
-/// Checks the contents of records, and adds their offsets to `there`. A batch may begin before the offset `from` of its fetch.
-fn check_records(run: &Run, partition: &Partition, records: &[Record], from: i64, there: &mut BTreeSet<i64>) {
+/// Checks the contents of records, and adds them to `found`. A batch may begin before the offset `from` of its fetch.
+fn check_records(run: &Run, partition: &Partition, records: &[Record], from: i64, found: &mut Found) {
     let place = &partition.place;
     for record in records {
-        if let Some(fault) = place.fault(record) {
-            run.fault(fault);
+        run.check(place, record);
+
+        let offset = record.offset;
+        if offset < from {
+            continue;
         }
-        if record.offset >= from && !there.insert(record.offset) {
-            run.fault(format!(
-                "{}-{}: offset {} was returned twice",
-                place.topic, place.index, record.offset
-            ));
+        if found.checker.read(place.id(offset), Delivery::Acknowledged(offset), offset)
+            == Some(Fault::Doubled)
+        {
+            run.fault(format!("{}-{}: offset {offset} was returned twice", place.topic, place.index));
+        } else {
+            found.records += 1;
         }
     }
 }

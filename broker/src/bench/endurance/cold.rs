@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use chronik_client::{Acks, BatchBuilder, NewRecord, NewTopic, batches};
 use chronik_storage::clock::now_ms;
+use chronik_workload::Mark;
 use serde::Serialize;
 
-use crate::bench::payload::Mark;
 use crate::cli::Server;
 
 /// The topic's name.

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use chronik_client::{ClientError, Position, Record, batches, error_name};
 use chronik_storage::lock;
+use chronik_workload::random::next;
 
 use super::produce::DUE;
-use super::run::{Partition, Run};
-use crate::bench::payload::next;
+use super::run::Run;
 
 /// How long a fetch at the end waits, in milliseconds.
 const WAIT_MS: i32 = 500;
@@ -46,9 +46,7 @@ pub async fn follow(run: Arc<Run>, number: usize) -> Result<()> {
             }
 
             for record in records.iter().filter(|record| record.offset >= at) {
-                if let Some(fault) = place.fault(record) {
-                    run.fault(fault);
-                }
+                run.check(place, record);
                 if let Some(due) = due(record) {
                     lock(&run.phase().seen).saturating_record(now.saturating_sub(due));
                 }
@@ -94,16 +92,12 @@ pub async fn read_old_records(run: Arc<Run>, mut random: u64) -> Result<()> {
 
         lock(&run.phase().fetch).saturating_record(took);
         for batch in batches(fetched.records) {
-            check(&run, partition, &batch?.records()?);
+            for record in batch?.records()? {
+                run.check(place, &record);
+            }
         }
     }
     Ok(())
-}
-
-fn check(run: &Run, partition: &Partition, records: &[Record]) {
-    for fault in records.iter().filter_map(|record| partition.place.fault(record)) {
-        run.fault(fault);
-    }
 }
 
 /// Whether the requested records have been deleted by retention.

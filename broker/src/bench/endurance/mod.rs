@@ -24,7 +24,7 @@ use self::produce::Sender;
 use self::report::Report;
 use self::run::{PHASES, Run};
 use self::topics::Times;
-use crate::cli::Server;
+use crate::cli::{Server, runtime};
 
 /// Options of the endurance load.
 #[derive(Debug, Args)]
@@ -141,10 +141,7 @@ async fn drive(args: &EnduranceArgs) -> Result<Report> {
 
 /// Reads the old records on a separate thread, so that it does not disturb the measurement.
 async fn read_cold(server: Server) -> Result<cold::ColdRead> {
-    let read = tokio::task::spawn_blocking(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(cold::read(&server))
-    });
+    let read = tokio::task::spawn_blocking(move || runtime()?.block_on(cold::read(&server)));
     read.await?.context("the reader of old records failed")
 }
 

@@ -8,10 +8,10 @@ use anyhow::Result;
 use bytes::Bytes;
 use chronik_client::{Acks, BatchBuilder, Client, NewRecord, Producer};
 use chronik_storage::clock::now_ms;
+use chronik_workload::random::next;
 
 use super::run::{Partition, Run};
 use super::topics::key_text;
-use crate::bench::payload::next;
 use crate::cli::note;
 
 /// The maximum number of records in a request.

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use chronik_client::Record;
 use chronik_storage::clock::now_ms;
 use chronik_storage::lock;
 use hdrhistogram::Histogram;
@@ -128,6 +129,13 @@ impl Run {
     /// Nanoseconds since the run began.
     pub fn now_ns(&self) -> u64 {
         self.begun.elapsed().as_nanos() as u64
+    }
+
+    /// Counts a fault unless the record is the one that was sent for its offset.
+    pub fn check(&self, place: &Place, record: &Record) {
+        if let Some(fault) = place.fault(record) {
+            self.fault(fault);
+        }
     }
 
     /// Records and prints a fault.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use chronik_client::{NewTopic, Record};
 use chronik_protocol::compression::Codec;
-
-use crate::bench::payload::{Mark, VALUE_BYTES_MIN, next};
+use chronik_workload::random::next;
+use chronik_workload::{Id, Mark, VALUE_BYTES_MIN};
 
 const MIB: u64 = 1 << 20;
 /// The minimum in Kafka (KIP-1030).
@@ -189,19 +189,16 @@ impl Place {
 
     /// The value of the record at `offset`, with `bytes` bytes.
     pub fn value(&self, offset: i64, bytes: usize) -> Vec<u8> {
-        let mut value = vec![0; bytes];
-        self.mark(offset).write(&mut value);
-        value
+        self.mark(offset).value(bytes)
+    }
+
+    /// The record at `offset`. A partition has one producer, so offsets serve as numbers.
+    pub fn id(&self, offset: i64) -> Id {
+        Id { producer: self.number, number: offset as u64 }
     }
 
     fn mark(&self, offset: i64) -> Mark {
-        Mark {
-            seed: self.seed,
-            producer: self.number as u32,
-            partition: self.index,
-            request: offset as u32,
-            place: 0,
-        }
+        Mark { partition: self.index, ..Mark::of(self.seed, self.id(offset)) }
     }
 
     /// Describes what is wrong with a record, if anything.

@@ -1,10 +1,19 @@
-//! The values of the load generator's records, which can be verified without storing them.
+//! The values of records, which can be verified without storing them.
 //!
 //! A value begins with its producer and the number of the record. The rest is a pseudo-random sequence derived from these
 //! and the seed of the run.
 
+use crate::random::next;
+
 /// The size of the part before the pseudo-random sequence, which is also the minimum size of a value.
 pub const VALUE_BYTES_MIN: usize = 28;
+
+/// A record of a run: who wrote it, and its number among that producer's records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Id {
+    pub producer: usize,
+    pub number: u64,
+}
 
 /// Identifies the record to which a value belongs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,6 +31,25 @@ pub struct Mark {
 }
 
 impl Mark {
+    /// The mark for a producer that numbers its records, not its requests. It names no partition, and repeats after 2³²
+    /// records.
+    pub fn of(seed: u64, id: Id) -> Self {
+        Self { seed, producer: id.producer as u32, partition: 0, request: id.number as u32, place: 0 }
+    }
+
+    /// The record's id, if each request has this many records: 1 for a mark from [`of`](Self::of).
+    pub fn id(&self, records_per_request: u32) -> Id {
+        let first = u64::from(self.request) * u64::from(records_per_request);
+        Id { producer: self.producer as usize, number: first + u64::from(self.place) }
+    }
+
+    /// The value of this size, or of [`VALUE_BYTES_MIN`] if that is more.
+    pub fn value(&self, bytes: usize) -> Vec<u8> {
+        let mut value = vec![0; bytes.max(VALUE_BYTES_MIN)];
+        self.write(&mut value);
+        value
+    }
+
     /// Writes the complete value.
     pub fn write(&self, value: &mut [u8]) {
         let Some((head, rest)) = value.split_first_chunk_mut::<VALUE_BYTES_MIN>() else { return };
@@ -49,7 +77,7 @@ impl Mark {
         .filter(|mark| mark.head() == *head)
     }
 
-    /// Whether `value` is exactly what [`write`](Self::write) produces.
+    /// Whether `value` is exactly what [`write`](Self::write) produces. Otherwise, the record is damaged.
     pub fn matches(&self, value: &[u8]) -> bool {
         let Some((head, rest)) = value.split_first_chunk::<VALUE_BYTES_MIN>() else { return false };
         let mut state = self.state();
@@ -78,15 +106,6 @@ impl Mark {
         let mut state = self.seed ^ who.rotate_left(17);
         next(&mut state) ^ which
     }
-}
-
-/// SplitMix64 (Steele, Lea, Flood 2014): two multiplications per eight bytes.
-pub fn next(state: &mut u64) -> u64 {
-    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let mut z = *state;
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
 }
 
 #[cfg(test)]
