@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core::balance::{BrokerLoad, Goal, PartitionLoad};
 use chronik_core::controller::{Assignment, Layout};
-use chronik_core::metadata::config::{ConfigSource, settings};
-use chronik_core::metadata::{ConfigResource, MetadataImage, PartitionImage};
+use chronik_core::metadata::config::settings;
+use chronik_core::metadata::{MetadataImage, PartitionImage};
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 
 use super::stalls::{Stall, Stalls};
@@ -112,10 +112,7 @@ fn change(sum: &mut BrokerLoad, load: PartitionLoad, leads: bool, by: fn(u64, u6
 
 /// The rate at which a broker copies new replicas. A value in its own configuration file is not known here.
 pub fn throttle(image: &MetadataImage, id: BrokerId) -> u64 {
-    let setting = settings::REASSIGNMENT_BYTES_PER_SECOND;
-    let own = image.config(&ConfigResource::Broker(id)).and_then(|values| values.get(setting.name()));
-    let shared = || setting.get_from(image, |source| source != ConfigSource::DynamicBroker).0;
-    own.and_then(|text| text.parse().ok()).unwrap_or_else(shared)
+    settings::REASSIGNMENT_BYTES_PER_SECOND.get_for(image, id)
 }
 
 pub struct Draft<'a> {

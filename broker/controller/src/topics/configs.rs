@@ -11,8 +11,8 @@ use chronik_core::metadata::config::client_metrics::{self, SubscriptionError};
 use chronik_core::metadata::config::tls::TlsKey;
 use chronik_core::metadata::config::wal_profiles::{self, ProfileEdits};
 use chronik_core::metadata::config::{
-    CORDONED, ConfigError, ConfigKind, DELETION_PROTECTION, MIN_IN_SYNC, Update, broker_value,
-    broker_value_of, check_cordoned, groups, settings, table, topic_fallbacks,
+    CORDONED, ConfigError, ConfigKind, DELETION_PROTECTION, MIN_IN_SYNC, TopicValues, Update, broker_value,
+    broker_value_of, check_cordoned, groups, table, topic_fallbacks,
 };
 use chronik_core::metadata::link::LinkedTopic;
 use chronik_core::metadata::{ConfigResource, MetadataImage, MetadataRecord};
@@ -173,8 +173,8 @@ pub(crate) fn new_topic_settings(
     let settings = settings.into_iter().map(checked).collect::<Result<BTreeMap<_, _>, ControllerError>>()?;
 
     if TOPIC_LAGS.iter().any(|name| settings.contains_key(*name)) {
-        check_lags(TOPIC_LAGS, |name| value_for_topic(image, Some(&settings), name))
-            .map_err(|e| reject(e.to_string()))?;
+        let values = TopicValues { image, own: Some(&settings) };
+        check_lags(TOPIC_LAGS, |name| values.get(name)).map_err(|e| reject(e.to_string()))?;
     }
     tier::check_new_topic(image, &settings)?;
     Ok(settings)
@@ -189,21 +189,6 @@ fn check_lags([min, max]: [&'static str; 2], value: impl Fn(&str) -> i64) -> Res
         return Err(ConfigError::OutOfBounds { name: min, relation: "less than or equal to", other: max });
     }
     Ok(())
-}
-
-/// One of [`TOPIC_LAGS`] for a topic with these settings.
-fn value_for_topic(image: &MetadataImage, own: Option<&BTreeMap<String, String>>, name: &str) -> i64 {
-    let own = own.and_then(|own| own.get(name)?.parse().ok());
-    own.unwrap_or_else(|| broker_lag(image, name))
-}
-
-/// The brokers' value for one of [`TOPIC_LAGS`] or [`BROKER_LAGS`].
-fn broker_lag(image: &MetadataImage, name: &str) -> i64 {
-    if name.ends_with(TOPIC_LAGS[0]) {
-        settings::LOG_CLEANER_MIN_COMPACTION_LAG_MS.get(image)
-    } else {
-        settings::LOG_CLEANER_MAX_COMPACTION_LAG_MS.get(image)
-    }
 }
 
 /// A controller of an older version would ignore these settings, and so delete a protected topic.
@@ -459,9 +444,10 @@ fn check_changed_lags(
     records: &[MetadataRecord],
 ) -> Result<(), ConfigError> {
     if changed_settings(records).any(|name| TOPIC_LAGS.contains(&name)) {
-        check_lags(TOPIC_LAGS, |name| value_for_topic(next, next.config(resource), name))
+        let values = TopicValues { image: next, own: next.config(resource) };
+        check_lags(TOPIC_LAGS, |name| values.get(name))
     } else if changed_settings(records).any(|name| BROKER_LAGS.contains(&name)) {
-        check_lags(BROKER_LAGS, |name| broker_lag(next, name))
+        check_lags(BROKER_LAGS, |name| broker_value_of(next, name))
     } else {
         Ok(())
     }
@@ -597,8 +583,7 @@ fn check_group_bounds(
         };
     }
     if changed_settings(records).any(groups::is_broker_level) {
-        let value = |name: &str| broker_value_of(next, name).parse().unwrap_or_default();
-        return groups::check_brokers(value);
+        return groups::check_brokers(|name| broker_value_of(next, name));
     }
     Ok(())
 }

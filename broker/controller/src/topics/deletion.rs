@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chronik_core::metadata::config::DELETION_PROTECTION;
+use chronik_core::metadata::config::{DELETION_PROTECTION, TopicValues};
 use chronik_core::metadata::{ConfigResource, MetadataImage, MetadataRecord, TopicImage};
 use chronik_protocol::ids::TopicId;
 use kafka_protocol::error::ResponseError;
@@ -82,7 +82,8 @@ pub fn delete_topics_within(
 
 fn check_unprotected(image: &MetadataImage, topic: &TopicImage) -> Result<(), ControllerError> {
     let own = image.config(&ConfigResource::Topic(topic.name.to_string()));
-    if own.and_then(|own| own.get(DELETION_PROTECTION)).is_none_or(|value| value != "true") {
+    let is_protected: bool = TopicValues { image, own }.get(DELETION_PROTECTION);
+    if !is_protected {
         return Ok(());
     }
     let why = format!(

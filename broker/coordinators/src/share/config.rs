@@ -33,17 +33,17 @@ pub struct ShareConfig {
 impl ShareConfig {
     pub fn of(image: &MetadataImage, group: &str) -> ShareConfig {
         let number = |name| groups::number(image, group, name);
-        let text = |name| groups::value(image, group, name);
+        let text = |name| groups::value::<String>(image, group, name);
         ShareConfig {
             lock_ms: number("share.record.lock.duration.ms"),
             deliveries_max: i16::try_from(number("share.delivery.count.limit")).unwrap_or(i16::MAX),
             window: number("share.partition.max.record.locks").into(),
             reads_committed: text("share.isolation.level") == "read_committed",
-            may_renew: text("share.renew.acknowledge.enable") == "true",
-            reset: OffsetReset::parse(text("share.auto.offset.reset")).unwrap_or(OffsetReset::Latest),
-            dead_letter_topic: Some(text("errors.deadletterqueue.topic.name").to_owned())
+            may_renew: groups::value(image, group, "share.renew.acknowledge.enable"),
+            reset: groups::value(image, group, "share.auto.offset.reset"),
+            dead_letter_topic: Some(text("errors.deadletterqueue.topic.name"))
                 .filter(|name| !name.is_empty()),
-            copies_dead_letters: text("errors.deadletterqueue.copy.record.enable") == "true",
+            copies_dead_letters: groups::value(image, group, "errors.deadletterqueue.copy.record.enable"),
         }
     }
 }

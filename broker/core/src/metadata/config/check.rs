@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::ConfigError;
 use super::groups::OffsetReset;
+use super::typed::Value;
 
 /// The rule that a value must satisfy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use regex::Regex;
 
 use super::table::{self, Check, NOT_NEGATIVE_INT, POSITIVE_INT, broker_setting};
+use super::typed::{Value, parse_entry};
 use super::{ConfigError, ConfigKind, ConfigSource, broker_value_of, broker_values, settings, unsupported};
 use crate::metadata::image::{ConfigMap, MetadataImage};
 use crate::metadata::record::ConfigResource;
@@ -202,11 +203,10 @@ pub fn check(name: &str, value: &str) -> Result<String, ConfigError> {
 /// Checks a group's settings against each other and against the broker's bounds. Those not in `own` have the broker's
 /// value.
 pub fn check_together(image: &MetadataImage, own: &ConfigMap) -> Result<(), ConfigError> {
-    let broker = |name: &str| parse(broker_value_of(image, name));
-    check_bounds(
-        |name, of_broker| (name, own.get(name).map_or_else(|| broker(of_broker), |value| parse(value))),
-        broker,
-    )
+    let broker = |name: &str| broker_value_of(image, name);
+    let own_or_broker =
+        |name, of_broker| (name, parse_entry(Some(own), name).unwrap_or_else(|| broker(of_broker)));
+    check_bounds(own_or_broker, broker)
 }
 
 /// The same check for the broker settings that are the defaults of groups; `broker` returns a setting's value by name.
@@ -238,8 +238,8 @@ fn check_bounds(
     Ok(())
 }
 
-fn own<'a>(image: &'a MetadataImage, group: &str, name: &str) -> Option<&'a str> {
-    image.config(&ConfigResource::Group(group.to_string()))?.get(name).map(String::as_str)
+fn own<T: Value>(image: &MetadataImage, group: &str, name: &str) -> Option<T> {
+    parse_entry(image.config(&ConfigResource::Group(group.to_string())), name)
 }
 
 /// The dynamic value of a group's setting: the group's own, or else the broker's; limited to the bounds currently in
@@ -247,32 +247,29 @@ fn own<'a>(image: &'a MetadataImage, group: &str, name: &str) -> Option<&'a str>
 pub fn dynamic_value_ms(image: &MetadataImage, group: &str, name: &str) -> Option<i32> {
     let GroupDefault::Broker { name: of_broker, .. } = group_setting(name)?.default else { return None };
     let dynamic = [ConfigSource::DynamicBroker, ConfigSource::DynamicDefaultBroker];
-    let is_set = own(image, group, name).is_some()
+    let is_set = own::<i32>(image, group, name).is_some()
         || broker_values(image, broker_setting(of_broker)?).any(|(_, source)| dynamic.contains(&source));
     is_set.then(|| number(image, group, name))
 }
 
 /// The value of a group's setting, which must be in the table.
-pub fn value<'a>(image: &'a MetadataImage, group: &str, name: &str) -> &'a str {
-    own(image, group, name).unwrap_or_else(|| match group_setting(name).map(|setting| setting.default) {
-        Some(GroupDefault::Broker { name, .. }) => broker_value_of(image, name),
-        Some(GroupDefault::Value(value)) => value,
-        None => "",
-    })
+pub fn value<T: Value>(image: &MetadataImage, group: &str, name: &str) -> T {
+    let inherited = || match group_setting(name)?.default {
+        GroupDefault::Broker { name, .. } => Some(broker_value_of(image, name)),
+        GroupDefault::Value(text) => T::parse(text),
+    };
+    own(image, group, name).or_else(inherited).expect("a default passes the check of its setting")
 }
 
 /// The value of a group's numeric setting, limited to the bounds currently in effect.
 pub fn number(image: &MetadataImage, group: &str, name: &str) -> i32 {
-    let mut number = parse(value(image, group, name));
-    if let Some(GroupDefault::Broker { min, max, .. }) = group_setting(name).map(|setting| setting.default) {
-        number = number.min(parse(broker_value_of(image, max))).max(parse(broker_value_of(image, min)));
+    let number: i32 = value(image, group, name);
+    match group_setting(name).map(|setting| setting.default) {
+        Some(GroupDefault::Broker { min, max, .. }) => {
+            number.min(broker_value_of(image, max)).max(broker_value_of(image, min))
+        }
+        _ => number,
     }
-    i32::try_from(number).unwrap_or(i32::MAX)
-}
-
-/// Parses a value that the table has already checked.
-fn parse(value: &str) -> i64 {
-    value.parse().unwrap_or_default()
 }
 
 /// Where a share group begins (`share.auto.offset.reset`).
@@ -286,9 +283,9 @@ pub enum OffsetReset {
     },
 }
 
-impl OffsetReset {
+impl Value for OffsetReset {
     /// Durations are in ISO 8601 format, with days as the largest unit.
-    pub fn parse(text: &str) -> Option<OffsetReset> {
+    fn parse(text: &str) -> Option<OffsetReset> {
         static DURATION: LazyLock<Option<Regex>> = LazyLock::new(|| {
             Regex::new(r"^by_duration:(?i:P(?:(\d+)D)?(?:T(?:(\d+)H)?(?:(\d+)M)?(?:(\d+(?:\.\d*)?)S)?)?)$")
                 .ok()
@@ -346,7 +343,7 @@ mod tests {
                 assert_eq!(broker_setting(name).unwrap().kind, ConfigKind::Int, "{name}");
             }
         }
-        let defaults = |name: &str| parse(broker_setting(name).unwrap().default);
+        let defaults = |name: &str| broker_setting(name).unwrap().default.parse().unwrap();
         assert_eq!(check_brokers(defaults), Ok(()));
     }
 

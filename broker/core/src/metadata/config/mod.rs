@@ -30,14 +30,14 @@ pub use describe::{
 };
 pub use resolve::{
     DEFAULT_FACTOR, MIN_IN_SYNC, Resolver, StoredCompression, ThrottledPartitions, TimestampType,
-    TopicConfig, UNCLEAN_ELECTION, broker_value, broker_value_of, broker_values, leader_racks, min_in_sync,
+    TopicConfig, UNCLEAN_ELECTION, broker_value, broker_values, leader_racks, min_in_sync,
     overruled_settings, topic_fallbacks,
 };
 pub use table::{
     BROKER_SETTINGS, BrokerSetting, Check, DELETION_PROTECTION, TOPIC_SETTINGS, TopicSetting, Update,
 };
 use thiserror::Error;
-pub use typed::{BalanceMode, Setting, Value};
+pub use typed::{BalanceMode, Setting, TopicValues, Value, broker_value_of};
 
 /// The type of a setting's value, by Kafka's numbers (DescribeConfigs `ConfigType`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

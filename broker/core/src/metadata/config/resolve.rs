@@ -6,11 +6,11 @@ use std::sync::Arc;
 use chronik_protocol::ids::BrokerId;
 use chronik_protocol::record_batch::Compression;
 
-use super::table::{BrokerSetting, Fallback, TOPIC_SETTINGS, TopicSetting, broker_setting};
+use super::table::{BrokerSetting, Fallback, RECORD_BYTES_MAX, TopicSetting, broker_setting};
 use super::tier::{self, Tiering};
+use super::typed::{TopicValues, parse_entry};
 use super::{ConfigSource, LocalConfig};
 use crate::balance::LEADER_RACKS;
-use crate::feature_level::TIER_LEVEL;
 use crate::internal_topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
 use crate::link::Filters;
 use crate::log::retention::Retention;
@@ -96,6 +96,21 @@ pub struct StoredCompression {
     pub level: i32,
 }
 
+impl StoredCompression {
+    /// `None` for `producer`, which keeps the codec of each batch.
+    fn of(values: TopicValues<'_>) -> Option<StoredCompression> {
+        let (codec, level) = match values.get::<String>("compression.type").as_str() {
+            "uncompressed" => (Compression::None, 0),
+            "snappy" => (Compression::Snappy, 0),
+            "gzip" => (Compression::Gzip, values.get("compression.gzip.level")),
+            "lz4" => (Compression::Lz4, values.get("compression.lz4.level")),
+            "zstd" => (Compression::Zstd, values.get("compression.zstd.level")),
+            _ => return None,
+        };
+        Some(StoredCompression { codec, level })
+    }
+}
+
 /// What happens to old records (`cleanup.policy`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cleanup {
@@ -111,6 +126,17 @@ pub struct Compaction {
     pub min_lag_ms: i64,
     pub max_lag_ms: i64,
     pub delete_retention_ms: i64,
+}
+
+impl Compaction {
+    fn of(values: TopicValues<'_>) -> Compaction {
+        Compaction {
+            min_dirty_ratio: (values.get::<f64>("min.cleanable.dirty.ratio") * 1e6) as u32,
+            min_lag_ms: values.get("min.compaction.lag.ms"),
+            max_lag_ms: values.get("max.compaction.lag.ms"),
+            delete_retention_ms: values.get("delete.retention.ms"),
+        }
+    }
 }
 
 impl TopicConfig {
@@ -214,12 +240,6 @@ pub fn broker_value<'a>(
     broker_values(image, setting).next().unwrap_or((setting.default, ConfigSource::Default))
 }
 
-/// The text of a broker setting whose name comes from another table. For a known one, use [`settings`](super::settings).
-pub fn broker_value_of<'a>(image: &'a MetadataImage, name: &str) -> &'a str {
-    debug_assert!(broker_setting(name).is_some(), "there is no setting {name}");
-    broker_setting(name).map_or("", |setting| broker_value(image, setting).0)
-}
-
 /// How many replicas a topic gets that is created without a number.
 pub const DEFAULT_FACTOR: &str = "default.replication.factor";
 
@@ -233,9 +253,8 @@ pub const MIN_IN_SYNC: &str = "min.insync.replicas";
 /// committed records, so it must be the same on all brokers: what is set for a single one does not count. `None` if it
 /// depends on the number of replicas.
 pub fn min_in_sync(image: &MetadataImage, own: Option<&ConfigMap>) -> Option<i32> {
-    let value = own.and_then(|own| own.get(MIN_IN_SYNC));
-    let value = value.or_else(|| image.config(&ConfigResource::BrokerDefault)?.get(MIN_IN_SYNC));
-    value.and_then(|value| value.parse().ok()).or((!image.has_safe_defaults()).then_some(1))
+    let of_cluster = || parse_entry(image.config(&ConfigResource::BrokerDefault), MIN_IN_SYNC);
+    parse_entry(own, MIN_IN_SYNC).or_else(of_cluster).or((!image.has_safe_defaults()).then_some(1))
 }
 
 /// [`LEADER_RACKS`] of a topic with these settings.
@@ -259,18 +278,6 @@ pub fn topic_fallbacks<'a>(
         broker_values(image, broker).map(move |(value, source)| (broker.name, value, source))
     });
     of_brokers.chain(default)
-}
-
-/// The codec that a value of `compression.type` names; `None` for `producer`, which keeps that of each batch.
-fn codec_of(compression_type: &str) -> Option<Compression> {
-    match compression_type {
-        "uncompressed" => Some(Compression::None),
-        "gzip" => Some(Compression::Gzip),
-        "snappy" => Some(Compression::Snappy),
-        "lz4" => Some(Compression::Lz4),
-        "zstd" => Some(Compression::Zstd),
-        _ => None,
-    }
 }
 
 impl<'a> Resolver<'a> {
@@ -331,71 +338,49 @@ impl<'a> Resolver<'a> {
 
     /// The effective configuration of a topic with these settings of its own.
     pub fn resolve(&self, own: Option<&ConfigMap>) -> TopicConfig {
-        // Values were checked when they were set, so those that cannot be parsed need no error here.
-        let values: BTreeMap<&str, &str> =
-            TOPIC_SETTINGS.iter().map(|s| (s.name, self.value(own, s))).collect();
-        let text = |name: &str| values.get(name).copied().unwrap_or_default();
-        let long = |name: &str| text(name).parse::<i64>().unwrap_or_default();
-        let int = |name: &str| text(name).parse::<i32>().unwrap_or_default();
-        let throttled = |name: &str| ThrottledPartitions::parse(text(name), self.image.local().broker_id);
+        let values = TopicValues { image: self.image, own };
+        let text = |name: &str| values.get::<String>(name);
+        let throttled = |name: &str| ThrottledPartitions::parse(&text(name), self.image.local().broker_id);
 
-        let (wal_profile_name, wal_profile) = self.wal_profile(text("chronik.wal.profile"));
-        let compression_type = text("compression.type");
-        let compression = codec_of(compression_type).map(|codec| StoredCompression {
-            codec,
-            level: int(&format!("compression.{compression_type}.level")),
-        });
+        let (wal_profile_name, wal_profile) = self.wal_profile(&text("chronik.wal.profile"));
+        let cleanup_policy = text("cleanup.policy");
+
+        // For these three settings, the largest valid value stands for no limit.
+        let max_decompressed_bytes =
+            Some(values.get("max.decompressed.message.bytes")).filter(|max| *max < RECORD_BYTES_MAX);
+        let limits_unflushed =
+            ["flush.messages", "flush.ms"].iter().any(|name| values.get::<i64>(name) != i64::MAX);
 
         TopicConfig {
             wal_profile_name,
             wal_profile,
-            max_message_bytes: int("max.message.bytes"),
-            // `RECORD_BYTES_MAX`, the largest valid value, stands for no limit.
-            max_decompressed_bytes: Some(int("max.decompressed.message.bytes"))
-                .filter(|max| *max < super::table::RECORD_BYTES_MAX),
-            compression,
-            limits_unflushed: ["flush.messages", "flush.ms"].iter().any(|name| long(name) != i64::MAX),
-            timestamp_type: match text("message.timestamp.type") {
+            max_message_bytes: values.get("max.message.bytes"),
+            max_decompressed_bytes,
+            compression: StoredCompression::of(values),
+            limits_unflushed,
+            timestamp_type: match text("message.timestamp.type").as_str() {
                 "LogAppendTime" => TimestampType::LogAppendTime,
                 _ => TimestampType::CreateTime,
             },
-            timestamp_before_max_ms: long("message.timestamp.before.max.ms"),
-            timestamp_after_max_ms: long("message.timestamp.after.max.ms"),
+            timestamp_before_max_ms: values.get("message.timestamp.before.max.ms"),
+            timestamp_after_max_ms: values.get("message.timestamp.after.max.ms"),
             // Not from `values`: the minimum must be the same on all brokers, so a single broker's setting does not count.
             min_insync_replicas: min_in_sync(self.image, own),
-            unclean_election: text(UNCLEAN_ELECTION).trim().eq_ignore_ascii_case("true"),
+            unclean_election: values.get(UNCLEAN_ELECTION),
             leader_racks: leader_racks(own),
-            segment_bytes: int("segment.bytes"),
-            segment_ms: long("segment.ms"),
+            segment_bytes: values.get("segment.bytes"),
+            segment_ms: values.get("segment.ms"),
             cleanup: Cleanup {
-                delete: text("cleanup.policy").contains("delete"),
-                compact: text("cleanup.policy").contains("compact"),
+                delete: cleanup_policy.contains("delete"),
+                compact: cleanup_policy.contains("compact"),
             },
-            retention_ms: long("retention.ms"),
-            retention_bytes: long("retention.bytes"),
-            tier: Tiering::new(
-                text(tier::ENABLE) == "true" && self.image.feature_level() >= TIER_LEVEL,
-                // `Tiering::is_turned_off` needs a `false` that is set on the topic itself, and not an inherited one.
-                own.and_then(|own| own.get(tier::ENABLE)).map(String::as_str),
-                text,
-            ),
-            file_delete_delay_ms: long("file.delete.delay.ms"),
+            retention_ms: values.get("retention.ms"),
+            retention_bytes: values.get("retention.bytes"),
+            tier: Tiering::of(values),
+            file_delete_delay_ms: values.get("file.delete.delay.ms"),
             throttled_as_leader: throttled("leader.replication.throttled.replicas"),
             throttled_as_follower: throttled("follower.replication.throttled.replicas"),
-            compaction: Compaction {
-                // The ratio is kept in millionths.
-                min_dirty_ratio: (text("min.cleanable.dirty.ratio").parse().unwrap_or(0.5) * 1e6) as u32,
-                min_lag_ms: long("min.compaction.lag.ms"),
-                max_lag_ms: long("max.compaction.lag.ms"),
-                delete_retention_ms: long("delete.retention.ms"),
-            },
-        }
-    }
-
-    fn value<'v>(&'v self, own: Option<&'v ConfigMap>, setting: &TopicSetting) -> &'v str {
-        match own.and_then(|c| c.get(setting.name)) {
-            Some(value) => value,
-            None => topic_fallbacks(self.image, setting).next().map_or("", |(_, value, _)| value),
+            compaction: Compaction::of(values),
         }
     }
 

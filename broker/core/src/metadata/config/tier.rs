@@ -1,6 +1,7 @@
 //! The settings by which a topic uses the tier.
 
-use super::ConfigError;
+use super::{ConfigError, TopicValues};
+use crate::feature_level::TIER_LEVEL;
 use crate::log::retention::Retention;
 use crate::metadata::MetadataImage;
 
@@ -28,31 +29,28 @@ pub struct Tiering {
 }
 
 impl Tiering {
-    /// `value` returns the effective values of the topic's settings, `own_enable` is its own [`ENABLE`].
-    pub(super) fn new<'a>(
-        is_enabled: bool,
-        own_enable: Option<&str>,
-        value: impl Fn(&str) -> &'a str,
-    ) -> Tiering {
+    pub(super) fn of(values: TopicValues<'_>) -> Tiering {
+        let is_enabled = values.get::<bool>(ENABLE) && values.image.feature_level() >= TIER_LEVEL;
+        let uploads = is_enabled && !values.get::<bool>("remote.log.copy.disable");
+
         // Each kind of retention has a special value, `inherits`, that stands for the value of `other`.
         let retention = |prefix: &str, inherits: i64, other: Retention| {
-            let number = |unit: &str| value(&format!("{prefix}.{unit}")).parse::<i64>().unwrap_or(-1);
-            let ms = number("ms");
-            let bytes = number("bytes");
+            let ms: i64 = values.get(&format!("{prefix}.ms"));
+            let bytes: i64 = values.get(&format!("{prefix}.bytes"));
             Retention {
                 max_age_ms: if ms == inherits { other.max_age_ms } else { (ms >= 0).then_some(ms) },
                 max_bytes: if bytes == inherits { other.max_bytes } else { u64::try_from(bytes).ok() },
             }
         };
-        let uploads = is_enabled && value("remote.log.copy.disable") != "true";
         let total = retention("retention", -1, Retention::default());
         let local = retention("local.retention", -2, total);
         let lag = retention("remote.copy.lag", -1, local);
         let is_delayed = lag != Retention::default() && lag.max_age_ms != Some(0) && lag.max_bytes != Some(0);
+
         Tiering {
             is_enabled,
             uploads,
-            is_turned_off: own_enable == Some("false") && value("remote.log.delete.on.disable") == "true",
+            is_turned_off: values.own(ENABLE) == Some(false) && values.get("remote.log.delete.on.disable"),
             local: uploads.then_some(local),
             copy_lag: is_delayed.then_some(lag),
         }

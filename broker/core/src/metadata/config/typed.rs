@@ -1,12 +1,18 @@
-//! Gives a broker setting a type. The metadata stores text, and this is the one place that parses it.
+//! Gives settings their types. The metadata stores text.
+//!
+//! Values are checked before they are stored, but a newer broker may allow more. So a value that cannot be parsed counts as
+//! not set, and the next source applies, down to the default in the table.
 
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use super::table::{BrokerSetting, Check};
-use super::{ConfigSource, broker_value, broker_values};
-use crate::metadata::image::MetadataImage;
+use chronik_protocol::ids::BrokerId;
+
+use super::table::{BrokerSetting, Check, broker_setting, topic_setting};
+use super::{ConfigSource, broker_value, broker_values, topic_fallbacks};
+use crate::metadata::image::{ConfigMap, MetadataImage};
+use crate::metadata::record::ConfigResource;
 
 /// A row of the table, whose values have the type `T`. See [`settings`](super::settings).
 pub struct Setting<T: ?Sized> {
@@ -16,7 +22,7 @@ pub struct Setting<T: ?Sized> {
 
 /// A type of settings.
 pub trait Value: Sized {
-    /// The lowest and the highest number that it holds; `None` if it is no number.
+    /// The lowest and the highest number that it holds; `None` if it is no whole number.
     const RANGE: Option<(i128, i128)> = None;
 
     fn parse(text: &str) -> Option<Self>;
@@ -48,15 +54,20 @@ impl<T: Value> Setting<T> {
         self.get_from(image, |_| true).0
     }
 
-    /// The value that would be in effect with only some sources, and its source. The default always counts.
+    /// The value in effect on any broker. Its configuration file is not known here, so this broker's stands in for it.
+    pub fn get_for(&self, image: &MetadataImage, broker: BrokerId) -> T {
+        let shared = || self.get_from(image, |source| source != ConfigSource::DynamicBroker).0;
+        parse_entry(image.config(&ConfigResource::Broker(broker)), self.name()).unwrap_or_else(shared)
+    }
+
+    /// The value that would be in effect with only the included sources and the default, and where it comes from.
     pub fn get_from(
         &self,
         image: &MetadataImage,
-        counts: impl Fn(ConfigSource) -> bool,
+        is_included: impl Fn(ConfigSource) -> bool,
     ) -> (T, ConfigSource) {
-        // Values are checked before they are stored, but a newer broker may allow more.
         broker_values(image, self.row)
-            .filter(|(_, source)| *source == ConfigSource::Default || counts(*source))
+            .filter(|(_, source)| *source == ConfigSource::Default || is_included(*source))
             .find_map(|(text, source)| Some((T::parse(text)?, source)))
             .expect("a default passes the check of its setting")
     }
@@ -71,6 +82,39 @@ impl Setting<str> {
     pub fn get<'a>(&self, image: &'a MetadataImage) -> &'a str {
         broker_value(image, self.row).0
     }
+}
+
+/// The value of a broker setting whose name comes from another table. For a known one, use [`settings`](super::settings).
+pub fn broker_value_of<T: Value>(image: &MetadataImage, name: &str) -> T {
+    let row = broker_setting(name).expect("the tables name only settings that exist");
+    Setting::<T> { row, value: PhantomData }.get(image)
+}
+
+/// The settings in effect for a topic. Handlers read them from its [`TopicConfig`](super::TopicConfig).
+#[derive(Clone, Copy)]
+pub struct TopicValues<'a> {
+    pub image: &'a MetadataImage,
+    /// What is set on the topic itself.
+    pub own: Option<&'a ConfigMap>,
+}
+
+impl TopicValues<'_> {
+    /// The value that is set on the topic itself.
+    pub fn own<T: Value>(self, name: &str) -> Option<T> {
+        parse_entry(self.own, name)
+    }
+
+    /// The topic's own value, or else the one that it inherits. The table must have a default for `name`.
+    pub fn get<T: Value>(self, name: &str) -> T {
+        let inherited =
+            || topic_fallbacks(self.image, topic_setting(name)?).find_map(|(_, text, _)| T::parse(text));
+        self.own(name).or_else(inherited).expect("a default passes the check of its setting")
+    }
+}
+
+/// The value of `name` among the settings of one resource.
+pub(super) fn parse_entry<T: Value>(settings: Option<&ConfigMap>, name: &str) -> Option<T> {
+    T::parse(settings?.get(name)?)
 }
 
 macro_rules! numbers {
@@ -88,7 +132,23 @@ numbers!(i16, i32, i64, u32, u64, usize);
 
 impl Value for bool {
     fn parse(text: &str) -> Option<Self> {
+        match text.trim() {
+            word if word.eq_ignore_ascii_case("true") => Some(true),
+            word if word.eq_ignore_ascii_case("false") => Some(false),
+            _ => None,
+        }
+    }
+}
+
+impl Value for f64 {
+    fn parse(text: &str) -> Option<Self> {
         text.parse().ok()
+    }
+}
+
+impl Value for String {
+    fn parse(text: &str) -> Option<Self> {
+        Some(text.to_owned())
     }
 }
 
@@ -137,7 +197,7 @@ impl fmt::Display for BalanceMode {
 mod tests {
     use std::sync::Arc;
 
-    use super::super::{BROKER_SETTINGS, LocalConfig, settings};
+    use super::super::{BROKER_SETTINGS, LocalConfig, Resolver, settings};
     use super::*;
 
     fn image(name: &str, value: &str) -> MetadataImage {
@@ -155,6 +215,16 @@ mod tests {
         let without_file =
             settings::OFFSETS_COMMIT_TIMEOUT.get_from(&image, |source| source != ConfigSource::StaticBroker);
         assert_eq!(without_file, (Duration::from_secs(5), ConfigSource::Default));
+    }
+
+    #[test]
+    fn a_topics_value_that_cannot_be_parsed_counts_as_not_set() {
+        let image = image("log.retention.ms", "5000");
+        let own =
+            ["retention.ms", "retention.bytes"].map(|name| (name.to_string(), "many".to_string())).into();
+
+        let config = Resolver::new(&image).resolve(Some(&own));
+        assert_eq!((config.retention_ms, config.retention_bytes), (5000, -1));
     }
 
     #[test]
