@@ -34,13 +34,16 @@ mod restore;
 mod sessions;
 mod topics;
 
-pub use balance::{Balancer, balance_interval_ms, requested_plan, stalled_moves, start_moves};
+pub use balance::{
+    Balancer, ManualPartitions, balance_interval_ms, requested_plan, stalled_moves, start_moves,
+};
 pub use brokers::starts::DiskClaim;
 pub use brokers::{
-    Registration, change_registration, fence_broker, register_broker, unfence_broker, unregister_broker,
+    Completion, Registration, change_registration, fence_broker, register_broker, unfence_broker,
+    unregister_broker,
 };
 pub use chronik_core::controller::{
-    AckChange, ControllerError, FEATURE_NAME, Host, IsrChange, Layout, LogEnd, LogReport, Withdrawal,
+    AckChange, ControllerError, FEATURE_NAME, Host, Intent, IsrChange, Layout, LogEnd, LogReport, Withdrawal,
     require_level,
 };
 use chronik_core::metadata::{MetadataDelta, MetadataImage, MetadataRecord};

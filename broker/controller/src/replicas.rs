@@ -168,12 +168,21 @@ pub(super) fn unclean_election(
     (image.feature_level() >= INTEGRITY_LEVEL).then_some(record)
 }
 
+/// Who has chosen a partition's replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ChosenBy {
+    /// Balancing leaves the partition alone.
+    Person,
+    Controller,
+}
+
 /// The record that says whether a person has chosen a partition's replicas, if the feature level allows it.
 pub(super) fn manual_assignment(
     image: &MetadataImage,
     id: TopicIdPartition,
-    is_manual: bool,
+    chosen_by: ChosenBy,
 ) -> Option<MetadataRecord> {
+    let is_manual = chosen_by == ChosenBy::Person;
     let record =
         MetadataRecord::ManualAssignment { topic_id: id.topic_id, partition: id.partition, is_manual };
     (image.feature_level() >= BALANCE_LEVEL).then_some(record)

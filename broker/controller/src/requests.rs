@@ -8,8 +8,8 @@ use chronik_protocol::ids::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AlterOp, Comparison, ConfigOp, ControllerError, IsrChange, IsrResults, Join, LeaseRequest, LinkChange,
-    MaintenanceRequest, ProducerIdBlock, Registration, TierChange, Withdrawal, acquire_lease,
+    AlterOp, Comparison, ConfigOp, ControllerError, Intent, IsrChange, IsrResults, Join, LeaseRequest,
+    LinkChange, MaintenanceRequest, ProducerIdBlock, Registration, TierChange, Withdrawal, acquire_lease,
     allocate_producer_ids, auto_create_topics, change_isrs, change_link, change_registration, change_tiers,
     create_internal_topic, elect_longest, give_up, incremental_alter_configs, join, maintain,
     register_broker, release_lease, resume_cleanup, undelete_topic, withdraw,
@@ -219,7 +219,7 @@ fn create_dead_letter_topic(
         return Ok(Vec::new());
     }
     let (records, results) =
-        super::create_topics(image, &[dead_letter_topic::new_topic(name)], false, fresh_id);
+        super::create_topics(image, &[dead_letter_topic::new_topic(name)], Intent::Apply, fresh_id);
     for (_, created) in results {
         created?;
     }
@@ -236,7 +236,7 @@ fn set_wal_profiles(
         value: Some(value.clone()),
     };
     let change = [(ConfigResource::BrokerDefault, fields.iter().map(set).collect())];
-    let (records, results) = incremental_alter_configs(image, &change, false);
+    let (records, results) = incremental_alter_configs(image, &change, Intent::Apply);
     for (_, result) in results {
         result?;
     }

@@ -9,8 +9,8 @@ use chronik_core::metadata::{MetadataImage, PartitionImage};
 use chronik_protocol::ids::{BrokerId, DiskUuid, TopicId, TopicIdPartition, Uuid};
 
 use super::{
-    ControllerError, IsrChange, LeaseRequest, NewTopic, Reassign, Registration, Sessions, acquire_lease,
-    change_isrs, create_topics, reassign, register_broker, unfence_broker,
+    ControllerError, Intent, IsrChange, LeaseRequest, NewTopic, Reassign, Registration, Sessions,
+    acquire_lease, change_isrs, create_topics, reassign, register_broker, unfence_broker,
 };
 
 /// The request of a broker that starts, always on the same disk.
@@ -84,7 +84,7 @@ pub fn topic(name: &str, num_partitions: i32) -> NewTopic {
 /// The image with these topics; each must be created.
 pub fn with_topics(image: &MetadataImage, topics: &[NewTopic]) -> MetadataImage {
     let mut next = ids(1000 + image.topic_count() as u128);
-    let (records, results) = create_topics(image, topics, false, &mut next);
+    let (records, results) = create_topics(image, topics, Intent::Apply, &mut next);
     for (name, result) in results {
         result.unwrap_or_else(|e| panic!("{name}: {e}"));
     }

@@ -4,7 +4,7 @@
 #![no_main]
 
 use bytes::Bytes;
-use chronik_core::log::{find_timestamp, trim_run};
+use chronik_core::log::{FirstBatch, find_timestamp, trim_run};
 use chronik_fuzz::seeds;
 use chronik_protocol::compression;
 use chronik_protocol::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
@@ -70,5 +70,5 @@ fn run(data: &[u8]) {
     }
     let bytes = Bytes::from(data);
     find_timestamp(&bytes, 5, 0, i64::MAX);
-    assert!(trim_run(&bytes, 0, 1000, true, i64::MAX).len() <= bytes.len());
+    assert!(trim_run(&bytes, 0, 1000, FirstBatch::Always, i64::MAX).len() <= bytes.len());
 }

@@ -20,7 +20,7 @@ use chronik_peer::{PeerError, PeerRequest, PeerResponse};
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use chronik_storage::clock::steady_ms;
 use chronik_storage::partition::changed::ChangedPartitions;
-use chronik_storage::partition::replica::Appended;
+use chronik_storage::partition::replica::{Appended, FetchedBy};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::error::ReplicationError;
@@ -82,14 +82,15 @@ impl Replication {
         }
 
         // Partitions that do not get into this request go back into the queue.
-        let is_behind = true;
         let mut fetches = Vec::new();
         let mut unanswered = HashSet::new();
         for (its_rank, id) in waiting {
             if its_rank != rank || fetches.len() == limits.partitions {
                 behind.add(id);
-            } else if let Some(fetch) =
-                self.logs.get(id).and_then(|partition| partition.follower().next_fetch(leader, is_behind))
+            } else if let Some(fetch) = self
+                .logs
+                .get(id)
+                .and_then(|partition| partition.follower().next_fetch(leader, FetchedBy::CatchingUp))
             {
                 fetches.push((id, fetch));
                 unanswered.insert(id);

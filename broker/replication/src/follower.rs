@@ -19,8 +19,8 @@ use chronik_peer::{PeerError, PeerRequest, PeerResponse};
 use chronik_protocol::ids::{BrokerId, ByPartition, LeaderEpoch, Offset, TopicIdPartition, Uuid};
 use chronik_storage::BoxFuture;
 use chronik_storage::partition::changed::ChangedPartitions;
-use chronik_storage::partition::replica::Appended;
 use chronik_storage::partition::replica::fetchers::{Fetcher, FetcherQueues};
+use chronik_storage::partition::replica::{Appended, FetchedBy};
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
 use tokio::time::{Instant, sleep};
@@ -178,9 +178,10 @@ impl Replication {
                 continue;
             }
 
-            let is_behind = false;
-            let next =
-                self.logs.get(id).and_then(|partition| partition.follower().next_fetch(leader, is_behind));
+            let next = self
+                .logs
+                .get(id)
+                .and_then(|partition| partition.follower().next_fetch(leader, FetchedBy::Following));
             let Some(fetch) = next else {
                 // The partition was deleted, is behind, or has another leader. Or its log is being truncated, after which
                 // it is queued again.

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chronik_config::Config;
 use chronik_controller::{
-    BrokerRequest, ControllerError, NewTopic, TopicRef, create_topics, delete_topics, fence_broker,
+    BrokerRequest, ControllerError, Intent, NewTopic, TopicRef, create_topics, delete_topics, fence_broker,
 };
-use chronik_core::log::Until;
+use chronik_core::log::{FirstBatch, Until};
 use chronik_core::metadata::{
     Changes, Listener, LocalConfig, MetadataImage, MetadataRecord, PartitionImage, SecurityProtocol,
 };
@@ -119,7 +119,7 @@ impl Member {
     async fn values(&self, id: TopicIdPartition) -> Vec<String> {
         let reader = self.partition(id);
         let end = reader.offsets().high_watermark;
-        let read = reader.read(0, end, 1 << 20, true).await.unwrap();
+        let read = reader.read(0, end, 1 << 20, FirstBatch::Always).await.unwrap();
         values(read.pieces.concat().into())
     }
 
@@ -189,7 +189,7 @@ async fn replicated_with(lag_max_ms: i64, min_in_sync: usize) -> ([Member; 3], T
     };
     let create = |image: &MetadataImage| {
         let mut fresh = || TopicId(Uuid::from_u128(1));
-        Ok(create_topics(image, std::slice::from_ref(&topic), false, &mut fresh))
+        Ok(create_topics(image, std::slice::from_ref(&topic), Intent::Apply, &mut fresh))
     };
     let topic_id = change(&members, create).await[0].1.as_ref().unwrap().topic_id;
     let id = TopicIdPartition { topic_id, partition: 0 };

@@ -9,8 +9,8 @@ use anyhow::{Context, Result};
 use chronik_client::readable;
 use chronik_controller::testing::{apply, cluster, ids, registered, registration, topic, with_setting};
 use chronik_controller::{
-    Balancer, NewTopic, Registration, create_topics, current_evacuations, evacuate, requested_plan,
-    start_moves,
+    Balancer, Intent, ManualPartitions, NewTopic, Registration, create_topics, current_evacuations, evacuate,
+    requested_plan, start_moves,
 };
 use chronik_core::balance::{LoadReport, MODE, PartitionLoad, Usage};
 use chronik_core::metadata::{ConfigResource, Maintenance, MetadataImage, MetadataRecord};
@@ -77,7 +77,9 @@ pub fn run(args: &PlanningArgs) -> Result<()> {
     let grown = with_new_broker(&image, reports.clone());
     measure("advise, with a new broker", &mut || Balancer::default().advise(&grown, 0).move_count)?;
     // `false` leaves out the partitions whose replicas were assigned by hand.
-    measure("plan a rebalance, with a new broker", &mut || requested_plan(&grown, false).move_count)?;
+    measure("plan a rebalance, with a new broker", &mut || {
+        requested_plan(&grown, ManualPartitions::Excluded).move_count
+    })?;
 
     let state = Maintenance { decommissioning: true, ..Maintenance::default() };
     let leaving = apply(&image, &[MetadataRecord::Maintenance { broker_id: BrokerId(1), state }]);
@@ -103,9 +105,9 @@ fn with_partitions(args: &PlanningArgs) -> MetadataImage {
     let new = |n| NewTopic { replication_factor: 3, ..topic(&format!("topic-{n}"), TOPIC_PARTITIONS as i32) };
     let topics: Vec<NewTopic> = (0..args.partitions as usize / TOPIC_PARTITIONS).map(new).collect();
     let mut fresh_id = ids(1);
-    topics
-        .chunks(100)
-        .fold(image, |image, topics| apply(&image, &create_topics(&image, topics, false, &mut fresh_id).0))
+    topics.chunks(100).fold(image, |image, topics| {
+        apply(&image, &create_topics(&image, topics, Intent::Apply, &mut fresh_id).0)
+    })
 }
 
 /// Sizes and rates differ by a factor of a thousand. Every tenth disk is 90% full, the others 50%.

@@ -162,7 +162,7 @@ fn list(resource: &dyn Configurable, settings: &[ConfigDetails], out: &mut impl 
         [entry.name.clone().into(), value(s).into(), source(entry.source).into(), (!entry.read_only).into()]
     });
     let empty = format!("No settings are changed on {resource}. Use --all to see the defaults.");
-    Table::new(["SETTING", "VALUE", "SOURCE", "DYNAMIC"], rows).list(false, &empty, out)
+    Table::new(["SETTING", "VALUE", "SOURCE", "DYNAMIC"], rows).print_or(&empty, out)
 }
 
 fn as_json(setting: &ConfigDetails) -> Value {

@@ -24,13 +24,15 @@ impl<const COLUMNS: usize> Table<COLUMNS> {
     /// # Errors
     /// When the output is closed.
     pub fn list(&self, json: bool, empty: &str, out: &mut impl Write) -> Result<()> {
-        if json {
-            Ok(writeln!(out, "{:#}", self.json())?)
-        } else if self.rows.is_empty() {
-            Ok(writeln!(out, "{empty}")?)
-        } else {
-            self.print(out)
-        }
+        if json { Ok(writeln!(out, "{:#}", self.json())?) } else { self.print_or(empty, out) }
+    }
+
+    /// Prints the list as a table, or the text `empty` if it has no rows.
+    ///
+    /// # Errors
+    /// When the output is closed.
+    pub fn print_or(&self, empty: &str, out: &mut impl Write) -> Result<()> {
+        if self.rows.is_empty() { Ok(writeln!(out, "{empty}")?) } else { self.print(out) }
     }
 
     /// Prints the list as a table.

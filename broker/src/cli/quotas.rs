@@ -128,7 +128,7 @@ pub fn run(args: QuotasArgs) -> Result<()> {
         match args.command {
             Command::List { whose, json } => {
                 let quotas = args.server.connect_with_retries().await?.quotas(&whose.filter()).await?;
-                table(&quotas, json).list(json, "No quotas.", &mut out)
+                table(&quotas, if json { as_number } else { as_text }).list(json, "No quotas.", &mut out)
             }
             Command::Set { whose, limits } => {
                 let is_wildcard = |name: &String| name.trim_start_matches("User:") == "*";
@@ -139,7 +139,7 @@ pub fn run(args: QuotasArgs) -> Result<()> {
                 let mut client = args.server.connect_with_retries().await?;
                 let changes: Vec<_> = limits.iter().map(|(kind, limit)| (*kind, Some(*limit))).collect();
                 client.alter_quotas(&entity, &changes).await?;
-                table(&[(entity, limits.into_iter().collect())].into(), false).print(&mut out)
+                table(&[(entity, limits.into_iter().collect())].into(), as_text).print(&mut out)
             }
             Command::Remove { whose, kinds } => {
                 let entity = whose.entity()?;
@@ -158,15 +158,22 @@ pub fn run(args: QuotasArgs) -> Result<()> {
     })
 }
 
-fn table(quotas: &BTreeMap<Entity, BTreeMap<Kind, f64>>, json: bool) -> Table<5> {
+fn table(quotas: &BTreeMap<Entity, BTreeMap<Kind, f64>>, show_limit: fn(Kind, f64) -> Value) -> Table<5> {
     let rows = quotas.iter().flat_map(|(entity, limits)| {
         limits.iter().map(move |(kind, limit)| {
             let [user, client_id, ip] = entity.names().map(|name| Value::from(name.map(Name::to_string)));
-            let limit = if json { (*limit).into() } else { with_unit(*kind, *limit).into() };
-            [user, client_id, ip, kind.key().into(), limit]
+            [user, client_id, ip, kind.key().into(), show_limit(*kind, *limit)]
         })
     });
     Table::new(["USER", "CLIENT ID", "IP", "QUOTA", "LIMIT"], rows)
+}
+
+fn as_number(_: Kind, limit: f64) -> Value {
+    limit.into()
+}
+
+fn as_text(kind: Kind, limit: f64) -> Value {
+    with_unit(kind, limit).into()
 }
 
 fn with_unit(kind: Kind, limit: f64) -> String {

@@ -279,7 +279,7 @@ async fn describe(
         [entry.name.into(), value.into(), source(entry.source).into()]
     });
     let settings = Table::new(["SETTING", "VALUE", "SOURCE"], rows);
-    settings.list(false, "No settings are changed. Use --all to see the defaults.", out)
+    settings.print_or("No settings are changed. Use --all to see the defaults.", out)
 }
 
 /// The replicas and offsets of each partition.

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use bytes::Bytes;
-use chronik_controller::{NewTopic, Registration, TopicRef, create_topics, delete_topics, register_broker};
+use chronik_controller::{
+    Intent, NewTopic, Registration, TopicRef, create_topics, delete_topics, register_broker,
+};
 use chronik_core::feature_level::FEATURE_LEVEL;
 use chronik_core::log::{ProducerBudget, Until};
 use chronik_core::metadata::{LocalConfig, MetadataDelta, MetadataImage, MetadataRecord, TopicConfig};
@@ -18,7 +20,7 @@ use chronik_protocol::ids::{
     BrokerId, DiskUuid, LeaderEpoch, Offset, PartitionEpoch, TopicId, TopicIdPartition, Uuid, WalPosition,
 };
 use chronik_protocol::record_batch::{
-    BatchHeader, BatchLimits, BatchSummary, Origin, TimestampType, check_produced,
+    BatchHeader, BatchLimits, BatchSummary, FirstSequence, Origin, TimestampType, check_produced,
 };
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -181,7 +183,7 @@ impl TestStorage {
             replication_factor: 1,
             ..NewTopic::default()
         };
-        let (records, answers) = create_topics(&self.image, &[topic], false, &mut || id);
+        let (records, answers) = create_topics(&self.image, &[topic], Intent::Apply, &mut || id);
         answers[0].1.as_ref().unwrap();
         self.change(&records);
         (0..count).map(|partition| TopicIdPartition { topic_id: id, partition }).collect()
@@ -306,7 +308,7 @@ impl TestStorage {
         let mut batch = check_produced(bytes, &limits).unwrap();
         let BatchHeader { producer_id, producer_epoch, .. } = batch.header;
         if batch.header.is_transactional()
-            && let Some(needed) = partition.verification(producer_id, producer_epoch, false)
+            && let Some(needed) = partition.verification(producer_id, producer_epoch, FirstSequence::Any)
         {
             batch.verified = needed;
         }

@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chronik_controller::{
-    Balancer, ControllerError, balance_interval_ms, requested_plan, stalled_moves, start_moves,
-    why_replicas_do_not_fit,
+    Balancer, ControllerError, ManualPartitions, balance_interval_ms, requested_plan, stalled_moves,
+    start_moves, why_replicas_do_not_fit,
 };
 use chronik_core::balance::{BalancePlan, PlannedMove, Usage};
 use chronik_core::feature_level::BALANCE_LEVEL;
@@ -255,7 +255,8 @@ impl Balance {
         self: &Arc<Self>,
         includes_manual: bool,
     ) -> Result<BalancePlan, ControllerError> {
-        self.with_reports(move |image| requested_plan(image, includes_manual)).await
+        let manual = if includes_manual { ManualPartitions::Included } else { ManualPartitions::Excluded };
+        self.with_reports(move |image| requested_plan(image, manual)).await
     }
 
     pub(super) async fn shortage(

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use super::preview::{Purpose, share_groups_note};
 use super::promotion::Promotion;
-use super::source::{SourceClient, SourceOffsets, Topology};
+use super::source::{Position, SourceClient, SourceOffsets, Topology};
 use super::status::Progress;
 use super::{LinkService, METADATA_UNAVAILABLE};
 
@@ -196,9 +196,10 @@ impl Rounds {
         let mut source =
             self.source.survey(topology, |topic| filters.has_topic(topic) || is_linked(topic)).await?;
 
-        let follows_retention = filters.follows_setting("retention.ms");
+        // A copy that follows the source's retention would delete the same records, so its backlog may expire meanwhile.
+        let position = if filters.follows_setting("retention.ms") { Position::End } else { Position::Start };
         let is_new = |topic: &str| image.topic(topic).is_none();
-        self.source.read_starts(topology, &mut source, follows_retention, is_new).await?;
+        self.source.read_starts(topology, &mut source, position, is_new).await?;
         Ok(source)
     }
 

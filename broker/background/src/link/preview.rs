@@ -152,8 +152,7 @@ impl LinkService {
         let source_cluster_id = client.cluster_id().await?;
         let topology = client.topology(None).await?;
         let mut source = client.survey(&topology, |topic| filters.has_topic(topic)).await?;
-        let follows_retention = false;
-        client.read_starts(&topology, &mut source, follows_retention, |_| true).await?;
+        client.read_starts(&topology, &mut source, Position::Start, |_| true).await?;
 
         // The controller's rules find the problems, as if the link were created now.
         let put =

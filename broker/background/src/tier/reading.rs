@@ -4,7 +4,7 @@ use chronik_controller::TierChange;
 use chronik_core::tier::{Entry, TierOp};
 use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
 use chronik_storage::BoxFuture;
-use chronik_storage::partition::tier::{LatestTimestamp, TieredLog};
+use chronik_storage::partition::tier::{Download, LatestTimestamp, TieredLog};
 use chronik_storage::partition::{DeleteRefused, ReadBytes, ReadError};
 use chronik_tier::{Directory, TierError};
 
@@ -44,13 +44,14 @@ impl Tier {
         dir: &Directory,
         page: &Entry,
         from: Offset,
-        reads_ahead: bool,
+        download: Download,
     ) -> Result<ReadBytes, TierError> {
         let Some(object) = self.reader.locate(dir, page, from).await? else {
             return Ok(ReadBytes::default());
         };
         let Some(chunk) = object.footer.chunks_from(from).first() else { return Ok(ReadBytes::default()) };
 
+        let reads_ahead = download == Download::Ahead;
         let read_ahead = async { reads_ahead.then(|| self.reader.read_ahead(dir, &object, chunk.end)) };
         // In this order, so that the chunk that is needed now gets its memory first.
         let (bytes, _) = futures::future::join(self.reader.chunk(dir, &object.id, chunk), read_ahead).await;
@@ -71,11 +72,11 @@ impl chronik_storage::partition::tier::Tier for Tier {
         &self,
         log: TieredLog,
         from: Offset,
-        reads_ahead: bool,
+        download: Download,
     ) -> BoxFuture<'_, Result<ReadBytes, ReadError>> {
         Box::pin(async move {
             let (dir, page) = newest_page(&log)?;
-            self.report_failure(&log, self.read_chunk(&dir, page, from, reads_ahead).await).await
+            self.report_failure(&log, self.read_chunk(&dir, page, from, download).await).await
         })
     }
 

@@ -51,9 +51,17 @@ pub fn balance_interval_ms(image: &MetadataImage) -> i64 {
     settings::BALANCE_INTERVAL_MS.get(image)
 }
 
+/// Whether a plan may move the partitions whose replicas a person has chosen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ManualPartitions {
+    Included,
+    Excluded,
+}
+
 /// The plan for `chronik cluster rebalance` and for new brokers. It waits for nothing, and begins at the thresholds at which the
 /// advice ends, so that it includes all that is advised.
-pub fn requested_plan(image: &MetadataImage, includes_manual: bool) -> BalancePlan {
+pub fn requested_plan(image: &MetadataImage, manual: ManualPartitions) -> BalancePlan {
+    let includes_manual = manual == ManualPartitions::Included;
     let draft = Draft::new(image, Scope { includes_manual, ..Scope::default() });
     let goals = Goals {
         full: draft.fuller_than(DISK_TARGET_PERCENT),

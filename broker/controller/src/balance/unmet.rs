@@ -73,37 +73,50 @@ pub struct Unmet {
 /// could not mend.
 pub fn find(draft: &Draft<'_>, goals: &Goals, misplaced: &[usize]) -> Vec<Unmet> {
     let mut found: Vec<Unmet> = misplaced.iter().filter_map(|at| of_placement(draft, *at)).collect();
-    let mut add = |goal: Goal, id: BrokerId, is_serious: bool, refusal: Refusal| {
-        found.push(Unmet { problem: Problem::Excess(goal, id), refusal, is_serious });
-    };
 
     let above_limit = draft.fuller_than(DISK_LIMIT_PERCENT);
     for id in goals.full.iter().copied().filter(|id| excess(draft, *id, Goal::Disk) > 0) {
-        add(Goal::Disk, id, above_limit.contains(&id), of_relief(draft, id, Goal::Disk));
+        let refusal = of_relief(draft, id, Goal::Disk);
+        let is_serious = above_limit.contains(&id);
+        found.push(Unmet { problem: Problem::Excess(Goal::Disk, id), refusal, is_serious });
     }
     for &id in draft.image.usage().shared_file_systems().iter().filter_map(|brokers| brokers.first()) {
         if !draft.layout.fits(id, 0, DISK_LIMIT_PERCENT) {
-            add(Goal::Disk, id, true, Refusal::because(Reason::SharedFileSystem));
+            let refusal = Refusal::because(Reason::SharedFileSystem);
+            found.push(Unmet { problem: Problem::Excess(Goal::Disk, id), refusal, is_serious: true });
         }
     }
 
     if draft.image.usage().has_rates() {
         let limit = draft.rate_limit(LEADER_TRAFFIC, BUSY_LEADER_PERCENT);
         for (id, _) in draft.loads().filter(|(_, load)| LEADER_TRAFFIC(load) > limit) {
-            add(Goal::LeaderTraffic, id, true, of_leader_traffic(draft, goals, id, limit));
+            let refusal = of_leader_traffic(draft, goals, id, limit);
+            found.push(Unmet {
+                problem: Problem::Excess(Goal::LeaderTraffic, id),
+                refusal,
+                is_serious: true,
+            });
         }
         let very_busy = draft.writing_more_than(BUSY_PERCENT);
         for id in goals.busy.iter().copied().filter(|id| excess(draft, *id, Goal::WriteTraffic) > 0) {
-            add(Goal::WriteTraffic, id, very_busy.contains(&id), of_relief(draft, id, Goal::WriteTraffic));
+            let refusal = of_relief(draft, id, Goal::WriteTraffic);
+            let is_serious = very_busy.contains(&id);
+            found.push(Unmet { problem: Problem::Excess(Goal::WriteTraffic, id), refusal, is_serious });
         }
     }
 
     if goals.includes_counts(draft) {
         if let Some(id) = with_most(draft, |load| load.replicas) {
-            add(Goal::ReplicaCount, id, false, of_replica_count(draft, id));
+            let refusal = of_replica_count(draft, id);
+            found.push(Unmet {
+                problem: Problem::Excess(Goal::ReplicaCount, id),
+                refusal,
+                is_serious: false,
+            });
         }
         if let Some(id) = with_most(draft, |load| load.leaders).filter(|_| goals.includes_leaders(draft)) {
-            add(Goal::LeaderCount, id, false, of_leader_count(draft, id));
+            let refusal = of_leader_count(draft, id);
+            found.push(Unmet { problem: Problem::Excess(Goal::LeaderCount, id), refusal, is_serious: false });
         }
     }
     found

@@ -337,19 +337,26 @@ pub fn unfence_broker(
     Ok((records, ()))
 }
 
+/// How far the records of a decision take a change that may be too large for one entry of the metadata log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Completion {
+    Done,
+    /// The function must be called again when its records are applied.
+    Partial,
+}
+
 /// Fences a broker that is stopping, or whose heartbeats are missing: it leaves every ISR, and leads nothing. The brokers in
-/// `gone` leave the same ISRs with it, or the last one to be fenced would be the only one that may lead again. Returns whether
-/// fencing is complete; if not, the function must be called again.
+/// `gone` leave the same ISRs with it, or the last one to be fenced would be the only one that may lead again.
 pub fn fence_broker(
     image: &MetadataImage,
     broker_id: BrokerId,
     broker_epoch: BrokerEpoch,
     gone: &[BrokerId],
-) -> Result<(Vec<MetadataRecord>, bool), ControllerError> {
+) -> Result<(Vec<MetadataRecord>, Completion), ControllerError> {
     check_epoch(image, broker_id, broker_epoch)?;
     let is_gone = |id: &BrokerId| *id == broker_id || gone.contains(id);
     if image.broker(broker_id).is_none_or(|b| b.fenced) {
-        return Ok((Vec::new(), true));
+        return Ok((Vec::new(), Completion::Done));
     }
 
     let mut records = partition_changes(all_partitions(image), ENTRY_PARTITIONS_MAX + 1, |(topic, _, p)| {
@@ -364,22 +371,21 @@ pub fn fence_broker(
     })?;
 
     if records.len() > ENTRY_PARTITIONS_MAX {
-        return Ok((first_part(image, broker_id, records), false));
+        return Ok((first_part(image, broker_id, records), Completion::Partial));
     }
     records.push(MetadataRecord::FenceBroker { broker_id, broker_epoch });
-    Ok((records, true))
+    Ok((records, Completion::Done))
 }
 
 /// Removes a broker that has stopped from the cluster. Its partitions keep their lists of replicas, as in Kafka, so a broker
 /// with the same id takes its place in them. Its disks must not be used again, since they may have voted in the quorum.
-/// Returns whether the removal is complete; if not, the function must be called again.
 ///
 /// # Errors
 /// If there is no such broker, if it is not fenced, or if no other replica has all committed records of one of its partitions.
 pub fn unregister_broker(
     image: &MetadataImage,
     broker_id: BrokerId,
-) -> Result<(Vec<MetadataRecord>, bool), ControllerError> {
+) -> Result<(Vec<MetadataRecord>, Completion), ControllerError> {
     let refuse = |why: String| Err(ControllerError::new(ResponseError::InvalidRequest, why));
     let Some(broker) = image.broker(broker_id) else {
         let why = format!("Broker ID {broker_id} is not currently registered");
@@ -400,7 +406,7 @@ pub fn unregister_broker(
         Some((without_records_of(p.clone(), broker_id), NewEpoch::IfNeeded))
     })?;
     if records.len() > ENTRY_PARTITIONS_MAX {
-        return Ok((first_part(image, broker_id, records), false));
+        return Ok((first_part(image, broker_id, records), Completion::Partial));
     }
 
     let disks = BTreeSet::from([broker.disk_uuid, broker.wal_disk_uuid]);
@@ -411,7 +417,7 @@ pub fn unregister_broker(
         records.push(MetadataRecord::Config { resource, name: CORDONED.to_string(), value: None });
     }
     records.push(MetadataRecord::UnregisterBroker { broker_id, broker_epoch: broker.broker_epoch });
-    Ok((records, true))
+    Ok((records, Completion::Done))
 }
 
 #[cfg(test)]
@@ -420,7 +426,7 @@ mod tests {
     use chronik_core::metadata::image::NO_LEADER;
 
     use super::super::testing::{apply, cluster, registered, registration, replicated, topic, with_topics};
-    use super::super::{NewTopic, create_topics};
+    use super::super::{Intent, NewTopic, create_topics};
     use super::*;
 
     fn epochs(image: &MetadataImage, name: &str) -> Vec<(i32, i32, i32)> {
@@ -588,9 +594,9 @@ mod tests {
         assert!(code == InvalidRequest && why.contains("Stop it before"), "{why}");
         let stopped = fence(&image, 2);
         assert_eq!(state(&stopped), (vec![1], vec![2], 1));
-        let (records, is_complete) = unregister_broker(&stopped, BrokerId(2)).unwrap();
+        let (records, completion) = unregister_broker(&stopped, BrokerId(2)).unwrap();
         let removed = apply(&stopped, &records);
-        assert!(is_complete && removed.broker(BrokerId(2)).is_none());
+        assert!(completion == Completion::Done && removed.broker(BrokerId(2)).is_none());
         assert_eq!(state(&removed), (vec![1], vec![], 1));
         let returning = register_broker(&removed, &registration(2)).unwrap_err();
         assert!(returning.message.contains("must not be used again"), "{returning}");
@@ -623,7 +629,7 @@ mod tests {
 
         let mut id = super::super::testing::ids(1);
         let only_here = NewTopic { assignments: vec![(0, vec![BrokerId(1)])], ..topic("t", -1) };
-        let image = apply(&image, &create_topics(&image, &[only_here], false, &mut id).0);
+        let image = apply(&image, &create_topics(&image, &[only_here], Intent::Apply, &mut id).0);
         let wal_disk_uuid = DiskUuid(Uuid::from_u128(78));
         let without_wal = Registration { disk_uuid: new_disk, wal_disk_uuid, ..registration(1) };
         let (_, why) = refused(&image, &without_wal);

@@ -56,7 +56,7 @@ pub(super) fn remove_fences<'a>(
         let item = Copied::Acl(acl.clone());
         if image.links().has_copied(link, &item) {
             records.push(MetadataRecord::Acl { acl: acl.clone(), exists: false });
-            records.push(item.record(link, false));
+            records.push(item.tombstone(link));
             // If another fence stays, its warning is the one that matters.
             for topic in acl.topics_in(topics) {
                 warnings.entry(topic).or_insert(REMOVED);
@@ -197,15 +197,17 @@ impl<'a> Page<'a> {
     }
 
     fn change_acl(&mut self, acl: &Acl, change: AclChange) -> Result<(), PageFull> {
+        let item = Copied::Acl(acl.clone());
         let records = [
             MetadataRecord::Acl { acl: acl.clone(), exists: change != AclChange::Remove },
-            Copied::Acl(acl.clone()).record(self.link, change == AclChange::Copy),
+            if change == AclChange::Copy { item.record(self.link) } else { item.tombstone(self.link) },
         ];
         self.add(&records, acl.name.len() + acl.principal.len() + acl.host.len())
     }
 
     fn set_quota(&mut self, entity: &Entity, kind: Kind, rate: Option<Rate>) -> Result<(), PageFull> {
-        let copied = Copied::Quota(entity.clone(), kind).record(self.link, rate.is_some());
+        let item = Copied::Quota(entity.clone(), kind);
+        let copied = if rate.is_some() { item.record(self.link) } else { item.tombstone(self.link) };
         self.add(
             &[MetadataRecord::Quota { entity: entity.clone(), kind, rate }, copied],
             entity.to_string().len(),
@@ -218,7 +220,7 @@ impl<'a> Page<'a> {
             if let Copied::Removed(removed) = item
                 && is_over(removed)
             {
-                self.add(&[item.clone().record(self.link, false)], RECORD_BYTES)?;
+                self.add(&[item.clone().tombstone(self.link)], RECORD_BYTES)?;
             }
         }
         Ok(())

@@ -20,7 +20,9 @@ use super::fail;
 use crate::placement::MAX_PARTITIONS_PER_REQUEST;
 use crate::topics::capacity::Capacity;
 use crate::topics::{added_partitions, check_new_name, configs};
-use crate::{ControllerError, LinkChange, NewPartitions, NewTopic, after, change_link, create_topics};
+use crate::{
+    ControllerError, Intent, LinkChange, NewPartitions, NewTopic, after, change_link, create_topics,
+};
 
 /// The most topics that one decision creates, so that it does not hold up the controller.
 const NEW_TOPICS_MAX: usize = 100;
@@ -290,14 +292,13 @@ impl Plan<'_> {
 
         // Settings that contradict each other must not stop the records. The next decision adds those that it can, and
         // names the rest.
-        let validate_only = true;
-        let (_, trial) = create_topics(self.image, &new, validate_only, &mut TopicId::default);
+        let (_, trial) = create_topics(self.image, &new, Intent::ValidateOnly, &mut TopicId::default);
         let trial: BTreeMap<_, _> = trial.into_iter().collect();
         for topic in new.iter_mut().filter(|topic| trial.get(&topic.name).is_some_and(Result::is_err)) {
             topic.configs.retain(|(name, _)| name == "cleanup.policy" || name.starts_with("retention."));
         }
 
-        let (records, results) = create_topics(self.image, &new, false, fresh_id);
+        let (records, results) = create_topics(self.image, &new, Intent::Apply, fresh_id);
         self.records.extend(records);
         for (name, result) in results {
             match result {

@@ -12,7 +12,7 @@ use chronik_protocol::ids::Uuid;
 use super::*;
 use crate::testing::{apply, brokers, founded_at, ids, settled, topic, with_topics};
 use crate::{
-    NewPartitions, alter_configs, auto_create_topics, create_partitions, follow_source, restore_steps,
+    Intent, NewPartitions, alter_configs, auto_create_topics, create_partitions, follow_source, restore_steps,
 };
 
 fn spec() -> LinkSpec {
@@ -138,9 +138,10 @@ fn topics_partitions_and_settings_follow_the_source() {
     );
 
     let more = NewPartitions { name: "a".into(), count: 9, assignments: None };
-    assert_eq!(create_partitions(&image, &[more], false).0, []);
+    assert_eq!(create_partitions(&image, &[more], Intent::Apply).0, []);
     assert_eq!(
-        alter_configs(&image, &[(resource, vec![("retention.ms".into(), Some("1".into()))])], false).0,
+        alter_configs(&image, &[(resource, vec![("retention.ms".into(), Some("1".into()))])], Intent::Apply)
+            .0,
         []
     );
 }

@@ -265,7 +265,7 @@ mod tests {
     use chronik_core::metadata::LogDir;
 
     use super::super::testing::*;
-    use super::super::{NewTopic, Registration, create_topics, fence_broker, unregister_broker};
+    use super::super::{Intent, NewTopic, Registration, create_topics, fence_broker, unregister_broker};
     use super::Operation::*;
     use super::*;
 
@@ -323,7 +323,7 @@ mod tests {
             let placed = with_topics(&image, &[topic("t", 4)]);
             assert!(all_partitions(&placed).all(|(_, _, p)| p.replicas == [BrokerId(2)]));
             let manual = NewTopic { assignments: vec![(0, broker_ids(&[1]))], ..topic("u", -1) };
-            let (_, mut results) = create_topics(&image, &[manual], false, &mut ids(1));
+            let (_, mut results) = create_topics(&image, &[manual], Intent::Apply, &mut ids(1));
             assert!(results.remove(0).1.unwrap_err().message.contains("broker 1, which is cordoned"));
             assert!(!set(&image, Cordon, 1, false).unwrap().is_cordoned(BrokerId(1)));
         }

@@ -244,7 +244,7 @@ pub fn post_restart(image: &MetadataImage, id: BrokerId) -> Option<PostRestart> 
 mod tests {
     use super::*;
     use crate::testing::{apply, cluster, ids, topic};
-    use crate::{NewTopic, create_topics, fence_broker};
+    use crate::{Intent, NewTopic, create_topics, fence_broker};
 
     /// Three brokers, and a topic of one partition on `replicas` with this `min.insync.replicas`.
     fn with(replicas: &[i32], min_isr: u32) -> MetadataImage {
@@ -258,7 +258,7 @@ mod tests {
         let new =
             NewTopic { assignments: vec![(0, replicas)], replication_factor: -1, configs, ..topic(name, -1) };
         let mut fresh = ids(7_000 + image.topic_count() as u128);
-        let (records, answers) = create_topics(image, &[new], false, &mut fresh);
+        let (records, answers) = create_topics(image, &[new], Intent::Apply, &mut fresh);
         answers.into_iter().for_each(|(name, result)| drop(result.unwrap_or_else(|e| panic!("{name}: {e}"))));
         apply(image, &records)
     }

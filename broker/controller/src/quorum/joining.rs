@@ -135,7 +135,7 @@ mod tests {
 
     use super::*;
     use crate::testing::{apply, cluster, founded_at, registration, topic, with_topics};
-    use crate::{AlterOp, ConfigOp, incremental_alter_configs};
+    use crate::{AlterOp, ConfigOp, Intent, incremental_alter_configs};
 
     fn request(id: i32, disk: u128) -> Join {
         let address = "b:9095".to_string();
@@ -180,7 +180,7 @@ mod tests {
         let alter = |image: &MetadataImage, resource: &ConfigResource, op, value: &str| {
             let op = ConfigOp { name: MIN_IN_SYNC.to_string(), op, value: Some(value.to_string()) };
             let (records, mut results) =
-                incremental_alter_configs(image, &[(resource.clone(), vec![op])], false);
+                incremental_alter_configs(image, &[(resource.clone(), vec![op])], Intent::Apply);
             results.remove(0).1.map(|()| apply(image, &records)).map_err(|e| e.code)
         };
         let alone = alter(&founder, &broker, AlterOp::Set, "3").unwrap();

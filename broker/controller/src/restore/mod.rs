@@ -28,7 +28,7 @@ use super::{ControllerError, is_active};
 use crate::partitions::isr::reject;
 use crate::partitions::tier::next_generation;
 use crate::quorum::recovery::{SKIPPED_EPOCHS, SKIPPED_PRODUCER_IDS};
-use crate::replicas::manual_assignment;
+use crate::replicas::{ChosenBy, manual_assignment};
 use crate::topics::capacity::Capacity;
 
 /// Records that have to be written together.
@@ -87,8 +87,7 @@ impl Definition<'_> {
             let mut step = Step::new();
             step.extend(state.as_ref().map(|state| moved(image, id, state)));
             step.push(new.record_in(*epoch, topic_id, partition));
-            let is_manual = true;
-            step.extend(manual.and_then(|_| manual_assignment(image, id, is_manual)));
+            step.extend(manual.and_then(|_| manual_assignment(image, id, ChosenBy::Person)));
             steps.push(step);
         }
         Ok(steps)
@@ -162,8 +161,7 @@ fn cluster_records(image: &MetadataImage, source: &MetadataImage) -> Vec<Metadat
     // Each link remembers what it has copied, such as ACLs and quotas, so that it removes only its own.
     for name in source.links().links.keys() {
         let missing = source.links().copied_by(name).filter(|item| !image.links().has_copied(name, item));
-        let exists = true;
-        records.extend(missing.map(|item| item.clone().record(name, exists)));
+        records.extend(missing.map(|item| item.clone().record(name)));
     }
 
     // The settings from the source's configuration file (`local`) become live settings, which are defaults for all brokers in

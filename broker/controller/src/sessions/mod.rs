@@ -419,7 +419,7 @@ impl Sessions {
             let Some(session) = self.brokers.get(&id) else { continue };
             let is_over = gone.contains(&id);
             if may_fence && !broker.fenced && (is_over || broker.leaving) {
-                let (records, _is_complete) = fence_broker(image, id, broker.broker_epoch, &gone)?;
+                let (records, _completion) = fence_broker(image, id, broker.broker_epoch, &gone)?;
                 return Ok(Some(records));
             }
             if broker.fenced

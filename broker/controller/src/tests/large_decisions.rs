@@ -4,13 +4,13 @@ use chronik_core::metadata::batch::RECORDS_MAX;
 use chronik_core::metadata::{Applied, MetadataImage, MetadataRecord, batches};
 
 use crate::testing::{cluster, ids, topic};
-use crate::{NewTopic, create_topics};
+use crate::{Intent, NewTopic, create_topics};
 
 const PARTITIONS: i32 = 2 * RECORDS_MAX as i32;
 
 fn large_decision(image: &MetadataImage) -> Vec<MetadataRecord> {
     let large = NewTopic { replication_factor: 1, ..topic("large", PARTITIONS) };
-    create_topics(image, &[large], false, &mut ids(1)).0
+    create_topics(image, &[large], Intent::Apply, &mut ids(1)).0
 }
 
 fn after(image: &MetadataImage, batch: &[MetadataRecord], term: u64) -> (MetadataImage, usize, Applied) {

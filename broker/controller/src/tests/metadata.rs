@@ -8,7 +8,7 @@ use chronik_core::metadata::*;
 use chronik_protocol::ids::{BrokerId, DiskUuid, TopicId, Uuid};
 use proptest::prelude::*;
 
-use crate::{AlterOp, ConfigOp, NewPartitions, NewTopic, Registration, TopicRef};
+use crate::{AlterOp, ConfigOp, Intent, NewPartitions, NewTopic, Registration, TopicRef};
 
 #[derive(Clone, Debug)]
 enum Op {
@@ -108,13 +108,13 @@ fn decide(image: &MetadataImage, op: &Op, fresh: &mut dyn FnMut() -> TopicId) ->
                 assignments: Vec::new(),
                 configs: setting.into_iter().collect(),
             };
-            Ok(crate::create_topics(image, &[new], false, fresh).0)
+            Ok(crate::create_topics(image, &[new], Intent::Apply, fresh).0)
         }
         Op::Delete(name) => Ok(crate::delete_topics(image, &[TopicRef::Name(NAMES[*name].to_string())]).0),
         Op::Grow(name, count) => {
             let name = NAMES[*name].to_string();
             let request = [NewPartitions { name, count: *count, assignments: None }];
-            Ok(crate::create_partitions(image, &request, false).0)
+            Ok(crate::create_partitions(image, &request, Intent::Apply).0)
         }
         Op::Alter(on, setting, set) => {
             let resource = match NAMES.get(*on) {
@@ -127,7 +127,7 @@ fn decide(image: &MetadataImage, op: &Op, fresh: &mut dyn FnMut() -> TopicId) ->
             let (name, value) = SETTINGS[*setting];
             let op = if *set { AlterOp::Set } else { AlterOp::Delete };
             let op = ConfigOp { name: name.to_string(), op, value: Some(value.to_string()) };
-            Ok(crate::incremental_alter_configs(image, &[(resource, vec![op])], false).0)
+            Ok(crate::incremental_alter_configs(image, &[(resource, vec![op])], Intent::Apply).0)
         }
         Op::ProducerIds(id) => crate::allocate_producer_ids(image, BrokerId(*id), epoch(id)).map(|(r, _)| r),
     }

@@ -52,7 +52,7 @@ mod tests {
     use chronik_core::metadata::ConfigResource;
 
     use crate::testing::{apply, brokers, ids, topic, with_setting};
-    use crate::{NewPartitions, NewTopic, auto_create_topics, create_partitions, create_topics};
+    use crate::{Intent, NewPartitions, NewTopic, auto_create_topics, create_partitions, create_topics};
 
     #[test]
     fn replicas_beyond_the_limit_are_refused_except_those_of_internal_topics() {
@@ -64,7 +64,7 @@ mod tests {
         );
         let new = |name, partitions| NewTopic { replication_factor: 2, ..topic(name, partitions) };
         let (records, results) =
-            create_topics(&image, &[new("a", 4), new("b", 3), new("c", 1)], false, &mut ids(1));
+            create_topics(&image, &[new("a", 4), new("b", 3), new("c", 1)], Intent::Apply, &mut ids(1));
         assert_eq!(results.iter().map(|(_, result)| result.is_ok()).collect::<Vec<_>>(), [true, false, true]);
         let why = &results[1].1.as_ref().unwrap_err().message;
         assert!(
@@ -74,7 +74,7 @@ mod tests {
 
         let image = apply(&image, &records);
         let grow = |name: &str, count| NewPartitions { name: name.to_string(), count, assignments: None };
-        let (_, results) = create_partitions(&image, &[grow("a", 5), grow("c", 2)], false);
+        let (_, results) = create_partitions(&image, &[grow("a", 5), grow("c", 2)], Intent::Apply);
         assert!(results[0].1.is_ok() && results[1].1.is_err(), "{results:?}");
         let (_, results) = auto_create_topics(&image, &[OFFSETS_TOPIC.to_string()], &mut ids(10));
         assert!(results[0].1.is_ok(), "{results:?}");

@@ -21,7 +21,7 @@ use kafka_protocol::error::ResponseError;
 
 use super::{dead_letter_topic, internal};
 use crate::partitions::tier;
-use crate::{ControllerError, after, require_level};
+use crate::{ControllerError, Intent, after, require_level};
 
 /// The operations of IncrementalAlterConfigs, with Kafka's numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -210,9 +210,9 @@ fn check_topic(image: &MetadataImage, name: &str, value: &str) -> Result<String,
 pub fn incremental_alter_configs(
     image: &MetadataImage,
     requests: &[(ConfigResource, Vec<ConfigOp>)],
-    validate_only: bool,
+    intent: Intent,
 ) -> (Vec<MetadataRecord>, ResourceResults) {
-    each_resource(image, requests, validate_only, |image, resource, ops| {
+    each_resource(image, requests, intent, |image, resource, ops| {
         let mut edits = Edits::new();
         for op in ops {
             let edit = evaluate(image, resource, op)?;
@@ -232,9 +232,9 @@ pub type Replacement = Vec<(String, Option<String>)>;
 pub fn alter_configs(
     image: &MetadataImage,
     requests: &[(ConfigResource, Replacement)],
-    validate_only: bool,
+    intent: Intent,
 ) -> (Vec<MetadataRecord>, ResourceResults) {
-    each_resource(image, requests, validate_only, |image, resource, given| {
+    each_resource(image, requests, intent, |image, resource, given| {
         let mut edits = Edits::new();
         for (name, value) in given {
             if value.is_none() {
@@ -304,7 +304,7 @@ fn evaluate(
 fn each_resource<T>(
     image: &MetadataImage,
     requests: &[(ConfigResource, T)],
-    validate_only: bool,
+    intent: Intent,
     edits: impl for<'a> Fn(&'a MetadataImage, &ConfigResource, &'a T) -> Result<Edits<'a>, Refusal>,
 ) -> (Vec<MetadataRecord>, ResourceResults) {
     let mut image = image.clone();
@@ -330,7 +330,7 @@ fn each_resource<T>(
         };
         answers.push((resource.clone(), result));
     }
-    (if validate_only { Vec::new() } else { records }, answers)
+    (if intent == Intent::ValidateOnly { Vec::new() } else { records }, answers)
 }
 
 /// Refuses changes that a link would undo.
@@ -643,7 +643,8 @@ mod tests {
         resource: ConfigResource,
         ops: &[ConfigOp],
     ) -> Result<MetadataImage, (ResponseError, String)> {
-        let (records, mut answers) = incremental_alter_configs(image, &[(resource, ops.to_vec())], false);
+        let (records, mut answers) =
+            incremental_alter_configs(image, &[(resource, ops.to_vec())], Intent::Apply);
         let answer = answers.remove(0).1;
         answer.map(|()| apply(image, &records)).map_err(|e| (e.code, e.message))
     }
@@ -731,7 +732,7 @@ mod tests {
         }
         let twice = [set("segment.bytes", "2000000"), delete("segment.bytes")];
         assert_eq!(alter(&image, t(), &twice).unwrap_err().0, InvalidRequest);
-        let (_, answers) = incremental_alter_configs(&image, &[(t(), vec![]), (t(), vec![])], false);
+        let (_, answers) = incremental_alter_configs(&image, &[(t(), vec![]), (t(), vec![])], Intent::Apply);
         assert_eq!(answers[1].1.as_ref().unwrap_err().code, InvalidRequest);
         assert!(config_resource(4, "x").is_err() && config_resource(8, "1").is_err());
         assert!(config_resource(16, "").is_err());
@@ -749,12 +750,12 @@ mod tests {
             (&old, &broker, password, "chronik cluster upgrade"),
         ] {
             let request = [(resource.clone(), vec![set(name, "hush")])];
-            let (records, mut results) = incremental_alter_configs(image, &request, false);
+            let (records, mut results) = incremental_alter_configs(image, &request, Intent::Apply);
             let why = results.remove(0).1.unwrap_err().message;
             assert!(records.is_empty() && why.contains(words) && !why.contains("hush"), "{why}");
         }
         let (records, _) =
-            incremental_alter_configs(&image(), &[(broker, vec![set(password, "hush")])], false);
+            incremental_alter_configs(&image(), &[(broker, vec![set(password, "hush")])], Intent::Apply);
         let described =
             chronik_core::metadata::config::describe_broker(&apply(&image(), &records), BrokerId(1));
         let entry = described.iter().find(|entry| entry.name == password).unwrap();
@@ -782,7 +783,7 @@ mod tests {
         assert_eq!(of(&image).max_message_bytes, 2000);
 
         let given = vec![("segment.bytes".to_string(), Some("2000000".to_string()))];
-        let (records, answers) = alter_configs(&image, &[(t(), given)], false);
+        let (records, answers) = alter_configs(&image, &[(t(), given)], Intent::Apply);
         assert!(answers[0].1.is_ok());
         let image = apply(&image, &records);
         let set: Vec<&String> = image.config(&t()).unwrap().keys().collect();
@@ -800,7 +801,7 @@ mod tests {
         assert_eq!(again.unwrap().config(&group()), image.config(&group()));
 
         let given = vec![("consumer.heartbeat.interval.ms".to_string(), Some("7000".to_string()))];
-        let (records, answers) = alter_configs(&image, &[(group(), given)], false);
+        let (records, answers) = alter_configs(&image, &[(group(), given)], Intent::Apply);
         assert!(answers[0].1.is_ok());
         let image = apply(&image, &records);
         assert_eq!(
@@ -851,7 +852,7 @@ mod tests {
             set("chronik.wal.profile.bulk.max.delay.us", "7000"),
         ];
         let requests = [(default.clone(), define.to_vec()), (t(), vec![set("chronik.wal.profile", "bulk")])];
-        let (records, answers) = incremental_alter_configs(&image, &requests, false);
+        let (records, answers) = incremental_alter_configs(&image, &requests, Intent::Apply);
         assert!(answers.iter().all(|(_, r)| r.is_ok()), "{answers:?}");
         let image = apply(&image, &records);
         let config = image.topic("t").unwrap().config.clone();

@@ -18,8 +18,8 @@ use super::internal::{check_cleanup, internal_topic};
 use super::names::check_new_name;
 use super::{Admit, TopicResults, configs, duplicate, reject, repeated};
 use crate::placement::{MAX_PARTITIONS_PER_REQUEST, check_assignment, place};
-use crate::replicas::manual_assignment;
-use crate::{ControllerError, after, is_active};
+use crate::replicas::{ChosenBy, manual_assignment};
+use crate::{ControllerError, Intent, after, is_active};
 
 /// A topic to create (CreateTopics).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,22 +43,21 @@ pub struct CreatedTopic {
     pub configs: Vec<ConfigEntry>,
 }
 
-/// Creates topics; each either completely or not at all. `fresh_id` returns random ids. With `validate_only` there
-/// are no records, but the same results.
+/// Creates topics; each either completely or not at all. `fresh_id` returns random ids.
 pub fn create_topics(
     image: &MetadataImage,
     topics: &[NewTopic],
-    validate_only: bool,
+    intent: Intent,
     fresh_id: &mut dyn FnMut() -> TopicId,
 ) -> (Vec<MetadataRecord>, TopicResults<CreatedTopic>) {
-    create_topics_within(image, topics, validate_only, fresh_id, &|_| Ok(()))
+    create_topics_within(image, topics, intent, fresh_id, &|_| Ok(()))
 }
 
 /// Like [`create_topics`], within a quota.
 pub fn create_topics_within(
     image: &MetadataImage,
     topics: &[NewTopic],
-    validate_only: bool,
+    intent: Intent,
     fresh_id: &mut dyn FnMut() -> TopicId,
     admit: Admit<'_>,
 ) -> (Vec<MetadataRecord>, TopicResults<CreatedTopic>) {
@@ -80,7 +79,7 @@ pub fn create_topics_within(
         };
         answers.push((topic.name.clone(), result));
     }
-    (if validate_only { Vec::new() } else { creation.records }, answers)
+    (if intent == Intent::ValidateOnly { Vec::new() } else { creation.records }, answers)
 }
 
 /// The topics of one request that were accepted so far.
@@ -163,8 +162,9 @@ pub(super) fn assigned_by_hand(
     topic_id: TopicId,
     numbers: Range<i32>,
 ) -> impl Iterator<Item = MetadataRecord> {
-    numbers
-        .filter_map(move |partition| manual_assignment(image, TopicIdPartition { topic_id, partition }, true))
+    numbers.filter_map(move |partition| {
+        manual_assignment(image, TopicIdPartition { topic_id, partition }, ChosenBy::Person)
+    })
 }
 
 /// The replicas of a new partition.
@@ -320,7 +320,7 @@ pub fn auto_create_topics(
         })
     };
     let topics: Vec<NewTopic> = names.into_iter().map(defaults).collect();
-    let (records, mut results) = create_topics(image, &topics, false, fresh_id);
+    let (records, mut results) = create_topics(image, &topics, Intent::Apply, fresh_id);
 
     for name in refused {
         let message = "This server does not host this topic-partition.";
@@ -335,7 +335,7 @@ mod tests {
     use crate::testing::{apply, cluster, ids, topic, with_topics};
 
     fn refused(image: &MetadataImage, new: NewTopic) -> (ResponseError, String) {
-        let (records, mut answers) = create_topics(image, &[new], false, &mut ids(1));
+        let (records, mut answers) = create_topics(image, &[new], Intent::Apply, &mut ids(1));
         assert!(records.is_empty());
         let e = answers.remove(0).1.unwrap_err();
         (e.code, e.message)
@@ -395,7 +395,7 @@ mod tests {
     fn one_request_is_judged_topic_by_topic() {
         let image = cluster(&[(1, None)]);
         let request = [topic("x", 1), topic("twice", 1), topic("a_b", 2), topic("twice", 1), topic("a.b", 1)];
-        let (records, answers) = create_topics(&image, &request, false, &mut ids(1));
+        let (records, answers) = create_topics(&image, &request, Intent::Apply, &mut ids(1));
         let codes: Vec<Option<ResponseError>> =
             answers.iter().map(|(_, r)| r.as_ref().err().map(|e| e.code)).collect();
         let twice = Some(ResponseError::InvalidRequest);
@@ -410,10 +410,10 @@ mod tests {
         let given = |value: &str| ("retention.ms".to_string(), Some(value.to_string()));
         let configs = vec![given("soon"), given("1000")];
         let (records, answers) =
-            create_topics(&image, &[NewTopic { configs, ..topic("y", 1) }], false, &mut ids(8));
+            create_topics(&image, &[NewTopic { configs, ..topic("y", 1) }], Intent::Apply, &mut ids(8));
         assert!(answers[0].1.is_ok(), "the last value counts");
         assert_eq!(apply(&image, &records).topic("y").unwrap().config.retention_ms, 1000);
-        let (records, answers) = create_topics(&image, &[topic("new", 3)], true, &mut ids(9));
+        let (records, answers) = create_topics(&image, &[topic("new", 3)], Intent::ValidateOnly, &mut ids(9));
         assert!(records.is_empty(), "validate only");
         let created = answers[0].1.as_ref().unwrap();
         assert_eq!((created.num_partitions, created.replication_factor), (3, 1));

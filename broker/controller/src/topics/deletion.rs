@@ -96,7 +96,7 @@ fn check_unprotected(image: &MetadataImage, topic: &TopicImage) -> Result<(), Co
 mod tests {
     use super::*;
     use crate::testing::{apply, cluster, ids, topic, with_topics};
-    use crate::{NewTopic, create_topics};
+    use crate::{Intent, NewTopic, create_topics};
 
     #[test]
     fn topics_are_deleted_by_name_and_by_id() {
@@ -128,7 +128,7 @@ mod tests {
         use crate::testing::founded_at;
         let setting = |value: &str| vec![(DELETION_PROTECTION.to_string(), Some(value.to_string()))];
         let replaced = |image: &MetadataImage, configs| {
-            alter_configs(image, &[(ConfigResource::Topic("t".into()), configs)], false)
+            alter_configs(image, &[(ConfigResource::Topic("t".into()), configs)], Intent::Apply)
         };
         let protected = [NewTopic { configs: setting("True"), ..topic("t", 1) }];
         let image = with_topics(&cluster(&[(1, None)]), &protected);
@@ -145,7 +145,7 @@ mod tests {
         assert_eq!(apply(&image, &delete_topics(&image, &[id]).0).topic_count(), 0);
 
         let old = founded_at(SAFE_DEFAULTS_LEVEL - 1, &[(1, None)]);
-        let created = create_topics(&old, &protected, false, &mut ids(1)).1.remove(0).1.map(drop);
+        let created = create_topics(&old, &protected, Intent::Apply, &mut ids(1)).1.remove(0).1.map(drop);
         let altered = replaced(&with_topics(&old, &[topic("t", 1)]), setting("true")).1.remove(0).1;
         assert_eq!(
             [created, altered].map(|result| result.unwrap_err().code),

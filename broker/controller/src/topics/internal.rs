@@ -7,7 +7,7 @@ use chronik_protocol::ids::TopicId;
 use kafka_protocol::error::ResponseError;
 
 use super::{NewTopic, create_topics};
-use crate::ControllerError;
+use crate::{ControllerError, Intent};
 
 /// The broker settings that define an internal topic.
 struct InternalSettings {
@@ -93,7 +93,7 @@ pub fn create_internal_topic(
         let message = format!("{name} is not an internal topic of this cluster.");
         return (Vec::new(), Err(ControllerError::new(ResponseError::InvalidTopicException, message)));
     };
-    let (records, mut answers) = create_topics(image, &[topic], false, fresh_id);
+    let (records, mut answers) = create_topics(image, &[topic], Intent::Apply, fresh_id);
     (records, answers.pop().map_or(Ok(()), |(_, answer)| answer.map(drop)))
 }
 

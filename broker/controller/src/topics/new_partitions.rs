@@ -8,8 +8,8 @@ use kafka_protocol::error::ResponseError;
 use super::capacity::Capacity;
 use super::creation::{NewPartition, assigned_by_hand, assigned_partition};
 use super::{Admit, TopicResults, duplicate, reject, repeated};
-use crate::ControllerError;
 use crate::placement::{MAX_PARTITIONS_PER_REQUEST, place};
+use crate::{ControllerError, Intent};
 
 /// A request to add partitions to a topic (CreatePartitions).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,16 +25,16 @@ pub struct NewPartitions {
 pub fn create_partitions(
     image: &MetadataImage,
     topics: &[NewPartitions],
-    validate_only: bool,
+    intent: Intent,
 ) -> (Vec<MetadataRecord>, TopicResults<()>) {
-    create_partitions_within(image, topics, validate_only, &|_| Ok(()))
+    create_partitions_within(image, topics, intent, &|_| Ok(()))
 }
 
 /// Like [`create_partitions`], within a quota.
 pub fn create_partitions_within(
     image: &MetadataImage,
     topics: &[NewPartitions],
-    validate_only: bool,
+    intent: Intent,
     admit: Admit<'_>,
 ) -> (Vec<MetadataRecord>, TopicResults<()>) {
     let repeated = repeated(topics.iter().map(|t| t.name.as_str()));
@@ -64,7 +64,7 @@ pub fn create_partitions_within(
         };
         answers.push((topic.name.clone(), result));
     }
-    (if validate_only { Vec::new() } else { records }, answers)
+    (if intent == Intent::ValidateOnly { Vec::new() } else { records }, answers)
 }
 
 /// The records for the new partitions of one topic.
@@ -157,7 +157,7 @@ mod tests {
             let each = |r: &&[i32]| r.iter().copied().map(BrokerId).collect();
             let assignments = given.map(|g| g.iter().map(each).collect());
             let request = [NewPartitions { name: name.to_string(), count, assignments }];
-            let (records, mut answers) = create_partitions(&image, &request, false);
+            let (records, mut answers) = create_partitions(&image, &request, Intent::Apply);
             answers.remove(0).1.map(|()| records).map_err(|e| (e.code, e.message))
         };
         use ResponseError::*;

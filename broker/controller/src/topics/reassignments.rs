@@ -14,7 +14,7 @@ use kafka_protocol::error::ResponseError;
 use super::growth::with_growth_ended;
 use super::reject;
 use crate::placement::check_assignment;
-use crate::replicas::{Located, NewEpoch, manual_assignment, partition_change, with_leader};
+use crate::replicas::{ChosenBy, Located, NewEpoch, manual_assignment, partition_change, with_leader};
 use crate::{ControllerError, require_level};
 
 /// The requested replicas of one partition.
@@ -60,7 +60,8 @@ fn reassign_one(
     let mark = if is_cancelled {
         restored_mark(image, (topic, number, p))
     } else if is_manual != p.is_manual {
-        manual_assignment(image, TopicIdPartition { topic_id: topic.id, partition: number }, is_manual)
+        let chosen_by = if is_manual { ChosenBy::Person } else { ChosenBy::Controller };
+        manual_assignment(image, TopicIdPartition { topic_id: topic.id, partition: number }, chosen_by)
     } else {
         None
     };
@@ -117,7 +118,8 @@ pub(crate) fn restored_mark(
     (topic, partition, p): Located<'_>,
 ) -> Option<MetadataRecord> {
     let was_manual = p.reassignment.as_ref()?.was_manual.filter(|was_manual| *was_manual != p.is_manual)?;
-    manual_assignment(image, TopicIdPartition { topic_id: topic.id, partition }, was_manual)
+    let chosen_by = if was_manual { ChosenBy::Person } else { ChosenBy::Controller };
+    manual_assignment(image, TopicIdPartition { topic_id: topic.id, partition }, chosen_by)
 }
 
 /// The records that leave a topic's partitions to balancing again.
@@ -149,7 +151,7 @@ pub fn release_manual_assignments(
             records.extend(manual_assignment(
                 image,
                 TopicIdPartition { topic_id: topic.id, partition },
-                false,
+                ChosenBy::Controller,
             ));
         }
     }

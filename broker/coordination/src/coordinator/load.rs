@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use chronik_core::log::FirstBatch;
 use chronik_protocol::compression;
 use chronik_protocol::ids::{LeaderEpoch, Offset};
 use chronik_protocol::record_batch::{BatchHeader, Batches, Crc, EndMarker, HEADER_LEN, RecordIter};
@@ -60,7 +61,7 @@ async fn replay_range<M: Machine>(
     times: impl Fn(LeaderEpoch) -> Option<i64> + Clone + Send + 'static,
 ) -> Result<(M, LoadStats), ReadError> {
     while from < to {
-        let read = reader.read(from, to, CHUNK_BYTES, true).await?;
+        let read = reader.read(from, to, CHUNK_BYTES, FirstBatch::Always).await?;
         if read.is_empty() {
             // Compaction has removed the rest.
             break;
@@ -117,7 +118,7 @@ pub async fn committed(
             break Ok(to);
         }
         // A closed partition never gets there. Reading it returns the reason.
-        if let Err(closed) = reader.read(to, to, 0, false).await {
+        if let Err(closed) = reader.read(to, to, 0, FirstBatch::IfItFits).await {
             break Err(closed);
         }
         if !is_needed() {

@@ -15,7 +15,7 @@ use chronik_core::clock::Now;
 use chronik_core::log::AppendError;
 use chronik_core::plant;
 use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicIdPartition};
-use chronik_protocol::record_batch::Verified;
+use chronik_protocol::record_batch::{FirstSequence, Verified};
 use chronik_storage::clock::steady_ms;
 use chronik_storage::handle::PartitionHandle;
 use chronik_storage::handle::led::LedPartition;
@@ -425,7 +425,7 @@ impl<M: Machine> Slot<M> {
 
     /// The verification by the transaction coordinator that is needed before a producer's records are written, if any.
     pub fn verification(&self, id: ProducerId, epoch: ProducerEpoch) -> Option<Verified> {
-        self.log.verification(id, epoch, false)
+        self.log.verification(id, epoch, FirstSequence::Any)
     }
 
     /// Appends the records of a step, as one batch if possible. The result is for the last batch, which is

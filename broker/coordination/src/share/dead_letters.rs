@@ -16,6 +16,7 @@ use chronik_controller::{BrokerRequest, ControllerError, dead_letter_topic};
 use chronik_coordinators::share::config::ShareConfig;
 use chronik_coordinators::share::dead_letter::DeadLetterBatch;
 use chronik_coordinators::share::window::Delivery;
+use chronik_core::log::FirstBatch;
 use chronik_core::metadata::config::TimestampType;
 use chronik_core::metadata::{MetadataImage, TopicImage};
 use chronik_peer::message::share::ShareRequest;
@@ -194,7 +195,7 @@ async fn read_and_compose(
     let from = waiting.first().map_or(0, |first| first.offsets.start);
     let end = partition.log.offsets().high_watermark;
     let (pieces, copied_from) = if config.copies_dead_letters {
-        let pieces = match partition.log.read(from, end, BYTES_MAX, true).await {
+        let pieces = match partition.log.read(from, end, BYTES_MAX, FirstBatch::Always).await {
             // Retention has deleted it.
             Err(ReadError::OutOfRange { .. }) => Vec::new(),
             read => read.context("the records cannot be read")?.pieces,

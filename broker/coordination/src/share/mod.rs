@@ -24,7 +24,7 @@ use chronik_storage::lock;
 use kafka_protocol::error::ResponseError;
 use tokio::time::Instant;
 
-pub use self::partition::{Fetched, LEASE, SharePartition};
+pub use self::partition::{FetchLimits, Fetched, LEASE, SharePartition};
 pub use self::store::StateStore;
 
 /// The sessions and share-partitions of this broker.

@@ -11,6 +11,7 @@ use chronik_common::metrics::ShareMetrics;
 use chronik_coordinators::share::ShareKey;
 use chronik_coordinators::share::config::ShareConfig;
 use chronik_coordinators::share::window::{Batch, Delivery, Demand, Window};
+use chronik_core::log::FirstBatch;
 use chronik_core::plant;
 use chronik_protocol::ids::{LeaderEpoch, Offset};
 use chronik_protocol::record_batch::{Batches, Crc};
@@ -59,6 +60,19 @@ pub(super) struct State {
     pub used: Instant,
     /// The average record size in the last read, from which the size of the next read is estimated.
     bytes_per_offset: usize,
+}
+
+/// What a fetch from a share-partition may return and do.
+#[derive(Clone, Copy, Debug)]
+pub struct FetchLimits {
+    /// If fewer bytes are left before the readable end of the log, no records are acquired, so that the request can wait
+    /// for more.
+    pub min_bytes: usize,
+    /// For all batches together.
+    pub max_bytes: usize,
+    /// Whether a renewal is requested if the [`LEASE`] has ended. Each renewal is a write of the state, so this is off
+    /// when the request already waits for the maximum number of them.
+    pub may_renew_lease: bool,
 }
 
 /// The result of a fetch from a share-partition.
@@ -152,12 +166,8 @@ impl SharePartition {
         stored.map(drop).ok_or(ResponseError::NotLeaderOrFollower)
     }
 
-    /// Acquires records, in batches of at most `max_bytes` together, and lowers `demand` by their number. If fewer than
-    /// `min_bytes` are left before the readable end of the log, none are acquired, so that the request can wait for more.
-    ///
-    /// If there are records but the [`LEASE`] has ended, the result has `awaits_lease`, and with `may_renew` a renewal is
-    /// requested. Each renewal is a write of the state, so the caller turns `may_renew` off when its request already waits
-    /// for the maximum number of them.
+    /// Acquires records within the `limits`, and lowers `demand` by their number. If there are records but the [`LEASE`]
+    /// has ended, the result has `awaits_lease`.
     ///
     /// # Errors
     /// If the group does not read this partition, or the log cannot be read.
@@ -165,9 +175,10 @@ impl SharePartition {
         &self,
         demand: &mut Demand,
         config: &ShareConfig,
-        (min_bytes, max_bytes): (usize, usize),
-        may_renew: bool,
+        limits: FetchLimits,
     ) -> Result<Fetched, ResponseError> {
+        let FetchLimits { min_bytes, max_bytes, may_renew_lease } = limits;
+
         // Fetches take turns, or all would read the same records. The one that has the turn may belong to a blocked
         // connection, so after the time limit, this one goes on without it.
         let _turn = timeout(TURN_LIMIT, self.turn.lock()).await;
@@ -189,7 +200,8 @@ impl SharePartition {
             // Clients need the offsets in order, although earlier ones may have been released meanwhile.
             let next = self.next_read(config, end).filter(|(from, _)| fetched.ends_before(*from));
             let Some((from, bytes_per_offset)) = next else { return Ok(fetched) };
-            if !self.has_lease(may_renew) {
+            let has_lease = if may_renew_lease { self.check_or_renew_lease() } else { self.has_lease() };
+            if !has_lease {
                 return Ok(Fetched { awaits_lease: true, ..fetched });
             }
 
@@ -253,9 +265,9 @@ impl SharePartition {
         let reads_committed = config.reads_committed;
         Box::pin(async move {
             if reads_committed {
-                log.read_committed(from, end, bytes_max, false).await
+                log.read_committed(from, end, bytes_max, FirstBatch::IfItFits).await
             } else {
-                log.read(from, end, bytes_max, false).await
+                log.read(from, end, bytes_max, FirstBatch::IfItFits).await
             }
         })
     }
@@ -274,9 +286,14 @@ impl SharePartition {
         Some((from?, self.state().bytes_per_offset))
     }
 
-    fn has_lease(&self, may_renew: bool) -> bool {
-        let has_lease = Instant::now() < self.state().lease_until;
-        if !has_lease && may_renew {
+    fn has_lease(&self) -> bool {
+        Instant::now() < self.state().lease_until
+    }
+
+    /// Returns whether the lease is valid now, and requests a renewal if it is not.
+    fn check_or_renew_lease(&self) -> bool {
+        let has_lease = self.has_lease();
+        if !has_lease {
             self.renew_lease();
         }
         has_lease
@@ -285,13 +302,13 @@ impl SharePartition {
     /// Renews the lease if it has ended and there are records to deliver. Returns whether a renewal is needed.
     pub fn prepare(&self, config: &ShareConfig) -> bool {
         let end = readable_end(&self.log.offsets(), config);
-        self.next_read(config, end).is_some() && !self.has_lease(true)
+        self.next_read(config, end).is_some() && !self.check_or_renew_lease()
     }
 
     /// Resolves when this broker has the lease, or the share-partition is closed, as after a reset.
     pub async fn until_leased(&self) {
         let mut stored = self.stored.subscribe();
-        while !self.has_lease(true) && self.stored.borrow().is_some() {
+        while !self.check_or_renew_lease() && self.stored.borrow().is_some() {
             // This partition has the sender.
             let _ = stored.changed().await;
         }
@@ -316,7 +333,7 @@ impl SharePartition {
         fetched: &mut Fetched,
     ) {
         // The read may have taken long.
-        if !self.has_lease(true) {
+        if !self.check_or_renew_lease() {
             return;
         }
 

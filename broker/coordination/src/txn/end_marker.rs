@@ -6,6 +6,7 @@ use chronik_core::internal_topics::OFFSETS_TOPIC;
 use chronik_core::log::EndMarker;
 use chronik_core::metadata::MetadataImage;
 use chronik_protocol::ids::BrokerId;
+use chronik_protocol::record_batch::FirstSequence;
 use chronik_storage::BoxFuture;
 use chronik_storage::clock::now_ms;
 use chronik_storage::handle::Logs;
@@ -60,7 +61,7 @@ impl MarkerLog {
         // highest epoch is an exception, since there is no next one.
         if own_epoch
             && marker.producer_epoch.0 < i16::MAX
-            && log.verification(marker.producer_id, marker.producer_epoch, false).is_none()
+            && log.verification(marker.producer_id, marker.producer_epoch, FirstSequence::Any).is_none()
         {
             return Err(ResponseError::InvalidProducerEpoch);
         }

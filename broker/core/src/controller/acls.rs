@@ -25,7 +25,9 @@ pub fn create_acls(image: &MetadataImage, acls: &[Acl]) -> Decided<Result<(), Co
     check_size(acls.len(), acls.iter().map(text_bytes).sum())?;
     let results: Vec<_> = acls.iter().map(check).collect();
     let new = acls.iter().zip(&results).filter(|(acl, valid)| valid.is_ok() && !image.acls().contains(acl));
-    Ok((records(new.map(|(acl, _)| acl), true), results))
+    let records =
+        distinct(new.map(|(acl, _)| acl)).map(|acl| MetadataRecord::Acl { acl, exists: true }).collect();
+    Ok((records, results))
 }
 
 /// Atomically deletes the ACLs that the filters select, and returns them for each filter.
@@ -42,12 +44,14 @@ pub fn delete_acls(image: &MetadataImage, filters: &[Filter]) -> Decided<Vec<Acl
     };
     let selected = filters.iter().map(|filter| image.acls().select(filter).map(&mut take).collect());
     let selected: Vec<Vec<Acl>> = selected.collect::<Result<_, ControllerError>>()?;
-    Ok((records(selected.iter().flatten(), false), selected))
+    let records =
+        distinct(selected.iter().flatten()).map(|acl| MetadataRecord::Acl { acl, exists: false }).collect();
+    Ok((records, selected))
 }
 
-fn records<'a>(acls: impl Iterator<Item = &'a Acl>, exists: bool) -> Vec<MetadataRecord> {
+fn distinct<'a>(acls: impl Iterator<Item = &'a Acl>) -> impl Iterator<Item = Acl> {
     let distinct: BTreeSet<&Acl> = acls.collect();
-    distinct.into_iter().map(|acl| MetadataRecord::Acl { acl: acl.clone(), exists }).collect()
+    distinct.into_iter().cloned()
 }
 
 fn text_bytes(acl: &Acl) -> usize {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use kafka_protocol::error::ResponseError;
 
-use crate::controller::ControllerError;
+use crate::controller::{ControllerError, Intent};
 use crate::metadata::MetadataRecord;
 use crate::security::quota::{Entity, Kind, Name, Quotas, Rate};
 
@@ -27,7 +27,7 @@ pub struct Change {
 type Results = BTreeMap<Parts, Result<(), ControllerError>>;
 
 /// Changes each entity completely or not at all.
-pub fn alter(quotas: &Quotas, changes: &[Change], validate_only: bool) -> (Vec<MetadataRecord>, Results) {
+pub fn alter(quotas: &Quotas, changes: &[Change], intent: Intent) -> (Vec<MetadataRecord>, Results) {
     let mut decided = BTreeMap::new();
     for change in changes {
         let result = if changes.len() > CHANGES_MAX {
@@ -40,7 +40,7 @@ pub fn alter(quotas: &Quotas, changes: &[Change], validate_only: bool) -> (Vec<M
         let result = result.map_err(|why| ControllerError::new(ResponseError::InvalidRequest, why));
         decided.insert(change.entity.clone(), result);
     }
-    let records = decided.values().flatten().flatten().filter(|_| !validate_only).cloned().collect();
+    let records = decided.values().flatten().flatten().filter(|_| intent == Intent::Apply).cloned().collect();
     (records, decided.into_iter().map(|(entity, result)| (entity, result.map(drop))).collect())
 }
 

@@ -45,7 +45,8 @@ pub use partition_log::{
 pub use producer_budget::{PRODUCERS_MIN, ProducerBudget};
 pub use producer_state::{ActiveProducer, Checked, KnownCrc, ProducerError, ProducerStateMap};
 pub use read::{
-    OffsetOutOfRange, ReadPlan, ReadRequest, ReadUpTo, TimestampAndOffset, TimestampPlan, find_timestamp,
+    FirstBatch, OffsetOutOfRange, ReadPlan, ReadRequest, ReadUpTo, TimestampAndOffset, TimestampPlan,
+    find_timestamp,
 };
 pub use removals::Removals;
 pub use replica::{Closed, Effect, Replica, Until};

@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 
 use chronik_protocol::ids::{Offset, ProducerEpoch, ProducerId};
-use chronik_protocol::record_batch::{BatchHeader, EndMarker, Verified};
+use chronik_protocol::record_batch::{BatchHeader, EndMarker, FirstSequence, Verified};
 use kafka_protocol::error::ResponseError;
 use rpds::RedBlackTreeMapSync;
 use thiserror::Error;
@@ -391,8 +391,8 @@ impl ProducerStateMap {
         plant!(ZombieAccepted => return Ok(()));
         match verified {
             Verified::Own => Ok(()),
-            Verified::Since { marker_offset, from_zero } if marker_offset == self.marker_offset(id) => {
-                if from_zero && sequence != 0 && !is_known {
+            Verified::Since { marker_offset, first_sequence } if marker_offset == self.marker_offset(id) => {
+                if first_sequence == FirstSequence::Zero && sequence != 0 && !is_known {
                     return Err(ProducerError::OutOfOrder { id, sequence, expected: 0 });
                 }
                 Ok(())

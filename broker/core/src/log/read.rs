@@ -36,13 +36,20 @@ pub enum ReadUpTo {
     SealedEnd,
 }
 
+/// When a read with a limit in bytes returns its first batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FirstBatch {
+    /// Whatever its size, so that a consumer with a low limit can proceed, as in Kafka.
+    Always,
+    IfItFits,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct ReadRequest {
     pub from: Offset,
-    /// Whole batches up to so many bytes …
+    /// Whole batches up to so many bytes.
     pub max_bytes: usize,
-    /// … and the first one whatever its size, so that a consumer with a low limit can proceed, as in Kafka.
-    pub at_least_one: bool,
+    pub first_batch: FirstBatch,
     pub up_to: ReadUpTo,
 }
 

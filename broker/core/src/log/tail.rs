@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use super::FirstBatch;
+
 use bytes::Bytes;
 use chronik_protocol::ids::{Offset, WalPosition};
 use chronik_protocol::record_batch::{BatchHeader, Batches, Crc};
@@ -148,7 +150,8 @@ impl Tail {
     pub fn truncate(&mut self, offset: Offset) -> Result<(), TailError> {
         let split_run = self.find(offset).filter(|run| run.base_offset < offset);
         let split_bytes = split_run.and_then(|run| run.bytes.as_ref());
-        let cut = split_bytes.map(|bytes| trim_run(bytes, Offset::MIN, usize::MAX, false, offset));
+        let cut =
+            split_bytes.map(|bytes| trim_run(bytes, Offset::MIN, usize::MAX, FirstBatch::IfItFits, offset));
         if let Some(kept) = &cut
             && end_of_batches(kept) != Some(offset)
         {
@@ -173,15 +176,21 @@ impl Tail {
 }
 
 /// Selects whole batches from a run's bytes: from the batch that contains `from`, as many as fit into `max_bytes`
-/// (the first regardless, if `at_least_one`), and none that ends after `up_to`.
+/// (the first regardless, with [`FirstBatch::Always`]), and none that ends after `up_to`.
 ///
 /// The reader of the WAL or segment has checked the bytes; the result ends before anything that is not a batch.
-pub fn trim_run(bytes: &Bytes, from: Offset, max_bytes: usize, at_least_one: bool, up_to: Offset) -> Bytes {
+pub fn trim_run(
+    bytes: &Bytes,
+    from: Offset,
+    max_bytes: usize,
+    first_batch: FirstBatch,
+    up_to: Offset,
+) -> Bytes {
     let mut cut = 0..0;
     for (header, range) in visible(bytes, from, up_to) {
         let first = cut.is_empty();
         let start = if first { range.start } else { cut.start };
-        if range.end - start > max_bytes && !(first && at_least_one) {
+        if range.end - start > max_bytes && !(first && first_batch == FirstBatch::Always) {
             break;
         }
         assert!(header.next_offset() <= up_to, "a read returns records beyond its limit");

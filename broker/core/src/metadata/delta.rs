@@ -234,7 +234,8 @@ impl<'a> MetadataDelta<'a> {
             // Links.
             R::Link { name, link } => self.set_link(name, link.as_deref()),
             R::LinkedTopic { topic_id, state } => self.set_linked_topic(*topic_id, state)?,
-            R::Copied { link, item, exists } => self.next.links.set_copied(link, item.clone(), *exists),
+            R::Copied { link, item, exists: true } => self.next.links.add_copied(link, item.clone()),
+            R::Copied { link, item, exists: false } => self.next.links.forget_copied(link, item),
         }
         Ok(())
     }
@@ -435,7 +436,7 @@ impl MetadataDelta<'_> {
         let partitions = self.next.topics.get(&name).map_or(&[][..], |topic| &topic.partitions);
         let link = self.next.topics.get(&name).and_then(|topic| topic.link.clone());
         if let Some(linked) = link.as_ref().filter(|linked| linked.state == State::Promoted) {
-            self.next.links.set_copied(&linked.link, Copied::Topic(name.to_string()), true);
+            self.next.links.add_copied(&linked.link, Copied::Topic(name.to_string()));
         }
 
         self.next.tier.topic_removed(id, || DeletedTopic {
@@ -700,7 +701,11 @@ impl MetadataDelta<'_> {
 /// Records about ACLs and quotas.
 impl MetadataDelta<'_> {
     fn set_acl(&mut self, acl: &Acl, exists: bool) {
-        self.next.acls.set(acl, exists);
+        if exists {
+            self.next.acls.insert(acl);
+        } else {
+            self.next.acls.remove(acl);
+        }
         self.next.track_removal(|| Copied::Acl(acl.clone()), exists);
         self.changes.acls_changed = true;
     }

@@ -103,10 +103,18 @@ impl LinksImage {
         }
     }
 
-    /// Adds an item to those that a link has copied, or removes it. Has no effect if the link does not exist.
-    pub(super) fn set_copied(&mut self, link: &str, item: Copied, exists: bool) {
+    /// Adds an item to those that a link has copied. Has no effect if the link does not exist.
+    pub(super) fn add_copied(&mut self, link: &str, item: Copied) {
         let items = self.copied.get(link).cloned().unwrap_or_default();
-        let items = if exists { items.insert(item) } else { items.remove(&item) };
+        self.set_copied(link, items.insert(item));
+    }
+
+    pub(super) fn forget_copied(&mut self, link: &str, item: &Copied) {
+        let items = self.copied.get(link).cloned().unwrap_or_default();
+        self.set_copied(link, items.remove(item));
+    }
+
+    fn set_copied(&mut self, link: &str, items: RedBlackTreeSetSync<Copied>) {
         if self.links.contains_key(link) && !items.is_empty() {
             self.copied.insert_mut(link.to_owned(), items);
         } else {
@@ -116,7 +124,7 @@ impl LinksImage {
 
     pub(super) fn to_records(&self) -> impl Iterator<Item = MetadataRecord> {
         self.links.iter().flat_map(|(name, link)| {
-            let copied = self.copied_by(name).map(|item| item.clone().record(name, true));
+            let copied = self.copied_by(name).map(|item| item.clone().record(name));
             std::iter::once(Link::clone(link).record(name)).chain(copied)
         })
     }
@@ -133,8 +141,14 @@ impl Copied {
         Copied::Removed(Box::new(self))
     }
 
-    pub fn record(self, link: &str, exists: bool) -> MetadataRecord {
-        MetadataRecord::Copied { link: link.to_owned(), item: self, exists }
+    /// The record that adds this item to those of the link.
+    pub fn record(self, link: &str) -> MetadataRecord {
+        MetadataRecord::Copied { link: link.to_owned(), item: self, exists: true }
+    }
+
+    /// The record that makes the link forget this item.
+    pub fn tombstone(self, link: &str) -> MetadataRecord {
+        MetadataRecord::Copied { link: link.to_owned(), item: self, exists: false }
     }
 }
 
@@ -217,7 +231,11 @@ impl MetadataImage {
         }
         for (name, link) in links.iter().filter(|(_, link)| exists || link.state != State::Promoted) {
             let filter = if matches!(item(), Copied::Acl(_)) { &link.spec.acls } else { &link.spec.quotas };
-            self.links.set_copied(name, item().removed(), !exists && !filter.is_empty());
+            if !exists && !filter.is_empty() {
+                self.links.add_copied(name, item().removed());
+            } else {
+                self.links.forget_copied(name, &item().removed());
+            }
         }
     }
 

@@ -30,12 +30,18 @@ pub enum Verified {
         /// The offset of the producer's last marker in the partition when the coordinator was asked, -1 for none. If
         /// there is a later marker, the verified transaction has ended.
         marker_offset: Offset,
-        /// Whether each transaction of the producer has its own epoch: if it is unknown here, it must begin with
-        /// sequence 0.
-        from_zero: bool,
+        first_sequence: FirstSequence,
     },
     /// The batch was written by the coordinator itself.
     Own,
+}
+
+/// The sequence with which a transactional producer may begin in a partition that does not know it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FirstSequence {
+    /// For a producer that has a new epoch for each transaction.
+    Zero,
+    Any,
 }
 
 /// The limits of a topic, and the current time.

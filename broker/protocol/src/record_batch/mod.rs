@@ -29,7 +29,8 @@ mod tests;
 pub use batches::{Batches, Crc};
 pub use builder::{BatchBuilder, empty_batch};
 pub use check::{
-    BatchLimits, BatchSummary, Origin, Stamp, Verified, check_produced, check_records, invalid_records,
+    BatchLimits, BatchSummary, FirstSequence, Origin, Stamp, Verified, check_produced, check_records,
+    invalid_records,
 };
 pub use checksum::append_verified_crc;
 pub use error::{BatchError, RecordError};

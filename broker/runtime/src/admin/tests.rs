@@ -206,7 +206,7 @@ async fn a_configuration_can_be_checked_before_a_restart() {
 
 #[tokio::test]
 async fn metrics_follow_changes_of_profiles() {
-    use chronik_controller::{AlterOp, ConfigOp, incremental_alter_configs};
+    use chronik_controller::{AlterOp, ConfigOp, Intent, incremental_alter_configs};
     use chronik_core::metadata::ConfigResource;
 
     let (address, admin) = start(None).await;
@@ -220,8 +220,10 @@ async fn metrics_follow_changes_of_profiles() {
         };
         let request = [(resource, settings.iter().map(op).collect::<Vec<_>>())];
         let store = &fixture.broker.metadata;
-        let answers =
-            store.change(|image| Ok(incremental_alter_configs(image, &request, false))).await.unwrap();
+        let answers = store
+            .change(|image| Ok(incremental_alter_configs(image, &request, Intent::Apply)))
+            .await
+            .unwrap();
         answers.into_iter().for_each(|(_, answer)| answer.unwrap());
     };
     let bulk = [

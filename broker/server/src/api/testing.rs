@@ -13,18 +13,20 @@ use bytes::{BufMut, Bytes, BytesMut};
 use chronik_common::metrics::Metrics;
 use chronik_config::Config;
 use chronik_controller::{
-    NewTopic, Registration, create_topics, fence_broker, register_broker, unfence_broker,
+    Intent, NewTopic, Registration, create_topics, fence_broker, register_broker, unfence_broker,
 };
 use chronik_coordination::txn::remote::{OtherBrokers, Unanswered};
 use chronik_coordination::txn::verifier::TransactionVerifier;
-use chronik_core::log::{AbortedTransaction, ActiveProducer, AppendError, ProducerStateMap};
+use chronik_core::log::{AbortedTransaction, ActiveProducer, AppendError, FirstBatch, ProducerStateMap};
 use chronik_core::metadata::{Listener, MetadataRecord, SecurityProtocol, TopicConfig};
 use chronik_peer::message::transactions::{TransactionAnswers, TransactionBatch};
 use chronik_protocol::ids::{
     BrokerEpoch, BrokerId, DiskUuid, LeaderEpoch, Offset, PartitionEpoch, ProducerEpoch, ProducerId, TopicId,
     TopicIdPartition, Uuid,
 };
-use chronik_protocol::record_batch::{BatchHeader, BatchSummary, EndMarker, Verified, patch_base};
+use chronik_protocol::record_batch::{
+    BatchHeader, BatchSummary, EndMarker, FirstSequence, Verified, patch_base,
+};
 use chronik_quorum::MetadataStore;
 use chronik_storage::BoxFuture;
 use chronik_storage::clock::SystemClock;
@@ -236,7 +238,7 @@ impl Fixture {
         let created = self
             .broker
             .metadata
-            .change(|image| Ok(create_topics(image, std::slice::from_ref(&topic), false, &mut fresh)))
+            .change(|image| Ok(create_topics(image, std::slice::from_ref(&topic), Intent::Apply, &mut fresh)))
             .await
             .unwrap();
         let topic_id = created[0].1.as_ref().unwrap().topic_id;
@@ -622,9 +624,14 @@ impl PartitionHandle for FakePartition {
         Ok(receiver)
     }
 
-    fn verification(&self, id: ProducerId, epoch: ProducerEpoch, from_zero: bool) -> Option<Verified> {
+    fn verification(
+        &self,
+        id: ProducerId,
+        epoch: ProducerEpoch,
+        first_sequence: FirstSequence,
+    ) -> Option<Verified> {
         let state = self.0.lock().unwrap();
-        let since = Verified::Since { marker_offset: state.own_producers.marker_offset(id), from_zero };
+        let since = Verified::Since { marker_offset: state.own_producers.marker_offset(id), first_sequence };
         (!state.own_producers.has_ongoing(id, epoch)).then_some(since)
     }
 
@@ -696,7 +703,7 @@ impl PartitionHandle for FakePartition {
         from: Offset,
         to: Offset,
         max_bytes: usize,
-        min_one: bool,
+        first_batch: FirstBatch,
     ) -> BoxFuture<'_, Result<ReadBytes, ReadError>> {
         Box::pin(async move {
             let state = self.0.lock().unwrap();
@@ -704,7 +711,7 @@ impl PartitionHandle for FakePartition {
             let mut read = ReadBytes::default();
             for batch in state.batches.iter().filter(|b| b.end > from && b.end <= to) {
                 let fits = read.len() + batch.bytes.len() <= max_bytes;
-                let required = min_one && read.is_empty();
+                let required = first_batch == FirstBatch::Always && read.is_empty();
                 if !(fits || required) {
                     read.rest = Rest::TooLarge(batch.bytes.len());
                     break;
@@ -720,10 +727,10 @@ impl PartitionHandle for FakePartition {
         from: Offset,
         to: Offset,
         max_bytes: usize,
-        min_one: bool,
+        first_batch: FirstBatch,
     ) -> BoxFuture<'_, Result<ReadBytes, ReadError>> {
         Box::pin(async move {
-            let mut read = self.read(from, to, max_bytes, min_one).await?;
+            let mut read = self.read(from, to, max_bytes, first_batch).await?;
             read.aborted = self.0.lock().unwrap().aborted.clone();
             Ok(read)
         })

@@ -9,6 +9,7 @@ use chronik_common::metrics::Lags;
 use chronik_coordinators::group::lag::{
     FirstEnds, GroupLag, Oldest, PartitionLag, SeriesBudget, Unread, first_ends,
 };
+use chronik_core::log::FirstBatch;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::settings;
 use chronik_peer::message::monitoring::UnreadRequest;
@@ -199,9 +200,9 @@ async fn read_oldest(log: &dyn PartitionHandle, mut from: Offset, offsets: Offse
     let Offsets { last_stable, high_watermark, .. } = offsets;
     for _ in 0..READS_MAX {
         let (to, read) = if from < last_stable {
-            (last_stable, log.read_committed(from, last_stable, READ_BYTES, true))
+            (last_stable, log.read_committed(from, last_stable, READ_BYTES, FirstBatch::Always))
         } else {
-            (high_watermark, log.read(from, high_watermark, READ_BYTES, true))
+            (high_watermark, log.read(from, high_watermark, READ_BYTES, FirstBatch::Always))
         };
         let Ok(read) = read.await else { break };
 

@@ -239,7 +239,7 @@ impl Drop for ConnectionGuard {
 
 #[cfg(test)]
 mod tests {
-    use chronik_controller::{AlterOp, ConfigOp, incremental_alter_configs};
+    use chronik_controller::{AlterOp, ConfigOp, Intent, incremental_alter_configs};
     use chronik_core::metadata::ConfigResource;
 
     use super::*;
@@ -250,7 +250,8 @@ mod tests {
         let op = ConfigOp { name: name.to_string(), op, value: value.map(str::to_string) };
         let change = [(ConfigResource::BrokerDefault, vec![op])];
         let store = &fixture.broker.metadata;
-        let decided = store.change(|image| Ok(incremental_alter_configs(image, &change, false))).await;
+        let decided =
+            store.change(|image| Ok(incremental_alter_configs(image, &change, Intent::Apply))).await;
         assert_eq!(decided.unwrap()[0].1, Ok(()));
     }
 

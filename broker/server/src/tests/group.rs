@@ -8,6 +8,7 @@ use std::time::Duration;
 use chronik_coordination::group::*;
 use chronik_coordinators::group::{Answer, Call, Caller};
 use chronik_core::internal_topics::OFFSETS_TOPIC;
+use chronik_core::log::FirstBatch;
 use chronik_core::metadata::MetadataImage;
 use chronik_protocol::ids::{BrokerId, ProducerEpoch, ProducerId};
 use chronik_protocol::record_batch::{BatchBuilder, BatchHeader, EndMarker, Verified};
@@ -406,7 +407,7 @@ async fn transactional_commits_are_written_with_their_producer() {
     ask(groups, "g", commit("g", 2)).await.unwrap();
     groups.write_marker(0, marker(5, true)).await.unwrap();
     let log = log(&fixture);
-    let written = log.read(0, log.end(), 1 << 20, true).await.unwrap().pieces;
+    let written = log.read(0, log.end(), 1 << 20, FirstBatch::Always).await.unwrap().pieces;
     let headers: Vec<_> = written.iter().map(|batch| BatchHeader::parse(batch).unwrap()).collect();
     let kinds: Vec<_> =
         headers.iter().map(|h| (h.producer_id.0, h.is_transactional(), h.is_control())).collect();

@@ -18,7 +18,7 @@ use chronik_service::units;
 use clap::Args;
 
 use self::compare::{Cleanup, Difference, Pair};
-use self::reader::Replicas;
+use self::reader::{Isolation, Replicas};
 use crate::cli::retry::Optional;
 use crate::cli::{count, find_topic};
 
@@ -63,11 +63,12 @@ impl<W: Write> Replicas for Source<'_, W> {
         &mut self,
         broker: i32,
         offset: i64,
-        committed: bool,
+        isolation: Isolation,
     ) -> Result<ReplicaFetched, ClientError> {
         let began = Instant::now();
         let bytes_max = FETCH_BYTES.min(self.throttle) as i32;
         let partition = (self.topic.as_str(), self.partition);
+        let committed = isolation == Isolation::ReadCommitted;
         let answer = self.client.fetch_replica(broker, partition, offset, bytes_max, committed).await?;
         let bytes = answer.fetched.records.len() as u64;
         self.read_bytes += bytes;

@@ -38,7 +38,7 @@ pub fn list(links: &[LinkStatus], json: bool, out: &mut impl Write) -> Result<()
         ]
     });
     Table::new(["LINK", "STATE", "SOURCE", "TOPICS", "RECORDS BEHIND", "BYTES", "TIME", "PROBLEMS"], rows)
-        .list(false, "This cluster has no links.", out)
+        .print_or("This cluster has no links.", out)
 }
 
 /// One line with the numbers of topics in each state.
@@ -70,7 +70,7 @@ pub fn status(link: &LinkStatus, out: &mut impl Write) -> Result<()> {
     });
     let none = format!("No topic that matches {} is copied yet.", link.spec.topics);
     Table::new(["TOPIC", "STATE", "PARTITIONS", "RECORDS BEHIND", "BYTES", "TIME"], rows)
-        .list(false, &none, out)?;
+        .print_or(&none, out)?;
     paragraph("Problems", link.all_problems(), out)?;
     paragraph("Warnings", link.warnings(), out)?;
     paragraph("The promotion waits", link.waiting_for.iter().cloned(), out)?;
@@ -82,11 +82,8 @@ pub fn preview(preview: &Preview, out: &mut impl Write) -> Result<()> {
     let rows = copied().map(|topic| {
         [json!(topic.name), json!(topic.partitions), json!(topic.records), json!(topic.bytes.map(readable))]
     });
-    Table::new(["TOPIC", "PARTITIONS", "RECORDS", "SIZE"], rows).list(
-        false,
-        "No topic would be copied.",
-        out,
-    )?;
+    Table::new(["TOPIC", "PARTITIONS", "RECORDS", "SIZE"], rows)
+        .print_or("No topic would be copied.", out)?;
 
     let size = copied().map(|topic| topic.bytes).sum::<Option<u64>>();
     let size = size.map_or(

@@ -124,7 +124,7 @@ fn print_topics(status: &TierStatus, out: &mut impl Write) -> Result<()> {
         [json!(topic.name), json!(topic.mode), json!(topic.partitions), readable(topic.size_bytes).into()]
     });
     let topics = Table::new(["TOPIC", "MODE", "PARTITIONS", "IN THE TIER"], rows);
-    topics.list(false, "No topic uses the tier.", out)?;
+    topics.print_or("No topic uses the tier.", out)?;
     if status.deleted_topics.is_empty() {
         return Ok(());
     }

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chronik_core::log::ActiveProducer;
+use chronik_core::log::{ActiveProducer, FirstBatch};
 use chronik_core::metadata::TopicConfig;
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset, ProducerEpoch, ProducerId};
-use chronik_protocol::record_batch::{BatchSummary, Verified};
+use chronik_protocol::record_batch::{BatchSummary, FirstSequence, Verified};
 
 use super::produce::produce;
 use super::{Acks, Footprint, Offsets, PartitionHandle, Producing};
@@ -30,8 +30,13 @@ impl PartitionHandle for Partition {
         self.appender().check_own_append(batch, verified)
     }
 
-    fn verification(&self, id: ProducerId, epoch: ProducerEpoch, from_zero: bool) -> Option<Verified> {
-        self.appender().verification(id, epoch, from_zero)
+    fn verification(
+        &self,
+        id: ProducerId,
+        epoch: ProducerEpoch,
+        first_sequence: FirstSequence,
+    ) -> Option<Verified> {
+        self.appender().verification(id, epoch, first_sequence)
     }
 
     fn batch_bytes_max(&self) -> usize {
@@ -91,15 +96,10 @@ impl PartitionHandle for Partition {
         from: Offset,
         to: Offset,
         max_bytes: usize,
-        min_one: bool,
+        first_batch: FirstBatch,
     ) -> BoxFuture<'_, Result<ReadBytes, ReadError>> {
-        Box::pin(self.tiered_reader().read_for_client(
-            from,
-            to,
-            max_bytes,
-            min_one,
-            Isolation::ReadUncommitted,
-        ))
+        let reader = self.tiered_reader();
+        Box::pin(reader.read_for_client(from, to, max_bytes, first_batch, Isolation::ReadUncommitted))
     }
 
     fn read_committed(
@@ -107,9 +107,10 @@ impl PartitionHandle for Partition {
         from: Offset,
         to: Offset,
         max_bytes: usize,
-        min_one: bool,
+        first_batch: FirstBatch,
     ) -> BoxFuture<'_, Result<ReadBytes, ReadError>> {
-        Box::pin(self.tiered_reader().read_for_client(from, to, max_bytes, min_one, Isolation::ReadCommitted))
+        let reader = self.tiered_reader();
+        Box::pin(reader.read_for_client(from, to, max_bytes, first_batch, Isolation::ReadCommitted))
     }
 
     fn offset_for_timestamp(

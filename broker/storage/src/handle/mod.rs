@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_core::log::ActiveProducer;
+use chronik_core::log::{ActiveProducer, FirstBatch};
 use chronik_core::metadata::TopicConfig;
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicIdPartition};
-use chronik_protocol::record_batch::{BatchSummary, Verified};
+use chronik_protocol::record_batch::{BatchSummary, FirstSequence, Verified};
 
 pub use self::repair::read_for_repair;
 use crate::BoxFuture;
@@ -98,7 +98,12 @@ pub trait PartitionHandle: Send + Sync {
 
     /// The verification that a producer's records need before they are appended: its coordinator must confirm, after this
     /// call, that this partition is part of the transaction. `None` if the transaction is already ongoing here.
-    fn verification(&self, id: ProducerId, epoch: ProducerEpoch, from_zero: bool) -> Option<Verified>;
+    fn verification(
+        &self,
+        id: ProducerId,
+        epoch: ProducerEpoch,
+        first_sequence: FirstSequence,
+    ) -> Option<Verified>;
 
     /// The size of the largest batch for which no file of the write-ahead log has to be extended.
     fn batch_bytes_max(&self) -> usize;
@@ -155,13 +160,13 @@ pub trait PartitionHandle: Send + Sync {
     fn preferred_read_replica(&self, offset: Offset, is_near: &dyn Fn(BrokerId) -> bool) -> Option<BrokerId>;
 
     /// Reads complete batches, starting with the one that contains `from`, and ending before `to`. Returns at
-    /// most `max_bytes`, but with `min_one` at least one batch, whatever its size. Empty if `from == to`.
+    /// most `max_bytes`, but with [`FirstBatch::Always`] at least one batch, whatever its size. Empty if `from == to`.
     fn read(
         &self,
         from: Offset,
         to: Offset,
         max_bytes: usize,
-        min_one: bool,
+        first_batch: FirstBatch,
     ) -> BoxFuture<'_, Result<ReadBytes, ReadError>>;
 
     /// Like [`PartitionHandle::read`], for `isolation.level=read_committed`: `to` must not be above the last stable
@@ -171,7 +176,7 @@ pub trait PartitionHandle: Send + Sync {
         from: Offset,
         to: Offset,
         max_bytes: usize,
-        min_one: bool,
+        first_batch: FirstBatch,
     ) -> BoxFuture<'_, Result<ReadBytes, ReadError>>;
 
     /// The first record below `to` whose timestamp is at least `timestamp`.

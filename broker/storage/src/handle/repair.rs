@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use chronik_core::compaction::Transactions;
+use chronik_core::log::FirstBatch;
 use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::{BatchRewriter, Batches, Crc};
 
@@ -27,9 +28,9 @@ pub async fn read_for_repair(
     let cleaned_before = check_source(&partition, &request).await?;
 
     let read = if request.is_whole_copy {
-        partition.read_committed(start, end, ANSWER_BYTES, true)
+        partition.read_committed(start, end, ANSWER_BYTES, FirstBatch::Always)
     } else {
-        partition.read(start, end, ANSWER_BYTES, true)
+        partition.read(start, end, ANSWER_BYTES, FirstBatch::Always)
     };
     let read = read.await?;
 

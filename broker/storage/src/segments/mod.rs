@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use bookmarks::Bookmarks;
-use chronik_core::log::trim_run;
+use chronik_core::log::{FirstBatch, trim_run};
 use chronik_core::metadata::TopicConfig;
 use chronik_core::plant;
 use chronik_core::store::checkpoint::SegmentState;
@@ -391,7 +391,10 @@ impl Segments {
             return self.append(chunk, limits);
         }
 
-        let missing = chunk.pieces.iter().map(|piece| trim_run(piece, first, usize::MAX, true, chunk.next));
+        let missing = chunk
+            .pieces
+            .iter()
+            .map(|piece| trim_run(piece, first, usize::MAX, FirstBatch::Always, chunk.next));
         let pieces: Vec<_> = missing.filter(|piece| !piece.is_empty()).collect();
         if pieces.is_empty() {
             return Ok(());

@@ -7,6 +7,7 @@ use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
+use chronik_core::log::FirstBatch;
 use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::{BatchHeader, Batches, Crc, HEADER_LEN};
 
@@ -31,7 +32,7 @@ pub struct Selection {
     pub to: Offset,
     pub max_bytes: usize,
     /// Whether the first batch is returned even if it exceeds `max_bytes`.
-    pub min_one: bool,
+    pub first_batch: FirstBatch,
 }
 
 /// What a read has left out of the requested offsets.
@@ -112,7 +113,7 @@ impl Selector<'_> {
     }
 
     fn run(&mut self) -> io::Result<Rest> {
-        let Selection { from, to, max_bytes, min_one } = self.wanted;
+        let Selection { from, to, max_bytes, first_batch } = self.wanted;
         while self.cursor.at < self.cursor.end && self.cursor.next < to {
             let header = self.header()?;
             let size = header.size_in_bytes();
@@ -126,7 +127,8 @@ impl Selector<'_> {
                 break;
             }
             let is_skipped = header.next_offset() <= from;
-            let fits = self.result_bytes() + size <= max_bytes || (is_first && min_one);
+            let fits =
+                self.result_bytes() + size <= max_bytes || (is_first && first_batch == FirstBatch::Always);
             if !is_skipped && !fits {
                 return Ok(Rest::TooLarge(size));
             }

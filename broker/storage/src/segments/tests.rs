@@ -17,9 +17,9 @@ pub fn read(
     from: Offset,
     to: Offset,
     max_bytes: usize,
-    min_one: bool,
+    first_batch: FirstBatch,
 ) -> io::Result<bytes::Bytes> {
-    Ok(super::read(place, Selection { from, to, max_bytes, min_one }, &|_| {})?.bytes)
+    Ok(super::read(place, Selection { from, to, max_bytes, first_batch }, &|_| {})?.bytes)
 }
 
 const LIMITS: Limits = Limits { bytes: 100_000, age_ms: i64::MAX };
@@ -86,7 +86,7 @@ fn synced_batches_are_read_after_a_restart() {
     segments.check().unwrap();
     let mut next = 0;
     while let Some(place) = segments.find(next).unwrap() {
-        let bytes = read(&place, next, 90, 10_000, true).unwrap();
+        let bytes = read(&place, next, 90, 10_000, FirstBatch::Always).unwrap();
         if bytes.is_empty() {
             break;
         }
@@ -99,7 +99,7 @@ fn synced_batches_are_read_after_a_restart() {
     }
     assert_eq!(next, 90, "nothing at or beyond the limit");
     let (place, from) = segments.find_time(1050, 0).unwrap().unwrap();
-    let found = read(&place, from, 100, 1 << 20, true).unwrap();
+    let found = read(&place, from, 100, 1 << 20, FirstBatch::Always).unwrap();
     assert!(from <= 50 && Batches::new(&found, Crc::Check).flatten().any(|(h, _)| h.base_offset == 50));
 }
 
@@ -110,8 +110,8 @@ fn a_batch_larger_than_the_limit_is_read_alone_or_not_at_all() {
     append(&mut segments, 0, 900_000);
     segments.sync().unwrap();
     let place = segments.find(0).unwrap().unwrap();
-    assert_eq!(read(&place, 0, 1, 10, true).unwrap().len(), batch(0, 900_000).len());
-    assert!(read(&place, 0, 1, 10, false).unwrap().is_empty());
+    assert_eq!(read(&place, 0, 1, 10, FirstBatch::Always).unwrap().len(), batch(0, 900_000).len());
+    assert!(read(&place, 0, 1, 10, FirstBatch::IfItFits).unwrap().is_empty());
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn damage_is_an_error_and_unsynced_bytes_do_not_count() {
     let place = segments.find(0).unwrap().unwrap();
     let file = OpenOptions::new().write(true).open(&place.path).unwrap();
     file.write_all_at(b"rot", 2000).unwrap();
-    assert!(read(&place, 0, 100, 1 << 20, true).is_err());
+    assert!(read(&place, 0, 100, 1 << 20, FirstBatch::Always).is_err());
 }
 
 /// The checksum covers neither a batch's offset nor its length.
@@ -208,7 +208,7 @@ fn damage_that_no_checksum_covers_is_an_error() {
         let wanted = place.end_offset - 1;
         let mut again = Segments::new(dir.path().join("topic/0"), segments.states());
         let place = again.find(wanted).unwrap().unwrap();
-        let read = read(&place, wanted, 1000, 1 << 20, true);
+        let read = read(&place, wanted, 1000, 1 << 20, FirstBatch::Always);
         assert_eq!(read.unwrap_err().kind(), io::ErrorKind::InvalidData, "{what}");
         let walked = walk(&place.path, place.end, &mut |_, _, _| Ok::<_, io::Error>(true)).unwrap();
         // Nothing follows that would show that the offset is too high.
@@ -235,14 +235,16 @@ fn the_index_is_removed_together_with_its_segment() {
         {
             let mut segments = Segments::new(dir.path().join("topic/0"), states.clone());
             let place = segments.find(last).unwrap().unwrap();
-            assert!(place.at > 0 && !read(&place, last, 100, 1 << 20, true).unwrap().is_empty());
+            assert!(
+                place.at > 0 && !read(&place, last, 100, 1 << 20, FirstBatch::Always).unwrap().is_empty()
+            );
         }
         assert_eq!(std::fs::read(&index).unwrap(), bytes);
     }
     // While it is in use.
     std::fs::write(&index, [1; 64]).unwrap();
     let place = segments.find(last).unwrap().unwrap();
-    assert!(place.at > 0 && !read(&place, last, 100, 1 << 20, true).unwrap().is_empty());
+    assert!(place.at > 0 && !read(&place, last, 100, 1 << 20, FirstBatch::Always).unwrap().is_empty());
 
     segments.trim(states[0].end_offset);
     assert!(segments.take_released().contains(&index));
@@ -257,11 +259,11 @@ fn a_consumer_of_small_batches_needs_no_index_after_its_first_read() {
     let dir = tempfile::tempdir().unwrap();
     let mut segments = filled(dir.path());
     let first = segments.find(0).unwrap().unwrap();
-    read(&first, 0, 1, 10_000, true).unwrap();
+    read(&first, 0, 1, 10_000, FirstBatch::Always).unwrap();
     let index = index::path_of(&first.path);
     std::fs::remove_file(&index).unwrap();
 
-    let wanted = Selection { from: 1, to: 100, max_bytes: 80_000, min_one: false };
+    let wanted = Selection { from: 1, to: 100, max_bytes: 80_000, first_batch: FirstBatch::IfItFits };
     let (place, calls) = (segments.plan_read(wanted).unwrap().unwrap(), std::cell::Cell::new(0));
     let selected = super::read(&place, wanted, &|_| calls.set(calls.get() + 1)).unwrap();
     assert_eq!((selected.cursor.next, calls.get()), (27, 1));
@@ -276,5 +278,5 @@ fn a_chunk_may_have_more_pieces_than_one_write_takes() {
     segments.append(&Chunk { pieces: &pieces, first: 0, next: 3000, now_ms: 0 }, &LIMITS).unwrap();
     segments.sync().unwrap();
     let place = segments.find(0).unwrap().unwrap();
-    assert!(read(&place, 0, 3000, 1 << 20, true).unwrap() == pieces.concat());
+    assert!(read(&place, 0, 3000, 1 << 20, FirstBatch::Always).unwrap() == pieces.concat());
 }

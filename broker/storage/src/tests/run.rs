@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chronik_client::{BatchBuilder, NewRecord as Record, Producer};
 use chronik_core::log::retention::Stretch;
-use chronik_core::log::{AbortedTransaction, EndMarker};
+use chronik_core::log::{AbortedTransaction, EndMarker, FirstBatch};
 use chronik_core::metadata::TopicConfig;
 use chronik_protocol::compression::Codec;
 use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicIdPartition};
@@ -426,7 +426,7 @@ impl ModelRun {
         let gone = self.partition(topic);
         self.storage.delete_topic(&name(topic));
         let reader = gone;
-        let refused = self.storage.runtime.block_on(reader.read(0, 0, 1, true)).unwrap_err();
+        let refused = self.storage.runtime.block_on(reader.read(0, 0, 1, FirstBatch::Always)).unwrap_err();
         assert_eq!(refused, ReadError::NotLeader);
         let id = self.storage.create_topic(&name(topic));
         self.topics[topic] = Topic { id, log: Log::default(), kind: self.topics[topic].kind };
@@ -440,7 +440,7 @@ impl ModelRun {
         let mut from = offsets.log_start;
         let mut all = Vec::new();
         while from < offsets.high_watermark {
-            let read = reader.read(from, offsets.high_watermark, 1500, true);
+            let read = reader.read(from, offsets.high_watermark, 1500, FirstBatch::Always);
             let bytes: Bytes = self.storage.runtime.block_on(read).unwrap().pieces.concat().into();
             let Some(last) = Batch::all_in(&bytes).pop() else { break };
             from = last.header.next_offset();
@@ -505,8 +505,9 @@ impl ModelRun {
         let runtime = &self.storage.runtime;
         for from in log.start - 1..=log.end() + 1 {
             let max_bytes = [1, 700, 4000, 1 << 20][(from as usize).wrapping_add(self.step) % 4];
-            let min_one = (from + self.step as i64 / 4) % 3 > 0;
-            let read = runtime.block_on(reader.read(from, log.end(), max_bytes, min_one));
+            let first_batch =
+                if (from + self.step as i64 / 4) % 3 > 0 { FirstBatch::Always } else { FirstBatch::IfItFits };
+            let read = runtime.block_on(reader.read(from, log.end(), max_bytes, first_batch));
             if from < log.start || from > log.end() {
                 assert!(matches!(read, Err(ReadError::OutOfRange { .. })), "{read:?} from {from}");
                 continue;
@@ -514,8 +515,8 @@ impl ModelRun {
             let read = read.unwrap().pieces.concat();
             let wanted = log.read(from);
             let first = wanted.first().map_or(0, Bytes::len);
-            let is_expected = first > 0 && (min_one || first <= max_bytes);
-            assert_eq!(read.is_empty(), !is_expected, "from {from}, {max_bytes} bytes, {min_one}");
+            let is_expected = first > 0 && (first_batch == FirstBatch::Always || first <= max_bytes);
+            assert_eq!(read.is_empty(), !is_expected, "from {from}, {max_bytes} bytes, {first_batch:?}");
             assert!(read.len() <= max_bytes.max(first));
             let mut rest = &read[..];
             for batch in wanted {
@@ -541,7 +542,8 @@ impl ModelRun {
         let (runtime, end) = (&self.storage.runtime, log.last_stable());
         for from in log.start..end {
             let max_bytes = [1, 700, 4000][(from as usize).wrapping_add(self.step) % 3];
-            let read = runtime.block_on(reader.read_committed(from, end, max_bytes, true)).unwrap();
+            let read =
+                runtime.block_on(reader.read_committed(from, end, max_bytes, FirstBatch::Always)).unwrap();
             let batches = Batch::all_in(&read.pieces.concat().into());
             assert!(
                 batches.iter().all(|b| b.header.next_offset() <= end),

@@ -525,6 +525,7 @@ impl Committer {
 mod tests {
     use bytes::Bytes;
     use chronik_client::{BatchBuilder, NewRecord};
+    use chronik_core::log::FirstBatch;
 
     use crate::partition::Acknowledge;
     use crate::testing::{Debris, TestStorage};
@@ -556,7 +557,9 @@ mod tests {
         let read = |storage: &TestStorage| -> Vec<usize> {
             let reader = storage.reader(id);
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-            let one = |offset| runtime.block_on(reader.read(offset, offset + 1, 1, true)).unwrap().len();
+            let one = |offset| {
+                runtime.block_on(reader.read(offset, offset + 1, 1, FirstBatch::Always)).unwrap().len()
+            };
             (0..3).map(one).collect()
         };
         let written = sizes.map(|bytes| batch(&storage, bytes).len());

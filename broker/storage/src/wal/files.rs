@@ -44,8 +44,8 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-fn open_with(path: &Path, flags: i32, write: bool) -> io::Result<File> {
-    let open = |flags| OpenOptions::new().read(true).write(write).custom_flags(flags).open(path);
+fn open_with(path: &Path, flags: i32, options: &OpenOptions) -> io::Result<File> {
+    let open = |flags| options.clone().custom_flags(flags).open(path);
     match open(libc::O_DIRECT | flags) {
         // Some file systems (tmpfs, some network ones) do not support O_DIRECT. Flushes work nevertheless.
         Err(e) if e.raw_os_error() == Some(libc::EINVAL) => open(flags),
@@ -56,12 +56,12 @@ fn open_with(path: &Path, flags: i32, write: bool) -> io::Result<File> {
 /// Opens a file for writing groups, without the page cache if the file system supports it.
 pub fn open_for_groups(path: &Path, flush: FlushMode) -> io::Result<File> {
     let flags = if flush == FlushMode::Dsync { libc::O_DSYNC } else { 0 };
-    open_with(path, flags, true)
+    open_with(path, flags, OpenOptions::new().read(true).write(true))
 }
 
 /// Opens any file for reading, without the page cache if the file system supports it.
 pub fn open_uncached(path: &Path) -> io::Result<File> {
-    open_with(path, 0, false)
+    open_with(path, 0, OpenOptions::new().read(true))
 }
 
 /// Whether the file was opened to bypass the page cache.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chronik_controller::LinkReport;
 use chronik_core::link::{SourceCompaction, TombstoneRetention};
+use chronik_core::log::FirstBatch;
 use chronik_core::metadata::link::LinkedTopic;
 use chronik_protocol::ids::{LeaderEpoch, Offset, Uuid};
 use chronik_protocol::record_batch::BatchHeader;
@@ -298,7 +299,8 @@ impl PartitionCopy {
     }
 
     async fn read_last(&self, end: Offset) -> Result<Bytes, LastBatchError> {
-        match timeout(READ_LIMIT, PartitionHandle::read(&*self.partition, end - 1, end, 1, true)).await {
+        let read = PartitionHandle::read(&*self.partition, end - 1, end, 1, FirstBatch::Always);
+        match timeout(READ_LIMIT, read).await {
             Ok(Ok(mut read)) if !read.is_empty() => Ok(read.pieces.swap_remove(0)),
             Ok(Ok(_)) => Err(LastBatchError::Missing),
             Ok(Err(e)) => Err(LastBatchError::Unreadable(e)),

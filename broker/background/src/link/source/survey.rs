@@ -99,17 +99,15 @@ impl SourceClient {
         })
     }
 
-    /// Adds [`SourceTopic::starts`] to the topics that `is_new` selects. A copy that follows the source's retention
-    /// would delete the same records, so its backlog may expire meanwhile.
+    /// Adds [`SourceTopic::starts`] to the topics that `is_new` selects: their offsets at `position`.
     pub async fn read_starts(
         &mut self,
         topology: &Topology,
         source: &mut Source,
-        follows_retention: bool,
+        position: Position,
         is_new: impl Fn(&str) -> bool,
     ) -> Result<()> {
         let names: Vec<&str> = source.topics.keys().map(String::as_str).filter(|name| is_new(name)).collect();
-        let position = if follows_retention { Position::End } else { Position::Start };
         let starts = self.offsets(topology, &names, position).await?;
 
         for (name, topic) in source.topics.iter_mut().filter(|(name, _)| is_new(name)) {

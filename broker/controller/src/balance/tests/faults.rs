@@ -50,7 +50,7 @@ fn a_stalled_move_raises_the_alert_holds_no_slot_and_frees_no_space() {
     model.round();
     assert!(model.round().waiting_seconds > 0);
 
-    let blocked = requested_plan(&stopped(&moving_to_the_fourth().image, 4), false);
+    let blocked = requested_plan(&stopped(&moving_to_the_fourth().image, 4), ManualPartitions::Excluded);
     assert!(blocked.is_blocked && blocked.stalled == 2, "{blocked:?}");
 }
 
@@ -110,7 +110,7 @@ fn the_first_broker_with_a_rack_attracts_no_replicas() {
     let ring = [(&[1, 2][..], 1, 0), (&[2, 3], 1, 0), (&[3, 4], 1, 0), (&[4, 1], 1, 0)];
     let mut model = Model::new("-- -- -- a-", &ring.repeat(6));
     let plan = model.balance();
-    assert_eq!((model.copied(), requested_plan(&model.image, false).move_count), (0, 0));
+    assert_eq!((model.copied(), requested_plan(&model.image, ManualPartitions::Excluded).move_count), (0, 0));
     assert_eq!(
         plan.notes,
         ["No replica moves for racks, because broker.rack is missing on brokers 1, 2, 3."]
@@ -197,10 +197,10 @@ fn new_partitions_avoid_a_full_disk_although_the_others_are_above_the_target() {
 fn a_plan_that_the_throttle_cuts_short_is_partial() {
     let mut model = Model::new(THREE, &[(&[1, 2][..], 1, 30); 12]);
     model.set("chronik.balance.traffic.min.bytes.per.second", "1000000000");
-    let plan = requested_plan(&model.image, false);
+    let plan = requested_plan(&model.image, ManualPartitions::Excluded);
     assert_eq!((plan.bytes_to_copy / GIB, plan.is_partial), (2, true));
     model.set("chronik.reassignment.bytes.per.second", "1000000000");
-    let plan = requested_plan(&model.image, false);
+    let plan = requested_plan(&model.image, ManualPartitions::Excluded);
     assert_eq!((plan.bytes_to_copy / GIB, plan.is_partial), (8, false));
 }
 

@@ -81,7 +81,8 @@ fn relief_continues_below_the_limit_and_a_requested_plan_includes_it() {
     model.round();
     model.catch_up(|_| true);
     assert_eq!(model.disks()[0], 76);
-    let (advice, requested) = (model.balancer.advise(&model.image, 0), requested_plan(&model.image, false));
+    let (advice, requested) =
+        (model.balancer.advise(&model.image, 0), requested_plan(&model.image, ManualPartitions::Excluded));
     assert_eq!(
         [advice, requested].map(|plan| plan.moves.iter().filter(|one| one.goal == Goal::Disk).count()),
         [2, 2]
@@ -159,10 +160,8 @@ fn assignments_by_hand_stay_unless_a_person_includes_them() {
     model.catch_up(|_| true);
     assert!(model.balance().obstacles[0].contains("was assigned by hand"));
     assert_eq!(model.disks()[0], 90);
-    assert_eq!(
-        [false, true].map(|includes| requested_plan(&model.image, includes).bytes_to_copy / GIB > 40),
-        [false, true]
-    );
+    let copies_much = |manual| requested_plan(&model.image, manual).bytes_to_copy / GIB > 40;
+    assert_eq!([ManualPartitions::Excluded, ManualPartitions::Included].map(copies_much), [false, true]);
 }
 
 /// An older broker could not read the mark.

@@ -8,7 +8,7 @@ use chronik_core::metadata::{BrokerRegistration, ConfigResource, Impairment, Log
 use chronik_protocol::ids::LeaderEpoch;
 
 use super::super::*;
-use crate::replicas::{NewEpoch, manual_assignment, partition_changes};
+use crate::replicas::{ChosenBy, NewEpoch, manual_assignment, partition_changes};
 use crate::testing::{apply, cluster, ids, registered, registration, settled, stopped, with_setting};
 use crate::topics::NewPartition;
 use crate::{Registration, unregister_broker};
@@ -216,7 +216,8 @@ impl Model {
 
     pub fn mark_manual(&mut self, partition: i32, is_manual: bool) {
         let id = TopicIdPartition { topic_id: self.image.topic("t").unwrap().id, partition };
-        self.settle(&Vec::from_iter(manual_assignment(&self.image, id, is_manual)));
+        let chosen_by = if is_manual { ChosenBy::Person } else { ChosenBy::Controller };
+        self.settle(&Vec::from_iter(manual_assignment(&self.image, id, chosen_by)));
     }
 
     /// In GiB.

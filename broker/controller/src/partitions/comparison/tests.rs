@@ -6,7 +6,8 @@ use chronik_protocol::ids::{BrokerEpoch, DiskUuid, Uuid};
 use super::*;
 use crate::testing::*;
 use crate::{
-    AckChange, AlterOp, ConfigOp, IsrChange, Registration, change_isrs, give_up, incremental_alter_configs,
+    AckChange, AlterOp, ConfigOp, Intent, IsrChange, Registration, change_isrs, give_up,
+    incremental_alter_configs,
 };
 
 fn id_of(image: &MetadataImage) -> TopicIdPartition {
@@ -199,7 +200,7 @@ fn such_profiles_need_the_feature_level() {
             value: Some("quorum".into()),
         };
         let change = [(ConfigResource::BrokerDefault, vec![op])];
-        incremental_alter_configs(&founded_at(level, &[(1, None)]), &change, false).1.remove(0).1
+        incremental_alter_configs(&founded_at(level, &[(1, None)]), &change, Intent::Apply).1.remove(0).1
     };
     assert!(set(6).unwrap_err().message.contains("chronik cluster upgrade"));
     assert_eq!(set(7), Ok(()));

@@ -93,8 +93,7 @@ pub(in super::super) fn join(
     // The member has joined in time. If the group stays a consumer group, it must now send its SyncGroup in time.
     ctx.timers.cancel(Timer::MemberJoin(own(id), member_id.clone()));
     if downgrades {
-        // No member is left out (`&[]`): the update has already removed the one that was replaced.
-        migrate::downgrade(ctx, groups, id, &[], resubscribed);
+        migrate::downgrade(ctx, groups, id, migrate::Departure::Replaced { resubscribed });
     } else {
         ctx.schedule(Timer::MemberSync(own(id), member_id), timeout_ms);
     }

@@ -64,7 +64,7 @@ pub(in super::super) fn fence(
     let members: Vec<_> = members.iter().filter(|id| group.members.contains_key(*id)).cloned().collect();
     if members.is_empty()
         || migrate::can_downgrade(ctx, group, &members, 0)
-            && migrate::downgrade(ctx, groups, id, &members, false)
+            && migrate::downgrade(ctx, groups, id, migrate::Departure::Leaving(&members))
     {
         return;
     }

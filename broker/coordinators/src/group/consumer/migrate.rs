@@ -180,15 +180,28 @@ pub(super) fn can_downgrade(
         && left.all(|(_, member)| member.metadata.classic.is_some())
 }
 
-/// Converts the group to a classic one, without these members. Returns false if the records would exceed the size
-/// limit.
+/// Why a group has no member of the consumer protocol any more.
+#[derive(Clone, Copy)]
+pub(super) enum Departure<'a> {
+    /// These members leave, and are still in the group.
+    Leaving(&'a [StrBytes]),
+    /// A classic member has replaced the last one, which is removed already.
+    Replaced { resubscribed: bool },
+}
+
+/// Converts the group to a classic one. Returns false if the records would exceed the size limit.
 pub(super) fn downgrade(
     ctx: &mut Context<'_>,
     groups: &mut Groups,
     id: &StrBytes,
-    without: &[StrBytes],
-    resubscribed: bool,
+    departure: Departure<'_>,
 ) -> bool {
+    let without = match departure {
+        Departure::Leaving(members) => members,
+        Departure::Replaced { .. } => &[],
+    };
+    let resubscribed = matches!(departure, Departure::Replaced { resubscribed: true });
+
     let Some(Group::Consumer(group)) = groups.get(id) else { return false };
     let mut classic = group.as_classic(ctx, without);
     let mut records = group.tombstones();

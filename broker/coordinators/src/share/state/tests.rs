@@ -1,5 +1,5 @@
 use chronik_controller::testing::{apply, cluster, ids};
-use chronik_controller::{NewTopic, create_topics};
+use chronik_controller::{Intent, NewTopic, create_topics};
 use chronik_core::metadata::MetadataRecord;
 
 use super::*;
@@ -10,7 +10,7 @@ fn shard() -> (Shard, ShareKey) {
     let image = cluster(&[(1, None)]);
     let topic =
         NewTopic { name: "t".into(), num_partitions: 2, replication_factor: 1, ..NewTopic::default() };
-    let image = apply(&image, &create_topics(&image, &[topic], false, &mut ids(1)).0);
+    let image = apply(&image, &create_topics(&image, &[topic], Intent::Apply, &mut ids(1)).0);
     let topic_id = image.topic("t").unwrap().id;
     let mut shard = Shard::default();
     shard.metadata(Arc::new(image));

@@ -20,7 +20,7 @@ mod tiered;
 use std::sync::Arc;
 
 use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, WalPosition};
-use chronik_protocol::record_batch::{BatchHeader, BatchSummary, EndMarker, Verified};
+use chronik_protocol::record_batch::{BatchHeader, BatchSummary, EndMarker, FirstSequence, Verified};
 use kafka_protocol::error::ResponseError;
 use thiserror::Error;
 
@@ -326,10 +326,15 @@ impl PartitionLog {
     /// The verification that a transactional batch of this producer needs before it is appended: its coordinator must
     /// confirm, after this call, that the partition is in the transaction. `None` if the transaction is already
     /// ongoing here.
-    pub fn verification(&self, id: ProducerId, epoch: ProducerEpoch, from_zero: bool) -> Option<Verified> {
+    pub fn verification(
+        &self,
+        id: ProducerId,
+        epoch: ProducerEpoch,
+        first_sequence: FirstSequence,
+    ) -> Option<Verified> {
         let marker_offset = self.producers.marker_offset(id);
         plant!(ZombieAccepted => return None);
-        (!self.has_ongoing(id, epoch)).then_some(Verified::Since { marker_offset, from_zero })
+        (!self.has_ongoing(id, epoch)).then_some(Verified::Since { marker_offset, first_sequence })
     }
 
     /// The transactions that have ended here, as long as their markers are in the log.

@@ -3,7 +3,9 @@
 use chronik_protocol::ids::Offset;
 
 use super::PartitionLog;
-use crate::log::read::{OffsetOutOfRange, ReadPlan, ReadRequest, ReadUpTo, TimestampPlan, find_timestamp};
+use crate::log::read::{
+    FirstBatch, OffsetOutOfRange, ReadPlan, ReadRequest, ReadUpTo, TimestampPlan, find_timestamp,
+};
 use crate::log::tail::{Run, trim_run};
 
 impl PartitionLog {
@@ -12,7 +14,7 @@ impl PartitionLog {
     /// # Errors
     /// [`OffsetOutOfRange`] below the log's start or beyond its end. Between limit and end the plan is `Empty`.
     pub fn read(&self, request: &ReadRequest) -> Result<ReadPlan, OffsetOutOfRange> {
-        let ReadRequest { from, max_bytes, at_least_one, up_to } = *request;
+        let ReadRequest { from, max_bytes, first_batch, up_to } = *request;
         let log_start = self.log_start();
         let log_end = self.log_end();
         if from < log_start || from > log_end {
@@ -44,7 +46,8 @@ impl PartitionLog {
             let slice = if fits {
                 bytes.clone()
             } else {
-                trim_run(bytes, from, bytes_left, at_least_one && slices.is_empty(), limit)
+                let first_of_run = if slices.is_empty() { first_batch } else { FirstBatch::IfItFits };
+                trim_run(bytes, from, bytes_left, first_of_run, limit)
             };
             if slice.is_empty() {
                 break;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, WalPosition};
 use chronik_protocol::record_batch::{
-    BatchBuilder, BatchHeader, BatchLimits, Origin, TimestampType, Verified, check_produced,
+    BatchBuilder, BatchHeader, BatchLimits, FirstSequence, Origin, TimestampType, Verified, check_produced,
 };
 use proptest::prelude::*;
 
@@ -55,7 +55,7 @@ enum Op {
     Read {
         from: i64,
         max_bytes: usize,
-        at_least_one: bool,
+        first_batch: FirstBatch,
         up_to: ReadUpTo,
     },
     Search {
@@ -73,6 +73,7 @@ enum Op {
 }
 
 fn ops() -> impl Strategy<Value = Vec<Op>> {
+    let first_batch = prop_oneof![Just(FirstBatch::IfItFits), Just(FirstBatch::Always)];
     let up_to = prop_oneof![
         Just(ReadUpTo::HighWatermark),
         Just(ReadUpTo::LastStableOffset),
@@ -94,8 +95,8 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
         1 => (0usize..600).prop_map(|bytes| Op::Evict { bytes }),
         1 => any::<usize>().prop_map(|up_to| Op::InSegments { up_to }),
         1 => any::<usize>().prop_map(|up_to| Op::Delete { up_to }),
-        8 => (any::<i64>(), 0usize..800, any::<bool>(), up_to).prop_map(
-            |(from, max_bytes, at_least_one, up_to)| Op::Read { from, max_bytes, at_least_one, up_to }),
+        8 => (any::<i64>(), 0usize..800, first_batch, up_to).prop_map(
+            |(from, max_bytes, first_batch, up_to)| Op::Read { from, max_bytes, first_batch, up_to }),
         2 => (-10i64..100, any::<i64>()).prop_map(|(target, from)| Op::Search { target, from }),
         1 => any::<usize>().prop_map(|at| Op::Truncate { at }),
         1 => (any::<usize>(), any::<usize>(), 1usize..5)
@@ -164,9 +165,9 @@ impl Model {
                 self.log.advance_log_start(offset).unwrap();
                 assert!(self.log.advance_log_start(self.log.high_watermark() + 1).is_err());
             }
-            Op::Read { from, max_bytes, at_least_one, up_to } => {
+            Op::Read { from, max_bytes, first_batch, up_to } => {
                 let from = from.rem_euclid(self.log.log_end() + 3) - 1;
-                self.read(ReadRequest { from, max_bytes, at_least_one, up_to });
+                self.read(ReadRequest { from, max_bytes, first_batch, up_to });
             }
             Op::Search { target, from } => self.search(target, from.rem_euclid(self.log.log_end() + 1)),
             Op::Truncate { at } => self.truncate(at),
@@ -317,7 +318,9 @@ impl Model {
         };
         let mut batch = check_produced(&bytes, &limits).unwrap();
         let BatchHeader { producer_id, producer_epoch, .. } = batch.header;
-        if verified && let Some(needed) = self.log.verification(producer_id, producer_epoch, false) {
+        if verified
+            && let Some(needed) = self.log.verification(producer_id, producer_epoch, FirstSequence::Any)
+        {
             batch.verified = needed;
         }
         let expected = self.expected(&batch.header, batch.marker, batch.verified != Verified::Not);
@@ -414,7 +417,7 @@ impl Model {
     }
 
     fn read(&self, request: ReadRequest) {
-        let ReadRequest { from, max_bytes, at_least_one, up_to } = request;
+        let ReadRequest { from, max_bytes, first_batch, up_to } = request;
         let limit = match up_to {
             ReadUpTo::HighWatermark => self.log.high_watermark(),
             ReadUpTo::LastStableOffset => self.log.last_stable_offset(),
@@ -427,7 +430,9 @@ impl Model {
             .iter()
             .filter(|stored| stored.header.last_offset() >= from && stored.header.next_offset() <= limit)
             .collect();
-        let fits = wanted.first().is_some_and(|first| at_least_one || first.bytes.len() <= max_bytes);
+        let fits = wanted
+            .first()
+            .is_some_and(|first| first_batch == FirstBatch::Always || first.bytes.len() <= max_bytes);
         let all: Vec<u8> = wanted.iter().flat_map(|stored| stored.bytes.clone()).collect();
         let got = match self.log.read(&request) {
             Err(error) => {
@@ -441,7 +446,7 @@ impl Model {
                 assert!(up_to <= limit && run.last_offset >= self.log.segment_end(), "the WAL may be gone");
                 let read = &self.wal[span.position.0 as usize];
                 assert!(span.len as usize <= read.len());
-                trim_run(read, from, max_bytes, at_least_one, up_to).to_vec()
+                trim_run(read, from, max_bytes, first_batch, up_to).to_vec()
             }
             Ok(ReadPlan::Segment { from: at, up_to }) => {
                 assert!(at == from && from < up_to && up_to <= limit && up_to <= self.log.segment_end());

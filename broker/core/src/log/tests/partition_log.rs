@@ -113,7 +113,7 @@ fn only_appended_runs_are_flushed_and_in_order() {
 }
 
 fn at(from: Offset) -> ReadRequest {
-    ReadRequest { from, max_bytes: 1 << 20, at_least_one: true, up_to: ReadUpTo::HighWatermark }
+    ReadRequest { from, max_bytes: 1 << 20, first_batch: FirstBatch::Always, up_to: ReadUpTo::HighWatermark }
 }
 
 fn recovered() -> Recovered {

@@ -1,7 +1,7 @@
 //! Sequences, epochs and transactions as in Kafka, and snapshots.
 
 use chronik_protocol::ids::{Offset, ProducerEpoch, ProducerId};
-use chronik_protocol::record_batch::{BatchBuilder, BatchHeader, EndMarker, Verified};
+use chronik_protocol::record_batch::{BatchBuilder, BatchHeader, EndMarker, FirstSequence, Verified};
 
 use crate::feature_level::{BATCH_CHECKSUMS_LEVEL, FEATURE_LEVEL};
 use crate::log::UndoLog;
@@ -199,7 +199,8 @@ impl Transactions {
     /// Writes as a producer that was verified just now.
     fn write(&mut self, id: i64, epoch: i16, sequence: i32, count: i32) -> Result<Checked, i16> {
         let marker_offset = self.map.marker_offset(ProducerId(id));
-        self.write_as(Verified::Since { marker_offset, from_zero: false }, id, epoch, sequence, count)
+        let verified = Verified::Since { marker_offset, first_sequence: FirstSequence::Any };
+        self.write_as(verified, id, epoch, sequence, count)
     }
 
     fn end(&mut self, id: i64, epoch: i16, coordinator_epoch: i32, commit: bool) -> Result<Checked, i16> {
@@ -241,7 +242,7 @@ fn a_transaction_lasts_from_its_first_record_to_its_marker() {
 #[test]
 fn a_transaction_starts_only_after_verification() {
     let mut t = Transactions::new();
-    let since = |marker_offset| Verified::Since { marker_offset, from_zero: false };
+    let since = |marker_offset| Verified::Since { marker_offset, first_sequence: FirstSequence::Any };
     assert_eq!(t.write_as(Verified::Not, 1, 0, 0, 1), Err(48));
     assert_eq!(t.write_as(since(0), 1, 0, 0, 1), Err(48), "verified at another time");
     assert_eq!(t.write_as(since(-1), 1, 0, 0, 1), OK);
@@ -256,10 +257,10 @@ fn a_transaction_starts_only_after_verification() {
 #[test]
 fn where_each_transaction_has_an_epoch_it_begins_with_zero() {
     let mut t = Transactions::new();
-    let first = Verified::Since { marker_offset: -1, from_zero: true };
+    let first = Verified::Since { marker_offset: -1, first_sequence: FirstSequence::Zero };
     assert_eq!(t.write_as(first, 1, 0, 1, 1), Err(45), "the first batch is missing");
     assert_eq!((t.write_as(first, 1, 0, 0, 1), t.end(1, 1, 0, true)), (OK, OK));
-    let next = Verified::Since { marker_offset: 1, from_zero: true };
+    let next = Verified::Since { marker_offset: 1, first_sequence: FirstSequence::Zero };
     assert_eq!(t.write_as(next, 1, 1, 1, 1), Err(45), "the marker has begun the epoch");
     assert_eq!(t.write_as(next, 1, 0, 1, 1), Err(47), "and ended the one before");
     assert_eq!(t.write_as(next, 1, 1, 0, 1), OK);

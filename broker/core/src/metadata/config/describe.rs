@@ -40,11 +40,10 @@ fn synonym(name: &str, value: &str, source: ConfigSource) -> ConfigSynonym {
     ConfigSynonym { name: name.to_string(), value: Some(value.to_string()), source }
 }
 
-/// An entry with the value of its first synonym; `None` if there is none.
+/// A writable entry with the value of its first synonym; `None` if there is none.
 fn entry(
     name: &str,
     kind: ConfigKind,
-    read_only: bool,
     synonyms: Vec<ConfigSynonym>,
     doc: &'static str,
 ) -> Option<ConfigEntry> {
@@ -56,7 +55,7 @@ fn entry(
         value,
         source,
         kind,
-        read_only,
+        read_only: false,
         sensitive: false,
         synonyms,
         doc,
@@ -69,7 +68,7 @@ pub fn describe_topic(image: &MetadataImage, topic: &str) -> Vec<ConfigEntry> {
     let described = TOPIC_SETTINGS.iter().filter_map(|s| {
         let set = own.and_then(|c| c.get(s.name)).map(|v| synonym(s.name, v, ConfigSource::DynamicTopic));
         let fallbacks = topic_fallbacks(image, s).map(|(name, v, source)| synonym(name, v, source));
-        let mut described = entry(s.name, s.kind, false, set.into_iter().chain(fallbacks).collect(), s.doc)?;
+        let mut described = entry(s.name, s.kind, set.into_iter().chain(fallbacks).collect(), s.doc)?;
         if let Fallback::Default(_) = s.fallback {
             // As in Kafka, only brokers' settings count as synonyms of a default.
             described.synonyms.retain(|synonym| synonym.source != ConfigSource::Default);
@@ -111,7 +110,7 @@ pub fn describe_group(image: &MetadataImage, group: &str) -> Vec<ConfigEntry> {
             }
             GroupDefault::Value(value) => synonyms.push(synonym(s.name, value, ConfigSource::Default)),
         }
-        entry(s.name, s.kind, false, synonyms, s.doc)
+        entry(s.name, s.kind, synonyms, s.doc)
     });
     described.collect()
 }
@@ -122,7 +121,7 @@ pub fn describe_subscription(image: &MetadataImage, name: &str) -> Vec<ConfigEnt
     let described = SUBSCRIPTION_SETTINGS.iter().filter_map(|s| {
         let set = own.and_then(|c| c.get(s.name)).map(|v| synonym(s.name, v, ConfigSource::ClientMetrics));
         let default = synonym(s.name, s.default, ConfigSource::Default);
-        let mut described = entry(s.name, s.kind, false, set.into_iter().chain([default]).collect(), s.doc)?;
+        let mut described = entry(s.name, s.kind, set.into_iter().chain([default]).collect(), s.doc)?;
         // As in Kafka, the default is no synonym.
         described.synonyms.retain(|synonym| synonym.source != ConfigSource::Default);
         Some(described)
@@ -151,10 +150,11 @@ pub fn describe_broker(image: &MetadataImage, broker: BrokerId) -> Vec<ConfigEnt
         })
         .filter_map(|s| {
             let synonyms = broker_values(image, s).map(|(v, source)| synonym(s.name, v, source)).collect();
-            entry(s.name, s.kind, s.update == Update::ReadOnly, synonyms, s.doc)
+            let described = entry(s.name, s.kind, synonyms, s.doc)?;
+            Some(ConfigEntry { read_only: s.update == Update::ReadOnly, ..described })
         })
         .collect();
-    entries.extend(wal_profiles::describe(image, false));
+    entries.extend(wal_profiles::describe(image, wal_profiles::Fields::All));
     entries.extend(describe_tls(image, broker));
     entries.extend(image.local().fixed.iter().map(|s| describe_fixed(image.local(), s)));
     entries.sort_by(|a, b| a.name.cmp(&b.name));
@@ -170,7 +170,7 @@ fn describe_tls(image: &MetadataImage, broker: BrokerId) -> impl Iterator<Item =
         let value = (!sensitive).then(|| value.clone());
         let set = ConfigSynonym { name: name.clone(), value, source: ConfigSource::DynamicBroker };
         let doc = "Replaces this key for TLS of the broker's configuration file, for one listener.";
-        Some(ConfigEntry { sensitive, ..entry(name, kind, false, vec![set], doc)? })
+        Some(ConfigEntry { sensitive, ..entry(name, kind, vec![set], doc)? })
     })
 }
 
@@ -195,7 +195,7 @@ fn describe_fixed(local: &LocalConfig, setting: &FixedSetting) -> ConfigEntry {
 /// The cluster-wide dynamic settings, sorted by name; no defaults, as in Kafka.
 pub fn describe_broker_default(image: &MetadataImage) -> Vec<ConfigEntry> {
     let mut entries = describe_set(image, &ConfigResource::BrokerDefault, ConfigSource::DynamicDefaultBroker);
-    entries.extend(wal_profiles::describe(image, true));
+    entries.extend(wal_profiles::describe(image, wal_profiles::Fields::Changed));
     entries.sort_by(|a, b| a.name.cmp(&b.name));
     entries
 }
@@ -204,7 +204,8 @@ fn describe_set(image: &MetadataImage, resource: &ConfigResource, source: Config
     let set = image.config(resource).into_iter().flatten();
     let described = set.filter_map(|(name, value)| {
         let s = broker_setting(name)?;
-        entry(s.name, s.kind, s.update == Update::ReadOnly, vec![synonym(name, value, source)], s.doc)
+        let described = entry(s.name, s.kind, vec![synonym(name, value, source)], s.doc)?;
+        Some(ConfigEntry { read_only: s.update == Update::ReadOnly, ..described })
     });
     described.collect()
 }

@@ -146,8 +146,16 @@ pub fn check_in_use(image: &MetadataImage, removed: &BTreeSet<&str>) -> Result<(
     }
 }
 
-/// The fields of all profiles as broker settings; with `dynamic_only`, only those that differ from the built-in ones.
-pub(super) fn describe(image: &MetadataImage, dynamic_only: bool) -> Vec<ConfigEntry> {
+/// Which fields of the profiles are described.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fields {
+    All,
+    /// Only those that differ from the built-in ones, and without the built-in value as a synonym.
+    Changed,
+}
+
+/// The fields of all profiles as broker settings.
+pub(super) fn describe(image: &MetadataImage, fields: Fields) -> Vec<ConfigEntry> {
     let mut entries = Vec::new();
     for (profile_name, definition) in image.wal_profiles() {
         let built_in = base(profile_name).filter(|_| is_built_in(profile_name));
@@ -157,7 +165,7 @@ pub(super) fn describe(image: &MetadataImage, dynamic_only: bool) -> Vec<ConfigE
             let default = built_in.as_ref().and_then(|p| p.get(field));
             let source =
                 if value == default { ConfigSource::Default } else { ConfigSource::DynamicDefaultBroker };
-            if dynamic_only && source == ConfigSource::Default {
+            if fields == Fields::Changed && source == ConfigSource::Default {
                 continue;
             }
 
@@ -166,7 +174,7 @@ pub(super) fn describe(image: &MetadataImage, dynamic_only: bool) -> Vec<ConfigE
             if source != ConfigSource::Default {
                 synonyms.push(ConfigSynonym { name: name.clone(), value: value.clone(), source });
             }
-            if let Some(default) = default.filter(|_| !dynamic_only) {
+            if let Some(default) = default.filter(|_| fields == Fields::All) {
                 let name = name.clone();
                 let source = ConfigSource::Default;
                 synonyms.push(ConfigSynonym { name, value: Some(default), source });

@@ -65,7 +65,8 @@ impl Subject {
 }
 
 /// Rules with their parsed hosts.
-type ByPrincipal = Map<String, Map<Arc<Acl>, Option<Hosts>>>;
+type Rules = Map<Arc<Acl>, Option<Hosts>>;
+type ByPrincipal = Map<String, Rules>;
 type ByName = Map<String, ByPrincipal>;
 
 /// All rules of a cluster. No inner map is empty.
@@ -77,18 +78,18 @@ pub struct Acls {
 }
 
 impl Acls {
-    /// Adds a rule, or removes it.
-    pub fn set(&mut self, acl: &Acl, exists: bool) {
-        let acl = Arc::new(acl.clone());
-        let set = |principals: &mut ByPrincipal| {
-            edit(principals, &acl.principal, |rules| {
-                if exists {
-                    rules.insert_mut(acl.clone(), Hosts::parse(&acl.host));
-                } else {
-                    rules.remove_mut(&acl);
-                }
-            });
-        };
+    pub fn insert(&mut self, acl: &Acl) {
+        let shared = Arc::new(acl.clone());
+        self.edit_rules(acl, |rules| rules.insert_mut(shared.clone(), Hosts::parse(&acl.host)));
+    }
+
+    pub fn remove(&mut self, acl: &Acl) {
+        self.edit_rules(acl, |rules| _ = rules.remove_mut(acl));
+    }
+
+    /// Changes each set of rules in which `acl` belongs.
+    fn edit_rules(&mut self, acl: &Acl, change: impl Fn(&mut Rules)) {
+        let set = |principals: &mut ByPrincipal| edit(principals, &acl.principal, &change);
 
         edit(&mut self.by_resource, &(acl.resource_type, acl.pattern_type), |names| {
             edit(names, &acl.name, set)

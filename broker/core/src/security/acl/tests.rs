@@ -15,7 +15,7 @@ fn rule(permission: Permission, operation: Operation, pattern_type: PatternType,
 
 fn indexed(rules: &[Acl]) -> Acls {
     let mut acls = Acls::default();
-    rules.iter().for_each(|acl| acls.set(acl, true));
+    rules.iter().for_each(|acl| acls.insert(acl));
     acls
 }
 
@@ -130,7 +130,7 @@ proptest! {
         let subject = subject(if open { Standing::OpenWithoutRules } else { Standing::OnlyByRules });
         let mut acls = indexed(&rules);
         prop_assert_eq!(acls.allows(&subject, Read, Resource::Topic(&name)), expected);
-        rules.iter().for_each(|acl| acls.set(acl, false));
+        rules.iter().for_each(|acl| acls.remove(acl));
         prop_assert_eq!(acls, Acls::default());
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 use super::Kind::*;
 use super::ledger::BUCKETS_MAX;
 use super::*;
+use crate::controller::Intent;
 use crate::controller::quotas::{Change, alter};
 use crate::metadata::testing::{apply, apply_with_changes, founded};
 use crate::metadata::{Changes, MetadataRecord};
@@ -149,22 +150,22 @@ fn invalid_changes_leave_the_entity_as_it_was() {
         ["other", valid.0, "connection_creation_rate"].map(|key| change("user", &[valid, (key, Some(1.0))]));
     for invalid in entities.into_iter().chain(values).chain(keys).chain([change("ip=host", &[])]) {
         let (records, results) =
-            alter(&Quotas::default(), &[invalid.clone(), change("user=good", &[valid])], false);
+            alter(&Quotas::default(), &[invalid.clone(), change("user=good", &[valid])], Intent::Apply);
         assert!(records.len() == 1 && results[&invalid.entity].is_err(), "{invalid:?}");
     }
-    assert_eq!(alter(&Quotas::default(), &[change("user", &[valid])], true).0, []);
+    assert_eq!(alter(&Quotas::default(), &[change("user", &[valid])], Intent::ValidateOnly).0, []);
 }
 
 #[test]
 fn quotas_are_stored_exactly_and_are_part_of_snapshots() {
     let (before, key) = (founded(), "request_percentage");
     let (records, _) =
-        alter(before.quotas(), &[change("user=u client-id", &[(key, Some(0.1 + 0.2))])], false);
+        alter(before.quotas(), &[change("user=u client-id", &[(key, Some(0.1 + 0.2))])], Intent::Apply);
     assert_eq!(MetadataRecord::decode(&records[0].encode().unwrap()).unwrap(), records[0]);
     let (image, changes) = apply_with_changes(&before, &records);
     assert!(changes.quotas_changed && Changes::between(&before, &image).quotas_changed);
     assert!(image.to_records().contains(&records[0]));
-    let (records, _) = alter(image.quotas(), &[change("user=u client-id", &[(key, None)])], false);
+    let (records, _) = alter(image.quotas(), &[change("user=u client-id", &[(key, None)])], Intent::Apply);
     assert!(apply(&image, &records).quotas().is_empty());
 }
 

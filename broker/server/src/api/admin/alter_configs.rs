@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use chronik_controller::resource_type::{GROUP, TOPIC};
-use chronik_controller::{ControllerError, alter_configs, check_topic_name, config_resource};
+use chronik_controller::{ControllerError, Intent, alter_configs, check_topic_name, config_resource};
 use chronik_core::metadata::ConfigResource;
 use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
@@ -130,11 +130,9 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let parsed: Vec<_> = body.resources.iter().map(|r| parse(&access, r, &checks, this_broker)).collect();
 
         let changes: Vec<NewSettings> = parsed.iter().flatten().cloned().collect();
-        let validate_only = body.validate_only;
+        let intent = Intent::from_validate_only(body.validate_only);
         let decided = broker
-            .change_each(CHANGE_MS, changes, move |image, changes| {
-                alter_configs(image, changes, validate_only)
-            })
+            .change_each(CHANGE_MS, changes, move |image, changes| alter_configs(image, changes, intent))
             .await;
 
         let results = body.resources.into_iter().zip(outcomes(&broker, API.key, parsed, decided));

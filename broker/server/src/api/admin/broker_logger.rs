@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use chronik_common::logging::{LOGGERS, LoggerError};
-use chronik_controller::{AlterOp, ControllerError};
+use chronik_controller::{AlterOp, ControllerError, Intent};
 use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
@@ -48,7 +48,7 @@ pub fn describe(
 pub fn alter(
     resource: &AlterConfigsResource,
     this_broker: BrokerId,
-    validate_only: bool,
+    intent: Intent,
 ) -> Result<(), ControllerError> {
     let mut names = BTreeSet::new();
     if !resource.configs.iter().all(|config| names.insert(&config.name)) {
@@ -73,7 +73,7 @@ pub fn alter(
         }
     }
 
-    LOGGERS.alter(&ops, validate_only).map_err(|e| {
+    LOGGERS.alter(&ops, intent == Intent::ValidateOnly).map_err(|e| {
         let code = match e {
             LoggerError::Unknown(_) | LoggerError::Level { .. } => ResponseError::InvalidConfig,
             LoggerError::Root | LoggerError::Operation(_) => ResponseError::InvalidRequest,

@@ -1,6 +1,6 @@
 //! CreatePartitions (37): adds partitions to topics.
 
-use chronik_controller::{ControllerError, NewPartitions, create_partitions_within};
+use chronik_controller::{ControllerError, Intent, NewPartitions, create_partitions_within};
 use chronik_protocol::ids::BrokerId;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
@@ -33,10 +33,10 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         );
 
         let names: Vec<String> = topics.iter().map(|t| t.name.clone()).collect();
-        let validate_only = body.validate_only;
+        let intent = Intent::from_validate_only(body.validate_only);
         let decided = broker
             .change_each(body.timeout_ms, topics, move |image, topics| {
-                create_partitions_within(image, topics, validate_only, &|n| quota.admit(n))
+                create_partitions_within(image, topics, intent, &|n| quota.admit(n))
             })
             .await;
         let outcomes = decided.unwrap_or_else(|e| names.into_iter().map(|n| (n, Err(e.clone()))).collect());

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chronik_controller::{ControllerError, CreatedTopic, NewTopic, create_topics_within};
+use chronik_controller::{ControllerError, CreatedTopic, Intent, NewTopic, create_topics_within};
 use chronik_protocol::ids::{BrokerId, TopicId, Uuid};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
@@ -35,11 +35,11 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let denied = take_denied(&mut topics, |topic| &topic.name, |name| access.require_creation(name));
 
         let names: Vec<String> = topics.iter().map(|t| t.name.clone()).collect();
-        let validate_only = body.validate_only;
+        let intent = Intent::from_validate_only(body.validate_only);
         let mut new_id = || TopicId(Uuid::new_v4());
         let decided = broker
             .change_each(body.timeout_ms, topics, move |image, topics| {
-                create_topics_within(image, topics, validate_only, &mut new_id, &|n| quota.admit(n))
+                create_topics_within(image, topics, intent, &mut new_id, &|n| quota.admit(n))
             })
             .await;
         let outcomes = decided.unwrap_or_else(|e| names.into_iter().map(|n| (n, Err(e.clone()))).collect());

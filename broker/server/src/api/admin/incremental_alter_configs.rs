@@ -1,7 +1,7 @@
 //! IncrementalAlterConfigs (44): changes single settings.
 
 use chronik_controller::resource_type::BROKER_LOGGER;
-use chronik_controller::{AlterOp, ConfigOp, ControllerError, incremental_alter_configs};
+use chronik_controller::{AlterOp, ConfigOp, ControllerError, Intent, incremental_alter_configs};
 use chronik_core::metadata::ConfigResource;
 use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
@@ -35,10 +35,10 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let parsed: Vec<_> = stored.map(|r| parse(&access, r, &checks, this_broker)).collect();
         // Only the resources without an error go to the controller. `outcomes` puts the errors of the others back in place.
         let changes: Vec<(ConfigResource, Vec<ConfigOp>)> = parsed.iter().flatten().cloned().collect();
-        let validate_only = body.validate_only;
+        let intent = Intent::from_validate_only(body.validate_only);
         let decided = broker
             .change_each(CHANGE_MS, changes, move |image, changes| {
-                incremental_alter_configs(image, changes, validate_only)
+                incremental_alter_configs(image, changes, intent)
             })
             .await;
 
@@ -48,7 +48,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         for resource in &body.resources {
             if resource.resource_type == BROKER_LOGGER {
                 let altered = admit_logger(&access, resource, &checks)
-                    .and_then(|()| broker_logger::alter(resource, this_broker, validate_only));
+                    .and_then(|()| broker_logger::alter(resource, this_broker, intent));
                 results.push(broker.error_fields(API.key, altered));
             } else {
                 results.extend(stored.next());

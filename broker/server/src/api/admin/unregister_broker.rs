@@ -1,6 +1,6 @@
 //! UnregisterBroker (64): removes a broker that has stopped from the cluster.
 
-use chronik_controller::unregister_broker;
+use chronik_controller::{Completion, unregister_broker};
 use chronik_protocol::ids::BrokerId;
 use kafka_protocol::messages::{ApiKey, UnregisterBrokerRequest, UnregisterBrokerResponse};
 
@@ -25,13 +25,13 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let response = UnregisterBrokerResponse::default();
         let removed = loop {
             let change = broker.change(CHANGE_MS, move |image| match unregister_broker(image, id) {
-                Ok((records, is_complete)) => (records, Ok(is_complete)),
+                Ok((records, completion)) => (records, Ok(completion)),
                 Err(e) => (Vec::new(), Err(e)),
             });
             match change.await.and_then(|decided| decided) {
                 // A broker with many partitions is removed in several metadata changes.
-                Ok(false) => {}
-                Ok(true) => break Ok(()),
+                Ok(Completion::Partial) => {}
+                Ok(Completion::Done) => break Ok(()),
                 Err(e) => break Err(e),
             }
         };

@@ -1,6 +1,6 @@
 //! AlterClientQuotas (49): sets and removes quotas (KIP-546).
 
-use chronik_controller::require_level;
+use chronik_controller::{Intent, require_level};
 use chronik_core::controller::quotas::{Change, alter};
 use chronik_core::feature_level::SECURITY_LEVEL;
 use kafka_protocol::messages::alter_client_quotas_request::EntryData as Entry;
@@ -23,11 +23,9 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
 
     request.later(async move {
         let changes: Vec<Change> = body.entries.iter().map(change).collect();
-        let validate_only = body.validate_only;
+        let intent = Intent::from_validate_only(body.validate_only);
         let decided = match allowed {
-            Ok(()) => {
-                broker.change(CHANGE_MS, move |image| alter(image.quotas(), &changes, validate_only)).await
-            }
+            Ok(()) => broker.change(CHANGE_MS, move |image| alter(image.quotas(), &changes, intent)).await,
             Err(e) => Err(e),
         };
 

@@ -9,7 +9,7 @@ use chronik_config::Config;
 use chronik_coordination::txn::backoff;
 use chronik_coordinators::txn::Producer;
 use chronik_core::internal_topics::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
-use chronik_core::log::EndMarker;
+use chronik_core::log::{EndMarker, FirstBatch};
 use chronik_protocol::record_batch::{BatchBuilder, Batches, Crc};
 use chronik_quorum::testing::cluster;
 use chronik_storage::handle::PartitionHandle;
@@ -206,7 +206,7 @@ pub(crate) async fn wait_for_state(fixture: &Fixture, name: &str, wanted: &str) 
 pub(crate) async fn markers(log: &Arc<FakePartition>) -> Vec<EndMarker> {
     let end = log.offsets().log_end;
     let mut markers = Vec::new();
-    for piece in log.read(0, end, usize::MAX, true).await.unwrap().pieces {
+    for piece in log.read(0, end, usize::MAX, FirstBatch::Always).await.unwrap().pieces {
         for batch in Batches::new(&piece, Crc::Skip) {
             let (header, range) = batch.unwrap();
             markers.extend(EndMarker::of(&header, &piece[range]));

@@ -115,6 +115,7 @@ fn write(
 #[cfg(test)]
 mod tests {
     use bytes::{BufMut, BytesMut};
+    use chronik_core::log::FirstBatch;
     use chronik_protocol::record_batch::{BatchBuilder, BatchHeader};
     use chronik_storage::handle::PartitionHandle;
     use kafka_protocol::error::ResponseError;
@@ -192,7 +193,7 @@ mod tests {
         for partition in 0..2 {
             let log = fixture.log("a", partition);
             assert_eq!(log.offsets().high_watermark, 1);
-            let read = log.read(0, 1, 1000, true).await.unwrap().pieces.concat();
+            let read = log.read(0, 1, 1000, FirstBatch::Always).await.unwrap().pieces.concat();
             let found = EndMarker::of(&BatchHeader::parse(&read).unwrap(), &read);
             let (producer_id, producer_epoch) = (ProducerId(7), ProducerEpoch(3));
             let written = EndMarker { producer_id, producer_epoch, coordinator_epoch: 9, commit: true };

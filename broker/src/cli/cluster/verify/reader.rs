@@ -11,13 +11,20 @@ use crate::cli::is_refused;
 
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
+/// The isolation level of a fetch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Isolation {
+    ReadCommitted,
+    ReadUncommitted,
+}
+
 /// The replicas of one partition.
 pub trait Replicas {
     async fn fetch(
         &mut self,
         broker: i32,
         offset: i64,
-        committed: bool,
+        isolation: Isolation,
     ) -> Result<ReplicaFetched, ClientError>;
     /// The high watermark of the current leader.
     async fn latest(&mut self) -> Result<i64, ClientError>;
@@ -79,7 +86,7 @@ pub async fn bounds(replicas: &mut impl Replicas, broker: i32, wait: Duration) -
     loop {
         let attempt = async {
             let latest = replicas.latest().await?;
-            replicas.fetch(broker, latest, true).await
+            replicas.fetch(broker, latest, Isolation::ReadCommitted).await
         };
         match attempt.await {
             Ok(ReplicaFetched { fetched, last_stable_offset: stable, .. }) => {
@@ -105,7 +112,7 @@ pub struct Reader {
 
 /// The first batch from `offset` on, even if it is in an open transaction. `None` if it cannot be read.
 async fn first_batch(replicas: &mut impl Replicas, broker: i32, offset: i64) -> Option<Batch> {
-    let answer = replicas.fetch(broker, offset, false).await.ok()?;
+    let answer = replicas.fetch(broker, offset, Isolation::ReadUncommitted).await.ok()?;
     batches(answer.fetched.records).next()?.ok()
 }
 
@@ -153,7 +160,7 @@ impl Reader {
         let broker = self.broker;
         let position = self.position;
         loop {
-            match replicas.fetch(broker, position, true).await {
+            match replicas.fetch(broker, position, Isolation::ReadCommitted).await {
                 Ok(answer) => {
                     self.batches = batches(answer.fetched.records).collect::<Result<_, _>>()?;
                     if self.batches.back().is_some_and(|last| last.next_offset > position) {

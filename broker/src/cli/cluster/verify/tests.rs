@@ -33,7 +33,7 @@ struct Fake {
 }
 
 impl Replicas for Fake {
-    async fn fetch(&mut self, broker: i32, offset: i64, _: bool) -> Result<ReplicaFetched, ClientError> {
+    async fn fetch(&mut self, broker: i32, offset: i64, _: Isolation) -> Result<ReplicaFetched, ClientError> {
         if let Some((_, later)) = self.later.take_if(|(after, _)| *after == 0) {
             self.logs = later;
         }

@@ -13,7 +13,8 @@ use chronik_core::wal::commit::ENTRY_BYTES_MAX;
 use chronik_core::wal::format::EntryKind;
 use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use chronik_protocol::record_batch::{
-    BatchLimits, BatchSummary, Origin, Stamp, TimestampType, Verified, check_produced, patch_base,
+    BatchLimits, BatchSummary, FirstSequence, Origin, Stamp, TimestampType, Verified, check_produced,
+    patch_base,
 };
 
 pub(crate) use self::backpressure::Reservation;
@@ -184,8 +185,13 @@ impl Appender<'_> {
     }
 
     /// The verification that a producer's records need. `None` if its transaction is already ongoing here.
-    pub fn verification(self, id: ProducerId, epoch: ProducerEpoch, from_zero: bool) -> Option<Verified> {
-        self.partition.state().log.verification(id, epoch, from_zero)
+    pub fn verification(
+        self,
+        id: ProducerId,
+        epoch: ProducerEpoch,
+        first_sequence: FirstSequence,
+    ) -> Option<Verified> {
+        self.partition.state().log.verification(id, epoch, first_sequence)
     }
 
     /// [`chronik_core::log::PartitionLog::acknowledges_early`], without the lock.

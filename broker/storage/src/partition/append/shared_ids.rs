@@ -10,7 +10,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_core::log::{AppendError, LINKED_PRODUCER_IDS, ProducerError, Until};
+use chronik_core::log::{AppendError, FirstBatch, LINKED_PRODUCER_IDS, ProducerError, Until};
 use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::{BatchHeader, BatchSummary, Stamp};
 
@@ -130,8 +130,8 @@ impl Appender<'_> {
         end: Offset,
     ) -> Result<Compared, ReadError> {
         // From its last offset, since the log may start within it.
-        let read =
-            self.partition.tiered_reader().read_for_client(end - 1, end, 1, true, Isolation::ReadUncommitted);
+        let reader = self.partition.tiered_reader();
+        let read = reader.read_for_client(end - 1, end, 1, FirstBatch::Always, Isolation::ReadUncommitted);
         let stored =
             match tokio::time::timeout(READ_LIMIT, read).await.unwrap_or(Err(ReadError::TierUnavailable)) {
                 Err(ReadError::OutOfRange { .. }) => return Ok(Compared::Unknown),

@@ -3,7 +3,7 @@
 use std::io;
 use std::ops::Range;
 
-use chronik_core::log::{PartitionLog, WalSpan};
+use chronik_core::log::{FirstBatch, PartitionLog, WalSpan};
 use chronik_protocol::ids::{LeaderEpoch, Offset, WalPosition};
 
 use super::{Check, MAX_ATTEMPTS, Source, plan};
@@ -183,7 +183,7 @@ impl<'a> DiskRead<'a> {
             return Step::Done(rest);
         }
         self.wanted.max_bytes = self.wanted.max_bytes.saturating_sub(bytes.len());
-        self.wanted.min_one = false;
+        self.wanted.first_batch = FirstBatch::IfItFits;
         let epochs = self.partition.state().log.leader_epochs().clone();
         self.read.pieces.push(epochs.correct(bytes));
 
@@ -226,7 +226,7 @@ mod tests {
 
     /// A reader that has just planned to read both segments.
     fn after_plan(partition: &Arc<Partition>) -> DiskRead<'_> {
-        let wanted = Selection { from: 0, to: 3, max_bytes: 1000, min_one: true };
+        let wanted = Selection { from: 0, to: 3, max_bytes: 1000, first_batch: FirstBatch::Always };
         let version = Some(Version::of(&partition.state().log));
         DiskRead { version, ..DiskRead::new(partition, wanted, check_readable) }
     }

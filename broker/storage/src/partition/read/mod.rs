@@ -10,7 +10,7 @@ use std::io;
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use chronik_core::log::{Closed, ReadPlan, ReadRequest, ReadUpTo, WalSpan, trim_run};
+use chronik_core::log::{Closed, FirstBatch, ReadPlan, ReadRequest, ReadUpTo, WalSpan, trim_run};
 use chronik_protocol::compression;
 use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::{Batches, Crc, RecordIter};
@@ -41,7 +41,7 @@ enum Source {
 /// result says where to read.
 fn plan(state: &State, wanted: Selection, check: Check) -> Result<Source, ReadError> {
     check(state)?;
-    let Selection { from, to, max_bytes, min_one } = wanted;
+    let Selection { from, to, max_bytes, first_batch } = wanted;
     let log = &state.log;
 
     // `log.read` cannot stop at any offset, only at one of the log's ends: take the first that covers `to`. The sealed end
@@ -52,7 +52,7 @@ fn plan(state: &State, wanted: Selection, check: Check) -> Result<Source, ReadEr
         _ if to <= log.durable_end() => (log.durable_end(), ReadUpTo::DurableEnd),
         _ => (log.sealed_end(), ReadUpTo::SealedEnd),
     };
-    let planned = log.read(&ReadRequest { from, max_bytes, at_least_one: min_one, up_to }).map_err(|e| {
+    let planned = log.read(&ReadRequest { from, max_bytes, first_batch, up_to }).map_err(|e| {
         ReadError::OutOfRange { offset: e.offset, log_start: e.log_start, log_end: e.log_end }
     })?;
 
@@ -68,8 +68,7 @@ fn plan(state: &State, wanted: Selection, check: Check) -> Result<Source, ReadEr
     while limit > to
         && let Some(last) = read.pieces.pop()
     {
-        let at_least_one = false;
-        let kept = trim_run(&last, from, usize::MAX, at_least_one, to);
+        let kept = trim_run(&last, from, usize::MAX, FirstBatch::IfItFits, to);
         if !kept.is_empty() {
             read.pieces.push(kept);
             break;
@@ -79,8 +78,9 @@ fn plan(state: &State, wanted: Selection, check: Check) -> Result<Source, ReadEr
     // A Fetch has to know whether more records follow, to decide whether it waits.
     let end = read.end().unwrap_or(from);
     if end < to.min(limit) {
-        // A read of zero bytes with `at_least_one` finds just the next batch.
-        read.rest = match log.read(&ReadRequest { from: end, max_bytes: 0, at_least_one: true, up_to }) {
+        // A read of zero bytes with `FirstBatch::Always` finds just the next batch.
+        let next_batch = ReadRequest { from: end, max_bytes: 0, first_batch: FirstBatch::Always, up_to };
+        read.rest = match log.read(&next_batch) {
             Ok(ReadPlan::Memory(next)) => {
                 next.first().and_then(|next| rest_in(next, end, to)).unwrap_or_default()
             }
@@ -93,7 +93,7 @@ fn plan(state: &State, wanted: Selection, check: Check) -> Result<Source, ReadEr
 
 /// The batch that did not fit into a read which has ended at `end`, if it is among `batches`.
 pub(super) fn rest_in(batches: &Bytes, end: Offset, to: Offset) -> Option<Rest> {
-    let next = trim_run(batches, end, 0, true, to);
+    let next = trim_run(batches, end, 0, FirstBatch::Always, to);
     (!next.is_empty()).then_some(Rest::TooLarge(next.len()))
 }
 
@@ -109,9 +109,9 @@ impl Reader<'_> {
         from: Offset,
         to: Offset,
         max_bytes: usize,
-        min_one: bool,
+        first_batch: FirstBatch,
     ) -> Result<ReadBytes, ReadError> {
-        self.read_checked(Selection { from, to, max_bytes, min_one }, check_readable).await
+        self.read_checked(Selection { from, to, max_bytes, first_batch }, check_readable).await
     }
 
     /// For saving the records of a replica, not for serving them.
@@ -125,7 +125,7 @@ impl Reader<'_> {
             Some(Closed::Fenced(_)) => Ok(()),
             _ => check_readable(state),
         };
-        self.read_checked(Selection { from, to, max_bytes, min_one: true }, check).await
+        self.read_checked(Selection { from, to, max_bytes, first_batch: FirstBatch::Always }, check).await
     }
 
     async fn read_checked(self, wanted: Selection, check: Check) -> Result<ReadBytes, ReadError> {
@@ -142,7 +142,7 @@ impl Reader<'_> {
     /// # Errors
     /// When they cannot be read, or do not exist.
     pub async fn read_for_follower(self, from: Offset, max_bytes: usize) -> Result<Bytes, ReadError> {
-        let mut read = self.read_pieces(from, Offset::MAX, max_bytes, true).await?;
+        let mut read = self.read_pieces(from, Offset::MAX, max_bytes, FirstBatch::Always).await?;
         Ok(match read.pieces.len() {
             1 => read.pieces.remove(0),
             _ => read.pieces.concat().into(),
@@ -156,11 +156,11 @@ impl Reader<'_> {
         from: Offset,
         to: Offset,
         max_bytes: usize,
-        min_one: bool,
+        first_batch: FirstBatch,
     ) -> Result<ReadBytes, ReadError> {
         for _ in 0..MAX_ATTEMPTS {
             let removals = self.partition.state().log.transactions().removals();
-            let mut read = self.read_pieces(from, to, max_bytes, min_one).await?;
+            let mut read = self.read_pieces(from, to, max_bytes, first_batch).await?;
             let Some(end) = read.end() else { return Ok(read) };
             let state = self.partition.state();
             if state.log.transactions().removals() == removals {

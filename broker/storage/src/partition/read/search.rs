@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::ops::Range;
 
 use bytes::Bytes;
-use chronik_core::log::{TimestampAndOffset, TimestampPlan};
+use chronik_core::log::{FirstBatch, TimestampAndOffset, TimestampPlan};
 use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::{BatchHeader, Batches, Compression, Crc, NO_TIMESTAMP, record_times};
 
@@ -80,7 +80,7 @@ impl TimeSearch<'_> {
     async fn latest_between(self, from: Offset, up_to: Offset, mut latest: i64) -> Result<i64, ReadError> {
         let mut at = from;
         while at < up_to {
-            let read = self.partition.reader().read_pieces(at, up_to, SCAN_BYTES, true).await?;
+            let read = self.partition.reader().read_pieces(at, up_to, SCAN_BYTES, FirstBatch::Always).await?;
             let Some(end) = read.end() else { break };
             latest =
                 self.partition.disk.readers.run(move || Ok(latest_in(&read.pieces, from, latest))).await?;
@@ -137,7 +137,7 @@ impl TimeSearch<'_> {
         timestamp: i64,
         to: Offset,
     ) -> Result<Searched, ReadError> {
-        let read = self.partition.reader().read_pieces(found.offset, to, 1, true).await?;
+        let read = self.partition.reader().read_pieces(found.offset, to, 1, FirstBatch::Always).await?;
         let header = read.pieces.first().and_then(|batch| BatchHeader::parse(batch).ok());
         let Some(header) = header.filter(|header| header.compression() != Ok(Compression::None)) else {
             let TimestampAndOffset { timestamp, offset, leader_epoch } = found;
@@ -165,8 +165,12 @@ impl TimeSearch<'_> {
 
     /// Searches the first batches with these offsets. Blocks.
     fn search_next_batches(self, timestamp: i64, offsets: Range<Offset>) -> Result<Searched, ReadError> {
-        let wanted =
-            Selection { from: offsets.start, to: offsets.end, max_bytes: SEARCH_BYTES, min_one: true };
+        let wanted = Selection {
+            from: offsets.start,
+            to: offsets.end,
+            max_bytes: SEARCH_BYTES,
+            first_batch: FirstBatch::Always,
+        };
         let read = disk::read(self.partition, wanted, check_readable)?;
         Ok(match first_at(&read.pieces, timestamp, offsets.start) {
             Some(found) => Searched::Found(found),

@@ -61,10 +61,20 @@ pub struct Following<'a> {
     pub(in crate::partition) partition: &'a Partition,
 }
 
+/// The task that fetches for a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FetchedBy {
+    /// For replicas that keep up with their leader.
+    Following,
+    /// For replicas that are behind: see [`Following::is_behind`].
+    CatchingUp,
+}
+
 impl Following<'_> {
-    /// The next fetch request, if this replica follows `leader`, and `behind` agrees with [`Self::is_behind`]. `None` during a
+    /// The next fetch request, if this replica follows `leader`, and `task` is the one that fetches for it. `None` during a
     /// truncation, or while a replica that is behind flushes: the partition is queued for its fetcher afterwards.
-    pub fn next_fetch(self, leader: BrokerId, behind: bool) -> Option<Fetch> {
+    pub fn next_fetch(self, leader: BrokerId, task: FetchedBy) -> Option<Fetch> {
+        let behind = task == FetchedBy::CatchingUp;
         let mut assignment = self.partition.assignment();
         let Assignment { image, role: Role::Follower { follower, is_behind }, .. } = assignment.as_mut()?
         else {

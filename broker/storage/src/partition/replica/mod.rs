@@ -27,7 +27,7 @@ pub(super) use self::assignment::Assignment;
 use self::assignment::Role;
 pub use self::comparison::Comparison;
 use self::fetchers::FetcherQueues;
-pub use self::follower::{AppendRefused, Appended, Following};
+pub use self::follower::{AppendRefused, Appended, FetchedBy, Following};
 pub use self::leader::Leading;
 pub use self::linked::{CopiedLog, Linked};
 pub(crate) use self::moved_away::Removal;

@@ -1,5 +1,6 @@
 use bytes::Bytes;
 use chronik_core::feature_level::INTEGRITY_LEVEL;
+use chronik_core::log::FirstBatch;
 use chronik_core::replication::{Answer, Fetch, FetchResult};
 use chronik_protocol::ids::{BrokerEpoch, BrokerId, Offset, PartitionEpoch};
 use chronik_protocol::record_batch::BatchBuilder;
@@ -13,7 +14,8 @@ const LEADER: BrokerId = BrokerId(2);
 fn values(storage: &TestStorage, partition: &Partition) -> Vec<String> {
     let (reader, mut values) = (storage.reader(partition.id), Vec::new());
     while (values.len() as Offset) < partition.high_watermark() {
-        let read = reader.read(values.len() as Offset, partition.high_watermark(), 1 << 20, true);
+        let read =
+            reader.read(values.len() as Offset, partition.high_watermark(), 1 << 20, FirstBatch::Always);
         let read = storage.runtime.block_on(read).unwrap();
         let batches = chronik_client::batches(read.pieces.concat().into());
         let records = batches.flat_map(|batch| batch.unwrap().records().unwrap());
@@ -118,7 +120,7 @@ fn a_replica_that_moves_away_and_back_has_only_its_new_records_after_any_crash()
         step(&mut storage, 1);
         let epoch = storage.move_to(id, &[LEADER, BrokerId(1)]);
         let partition = step(&mut storage, 2);
-        let to = partition.follower().next_fetch(LEADER, true).unwrap();
+        let to = partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).unwrap();
         let found = FetchResult::Records {
             batches: batch(0, epoch, "new"),
             high_watermark: 1,
@@ -144,7 +146,7 @@ fn records_for_other_brokers_do_not_wait_behind_producers() {
         partition.appender().try_reserve(&partition.settings().profile, 1, 1).is_none(),
         "producers have to wait"
     );
-    let to = partition.follower().next_fetch(LEADER, true).unwrap();
+    let to = partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).unwrap();
     let found = FetchResult::Records {
         batches: batch(0, epoch, "a"),
         high_watermark: 9,
@@ -153,7 +155,10 @@ fn records_for_other_brokers_do_not_wait_behind_producers() {
     };
     assert_eq!(partition.follower().fetch_answered(Answer { to, found }), Ok(Appended::Records));
     storage.settle();
-    assert_eq!(partition.follower().next_fetch(LEADER, true).map(|next| next.flushed), Some(1));
+    assert_eq!(
+        partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).map(|next| next.flushed),
+        Some(1)
+    );
 }
 
 #[test]
@@ -164,17 +169,20 @@ fn a_replica_is_behind_until_it_has_all_that_is_committed() {
     let epoch = follow(&partition).leader_epoch;
     for (offset, taken) in [(0, Appended::Records), (1, Appended::Records), (2, Appended::NothingToWaitFor)] {
         assert_eq!(partition.follower().is_behind(), Some((LEADER, false)));
-        let to = partition.follower().next_fetch(LEADER, true).unwrap();
+        let to = partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).unwrap();
         let batches = batch(offset, epoch, "a");
         let found = FetchResult::Records { batches, high_watermark: 3, log_start: 0, held_from: None };
         assert_eq!(partition.follower().fetch_answered(Answer { to, found }), Ok(taken));
         storage.settle();
     }
     assert_eq!(
-        (partition.follower().is_behind(), partition.follower().next_fetch(LEADER, true)),
+        (partition.follower().is_behind(), partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp)),
         (None, None)
     );
-    assert_eq!(partition.follower().next_fetch(LEADER, false).map(|next| next.flushed), Some(3));
+    assert_eq!(
+        partition.follower().next_fetch(LEADER, FetchedBy::Following).map(|next| next.flushed),
+        Some(3)
+    );
 }
 
 #[test]
@@ -195,7 +203,7 @@ fn a_damaged_replica_is_replaced_by_its_leaders_records() {
     assert!(!partition.is_open() && !storage.reader(id).is_whole());
     assert_eq!(storage.damaged(), [id]);
     let epoch = follow(&partition).leader_epoch;
-    let to = partition.follower().next_fetch(LEADER, true).unwrap();
+    let to = partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).unwrap();
     assert_eq!((to.from, to.flushed), (0, -1));
     let found = |batches| FetchResult::Records { batches, high_watermark: 1, log_start: 0, held_from: None };
     let answer = Answer { to, found: found(batch(0, epoch, "whole")) };
@@ -204,7 +212,7 @@ fn a_damaged_replica_is_replaced_by_its_leaders_records() {
     storage.checkpoint(false).unwrap();
     assert!(partition.is_open() && storage.reader(id).is_whole());
     assert_eq!(storage.damaged(), []);
-    let to = partition.follower().next_fetch(LEADER, true).unwrap();
+    let to = partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).unwrap();
     let answer = Answer { to, found: found(batch(0, epoch, "whole")) };
     assert_eq!(partition.follower().fetch_answered(answer), Ok(Appended::NothingToWaitFor));
     storage.settle();
@@ -264,7 +272,7 @@ fn a_damaged_replica_saves_its_intact_records_before_it_follows_an_unclean_leade
         image.leader_epoch.0 += 1;
         partition.replication().apply_assignment(&queues, &image, 1);
         while partition.state().log.log_end() > 0 {
-            let to = partition.follower().next_fetch(LEADER, true).unwrap();
+            let to = partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).unwrap();
             let found = FetchResult::Deleted { begins: 0, restart: None };
             partition.follower().fetch_answered(Answer { to, found }).unwrap();
             storage.runtime.block_on(set_aside_pending(&partition));
@@ -336,15 +344,19 @@ fn a_follower_replaces_what_its_leader_does_not_have() {
         }
         let own = partition.state().log.epoch();
         let image = follow(&partition);
-        let to = partition.follower().next_fetch(LEADER, true).unwrap();
+        let to = partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).unwrap();
         assert_eq!((to.from, to.flushed, to.last_epoch), (5, 5, Some(own)));
         let found = FetchResult::Diverges { epoch: own, end: 2 };
         assert_eq!(partition.follower().fetch_answered(Answer { to, found }), Ok(Appended::Mismatch));
         storage.settle();
-        assert_eq!(partition.follower().next_fetch(LEADER, true), None, "no checkpoint says so yet");
+        assert_eq!(
+            partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp),
+            None,
+            "no checkpoint says so yet"
+        );
         storage.checkpoint(false).unwrap();
 
-        let to = partition.follower().next_fetch(LEADER, true).unwrap();
+        let to = partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).unwrap();
         assert_eq!(to.from, 2);
         let batches = batch(2, image.leader_epoch, "new");
         let found = FetchResult::Records { batches, high_watermark: 3, log_start: 0, held_from: None };
@@ -377,7 +389,7 @@ fn cut_after(damage: impl FnOnce(&std::path::Path)) -> (TestStorage, Arc<Partiti
     damage(storage.files().iter().find(|path| path.extension().is_some_and(|e| e == "log")).unwrap());
     let own = partition.state().log.epoch();
     follow(&partition);
-    let to = partition.follower().next_fetch(LEADER, true).unwrap();
+    let to = partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).unwrap();
     partition
         .follower()
         .fetch_answered(Answer { to, found: FetchResult::Diverges { epoch: own, end: 10 } })
@@ -406,14 +418,14 @@ fn a_cut_that_cannot_be_verified_has_the_replica_resynchronized() {
         let (mut storage, partition) = cut_after(damage);
         assert_eq!((storage.damaged(), partition.is_open()), (vec![partition.id], false));
         assert_eq!(
-            partition.follower().next_fetch(LEADER, true),
+            partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp),
             None,
             "the leader may still count its reports"
         );
         assert!(partition.withdrawing().withdrawal().is_some());
         follow(&partition);
         assert_eq!(partition.withdrawing().withdrawal(), None);
-        let to = partition.follower().next_fetch(LEADER, true).unwrap();
+        let to = partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).unwrap();
         partition
             .follower()
             .fetch_answered(Answer { to, found: FetchResult::Deleted { begins: 0, restart: None } })
@@ -428,7 +440,10 @@ fn a_cut_that_cannot_be_verified_has_the_replica_resynchronized() {
 fn damage_in_the_part_that_is_cut_does_not_matter() {
     let (storage, partition) = cut_after(|path| overwrite(path, 10, 16, 0));
     assert_eq!(values(&storage, &partition).len(), 10);
-    assert_eq!(partition.follower().next_fetch(LEADER, true).map(|next| next.from), Some(10));
+    assert_eq!(
+        partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).map(|next| next.from),
+        Some(10)
+    );
 }
 
 #[test]
@@ -454,13 +469,14 @@ fn a_log_that_is_truncated_twice_beside_a_stuck_one_is_written_once() {
     let _obstacle = Obstacles::at(vec![stuck.on_disk().segments.dir().join(format!("{:020}.log", 0))]);
     let cut_off_one_of_two = |storage: &mut TestStorage, partition: &Arc<Partition>| {
         let epoch = follow(partition).leader_epoch;
-        let to = partition.follower().next_fetch(LEADER, true).unwrap();
+        let to = partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).unwrap();
         let batches = [batch(to.from, epoch, "k"), batch(to.from + 1, epoch, "x")].concat().into();
         let found = FetchResult::Records { batches, high_watermark: 0, log_start: 0, held_from: None };
         partition.follower().fetch_answered(Answer { to, found }).unwrap();
         storage.settle();
         follow(partition);
-        let (end, to) = (to.from + 1, partition.follower().next_fetch(LEADER, true).unwrap());
+        let (end, to) =
+            (to.from + 1, partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).unwrap());
         partition
             .follower()
             .fetch_answered(Answer { to, found: FetchResult::Diverges { epoch, end } })

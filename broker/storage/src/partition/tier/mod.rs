@@ -32,18 +32,27 @@ pub struct LatestTimestamp {
     pub timestamp: i64,
 }
 
+/// What a read from the tier downloads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Download {
+    /// Only the chunk that contains the offset.
+    OneChunk,
+    /// Downloads of the next records are started, too.
+    Ahead,
+}
+
 /// The store, and the active controller, as partitions need them.
 pub trait Tier: Send + Sync {
     /// Whether the store is known to belong to this cluster's metadata. Until then, no segment is deleted because it is uploaded.
     fn is_verified(&self) -> bool;
 
     /// Returns batches from the one that contains `from` on, with their aborted transactions. A download that this
-    /// starts continues if the future is dropped. With `reads_ahead`, downloads of the next records are started, too.
+    /// starts continues if the future is dropped.
     fn read(
         &self,
         log: TieredLog,
         from: Offset,
-        reads_ahead: bool,
+        download: Download,
     ) -> BoxFuture<'_, Result<ReadBytes, ReadError>>;
 
     /// An offset from `from` on, before which no record has this timestamp or a later one. `None` if there is no such record.

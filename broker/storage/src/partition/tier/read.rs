@@ -4,13 +4,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chronik_core::log::trim_run;
+use chronik_core::log::{FirstBatch, trim_run};
 use chronik_core::plant;
 use chronik_core::tier::TierState;
 use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::BatchHeader;
 
-use super::{Tier, TieredLog};
+use super::{Download, Tier, TieredLog};
 use crate::partition::read::rest_in;
 use crate::partition::read::search::{first_at, latest_in};
 use crate::partition::{FoundOffset, Partition, ReadBytes, ReadError, Rest};
@@ -69,8 +69,8 @@ impl TieredReader<'_> {
             return Err(ReadError::Damaged("these records have not been uploaded to the tier".to_string()));
         };
         let Remote { tier, log, .. } = self.remote_up_to(state, offsets.end)?;
-        let chunk = tier.read(log, offsets.start, false).await?.pieces.pop().unwrap_or_default();
-        Ok(trim_run(&chunk, offsets.start, usize::MAX, true, offsets.end))
+        let chunk = tier.read(log, offsets.start, Download::OneChunk).await?.pieces.pop().unwrap_or_default();
+        Ok(trim_run(&chunk, offsets.start, usize::MAX, FirstBatch::Always, offsets.end))
     }
 
     /// Reads from this broker, or else from the tier. [`crate::handle::PartitionHandle::read`] explains the arguments.
@@ -79,23 +79,23 @@ impl TieredReader<'_> {
         mut from: Offset,
         to: Offset,
         max_bytes: usize,
-        min_one: bool,
+        first_batch: FirstBatch,
         isolation: Isolation,
     ) -> Result<ReadBytes, ReadError> {
         let reader = self.partition.reader();
         let is_read_committed = isolation == Isolation::ReadCommitted;
         loop {
             let local = match isolation {
-                Isolation::ReadCommitted => reader.read_decided(from, to, max_bytes, min_one).await,
-                Isolation::ReadUncommitted => reader.read_pieces(from, to, max_bytes, min_one).await,
+                Isolation::ReadCommitted => reader.read_decided(from, to, max_bytes, first_batch).await,
+                Isolation::ReadUncommitted => reader.read_pieces(from, to, max_bytes, first_batch).await,
             };
             let Err(local_error) = &local else { return local };
             let Some(remote) = self.remote_instead(local_error, from)? else { return local };
 
             let is_damaged = matches!(local_error, ReadError::Damaged(_));
             // A limit of one byte asks for a single batch, and after damage the tier only fills in for the damaged part.
-            let reads_ahead = max_bytes > 1 && !is_damaged;
-            let mut read = remote.tier.read(remote.log, from, reads_ahead).await?;
+            let download = if max_bytes > 1 && !is_damaged { Download::Ahead } else { Download::OneChunk };
+            let mut read = remote.tier.read(remote.log, from, download).await?;
 
             let has_offset =
                 |chunk: &Bytes| BatchHeader::parse(chunk).is_ok_and(|first| first.base_offset <= from);
@@ -113,7 +113,7 @@ impl TieredReader<'_> {
             };
 
             // The tier returns a whole chunk, of which the client may want less.
-            read.pieces = vec![trim_run(&chunk, from, max_bytes, min_one, to)];
+            read.pieces = vec![trim_run(&chunk, from, max_bytes, first_batch, to)];
             let next = read.end().unwrap_or(from);
             if next < to {
                 read.rest = rest_in(&chunk, next, to).unwrap_or(Rest::Unread);
@@ -158,7 +158,7 @@ impl TieredReader<'_> {
         while let Some(offset) = remote.tier.find_time(remote.log.clone(), timestamp, from).await?
             && offset < end
         {
-            let read = remote.tier.read(remote.log.clone(), offset, false).await?;
+            let read = remote.tier.read(remote.log.clone(), offset, Download::OneChunk).await?;
             let Some(next) = read.end().filter(|next| *next > from) else { break };
             if let Some(found) =
                 self.partition.disk.readers.run(move || Ok(first_at(&read.pieces, timestamp, offset))).await?
@@ -184,7 +184,7 @@ impl TieredReader<'_> {
         let indexed = tier.latest_timestamp(log.clone()).await?;
         latest = latest.max(indexed.timestamp);
         if start < indexed.known_from {
-            let read = tier.read(log, start, false).await?;
+            let read = tier.read(log, start, Download::OneChunk).await?;
             latest =
                 self.partition.disk.readers.run(move || Ok(latest_in(&read.pieces, start, latest))).await?;
         }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use chronik_core::log::{
-    AbortedTransaction, PRODUCERS_MIN, PartitionLog, ProducerStateMap, Removals, StartState,
+    AbortedTransaction, FirstBatch, PRODUCERS_MIN, PartitionLog, ProducerStateMap, Removals, StartState,
 };
 use chronik_protocol::ids::{LeaderEpoch, Offset};
 
@@ -79,7 +79,7 @@ impl Uploader<'_> {
         to: Offset,
         max_bytes: usize,
     ) -> Result<Vec<Bytes>, ReadError> {
-        let read = self.partition.reader().read_pieces(from, to, max_bytes, true).await?;
+        let read = self.partition.reader().read_pieces(from, to, max_bytes, FirstBatch::Always).await?;
         let epochs = self.partition.state().log.leader_epochs().clone();
         let mut marked = Vec::with_capacity(read.pieces.len());
         for piece in read.pieces {

@@ -1,6 +1,7 @@
 //! Tests with all kinds of damage: intact records are found, damaged ones are never served.
 
 use bytes::Bytes;
+use chronik_core::log::FirstBatch;
 use chronik_protocol::record_batch::{BatchHeader, Batches, Crc};
 
 use crate::segments::tests::{batch, read};
@@ -187,7 +188,7 @@ fn read_on(segments: &mut Segments, from: Offset) -> (Vec<Offset>, io::Result<()
     loop {
         let read = segments.find(next).and_then(|place| match place {
             None => Ok(Bytes::new()),
-            Some(place) => read(&place, next, END, 10_000, true),
+            Some(place) => read(&place, next, END, 10_000, FirstBatch::Always),
         });
         match read {
             Ok(bytes) if bytes.is_empty() => return (offsets, Ok(())),

@@ -1,4 +1,5 @@
 use chronik_client::{BatchBuilder, NewRecord, Producer};
+use chronik_core::log::FirstBatch;
 use chronik_protocol::ids::TopicIdPartition;
 
 use super::turns::WRITE_RETRY_PERIOD;
@@ -38,7 +39,8 @@ fn a_partition_that_cannot_write_its_directory_frees_the_wal_and_keeps_its_recor
     let durable = storage.delivered();
     storage.crash(Debris::default(), durable);
     for offset in 0..=30 {
-        let read = storage.runtime.block_on(storage.reader(broken).read(offset, offset + 1, 1, true));
+        let read =
+            storage.runtime.block_on(storage.reader(broken).read(offset, offset + 1, 1, FirstBatch::Always));
         assert!(read.unwrap().len() > 50_000, "{offset}");
     }
     // The directory that cannot be removed does not prevent a start.
@@ -179,7 +181,8 @@ fn compaction_does_not_wait_for_a_retention_check() {
         }
     }
     let offsets = |storage: &TestStorage| {
-        let read = storage.runtime.block_on(storage.reader(id).read(0, 2, 1 << 20, true)).unwrap();
+        let read =
+            storage.runtime.block_on(storage.reader(id).read(0, 2, 1 << 20, FirstBatch::Always)).unwrap();
         let batches = chronik_client::batches(read.pieces.concat().into());
         batches.map(|batch| batch.unwrap().base_offset).collect::<Vec<_>>()
     };

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use chronik_core::log::FirstBatch;
 use chronik_core::metadata::{MetadataImage, TopicImage};
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition};
 use chronik_protocol::record_batch::{Batches, Crc};
@@ -103,9 +104,9 @@ impl Backlog {
         let Backlog { log, offsets: Range { start, end }, read_committed, .. } = self.clone();
         let read = async move {
             if read_committed {
-                log.read_committed(start, end, max_bytes, false).await
+                log.read_committed(start, end, max_bytes, FirstBatch::IfItFits).await
             } else {
-                log.read(start, end, max_bytes, false).await
+                log.read(start, end, max_bytes, FirstBatch::IfItFits).await
             }
         };
 

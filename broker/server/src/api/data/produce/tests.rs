@@ -1,5 +1,6 @@
 use chronik_client::{NewRecord, Producer};
 use chronik_controller::fence_broker;
+use chronik_core::log::FirstBatch;
 use chronik_core::metadata::config::StoredCompression;
 use chronik_core::wal::profile::AckMode;
 use chronik_core::wal::profile::WalProfile;
@@ -96,7 +97,8 @@ fn the_topic_decides_on_the_compression() {
             assert_eq!(produce(compressed(sent, sequence + 1)).await.0, 45, "a sequence is missing");
             let reader = storage.reader(id);
             assert_eq!(reader.offsets().log_end, offset + 4);
-            let read = reader.read(offset, offset + 4, 1 << 20, true).await.unwrap().pieces.concat();
+            let read =
+                reader.read(offset, offset + 4, 1 << 20, FirstBatch::Always).await.unwrap().pieces.concat();
             let found = chronik_client::batches(read.into()).next().unwrap().unwrap();
             assert_eq!((found.base_offset, found.attributes), (offset, stored as i16));
             let original = chronik_client::batches(batch.into()).next().unwrap().unwrap();
@@ -138,8 +140,13 @@ fn compressed_records_are_checked_unless_the_header_is_trusted() {
                     BatchBuilder::new().record(70, None, Some(&vec![0; value_bytes])).record(90, None, None);
                 let sent = batch.build_without_max_timestamp(Codec::Zstd).unwrap();
                 assert_eq!(produce(sent.clone()).await, 0);
-                let stored =
-                    storage.reader(id).read(offset, offset + 2, 1 << 20, true).await.unwrap().pieces.concat();
+                let stored = storage
+                    .reader(id)
+                    .read(offset, offset + 2, 1 << 20, FirstBatch::Always)
+                    .await
+                    .unwrap()
+                    .pieces
+                    .concat();
                 assert_eq!(BatchHeader::parse(&stored).unwrap().max_timestamp, 90, "{value_bytes} bytes");
                 assert_eq!(stored[61..], sent[61..], "not compressed again");
             }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use chronik_common::memory_budget::MemoryBudget;
 use chronik_coordination::txn::backoff::{RETRY_TIMEOUT, until_complete};
 use chronik_coordinators::txn::Producer;
-use chronik_protocol::record_batch::{BatchHeader, Verified};
+use chronik_protocol::record_batch::{BatchHeader, FirstSequence, Verified};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{TopicName, TransactionalId};
 
@@ -133,7 +133,9 @@ fn first_batches(request: &ParsedRequest<'_>) -> (Vec<FirstBatch>, Vec<(Position
             }
         };
         let producer = Producer { id: header.producer_id, epoch: header.producer_epoch };
-        if let Some(verified) = log.verification(producer.id, producer.epoch, request.version >= ADDS_FROM) {
+        let first_sequence =
+            if request.version >= ADDS_FROM { FirstSequence::Zero } else { FirstSequence::Any };
+        if let Some(verified) = log.verification(producer.id, producer.epoch, first_sequence) {
             let partition = (TopicName(text(&*topic.name)), batch.partition);
             batches.push(FirstBatch { position, producer, partition, verified });
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_coordination::share::{Fetched, LEASE, SharePartition};
+use chronik_coordination::share::{FetchLimits, Fetched, LEASE, SharePartition};
 use chronik_coordinators::share::config::ShareConfig;
 use chronik_coordinators::share::session::SessionKey;
 use chronik_coordinators::share::window::Demand;
@@ -201,13 +201,13 @@ impl Fetch {
             // delivered.
             let has_records = self.demand.records < records_wanted;
             // Each renewal of a lease is a write, so a pass limits their number.
-            let may_renew = waiting.renewing.len() < RENEWALS_MAX;
+            let may_renew_lease = waiting.renewing.len() < RENEWALS_MAX;
             // Later partitions wait for the lease of the one whose turn it is. Otherwise a slow member would read only the
             // partition whose lease its acknowledgements renew.
             if !has_records && !waiting.renewing.is_empty() {
                 // The leases of later partitions are renewed at the same time, since the awaited one may turn out to be
                 // unreadable. `prepare` starts the renewal and returns true if the partition has records but no lease.
-                if may_renew && partition.prepare(&self.config) {
+                if may_renew_lease && partition.prepare(&self.config) {
                     waiting.renewing.push((*id, partition));
                 }
                 continue;
@@ -220,8 +220,8 @@ impl Fetch {
 
             // Registered before the fetch, so that no change is missed.
             waiting.add(&partition);
-            let result =
-                partition.fetch(&mut self.demand, &self.config, (min_bytes, max_bytes), may_renew).await;
+            let limits = FetchLimits { min_bytes, max_bytes, may_renew_lease };
+            let result = partition.fetch(&mut self.demand, &self.config, limits).await;
             if let Ok(fetched) = &result {
                 // Only the first batch of a response may exceed the limit. `run` reserves its memory, and repeats the pass.
                 if self.waits_for_memory && !has_records && fetched.oversized_batch.is_some() {
