@@ -7,6 +7,9 @@
 //! 3. Once in each grace period, it deletes the retired clusters' objects that no backup in the store [needs](needs).
 //!
 //! Stores may lack conditional writes, so two clusters can act at once for a moment. Neither deletes what the other needs.
+//!
+//! A *backup* is a copy of a cluster's metadata in the object store. A cluster's *owner objects* there record that it has
+//! claimed the store, who has adopted it, and whether it is retired.
 
 mod needs;
 
@@ -141,8 +144,8 @@ impl Adoptions {
         };
 
         // The first call remembers the newest backup. Another one at a later call shows that the cluster has written since.
-        let has_written =
-            self.first_seen.entry(cluster.to_string()).or_insert_with(|| newest.clone()) != newest;
+        let first_seen = self.first_seen.entry(cluster.to_string()).or_insert_with(|| newest.clone());
+        let has_written = *first_seen != *newest;
         let silence_ms = adopter.silence_ms(&backups);
         if adopter.may_be_running(&backups) {
             let pending = Adoption::Pending { until_ms: newest.taken_ms.saturating_add(silence_ms) };

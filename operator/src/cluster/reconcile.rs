@@ -365,9 +365,8 @@ impl Reconciler<'_> {
     async fn apply_spec(&mut self) -> Result<(), ReconcileError> {
         let mut objects = self.build()?;
         old_listeners::keep_reachable(&mut objects, &self.cluster, &self.facts);
-        // This plan is only about the sizes of the volumes. The next step for the brokers is `decision`, below.
-        let plan = storage::plan(&self.cluster, &self.names, &self.facts);
-        self.outcome.cannot_grow.clone_from(&plan.refused);
+        let volume_sizes = storage::plan(&self.cluster, &self.names, &self.facts);
+        self.outcome.cannot_grow.clone_from(&volume_sizes.refused);
         self.check_objects(&objects).await?;
         let sets = &objects.stateful_sets;
         // Pods of older operators lack some hash annotations, which must be written before the StatefulSets change.
@@ -396,7 +395,7 @@ impl Reconciler<'_> {
         let objects = self.with_budget(objects, disruptable);
 
         // `withholds_config`: the ConfigMap and the StatefulSets stay as they are if a broker might not start with the new ones.
-        self.outcome.applied = self.apply().all(&objects, &plan, self.withholds_config()).await;
+        self.outcome.applied = self.apply().all(&objects, &volume_sizes, self.withholds_config()).await;
         self.report_applied().await;
         // Kubernetes rejected a missing pod before, and would accept it now. The StatefulSet controller is prompted to create
         // it, since its backoff can last many minutes.

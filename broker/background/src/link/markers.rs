@@ -3,6 +3,9 @@
 //!
 //! A *gap* is a range of offsets that the source's batches skip, because it has removed what was there. An added abort
 //! marker needs such an offset, since the copy keeps the source's offsets.
+//!
+//! The *source* is the cluster that a link copies from, and the *copy* is the partition here. A copy *follows retention* if it
+//! deletes what the source deletes. A *suspect* is a producer with an open transaction whose marker may have been in a gap.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,8 @@
 //! Completes a promotion once the source has stopped receiving writes, and the copy has all of its records.
+//!
+//! A *link* copies topics from another cluster, its *source*. A *promotion* ends that for some or all of them, and lets clients
+//! write to the copies. The active controller checks it in *rounds*, each of which reads the source anew. A copy is *complete*
+//! if it is committed up to the source's end, and has no open transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,6 +27,9 @@ const QUIET_PERIOD: Duration = Duration::from_secs(1);
 const QUIET_PERIOD_WITH_MEMBERS: Duration = Duration::from_secs(6);
 /// The maximum number of reported reasons to wait.
 const REASONS_MAX: usize = 20;
+
+/// The partitions whose copies have all records, with their leader epochs here and their ends.
+type Complete = BTreeMap<TopicIdPartition, (LeaderEpoch, Offset)>;
 
 /// What a round of the controller has read and done.
 pub(super) struct Round<'a> {
@@ -49,8 +56,7 @@ struct Comparison<'a> {
     ends: Offsets,
     /// What it has seen of the source.
     snapshot: Snapshot,
-    /// The partitions whose copies have all records, with their leader epochs here and their ends.
-    complete: BTreeMap<TopicIdPartition, (LeaderEpoch, Offset)>,
+    complete: Complete,
 }
 
 #[derive(Default)]
@@ -86,6 +92,13 @@ impl Round<'_> {
             obstacles.push(format!("Group {group} has offsets in an open transaction on the source."));
         }
         obstacles
+    }
+
+    /// The longest time, as of `now`, since a response has shown the source's end to one of the `complete` copies.
+    fn oldest_response_age(&self, complete: &Complete, now: Instant) -> Duration {
+        // For a complete copy, `lag.ms` is that time as of when the progress was gathered.
+        let lag_ms = complete.keys().filter_map(|id| Some(self.progress.partitions.get(id)?.lag.ms)).max();
+        Duration::from_millis(lag_ms.unwrap_or(0)) + (now - self.progress_requested)
     }
 }
 
@@ -218,7 +231,7 @@ impl Promotion {
         source: &mut SourceClient,
         round: Round<'_>,
     ) -> Result<Vec<String>> {
-        let Round { name, topology, progress, progress_requested, offsets, .. } = round;
+        let Round { name, topology, offsets, .. } = round;
         let image = service.metadata.image();
         let began = Instant::now();
         let topics: Vec<_> =
@@ -246,12 +259,12 @@ impl Promotion {
         snapshot.add_offsets(offsets, &names);
 
         // Each copy must have had a response since the source last changed. One that waits on a dead connection has not
-        // seen a truncation, after which the source may have grown to the same end. For a complete copy, `lag.ms` is the
-        // time since a response last showed the source's end, as of when `progress` was gathered.
-        let lag_ms = complete.keys().filter_map(|id| Some(progress.partitions.get(id)?.lag.ms)).max();
-        let response_age = Duration::from_millis(lag_ms.unwrap_or(0)) + (began - progress_requested);
+        // seen a truncation, after which the source may have grown to the same end.
+        let response_age = round.oldest_response_age(&complete, began);
         let (quiet_period, checking) = snapshot.quiet_period(&offsets.in_use);
-        if !self.is_quiet(snapshot, began, quiet_period.max(response_age)) {
+        let unchanged_for = self.note_snapshot(snapshot, began);
+        let is_quiet = unchanged_for.is_some_and(|time| time >= quiet_period.max(response_age));
+        if !is_quiet {
             // Clients that still use the source come first: they cause most other reasons.
             waiting.splice(0..0, self.activity.clone());
             if waiting.is_empty() {
@@ -260,10 +273,15 @@ impl Promotion {
         }
 
         if waiting.is_empty() {
-            // There are no records if the partitions that are being promoted are no longer exactly those of `complete`.
+            // `finish_promotion` checks the latest metadata, and returns no metadata records if:
+            // - the link is deleted, or the promotion's deadline has passed,
+            // - the partitions to promote, or their leader epochs, are no longer those of `complete`, or
+            // - the promotion of a whole link would leave one of its topics behind.
             let decide = |image: &_| {
-                finish_promotion(image, name, &complete, now_ms())
-                    .map(|records| (records.clone(), !records.is_empty()))
+                finish_promotion(image, name, &complete, now_ms()).map(|records| {
+                    let is_promoted = !records.is_empty();
+                    (records, is_promoted)
+                })
             };
             match service.metadata.change(decide).await {
                 Ok(true) => tracing::info!(link = name, "promoted: {}", some_of(names)),
@@ -276,17 +294,17 @@ impl Promotion {
         Ok(waiting)
     }
 
-    /// Whether the source had been unchanged for `time` when the reading of `now` `began`. A snapshot that differs from the
-    /// last one replaces it, and the wait begins anew.
-    fn is_quiet(&mut self, now: Snapshot, began: Instant, time: Duration) -> bool {
+    /// Remembers the snapshot `now`, and returns for how long the source had been unchanged when its reading `began`.
+    /// `None` if the snapshot is new, so that the wait begins with it.
+    fn note_snapshot(&mut self, now: Snapshot, began: Instant) -> Option<Duration> {
         match &self.seen {
             Some((before, since)) if *before == now => {
-                return began.saturating_duration_since(*since) >= time;
+                return Some(began.saturating_duration_since(*since));
             }
             Some((before, _)) => self.activity = now.activity_since(before),
             None => {}
         }
         self.seen = Some((now, Instant::now()));
-        false
+        None
     }
 }

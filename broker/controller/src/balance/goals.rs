@@ -271,22 +271,19 @@ fn spread_replicas(draft: &mut Draft<'_>, is_exact: bool) -> bool {
     order.sort_by_key(|at| draft.parts[*at].load.bytes);
     order.truncate(COUNTED_PARTITIONS_MAX);
 
-    // The search also notes whether it has passed over a move that has to wait for other moves. Only that is meant by
-    // "throttled" here, not a limit on bytes per second.
-    let was_throttled = Cell::new(false);
+    // The search also notes whether it has passed over a move that has to wait for other moves.
+    let has_deferred_move = Cell::new(false);
     let is_possible = |reasons: &mut dyn Iterator<Item = Reason>| {
         let first = reasons.next();
-        was_throttled.set(was_throttled.get() || first == Some(Reason::OtherMoves));
+        has_deferred_move.set(has_deferred_move.get() || first == Some(Reason::OtherMoves));
         first.is_none()
     };
 
-    // A move's gain is the number of replicas by which its source exceeds its target, less 1. It is a pair: for the move's
-    // topic, and for all topics together. It must exceed `least`, and the topic's part is compared first. So the first round
-    // takes only moves that even out a topic, and is skipped without `is_exact`. The second, with `(0, 0)`, also takes those
-    // that only even out the totals. A move may make others useful, so each round is repeated until it finds none.
-    for least in COUNT_GAINS.into_iter().skip(usize::from(!is_exact)) {
+    for least in gains_to_exceed(is_exact) {
+        // A move may make others useful, so each round is repeated until it finds none.
         let mut has_moved = true;
-        while std::mem::take(&mut has_moved) {
+        while has_moved {
+            has_moved = false;
             for &at in &order {
                 if brokers.is_empty() || draft.is_at_move_limit() {
                     return false;
@@ -306,7 +303,8 @@ fn spread_replicas(draft: &mut Draft<'_>, is_exact: bool) -> bool {
     // A move that had to wait matters only if it still gains anything after the moves that were planned above.
     let search = CountSearch { brokers: &brokers, is_exact, least: (0, 0) };
     let is_possible_later = |reasons: &mut dyn Iterator<Item = Reason>| is_allowed_later(reasons);
-    was_throttled.get() && order.iter().any(|at| search.best_move(draft, *at, is_possible_later).is_some())
+    has_deferred_move.get()
+        && order.iter().any(|at| search.best_move(draft, *at, is_possible_later).is_some())
 }
 
 /// The brokers that a move for the counts should involve, and that can still start one.
@@ -318,6 +316,16 @@ fn brokers_to_even_out(draft: &Draft<'_>, is_exact: bool) -> BTreeSet<BrokerId> 
     };
     brokers.retain(|id| !draft.is_occupied(*id));
     brokers
+}
+
+/// For each round of [`spread_replicas`], the gain that a move must exceed.
+///
+/// A move's *gain* is the number of replicas by which its source exceeds its target, less 1. It is a pair: for the move's
+/// topic, which is compared first, and for all topics. With 3 against 2 replicas of the topic, and 10 against 6 in all, it
+/// is `(0, 3)`.
+fn gains_to_exceed(is_exact: bool) -> Vec<(i64, i64)> {
+    let [evens_topic, evens_topic_or_totals] = COUNT_GAINS;
+    if is_exact { vec![evens_topic, evens_topic_or_totals] } else { vec![evens_topic_or_totals] }
 }
 
 /// Which moves for the counts are wanted.

@@ -1,4 +1,8 @@
 //! Changes of the partitions in the tier, and of the settings for it.
+//!
+//! The *tier* is the object store to which leaders upload their logs. A partition's *state* says what the tier has of it, and
+//! the state's *head* describes those records. Its *generation* is the version of the head. An upload names the generation in
+//! which it began, and is refused in any other.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +11,7 @@ use chronik_core::metadata::config::Resolver;
 use chronik_core::metadata::config::tier::{ALL_TOPICS, ENABLE, URL, has_store};
 use chronik_core::metadata::image::ConfigMap;
 use chronik_core::metadata::{ConfigResource, MetadataImage, MetadataRecord};
-use chronik_core::tier::{TierOp, TierState};
+use chronik_core::tier::{Head, StaleOp, TierOp, TierState};
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, TopicIdPartition};
 use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
@@ -66,33 +70,36 @@ fn change_tier(
 
     let config = &topic.config;
     let generation = next_generation(image);
-    // The outer `None` means that the operation does not apply to this state, and the inner one that the state is removed.
     let next = match (state, op) {
-        // Only these two operations, which delete or hide the oldest records, can create a partition's first state.
+        // The leader sends `Start` with its log start when the tier is turned on. That creates the partition's state.
         (None, TierOp::Start { offset, .. }) if config.tier.is_enabled => {
-            Some(Some(TierState::empty(topic.id, *offset, generation)))
+            Ok(Some(TierState::empty(topic.id, *offset, generation)))
         }
+        // DeleteRecords may come before that. Its `Hide` takes records from clients, but keeps them for a restore for now.
         (None, TierOp::Hide { log_start, .. }) if config.tier.is_enabled => {
             TierState::empty(topic.id, *log_start, generation).after(op, generation)
         }
-        (None, _) => None,
-        // `Append` commits an upload, and `head` describes the partition's records in the tier after it. This upload is
-        // meant to be read by clients, but the topic has become compacted since it began. A compacted log stays complete on
-        // the brokers: it may have a backup in the tier, which only a restore reads, but must not get its first readable
-        // records there.
+        (None, _) => Err(StaleOp),
+        // The topic has become compacted since this upload began, and a compacted log must stay complete on the brokers.
         (Some(state), TierOp::Append { head, .. })
-            if config.cleanup.compact && !head.is_backup && state.readable().is_none() =>
+            if config.cleanup.compact && adds_first_readable_records(state, head) =>
         {
-            None
+            Err(StaleOp)
         }
         (Some(state), op) => state.after(op, generation),
     };
-    next.ok_or_else(|| {
+    next.map_err(|StaleOp| {
         ControllerError::new(
             ResponseError::InvalidUpdateVersion,
             "The change is based on an old state of the tier.",
         )
     })
+}
+
+/// Whether the upload that leads to `head` is the first that clients can read from the tier, so that the brokers need not
+/// keep its records. The backup of a compacted log does not count: only a restore reads it.
+fn adds_first_readable_records(state: &TierState, head: &Head) -> bool {
+    !head.is_backup && state.readable().is_none()
 }
 
 fn invalid<T>(why: impl Into<String>) -> Result<T, ControllerError> {

@@ -6,6 +6,9 @@
 //! leader's disk, too, so that all replicas flush at the same time.
 //!
 //! Brokers of feature level 4 neither send nor read the optional fields.
+//!
+//! A [`Restart`] is about a follower's log, not its process: the log is replaced by an empty one. The *tier* is the object store
+//! to which leaders upload their logs.
 
 mod ack_rule;
 pub mod follower;
@@ -52,6 +55,16 @@ pub struct Fetch {
 }
 
 impl Fetch {
+    /// Whether the follower understands a [`Restart`]. The versions that do also send their high watermark.
+    fn supports_restart(&self) -> bool {
+        self.high_watermark.is_some()
+    }
+
+    /// Whether the follower may lack committed records. It then sends -1 as its flushed end.
+    fn has_incomplete_log(&self) -> bool {
+        self.flushed < 0
+    }
+
     /// The offset at which the leader's known epochs begin, if the follower's last epoch is too old to compare the two logs.
     fn unproven_from(&self, log: &PartitionLog) -> Option<Offset> {
         self.high_watermark?;
@@ -134,16 +147,16 @@ impl FetchResult {
     ///
     /// The result is `Deleted` if the follower's log cannot be continued, and has to be replaced by an empty one.
     ///
-    /// `is_verified` says that the object store is known to belong to this cluster's metadata. Only then does a new replica
-    /// begin at the tier's end. Otherwise the leader's records may be the last copies, which a reassignment would delete.
+    /// `is_store_verified` says that the object store is known to belong to this cluster's metadata. Only then does a new
+    /// replica begin at the tier's end. Otherwise the leader's records may be the last copies, which a reassignment would delete.
     pub fn records(
         to: &Fetch,
         batches: Bytes,
         log: &PartitionLog,
         feature_level: u16,
-        is_verified: bool,
+        is_store_verified: bool,
     ) -> FetchResult {
-        let tiered_end = log.tiered_end().filter(|_| is_verified);
+        let tiered_end = log.tiered_end().filter(|_| is_store_verified);
         let log_start = log.log_start();
         let removals = log.removals();
         // The log may start within a batch.
@@ -152,16 +165,14 @@ impl FetchResult {
         let lacks_deleted = log_start > to.from && begins > to.from;
 
         // A follower of an earlier version cannot take a start state. It only skips what is deleted.
-        let supports_restart = to.high_watermark.is_some();
-        if !supports_restart && lacks_deleted {
+        if !to.supports_restart() && lacks_deleted {
             return FetchResult::Deleted { begins, restart: None };
         }
 
         // The reason why the follower's log cannot be continued, if there is one.
-        let why = if !supports_restart {
+        let why = if !to.supports_restart() {
             None
-        } else if to.flushed < 0 {
-            // A follower with an incomplete log sends -1 as its flushed end.
+        } else if to.has_incomplete_log() {
             Some(RestartReason::Incomplete)
         } else if let Some(known_from) = to.unproven_from(log) {
             // The follower's last epoch is too old to compare the two logs.

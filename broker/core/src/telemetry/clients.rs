@@ -106,7 +106,7 @@ impl Clients {
     /// # Errors
     /// If it asks too early.
     pub fn ask(&mut self, now_ms: i64, image: &MetadataImage, client: Client) -> Result<Assignment, Refusal> {
-        let known = self.find(now_ms, image, client)?;
+        let known = self.register(now_ms, image, client)?;
         // A client may always ask after an error that tells it to.
         if !known.interval_is_over(now_ms) && !known.may_request_early {
             return Err(ResponseError::ThrottlingQuotaExceeded);
@@ -128,7 +128,7 @@ impl Clients {
         if client.instance_id.as_u128() <= 1 {
             return Err(ResponseError::InvalidRequest);
         }
-        let known = self.find(now_ms, image, client)?;
+        let known = self.register(now_ms, image, client)?;
         let checked = known.check(now_ms, push);
         // As in Kafka, a push that is refused is the last one, too.
         known.terminated = push.terminating;
@@ -155,8 +155,9 @@ impl Clients {
         pushed.map(|k| Pushed { client: k.client.clone(), values: k.values.clone() }).collect()
     }
 
-    /// The state of a client, which is created if the client is new.
-    fn find(
+    /// Notes that a client was seen, and returns its state. That is created if the client is new, and reset if its
+    /// subscription or connection has changed. A new client is refused if there are too many.
+    fn register(
         &mut self,
         now_ms: i64,
         image: &MetadataImage,

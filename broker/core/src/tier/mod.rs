@@ -17,4 +17,4 @@ pub use recovery_points::RecoveryPoints;
 pub use sealed::FormatError;
 
 pub use crate::log::tiered::manifest::{Entry, Extent, Manifest, ObjectId};
-pub use crate::log::tiered::state::{CopiedObjects, Head, Mark, TierOp, TierState};
+pub use crate::log::tiered::state::{CopiedObjects, Head, Mark, StaleOp, TierOp, TierState};

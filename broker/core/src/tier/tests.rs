@@ -106,7 +106,8 @@ fn a_manifest_stays_short_and_without_gaps() {
 
 #[test]
 fn an_upload_is_committed_only_on_the_state_that_it_began_with() {
-    let after = |state: &TierState, op: TierOp, generation| state.after(&op, generation).map(Option::unwrap);
+    let after =
+        |state: &TierState, op: TierOp, generation| state.after(&op, generation).ok().map(Option::unwrap);
     let first = after(&TierState::empty(TopicId::default(), 0, 1), append(1, 0..5), 2).unwrap();
     assert_eq!((first.end(), first.generation), (5, 2));
     assert_eq!(after(&first, append(1, 0..9), 3), None);
@@ -143,10 +144,10 @@ fn a_state_is_removed_only_after_its_garbage() {
     let cleared = after(&used, TierOp::Clear { generation: 2, start: 0 }, 3);
     let marked = after(&cleared, TierOp::Mark { swept_ms: None, now_ms: 100 }, 4);
     let remove = TierOp::Remove { generation: 3 };
-    assert_eq!([&cleared, &marked].map(|state| state.after(&remove, 5)), [None, None]);
-    assert_eq!(marked.after(&TierOp::Mark { swept_ms: Some(99), now_ms: 200 }, 5), None);
+    assert_eq!([&cleared, &marked].map(|state| state.after(&remove, 5)), [Err(StaleOp), Err(StaleOp)]);
+    assert_eq!(marked.after(&TierOp::Mark { swept_ms: Some(99), now_ms: 200 }, 5), Err(StaleOp));
     let swept = after(&marked, TierOp::Mark { swept_ms: Some(100), now_ms: 200 }, 5);
-    assert_eq!(swept.after(&remove, 6), Some(None));
+    assert_eq!(swept.after(&remove, 6), Ok(None));
 }
 
 #[test]

@@ -93,7 +93,7 @@ impl LogManager {
         recovered: RecoveredPartitions,
         image: &MetadataImage,
     ) -> Result<LogManager, OpenError> {
-        let RecoveredPartitions { mut replayed, fence_unknown } = recovered;
+        let RecoveredPartitions { mut replayed, why_fence_missing } = recovered;
         let manager = LogManager {
             broker_id,
             last_epoch: image.broker(broker_id).map(|broker| broker.broker_epoch),
@@ -113,7 +113,7 @@ impl LogManager {
                     Some(found) => manager.reopen(id, topic, found)?,
                     None if !manager.has_replica(topic, id) => continue,
                     // Nothing was recovered. If an unidentified part of the WAL was lost, it may have had the records.
-                    None => manager.create(id, topic, fence_unknown.clone().map(Closed::Fenced)),
+                    None => manager.create(id, topic, why_fence_missing.clone().map(Closed::Fenced)),
                 };
                 partition.set_tier(image.tier().states.get(&id).cloned());
                 // It gets its leader once this broker has registered, in a new epoch.

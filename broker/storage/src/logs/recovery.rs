@@ -124,15 +124,15 @@ fn replay<T>(
         return Err(OpenError::CheckpointMissing { path, begins });
     }
 
-    let (replayed, fence_unknown) = replay.finish();
-    Ok((result, RecoveredPartitions { replayed, fence_unknown }))
+    let (replayed, why_fence_missing) = replay.finish();
+    Ok((result, RecoveredPartitions { replayed, why_fence_missing }))
 }
 
 /// The recovered data of the partitions, without the write-ahead log itself.
 pub struct RecoveredPartitions {
     pub(crate) replayed: BTreeMap<TopicIdPartition, Replayed>,
     /// Why partitions missing from `replayed` must be fenced: damage in the log may have hidden their records.
-    pub(crate) fence_unknown: Option<String>,
+    pub(crate) why_fence_missing: Option<String>,
 }
 
 impl Opened {

@@ -68,6 +68,11 @@ pub struct Unsettled {
     pub waits_for: Vec<String>,
 }
 
+/// Whether the operation of the previous reconciliation has begun to give this broker a new pod, as all but a scaling do.
+fn is_being_restarted(input: &Input<'_>, broker: &Broker) -> bool {
+    input.last.is_some_and(|last| last.broker_id == broker.id && last.has_begun() && !last.is_scaling())
+}
+
 /// What a broker lacks to be in service; `None` if it is. To be in service, it must be ready, not be fenced by the other
 /// brokers, and have caught up if the operator has just restarted it.
 pub fn unsettled(input: &Input<'_>, broker: &Broker) -> Option<Unsettled> {
@@ -100,9 +105,7 @@ pub fn unsettled(input: &Input<'_>, broker: &Broker) -> Option<Unsettled> {
     }
 
     // Only a broker that was restarted by the operator has to catch up. Others may lag behind for other reasons.
-    // `input.last` is the operation of the previous reconciliation. It restarts this broker if it is about this broker,
-    // has begun, and is not a scaling: all other kinds give their broker a new pod.
-    if input.last.is_none_or(|last| last.broker_id != broker.id || !last.has_begun() || last.is_scaling()) {
+    if !is_being_restarted(input, broker) {
         return None;
     }
     let waits_for = match &broker.post_restart {

@@ -3,6 +3,9 @@
 //! A copy that is *interrupted* is not fetched until it is opened again, while one that *fails* is reported to the active
 //! controller. A cursor or a response is *verified* if the source was seen to continue the copy: it has the copy's last
 //! batch, or has removed it.
+//!
+//! The *source* is the cluster that a link copies from, and the *copy* is the partition here, with the same offsets. Its
+//! *cursor* says where it ends and what to fetch next. A copy *follows retention* if it deletes what the source deletes.
 
 use std::time::Duration;
 
@@ -26,6 +29,8 @@ use crate::link::{markers, rebuilt};
 
 /// How long a source may seem shorter than its copy before the copy fails. That also happens while it elects a leader.
 const SHORTER_LIMIT: Duration = Duration::from_secs(30);
+/// A copy's `first_offset` if the source's offsets were not known when the topic was linked.
+const UNKNOWN_FIRST_OFFSET: Offset = Offset::MAX;
 const OLD_FORMAT_ADVICE: &str = "Raise message.format.version on the source. Once the old records are \
                                  deleted there, run `chronik link alter --skip-deleted` and `chronik link \
                                  retry`. Or exclude the topic, and copy it with MirrorMaker.";
@@ -233,24 +238,17 @@ impl PartitionCopy {
     fn skip_to(&self, start: Offset, copier: &Copier, cursor: &Cursor, new: &NewBatches) -> Option<Bytes> {
         let [first, _] = new.ends?;
 
-        // `first_offset` was fixed when the topic was linked: it is the source's log start at that time or, if the copy
-        // follows the source's retention and would delete the same records, its end. The source may delete the records
-        // before it without waiting for the copy. That excuses a gap before an empty copy, and in one that follows
-        // retention.
-        // `Offset::MAX` means that the offset is unknown: an empty copy may then begin anywhere, but later gaps are not
-        // excused. The records from `needed` on are a loss if they are gone.
-        let may_skip = cursor.end == 0 || copier.follows_retention && self.first_offset != Offset::MAX;
-        let needed = if may_skip { self.first_offset.max(cursor.end) } else { cursor.end };
-        let is_loss = start.min(first.base_offset) > needed;
+        let needed = self.first_needed_offset(copier, cursor);
+        let lost_from = needed.filter(|needed| *needed < start.min(first.base_offset));
         let why = format!(
             "the source has deleted the offsets {} to {} before they were copied",
-            if is_loss { needed } else { cursor.end },
+            lost_from.unwrap_or(cursor.end),
             start - 1
         );
 
         // The deleted offsets may have held the markers of open transactions, so these transactions are aborted here.
         let markers = self.partition.linked().abort_markers();
-        if is_loss && !copier.spec.skip_deleted {
+        if lost_from.is_some() && !copier.spec.skip_deleted {
             let name = &copier.name;
             self.fail(
                 why,
@@ -267,19 +265,14 @@ impl PartitionCopy {
             return None;
         }
 
-        // A loss takes two attempts, so that no crash can lose its warning. The first notes `needed` in `skips_from`, and
-        // stops the copy until the warning is stored. The second finds the same offset there, and goes on.
-        if is_loss && lock(&self.state).skips_from.replace(needed) != Some(needed) {
-            let aborted = if markers.is_empty() {
-                ""
-            } else {
-                " The transactions that were open before them count as aborted."
-            };
-            let warning =
-                format!("In partition {}, {why}. They were skipped.{aborted}", self.partition.id.partition);
-            self.interrupt(None);
-            lock(&self.state).report = Some(LinkReport::Warning(warning));
-            return None;
+        // A loss takes two attempts, so that no crash can lose its warning. The first stops the copy until the warning is
+        // stored. The second finds that this loss was reported, and goes on.
+        if let Some(lost_from) = lost_from {
+            let last_reported = lock(&self.state).skips_from.replace(lost_from);
+            if last_reported != Some(lost_from) {
+                self.interrupt_to_warn_of_loss(&why, markers.len());
+                return None;
+            }
         }
 
         // The open transactions are aborted in the skipped offsets.
@@ -291,6 +284,35 @@ impl PartitionCopy {
         }
         batches.extend_from_slice(&new.bytes);
         Some(batches.into())
+    }
+
+    /// The first offset whose deletion on the source is a loss for the copy; `None` if the copy may begin anywhere.
+    ///
+    /// That is usually the copy's end, but the source need not keep the records below `first_offset`, which was fixed when
+    /// the topic was linked. If the source's log then went from 100 to 500:
+    /// - A copy that follows retention needs the records from 500 on. It would delete the older ones with the source anyway.
+    /// - Any other copy needs those from 100 on, and may skip nothing once it has begun.
+    fn first_needed_offset(&self, copier: &Copier, cursor: &Cursor) -> Option<Offset> {
+        let is_empty = cursor.end == 0;
+        if self.first_offset == UNKNOWN_FIRST_OFFSET {
+            return if is_empty { None } else { Some(cursor.end) };
+        }
+
+        let may_skip = is_empty || copier.follows_retention;
+        Some(if may_skip { self.first_offset.max(cursor.end) } else { cursor.end })
+    }
+
+    /// Interrupts the copy, and leaves a warning about skipped records for the active controller to store.
+    fn interrupt_to_warn_of_loss(&self, why: &str, open_transactions: usize) {
+        let aborted = if open_transactions == 0 {
+            ""
+        } else {
+            " The transactions that were open before them count as aborted."
+        };
+        let warning =
+            format!("In partition {}, {why}. They were skipped.{aborted}", self.partition.id.partition);
+        self.interrupt(None);
+        lock(&self.state).report = Some(LinkReport::Warning(warning));
     }
 
     /// Whether the source may have removed the tombstone of a record that the copy has.

@@ -1,5 +1,12 @@
 //! The state of a partition in the tier, as the metadata records it, and the changes that its leader can request. The
 //! public path of these types is [`crate::tier`].
+//!
+//! The *tier* is the object store to which leaders upload their logs, and the *head* describes a partition's records there.
+//!
+//! A *generation* is the version of the head: the offset of the metadata at which the state was created, or its head was last
+//! replaced or dropped. An upload that began in generation 40 is refused if a `Clear` has led to generation 45 meanwhile.
+//!
+//! *Garbage* is objects that are no longer needed. A *mark* is a snapshot of the state, by which they are deleted later.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -81,8 +88,11 @@ pub struct Mark {
 /// A change that a partition's leader asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TierOp {
-    /// Deletes the records below `offset`, which have `position` bytes if that is known. Creates the state if there is none.
+    /// Deletes the records below `offset`, which have `position` bytes if that is known.
+    ///
+    /// Creates the state if there is none: the leader sends this with its log start when the tier is turned on.
     Start { offset: Offset, position: Option<u64> },
+    /// For DeleteRecords: hides the records below `offset` from clients, but keeps them for a restore until a later `Start`.
     /// Sets [`TierState::pending_start`]. Creates a state that begins at `log_start` if there is none. From feature level 12 on.
     Hide { offset: Offset, log_start: Offset },
     /// Commits uploaded objects.
@@ -98,6 +108,10 @@ pub enum TierOp {
     /// Nothing of the partition is left in the store.
     Remove { generation: u64 },
 }
+
+/// A [`TierOp`] is refused, because the partition has changed since its leader asked for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StaleOp;
 
 impl TierState {
     pub fn empty(directory: TopicId, start: Offset, generation: u64) -> TierState {
@@ -140,24 +154,27 @@ impl TierState {
         self.head.as_ref().filter(|head| !head.is_backup).map(|head| &head.page)
     }
 
-    /// The state after `op`. `None` if `op` is based on another state; `Some(None)` if the partition has no state any
-    /// more. `generation` must be greater than all earlier ones.
-    pub fn after(&self, op: &TierOp, generation: u64) -> Option<Option<TierState>> {
+    /// The state after `op`; `None` if `op` removes it. `generation` must be greater than all earlier ones.
+    ///
+    /// # Errors
+    /// If `op` is based on another state.
+    pub fn after(&self, op: &TierOp, generation: u64) -> Result<Option<TierState>, StaleOp> {
         if !self.is_base_of(op) {
-            return None;
+            return Err(StaleOp);
         }
 
-        // Garbage is objects that are no longer needed, and a `Mark` is a snapshot from which they are collected later.
-        // `changed` is the basis for the operations that can leave new garbage, which needs another mark.
-        let changed = TierState { is_marked: false, ..self.clone() };
+        // The basis for the operations that can leave new garbage, which needs another mark.
+        let unmarked = TierState { is_marked: false, ..self.clone() };
         let mut next = match op {
             TierOp::Start { offset, position } => self.starting_at(*offset, *position, generation),
             TierOp::Hide { offset, .. } => {
                 TierState { pending_start: self.pending_start.max(Some(*offset)), ..self.clone() }
             }
-            TierOp::Append { head, .. } => TierState { generation, head: Some(Head::clone(head)), ..changed },
+            TierOp::Append { head, .. } => {
+                TierState { generation, head: Some(Head::clone(head)), ..unmarked }
+            }
             TierOp::Clear { start, .. } => {
-                TierState { start: self.first_offset().max(*start), generation, head: None, ..changed }
+                TierState { start: self.first_offset().max(*start), generation, head: None, ..unmarked }
             }
             TierOp::Mark { now_ms, .. } => {
                 // With this operation the leader reports that it has deleted the previous mark's garbage. A new mark is needed
@@ -168,13 +185,13 @@ impl TierState {
             TierOp::Copied { objects, is_complete } => TierState {
                 copy_until: if *is_complete { None } else { self.copy_until },
                 copied: Some(objects.clone()),
-                ..changed
+                ..unmarked
             },
             TierOp::Gap(lost) => {
                 let known = self.gap.as_ref().unwrap_or(lost);
                 TierState { gap: Some(known.start.min(lost.start)..known.end.max(lost.end)), ..self.clone() }
             }
-            TierOp::Remove { .. } => return Some(None),
+            TierOp::Remove { .. } => return Ok(None),
         };
 
         // Forget what refers only to records that are gone.
@@ -185,7 +202,7 @@ impl TierState {
         }
         next.pending_start.take_if(|offset| *offset <= next.start);
         next.gap.take_if(|gap| gap.end <= next.start);
-        Some(Some(next))
+        Ok(Some(next))
     }
 
     /// Whether `op` fits this state. A leader may have asked for it before another change was committed.

@@ -1,4 +1,8 @@
 //! The follower's side of replication: builds fetch requests, and applies the leader's answers to the log.
+//!
+//! A log is *incomplete* if it may lack committed records. To *set aside* records is to save them in `set-aside/` before they
+//! are removed. A *fenced* partition is not served by this broker. An *early acknowledgement* is a response that a producer gets
+//! before its records are committed.
 
 use std::sync::atomic::Ordering;
 
@@ -185,8 +189,7 @@ impl Following<'_> {
     /// Appends the answer's records if it continues this log. Otherwise the log has to be truncated, or, if that would lose
     /// committed records, set aside or fenced.
     ///
-    /// To *set aside* records is to save them in `set-aside/` before they are removed. In all cases but an append, the result
-    /// is `Mismatch`.
+    /// In all cases but an append, the result is `Mismatch`.
     fn apply_answer(self, answer: Answer, records: Records) -> Result<Appended, AppendRefused> {
         let partition = self.partition;
         let mut assignment_guard = partition.assignment();

@@ -64,7 +64,8 @@ impl Leading<'_> {
             return None;
         }
         plant!(StaleIncarnationInSync => *known_epoch = broker_epoch);
-        if std::mem::replace(known_epoch, broker_epoch) != broker_epoch {
+        let previous_epoch = std::mem::replace(known_epoch, broker_epoch);
+        if previous_epoch != broker_epoch {
             // The follower has restarted, and may have lost its disk (KIP-903).
             leader.forget(follower);
         }
