@@ -236,17 +236,16 @@ static OWN: &[Key] = &[
         "chronik.cluster.id",
         "",
         text(NAME_RULE, |c, v| optional_name(v).map(|id| c.cluster_id = id)),
-        "The id of the cluster this broker belongs to; a data directory of another cluster is refused. If \
-         not set, the id stored in the data directory is used, and a new one is generated on the first \
-         start.",
+        "The id of this broker's cluster. The broker refuses a data directory of another cluster. If not set, the \
+         broker uses the id in its data directory, and a new cluster generates its id.",
     ),
     key(
         "chronik.expected.brokers",
         "1",
         int(1, u16::MAX as i64, |c, n| c.expected_brokers = n as u16),
-        "How many brokers a new cluster is meant to have. Topics that are created with the default \
-         replication factor before all brokers have joined get their missing replicas afterwards. Used \
-         only by the broker that founds the cluster.",
+        "How many brokers a new cluster is meant to have. Topics that are created with the default replication factor \
+         before all brokers have joined get their missing replicas afterwards. Only the value of the broker that \
+         creates the cluster is used.",
     ),
     key(
         "broker.rack",
@@ -296,8 +295,8 @@ static OWN: &[Key] = &[
             c.raw.inter_broker = v.to_string();
             Ok(())
         }),
-        "In Kafka, the listener that other brokers connect to. In Chronik, they connect to \
-         chronik.peer.listener instead. If not set, the first one in listeners.",
+        "Accepted for Kafka's configuration files, and must name one of the listeners. It has no other effect: \
+         Chronik's brokers connect to each other at chronik.peer.listener.",
     ),
     key(
         "chronik.peer.listener",
@@ -306,8 +305,8 @@ static OWN: &[Key] = &[
             c.raw.peer_listener = optional_address(v)?;
             Ok(())
         }),
-        "The address on which this broker accepts other brokers of its cluster, and nobody else: keep \
-         clients away from it. Without it, the cluster has one broker.",
+        "The address on which this broker accepts connections from the other brokers of its cluster. Clients must not \
+         be able to reach this address. If not set, the cluster has only this broker.",
     ),
     key(
         "chronik.peer.advertised",
@@ -333,8 +332,9 @@ static OWN: &[Key] = &[
                 }
             },
         },
-        "Mutual TLS between brokers. Only required rejects connections without TLS. With allowed, this \
-         broker also accepts TLS; with preferred, it also uses it for its own connections.",
+        "Whether brokers use mutual TLS among themselves. With allowed, this broker accepts connections with and \
+         without TLS. With preferred, it also uses TLS for the connections that it opens. With required, it also \
+         rejects connections without TLS.",
     ),
     key(
         SEEDS,
@@ -343,25 +343,25 @@ static OWN: &[Key] = &[
             c.raw.seeds = v.to_string();
             Ok(())
         }),
-        "The peer addresses of other brokers of the cluster. A broker with an empty data directory joins \
-         their cluster; without this setting, or if it names only the broker itself, it founds a new one. \
-         Without chronik.peer.listener, it is read as in a KRaft configuration.",
+        "The chronik.peer.listener addresses of other brokers. A broker with an empty data directory joins the cluster \
+         of those brokers. If the list is empty or names only this broker, the broker creates a new cluster instead. \
+         If chronik.peer.listener is not set, the list names controller listeners, as in a KRaft configuration.",
     ),
     key(
         "broker.session.timeout.ms",
         "6000",
         int(0, INT_MAX, |c, n| c.session_timeout_ms = n),
-        "How long the active controller waits for a heartbeat of a broker before it fences that broker \
-         and elects other leaders, in milliseconds. If the process has ended, this takes about a second. \
-         Brokers send a heartbeat every 500 ms, and less than 1000 counts as 1000.",
+        "How long the active controller waits for a broker's heartbeat before it fences that broker and elects other \
+         leaders, in milliseconds. A broker whose process has ended is fenced sooner, after about a second. Brokers \
+         send a heartbeat every 500 ms. A value below 1000 counts as 1000.",
     ),
     key(
         "chronik.disk.stall.timeout.ms",
         "8000",
         int(0, INT_MAX, |c, n| c.disk_stall_timeout_ms = n),
-        "How long one write to the write-ahead log, the metadata log or the disk of the segments may take \
-         before the broker reports that it is not ready and other brokers take over its partitions, in \
-         milliseconds. After five times as long it stops, if all partitions were taken over. 0: no limit.",
+        "How long one write to the write-ahead log, the metadata log or the disk of the segments may take, in \
+         milliseconds. After this time, the broker reports that it is not ready, and other brokers take over its \
+         partitions. After five times this time, the broker exits if the cluster can do without it. 0 means no limit.",
     ),
     key(
         "replica.lag.time.max.ms",
@@ -374,8 +374,8 @@ static OWN: &[Key] = &[
         "num.replica.fetchers",
         "1",
         int(1, i32::MAX as i64, |c, n| c.replica_fetchers = n.min(FETCHERS_MAX.into()) as u8),
-        "The number of connections on which this broker replicates the partitions of each leader. Raise \
-         it if the network limits each connection. At most 16 are used; below feature level 11, only one.",
+        "The number of connections that this broker opens to each other broker to replicate the partitions led there. \
+         Raise it if the network limits the throughput of a single connection. At most 16 are used.",
     ),
     key(
         "authorizer.class.name",
@@ -441,20 +441,22 @@ static OWN: &[Key] = &[
         "quota.window.num",
         "11",
         int(1, INT_MAX, |c, n| c.quota_windows.count = n as u32),
-        "A client that was idle may use the quota of this many windows, minus one, in a burst.",
+        "Sets the burst that quotas allow: a client that was idle may use the quota of this many windows, minus one, \
+         at once. With the defaults, that is the quota of 10 seconds.",
     ),
     key(
         "quota.window.size.seconds",
         "1",
         int(1, INT_MAX, |c, n| c.quota_windows.seconds = n as u32),
-        "The length of a window for quotas, in seconds. It is also the longest pause for request time and \
-         for new connections.",
+        "The length of one quota window, in seconds. It is also the longest time for which a client is throttled for \
+         exceeding request_percentage or a connection creation rate.",
     ),
     key(
         "controller.quota.window.num",
         "11",
         int(1, INT_MAX, |c, n| c.controller_quota_windows.count = n as u32),
-        "A client that was idle may use its controller_mutation_rate of this many windows at once.",
+        "Sets the burst that the quota controller_mutation_rate allows: a client that was idle may use the quota of \
+         this many windows at once.",
     ),
     key(
         "controller.quota.window.size.seconds",
@@ -532,15 +534,15 @@ static OWN: &[Key] = &[
                 }
             },
         },
-        "How a group of WAL entries is made durable: dsync writes with O_DSYNC, fdatasync writes and then \
-         calls fdatasync, auto uses the faster one, measured at startup and under load.",
+        "How a write to the WAL is made durable: dsync writes with O_DSYNC, fdatasync writes and then calls fdatasync, \
+         auto uses the faster one, measured at startup and under load.",
     ),
     key(
         "chronik.wal.in.flight",
         "auto",
         Field::Auto { min: 1, max: 16, set: |c, n| c.wal_in_flight = n.map(|n| n as usize) },
-        "The number of groups of WAL entries written to the device at the same time. auto begins with \
-         one, and adapts to the flush times and the rates that the broker measures while it runs.",
+        "How many writes to the WAL may be in progress at the same time. With auto, the broker begins with one, and \
+         adapts the number to the flush times and the throughput that it measures.",
     ),
     key(
         "chronik.wal.file.bytes",
@@ -553,9 +555,9 @@ static OWN: &[Key] = &[
         "chronik.wal.size.bytes",
         "536870912",
         int(64 * MIB, 1024 * GIB, |c, n| c.wal_size_bytes = n as u64),
-        "The maximum total size of the WAL files, in bytes, not counting what larger record batches need \
-         beyond chronik.wal.file.bytes. While they are full, producers have to wait until records have \
-         been moved into segments.",
+        "The maximum total size of the WAL files, in bytes. While the files are full, producers wait until records \
+         have been moved into segments. If a batch is larger than chronik.wal.file.bytes, the excess does not count \
+         towards this limit.",
     ),
     key(
         "chronik.tail.cache.bytes",
@@ -568,33 +570,33 @@ static OWN: &[Key] = &[
         "chronik.producer.memory.bytes",
         "2147483648",
         int(MIB, 1024 * GIB, |c, n| c.producer_memory_bytes = n as usize),
-        "Memory for the state of idempotent producers, in bytes; each takes 1 KiB in each partition to \
-         which it writes. Beyond it, the partitions with the most producers forget those that have been \
-         silent for longest, and do not recognize their retries.",
+        "The memory for the state of idempotent producers, in bytes. A producer takes 1 KiB for each partition to \
+         which it writes. When the memory is used up, the partitions with the most producers forget the producers that \
+         have been idle longest. A retry from a forgotten producer is not recognized as a duplicate.",
     ),
     key(
         "chronik.request.memory.bytes",
         "268435456",
         int(MIB, 1024 * GIB, |c, n| c.request_memory_bytes = n as usize),
-        "The memory that all requests in progress may use together, in bytes. Above half of it, each \
-         connection is served one request at a time. When it is used up, large requests wait, and only one \
-         at a time may exceed it.",
+        "The memory that all requests in progress may use together, in bytes. While more than half is in use, the \
+         broker serves each connection one request at a time. While all is in use, large requests wait, and only one \
+         request at a time may exceed the limit.",
     ),
     key(
         "chronik.fetch.memory.bytes",
         "134217728",
         int(MIB, 1024 * GIB, |c, n| c.fetch_memory_bytes = n as usize),
-        "The memory for the records in all Fetch responses that have not been sent yet, in bytes. A \
-         response gets at most half of what is free, but always 64 KiB. A larger batch waits for its \
-         memory.",
+        "The memory for the records in all Fetch responses that have not been sent yet, in bytes. One response may use \
+         half of the memory that is still free, or 64 KiB if that is more. A batch that is larger than this share \
+         waits until enough memory is free.",
     ),
     key(
         "chronik.check.compressed.records",
         "true",
         Field::OneOf { names: &["true", "false"], set: |c, v| c.trusts_batch_headers = v == "false" },
-        "Whether the records of each compressed batch are decompressed and checked, as in Kafka. `false` \
-         saves processor time if all producers are correct: a batch is then decompressed only if its topic \
-         needs that, or if its header lacks a plausible timestamp.",
+        "Whether the broker decompresses each compressed batch to check its records, as Kafka does. false saves \
+         processor time, but is safe only if all producers send valid batches. The broker then decompresses a batch \
+         only if the topic's settings require it, or if the batch's header lacks a plausible timestamp.",
     ),
     key(
         "chronik.requests.max",
@@ -634,8 +636,8 @@ static OWN: &[Key] = &[
         "chronik.shutdown.timeout.ms",
         "30000",
         int(0, INT_MAX, |c, n| c.shutdown_timeout_ms = n as u64),
-        "How long the broker may take at shutdown to move records from the WAL into segments, in \
-         milliseconds. Before that, it waits at most half of this time for requests in progress.",
+        "How long the broker may take at shutdown to move records from the WAL into segments, in milliseconds. Before \
+         this step, the broker waits up to half as long for requests in progress to finish.",
     ),
     key(
         "chronik.placement.dir",
@@ -655,9 +657,10 @@ static OWN: &[Key] = &[
             c.placement_node = optional(v);
             Ok(())
         }),
-        "The name of this broker's machine. Brokers on one machine get no two replicas of a partition and \
-         no two votes, as far as others can take them. With placement files, a broker that restarts on the \
-         same machine uses its last placement until the files are complete.",
+        "The name of the machine that this broker runs on. Where possible, brokers on the same machine hold at most \
+         one replica of each partition, and at most one of them votes in the metadata quorum. With \
+         chronik.placement.dir, a broker that restarts on the same machine uses its previous addresses and rack until \
+         the files in that directory are complete.",
     ),
     key(
         "chronik.admin.listen",
@@ -678,9 +681,9 @@ static OWN: &[Key] = &[
             c.admin_token_file = optional_path(v);
             Ok(())
         }),
-        "The file with the bearer token that requests to /v1 of the admin API must present; a change \
-         takes effect immediately. If not set, /v1 is served on loopback only, and is read-only on a \
-         broker with authentication or ACLs.",
+        "The file with the bearer token that requests to the admin API (/v1) must present. A new token in the file \
+         takes effect immediately. If not set, /v1 is served on loopback only, and is read-only on a broker with \
+         authentication or ACLs.",
     ),
     key(
         "chronik.admin.tls",

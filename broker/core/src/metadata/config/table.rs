@@ -90,8 +90,8 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
         kind: ConfigKind::List,
         fallback: Fallback::Default(""),
         check: Check::Racks,
-        doc: "The racks that this topic's leaders should be in, separated by commas. If no replica there can lead, \
-              another one does.",
+        doc: "The racks that this topic's leaders should be in, separated by commas. If no replica in these racks can \
+              lead, a replica in another rack leads.",
     },
     TopicSetting {
         name: "chronik.wal.profile",
@@ -115,7 +115,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
         fallback: Fallback::Broker("compression.gzip.level"),
         check: GZIP_LEVEL,
         doc: "The level of compression.type=gzip: 1 (fastest) to 9 (smallest), or -1 for the default. Batches that \
-              come in this codec keep the level of their producer.",
+              already arrive with this codec are not compressed again.",
     },
     TopicSetting {
         name: "compression.lz4.level",
@@ -123,23 +123,23 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
         fallback: Fallback::Broker("compression.lz4.level"),
         check: LZ4_LEVEL,
         doc: "The level of compression.type=lz4: 1 to 17 (smallest). 9, the default, is the fastest. Batches that \
-              come in this codec keep the level of their producer.",
+              already arrive with this codec are not compressed again.",
     },
     TopicSetting {
         name: "compression.type",
         kind: ConfigKind::String,
         fallback: Fallback::Broker("compression.type"),
         check: COMPRESSION,
-        doc: "How batches are stored: as their producer compressed them (producer), in one codec whatever the \
-              producer uses, or uncompressed.",
+        doc: "The compression with which batches are stored. producer keeps each batch as its producer sent it. With \
+              any other value, the broker converts batches that arrive with a different compression.",
     },
     TopicSetting {
         name: "compression.zstd.level",
         kind: ConfigKind::Int,
         fallback: Fallback::Broker("compression.zstd.level"),
         check: ZSTD_LEVEL,
-        doc: "The level of compression.type=zstd: -131072 (fastest) to 22 (smallest). Batches that come in this codec \
-              keep the level of their producer.",
+        doc: "The level of compression.type=zstd: -131072 (fastest) to 22 (smallest). Batches that already arrive with \
+              this codec are not compressed again.",
     },
     TopicSetting {
         name: "delete.retention.ms",
@@ -169,7 +169,8 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
         fallback: Fallback::Broker("log.flush.interval.messages"),
         check: POSITIVE_LONG,
         doc: "In Kafka, the number of records after which a log is flushed. Chronik flushes records before it \
-              acknowledges them. If this is set, WAL profiles with ack=buffered do so, too.",
+              acknowledges them, unless their WAL profile has ack=buffered. Any value other than the default removes \
+              that exception.",
     },
     TopicSetting {
         name: "flush.ms",
@@ -177,14 +178,16 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
         fallback: Fallback::Broker("log.flush.interval.ms"),
         check: NOT_NEGATIVE_LONG,
         doc: "In Kafka, the time after which a log is flushed, in milliseconds. Chronik flushes records before it \
-              acknowledges them. If this is set, WAL profiles with ack=buffered do so, too.",
+              acknowledges them, unless their WAL profile has ack=buffered. Any value other than the default removes \
+              that exception.",
     },
     TopicSetting {
         name: "follower.replication.throttled.replicas",
         kind: ConfigKind::List,
         fallback: Fallback::Default(""),
         check: Check::Replicas,
-        doc: "The replicas that catch up no faster than follower.replication.throttled.rate, as PARTITION:BROKER, or * for all.",
+        doc: "The follower replicas to which follower.replication.throttled.rate applies, as PARTITION:BROKER, or * \
+              for all.",
     },
     TopicSetting {
         name: "index.interval.bytes",
@@ -198,24 +201,24 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
         kind: ConfigKind::List,
         fallback: Fallback::Default(""),
         check: Check::Replicas,
-        doc: "The replicas from which others catch up no faster than leader.replication.throttled.rate, as \
-              PARTITION:BROKER, or * for all.",
+        doc: "The leader replicas to which leader.replication.throttled.rate applies, as PARTITION:BROKER, or * for \
+              all.",
     },
     TopicSetting {
         name: "local.retention.bytes",
         kind: ConfigKind::Long,
         fallback: Fallback::Broker("log.local.retention.bytes"),
         check: LOCAL_RETENTION,
-        doc: "How many bytes of a partition the brokers keep once they are in the tier. -1 means no limit, -2 the \
-              same as retention.bytes.",
+        doc: "How many bytes of a partition a broker keeps on its own disk if the topic uses tiered storage. Only \
+              uploaded records are deleted. -1 means no limit, and -2 the same as retention.bytes.",
     },
     TopicSetting {
         name: "local.retention.ms",
         kind: ConfigKind::Long,
         fallback: Fallback::Broker("log.local.retention.ms"),
         check: LOCAL_RETENTION,
-        doc: "How long the brokers keep records that are in the tier, in milliseconds. -1 means no limit, -2 the same \
-              as retention.ms.",
+        doc: "How long brokers keep records on their own disks if the topic uses tiered storage, in milliseconds. Only \
+              uploaded records are deleted. -1 means no limit, and -2 the same as retention.ms.",
     },
     TopicSetting {
         name: "max.compaction.lag.ms",
@@ -230,8 +233,8 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
         kind: ConfigKind::Int,
         fallback: Fallback::Broker("max.decompressed.message.bytes"),
         check: RECORD_BYTES,
-        doc: "The largest record that a compressed batch may contain, in bytes. If it is below the default, it \
-              applies even with chronik.check.compressed.records=false.",
+        doc: "The maximum size of one record in a compressed batch, in bytes, after decompression. A value below the \
+              default is enforced even with chronik.check.compressed.records=false.",
     },
     TopicSetting {
         name: "max.message.bytes",
@@ -253,8 +256,8 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
         kind: ConfigKind::String,
         fallback: Fallback::Unset,
         check: Check::FormatVersion,
-        doc: "The version of Kafka in whose format version 3 stores records. Without effect: it is always that of \
-              0.11.0 and later.",
+        doc: "In Kafka 3, the version of the format in which records are stored. Without effect: Chronik always uses \
+              the format of Kafka 0.11.0 and later.",
     },
     TopicSetting {
         name: "message.timestamp.after.max.ms",
@@ -300,8 +303,8 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
         kind: ConfigKind::Int,
         fallback: Fallback::Broker("min.insync.replicas"),
         check: REPLICAS,
-        doc: "The minimum number of in-sync replicas required to accept a produce request with acks=all. If it is not \
-              set: 2 with three or more replicas, otherwise 1; always 1 in clusters founded below feature level 6.",
+        doc: "The minimum number of in-sync replicas required to accept a produce request with acks=all. If not set, a \
+              new cluster uses 2 for partitions with three or more replicas, and 1 for the others.",
     },
     TopicSetting {
         name: "preallocate",
@@ -316,23 +319,26 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
         kind: ConfigKind::Long,
         fallback: Fallback::Broker("log.remote.copy.lag.bytes"),
         check: RETENTION,
-        doc: "Delays uploads to the tier until this many newer bytes follow, or until remote.copy.lag.ms has passed. \
-              0 means no delay, -1 the same as local.retention.bytes.",
+        doc: "How many bytes of newer records a partition must have before records are uploaded to tiered storage. \
+              They are uploaded earlier if remote.copy.lag.ms is reached first. 0 means no delay, and -1 the same as \
+              local.retention.bytes.",
     },
     TopicSetting {
         name: "remote.copy.lag.ms",
         kind: ConfigKind::Long,
         fallback: Fallback::Broker("log.remote.copy.lag.ms"),
         check: RETENTION,
-        doc: "Delays uploads to the tier until the records are this old, in milliseconds, or until \
-              remote.copy.lag.bytes follow. 0 means no delay, -1 the same as local.retention.ms.",
+        doc: "How old records must be before they are uploaded to tiered storage, in milliseconds. They are uploaded \
+              earlier if remote.copy.lag.bytes is reached first. 0 means no delay, and -1 the same as \
+              local.retention.ms.",
     },
     TopicSetting {
         name: "remote.log.copy.disable",
         kind: ConfigKind::Boolean,
         fallback: Fallback::Default("false"),
         check: Check::Bool,
-        doc: "Whether uploads to the tier stop. What is there stays readable, and local retention no longer applies.",
+        doc: "Whether this topic stops uploading to tiered storage. Uploaded records stay readable, and local \
+              retention no longer applies.",
     },
     TopicSetting {
         name: "remote.log.delete.on.disable",
@@ -346,8 +352,8 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
         kind: ConfigKind::Boolean,
         fallback: Fallback::Broker("chronik.tier.all.topics"),
         check: Check::Bool,
-        doc: "Whether the topic's records are uploaded to the tier. Compacted topics are backed up there, and stay \
-              whole on the brokers.",
+        doc: "Whether the topic's records are uploaded to tiered storage. For a compacted topic, the upload is only a \
+              backup: the brokers keep all its records on their own disks.",
     },
     TopicSetting {
         name: "retention.bytes",
@@ -399,8 +405,8 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
         kind: ConfigKind::Boolean,
         fallback: Fallback::Broker("unclean.leader.election.enable"),
         check: Check::Bool,
-        doc: "Whether a replica that is not in sync becomes leader when no other one runs. Acknowledged records may \
-              be lost then. From feature level 6 on.",
+        doc: "Whether a replica that is not in sync may become the leader when no in-sync replica is available. Such \
+              an election can lose acknowledged records.",
     },
 ];
 
@@ -428,7 +434,9 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "advise",
         update: Update::Dynamic,
         check: Check::OneOf(&["off", "advise", "auto"]),
-        doc: "Whether the active controller only advises the moves that balance disks and traffic, or also starts them (auto).",
+        doc: "Whether the cluster balances disk usage and traffic between its brokers. With advise, the active \
+              controller plans which replicas to move, but moves none. With auto, it also moves them. This is a \
+              cluster-wide setting.",
     },
     BrokerSetting {
         name: "chronik.balance.interval.ms",
@@ -436,8 +444,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "30000",
         update: Update::Dynamic,
         check: Check::Number { min: 100, max: 3_600_000 },
-        doc: "How often the active controller collects the sizes and rates of all replicas, in milliseconds. All \
-              other times of balancing are multiples of it.",
+        doc: "How often the active controller collects the size and traffic of every replica for balancing, in \
+              milliseconds. The waiting times of balancing are multiples of this interval, and change with it.",
     },
     BrokerSetting {
         name: "chronik.balance.traffic.min.bytes.per.second",
@@ -445,8 +453,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "1048576",
         update: Update::Dynamic,
         check: NOT_NEGATIVE_LONG,
-        doc: "Balancing takes no traffic off a broker that has less than this, in bytes per second, however little \
-              the others have.",
+        doc: "The traffic below which a broker never counts as too busy, in bytes per second. Balancing does not move \
+              traffic away from such a broker, even if the other brokers are idle.",
     },
     BrokerSetting {
         name: "chronik.compaction.replica.wait.ms",
@@ -454,9 +462,9 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "86400000",
         update: Update::Dynamic,
         check: Check::Number { min: 0, max: i64::MAX },
-        doc: "How much longer than delete.retention.ms compaction keeps tombstones and transaction markers that a \
-              replica has not received, in milliseconds. A replica that has missed one is resynchronized from its \
-              leader.",
+        doc: "How long compaction waits for a replica that has not yet received a tombstone or a transaction marker, \
+              in milliseconds, in addition to delete.retention.ms. If compaction removes such a record before the \
+              replica has it, the replica copies the partition from the leader again.",
     },
     BrokerSetting {
         name: "chronik.metrics.lag.series.max",
@@ -464,8 +472,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "20000",
         update: Update::Dynamic,
         check: Check::Number { min: 0, max: 500_000 },
-        doc: "The most series that a broker exports about the lag of the groups that it coordinates. Groups that do \
-              not fit are left out. 0 turns these metrics off.",
+        doc: "The maximum number of time series that a broker exports for the lag of the groups that it coordinates. \
+              Groups that would exceed the limit are left out. 0 turns these metrics off.",
     },
     BrokerSetting {
         name: "chronik.partitions.per.broker.max",
@@ -473,9 +481,9 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "100000",
         update: Update::Dynamic,
         check: Check::Number { min: 1, max: i32::MAX as i64 },
-        doc: "New topics and partitions are refused if the brokers would then have more replicas than this on \
-              average. Internal topics and partitions that exist are not affected. The value of the active controller \
-              counts.",
+        doc: "The maximum number of partition replicas per broker, averaged over the cluster. Requests for new topics \
+              or partitions beyond this limit are refused. Internal topics and existing partitions are not affected. \
+              If brokers have different values, that of the active controller applies.",
     },
     BrokerSetting {
         name: "chronik.reassignment.bytes.per.second",
@@ -501,8 +509,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "604800000",
         update: Update::Dynamic,
         check: RETENTION,
-        doc: "The time within which the scrub reads and verifies all closed segments once, in milliseconds. 0 or -1 \
-              turns it off.",
+        doc: "How often the broker reads all closed segments in the background to verify their checksums (the scrub), \
+              in milliseconds. 0 or -1 turns the scrub off.",
     },
     BrokerSetting {
         name: "chronik.tier.adopted.clusters",
@@ -510,9 +518,10 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "",
         update: Update::Dynamic,
         check: Check::ClusterIds,
-        doc: "The ids of clusters that this one was restored from, and that are gone. Their backups are deleted after \
-              the grace period, and their objects when no cluster in the store needs them. An id that another cluster \
-              has adopted has no effect.",
+        doc: "The ids of clusters from which this cluster was restored, and which no longer exist. This cluster adopts \
+              their data in the object store: it deletes their backups after chronik.tier.grace.period.ms, and their \
+              other objects once no cluster in the store needs them. An id that another cluster has already adopted is \
+              ignored.",
     },
     BrokerSetting {
         name: "chronik.tier.all.topics",
@@ -520,7 +529,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "false",
         update: Update::Dynamic,
         check: Check::Bool,
-        doc: "Whether topics use the tier unless they set remote.storage.enable=false.",
+        doc: "Whether topics use tiered storage by default. A topic can override it with remote.storage.enable.",
     },
     BrokerSetting {
         name: "chronik.tier.grace.period.ms",
@@ -537,8 +546,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "300000",
         update: Update::Dynamic,
         check: Check::Number { min: 100, max: i64::MAX },
-        doc: "The longest time for which records wait for their upload to the tier, in milliseconds. It determines \
-              the recovery point, and the number of requests to the store.",
+        doc: "The longest time that records wait before they are uploaded to tiered storage, in milliseconds. With a \
+              shorter interval, a restore lacks fewer of the newest records, but the object store gets more requests.",
     },
     BrokerSetting {
         name: "chronik.wal.profile",
@@ -555,7 +564,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         update: Update::Dynamic,
         check: GZIP_LEVEL,
         doc: "The level of compression.type=gzip: 1 (fastest) to 9 (smallest), or -1 for the default. Batches that \
-              come in this codec keep the level of their producer.",
+              already arrive with this codec are not compressed again.",
     },
     BrokerSetting {
         name: "compression.lz4.level",
@@ -564,7 +573,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         update: Update::Dynamic,
         check: LZ4_LEVEL,
         doc: "The level of compression.type=lz4: 1 to 17 (smallest). 9, the default, is the fastest. Batches that \
-              come in this codec keep the level of their producer.",
+              already arrive with this codec are not compressed again.",
     },
     BrokerSetting {
         name: "compression.type",
@@ -572,8 +581,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "producer",
         update: Update::Dynamic,
         check: COMPRESSION,
-        doc: "How batches are stored: as their producer compressed them (producer), in one codec whatever the \
-              producer uses, or uncompressed.",
+        doc: "The compression with which batches are stored. producer keeps each batch as its producer sent it. With \
+              any other value, the broker converts batches that arrive with a different compression.",
     },
     BrokerSetting {
         name: "compression.zstd.level",
@@ -581,8 +590,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "3",
         update: Update::Dynamic,
         check: ZSTD_LEVEL,
-        doc: "The level of compression.type=zstd: -131072 (fastest) to 22 (smallest). Batches that come in this codec \
-              keep the level of their producer.",
+        doc: "The level of compression.type=zstd: -131072 (fastest) to 22 (smallest). Batches that already arrive with \
+              this codec are not compressed again.",
     },
     BrokerSetting {
         name: "cordoned.log.dirs",
@@ -590,7 +599,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "",
         update: Update::Dynamic,
         check: Check::Directories,
-        doc: "* or the broker's data directory: the broker gets no new replicas. Only for single brokers.",
+        doc: "Set this to * or to the broker's data directory so that no new replicas are placed on the broker. It is \
+              set per broker, and cannot be a cluster-wide default.",
     },
     BrokerSetting {
         name: "default.replication.factor",
@@ -598,8 +608,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "1",
         update: Update::ReadOnly,
         check: Check::Number { min: 1, max: i16::MAX as i64 },
-        doc: "The replication factor of topics that are created without one. If it is not set: 3, or as many as there \
-              are brokers; 1 in clusters founded below feature level 6.",
+        doc: "The replication factor of topics that are created without one. If not set, a new cluster uses 3, or the \
+              number of its brokers if that is lower.",
     },
     BrokerSetting {
         name: "errors.deadletterqueue.auto.create.topics.enable",
@@ -615,7 +625,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "dlq.",
         update: Update::Dynamic,
         check: Check::TopicName,
-        doc: "How the names of dead-letter topics must begin.",
+        doc: "The prefix that the name of a share group's dead-letter topic must have.",
     },
     BrokerSetting {
         name: "follower.replication.throttled.rate",
@@ -623,8 +633,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "9223372036854775807",
         update: Update::Dynamic,
         check: NOT_NEGATIVE_LONG,
-        doc: "The limit of the rate at which throttled replicas are fetched, in bytes per second. Replicas in sync \
-              are never throttled.",
+        doc: "The maximum rate at which a broker fetches records for the replicas in \
+              follower.replication.throttled.replicas, in bytes per second. In-sync replicas are never throttled.",
     },
     BrokerSetting {
         name: "group.consumer.assignment.interval.ms",
@@ -691,8 +701,9 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "bidirectional",
         update: Update::ReadOnly,
         check: MIGRATION_POLICY,
-        doc: "Whether a group with members may switch between the classic and the consumer protocol (KIP-848): \
-              upgrade to it, downgrade from it, bidirectional, or disabled. A group without members may always switch.",
+        doc: "Whether a group may change its protocol while it has members. upgrade allows the change from the classic \
+              to the consumer protocol (KIP-848), downgrade the reverse, bidirectional both, and disabled neither. An \
+              empty group may always change its protocol.",
     },
     BrokerSetting {
         name: "group.consumer.min.assignment.interval.ms",
@@ -724,8 +735,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "600000",
         update: Update::ReadOnly,
         check: Check::Number { min: 10_000, max: INT_MAX },
-        doc: "The maximum time before the topics that match a regular expression of a group of the consumer protocol \
-              (KIP-848) are looked up again, in milliseconds.",
+        doc: "The maximum time before the broker checks again which topics match a subscription by regular expression, \
+              in milliseconds. It applies to groups of the consumer protocol (KIP-848).",
     },
     BrokerSetting {
         name: "group.consumer.session.timeout.ms",
@@ -742,9 +753,9 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "classic,consumer",
         update: Update::ReadOnly,
         check: REBALANCE_PROTOCOLS,
-        doc: "The rebalance protocols that consumer groups may use. consumer is the protocol of KIP-848; without it \
-              in the list, its requests are rejected. share and streams are accepted without effect: share groups are \
-              always available, and streams groups are not.",
+        doc: "The rebalance protocols that consumer groups may use. Leave out consumer to reject clients that use the \
+              protocol of KIP-848. share and streams are accepted without effect: share groups are always available, \
+              and streams groups are not supported.",
     },
     BrokerSetting {
         name: "group.initial.rebalance.delay.ms",
@@ -794,8 +805,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "5",
         update: Update::ReadOnly,
         check: Check::Number { min: 2, max: 10 },
-        doc: "How many times a record is delivered to a share group before it is archived. A group can override it \
-              with share.delivery.count.limit.",
+        doc: "How many times a record is delivered to a share group before the group gives up on it (archives it). A \
+              group can override it with share.delivery.count.limit.",
     },
     BrokerSetting {
         name: "group.share.heartbeat.interval.ms",
@@ -951,8 +962,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "9223372036854775807",
         update: Update::Dynamic,
         check: NOT_NEGATIVE_LONG,
-        doc: "The limit of the rate at which throttled replicas are sent, in bytes per second. Replicas in sync are \
-              never throttled.",
+        doc: "The maximum rate at which a broker sends records to followers from the replicas in \
+              leader.replication.throttled.replicas, in bytes per second. In-sync followers are never throttled.",
     },
     BrokerSetting {
         name: "log.cleaner.backoff.ms",
@@ -968,8 +979,9 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "134217728",
         update: Update::Dynamic,
         check: Check::Number { min: 1 << 20, max: 1 << 40 },
-        doc: "The memory each of the two cleaners may use for record keys in one pass, in bytes. Records whose keys \
-              do not fit are compacted by the next pass.",
+        doc: "The memory that a log cleaner may use for record keys in one pass, in bytes. Records whose keys do not \
+              fit are compacted by the next pass. A broker has two cleaners: one for internal topics, and one for all \
+              others.",
     },
     BrokerSetting {
         name: "log.cleaner.delete.retention.ms",
@@ -986,7 +998,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "104857600",
         update: Update::Dynamic,
         check: Check::Number { min: 1 << 20, max: i64::MAX },
-        doc: "The maximum rate of each of the two cleaners, in bytes read and written per second.",
+        doc: "The maximum rate of a log cleaner, in bytes read and written per second. A broker has two cleaners: one \
+              for internal topics, and one for all others.",
     },
     BrokerSetting {
         name: "log.cleaner.max.compaction.lag.ms",
@@ -1030,8 +1043,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         update: Update::Dynamic,
         check: POSITIVE_LONG,
         doc: "In Kafka, the number of records after which a log is flushed. Chronik flushes records before it \
-              acknowledges them. If this is set, WAL profiles with ack=buffered do so, too. Topics can override it \
-              with flush.messages.",
+              acknowledges them, unless their WAL profile has ack=buffered. Any value other than the default removes \
+              that exception. Topics can override it with flush.messages.",
     },
     BrokerSetting {
         name: "log.flush.interval.ms",
@@ -1040,8 +1053,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         update: Update::Dynamic,
         check: NOT_NEGATIVE_LONG,
         doc: "In Kafka, the time after which a log is flushed, in milliseconds. Chronik flushes records before it \
-              acknowledges them. If this is set, WAL profiles with ack=buffered do so, too. Topics can override it \
-              with flush.ms.",
+              acknowledges them, unless their WAL profile has ack=buffered. Any value other than the default removes \
+              that exception. Topics can override it with flush.ms.",
     },
     BrokerSetting {
         name: "log.index.interval.bytes",
@@ -1065,8 +1078,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "-2",
         update: Update::Dynamic,
         check: LOCAL_RETENTION,
-        doc: "How many bytes of a partition the brokers keep once they are in the tier. -1 means no limit, -2 the \
-              same as retention.bytes.",
+        doc: "How many bytes of a partition a broker keeps on its own disk if the topic uses tiered storage. Only \
+              uploaded records are deleted. -1 means no limit, and -2 the same as retention.bytes.",
     },
     BrokerSetting {
         name: "log.local.retention.ms",
@@ -1074,8 +1087,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "-2",
         update: Update::Dynamic,
         check: LOCAL_RETENTION,
-        doc: "How long the brokers keep records that are in the tier, in milliseconds. -1 means no limit, -2 the same \
-              as retention.ms.",
+        doc: "How long brokers keep records on their own disks if the topic uses tiered storage, in milliseconds. Only \
+              uploaded records are deleted. -1 means no limit, and -2 the same as retention.ms.",
     },
     BrokerSetting {
         name: "log.message.timestamp.after.max.ms",
@@ -1121,8 +1134,9 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "-1",
         update: Update::Dynamic,
         check: RETENTION,
-        doc: "Delays uploads to the tier until this many newer bytes follow, or until remote.copy.lag.ms has passed. \
-              0 means no delay, -1 the same as local.retention.bytes.",
+        doc: "How many bytes of newer records a partition must have before records are uploaded to tiered storage. \
+              They are uploaded earlier if remote.copy.lag.ms is reached first. 0 means no delay, and -1 the same as \
+              local.retention.bytes.",
     },
     BrokerSetting {
         name: "log.remote.copy.lag.ms",
@@ -1130,8 +1144,9 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "0",
         update: Update::Dynamic,
         check: RETENTION,
-        doc: "Delays uploads to the tier until the records are this old, in milliseconds, or until \
-              remote.copy.lag.bytes follow. 0 means no delay, -1 the same as local.retention.ms.",
+        doc: "How old records must be before they are uploaded to tiered storage, in milliseconds. They are uploaded \
+              earlier if remote.copy.lag.bytes is reached first. 0 means no delay, and -1 the same as \
+              local.retention.ms.",
     },
     BrokerSetting {
         name: "log.retention.bytes",
@@ -1227,8 +1242,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "2147483639",
         update: Update::Dynamic,
         check: RECORD_BYTES,
-        doc: "The largest record that a compressed batch may contain, in bytes. If it is below the default, it \
-              applies even with chronik.check.compressed.records=false.",
+        doc: "The maximum size of one record in a compressed batch, in bytes, after decompression. A value below the \
+              default is enforced even with chronik.check.compressed.records=false.",
     },
     BrokerSetting {
         name: "message.max.bytes",
@@ -1245,8 +1260,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "1",
         update: Update::Dynamic,
         check: REPLICAS,
-        doc: "The minimum number of in-sync replicas required to accept a produce request with acks=all. If it is not \
-              set: 2 with three or more replicas, otherwise 1; always 1 in clusters founded below feature level 6.",
+        doc: "The minimum number of in-sync replicas required to accept a produce request with acks=all. If not set, a \
+              new cluster uses 2 for partitions with three or more replicas, and 1 for the others.",
     },
     BrokerSetting {
         name: "num.partitions",
@@ -1270,8 +1285,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "5000",
         update: Update::ReadOnly,
         check: POSITIVE_INT,
-        doc: "How long requests to a coordinator of groups or transactions wait for the other replicas of its \
-              internal topic, in milliseconds. Then they get an error, and clients try again.",
+        doc: "How long a group or transaction coordinator waits until a write to its internal topic is replicated, in \
+              milliseconds. After this time, the request fails and the client retries it.",
     },
     BrokerSetting {
         name: "offsets.retention.check.interval.ms",
@@ -1304,8 +1319,9 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "3",
         update: Update::ReadOnly,
         check: Check::Number { min: 1, max: i16::MAX as i64 },
-        doc: "The replication factor of the internal topic __consumer_offsets. Used only when the topic is created. \
-              If it is not set, fewer brokers are enough, and the topic gets the other replicas as brokers join.",
+        doc: "The replication factor of the internal topic __consumer_offsets. Used only when the topic is created. If \
+              not set, the topic is created even with fewer than three brokers, and gets its missing replicas as \
+              brokers join.",
     },
     BrokerSetting {
         name: "offsets.topic.segment.bytes",
@@ -1372,7 +1388,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         update: Update::ReadOnly,
         check: Check::Number { min: 1, max: i16::MAX as i64 },
         doc: "The replication factor of the internal topic __share_group_state. Used only when the topic is created. \
-              If it is not set, fewer brokers are enough, and the topic gets the other replicas as brokers join.",
+              If not set, the topic is created even with fewer than three brokers, and gets its missing replicas as \
+              brokers join.",
     },
     BrokerSetting {
         name: "share.coordinator.state.topic.segment.bytes",
@@ -1388,7 +1405,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "5000",
         update: Update::ReadOnly,
         check: POSITIVE_INT,
-        doc: "How long an acknowledgement in a share group waits until it is stored, in milliseconds.",
+        doc: "How long the broker waits for the acknowledgements of a share consumer to be stored, in milliseconds.",
     },
     BrokerSetting {
         name: "telemetry.max.bytes",
@@ -1396,7 +1413,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "1048576",
         update: Update::ReadOnly,
         check: POSITIVE_INT,
-        doc: "The largest size of the metrics that a client pushes at once, in bytes, also when they are decompressed.",
+        doc: "The maximum size of the metrics that a client pushes in one request, in bytes. The limit applies before \
+              and after decompression.",
     },
     BrokerSetting {
         name: "transaction.abort.timed.out.transaction.cleanup.interval.ms",
@@ -1438,7 +1456,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         update: Update::ReadOnly,
         check: Check::Number { min: 1, max: i16::MAX as i64 },
         doc: "The replication factor of the internal topic __transaction_state. Used only when the topic is created. \
-              If it is not set, fewer brokers are enough, and the topic gets the other replicas as brokers join.",
+              If not set, the topic is created even with fewer than three brokers, and gets its missing replicas as \
+              brokers join.",
     },
     BrokerSetting {
         name: "transaction.state.log.segment.bytes",
@@ -1462,8 +1481,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "false",
         update: Update::Dynamic,
         check: Check::Bool,
-        doc: "Whether a replica that is not in sync becomes leader when no other one runs. Acknowledged records may \
-              be lost then. From feature level 6 on.",
+        doc: "Whether a replica that is not in sync may become the leader when no in-sync replica is available. Such \
+              an election can lose acknowledged records.",
     },
 ];
 
