@@ -183,8 +183,10 @@ pub struct Recovered {
     pub files: Vec<FoundFile>,
     /// The file before `end`. The next header must name it, even if it is lost.
     pub previous: Option<PreviousFile>,
-    /// Files without a readable header: zeroed, torn during creation, or damaged.
+    /// Files with neither a readable header nor a first group: zeroed, torn during creation, or damaged.
     pub blank: Vec<u32>,
+    /// Files without a readable header that were recognised by their first group.
+    pub headerless: Vec<u32>,
     pub holes: Vec<Hole>,
     /// The size of all replayed groups.
     pub replayed_bytes: u64,
@@ -238,6 +240,8 @@ fn read_file_header(media: &mut dyn Media, slot: u32, block: &mut [u8]) -> Resul
 
         let decoded = FileHeader::decode(block);
         let is_better = match (&found, &decoded) {
+            // One intact copy shows that a newer program has used the file.
+            (_, Err(FormatError::Version(_))) => return decoded,
             (Ok(before), Ok(header)) => header.generation > before.generation,
             (Ok(_), Err(_)) => false,
             (Err(_), _) => true,
@@ -261,6 +265,7 @@ struct Walk<'a> {
     window: Window<'a>,
     files: Vec<WalkFile>,
     blank: Vec<u32>,
+    headerless: Vec<u32>,
     at: WalPosition,
     /// The greatest position known to be durable.
     durable: WalPosition,
@@ -274,7 +279,7 @@ struct Walk<'a> {
 
 impl<'a> Walk<'a> {
     /// Reads the headers of the files of the log `wal`, and places the walk at the checkpoint, or without one at the start of
-    /// the oldest file that has content. Files without a readable header are listed in `blank`.
+    /// the oldest file that has content.
     fn open(
         media: &'a mut dyn Media,
         wal: DiskUuid,
@@ -283,28 +288,35 @@ impl<'a> Walk<'a> {
     ) -> Result<Walk<'a>, RecoveryError> {
         let mut files = Vec::new();
         let mut blank = Vec::new();
+        let mut headerless = Vec::new();
         let mut block = vec![0; BLOCK];
-        for (slot, file_bytes) in media.files() {
-            match read_file_header(media, slot, &mut block) {
+        let mut window = Window::new(media);
+        for (slot, file_bytes) in window.media.files() {
+            match read_file_header(window.media, slot, &mut block) {
                 Ok(h) if h.wal != wal => return Err(RecoveryError::Foreign { slot, found: h.wal, wal }),
                 Ok(h) => {
                     // What can be read depends on the file's real length, not on the one that it should have.
                     files.push(WalkFile { slot, header: FileHeader { file_bytes, ..h }, limit: h.base });
                 }
                 Err(FormatError::Version(version)) => return Err(RecoveryError::Newer { slot, version }),
-                Err(_) => blank.push(slot),
+                Err(_) => match window.file_by_first_group(wal, slot, file_bytes) {
+                    Some(file) => {
+                        files.push(file);
+                        headerless.push(slot);
+                    }
+                    None => blank.push(slot),
+                },
             }
         }
 
         files.sort_by_key(|f| f.header.generation);
-        let mut window = Window::new(media);
         // A file's `limit` is the end of its valid range. The planted bug, which only tests switch on, reads beyond that.
         if bugs.parse_stale_groups {
             for file in &mut files {
                 file.limit = file.capacity_end();
             }
         } else {
-            window.limit(&mut files);
+            window.set_limits(&mut files);
         }
 
         // A checkpoint may point into a group, but groups are read as a whole.
@@ -318,6 +330,7 @@ impl<'a> Walk<'a> {
             window,
             files,
             blank,
+            headerless,
             at,
             durable,
             evidence_to: at,
@@ -468,6 +481,7 @@ impl<'a> Walk<'a> {
             previous,
             files: self.files.iter().map(found).collect(),
             blank: self.blank,
+            headerless: self.headerless,
             holes: self.holes,
             replayed_bytes: self.replayed_bytes,
             rows: self.rows,
@@ -548,8 +562,23 @@ impl<'a> Window<'a> {
         is_read
     }
 
+    /// Recognises a file whose header is unreadable: its first group has the same generation, and begins at the base. No
+    /// other file knows of the newest one, so its records would be lost unnoticed if it counted as unused.
+    ///
+    /// Later blocks are no proof, since they may be inside of a record, whose bytes a client has chosen.
+    fn file_by_first_group(&mut self, wal: DiskUuid, slot: u32, file_bytes: u64) -> Option<WalkFile> {
+        let mut block = vec![0; BLOCK];
+        self.media.read(slot, FILE_HEADER_LEN, &mut block).ok()?;
+        let GroupHeader { generation, position: base, durable, .. } = peek_header(&block).ok()?;
+
+        let header = FileHeader { wal, generation, base, durable, file_bytes, previous: None };
+        let file = WalkFile { slot, header, limit: base };
+        let is_intact = self.head(&WalkFile { limit: file.capacity_end(), ..file }, base).is_some();
+        is_intact.then_some(file)
+    }
+
     /// Determines where the content of each file ends. The files must be ordered by generation.
-    fn limit(&mut self, files: &mut [WalkFile]) {
+    fn set_limits(&mut self, files: &mut [WalkFile]) {
         let mut next_base = WalPosition(u64::MAX);
         for n in (0..files.len()).rev() {
             let generation = files[n].header.generation;

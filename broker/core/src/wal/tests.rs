@@ -9,7 +9,7 @@ use chronik_protocol::record_batch::BatchBuilder;
 use super::commit::{ActiveFile, Done, GroupCommit, Step};
 use super::format::{BLOCK, Entry, EntryKind, FILE_HEADER_LEN, FileHeader, PreviousFile};
 use super::profile::{PolicyKind, WalProfile, built_in};
-use super::recovery::{Event, Media, PlantedBugs, Recovered, Row, Unreadable, recover};
+use super::recovery::{Event, Media, PlantedBugs, Recovered, RecoveryError, Row, Unreadable, recover};
 
 const FILE_BYTES: u64 = 32 * BLOCK as u64;
 const WAL: DiskUuid = DiskUuid(Uuid::from_u128(7));
@@ -283,7 +283,7 @@ fn corruption_below_the_durable_position_is_named() {
     let (r, runs) = damaged(|disk, at| disk.write(at[1].0, at[1].1, &vec![0x5A; at[1].2]));
     assert_eq!((runs.len(), r.holes[0].row), (4, Row::CorruptUnnamed));
 
-    let (r, runs) = damaged(|disk, _| disk.write(0, 0, &[0xFF; 2 * BLOCK]));
+    let (r, runs) = damaged(|disk, _| disk.write(0, 0, &[0xFF; 3 * BLOCK]));
     assert!(runs.len() < 5 && r.blank == [0]);
     assert_eq!((r.holes.len(), r.holes[0].start, rows(&r)[0]), (1, WalPosition(0), Row::LostFile));
 }
@@ -296,7 +296,7 @@ fn a_lost_file_below_the_durable_position_is_a_hole() {
         log.drain();
     }
     assert!(log.disk.0.len() >= 3);
-    log.disk.write(1, 0, &[0xFF; 2 * BLOCK]);
+    log.disk.write(1, 0, &[0xFF; 3 * BLOCK]);
     let (r, _) = recovered(&mut log.disk, PlantedBugs::default());
     assert!(rows(&r).iter().any(|row| matches!(row, Row::LostFile | Row::CorruptUnnamed)), "{:?}", rows(&r));
     assert_eq!(r.end, log.commit.next_position());
@@ -376,6 +376,54 @@ fn of_two_header_copies_the_newer_counts() {
     log.disk.write(0, BLOCK as u64, &header.encode());
     let (r, _) = recovered(&mut log.disk, PlantedBugs::default());
     assert_eq!(r.files[0].generation, 7, "or another file would get the same one");
+}
+
+#[test]
+fn a_file_without_a_header_is_recognised_by_its_first_group() {
+    let mut log = Log::new();
+    for n in 0..12 {
+        log.push(0, n, &[n as u8; 30_000]);
+        log.drain();
+    }
+    let (whole, all_runs) = recovered(&mut log.disk, PlantedBugs::default());
+    let newest = log.commit.file();
+
+    for (slot, filling) in [(0, 0xFF), (1, 0), (newest.slot, 0), (newest.slot, 0xFF)] {
+        let mut disk = log.disk.clone();
+        disk.write(slot, 0, &[filling; 2 * BLOCK]);
+        let (r, runs) = recovered(&mut disk, PlantedBugs::default());
+        assert_eq!((&runs, r.end, r.holes.len()), (&all_runs, whole.end, 0), "file {slot}");
+        assert_eq!((r.headerless, r.blank), (vec![slot], vec![]));
+
+        // The next start finds it again, behind the generation that this one begins.
+        disk.open(newest.slot + 1, newest.generation + 1, r.end, r.end);
+        assert_eq!(recovered(&mut disk, PlantedBugs::default()).1, all_runs, "file {slot}");
+
+        // A generation or a position with a wrong checksum is not believed.
+        for field in [8, 16] {
+            let mut disk = disk.clone();
+            disk.write(slot, FILE_HEADER_LEN + field, &[0xFF; 8]);
+            assert_eq!(recovered(&mut disk, PlantedBugs::default()).0.blank, [slot]);
+        }
+    }
+}
+
+#[test]
+fn one_header_copy_of_a_newer_format_stops_recovery() {
+    let old = Log::new().disk.header(0).unwrap().encode();
+    let mut newer = old;
+    newer[8] = 2;
+    let crc = crc32c::crc32c(&newer[..76]);
+    newer[76..80].copy_from_slice(&crc.to_le_bytes());
+
+    for other in [old, newer, [0; BLOCK], [0xFF; BLOCK]] {
+        for copies in [[newer, other], [other, newer]] {
+            let mut disk = Disk::default();
+            disk.write(0, 0, &copies.concat());
+            let result = recover(&mut disk, WAL, None, PlantedBugs::default(), &mut |_| {});
+            assert!(matches!(result, Err(RecoveryError::Newer { slot: 0, version: 2 })));
+        }
+    }
 }
 
 #[test]

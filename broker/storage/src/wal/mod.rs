@@ -181,6 +181,12 @@ fn read_files(
     for (slot, (place, e)) in &media.errors {
         tracing::error!(file = %files::path_of(dir, *slot).display(), at = place, "cannot read the write-ahead log: {e}");
     }
+    for slot in &recovered.headerless {
+        tracing::warn!(
+            file = %files::path_of(dir, *slot).display(),
+            "the header of a WAL file is damaged; the file is read without it"
+        );
+    }
     Ok((recovered, media.errors.into_keys().collect()))
 }
 
@@ -243,7 +249,7 @@ impl Recovering {
         // Files that the previous run had released but not reused are still free.
         pool.recycle(*checkpoint);
 
-        // Files with an unreadable header may contain anything. They are created again when needed.
+        // Files that were not recognised may contain anything. They are created again when needed.
         for slot in &recovered.blank {
             remove(*slot)?;
         }
