@@ -80,10 +80,11 @@ fn choose(
     })
 }
 
-/// Fences the survivors, unregisters all other brokers and retires their disks. The lost brokers keep their places in the
-/// lists of replicas, for new brokers with the same ids. The disks of the `restored` survivors come from backups. Each disk
-/// in the quorum has a *generation*, a number that no other disk may ever get. `unused` is the random id of a disk that does
-/// not exist: it is given a high generation, so that those which the lost voters may have given out are skipped.
+/// Builds the metadata with which the survivors continue. For each partition, it chooses the best surviving logs. It fences the
+/// survivors, unregisters all other brokers and retires their disks. The lost brokers keep their places in the lists of
+/// replicas, for new brokers with the same ids.
+///
+/// The disks of the `restored` survivors come from backups. `unused` is a random id, for [`skipped_numbers`].
 ///
 /// # Errors
 /// If there are partitions but no survivors, or the resulting metadata is not valid.
@@ -116,12 +117,7 @@ pub fn recover(
         image.to_records().into_iter().take_while(|r| !matches!(r, MetadataRecord::DecidedIn { .. }));
     let mut records: Vec<_> = records.filter_map(|record| carry_over(record, offset, &partitions)).collect();
 
-    // The tier may have a newer backup of the metadata. `recovered_from` is the offset to compare it with; the value of an
-    // earlier recovery stays if that comparison is still to come.
-    if let Some(owner) = image.tier().owner.filter(|owner| owner.is_stored) {
-        let recovered_from = owner.recovered_from.or(Some(image.offset()));
-        records.push(MetadataRecord::TierOwner(TierOwner { recovered_from, ..owner }));
-    }
+    records.extend(tier_check_request(image));
     records.extend(skipped_numbers(image, unused));
 
     // Disks that have joined the quorum, but that no broker is registered with, must not come back as members.
@@ -139,7 +135,21 @@ pub fn recover(
     Ok(Recovery { image: next, partitions })
 }
 
+/// The record that makes the cluster look for a newer backup of its metadata; `None` if it has not claimed an object store.
+///
+/// The lost voters may have committed uploads that the survivors do not know of. So at the next start, `finish_recovery` in
+/// `background/tier/recovery` takes the tier's state from a backup beyond the offset `recovered_from`, and clears that field.
+fn tier_check_request(image: &MetadataImage) -> Option<MetadataRecord> {
+    let owner = image.tier().owner.filter(|owner| owner.is_stored)?;
+    // The check after an earlier recovery may not have happened yet.
+    let recovered_from = owner.recovered_from.or(Some(image.offset()));
+    Some(MetadataRecord::TierOwner(TierOwner { recovered_from, ..owner }))
+}
+
 /// The records that skip the producer ids and disk generations which the lost voters may have given out.
+///
+/// Each disk in the quorum has a *generation*, a number that no other disk may ever get. Generations are skipped by giving a
+/// high one to `unused`, a disk that does not exist.
 fn skipped_numbers(image: &MetadataImage, unused: DiskUuid) -> [MetadataRecord; 2] {
     let next_producer_id = ProducerId(image.next_producer_id().0.saturating_add(SKIPPED_PRODUCER_IDS));
     let generation =

@@ -26,16 +26,16 @@ pub struct MarkerLog {
 }
 
 impl MarkerLog {
-    /// Appends the marker to a partition, at once. `own_epoch` says that each transaction of this producer has its own epoch
+    /// Appends the marker to a partition, at once. `has_own_epoch` says that each transaction of this producer has its own epoch
     /// (KIP-890) and is ended with the next one. The errors are those of WriteTxnMarkers.
     pub fn append(
         &self,
         image: &MetadataImage,
         partition: (&str, i32),
         marker: EndMarker,
-        own_epoch: bool,
+        has_own_epoch: bool,
     ) -> Appended {
-        let appended = self.try_append(image, partition, marker, own_epoch);
+        let appended = self.try_append(image, partition, marker, has_own_epoch);
         appended.unwrap_or_else(|e| Box::pin(std::future::ready(Err(e))))
     }
 
@@ -44,7 +44,7 @@ impl MarkerLog {
         image: &MetadataImage,
         (topic, partition): (&str, i32),
         marker: EndMarker,
-        own_epoch: bool,
+        has_own_epoch: bool,
     ) -> Result<Appended, ResponseError> {
         let topic = image.topic(topic).ok_or(ResponseError::UnknownTopicOrPartition)?;
         let led = LedPartition::find(self.broker_id, &*self.logs, topic, partition)?;
@@ -59,7 +59,7 @@ impl MarkerLog {
 
         // A transaction that is ongoing in the marker's own epoch is the next one, so this marker is late. As in Kafka, the
         // highest epoch is an exception, since there is no next one.
-        if own_epoch
+        if has_own_epoch
             && marker.producer_epoch.0 < i16::MAX
             && log.verification(marker.producer_id, marker.producer_epoch, FirstSequence::Any).is_none()
         {

@@ -264,7 +264,7 @@ impl Writer {
     ) -> Attempt {
         let Decision { term, markers, .. } = decision;
         // Whether each transaction of this producer has its own epoch, by which a late marker can be recognized.
-        let own_epoch = markers.own_epoch;
+        let has_own_epoch = markers.has_own_epoch;
         let marker = EndMarker {
             producer_id: markers.producer.id,
             producer_epoch: markers.producer.epoch,
@@ -284,12 +284,12 @@ impl Writer {
             None => Box::pin(std::future::ready(Ok(()))),
             Some(NO_LEADER) => Box::pin(std::future::ready(Err(ResponseError::LeaderNotAvailable))),
             Some(leader) if leader == self.log.broker_id => {
-                self.log.append(image, (topic, index), marker, own_epoch)
+                self.log.append(image, (topic, index), marker, has_own_epoch)
             }
             Some(leader) => {
                 let topic = topic.to_string();
                 let request =
-                    TransactionRequest::End { marker, own_epoch, topic, partition: index, leader_epoch };
+                    TransactionRequest::End { marker, has_own_epoch, topic, partition: index, leader_epoch };
                 let answered = self.others.ask(leader, request.by_id(image));
                 Box::pin(async move {
                     match answered.await {

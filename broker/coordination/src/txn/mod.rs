@@ -251,13 +251,13 @@ impl Transactions {
         from: BrokerId,
         batch: TransactionBatch,
     ) -> Result<TransactionAnswers, remote::Unanswered> {
-        self.peer_sessions.answer(from, batch, |request| self.begin(request)).await
+        self.peer_sessions.answer(from, batch, |request| self.start_request(request)).await
     }
 
     /// Begins one request of another broker at once, before the future is polled, so that the writes of a batch of requests
     /// share a flush. A request with topic ids is translated to names first. For `Include`, see [`Self::include`]; `End`
     /// appends a transaction's marker to one partition.
-    pub fn begin(&self, request: TransactionRequest) -> BoxFuture<'static, TransactionAnswer> {
+    pub fn start_request(&self, request: TransactionRequest) -> BoxFuture<'static, TransactionAnswer> {
         let image = self.metadata.image();
         let text = StrBytes::from_string;
         // No topic has the empty name.
@@ -266,11 +266,22 @@ impl Transactions {
         match request {
             TransactionRequest::IncludeById { transactional_id, producer, partitions, add } => {
                 let partitions = partitions.into_iter().map(|(id, index)| (name_of(id), index)).collect();
-                self.begin(TransactionRequest::Include { transactional_id, producer, partitions, add })
+                self.start_request(TransactionRequest::Include {
+                    transactional_id,
+                    producer,
+                    partitions,
+                    add,
+                })
             }
-            TransactionRequest::EndById { marker, own_epoch, topic, partition, leader_epoch } => {
+            TransactionRequest::EndById { marker, has_own_epoch, topic, partition, leader_epoch } => {
                 let topic = name_of(topic);
-                self.begin(TransactionRequest::End { marker, own_epoch, topic, partition, leader_epoch })
+                self.start_request(TransactionRequest::End {
+                    marker,
+                    has_own_epoch,
+                    topic,
+                    partition,
+                    leader_epoch,
+                })
             }
             TransactionRequest::Include { transactional_id, producer, partitions, add } => {
                 // A topic that a link copies counts as unknown, since it gets no markers.
@@ -291,7 +302,7 @@ impl Transactions {
                 let included = self.include_here(&text(transactional_id), producer, partitions, add);
                 Box::pin(async { TransactionAnswer::Include(included.await.map_err(|e| e.code())) })
             }
-            TransactionRequest::End { marker, own_epoch, topic, partition, leader_epoch } => {
+            TransactionRequest::End { marker, has_own_epoch, topic, partition, leader_epoch } => {
                 // A request that was held up until there is another leader must not end a later transaction.
                 let known = image.topic(&topic).and_then(|topic| topic.partition(partition));
                 if known.is_some_and(|known| known.leader_epoch != leader_epoch) {
@@ -299,7 +310,7 @@ impl Transactions {
                     return Box::pin(std::future::ready(TransactionAnswer::End(Err(not_leader))));
                 }
 
-                let appended = self.markers.append(&image, (&topic, partition), marker, own_epoch);
+                let appended = self.markers.append(&image, (&topic, partition), marker, has_own_epoch);
                 Box::pin(async { TransactionAnswer::End(appended.await.map_err(|e| e.code())) })
             }
         }

@@ -59,7 +59,7 @@ impl Context<'_> {
                 transactional_id: id.clone(),
                 producer: *producer,
                 commit,
-                own_epoch: version.bumps_epoch(),
+                has_own_epoch: version.bumps_epoch(),
                 partitions: partitions.to_vec(),
             });
         }

@@ -162,7 +162,7 @@ pub struct Markers {
     pub producer: Producer,
     pub commit: bool,
     /// Each transaction of this producer has its own epoch. A marker in the epoch of an ongoing one is late.
-    pub own_epoch: bool,
+    pub has_own_epoch: bool,
     pub partitions: Vec<(TopicName, i32)>,
 }
 

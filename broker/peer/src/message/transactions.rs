@@ -32,12 +32,28 @@ pub enum TransactionRequest {
     Include { transactional_id: String, producer: Producer, partitions: Partitions, add: bool },
     /// To the leader of a partition: ends the transaction there. The same as Kafka's WriteTxnMarkers. A request that was held up
     /// until there is another leader must not end a later transaction, so it has the epoch in which the partition is led.
-    End { marker: EndMarker, own_epoch: bool, topic: String, partition: i32, leader_epoch: LeaderEpoch },
+    End {
+        marker: EndMarker,
+        /// Whether each transaction of this producer has its own epoch (KIP-890).
+        #[serde(rename = "own_epoch")]
+        has_own_epoch: bool,
+        topic: String,
+        partition: i32,
+        leader_epoch: LeaderEpoch,
+    },
     /// `Include`, from [`INTEGRITY_LEVEL`] on. A coordinator that still knows a deleted topic of the same name would send
     /// the marker there, or none at all, and the transaction would stay open in the new one.
     IncludeById { transactional_id: String, producer: Producer, partitions: Vec<(TopicId, i32)>, add: bool },
     /// `End`, from [`INTEGRITY_LEVEL`] on. A broker that still leads a deleted topic of the same name must not take the marker.
-    EndById { marker: EndMarker, own_epoch: bool, topic: TopicId, partition: i32, leader_epoch: LeaderEpoch },
+    EndById {
+        marker: EndMarker,
+        /// Whether each transaction of this producer has its own epoch (KIP-890).
+        #[serde(rename = "own_epoch")]
+        has_own_epoch: bool,
+        topic: TopicId,
+        partition: i32,
+        leader_epoch: LeaderEpoch,
+    },
 }
 
 impl TransactionRequest {
@@ -60,10 +76,10 @@ impl TransactionRequest {
                 let partitions = partitions.iter().map(|(topic, index)| (id_of(topic), *index)).collect();
                 TransactionRequest::IncludeById { transactional_id, producer, partitions, add }
             }
-            TransactionRequest::End { marker, own_epoch, topic, partition, leader_epoch } => {
+            TransactionRequest::End { marker, has_own_epoch, topic, partition, leader_epoch } => {
                 TransactionRequest::EndById {
                     marker,
-                    own_epoch,
+                    has_own_epoch,
                     topic: id_of(&topic),
                     partition,
                     leader_epoch,

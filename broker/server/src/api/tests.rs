@@ -313,7 +313,7 @@ async fn what_fails_in_a_batch_affects_only_its_own_transaction() {
     };
     let end = |producer: i64, topic: &str, partition: i32, leader_epoch: LeaderEpoch| {
         let (marker, topic) = (marker(producer), topic.to_string());
-        TransactionRequest::End { marker, own_epoch: true, topic, partition, leader_epoch }
+        TransactionRequest::End { marker, has_own_epoch: true, topic, partition, leader_epoch }
     };
     let include = TransactionRequest::Include {
         transactional_id: "tx".to_string(),

@@ -27,7 +27,7 @@ async fn brokers_ask_each_other_on_the_peer_listener() {
     };
     let end = TransactionRequest::End {
         marker,
-        own_epoch: true,
+        has_own_epoch: true,
         topic: "gone".to_string(),
         partition: 0,
         leader_epoch: LeaderEpoch(0),
@@ -59,9 +59,9 @@ async fn a_broker_that_knows_another_topic_of_the_same_name_takes_no_part() {
     let topic = "t".to_string();
     let (transactional_id, partitions) = ("tx".to_string(), vec![(topic.clone(), 0)]);
     let include = TransactionRequest::Include { transactional_id, producer, partitions, add: true };
-    let end = TransactionRequest::End { marker, own_epoch: false, topic, partition: 0, leader_epoch };
+    let end = TransactionRequest::End { marker, has_own_epoch: false, topic, partition: 0, leader_epoch };
     let ask = |from: &Fixture, request: &TransactionRequest| {
-        asked.broker.txn.begin(request.clone().by_id(&from.broker.metadata.image()))
+        asked.broker.txn.start_request(request.clone().by_id(&from.broker.metadata.image()))
     };
     let unavailable = ResponseError::CoordinatorNotAvailable.code();
     assert_eq!(ask(&asking, &include).await, TransactionAnswer::Include(Err(unavailable)));

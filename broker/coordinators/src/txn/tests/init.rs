@@ -63,7 +63,7 @@ fn a_new_producer_aborts_the_transaction_of_the_old_one() {
         transactional_id: text(ID),
         producer: fenced,
         commit: false,
-        own_epoch: true,
+        has_own_epoch: true,
         partitions: named(&[("t", 0), ("u", 3)]),
     };
     assert_eq!(fixture.markers, [markers]);

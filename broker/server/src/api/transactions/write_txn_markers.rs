@@ -94,7 +94,7 @@ fn write(
         coordinator_epoch: requested.coordinator_epoch,
         commit: requested.transaction_result,
     };
-    let own_epoch = transaction_version >= OWN_EPOCHS;
+    let has_own_epoch = transaction_version >= OWN_EPOCHS;
     let entries = requested.topics.iter().flat_map(|topic| {
         topic.partition_indexes.iter().map(|partition| (topic.name.clone(), *partition, ()))
     });
@@ -103,7 +103,7 @@ fn write(
     for (topic, partitions) in group_by_topic(entries) {
         for (partition, ()) in partitions {
             let appended: Appended = match admitted {
-                Ok(()) => broker.txn.markers().append(image, (&topic, partition), marker, own_epoch),
+                Ok(()) => broker.txn.markers().append(image, (&topic, partition), marker, has_own_epoch),
                 Err(e) => Box::pin(std::future::ready(Err(e))),
             };
             written.push(Written { topic: topic.clone(), partition, appended });
