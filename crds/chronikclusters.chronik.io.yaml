@@ -621,7 +621,7 @@ spec:
                     type: boolean
                 type: object
               paused:
-                description: 'Pause reconciliation: the operator changes nothing while this is true, but keeps the status up to date.'
+                description: 'Pause reconciliation: the operator only maintains the status, addresses, certificates and the disruption budget.'
                 type: boolean
               pools:
                 description: Groups of brokers with the same configuration.

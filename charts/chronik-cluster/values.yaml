@@ -149,7 +149,7 @@ onNodeLost: {}
 disruptionBudget:
   # -- Create a PodDisruptionBudget. Without it, node drains evict brokers even if that makes partitions unavailable.
   enabled: true
-# -- Pause reconciliation: the operator changes nothing while this is true.
+# -- Pause reconciliation: the operator only maintains the status, addresses, certificates and the disruption budget.
 paused: false
 # -- Request to restart brokers: `requestedAt` (a new time is a new request), `brokerIds`, `force`.
 restart: {}

@@ -227,7 +227,7 @@ pub struct ChronikClusterSpec {
     pub on_node_lost: OnNodeLost,
     #[serde(default)]
     pub disruption_budget: DisruptionBudget,
-    /// Pause reconciliation: the operator changes nothing while this is true, but keeps the status up to date.
+    /// Pause reconciliation: the operator only maintains the status, addresses, certificates and the disruption budget.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
     /// Request to restart brokers. A new `requestedAt` is a new request.
