@@ -127,7 +127,7 @@ impl Status {
     }
 
     /// All brokers, and controllers that are not brokers.
-    fn nodes(&self) -> Table<7> {
+    fn brokers(&self, id_heading: &'static str) -> Table<7> {
         let quorum = self.quorum.as_ref().map(|quorum| quorum.replicas.as_slice()).unwrap_or_default();
         let brokers = self.members.brokers.iter().map(|(broker, fenced)| {
             let state = self.state(broker.id, *fenced);
@@ -151,7 +151,7 @@ impl Status {
             let lag = replica.and_then(|replica| replica.lag);
             [id.into(), address.into(), rack.into(), state.into(), led.into(), role.into(), lag.into()]
         });
-        Table::new(["NODE", "ADDRESS", "RACK", "STATE", "LEADS", "QUORUM", "LAG"], rows)
+        Table::new([id_heading, "ADDRESS", "RACK", "STATE", "LEADS", "QUORUM", "LAG"], rows)
     }
 
     /// The problems of the brokers, the tier and the quorum, with their consequences.
@@ -240,7 +240,8 @@ impl Status {
             "controller": self.controller(),
             "problems": self.problems(),
             "risks": self.risks(),
-            "nodes": self.nodes().json(),
+            // Scripts depend on these names.
+            "nodes": self.brokers("NODE").json(),
             "partitions": self.partitions,
             "offline": names(&self.offline),
             "under_replicated": names(&self.under_replicated),
@@ -271,7 +272,7 @@ impl Status {
         }
 
         writeln!(out)?;
-        self.nodes().print(out)
+        self.brokers("ID").print(out)
     }
 
     /// Prints the number of partitions, and a line for each state that needs attention.
@@ -407,11 +408,11 @@ Partitions  10
 At risk     fewer than three brokers vote in the metadata quorum: if one of them stops, the cluster has no active controller
 Problems    broker 3 has stopped, or cannot be reached
 
-NODE  ADDRESS    RACK  STATE   LEADS  QUORUM      LAG
-1     host:9091  a     ready   1      -           -
-2     host:9092  -     ready   8      controller  0
-3     host:9093  b     fenced  0      observer    -
-7     host:9197  -     -       -      voter       4
+ID  ADDRESS    RACK  STATE   LEADS  QUORUM      LAG
+1   host:9091  a     ready   1      -           -
+2   host:9092  -     ready   8      controller  0
+3   host:9093  b     fenced  0      observer    -
+7   host:9197  -     -       -      voter       4
 "
         );
     }
@@ -461,7 +462,7 @@ NODE  ADDRESS    RACK  STATE   LEADS  QUORUM      LAG
             shown.contains("Controller  none: partition 0 of topic m currently has no leader\n"),
             "{shown}"
         );
-        assert!(shown.contains("1     host:9091  a     ready   1      -       -\n"), "{shown}");
+        assert!(shown.contains("1   host:9091  a     ready   1      -       -\n"), "{shown}");
         assert!(shown.contains("\n            without a controller, no topic can be changed"), "{shown}");
     }
 }
