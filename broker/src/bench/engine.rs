@@ -26,6 +26,8 @@ use super::stats::{Second, Stats, cpu_time};
 pub struct Load {
     /// The number of producers, each with its own connection.
     pub producers: u32,
+    /// If several threads share a load: the number of producers on the threads before this one.
+    pub producers_before: u32,
     /// The maximum number of unanswered requests per producer.
     pub in_flight: u32,
     /// The size of each record's value, in bytes.

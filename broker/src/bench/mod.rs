@@ -203,6 +203,7 @@ impl LoadArgs {
             accumulate: self.accumulate,
             seed: self.seed.unwrap_or_else(seed_from_clock),
             keep_ledger,
+            producers_before: 0,
         })
     }
 

@@ -48,7 +48,8 @@ pub(super) struct Producer {
 pub(super) fn create_all(plan: &Plan, load: &Load) -> Vec<Producer> {
     let leaders = targets_by_leader(plan);
     let producer = |number: u32| {
-        let (address, targets) = &leaders[number as usize % leaders.len()];
+        let turn = (load.producers_before + number) as usize;
+        let (address, targets) = &leaders[turn % leaders.len()];
         let identity = plan.identities.get(number as usize).copied();
         Producer {
             number,
@@ -56,7 +57,7 @@ pub(super) fn create_all(plan: &Plan, load: &Load) -> Vec<Producer> {
             watching_writes: false,
             address: address.clone(),
             targets: targets.clone(),
-            next_target: number as usize / leaders.len() % targets.len(),
+            next_target: turn / leaders.len() % targets.len(),
             identity,
             sequences: if identity.is_some() { vec![0; targets.len()] } else { Vec::new() },
             pending: VecDeque::with_capacity(load.in_flight as usize),
@@ -131,6 +132,7 @@ mod tests {
             accumulate: 1,
             seed: 1,
             keep_ledger: false,
+            producers_before: 0,
         };
         let producers = create_all(&plan, &load);
         let first = |p: &Producer| (p.address.to_string(), p.targets[p.next_target]);
@@ -140,5 +142,11 @@ mod tests {
             first,
             [at("a:1", 0), at("b:1", 1), at("a:1", 2), at("b:1", 1), at("a:1", 3), at("b:1", 1)]
         );
+
+        // The same with a thread for each producer.
+        for (producers_before, expected) in (0..).zip(first) {
+            let alone = &create_all(&plan, &Load { producers: 1, producers_before, ..load.clone() })[0];
+            assert_eq!(at(&alone.address, alone.targets[alone.next_target]), expected);
+        }
     }
 }

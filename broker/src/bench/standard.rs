@@ -55,6 +55,7 @@ impl StandardArgs {
             accumulate: 1,
             seed,
             keep_ledger: false,
+            producers_before: 0,
         };
         let steady = Load { record_bytes: 1024, rate: Some(10_000), accumulate: 64, ..small(12) };
         let large = Load { record_bytes: 1024, records_per_batch: 64, in_flight: 4, ..small(32) };
@@ -72,10 +73,10 @@ impl StandardArgs {
         let processors = std::thread::available_parallelism().map_or(1, |count| count.get() as u32);
         let threads = self.threads.map_or(processors / 2, NonZeroU32::get).clamp(1, load.producers);
         let generate = |thread: u32| -> Result<(Report, Outcome)> {
-            // Over all threads, these quotients add up to `load.producers`, and differ by at most one.
-            let producers = (load.producers + thread) / threads;
+            let producers_before = load.producers * thread / threads;
+            let producers = load.producers * (thread + 1) / threads - producers_before;
             let rate = load.rate.map(|rate| rate * u64::from(producers) / u64::from(load.producers));
-            let part = Load { producers, rate, ..load.clone() };
+            let part = Load { producers, producers_before, rate, ..load.clone() };
             let config = self.server.config();
             let runtime = runtime()?;
             let outcome = Engine::new(plan, &part, Dialer::new(&config, &runtime)?)?.run(|_| {})?;

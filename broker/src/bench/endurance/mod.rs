@@ -49,10 +49,10 @@ pub struct EnduranceArgs {
     /// Duration of the measurement, in seconds
     #[arg(long, default_value = "60", value_parser = super::seconds)]
     duration: Duration,
-    /// Duration of the load without the reader of old records, for comparison, in seconds
+    /// Duration of the load without the cold reader, for comparison, in seconds
     #[arg(long, default_value = "20", value_parser = super::seconds)]
     compare: Duration,
-    /// Amount of old records to read during the load, in MiB; 0 for none
+    /// What the cold reader reads from outside the page cache during the load, in MiB; 0 for none
     #[arg(long, default_value = "256", value_parser = clap::value_parser!(u64).range(0..=1_048_576))]
     cold_mib: u64,
     /// The broker's interval of retention checks, in seconds, for calculating the expected disk usage
@@ -112,7 +112,7 @@ async fn drive(args: &EnduranceArgs) -> Result<Report> {
     let begun = Instant::now();
     let quarter = args.duration / 4;
     // The durations of the phases, in the order of `PHASES`. All have the same load, and the measurement consists of four.
-    // The phase of `args.compare` has no reader of old records, and is the baseline for the last phase, which has one.
+    // The phase of `args.compare` has no cold reader, and is the baseline for the last phase, which has one.
     let mut durations = vec![args.warmup, quarter, quarter, quarter, quarter];
     if args.cold_mib > 0 {
         durations.push(args.compare);
@@ -122,7 +122,7 @@ async fn drive(args: &EnduranceArgs) -> Result<Report> {
         watch(&run, &mut tasks, *duration).await?;
     }
 
-    // The last phase shows what a reader of old records does to the load, and lasts as long as it reads.
+    // The last phase shows what the cold reader does to the load, and lasts as long as it reads.
     let mut cold = None;
     if args.cold_mib > 0 {
         enter(&run, durations.len());
@@ -139,7 +139,7 @@ async fn drive(args: &EnduranceArgs) -> Result<Report> {
     Ok(Report::new(&run, cold, found, lasted, args.check_interval))
 }
 
-/// Reads the old records on a separate thread, so that it does not disturb the measurement.
+/// Reads the cold records on a separate thread, so that it does not disturb the measurement.
 async fn read_cold(server: Server) -> Result<cold::ColdRead> {
     let read = tokio::task::spawn_blocking(move || runtime()?.block_on(cold::read(&server)));
     read.await?.context("the reader of old records failed")
