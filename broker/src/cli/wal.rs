@@ -186,6 +186,9 @@ fn print_files(recovered: &Recovered, out: &mut impl Write) -> Result<()> {
     for slot in &recovered.blank {
         writeln!(out, "{:<12} {:>10}", files::file_name(*slot), "blank")?;
     }
+    for slot in &recovered.headerless {
+        writeln!(out, "The header of {} is damaged. The file is read without it.", files::file_name(*slot))?;
+    }
     Ok(())
 }
 
@@ -228,6 +231,7 @@ fn inspect_as_json(dir: &Path, detail: Detail, out: &mut impl Write) -> Result<(
         "end": recovered.end.0,
         "files": files.collect::<Value>(),
         "blank_files": recovered.blank.iter().map(|slot| files::file_name(*slot)).collect::<Value>(),
+        "headerless_files": recovered.headerless.iter().map(|slot| files::file_name(*slot)).collect::<Value>(),
         "damaged": damaged.collect::<Value>(),
         "group_count": group_count,
         "entry_count": entry_count,

@@ -408,6 +408,23 @@ fn a_file_without_a_header_is_recognised_by_its_first_group() {
     }
 }
 
+/// Only the header could have said that the missing generation was empty, and not a truncation.
+#[test]
+fn a_missing_generation_before_a_file_without_a_header_is_reported() {
+    let mut log = Log::new();
+    log.push(0, 0, b"in doubt");
+    log.drain();
+    let base = log.commit.next_position();
+    let file = log.disk.open(1, 3, base, base);
+    log.commit = GroupCommit::new(file, &[profile(PolicyKind::Pipelined)], 1, 0);
+    log.push(1, 1, b"kept");
+    log.drain();
+    log.disk.write(1, 0, &[0; 2 * BLOCK]);
+
+    let (r, runs) = recovered(&mut log.disk, PlantedBugs::default());
+    assert_eq!((r.holes.len(), r.holes[0].end, runs), (1, base, vec![(1, 0, 0)]));
+}
+
 #[test]
 fn one_header_copy_of_a_newer_format_stops_recovery() {
     let old = Log::new().disk.header(0).unwrap().encode();

@@ -87,6 +87,25 @@ fn a_file_in_which_recovery_finds_damage_is_replaced() {
 }
 
 #[test]
+fn the_newest_file_is_replayed_without_its_headers_and_then_replaced() {
+    let mut storage = TestStorage::new();
+    let id = storage.create_topic("t");
+    append(&mut storage, id, NEEDLE);
+    let file = File::options().write(true).open(first_wal_file(&storage, id)).unwrap();
+    file.write_all_at(&[0; 8192], 0).unwrap();
+
+    for _ in 0..2 {
+        let durable = storage.delivered();
+        storage.crash(Default::default(), durable);
+        assert_eq!((storage.partition(id).unwrap().high_watermark(), storage.damaged().len()), (1, 0));
+    }
+
+    let file = File::open(first_wal_file(&storage, id)).unwrap();
+    write_through_all_files(&mut storage, id);
+    assert_eq!(file.metadata().unwrap().nlink(), 0);
+}
+
+#[test]
 fn a_damaged_file_that_cannot_be_removed_is_not_reused() {
     let mut storage = TestStorage::new();
     let id = storage.create_topic("t");

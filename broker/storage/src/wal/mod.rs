@@ -147,6 +147,8 @@ pub fn recover(
     sync_files(&options.dir)?;
     let (recovered, mut damaged) = read_files(&options.dir, options.id, checkpoint, sink)?;
     damaged.extend(recovered.holes.iter().filter_map(|hole| hole.place).map(|(slot, _)| slot));
+    // Its lost header may have been of a later generation, whose groups would count again when that number is reused.
+    damaged.extend(&recovered.headerless);
     Ok(Recovering { options, checkpoint, recovered, damaged })
 }
 
