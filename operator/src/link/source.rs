@@ -135,7 +135,7 @@ pub(super) fn client_properties(
 
     // A complete file from the user takes precedence over all other keys of the Secret.
     if let Some(given) = credentials.and_then(|secret| secret.data.as_ref()?.get("client.properties")) {
-        return Ok(Some(complete_given_file(&given.0, settings)));
+        return Ok(Some(complete_given_file(&given.0, trust.map(|_| settings))));
     }
 
     let certificate =
@@ -184,12 +184,23 @@ pub(super) fn client_properties(
     Ok(Some(properties::file(&settings).into_bytes()))
 }
 
-/// The user's own `client.properties`, with the settings of the `truststore` unless it has its own.
-fn complete_given_file(given: &[u8], truststore: Vec<(&str, &str)>) -> Vec<u8> {
-    let has_truststore = String::from_utf8_lossy(given).contains("ssl.truststore.");
-    let mut settings = if has_truststore { Vec::new() } else { truststore };
+/// The user's own `client.properties`. If the link asks for TLS, there are settings for a `truststore`, or none for that of
+/// the system. TLS is then turned on, with these settings unless the file has a truststore.
+fn complete_given_file(given: &[u8], truststore: Option<Vec<(&str, &str)>>) -> Vec<u8> {
+    let mut settings = Vec::new();
+    if let Some(truststore) = truststore {
+        let text = String::from_utf8_lossy(given);
+        let mut lines = text.split(['\r', '\n', '\u{feff}']).map(str::trim_start);
 
-    // The last value of a key counts, and the empty line ends a continued one, so the given text cannot override this.
+        let protocol = lines.clone().rfind(|line| line.starts_with("security.protocol"));
+        let has_login = protocol.is_some_and(|line| line.to_ascii_uppercase().contains("SASL"));
+        settings.push(("security.protocol", if has_login { "SASL_SSL" } else { "SSL" }));
+        if !lines.any(|line| line.starts_with("ssl.truststore.")) {
+            settings.extend(truststore);
+        }
+    }
+
+    // The last value of a key counts, and the empty line ends a continued one, so the given text cannot override these.
     settings.push((CREDENTIALS_DIR_KEY, CREDENTIALS_DIR));
     let added = format!("\n\n{}", properties::file(&settings));
     [given, added.as_bytes()].concat()

@@ -177,6 +177,23 @@ fn strimzis_secrets_work_as_they_are() {
 }
 
 #[test]
+fn a_link_that_asks_for_tls_gets_it_whatever_its_properties_say() {
+    for (given, protocol) in [
+        ("", "SSL"),
+        ("security.protocol=PLAINTEXT\n# security.protocol=SASL_SSL\n#ssl.truststore.location=old", "SSL"),
+        ("\u{feff}security.protocol : sasl_plaintext\r\n", "SASL_SSL"),
+        ("security.protocol=SSL\n\tsecurity.protocol=SASL_SSL", "SASL_SSL"),
+    ] {
+        let added = |trust| file(&[("client.properties", given)], trust)[given.len()..].to_owned();
+        for trust in ["", "CA"] {
+            assert!(added(Some(trust)).contains(&format!("\nsecurity.protocol={protocol}\n")), "{given}");
+        }
+        assert!(added(Some("CA")).contains("ssl.truststore.certificates=CA"), "{given}");
+        assert!(!added(None).contains("security.protocol"), "{given}");
+    }
+}
+
+#[test]
 fn other_secrets_work_or_are_refused() {
     let plain = file(&[("username", "u\n"), ("password", "p\"\r\n"), ("sasl.mechanism", "PLAIN")], None);
     assert!(
@@ -187,7 +204,7 @@ fn other_secrets_work_or_are_refused() {
     let complete = "ssl.truststore.certificates=OWN";
     assert_eq!(
         file(&[("client.properties", complete), ("password", "p")], Some("OTHER")),
-        format!("{complete}\n\nchronik.credentials.dir=/etc/chronik/link-files\n")
+        format!("{complete}\n\nsecurity.protocol=SSL\nchronik.credentials.dir=/etc/chronik/link-files\n")
     );
     assert!(
         file(&[("client.properties", "security.protocol=SSL")], Some("CA"))
