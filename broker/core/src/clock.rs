@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::plant;
+use crate::simulated_bug;
 
 /// The longest time between two moments at which the broker stores its spans, as long as the clock does not step.
 pub const STORE_EVERY_MS: u64 = 60_000;
@@ -153,7 +153,7 @@ impl Now {
     /// A time that the clock has shown twice counts as the later occurrence. A time that no span contains was stored by
     /// a version without spans: only the spans recorded since then count.
     pub fn age_ms(&self, stored_ms: i64) -> i64 {
-        plant!(ClockBelieved => return self.clock_ms.saturating_sub(stored_ms));
+        simulated_bug!(ClockBelieved => return self.clock_ms.saturating_sub(stored_ms));
         let mut later_ms: i64 = 0;
         let mut before_a_kill = None;
         let mut between_spans = None;

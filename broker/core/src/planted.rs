@@ -1,11 +1,11 @@
 //! Deliberate bugs, which prove that the simulator can fail (ADR 0006).
 
-/// `plant!(Bug => statement)` or `plant!(Bug if condition => statement)`: runs the statement if the simulator has
-/// planted the bug.
+/// `simulated_bug!(Bug => statement)` or `simulated_bug!(Bug if condition => statement)`: runs the statement if the
+/// simulator has planted the bug.
 ///
 /// Read the code as if these lines were not there. Without debug assertions, the compiler removes them.
 #[macro_export]
-macro_rules! plant {
+macro_rules! simulated_bug {
     ($bug:ident $(if $condition:expr)? => $statement:expr) => {
         if $crate::planted::Bug::$bug.is_planted() $(&& $condition)? {
             $statement;

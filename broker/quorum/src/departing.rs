@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_peer::Peers;
 use chronik_peer::message::quorum::{QuorumRequest, QuorumResponse};
 use chronik_peer::message::raft::{LogId, NodeId, Raft, Vote};
@@ -17,7 +17,7 @@ use super::majority::{Voters, majority_agrees};
 
 /// Whether this member was a voter in the last membership that it knows to be committed. It need not be one in the newest.
 pub async fn may_still_vote(raft: &Raft, me: NodeId) -> bool {
-    plant!(DepartingVoterNeverStands => return false);
+    simulated_bug!(DepartingVoterNeverStands => return false);
     let is_voter = raft.with_raft_state(move |state| {
         state.membership_state.committed().voter_ids().any(|voter| voter == me)
     });

@@ -17,7 +17,7 @@ use std::{fs, io};
 
 use chronik_core::metadata::record::MetadataError;
 use chronik_core::metadata::{LocalConfig, MetadataImage, MetadataRecord};
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_peer::message::raft::SnapshotMeta;
 use chronik_storage::directory::durable;
 use serde::{Deserialize, Serialize};
@@ -198,7 +198,7 @@ impl SnapshotDir {
         let path = dir.join(&name);
         let write = || -> io::Result<()> {
             let mut is_outdated = snapshots(dir)?.last().is_some_and(|newest| *newest > path);
-            plant!(OldSnapshotKept => is_outdated = false);
+            simulated_bug!(OldSnapshotKept => is_outdated = false);
             if is_outdated {
                 return Ok(());
             }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_core::tier::{Mark, ObjectId};
 use chronik_protocol::ids::Offset;
 
@@ -71,7 +71,7 @@ impl<'a> Garbage<'a> {
 
         // An object outside the offsets that the tier had at the mark is garbage.
         let mark = self.mark;
-        plant!(LiveObjectSwept if id.base <= mark.start => return Ok(Some(key)));
+        simulated_bug!(LiveObjectSwept if id.base <= mark.start => return Ok(Some(key)));
         let Some(page) = mark.page.as_ref().filter(|page| id.end > mark.start && id.base < page.extent.end)
         else {
             return Ok(Some(key));

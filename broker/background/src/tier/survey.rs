@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_core::metadata::{MetadataImage, TopicImage};
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_peer::message::monitoring::{TopicLags, UploadLag};
 use chronik_peer::{PeerRequest, PeerResponse};
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, TopicId, TopicIdPartition};
@@ -70,7 +70,7 @@ fn topic_lag_ms(
 
     longest(leaders(topic).map(|(leader, _)| match answers.get(&leader)? {
         UploadLag { by_topic: Some(topics), ms, .. } => {
-            plant!(OneBrokerDropsBackups if !topics.has_store => return Some(*ms));
+            simulated_bug!(OneBrokerDropsBackups if !topics.has_store => return Some(*ms));
             *topics.counted_ms.get(&topic.id)?
         }
         // An older broker gives one lag for all topics.
@@ -91,7 +91,7 @@ impl Survey {
 
     /// Whether all brokers have answered, and none has the tier enabled for this topic.
     pub fn is_disabled_everywhere(&self, topic: TopicId) -> bool {
-        plant!(OneBrokerDropsBackups => return true);
+        simulated_bug!(OneBrokerDropsBackups => return true);
         let is_disabled =
             |lags: &TopicLags| !lags.counted_ms.contains_key(&topic) && !lags.uncounted.contains(&topic);
         self.image.brokers().keys().all(|id| self.settings.get(id).is_some_and(is_disabled))

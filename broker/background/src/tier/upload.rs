@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use chronik_core::log::retention::deletable;
 use chronik_core::metadata::TopicConfig;
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_core::tier::object::CHUNK_BYTES;
 use chronik_core::tier::{Footer, Head, Manifest, ObjectBuilder, ObjectId, TierOp, TierState};
 use chronik_protocol::ids::{Offset, Uuid};
@@ -430,7 +430,7 @@ impl PartitionLeader {
 
     async fn commit_upload(&self, generation: u64, head: Head) -> Result<(), Failure> {
         let mut has_group_offsets = self.has_group_offsets();
-        plant!(PositionsAheadOfRecords => has_group_offsets = false);
+        simulated_bug!(PositionsAheadOfRecords => has_group_offsets = false);
         if has_group_offsets {
             self.tier.wait_for_records().await;
         }

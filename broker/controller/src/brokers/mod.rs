@@ -21,7 +21,7 @@ use chronik_core::metadata::{
     BrokerRegistration, ConfigResource, DiskStart, EarlyAcks, Kept, Listener, LogDir, MetadataImage,
     MetadataRecord,
 };
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_protocol::ids::{BrokerEpoch, BrokerId, DiskUuid, TopicId, Uuid};
 use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
@@ -132,7 +132,7 @@ pub fn register_broker(
     let is_alone = image.brokers().keys().all(|other| *other == id);
     // The stop was clean only if the incarnation that flushed its records is the one that was registered last.
     let mut is_clean = before.map(|b| b.incarnation) == request.clean_stop;
-    plant!(CrashedReplicaLeads => is_clean = true);
+    simulated_bug!(CrashedReplicaLeads => is_clean = true);
     let restart = Restart { image, request, is_alone, is_clean, has_lost_disk: replaced.is_some() };
 
     // One change more than fits into an entry of the metadata log shows that the registration needs several entries. The

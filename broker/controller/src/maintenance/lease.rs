@@ -5,7 +5,7 @@
 
 use chronik_core::feature_level::MAINTENANCE_LEVEL;
 use chronik_core::metadata::{Lease, MetadataImage, MetadataRecord};
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
 
@@ -80,7 +80,7 @@ pub fn release_lease(image: &MetadataImage, number: u64) -> Result<Vec<MetadataR
 
 /// Checks that this is the number of the current lease.
 pub(crate) fn check_lease(image: &MetadataImage, number: u64) -> Result<(), ControllerError> {
-    plant!(StaleLeaseAccepted if image.lease().is_some() => return Ok(()));
+    simulated_bug!(StaleLeaseAccepted if image.lease().is_some() => return Ok(()));
     let holder = match image.lease() {
         Some(lease) if lease.number == number => return Ok(()),
         Some(lease) => format!("the operation {:?} holds it", lease.operation_id),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use chronik_core::feature_level::EARLY_ACKS_LEVEL;
 use chronik_core::metadata::{EarlyAcks, MetadataImage, MetadataRecord, PartitionImage, TopicImage};
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, TopicIdPartition};
 use kafka_protocol::error::ResponseError;
 
@@ -141,7 +141,7 @@ fn check_members(
 ) -> Result<(), ControllerError> {
     for (id, epoch) in &change.isr {
         let known = image.broker(*id).filter(|broker| {
-            plant!(StaleIncarnationInSync => return broker.is_active());
+            simulated_bug!(StaleIncarnationInSync => return broker.is_active());
             broker.is_active() && broker.broker_epoch == *epoch
         });
         if known.is_none() {

@@ -2,7 +2,7 @@
 
 use chronik_core::log::LINKED_PRODUCER_IDS;
 use chronik_core::metadata::{MetadataImage, MetadataRecord};
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_protocol::ids::{BrokerEpoch, BrokerId, ProducerId};
 use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
@@ -31,7 +31,7 @@ pub(crate) fn move_to_own_range(image: &MetadataImage) -> Option<MetadataRecord>
 /// Lower ids were given out before `chronik quorum recover`. Partitions may know higher epochs for them than their
 /// coordinators do.
 pub fn first_reliable_producer_id(image: &MetadataImage) -> ProducerId {
-    plant!(RecoveredProducerIdsKept => return ProducerId(0));
+    simulated_bug!(RecoveredProducerIdsKept => return ProducerId(0));
     // The first link skips ids, too, but no offsets.
     let is_recovered = image.offset() >= SKIPPED_OFFSETS;
     ProducerId(if is_recovered { image.next_producer_id().0 - SKIPPED_PRODUCER_IDS } else { 0 })

@@ -1,7 +1,7 @@
 //! Whether a broker that sends heartbeats can also do its work.
 
 use chronik_core::metadata::Impairment;
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use serde::{Deserialize, Serialize};
 
 use crate::{Backoff, HEARTBEAT_MS, Heartbeat, Phase};
@@ -21,7 +21,7 @@ pub struct DiskDelay {
 
 impl DiskDelay {
     pub fn is_stalled(self) -> bool {
-        plant!(HungDiskIgnored => return false);
+        simulated_bug!(HungDiskIgnored => return false);
         self.limit_ms > 0 && self.write_age_ms >= self.limit_ms
     }
 

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use chronik_coordinators::coordinator::Subject;
 use chronik_core::clock::Now;
 use chronik_core::log::AppendError;
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicIdPartition};
 use chronik_protocol::record_batch::{FirstSequence, Verified};
 use chronik_storage::clock::steady_ms;
@@ -175,7 +175,7 @@ impl<M: Machine> Slot<M> {
         let now_ms = setup.logs.clock().now().clock_ms;
         let me = setup.broker_id;
         let times = move |epoch| {
-            plant!(ForeignClockBelieved => return None);
+            simulated_bug!(ForeignClockBelieved => return None);
             terms.replacement_ms(epoch, me, now_ms)
         };
 
@@ -292,7 +292,7 @@ impl<M: Machine> Slot<M> {
             // An answer waits until this step and all earlier ones are committed, unless it depends on none of them.
             let own = outcome.answers.iter().position(|(answered, _)| *answered == ticket);
             let mut needs_commit = !outcome.records.is_empty();
-            plant!(EpochsBeforeDurable => needs_commit = false);
+            simulated_bug!(EpochsBeforeDurable => needs_commit = false);
             let may_answer_now = (is_answered_at_once || shows_only_committed) && !needs_commit;
             match own.filter(|_| may_answer_now) {
                 // Fails if the request was cancelled.
@@ -483,7 +483,7 @@ fn refuse_all<A>(waiting: Waiting<A>, error: ResponseError) {
 impl<M: Machine> Release<M> {
     /// Waits until it is known whether the step's records are committed.
     async fn is_committed(&mut self) -> bool {
-        plant!(AnswerBeforeDurable => return true);
+        simulated_bug!(AnswerBeforeDurable => return true);
         match &mut self.committed {
             Some(committed) => committed.await.is_ok(),
             None => true,

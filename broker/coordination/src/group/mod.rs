@@ -15,7 +15,7 @@ use chronik_core::clock::Now;
 use chronik_core::internal_topics::OFFSETS_TOPIC;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::{ConfigSource, settings};
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_protocol::ids::{BrokerId, ProducerEpoch, ProducerId, Uuid};
 use chronik_protocol::record_batch::EndMarker;
 use chronik_quorum::MetadataStore;
@@ -62,9 +62,9 @@ impl Machine for Shard {
         value: Option<&[u8]>,
     ) -> Result<(), RecordError> {
         let mut producer = (origin != Origin::NONE).then_some(origin.producer_id);
-        plant!(OffsetsBeforeMarker => producer = None);
-        plant!(GenerationsForgotten if key.starts_with(&[0, 2]) => return Ok(()));
-        plant!(AssignmentsForgotten if key.starts_with(&[0, 8]) => return Ok(()));
+        simulated_bug!(OffsetsBeforeMarker => producer = None);
+        simulated_bug!(GenerationsForgotten if key.starts_with(&[0, 2]) => return Ok(()));
+        simulated_bug!(AssignmentsForgotten if key.starts_with(&[0, 8]) => return Ok(()));
         Shard::replay_at(self, at_ms, producer, key, value)
     }
 
@@ -120,7 +120,7 @@ impl Machine for Shard {
     /// While a replica does not answer, offsets cannot be committed. Members must not be removed from their group
     /// because of that.
     fn is_answered_at_once(call: &Call) -> bool {
-        plant!(EpochsBeforeDurable if matches!(call, Call::ConsumerGroupHeartbeat(..)) => return true);
+        simulated_bug!(EpochsBeforeDurable if matches!(call, Call::ConsumerGroupHeartbeat(..)) => return true);
         matches!(call, Call::Heartbeat(..))
     }
 

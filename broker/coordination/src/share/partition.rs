@@ -12,7 +12,7 @@ use chronik_coordinators::share::ShareKey;
 use chronik_coordinators::share::config::ShareConfig;
 use chronik_coordinators::share::window::{Batch, Delivery, Demand, Window};
 use chronik_core::log::FirstBatch;
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_protocol::ids::{LeaderEpoch, Offset};
 use chronik_protocol::record_batch::{Batches, Crc};
 use chronik_storage::clock::steady_ms;
@@ -159,7 +159,7 @@ impl SharePartition {
     /// If the share-partition is closed before.
     pub async fn until_stored(&self, version: u64) -> Result<(), ResponseError> {
         let is_over = |stored: &Option<u64>| {
-            plant!(ShareAckBeforeCommit => return true);
+            simulated_bug!(ShareAckBeforeCommit => return true);
             stored.is_none_or(|stored| stored >= version)
         };
         let stored = self.stored.subscribe().wait_for(is_over).await.ok().and_then(|stored| *stored);

@@ -9,7 +9,7 @@ use chronik_coordinators::txn::{Call, Markers};
 use chronik_core::log::EndMarker;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::image::NO_LEADER;
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_peer::message::transactions::{TransactionAnswer, TransactionRequest};
 use chronik_protocol::ids::LeaderEpoch;
 use chronik_quorum::MetadataStore;
@@ -150,7 +150,7 @@ impl Writer {
         }
 
         let id = &markers.transactional_id;
-        plant!(CompleteBeforeMarkers => writing.detach_all());
+        simulated_bug!(CompleteBeforeMarkers => writing.detach_all());
         while let Some(written) = writing.join_next().await {
             if !matches!(written, Ok(Written::Done)) {
                 return self.cancel(&decision);
@@ -209,7 +209,7 @@ impl Writer {
                 Err(_) => {}
             }
 
-            plant!(MarkerGivenUp => break);
+            simulated_bug!(MarkerGivenUp => break);
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(LONGEST_PAUSE);
             attempt = self.attempt(&decision, &topic, index);

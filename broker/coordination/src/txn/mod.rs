@@ -28,7 +28,7 @@ use chronik_core::internal_topics::TRANSACTIONS_TOPIC;
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::settings;
 use chronik_core::metadata::image::NO_LEADER;
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_peer::message::transactions::{
     TransactionAnswer, TransactionAnswers, TransactionBatch, TransactionRequest,
 };
@@ -405,7 +405,7 @@ impl Machine for Shard {
 
     fn loaded(&mut self, now: Now) -> Outcome<Shard> {
         let mut loaded = outcome(Shard::loaded(self, now));
-        plant!(MarkersForgotten => loaded.effects.clear());
+        simulated_bug!(MarkersForgotten => loaded.effects.clear());
         loaded
     }
 

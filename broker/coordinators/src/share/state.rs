@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chronik_core::metadata::{LocalConfig, MetadataImage};
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_protocol::ids::{LeaderEpoch, Offset, TopicId, TopicIdPartition};
 use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
@@ -258,7 +258,7 @@ impl Shard {
         let stored = self.states.get(&key).ok_or(ResponseError::FencedStateEpoch)?;
         let mut is_next =
             stored.state_epoch == state.state_epoch && state.sequence.wrapping_sub(stored.sequence) > 0;
-        plant!(DeposedShareWriteAccepted => is_next = true);
+        simulated_bug!(DeposedShareWriteAccepted => is_next = true);
         if !is_next {
             return Err(ResponseError::FencedStateEpoch);
         }

@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use chronik_core::log::AbortedTransaction;
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::BatchHeader;
 use kafka_protocol::error::ResponseError;
@@ -54,7 +54,7 @@ pub struct Batch {
 impl Batch {
     pub fn of(header: &BatchHeader, aborted: &[AbortedTransaction]) -> Batch {
         let mut is_aborted = aborted.iter().any(|transaction| transaction.contains(header));
-        plant!(AbortedRecordShared => is_aborted = false);
+        simulated_bug!(AbortedRecordShared => is_aborted = false);
         Batch {
             offsets: header.base_offset..header.next_offset(),
             is_deliverable: !header.is_control() && header.record_count > 0 && !is_aborted,
@@ -115,7 +115,7 @@ impl Window {
             counts: Counts::default(),
         };
         for range in &snapshot.ranges {
-            plant!(ShareHoleSkipped => window.extend(range.first, State::Done, 0));
+            simulated_bug!(ShareHoleSkipped => window.extend(range.first, State::Done, 0));
             window.extend(range.first, State::Available, 0);
             let state = match range.state {
                 StoredState::Available => State::Available,

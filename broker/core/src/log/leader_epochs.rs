@@ -9,7 +9,7 @@ use chronik_protocol::record_batch::{Batches, Crc, empty_batch, patch_base};
 use serde::{Deserialize, Serialize};
 
 use super::codec::{Reader, SnapshotError, Writer};
-use crate::plant;
+use crate::simulated_bug;
 
 const VERSION: u16 = 1;
 /// How many epochs are kept after all their records were deleted. They prove that a returning replica has the same history.
@@ -87,7 +87,7 @@ impl LeaderEpochs {
     /// its start offset, which is a batch boundary, while `log_start` may not be one.
     pub fn truncate_from_start(&mut self, log_start: Offset) {
         let after = self.entries.partition_point(|entry| entry.start_offset <= log_start);
-        plant!(DeletedEpochsForgotten => return drop(self.entries.drain(..after.saturating_sub(1))));
+        simulated_bug!(DeletedEpochsForgotten => return drop(self.entries.drain(..after.saturating_sub(1))));
         self.entries.drain(..after.saturating_sub(1 + DELETED_KEPT));
     }
 
@@ -95,14 +95,14 @@ impl LeaderEpochs {
     /// that offset.
     pub fn forgotten_until(&self, epoch: LeaderEpoch) -> Option<Offset> {
         let first = self.entries.first().filter(|first| first.epoch > epoch && first.start_offset > 0)?;
-        plant!(DeletedEpochsForgotten => return None);
+        simulated_bug!(DeletedEpochsForgotten => return None);
         Some(first.start_offset)
     }
 
     /// The batches for a follower whose log ends at `from`, with an empty one wherever compaction has removed the first batch of
     /// an epoch. So the follower finds the same epoch starts in its own log, also after a crash.
     pub fn mark_starts(&self, batches: Bytes, from: Offset) -> Bytes {
-        plant!(EpochStartsNotSent => return batches);
+        simulated_bug!(EpochStartsNotSent => return batches);
         let later = self.entries.partition_point(|entry| entry.start_offset < from);
         let mut starts = self.entries.iter().skip(later).peekable();
         let mut marked = Vec::new();

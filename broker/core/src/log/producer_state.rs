@@ -17,7 +17,7 @@ use thiserror::Error;
 use super::transactions::{AbortedTransaction, Ended, EndedTransactions};
 use super::writers::NO_COORDINATOR;
 use crate::clock::Now;
-use crate::plant;
+use crate::simulated_bug;
 
 /// A Java producer has at most this many batches in flight, so that many are recognised when they are retried.
 pub(super) const BATCHES_KEPT: usize = 5;
@@ -388,7 +388,7 @@ impl ProducerStateMap {
         sequence: i32,
         verified: Verified,
     ) -> Result<(), ProducerError> {
-        plant!(ZombieAccepted => return Ok(()));
+        simulated_bug!(ZombieAccepted => return Ok(()));
         match verified {
             Verified::Own => Ok(()),
             Verified::Since { marker_offset, first_sequence } if marker_offset == self.marker_offset(id) => {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::config::TopicConfig;
 use super::image::{NO_LEADER, PartitionImage};
 use crate::internal_topics::INTERNAL_TOPICS;
-use crate::plant;
+use crate::simulated_bug;
 use crate::wal::profile::AckMode;
 
 /// Which replicas have flushed a record when `acks=all` is answered. All in-sync replicas have received it. A greater
@@ -101,7 +101,7 @@ impl PartitionImage {
             AckRule::Quorum => (self.early_acks.former.len() + 1).saturating_sub(self.majority()),
             AckRule::Durable | AckRule::Replicated => usize::MAX,
         };
-        plant!(FirstLogLeads => needed = 1);
+        simulated_bug!(FirstLogLeads => needed = 1);
         former().filter(|id| is_among(*id)).count() >= needed.min(former().count())
             && self.elr.iter().any(|id| is_among(*id))
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::image::{ConfigMap, MetadataImage};
 use super::link::LinkedTopic;
 use super::record::MetadataRecord;
-use crate::plant;
+use crate::simulated_bug;
 use crate::tier::TierState;
 
 /// Distinguishes this cluster from another one with the same id, which must not use the same store.
@@ -59,7 +59,7 @@ impl MetadataImage {
 
     /// Whether a backup with this offset and token can be of this image, or of an earlier one.
     pub fn is_own_backup(&self, offset: u64, token: Option<Uuid>) -> bool {
-        plant!(OldDisksUnfenced => return true);
+        simulated_bug!(OldDisksUnfenced => return true);
         let is_known = |it: BackupHistory| offset <= it.verified_offset || token == Some(it.token);
         offset <= self.offset() && self.backup_history().map_or(token.is_none(), is_known)
     }

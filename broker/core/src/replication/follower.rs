@@ -23,7 +23,7 @@ use thiserror::Error;
 use super::{Answer, Fetch, FetchResult, RestartReason};
 use crate::log::{PartitionLog, SnapshotError, StartState};
 use crate::metadata::PartitionImage;
-use crate::plant;
+use crate::simulated_bug;
 
 /// See the module's documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,7 +108,7 @@ impl Follower {
         }
 
         let mut flushed = log.durable_end();
-        plant!(UnflushedEndsCounted => flushed = log.log_end());
+        simulated_bug!(UnflushedEndsCounted => flushed = log.log_end());
         Some(Fetch {
             from: log.log_end(),
             last_epoch: log.last_epoch(),
@@ -150,7 +150,7 @@ impl Follower {
                 self.replace(log, *begins, &StartState::default(), now_ms)
             }
             FetchResult::Records { high_watermark, held_from, .. } => {
-                plant!(TruncatedByHighWatermark
+                simulated_bug!(TruncatedByHighWatermark
                     if log.last_epoch() < Some(self.epoch) && log.high_watermark() < log.log_end()
                     => return Ok(self.truncate(log.high_watermark())));
                 // Compaction keeps tombstones and markers from `held_from` on, since not all replicas have them. The leader

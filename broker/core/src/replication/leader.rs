@@ -20,7 +20,7 @@ use super::{Fetch, FetchResult};
 use crate::controller::AckChange;
 use crate::log::{EarlyLimit, PartitionLog, Replica};
 use crate::metadata::{AckRule, PartitionImage};
-use crate::plant;
+use crate::simulated_bug;
 
 /// The interval at which the leader notes its log end for a lagging follower (`Progress::marks`).
 const MARK_MS: i64 = 250;
@@ -122,7 +122,7 @@ impl Leader {
     /// from a snapshot. Not if an unclean election explains that, or if records that only this log has may be committed.
     pub fn should_transfer_leadership(&self, follower: BrokerId, fetch: &Fetch, log: &PartitionLog) -> bool {
         let common_end = || log.leader_epochs().end_offset_for(fetch.last_epoch?, log.log_end());
-        plant!(RestoredDiskLeads => return false);
+        simulated_bug!(RestoredDiskLeads => return false);
         log.high_watermark() <= self.start
             && fetch.high_watermark > Some(self.start)
             && fetch.leader_epoch == self.epoch
@@ -294,7 +294,7 @@ impl Leader {
             AckRule::Quorum => self.min_in_sync.max(self.replicas.len() / 2 + 1),
             _ => 0,
         };
-        plant!(QuorumOfOne if rule == AckRule::Quorum => flushes = 1);
+        simulated_bug!(QuorumOfOne if rule == AckRule::Quorum => flushes = 1);
         Some(EarlyLimit {
             epoch_start: self.start,
             without_own_flush: received.min(self.flushed_by(flushes)),
@@ -326,7 +326,7 @@ impl Leader {
         let has_more_to_read = replica.set_early_limit(self.early_limit(), &mut answer);
 
         let mut start_limit = if self.can_commit() { self.lowest(|progress| progress.log_start) } else { 0 };
-        plant!(DeletionNotReplicated => start_limit = Offset::MAX);
+        simulated_bug!(DeletionNotReplicated => start_limit = Offset::MAX);
         replica.set_start_limit(start_limit, answer);
 
         // Compaction keeps tombstones for all replicas, also for those outside the ISR.

@@ -28,7 +28,7 @@ pub use throttle::{Throttle, Throttles};
 pub use window::Window;
 
 use crate::log::{PartitionLog, StartState};
-use crate::plant;
+use crate::simulated_bug;
 
 /// A follower's request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -198,7 +198,7 @@ impl FetchResult {
         // The follower begins again, with what this log knows about the records before that offset.
         let begins = tiered_end.unwrap_or(begins.min(log_start));
         let mut state = log.start_state(begins, feature_level);
-        plant!(TieredReplicaWithoutProducers if tiered_end.is_some() => state.producers.clear());
+        simulated_bug!(TieredReplicaWithoutProducers if tiered_end.is_some() => state.producers.clear());
         FetchResult::Deleted { begins, restart: Some(Box::new(Restart { why, state })) }
     }
 

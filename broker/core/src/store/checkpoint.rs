@@ -19,7 +19,7 @@ use crate::log::retention::Stretch;
 use crate::log::{
     AbortedTransaction, Ended, LeaderEpochs, PartitionLog, ProducerStateMap, Removals, SnapshotError, UndoLog,
 };
-use crate::plant;
+use crate::simulated_bug;
 
 /// Version 1 had neither segment revisions nor compaction, version 2 no transactions, version 3 only partitions with one
 /// replica. As long as there are no others, version 3 is written, which older programs can read.
@@ -476,7 +476,7 @@ impl PartitionState {
     ) -> PartitionState {
         let end = producers.end_offset();
         let mut aborted: Vec<_> = log.transactions().aborted_below(end).collect();
-        plant!(AbortIndexDropped => aborted.clear());
+        simulated_bug!(AbortIndexDropped => aborted.clear());
 
         PartitionState {
             log_start: log.log_start(),

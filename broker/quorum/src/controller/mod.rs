@@ -18,7 +18,7 @@ use chronik_controller::{
 };
 use chronik_core::feature_level::FEATURE_LEVEL;
 use chronik_core::metadata::{Impairment, MetadataImage, MetadataRecord};
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_peer::{Part, PeerRequest, PeerResponse, Peers, Service, ServiceError};
 use chronik_protocol::ids::{BrokerEpoch, BrokerId};
 use chronik_storage::BoxFuture;
@@ -346,7 +346,7 @@ impl Controller {
     ) -> Result<HeartbeatAnswer, HeartbeatError> {
         let metadata_offset = self.metadata.applied_offset();
         let mut is_full = phase == Phase::Serving && self.is_full.get().is_some_and(|is_full| is_full());
-        plant!(FullDiskIgnored => is_full = false);
+        simulated_bug!(FullDiskIgnored => is_full = false);
         let phase = if is_full { Phase::Full } else { phase };
         let heartbeat = Heartbeat {
             broker_id: self.broker_id,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use chronik_controller::ControllerError;
 use chronik_core::feature_level::SEVERAL_BROKERS_LEVEL;
 use chronik_core::metadata::{MetadataDelta, MetadataImage, MetadataRecord, batches};
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_peer::message::raft::{Applied, NodeId, Raft};
 use kafka_protocol::error::ResponseError;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, Fatal, RaftError};
@@ -50,7 +50,7 @@ impl MetadataStore {
             // image is complete. The term of an earlier leadership does not count: others may have decided since.
             let current = self.raft.metrics().borrow().current_term;
             let mut term = deciding.filter(|term| *term == current);
-            plant!(DecidedOnOldMetadata => term = Some(current));
+            simulated_bug!(DecidedOnOldMetadata => term = Some(current));
             let Some(term) = term else {
                 // Committing an entry of the new term also commits and applies everything before it.
                 let empty_batch = Vec::new();

@@ -1,7 +1,7 @@
 //! Recognizes the disks and processes that the cluster must not accept: replaced, restored from a backup, or outdated.
 
 use chronik_core::metadata::MetadataImage;
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_peer::Introduction;
 use chronik_peer::message::raft::{NodeId, Voter, generation};
 use chronik_protocol::ids::{BrokerId, DiskUuid};
@@ -31,7 +31,7 @@ impl MetadataStore {
 
     /// Whether another broker runs on an old copy of its disk, which may have forgotten votes and entries.
     pub fn is_restored(&self, other: &Introduction) -> bool {
-        plant!(RestoredDiskLeads => return false);
+        simulated_bug!(RestoredDiskLeads => return false);
         let Some(claim) = other.disk else { return false };
 
         let image = self.image();

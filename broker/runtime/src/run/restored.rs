@@ -9,7 +9,7 @@ use chronik_config::Config;
 use chronik_controller::{DiskClaim, Join};
 use chronik_core::feature_level::FEATURE_LEVEL;
 use chronik_core::metadata::DiskStart;
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_peer::Peers;
 use chronik_protocol::ids::Uuid;
 use chronik_quorum::{Seeds, join_cluster};
@@ -69,7 +69,7 @@ pub(super) fn count_start(
     let metadata = Starts::load(&config.metadata_dir)?;
 
     let mut is_restored = records.iter().any(|starts| starts.is_older(last));
-    plant!(RestoredDiskLeads => is_restored = false);
+    simulated_bug!(RestoredDiskLeads => is_restored = false);
     let highest = records.iter().chain(&metadata).fold(last, |highest, starts| highest.max(starts.count));
     let count = highest.saturating_add(1);
     if is_restored {

@@ -5,7 +5,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use chronik_core::log::Until;
 use chronik_core::metadata::TopicConfig;
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_core::wal::profile::AckMode;
 use chronik_protocol::record_batch::BatchSummary;
 
@@ -93,8 +93,8 @@ fn acknowledged_when(topic: &TopicConfig, batch: &BatchSummary, acks: Acks) -> O
         }
         Acks::All => Some(Until::Acknowledged),
     };
-    plant!(AckBeforeFlush if acks == Acks::All => until = None);
-    plant!(AcksAllAtLeadersFlush if acks == Acks::All => until = Some(Until::Durable));
-    plant!(AckBeforeReceipt if acks == Acks::All && topic.wal_profile.ack == AckMode::Replicated => until = None);
+    simulated_bug!(AckBeforeFlush if acks == Acks::All => until = None);
+    simulated_bug!(AcksAllAtLeadersFlush if acks == Acks::All => until = Some(Until::Durable));
+    simulated_bug!(AckBeforeReceipt if acks == Acks::All && topic.wal_profile.ack == AckMode::Replicated => until = None);
     until
 }

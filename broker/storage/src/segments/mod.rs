@@ -26,7 +26,7 @@ use std::sync::Arc;
 pub use bookmarks::Bookmarks;
 use chronik_core::log::{FirstBatch, trim_run};
 use chronik_core::metadata::TopicConfig;
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_core::store::checkpoint::SegmentState;
 use chronik_protocol::ids::{Offset, TopicIdPartition};
 use chronik_protocol::record_batch::NO_TIMESTAMP;
@@ -495,7 +495,7 @@ impl Segments {
     /// The file with appended batches that are not flushed yet. The thread that appends can flush it without a lock,
     /// and then calls [`Segments::mark_flushed`].
     pub fn unflushed_file(&self) -> Option<Arc<File>> {
-        plant!(RecycleBeforeSync => return None);
+        simulated_bug!(RecycleBeforeSync => return None);
         let (unsynced, (_, file)) = self.unsynced.as_ref().zip(self.active.as_ref())?;
         (!unsynced.is_flushed).then(|| file.clone())
     }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use chronik_core::compaction::{
     Cleaned, ClosedSegment, Hold, KeyOffsets, Pass, Plan, Policy, Transactions, groups, plan,
 };
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_core::store::checkpoint::SegmentState;
 use chronik_core::wal::pacing::Pressure;
 use chronik_protocol::compression::Codec;
@@ -229,7 +229,7 @@ impl Cleaner {
             hold: Hold::NOTHING,
             removed_below: None,
         };
-        plant!(DropTombstonesEarly => pass.delete_retention_ms = 0);
+        simulated_bug!(DropTombstonesEarly => pass.delete_retention_ms = 0);
 
         let Some(Sizes { bytes_before, bytes_after }) = self.rewrite_all(work, &mut pass, &last_of)? else {
             return Ok(());
@@ -476,7 +476,7 @@ impl Cleaner {
 
 /// The name of a cleaned file must be durable before a checkpoint refers to it.
 fn sync_cleaned(dir: &std::path::Path) -> io::Result<()> {
-    plant!(SwapWithoutDirSync => return Ok(()));
+    simulated_bug!(SwapWithoutDirSync => return Ok(()));
     sync_dir(dir)
 }
 

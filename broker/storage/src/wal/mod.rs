@@ -31,7 +31,7 @@ use std::sync::{Arc, Mutex};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 pub use choice::EngineChoice;
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_core::wal::adaptive::Delay;
 use chronik_core::wal::commit::Tally;
 use chronik_core::wal::format::{self, Item};
@@ -154,7 +154,7 @@ pub fn recover(
 
 /// After a kill, the page cache may have groups that the disk lacks.
 fn sync_files(dir: &Path) -> Result<(), WalError> {
-    plant!(ServeUnflushed => return Ok(()));
+    simulated_bug!(ServeUnflushed => return Ok(()));
     at(dir, DirMedia::open(dir).and_then(|media| media.sync()))
 }
 
@@ -177,7 +177,7 @@ fn read_files(
 ) -> Result<(Recovered, Vec<u32>), WalError> {
     let mut media = at(dir, DirMedia::open(dir))?;
     let mut bugs = PlantedBugs::default();
-    plant!(ParseStaleGroups => bugs.parse_stale_groups = true);
+    simulated_bug!(ParseStaleGroups => bugs.parse_stale_groups = true);
     let recovered = recovery::recover(&mut media, id, Some(checkpoint), bugs, sink)
         .map_err(|source| WalError::Recovery { dir: dir.to_path_buf(), source })?;
     for (slot, (place, e)) in &media.errors {

@@ -20,7 +20,7 @@ mod sync;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 pub(super) use join::protocols_of;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
@@ -159,7 +159,7 @@ impl ClassicGroup {
         instance_id: Option<&StrBytes>,
     ) -> Result<(), ResponseError> {
         if let Some(instance_id) = instance_id {
-            plant!(InstanceNotFenced if self.static_members.contains_key(instance_id) => return Ok(()));
+            simulated_bug!(InstanceNotFenced if self.static_members.contains_key(instance_id) => return Ok(()));
             match self.static_members.get(instance_id) {
                 None => return Err(ResponseError::UnknownMemberId),
                 Some(current) if current != member_id => return Err(ResponseError::FencedInstanceId),

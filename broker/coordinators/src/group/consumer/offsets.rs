@@ -1,7 +1,7 @@
 //! Checks which members can commit and fetch offsets of a group of the consumer protocol.
 
 use chronik_core::metadata::MetadataImage;
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 
@@ -58,7 +58,7 @@ impl ConsumerGroup {
         }
 
         let member = self.members.get(member_id).ok_or(ResponseError::UnknownMemberId)?;
-        plant!(StaleEpochAccepted => return Ok(CommitCheck::All));
+        simulated_bug!(StaleEpochAccepted => return Ok(CommitCheck::All));
         let classic = member.metadata.classic.is_some();
         if !classic && version.is_some_and(|version| version < WITH_MEMBER_EPOCH) {
             return Err(ResponseError::UnsupportedVersion);

@@ -8,7 +8,7 @@ mod requests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core::metadata::MetadataImage;
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_protocol::ids::{ProducerId, TopicId, TopicIdPartition};
 use kafka_protocol::protocol::StrBytes;
 
@@ -219,7 +219,7 @@ impl Offsets {
         let mut deleted: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for (group, topic, partition, Committed { value, .. }) in self.committed.iter().chain(pending) {
             let mut topic_id = value.topic_id;
-            plant!(OffsetsOutliveTopic => topic_id = None);
+            simulated_bug!(OffsetsOutliveTopic => topic_id = None);
             if topic_id.map_or_else(|| is_missing(image, topic), |id| !self.topics.contains(&id)) {
                 deleted.entry(group.clone()).or_default().insert((topic.clone(), partition));
             }

@@ -26,7 +26,7 @@ use crate::log::tail::Tail;
 use crate::log::transactions::EndedTransactions;
 use crate::log::truncation::{Replacement, StartState, Truncation};
 use crate::log::undo::UndoLog;
-use crate::plant;
+use crate::simulated_bug;
 
 /// Batches of one leader epoch, to be written to the WAL as one entry, unchanged.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -169,7 +169,7 @@ impl PartitionLog {
         };
         // Otherwise a log that begins here would not know what their markers abort.
         let mut aborted = self.aborted_between(offset, offset);
-        plant!(SpanningAbortsForgotten => aborted.clear());
+        simulated_bug!(SpanningAbortsForgotten => aborted.clear());
         (state, self.producers_at(offset).reopened(&aborted))
     }
 
@@ -185,7 +185,7 @@ impl PartitionLog {
     ) -> Result<(), SnapshotError> {
         let mut replacement = self.empty_at(offset);
         let mut has_producers = !state.producers.is_empty();
-        plant!(StartStateDropped => has_producers = false);
+        simulated_bug!(StartStateDropped => has_producers = false);
         if has_producers {
             replacement.producers = self.producers.decode_foreign(&state.producers, now_ms)?;
         }

@@ -10,7 +10,7 @@ use chronik_protocol::record_batch::{Crc, EndMarker};
 use super::PartitionLog;
 use super::following::{Replicated, ReplicationError};
 use crate::log::writers::{NO_COORDINATOR, Writers};
-use crate::plant;
+use crate::simulated_bug;
 
 impl PartitionLog {
     pub fn set_writers(&mut self, writers: Writers) {
@@ -65,7 +65,7 @@ impl PartitionLog {
 
     /// The markers that a promoted log needs before any other batch: no coordinator here knows the copied transactions.
     pub fn markers_after_promotion(&self) -> Vec<EndMarker> {
-        plant!(CopiedTransactionsStayOpen => return Vec::new());
+        simulated_bug!(CopiedTransactionsStayOpen => return Vec::new());
         self.abort_markers(self.own_start())
     }
 }

@@ -37,7 +37,7 @@ use super::truncation::{Replacement, Truncation};
 use super::undo::UndoLog;
 use super::writers::Writers;
 use crate::clock::Now;
-use crate::plant;
+use crate::simulated_bug;
 
 /// The result of recovery. All of it is durable, because recovery flushes the data again.
 #[derive(Clone, Debug)]
@@ -312,7 +312,7 @@ impl PartitionLog {
     /// The [last stable offset](Self::last_stable_offset) for a reader that may otherwise read up to `end`.
     pub fn stable_up_to(&self, end: Offset) -> Offset {
         let mut undecided = self.producers.first_undecided();
-        plant!(LsoIgnoresOngoing => undecided = None);
+        simulated_bug!(LsoIgnoresOngoing => undecided = None);
         let uncommitted = self.transactions.first_uncommitted(self.high_watermark);
         let unstable = [undecided, uncommitted].into_iter().flatten().min();
         unstable.map_or(end, |first| first.clamp(self.log_start, end))
@@ -333,7 +333,7 @@ impl PartitionLog {
         first_sequence: FirstSequence,
     ) -> Option<Verified> {
         let marker_offset = self.producers.marker_offset(id);
-        plant!(ZombieAccepted => return None);
+        simulated_bug!(ZombieAccepted => return None);
         (!self.has_ongoing(id, epoch)).then_some(Verified::Since { marker_offset, first_sequence })
     }
 
@@ -350,7 +350,7 @@ impl PartitionLog {
     /// The producers' state at `offset`: exact from the high watermark on, and before it as far as it is still known.
     pub fn producers_at(&self, offset: Offset) -> ProducerStateMap {
         let mut producers = self.producers.clone();
-        plant!(TruncationForgetsProducer => return producers.truncated(offset, &self.transactions));
+        simulated_bug!(TruncationForgetsProducer => return producers.truncated(offset, &self.transactions));
         self.undo.rewind(&mut producers, offset);
         producers.truncated(offset, &self.transactions)
     }
@@ -497,7 +497,7 @@ impl PartitionLog {
 
     fn check_producer(&self, batch: &BatchSummary) -> Result<Checked, ProducerError> {
         let mut start = self.own_start();
-        plant!(CopiedProducersCount => start = 0);
+        simulated_bug!(CopiedProducersCount => start = 0);
         self.producers.check_since(start, &batch.header, batch.marker.as_ref(), batch.verified)
     }
 

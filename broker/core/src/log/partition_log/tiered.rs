@@ -15,7 +15,7 @@ use chronik_protocol::ids::Offset;
 
 use super::PartitionLog;
 use crate::log::tiered::state::TierState;
-use crate::plant;
+use crate::simulated_bug;
 
 impl PartitionLog {
     /// The partition's state in the tier, as far as this broker knows the metadata.
@@ -38,7 +38,7 @@ impl PartitionLog {
 
     /// The offset up to which a leader may delete its own records (invariant 27): they are in the tier, or deleted there.
     pub fn deletable_end(&self, is_tier_enabled: bool) -> Offset {
-        plant!(DeletedBeforeUpload => return Offset::MAX);
+        simulated_bug!(DeletedBeforeUpload => return Offset::MAX);
         match &self.tier {
             Some(tier) => tier.readable().map_or(tier.start, |page| page.extent.end),
             None if is_tier_enabled => self.log_start,
@@ -66,14 +66,14 @@ impl PartitionLog {
         let Some(tier) = self.tier.as_ref().filter(|_| self.leading().is_none()) else { return false };
         let lacks_markers =
             tier.head.is_some() && self.producers.first_undecided().is_some_and(|first| first < tier.end());
-        plant!(TierEndIgnored => return false);
+        simulated_bug!(TierEndIgnored => return false);
         self.differs_from_tier() || lacks_markers
     }
 
     /// Whether readers would miss records that the tier has: the log awaits the tier, or has not flushed all that it
     /// has got from there.
     pub fn lacks_tiered_records(&self) -> bool {
-        plant!(TierEndIgnored => return false);
+        simulated_bug!(TierEndIgnored => return false);
         self.awaits_tier() || self.tier.as_ref().is_some_and(|tier| self.durable_end() < tier.used_end())
     }
 }

@@ -6,7 +6,7 @@
 use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
 use chronik_core::metadata::config::groups::consumer_protocol;
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{ApiKey, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 
@@ -29,7 +29,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     let admitted = authorize(&access, &body);
     let caller = crate::api::access::caller_of(&request, &access);
     let group_id = body.group_id.clone();
-    plant!(RevocationAssumed => body.topic_partitions = Some(Vec::new()));
+    simulated_bug!(RevocationAssumed => body.topic_partitions = Some(Vec::new()));
     let pending = match admitted {
         Ok(()) => request.broker.groups.call(&group_id, Call::ConsumerGroupHeartbeat(body, version, caller)),
         Err(e) => coordinator::refused(e),

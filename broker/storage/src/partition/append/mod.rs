@@ -8,7 +8,7 @@ mod shared_ids;
 
 use bytes::{Bytes, BytesMut};
 use chronik_core::log::{Appended, Until};
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_core::wal::commit::ENTRY_BYTES_MAX;
 use chronik_core::wal::format::EntryKind;
 use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
@@ -113,8 +113,8 @@ impl Appender<'_> {
 
         match state.append(batch, now_ms)? {
             Appended::Duplicate { base_offset, last_offset, append_time_ms, crc } => {
-                plant!(DuplicatesNotCommitted => until = Some(Until::Durable));
-                plant!(AnswerDuplicatesEarly => until = None);
+                simulated_bug!(DuplicatesNotCommitted => until = Some(Until::Durable));
+                simulated_bug!(AnswerDuplicatesEarly => until = None);
                 let acknowledge = acknowledge_when(&mut state, last_offset, until);
                 Ok(Accepted {
                     base_offset,

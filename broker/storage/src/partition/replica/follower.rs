@@ -10,10 +10,10 @@ use bytes::Bytes;
 use chronik_core::feature_level::SAFE_DEFAULTS_LEVEL;
 use chronik_core::internal_topics::INTERNAL_TOPICS;
 use chronik_core::log::Closed;
-use chronik_core::plant;
 use chronik_core::replication::{
     Answer, Fetch, FetchResult, FollowError, Follower, RestartReason, Step, Window,
 };
+use chronik_core::simulated_bug;
 use chronik_core::wal::format::EntryKind;
 use chronik_protocol::ids::{BrokerId, Offset};
 use chronik_protocol::record_batch::{Batches, Crc};
@@ -233,7 +233,7 @@ impl Following<'_> {
 
                 // For early acknowledgements, the leader needs to know of the records before they are flushed.
                 let mut reports_receipt = has_records && !*is_behind && !image.early_acks.is_none();
-                plant!(UnflushedEndsCounted => reports_receipt = true);
+                simulated_bug!(UnflushedEndsCounted => reports_receipt = true);
                 if reports_receipt {
                     notify(subscribers, partition.id);
                 }

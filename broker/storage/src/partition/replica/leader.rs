@@ -7,8 +7,8 @@ use bytes::Bytes;
 use chronik_core::compaction::Hold;
 use chronik_core::controller::IsrChange;
 use chronik_core::feature_level::INTEGRITY_LEVEL;
-use chronik_core::plant;
 use chronik_core::replication::{Fetch, FetchResult, IsrProposal};
+use chronik_core::simulated_bug;
 use chronik_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 
 use super::fetchers::FetcherQueues;
@@ -63,7 +63,7 @@ impl Leading<'_> {
             // A late request of an earlier incarnation.
             return None;
         }
-        plant!(StaleIncarnationInSync => *known_epoch = broker_epoch);
+        simulated_bug!(StaleIncarnationInSync => *known_epoch = broker_epoch);
         let previous_epoch = std::mem::replace(known_epoch, broker_epoch);
         if previous_epoch != broker_epoch {
             // The follower has restarted, and may have lost its disk (KIP-903).

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chronik_core::metadata::PartitionImage;
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_core::wal::format::EntryKind;
 use chronik_protocol::ids::{LeaderEpoch, Offset, WalPosition};
 
@@ -31,7 +31,7 @@ pub(crate) struct Removal<'a> {
 impl Removal<'_> {
     /// Removes this replica, because the partition is no longer assigned to this broker.
     pub(crate) fn moved_away(self, queues: &Arc<ReplicaQueues>, image: &PartitionImage) {
-        plant!(MoveDeletesLostRecords => return self.discard(&mut self.partition.assignment(), image.leader_epoch));
+        simulated_bug!(MoveDeletesLostRecords => return self.discard(&mut self.partition.assignment(), image.leader_epoch));
         if self.may_have_lost_records(image) {
             self.partition.replication().apply_assignment(queues, image, 0);
             queues.set_aside.add(self.partition.id);

@@ -3,7 +3,7 @@
 use std::io;
 
 use chronik_core::log::Effect;
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_protocol::ids::{Offset, WalPosition};
 use chronik_protocol::record_batch::{Batches, Crc};
 
@@ -35,7 +35,7 @@ fn cut(
     if keeps_a_part {
         verify_cut_in_wal(partition, item.first)?;
         let mut cut = on_disk.segments.find_cut(item.first);
-        plant!(CutAtDamage => cut = cut.or(Ok(Some(0))));
+        simulated_bug!(CutAtDamage => cut = cut.or(Ok(Some(0))));
         kept_bytes = cut?;
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chronik_core::log::{FirstBatch, trim_run};
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_core::tier::TierState;
 use chronik_protocol::ids::Offset;
 use chronik_protocol::record_batch::BatchHeader;
@@ -122,7 +122,7 @@ impl TieredReader<'_> {
             // Only `read_committed` gets aborted transactions, and only those that begin before the end of its records.
             let end = read.end().filter(|_| is_read_committed).unwrap_or(Offset::MIN);
             read.aborted.retain(|transaction| transaction.first_offset < end);
-            plant!(AbortedFromLocalLog if is_read_committed =>
+            simulated_bug!(AbortedFromLocalLog if is_read_committed =>
                 read.aborted = self.partition.state().log.aborted_between(from, end));
             return Ok(read);
         }

@@ -3,7 +3,7 @@
 use chronik_core::feature_level::PENDING_DELETIONS_LEVEL;
 use chronik_core::internal_topics::INTERNAL_TOPICS;
 use chronik_core::log::retention::{Stretch, deletable, stretches};
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_core::store::checkpoint::SegmentState;
 use chronik_core::tier::TierOp;
 use chronik_protocol::ids::Offset;
@@ -35,7 +35,7 @@ impl Retention<'_> {
         };
 
         let mut is_pending = self.partition.disk.live.load().feature_level >= PENDING_DELETIONS_LEVEL;
-        plant!(DeletionAheadOfRecords => is_pending = false);
+        simulated_bug!(DeletionAheadOfRecords => is_pending = false);
         let op = if is_pending {
             TierOp::Hide { offset, log_start }
         } else {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use chronik_core::log::Closed;
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_core::store::checkpoint::PartitionState;
 use chronik_protocol::ids::WalPosition;
 
@@ -53,7 +53,7 @@ impl Checkpointing<'_> {
         };
         let mut stored =
             PartitionState { fenced, ..PartitionState::of(&state.log, producers, segments, cleaned_to) };
-        plant!(SnapshotAheadOfLog => stored.producers = Some(state.log.producers().clone()));
+        simulated_bug!(SnapshotAheadOfLog => stored.producers = Some(state.log.producers().clone()));
         stored
     }
 }

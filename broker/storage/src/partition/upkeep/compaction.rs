@@ -4,7 +4,7 @@ use std::io;
 
 use chronik_core::compaction::Pass;
 use chronik_core::log::AbortedTransaction;
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_core::store::checkpoint::SegmentState;
 use chronik_protocol::ids::{Offset, WalPosition};
 
@@ -74,7 +74,7 @@ impl Compaction<'_> {
         }
 
         log.remove_markers(&pass.transactions.take_removed_markers());
-        plant!(RemovalsForgotten => pass.removed_below = None);
+        simulated_bug!(RemovalsForgotten => pass.removed_below = None);
         if let Some(end) = pass.removed_below.take() {
             log.removed_below(end, random_id());
         }

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_core::store::checkpoint::Checkpoint;
 use chronik_protocol::ids::{ByPartition, WalPosition};
 
@@ -76,7 +76,7 @@ impl SegmentWriter {
 
         // Files released after this point may be part of this checkpoint, and have to wait for the next one.
         self.collect_released_files(&all);
-        plant!(DeleteBeforeLogged => for (path, _) in &self.released { _ = std::fs::remove_file(path) });
+        simulated_bug!(DeleteBeforeLogged => for (path, _) in &self.released { _ = std::fs::remove_file(path) });
 
         // Read the positions before the states: if data reaches segments meanwhile, the position is only lower than necessary.
         let is_wal_short = self.disk.wal.is_short();

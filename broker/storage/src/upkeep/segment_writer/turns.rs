@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chronik_core::feature_level::INTEGRITY_LEVEL;
-use chronik_core::plant;
+use chronik_core::simulated_bug;
 use chronik_core::wal::pacing::Pressure;
 use chronik_protocol::ids::WalPosition;
 
@@ -196,7 +196,7 @@ impl Turn {
 /// Gets the records of a partition that cannot write its segments out of the write-ahead log: into its fallback directory, or,
 /// if that does not help either, by resynchronizing the replica.
 fn free_wal_of(partition: &Partition, cause: &io::Error) {
-    plant!(CheckpointBlocked => return);
+    simulated_bug!(CheckpointBlocked => return);
     if partition.disk.live.load().feature_level >= INTEGRITY_LEVEL
         && let Some(dir) = partition.segment_writing().use_fallback()
     {
