@@ -48,6 +48,7 @@ impl Tier {
 
         // Only the active controller knows of backups.
         if let Some(backup) = self.newest_backup() {
+            // The state of each earlier cluster whose objects this restored one is to clean up.
             report.adoptions = lock(&self.adoptions).clone();
             report.uncopied_partitions = backup.uncopied_partitions;
 

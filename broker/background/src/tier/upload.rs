@@ -6,6 +6,9 @@
 //! Each object has a *manifest* that lists the objects before it. The *head* in a partition's [`TierState`] points to the
 //! manifest of the newest one, so committing an object commits all that it lists. A *position* counts bytes as an offset
 //! counts records.
+//!
+//! A *linked* log is a copy that a link makes of another cluster's partition. In a *takeover*, a leader whose log lacks the tier's
+//! records, as after a restore, continues at the tier's end. It downloads a backup whole, with its transaction markers.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -121,7 +124,7 @@ impl PartitionLeader {
     }
 
     /// The outcome of all transactions below this offset is known. A restored linked log gets the last markers only when its link
-    /// resumes, and its backup must not depend on the other cluster's objects until then.
+    /// resumes, and its backup must not depend until then on objects of the cluster that it was restored from.
     fn stable_end(&self, state: &TierState, log: &Uploadable) -> Offset {
         let is_restored = state
             .head
@@ -474,8 +477,8 @@ impl PartitionLeader {
             );
         }
         // The footer must list the object's aborted transactions, so the log must not have forgotten any during the read. A
-        // backup is exempt: only a takeover reads it, which needs only those that span its end. `self.log()` also fails if
-        // this broker has stopped leading.
+        // backup is exempt: only a takeover reads it, which learns of the transactions that end in it from their markers.
+        // `self.log()` also fails if this broker has stopped leading.
         if self.log()?.aborted_removals != before.aborted_removals && !is_backup {
             return Err(stale("aborted transactions were removed meanwhile"));
         }
