@@ -184,8 +184,9 @@ pub(super) fn client_properties(
     Ok(Some(properties::file(&settings).into_bytes()))
 }
 
-/// The user's own `client.properties`. If the link asks for TLS, there are settings for a `truststore`, or none for that of
-/// the system. TLS is then turned on, with these settings unless the file has a truststore.
+/// The user's own `client.properties`, with TLS turned on if the link asks for it.
+///
+/// `truststore` is `None` without TLS, and empty for the system's authorities. A truststore in the file takes precedence.
 fn complete_given_file(given: &[u8], truststore: Option<Vec<(&str, &str)>>) -> Vec<u8> {
     let mut settings = Vec::new();
     if let Some(truststore) = truststore {
