@@ -31,6 +31,8 @@ bugs! {
     AckBeforeFlush,
     /// Recovery continues reading a file after the position where the next generation begins.
     ParseStaleGroups,
+    /// Recovery ignores the backups of the headers, so a lost newest file looks like an earlier end of the log.
+    LostWalFileUnnoticed,
     /// WAL files are reused before the segments with their content are synced.
     RecycleBeforeSync,
     /// A duplicate is acknowledged while the original is still in flight.

@@ -8,6 +8,7 @@ use chronik_core::store::replay::Replay;
 use chronik_core::wal::format::{
     BLOCK, Entry, EntryKind, FileHeader, Layout, decode_end_directory, decode_group,
 };
+use chronik_core::wal::headers::HeaderBackups;
 use chronik_core::wal::recovery::{Event, Media, PlantedBugs, Unreadable, recover};
 use chronik_fuzz::seeds;
 use chronik_protocol::ids::{DiskUuid, LeaderEpoch, TopicIdPartition, WalPosition};
@@ -50,6 +51,9 @@ struct Memory(Vec<u8>);
 impl Media for Memory {
     fn files(&mut self) -> Vec<(u32, u64)> {
         vec![(0, self.0.len() as u64)]
+    }
+    fn header_backups(&mut self) -> HeaderBackups {
+        HeaderBackups::new()
     }
     fn read(&mut self, _: u32, at: u64, buf: &mut [u8]) -> Result<(), Unreadable> {
         let from = (at as usize).min(self.0.len());

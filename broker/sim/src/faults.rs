@@ -9,6 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::clients::{self, alerts};
 use crate::cluster::{DATA_DIR, partitions_of, replace_disks, wait_until_ended};
+use crate::lost_wal_file;
 use crate::mix::{Fault, Feature};
 use crate::oracle::Topic;
 use crate::os::{Cut, Disk, HostId, now, world};
@@ -202,6 +203,15 @@ async fn suffer(run: &Run, id: HostId, fault: Fault, meanwhile: impl Future<Outp
         }
         Fault::FlippedBit | Fault::UnreadableBlock => unreachable!("damage does not end"),
         Fault::OldDisk => restore_backup(run, id, meanwhile).await,
+        Fault::LostWalFile => {
+            take_down(run, id, Fault::PowerLoss).await;
+            lost_wal_file::destroy_one(id);
+            // The others then cannot tell by the crash alone that this broker may lack records.
+            if one_in(2) {
+                run.cluster.brokers().for_each(|id| world(|world| world.cut_power(id)));
+            }
+            meanwhile.await;
+        }
     }
     tracing::info!("broker {id}: end of {fault:?}");
     broker.stays_down.set(false);

@@ -8,6 +8,7 @@ mod batch;
 mod clients;
 mod cluster;
 mod faults;
+mod lost_wal_file;
 mod mix;
 mod old_disks;
 mod oracle;

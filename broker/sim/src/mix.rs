@@ -97,6 +97,8 @@ listed! {
         FailingStore,
         /// The broker is started without its settings for the tier.
         MissingStoreUrl,
+        /// While the machine is off, a file of a write-ahead log is removed, shortened, or overwritten from its start.
+        LostWalFile,
     }
 }
 
@@ -122,7 +124,14 @@ impl Feature {
 impl Fault {
     /// Whether it destroys flushed data. In one run, that happens to one broker only.
     pub fn destroys_data(self) -> bool {
-        matches!(self, Fault::FlippedBit | Fault::UnreadableBlock | Fault::WipedDisk | Fault::OldDisk)
+        matches!(
+            self,
+            Fault::FlippedBit
+                | Fault::UnreadableBlock
+                | Fault::WipedDisk
+                | Fault::OldDisk
+                | Fault::LostWalFile
+        )
     }
 
     fn needs_replicas(self) -> bool {

@@ -78,6 +78,7 @@ pub fn mix_for(bug: Bug) -> Mix {
         Bug::DeletionNotReplicated | Bug::DeletedEpochsForgotten => (&[DeleteRecords], &[CutLinks]),
         Bug::StartStateDropped => (&[DeleteRecords, Moves], &[Kill]),
         Bug::CutAtDamage => (&[TinyLogs], &[FlippedBit, CutLinks]),
+        Bug::LostWalFileUnnoticed => (&[], &[LostWalFile]),
         Bug::RestoredDiskLeads => (&[], &[OldDisk]),
         Bug::OffsetsOutliveTopic => (&[RecreatedTopics], &[PowerLoss, Pause]),
         Bug::FullDiskIgnored => (&[], &[FullDisk]),

@@ -12,7 +12,7 @@ use chronik_protocol::ids::{DiskUuid, WalPosition};
 use chronik_storage::directory::{durable, identity};
 use chronik_storage::upkeep::checkpoints;
 use chronik_storage::upkeep::checkpoints::CHECKPOINT_FILE;
-use chronik_storage::wal::{DirMedia, Engine, EngineChoice, choice, files, probe};
+use chronik_storage::wal::{DirMedia, Engine, EngineChoice, choice, files, header_backups, probe};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -108,10 +108,12 @@ fn measure(dir: &Path, out: &mut impl Write) -> Result<()> {
     Ok(())
 }
 
-/// The id of the WAL, from any of its files.
+/// The id of the WAL, from the header of any of its files, or from a backup of one.
 fn wal_of(dir: &Path) -> Result<DiskUuid> {
-    let found = files::list(dir).with_context(|| format!("cannot read {}", dir.display()))?;
-    if found.is_empty() {
+    let cannot_read = || format!("cannot read {}", dir.display());
+    let found = files::list(dir).with_context(cannot_read)?;
+    let backup = header_backups::read(dir).with_context(cannot_read)?.into_values().next();
+    if found.is_empty() && backup.is_none() {
         bail!("{}: no WAL files (they are named 00000.wal and so on)", dir.display());
     }
     for (slot, _) in found {
@@ -123,7 +125,9 @@ fn wal_of(dir: &Path) -> Result<DiskUuid> {
             }
         }
     }
-    bail!("{}: no file has a readable header", dir.display())
+    backup
+        .map(|header| header.wal)
+        .with_context(|| format!("{}: no file has a readable header", dir.display()))
 }
 
 fn walk(dir: &Path, checkpoint: Option<WalPosition>, sink: &mut dyn FnMut(Event<'_>)) -> Result<Recovered> {
@@ -186,8 +190,12 @@ fn print_files(recovered: &Recovered, out: &mut impl Write) -> Result<()> {
     for slot in &recovered.blank {
         writeln!(out, "{:<12} {:>10}", files::file_name(*slot), "blank")?;
     }
-    for slot in &recovered.headerless {
-        writeln!(out, "The header of {} is damaged. The file is read without it.", files::file_name(*slot))?;
+    print_damaged_files(recovered, out)
+}
+
+fn print_damaged_files(recovered: &Recovered, out: &mut impl Write) -> Result<()> {
+    for file in recovered.damaged_files() {
+        writeln!(out, "{} {}", files::file_name(file.slot), file.condition)?;
     }
     Ok(())
 }
@@ -219,6 +227,7 @@ fn inspect_as_json(dir: &Path, detail: Detail, out: &mut impl Write) -> Result<(
             "generation": file.generation,
             "from": file.base.0,
             "to": file.end.0,
+            "condition": format!("{:?}", file.condition),
         })
     });
     let damaged = recovered
@@ -231,7 +240,6 @@ fn inspect_as_json(dir: &Path, detail: Detail, out: &mut impl Write) -> Result<(
         "end": recovered.end.0,
         "files": files.collect::<Value>(),
         "blank_files": recovered.blank.iter().map(|slot| files::file_name(*slot)).collect::<Value>(),
-        "headerless_files": recovered.headerless.iter().map(|slot| files::file_name(*slot)).collect::<Value>(),
         "damaged": damaged.collect::<Value>(),
         "group_count": group_count,
         "entry_count": entry_count,
@@ -328,6 +336,7 @@ fn verify(dir: &Path, data_dir: Option<&Path>, out: &mut impl Write) -> Result<(
         writeln!(out, "  {row:<20} {count:>10}")?;
     }
 
+    print_damaged_files(&recovered, out)?;
     for hole in &recovered.holes {
         writeln!(out, "damaged: positions {} to {} ({})", hole.start, hole.end, hole.row)?;
         for item in hole.named.iter().flatten() {

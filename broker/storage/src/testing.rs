@@ -38,7 +38,9 @@ use crate::partition::{Accepted, Partition, Refused, Settings};
 use crate::upkeep::cleaner::Cleaner;
 use crate::upkeep::segment_writer;
 use crate::upkeep::segment_writer::{CheckpointKind, SegmentWriter};
-use crate::wal::{ChosenMode, Engine, Entry, FlushMode, LoggedRun, WalClient, WalOptions, files};
+use crate::wal::{
+    ChosenMode, Engine, Entry, FlushMode, LoggedRun, WalClient, WalOptions, files, header_backups,
+};
 
 const BROKER: BrokerId = BrokerId(1);
 /// Small, so that short tests reuse files and evict records.
@@ -466,6 +468,8 @@ impl TestStorage {
         let old = self.running.take().unwrap();
         self.starts += 1;
         let dir = self.root.path().join(self.starts.to_string());
+        // The log is still running, and a backup must not be newer than the copy of its file.
+        let mut backups = header_backups::read(&old.dir.join("wal")).unwrap();
         copy_tree(&old.dir, &dir);
         let partitions = old.logs.partitions.load_full();
         let newest = partitions.values().filter_map(|p| {
@@ -482,7 +486,9 @@ impl TestStorage {
         }
         if let Some(filling) = debris.wal_filled_with {
             cut_wal(&dir.join("wal"), durable, filling);
+            backups.retain(|_, header| header.base <= durable);
         }
+        header_backups::replace_all(&dir.join("wal"), &backups).unwrap();
         let old_dir = old.dir.clone();
         drop(old);
         fs::remove_dir_all(old_dir).unwrap();

@@ -3,6 +3,7 @@
 pub mod adaptive;
 pub mod commit;
 pub mod format;
+pub mod headers;
 pub mod pacing;
 pub mod policy;
 pub mod pool;

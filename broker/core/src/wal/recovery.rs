@@ -6,9 +6,11 @@
 //! are lost, the one before them is valid up to the position that its own groups recorded as durable.
 //!
 //! The walk starts at the checkpoint. A hole above the last position known to be durable is a torn tail and is
-//! truncated; a hole below it is corruption, and is reported with the partitions that the group's directories name.
+//! truncated; a hole below it is corruption, and is reported with the partitions that the group's directories name. If the
+//! newest file is lost, nothing says where the log ended, so all that the file could hold counts as durable.
 
 use std::fmt;
+use std::ops::Range;
 
 use chronik_protocol::ids::{DiskUuid, WalPosition};
 
@@ -16,6 +18,7 @@ use super::format::{
     BLOCK, FILE_HEADER_LEN, FileHeader, FormatError, GroupHeader, Item, PreviousFile, decode_directory,
     decode_end_directory, decode_group, peek_header, peek_trailer,
 };
+use super::headers::{Condition, HeaderBackups, KnownFile, Survey, survey};
 
 /// A sector that the device failed to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +30,8 @@ pub trait Media {
     fn files(&mut self) -> Vec<(u32, u64)>;
     /// Fills `buf` from the file. Bytes after its end read as zeros.
     fn read(&mut self, slot: u32, at: u64, buf: &mut [u8]) -> Result<(), Unreadable>;
+    /// The readable backups of the files' headers.
+    fn header_backups(&mut self) -> HeaderBackups;
 }
 
 /// What recovery found at a position and what it does about it: the rows of the decision table.
@@ -53,7 +58,7 @@ pub enum Row {
     /// Like `CorruptNamedByHead`, but neither directory is readable: fence every partition that may have lost
     /// records.
     CorruptUnnamed,
-    /// A file below a durable position is missing, or its headers are damaged: handled like `CorruptUnnamed`.
+    /// A file below a durable position is missing or too short, or its header is unknown: handled like `CorruptUnnamed`.
     LostFile,
 }
 
@@ -166,7 +171,7 @@ pub enum Event<'a> {
     Hole(&'a Hole),
 }
 
-/// A file with a readable header.
+/// A file whose header is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FoundFile {
     pub slot: u32,
@@ -174,6 +179,7 @@ pub struct FoundFile {
     pub base: WalPosition,
     /// Where its valid content ends; equal to `base` if it has none.
     pub end: WalPosition,
+    pub condition: Condition,
 }
 
 #[derive(Debug)]
@@ -183,14 +189,21 @@ pub struct Recovered {
     pub files: Vec<FoundFile>,
     /// The file before `end`. The next header must name it, even if it is lost.
     pub previous: Option<PreviousFile>,
-    /// Files with neither a readable header nor a first group: zeroed, torn during creation, or damaged.
+    /// Files without a readable header that hold nothing needed, as far as is known: zeroed, torn during creation, or damaged.
     pub blank: Vec<u32>,
-    /// Files without a readable header that were recognised by their first group.
-    pub headerless: Vec<u32>,
+    /// The headers of the files that are still needed. They must replace all backups before a file is reused or removed.
+    pub needed_headers: HeaderBackups,
     pub holes: Vec<Hole>,
     /// The size of all replayed groups.
     pub replayed_bytes: u64,
     pub rows: Vec<(Row, WalPosition)>,
+}
+
+impl Recovered {
+    /// The files that are missing, too short, or without their own header.
+    pub fn damaged_files(&self) -> impl Iterator<Item = &FoundFile> {
+        self.files.iter().filter(|file| file.condition != Condition::Intact)
+    }
 }
 
 /// Deliberate bugs that the simulator (`chronik-sim`) must detect. All off by default.
@@ -227,45 +240,23 @@ pub fn recover(
     Ok(walk.finish())
 }
 
-/// Reads both copies of a file's header, with `block` as the buffer.
-///
-/// The copies differ if the write of a header was torn. The newer one counts: its generation has been used and must not
-/// be assigned to another file.
-fn read_file_header(media: &mut dyn Media, slot: u32, block: &mut [u8]) -> Result<FileHeader, FormatError> {
-    let mut found: Result<FileHeader, FormatError> = Err(FormatError::Blank);
-    for copy in 0..2 {
-        if media.read(slot, copy * BLOCK as u64, block).is_err() {
-            continue;
-        }
-
-        let decoded = FileHeader::decode(block);
-        let is_better = match (&found, &decoded) {
-            // One intact copy shows that a newer program has used the file.
-            (_, Err(FormatError::Version(_))) => return decoded,
-            (Ok(before), Ok(header)) => header.generation > before.generation,
-            (Ok(_), Err(_)) => false,
-            (Err(_), _) => true,
-        };
-        if is_better {
-            found = decoded;
-        }
-    }
-    found
-}
-
 #[derive(Clone, Copy)]
 struct WalkFile {
     slot: u32,
     header: FileHeader,
     /// Positions from here on belong to another generation.
     limit: WalPosition,
+    condition: Condition,
+    /// The length that the file should have. The header has the real one.
+    expected_bytes: u64,
 }
 
 struct Walk<'a> {
     window: Window<'a>,
     files: Vec<WalkFile>,
     blank: Vec<u32>,
-    headerless: Vec<u32>,
+    /// What comes before this position is not needed.
+    start: WalPosition,
     at: WalPosition,
     /// The greatest position known to be durable.
     durable: WalPosition,
@@ -286,30 +277,10 @@ impl<'a> Walk<'a> {
         checkpoint: Option<WalPosition>,
         bugs: PlantedBugs,
     ) -> Result<Walk<'a>, RecoveryError> {
-        let mut files = Vec::new();
-        let mut blank = Vec::new();
-        let mut headerless = Vec::new();
-        let mut block = vec![0; BLOCK];
+        let Survey { known, blank } = survey(media, wal)?;
+        let mut files: Vec<WalkFile> = known.into_iter().map(WalkFile::new).collect();
         let mut window = Window::new(media);
-        for (slot, file_bytes) in window.media.files() {
-            match read_file_header(window.media, slot, &mut block) {
-                Ok(h) if h.wal != wal => return Err(RecoveryError::Foreign { slot, found: h.wal, wal }),
-                Ok(h) => {
-                    // What can be read depends on the file's real length, not on the one that it should have.
-                    files.push(WalkFile { slot, header: FileHeader { file_bytes, ..h }, limit: h.base });
-                }
-                Err(FormatError::Version(version)) => return Err(RecoveryError::Newer { slot, version }),
-                Err(_) => match window.file_by_first_group(wal, slot, file_bytes) {
-                    Some(file) => {
-                        files.push(file);
-                        headerless.push(slot);
-                    }
-                    None => blank.push(slot),
-                },
-            }
-        }
 
-        files.sort_by_key(|f| f.header.generation);
         // A file's `limit` is the end of its valid range. The planted bug, which only tests switch on, reads beyond that.
         if bugs.parse_stale_groups {
             for file in &mut files {
@@ -319,18 +290,22 @@ impl<'a> Walk<'a> {
             window.set_limits(&mut files);
         }
 
+        let start = checkpoint.unwrap_or_else(|| oldest_position(&files));
         // A checkpoint may point into a group, but groups are read as a whole.
-        let oldest = || files.iter().filter(|f| f.has_content()).map(|f| f.header.base).min();
-        let start = checkpoint.or_else(oldest).unwrap_or_default();
         let first_file = files.iter().find(|f| f.header.base <= start && start < f.limit);
         let at = first_file.and_then(|f| window.group_containing(f, start)).unwrap_or(start);
 
-        let durable = files.iter().map(|f| f.header.durable).fold(start, WalPosition::max);
+        let mut durable = files.iter().map(|f| f.header.durable).fold(start, WalPosition::max);
+        if let Some(newest) = files.last().filter(|newest| window.has_lost_its_end(newest)) {
+            // The log then continues beyond any position that a checkpoint may remember.
+            durable = durable.max(newest.expected_end());
+        }
+
         Ok(Walk {
             window,
             files,
             blank,
-            headerless,
+            start,
             at,
             durable,
             evidence_to: at,
@@ -466,30 +441,63 @@ impl<'a> Walk<'a> {
 
     fn finish(self) -> Recovered {
         let end = self.at;
-        let found = |f: &WalkFile| FoundFile {
-            slot: f.slot,
-            generation: f.header.generation,
-            base: f.header.base,
-            end: f.limit.min(end).max(f.header.base),
-        };
         let named = self.files.iter().filter_map(|f| f.header.previous);
-        let held = self.files.iter().filter(|f| f.has_content());
-        let held = held.map(|f| PreviousFile { generation: f.header.generation, base: f.header.base });
-        let previous = held.chain(named).filter(|p| p.base < end).max_by_key(|p| p.generation);
-        Recovered {
-            end,
-            previous,
-            files: self.files.iter().map(found).collect(),
-            blank: self.blank,
-            headerless: self.headerless,
-            holes: self.holes,
-            replayed_bytes: self.replayed_bytes,
-            rows: self.rows,
+        let known =
+            self.files.iter().map(|f| PreviousFile { generation: f.header.generation, base: f.header.base });
+        let previous = known.chain(named).filter(|p| p.base < end).max_by_key(|p| p.generation);
+
+        let mut files = Vec::new();
+        let mut blank = self.blank;
+        let mut needed_headers = HeaderBackups::new();
+        for (n, file) in self.files.iter().enumerate() {
+            let is_needed = file.is_needed(self.start..end, &self.files[n + 1..]);
+            if is_needed {
+                needed_headers
+                    .insert(file.slot, FileHeader { file_bytes: file.expected_bytes, ..file.header });
+            }
+
+            // The backup of a released file says nothing about what is in its slot now. But the newest generation must
+            // stay known, or its number would be given out again.
+            let is_newest = n + 1 == self.files.len();
+            if is_needed || is_newest || file.condition == Condition::Intact {
+                files.push(file.found(end));
+            } else if file.condition != Condition::Missing {
+                blank.push(file.slot);
+            }
         }
+
+        let Walk { holes, replayed_bytes, rows, .. } = self;
+        Recovered { end, previous, files, blank, needed_headers, holes, replayed_bytes, rows }
     }
 }
 
+/// Where to begin without a checkpoint. An older file that is known only by its backup may have been released.
+fn oldest_position(files: &[WalkFile]) -> WalPosition {
+    let readable = files.iter().filter(|f| f.condition == Condition::Intact && f.has_content());
+    readable.chain(files.last()).map(|f| f.header.base).min().unwrap_or_default()
+}
+
 impl WalkFile {
+    /// The file has no content until its limit is set.
+    fn new(file: KnownFile) -> WalkFile {
+        let KnownFile { slot, header, condition, expected_bytes } = file;
+        WalkFile { slot, header, limit: header.base, condition, expected_bytes }
+    }
+
+    /// The file in a log that ends at `log_end`.
+    fn found(&self, log_end: WalPosition) -> FoundFile {
+        let FileHeader { generation, base, .. } = self.header;
+        let end = self.limit.min(log_end).max(base);
+        FoundFile { slot: self.slot, generation, base, end, condition: self.condition }
+    }
+
+    /// Whether some of the `needed` positions were written to this file, and not to a `later` one.
+    fn is_needed(&self, needed: Range<WalPosition>, later: &[WalkFile]) -> bool {
+        let next_bases = later.iter().map(|file| file.header.base);
+        let end = next_bases.fold(needed.end.min(self.expected_end()), WalPosition::min);
+        self.header.base.max(needed.start) < end
+    }
+
     fn has_content(&self) -> bool {
         self.limit > self.header.base
     }
@@ -497,6 +505,11 @@ impl WalkFile {
     /// Where the content of a full file ends.
     fn capacity_end(&self) -> WalPosition {
         WalPosition(self.header.base.0.saturating_add(FileHeader::capacity(self.header.file_bytes)))
+    }
+
+    /// Like [`WalkFile::capacity_end`], if the file had its whole length.
+    fn expected_end(&self) -> WalPosition {
+        WalPosition(self.header.base.0.saturating_add(FileHeader::capacity(self.expected_bytes)))
     }
 
     fn place(&self, at: WalPosition) -> u64 {
@@ -562,19 +575,14 @@ impl<'a> Window<'a> {
         is_read
     }
 
-    /// Recognises a file whose header is unreadable: its first group has the same generation, and begins at the base. No
-    /// other file knows of the newest one, so its records would be lost unnoticed if it counted as unused.
-    ///
-    /// Later blocks are no proof, since they may be inside of a record, whose bytes a client has chosen.
-    fn file_by_first_group(&mut self, wal: DiskUuid, slot: u32, file_bytes: u64) -> Option<WalkFile> {
-        let mut block = vec![0; BLOCK];
-        self.media.read(slot, FILE_HEADER_LEN, &mut block).ok()?;
-        let GroupHeader { generation, position: base, durable, .. } = peek_header(&block).ok()?;
-
-        let header = FileHeader { wal, generation, base, durable, file_bytes, previous: None };
-        let file = WalkFile { slot, header, limit: base };
-        let is_intact = self.head(&WalkFile { limit: file.capacity_end(), ..file }, base).is_some();
-        is_intact.then_some(file)
+    /// Whether damage may have taken a file's last groups. No crash leaves a file like that.
+    fn has_lost_its_end(&mut self, file: &WalkFile) -> bool {
+        match file.condition {
+            Condition::Intact => false,
+            // The damage ends before the first complete group.
+            Condition::Headerless => !self.scan(file, file.header.base).complete,
+            Condition::Shortened | Condition::Missing => true,
+        }
     }
 
     /// Determines where the content of each file ends. The files must be ordered by generation.

@@ -60,6 +60,24 @@ impl Disk {
         content.ok()
     }
 
+    /// Removes a file durably.
+    pub fn remove(&mut self, path: &Path) -> Result<(), Errno> {
+        let (dir, name) = path.parent().zip(path.file_name()).ok_or(libc::EINVAL)?;
+        let dir = self.find(dir)?;
+        self.files.remove(dir, name, false)?;
+        self.files.flush_dir(dir)
+    }
+
+    /// Replaces the contents of a file durably.
+    pub fn set_content(&mut self, file: &Attr, content: &[u8]) -> Result<(), Errno> {
+        self.files.set_attr(file.ino, NewAttr { size: Some(content.len() as u64), ..NewAttr::default() })?;
+        let handle = self.files.open(file.ino)?;
+        let written = self.files.write(file.ino, handle, 0, content);
+        let flushed = written.and_then(|()| self.files.flush(file.ino, handle));
+        self.files.release(file.ino, handle);
+        flushed
+    }
+
     fn segment_bytes(&self) -> u64 {
         let files = self.walk(Path::new("")).into_iter();
         files

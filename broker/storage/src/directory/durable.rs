@@ -10,7 +10,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
 use crate::wal::Pacer;
-use crate::wal::files::sync_dir;
+use crate::wal::files::{remove_if_exists, sync_dir};
 use crate::wal::filesystem::overwrite_in_place;
 
 /// Creates a directory with its parents, unless it exists, and makes their names durable. Without that, a power failure may
@@ -144,13 +144,6 @@ pub fn reserve_space(dir: &Path, name: &str, bytes: usize) -> io::Result<()> {
     }
 
     remove_if_exists(&temporary(dir, name))
-}
-
-fn remove_if_exists(path: &Path) -> io::Result<()> {
-    match std::fs::remove_file(path) {
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
 }
 
 /// Where the new contents of `dir/name` are written first.

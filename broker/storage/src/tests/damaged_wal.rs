@@ -2,12 +2,13 @@
 
 use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use chronik_protocol::ids::{TopicIdPartition, WalPosition};
 use chronik_protocol::record_batch::BatchBuilder;
 
 use crate::testing::{Obstacles, TestStorage};
+use crate::wal::header_backups;
 
 const NEEDLE: &[u8] = b"needle";
 
@@ -103,6 +104,50 @@ fn the_newest_file_is_replayed_without_its_headers_and_then_replaced() {
     let file = File::open(first_wal_file(&storage, id)).unwrap();
     write_through_all_files(&mut storage, id);
     assert_eq!(file.metadata().unwrap().nlink(), 0);
+}
+
+#[test]
+fn the_loss_of_the_newest_file_fences_the_partitions() {
+    let damages: [fn(&Path); 3] = [
+        |path| std::fs::remove_file(path).unwrap(),
+        |path| File::options().write(true).open(path).unwrap().set_len(8192).unwrap(),
+        |path| File::options().write(true).open(path).unwrap().write_all_at(&[0; 100_000], 0).unwrap(),
+    ];
+    for damage in damages {
+        let mut storage = TestStorage::new();
+        let id = storage.create_topic("t");
+        storage.add_replica(id);
+        append(&mut storage, id, NEEDLE);
+        let durable = storage.delivered();
+        damage(&first_wal_file(&storage, id));
+
+        for _ in 0..2 {
+            storage.crash(Default::default(), durable);
+            assert_eq!(storage.damaged(), [id]);
+        }
+
+        // The loss is reported once, and does not concern later topics.
+        let later = storage.create_topic("later");
+        let records = write_through_all_files(&mut storage, later);
+        storage.restart();
+        assert_eq!(storage.partition(later).unwrap().high_watermark(), records);
+        assert!(!storage.damaged().contains(&later));
+    }
+}
+
+/// A crash may interrupt the reuse or the removal of any file that is not needed.
+#[test]
+fn a_start_keeps_only_the_backups_of_needed_files() {
+    let mut storage = TestStorage::new();
+    let id = storage.create_topic("t");
+    write_through_all_files(&mut storage, id);
+    let backups = |storage: &TestStorage| header_backups::read(first_wal_file(storage, id).parent().unwrap());
+    let before = backups(&storage).unwrap().len();
+    assert!(before > 2, "{before}");
+
+    storage.restart();
+    let after = backups(&storage).unwrap().len();
+    assert!(after <= 2, "the new file, and at most the one with the checkpoint: {after}");
 }
 
 #[test]

@@ -28,7 +28,7 @@ use super::timer::Timer;
 use super::writer::{Finished, GroupWriter, OpenFile};
 use super::{
     Entry, FlushMode, GroupStats, LoggedRun, Shared, WalClient, WalError, WalObserver, WalOptions, WriteMode,
-    at, files,
+    at, files, header_backups,
 };
 use crate::threads::priority::request_short_slices;
 
@@ -94,8 +94,8 @@ fn first_free_slot(options: &WalOptions, shared: &Shared) -> io::Result<u32> {
     }
 }
 
-/// Makes `slot` the file being written, with a durable header. A file that was longer for a large entry is cut to
-/// `file_bytes`.
+/// Makes `slot` the file being written, with a durable header and a backup of it. The file gets the length
+/// `file_bytes`, also if it was longer for a large entry, or was created with another setting.
 fn open_generation(
     options: &WalOptions,
     shared: &Shared,
@@ -111,7 +111,7 @@ fn open_generation(
     );
 
     let file = files::open_for_groups(&files::path_of(&options.dir, slot), flush)?;
-    if file.metadata()?.len() > file_bytes {
+    if file.metadata()?.len() != file_bytes {
         file.set_len(file_bytes)?;
     }
 
@@ -119,6 +119,7 @@ fn open_generation(
     let previous = shared.pool().previous(base);
     let header = FileHeader { wal: options.id, generation, base, durable, file_bytes, previous };
     files::write_header(&file, &header)?;
+    header_backups::store(&options.dir, slot, &header)?;
 
     let opened = shared.pool().open(slot, base);
     assert_eq!(opened, generation, "a WAL file must have the generation in its header");

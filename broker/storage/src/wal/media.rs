@@ -8,11 +8,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use chronik_core::simulated_bug;
 use chronik_core::wal::format::BLOCK;
+use chronik_core::wal::headers::HeaderBackups;
 use chronik_core::wal::recovery::{Media, Unreadable};
 
 use super::buffer::AlignedBuf;
 use super::files::{list, open_for_reading, read_aligned, read_blocks};
+use super::header_backups;
 
 /// Files are read in parts of this size.
 const PART_BYTES: u64 = 4 << 20;
@@ -20,6 +23,7 @@ const PART_BYTES: u64 = 4 << 20;
 /// The WAL directory, opened for recovery.
 pub struct DirMedia {
     files: Vec<WalFile>,
+    backups: HeaderBackups,
     ahead: ReadAhead,
     /// The last read error in each file, by slot, with its place.
     pub errors: BTreeMap<u32, (u64, io::Error)>,
@@ -38,7 +42,8 @@ impl DirMedia {
         for (slot, len) in list(dir)? {
             files.push(WalFile { slot, len, file: Arc::new(open_for_reading(dir, slot)?) });
         }
-        Ok(DirMedia { files, ahead: ReadAhead::default(), errors: BTreeMap::new() })
+        let backups = header_backups::read(dir)?;
+        Ok(DirMedia { files, backups, ahead: ReadAhead::default(), errors: BTreeMap::new() })
     }
 
     /// Flushes every file. The data may so far be in a cache only, and must not be lost in a power failure after it was
@@ -51,6 +56,11 @@ impl DirMedia {
 impl Media for DirMedia {
     fn files(&mut self) -> Vec<(u32, u64)> {
         self.files.iter().map(|file| (file.slot, file.len)).collect()
+    }
+
+    fn header_backups(&mut self) -> HeaderBackups {
+        simulated_bug!(LostWalFileUnnoticed => return HeaderBackups::new());
+        self.backups.clone()
     }
 
     fn read(&mut self, slot: u32, at: u64, buf: &mut [u8]) -> Result<(), Unreadable> {

@@ -9,6 +9,7 @@ pub mod committer;
 pub mod engine;
 pub mod files;
 pub mod filesystem;
+pub mod header_backups;
 pub mod inbox;
 mod media;
 mod mode;
@@ -35,6 +36,7 @@ use chronik_core::simulated_bug;
 use chronik_core::wal::adaptive::Delay;
 use chronik_core::wal::commit::Tally;
 use chronik_core::wal::format::{self, Item};
+use chronik_core::wal::headers::Condition;
 use chronik_core::wal::pool::Pool;
 use chronik_core::wal::profile::WalProfile;
 use chronik_core::wal::recovery::{self, Event, PlantedBugs, Recovered, RecoveryError};
@@ -147,8 +149,7 @@ pub fn recover(
     sync_files(&options.dir)?;
     let (recovered, mut damaged) = read_files(&options.dir, options.id, checkpoint, sink)?;
     damaged.extend(recovered.holes.iter().filter_map(|hole| hole.place).map(|(slot, _)| slot));
-    // Its lost header may have been of a later generation, whose groups would count again when that number is reused.
-    damaged.extend(&recovered.headerless);
+    damaged.extend(recovered.damaged_files().map(|file| file.slot));
     Ok(Recovering { options, checkpoint, recovered, damaged })
 }
 
@@ -183,11 +184,8 @@ fn read_files(
     for (slot, (place, e)) in &media.errors {
         tracing::error!(file = %files::path_of(dir, *slot).display(), at = place, "cannot read the write-ahead log: {e}");
     }
-    for slot in &recovered.headerless {
-        tracing::warn!(
-            file = %files::path_of(dir, *slot).display(),
-            "the header of a WAL file is damaged; the file is read without it"
-        );
+    for file in recovered.damaged_files() {
+        tracing::warn!(file = %files::path_of(dir, file.slot).display(), "a WAL file {}", file.condition);
     }
     Ok((recovered, media.errors.into_keys().collect()))
 }
@@ -195,6 +193,10 @@ fn read_files(
 impl Recovering {
     /// Begins a new generation after the recovered data, and starts the thread.
     pub fn start(self, observer: Arc<dyn WalObserver>) -> Result<Wal, WalError> {
+        at(
+            &self.options.dir,
+            header_backups::replace_all(&self.options.dir, &self.recovered.needed_headers),
+        )?;
         let pool = self.pool_of_found_files()?;
         let Recovering { options, recovered, .. } = self;
         let shared = Arc::new(Shared {
@@ -237,6 +239,9 @@ impl Recovering {
         let length_of = |slot| lengths.iter().find(|(listed, _)| *listed == slot).map(|(_, len)| *len);
         for file in &recovered.files {
             pool.seen_generation(file.generation);
+            if file.condition == Condition::Missing {
+                continue;
+            }
             // An empty file is of use only if it has the configured size.
             if file.end > file.base || length_of(file.slot) == Some(options.file_bytes) {
                 pool.add_found(file.slot, file.generation, file.base, file.end);

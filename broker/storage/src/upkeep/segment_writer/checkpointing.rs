@@ -9,9 +9,10 @@ use chronik_core::simulated_bug;
 use chronik_core::store::checkpoint::Checkpoint;
 use chronik_protocol::ids::{ByPartition, WalPosition};
 
-use super::{SegmentWriter, is_full};
+use super::SegmentWriter;
 use crate::partition::Partition;
 use crate::partition::replica::truncation;
+use crate::wal::files::is_disk_full;
 
 /// Unless WAL files are needed, the log grows by this multiple of a checkpoint's size before the next one.
 const BYTES_PER_CHECKPOINT_BYTE: u64 = 64;
@@ -147,7 +148,7 @@ impl SegmentWriter {
 fn first_error(attempts: impl Iterator<Item = io::Result<()>>) -> io::Result<()> {
     let mut first = Ok(());
     for result in attempts {
-        let is_hopeless = result.as_ref().is_err_and(is_full);
+        let is_hopeless = result.as_ref().is_err_and(is_disk_full);
         first = first.and(result);
         if is_hopeless {
             break;

@@ -29,6 +29,7 @@ pub(crate) use self::removal::remove_deleted;
 use super::checkpoints::CheckpointWriter;
 use crate::partition::disk::Disk;
 use crate::partition::{Partition, PartitionMap};
+use crate::wal::files::is_disk_full;
 
 /// A partition is written without waiting for a checkpoint once it has this many bytes that are only in the WAL, or this part of
 /// a larger cache.
@@ -227,7 +228,7 @@ impl SegmentWriter {
                 }
             }
             Err(e) => {
-                if is_full(&e) {
+                if is_disk_full(&e) {
                     // Producers must not be admitted for the whole pause below.
                     self.disk.space.check_now();
                 }
@@ -307,8 +308,4 @@ impl SegmentWriter {
     fn upkeep_pressure(&self) -> Pressure {
         if self.is_behind() { Pressure::FULL } else { self.urgency() }
     }
-}
-
-fn is_full(e: &io::Error) -> bool {
-    matches!(e.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

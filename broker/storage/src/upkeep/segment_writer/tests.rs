@@ -122,7 +122,7 @@ fn producers_are_refused_as_soon_as_a_segment_finds_no_space() {
     std::os::unix::fs::symlink("/dev/full", dir.join(format!("{:020}.log", 0))).unwrap();
     partition.disk.space.check_now();
     partition.disk.fill(true);
-    assert!(is_full(&storage.checkpoint(true).unwrap_err()));
+    assert!(is_disk_full(&storage.checkpoint(true).unwrap_err()));
     assert!(partition.disk.space.refuses_produce().is_some());
 }
 

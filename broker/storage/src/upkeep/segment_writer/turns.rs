@@ -12,11 +12,12 @@ use chronik_core::simulated_bug;
 use chronik_core::wal::pacing::Pressure;
 use chronik_protocol::ids::WalPosition;
 
+use super::SegmentWriter;
 use super::writing::{SegmentWrite, UnreadableWal};
-use super::{SegmentWriter, is_full};
 use crate::partition::Partition;
 use crate::partition::replica::DivergentRecords;
 use crate::partition::upkeep::{Remedy, WriteFailure};
+use crate::wal::files::is_disk_full;
 
 /// About the bytes that all partitions of one turn write together. Until the turn ends, these records count twice as used space.
 const TURN_BYTES: usize = 8 << 20;
@@ -87,7 +88,7 @@ impl SegmentWriter {
                     // A partition gets another turn only if this one has made progress.
                     Ok(Written { bytes: 0, .. }) => {}
                     Ok(_) => queue.extend(waiting(index).filter(|Reverse((oldest, _))| *oldest < end)),
-                    Err(e) if is_full(&e) => return Err(first_error.unwrap_or(e)),
+                    Err(e) if is_disk_full(&e) => return Err(first_error.unwrap_or(e)),
                     Err(e) => _ = first_error.get_or_insert(e),
                 }
             }
@@ -154,7 +155,7 @@ impl Turn {
             return written;
         };
 
-        let failure = if is_full(&e) {
+        let failure = if is_disk_full(&e) {
             WriteFailure::DiskFull
         } else if e.get_ref().is_some_and(|cause| cause.is::<UnreadableWal>()) {
             WriteFailure::UnreadableWal

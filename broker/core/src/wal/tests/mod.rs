@@ -8,18 +8,24 @@ use chronik_protocol::record_batch::BatchBuilder;
 
 use super::commit::{ActiveFile, Done, GroupCommit, Step};
 use super::format::{BLOCK, Entry, EntryKind, FILE_HEADER_LEN, FileHeader, PreviousFile};
+use super::headers::HeaderBackups;
 use super::profile::{PolicyKind, WalProfile, built_in};
 use super::recovery::{Event, Media, PlantedBugs, Recovered, RecoveryError, Row, Unreadable, recover};
+
+mod lost_files;
 
 const FILE_BYTES: u64 = 32 * BLOCK as u64;
 const WAL: DiskUuid = DiskUuid(Uuid::from_u128(7));
 
 #[derive(Clone, Default)]
-struct Disk(BTreeMap<u32, Vec<u8>>);
+struct Disk(BTreeMap<u32, Vec<u8>>, HeaderBackups);
 
 impl Media for Disk {
     fn files(&mut self) -> Vec<(u32, u64)> {
         self.0.iter().map(|(slot, b)| (*slot, b.len() as u64)).collect()
+    }
+    fn header_backups(&mut self) -> HeaderBackups {
+        self.1.clone()
     }
     fn read(&mut self, slot: u32, at: u64, buf: &mut [u8]) -> Result<(), Unreadable> {
         let file = self.0.get(&slot).ok_or(Unreadable)?;
@@ -283,7 +289,7 @@ fn corruption_below_the_durable_position_is_named() {
     let (r, runs) = damaged(|disk, at| disk.write(at[1].0, at[1].1, &vec![0x5A; at[1].2]));
     assert_eq!((runs.len(), r.holes[0].row), (4, Row::CorruptUnnamed));
 
-    let (r, runs) = damaged(|disk, _| disk.write(0, 0, &[0xFF; 3 * BLOCK]));
+    let (r, runs) = damaged(|disk, _| disk.write(0, 0, &[0xFF; 2 * BLOCK]));
     assert!(runs.len() < 5 && r.blank == [0]);
     assert_eq!((r.holes.len(), r.holes[0].start, rows(&r)[0]), (1, WalPosition(0), Row::LostFile));
 }
@@ -296,7 +302,7 @@ fn a_lost_file_below_the_durable_position_is_a_hole() {
         log.drain();
     }
     assert!(log.disk.0.len() >= 3);
-    log.disk.write(1, 0, &[0xFF; 3 * BLOCK]);
+    log.disk.write(1, 0, &[0xFF; 2 * BLOCK]);
     let (r, _) = recovered(&mut log.disk, PlantedBugs::default());
     assert!(rows(&r).iter().any(|row| matches!(row, Row::LostFile | Row::CorruptUnnamed)), "{:?}", rows(&r));
     assert_eq!(r.end, log.commit.next_position());
@@ -376,53 +382,6 @@ fn of_two_header_copies_the_newer_counts() {
     log.disk.write(0, BLOCK as u64, &header.encode());
     let (r, _) = recovered(&mut log.disk, PlantedBugs::default());
     assert_eq!(r.files[0].generation, 7, "or another file would get the same one");
-}
-
-#[test]
-fn a_file_without_a_header_is_recognised_by_its_first_group() {
-    let mut log = Log::new();
-    for n in 0..12 {
-        log.push(0, n, &[n as u8; 30_000]);
-        log.drain();
-    }
-    let (whole, all_runs) = recovered(&mut log.disk, PlantedBugs::default());
-    let newest = log.commit.file();
-
-    for (slot, filling) in [(0, 0xFF), (1, 0), (newest.slot, 0), (newest.slot, 0xFF)] {
-        let mut disk = log.disk.clone();
-        disk.write(slot, 0, &[filling; 2 * BLOCK]);
-        let (r, runs) = recovered(&mut disk, PlantedBugs::default());
-        assert_eq!((&runs, r.end, r.holes.len()), (&all_runs, whole.end, 0), "file {slot}");
-        assert_eq!((r.headerless, r.blank), (vec![slot], vec![]));
-
-        // The next start finds it again, behind the generation that this one begins.
-        disk.open(newest.slot + 1, newest.generation + 1, r.end, r.end);
-        assert_eq!(recovered(&mut disk, PlantedBugs::default()).1, all_runs, "file {slot}");
-
-        // A generation or a position with a wrong checksum is not believed.
-        for field in [8, 16] {
-            let mut disk = disk.clone();
-            disk.write(slot, FILE_HEADER_LEN + field, &[0xFF; 8]);
-            assert_eq!(recovered(&mut disk, PlantedBugs::default()).0.blank, [slot]);
-        }
-    }
-}
-
-/// Only the header could have said that the missing generation was empty, and not a truncation.
-#[test]
-fn a_missing_generation_before_a_file_without_a_header_is_reported() {
-    let mut log = Log::new();
-    log.push(0, 0, b"in doubt");
-    log.drain();
-    let base = log.commit.next_position();
-    let file = log.disk.open(1, 3, base, base);
-    log.commit = GroupCommit::new(file, &[profile(PolicyKind::Pipelined)], 1, 0);
-    log.push(1, 1, b"kept");
-    log.drain();
-    log.disk.write(1, 0, &[0; 2 * BLOCK]);
-
-    let (r, runs) = recovered(&mut log.disk, PlantedBugs::default());
-    assert_eq!((r.holes.len(), r.holes[0].end, runs), (1, base, vec![(1, 0, 0)]));
 }
 
 #[test]
