@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use chronik_protocol::isolation::Isolation;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -109,13 +110,6 @@ const PRODUCE_TIMEOUT_MS: i32 = 30_000;
 
 /// How long to retry the request for a producer id.
 const PRODUCER_ID_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// Kafka's isolation levels, with their numbers in requests.
-#[derive(Clone, Copy)]
-enum Isolation {
-    ReadUncommitted = 0,
-    ReadCommitted = 1,
-}
 
 impl Client {
     /// Produces one batch. Returns the offset of its first record, or `None` with [`Acks::None`].

@@ -1,8 +1,8 @@
 //! Configuration files: Java properties, as Kafka has them, or a YAML map of the same keys.
 
-use std::borrow::Cow;
 use std::fmt;
 
+use chronik_core::properties::{self, BLANKS, InvalidEscape};
 use serde::Deserializer as _;
 use serde::de::{MapAccess, Visitor};
 use serde_yaml::Value;
@@ -30,17 +30,8 @@ pub(super) enum ParseError {
          with dots"
     )]
     NestedValue(String),
-    #[error("line {line}: {why}")]
-    Escape { line: usize, why: EscapeError },
-}
-
-/// Why a backslash in Java properties does not begin a valid escape.
-#[derive(Debug, Error, PartialEq, Eq)]
-pub(super) enum EscapeError {
-    #[error("\\u{0} is not a character")]
-    NotACharacter(String),
-    #[error("there is nothing after the last backslash")]
-    TrailingBackslash,
+    #[error(transparent)]
+    Escape(#[from] InvalidEscape),
 }
 
 /// What the name of a file says about its format.
@@ -56,17 +47,11 @@ pub(super) fn parse(bytes: &[u8], format: Format) -> Result<Vec<(String, String)
     if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
         return Err(ParseError::Utf16);
     }
-    let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-    let (text, not_utf8_at) = match std::str::from_utf8(bytes) {
-        Ok(text) => (Cow::Borrowed(text), None),
-        // Java reads properties as Latin-1, which has a character for every byte.
-        Err(e) => (Cow::Owned(bytes.iter().copied().map(char::from).collect()), Some(e.valid_up_to())),
-    };
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let text = properties::decode(bytes);
 
     if format == Format::Unknown && !has_equals_signs(&text) {
-        if let Some(at) = not_utf8_at {
-            let line = 1 + bytes.iter().take(at).filter(|byte| **byte == b'\n').count();
+        if let Err(e) = std::str::from_utf8(bytes) {
+            let line = 1 + bytes.iter().take(e.valid_up_to()).filter(|byte| **byte == b'\n').count();
             return Err(ParseError::NotUtf8 { line });
         }
         if let Some(pairs) = parse_yaml(&text)? {
@@ -74,7 +59,7 @@ pub(super) fn parse(bytes: &[u8], format: Format) -> Result<Vec<(String, String)
         }
     }
 
-    let pairs = parse_properties(&text)?;
+    let pairs = properties::parse(&text)?;
     // The lines of a private key would be reported as unknown keys.
     let is_cut = |(name, value): &(String, String)| {
         name.starts_with("-----") || value.matches("-----BEGIN").count() > value.matches("-----END").count()
@@ -158,94 +143,6 @@ impl<'de> Visitor<'de> for AsWritten<'_> {
         }
         Ok(pairs)
     }
-}
-
-/// The format of `java.util.Properties.load`: `#` and `!` begin comments, `=`, `:` or white space ends the key, and a
-/// backslash at a line's end continues it. A key that is set again takes the last value.
-fn parse_properties(text: &str) -> Result<Vec<(String, String)>, ParseError> {
-    let mut pairs: Vec<(String, String)> = Vec::new();
-    let mut lines = text.split('\n').enumerate();
-    while let Some((number, line)) = lines.next() {
-        let mut logical = line.trim_start_matches(BLANKS).to_string();
-        if logical.is_empty() || logical.starts_with(['#', '!']) {
-            continue;
-        }
-
-        // An even number of backslashes at the end are escaped ones.
-        while logical.chars().rev().take_while(|c| *c == '\\').count() % 2 == 1 {
-            logical.pop();
-            match lines.next() {
-                Some((_, next)) => logical.push_str(next.trim_start_matches(BLANKS)),
-                None => break,
-            }
-        }
-
-        let (key, value) = property(&logical).map_err(|why| ParseError::Escape { line: number + 1, why })?;
-        match pairs.iter_mut().find(|(earlier, _)| *earlier == key) {
-            Some(earlier) => earlier.1 = value,
-            None => pairs.push((key, value)),
-        }
-    }
-    Ok(pairs)
-}
-
-/// What Java's properties take for white space within a line.
-const BLANKS: [char; 3] = [' ', '\t', '\u{c}'];
-
-/// Splits a line into its key and its value, and replaces the escapes in both.
-fn property(line: &str) -> Result<(String, String), EscapeError> {
-    let mut key = String::new();
-    let mut value = String::new();
-    let mut in_value = false;
-    let mut chars = line.chars().peekable();
-    while let Some(c) = chars.next() {
-        let target = if in_value { &mut value } else { &mut key };
-        match c {
-            '\\' => target.push(escaped(&mut chars)?),
-            '=' | ':' | ' ' | '\t' | '\u{c}' if !in_value => {
-                in_value = true;
-                // White space, at most one separator, and white space again belong to neither side.
-                let mut separator = matches!(c, '=' | ':');
-                while let Some(next) = chars.peek() {
-                    match next {
-                        ' ' | '\t' | '\u{c}' => {}
-                        '=' | ':' if !separator => separator = true,
-                        _ => break,
-                    }
-                    chars.next();
-                }
-            }
-            other => target.push(other),
-        }
-    }
-    Ok((key, value.trim_end().to_string()))
-}
-
-fn escaped(chars: &mut impl Iterator<Item = char>) -> Result<char, EscapeError> {
-    Ok(match chars.next() {
-        Some('t') => '\t',
-        Some('n') => '\n',
-        Some('r') => '\r',
-        Some('f') => '\u{c}',
-        Some('u') => {
-            let first = code_unit(chars)?;
-            // Java writes a character beyond U+FFFF as two escapes.
-            let is_half =
-                (0xd800..0xdc00).contains(&first) && chars.next() == Some('\\') && chars.next() == Some('u');
-            let units = if is_half { vec![first, code_unit(chars)?] } else { vec![first] };
-            let character = char::decode_utf16(units).next().and_then(Result::ok);
-            character.ok_or_else(|| EscapeError::NotACharacter(format!("{first:04x}")))?
-        }
-        Some(other) => other,
-        None => return Err(EscapeError::TrailingBackslash),
-    })
-}
-
-/// The four hexadecimal digits after `\u`.
-fn code_unit(chars: &mut impl Iterator<Item = char>) -> Result<u16, EscapeError> {
-    let digits: String = chars.take(4).collect();
-    let code = u16::from_str_radix(&digits, 16).ok().filter(|_| digits.len() == 4);
-    code.ok_or(EscapeError::NotACharacter(digits))
 }
 
 #[cfg(test)]

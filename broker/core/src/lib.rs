@@ -20,6 +20,7 @@ pub mod log;
 pub mod metadata;
 pub mod pattern;
 pub mod planted;
+pub mod properties;
 pub mod replication;
 pub mod scrub;
 pub mod security;

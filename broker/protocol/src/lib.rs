@@ -6,5 +6,6 @@
 
 pub mod compression;
 pub mod ids;
+pub mod isolation;
 pub mod record_batch;
 pub mod wire;

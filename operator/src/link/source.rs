@@ -1,6 +1,7 @@
 //! Finds the address of a link's source, and makes the client properties for it from Secrets.
 
 use chronik_core::link::CREDENTIALS_DIR_KEY;
+use chronik_core::properties::{decode, parse};
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, Client, ResourceExt};
 
@@ -190,13 +191,13 @@ pub(super) fn client_properties(
 fn complete_given_file(given: &[u8], truststore: Option<Vec<(&str, &str)>>) -> Vec<u8> {
     let mut settings = Vec::new();
     if let Some(truststore) = truststore {
-        let text = String::from_utf8_lossy(given);
-        let mut lines = text.split(['\r', '\n', '\u{feff}']).map(str::trim_start);
+        // The brokers report a file that cannot be parsed.
+        let pairs = parse(&decode(given)).unwrap_or_default();
 
-        let protocol = lines.clone().rfind(|line| line.starts_with("security.protocol"));
-        let has_login = protocol.is_some_and(|line| line.to_ascii_uppercase().contains("SASL"));
+        let protocol = pairs.iter().find(|(key, _)| key == "security.protocol");
+        let has_login = protocol.is_some_and(|(_, value)| value.to_ascii_uppercase().contains("SASL"));
         settings.push(("security.protocol", if has_login { "SASL_SSL" } else { "SSL" }));
-        if !lines.any(|line| line.starts_with("ssl.truststore.")) {
+        if !pairs.iter().any(|(key, _)| key.starts_with("ssl.truststore.")) {
             settings.extend(truststore);
         }
     }

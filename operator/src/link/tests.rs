@@ -183,6 +183,8 @@ fn a_link_that_asks_for_tls_gets_it_whatever_its_properties_say() {
         ("security.protocol=PLAINTEXT\n# security.protocol=SASL_SSL\n#ssl.truststore.location=old", "SSL"),
         ("\u{feff}security.protocol : sasl_plaintext\r\n", "SASL_SSL"),
         ("security.protocol=SSL\n\tsecurity.protocol=SASL_SSL", "SASL_SSL"),
+        ("security.protocol=\\\n  SASL_PLAINTEXT", "SASL_SSL"),
+        ("client.id=a\\\nsecurity.protocol=SASL_SSL\\\nssl.truststore.type=PEM", "SSL"),
     ] {
         let added = |trust| file(&[("client.properties", given)], trust)[given.len()..].to_owned();
         for trust in ["", "CA"] {

@@ -14,11 +14,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use chronik_client::{Client, ClientError, Partition, Position, ReplicaFetched, Resource, Topic, readable};
+use chronik_protocol::isolation::Isolation;
 use chronik_service::units;
 use clap::Args;
 
 use self::compare::{Cleanup, Difference, Pair};
-use self::reader::{Isolation, Replicas};
+use self::reader::Replicas;
 use crate::cli::retry::Optional;
 use crate::cli::{count, find_topic};
 

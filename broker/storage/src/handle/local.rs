@@ -6,6 +6,7 @@ use bytes::Bytes;
 use chronik_core::log::{ActiveProducer, FirstBatch};
 use chronik_core::metadata::TopicConfig;
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, Offset, ProducerEpoch, ProducerId};
+use chronik_protocol::isolation::Isolation;
 use chronik_protocol::record_batch::{BatchSummary, FirstSequence, Verified};
 
 use super::produce::produce;
@@ -13,7 +14,6 @@ use super::{Acks, Footprint, Offsets, PartitionHandle, Producing};
 use crate::BoxFuture;
 use crate::metrics::ReplicaTraffic;
 use crate::partition::replica::{DivergentRecords, ResyncRefused};
-use crate::partition::tier::Isolation;
 use crate::partition::waiting::Confirmation;
 use crate::partition::{DeleteRefused, FoundOffset, Listeners, Partition, ReadBytes, ReadError, Refused};
 

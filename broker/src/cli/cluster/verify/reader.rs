@@ -5,18 +5,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 use chronik_client::{Batch, ClientError, Record, ReplicaFetched, ResponseError, batches};
+use chronik_protocol::isolation::Isolation;
 
 use crate::cli::aborted::Aborted;
 use crate::cli::is_refused;
 
 const RETRY_AFTER: Duration = Duration::from_millis(50);
-
-/// The isolation level of a fetch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Isolation {
-    ReadCommitted,
-    ReadUncommitted,
-}
 
 /// The replicas of one partition.
 pub trait Replicas {

@@ -12,11 +12,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use chronik_core::log::{AppendError, FirstBatch, LINKED_PRODUCER_IDS, ProducerError, Until};
 use chronik_protocol::ids::Offset;
+use chronik_protocol::isolation::Isolation;
 use chronik_protocol::record_batch::{BatchHeader, BatchSummary, Stamp};
 
 use super::{Appender, check_writable};
 use crate::partition::read::with_records;
-use crate::partition::tier::Isolation;
 use crate::partition::waiting::Confirmation;
 use crate::partition::{Accepted, ReadError, Refused};
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use chronik_core::tier::{TierOp, TierState};
 use chronik_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
 
-pub(crate) use self::read::{Isolation, TieredReader};
+pub(crate) use self::read::TieredReader;
 pub use self::retention::Retention;
 pub use self::upload::{CompactionHold, Uploadable, Uploader};
 use super::{ReadBytes, ReadError};

@@ -8,20 +8,13 @@ use chronik_core::log::{FirstBatch, trim_run};
 use chronik_core::simulated_bug;
 use chronik_core::tier::TierState;
 use chronik_protocol::ids::Offset;
+use chronik_protocol::isolation::Isolation;
 use chronik_protocol::record_batch::BatchHeader;
 
 use super::{Download, Tier, TieredLog};
 use crate::partition::read::rest_in;
 use crate::partition::read::search::{first_at, latest_in};
 use crate::partition::{FoundOffset, Partition, ReadBytes, ReadError, Rest};
-
-/// Kafka's `isolation.level`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Isolation {
-    ReadUncommitted,
-    /// The result lists the aborted transactions.
-    ReadCommitted,
-}
 
 /// The records that only the tier has.
 struct Remote {
