@@ -128,6 +128,8 @@ enum ConfigCommand {
 }
 
 fn main() {
+    chronik_service::panic::exit_on_panic("chronik");
+
     // If the program was started under the name of one of Kafka's tools, it acts as that tool, and exits.
     if let Some(tool) = kafka_tools::Tool::called() {
         exit(tool.name, tool.run());

@@ -21,7 +21,7 @@ use chronik_operator::http::{self, Server};
 use chronik_operator::leader::Leader;
 use chronik_operator::metrics::Metrics;
 use chronik_operator::{cluster, dependent, plugin, seccomp, unwatched};
-use chronik_service::panic::ExitOnPanic;
+use chronik_service::panic;
 use clap::{Args, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
@@ -85,8 +85,15 @@ struct RunArgs {
     resync_seconds: u64,
 }
 
-#[tokio::main]
-async fn main() -> Result<ExitCode> {
+fn main() -> Result<ExitCode> {
+    panic::exit_on_panic("chronik-operator");
+    let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
+    let result = runtime.block_on(run_command());
+    panic::shut_down(runtime);
+    result
+}
+
+async fn run_command() -> Result<ExitCode> {
     if let Some(command) = plugin::Command::if_called_as_plugin() {
         return Ok(plugin::run(command).await);
     }
@@ -94,7 +101,6 @@ async fn main() -> Result<ExitCode> {
     match cli.command.unwrap_or(Command::Run(cli.run)) {
         Command::Run(args) => {
             start_logging()?;
-            let _fail_stop = ExitOnPanic::install("chronik-operator");
             run(args).await?;
         }
         Command::InstallSeccomp(args) => {

@@ -25,7 +25,7 @@ use chronik_config::sasl::Verifier;
 use chronik_server::api;
 use chronik_server::broker::Broker;
 use chronik_server::net::descriptors::{self, DescriptorLimits};
-use chronik_service::panic::ExitOnPanic;
+use chronik_service::panic;
 use chronik_storage::wal::Workers;
 use disk_probe::DiskProbe;
 use futures::future::LocalBoxFuture;
@@ -36,17 +36,15 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use watchdog::Watchdog;
 
-/// Runs a broker until it receives SIGTERM or SIGINT, or fails.
+/// Runs a broker until it receives SIGTERM or SIGINT, or fails. The process must have called
+/// [`panic::exit_on_panic`], and must end afterwards.
 pub fn run(config: Config) -> Result<()> {
-    let fail_stop = ExitOnPanic::install("chronik");
     let (runtime, workers) = runtime(&config)?;
     let result = runtime.block_on(async {
         let mut signals = Signals::new()?;
         run_until(config, workers, Box::pin(async move { signals.any().await })).await
     });
-    drop(fail_stop);
-    // A task that still blocks must not keep the process from ending.
-    runtime.shutdown_timeout(Duration::from_secs(1));
+    panic::shut_down(runtime);
     result
 }
 
