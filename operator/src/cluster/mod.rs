@@ -37,4 +37,5 @@ mod watch;
 pub(crate) use apply::annotate;
 pub(crate) use observed::fetch::running_brokers;
 pub(crate) use observed::nodes::unready_node_advice;
+pub(crate) use status::LASTING_BLOCKERS;
 pub use watch::run;

@@ -19,8 +19,8 @@ use super::api::{ClusterHandle, Target, explain, manager};
 use super::disk_pod::Disk;
 use super::output::{list, print, print_to_stderr};
 use super::show;
+use crate::cluster::LASTING_BLOCKERS;
 use crate::cluster::names::{DATA, DISK_UUID, Names, RECOVERING};
-use crate::cluster::observed::foreign_claims::VOLUME_CONFLICT;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::BrokerStatus;
 
@@ -30,9 +30,8 @@ const STOP_LIMIT: Duration = Duration::from_secs(300);
 const END_OF_PLAN: &str = "Nothing was written.";
 /// What `chronik quorum inspect` says of an empty volume.
 const UNUSED: [&str; 2] = ["not the data directory of a broker", "No such file or directory"];
-/// The reasons of the condition Ready with which the operator leaves the StatefulSets as they are.
-const NOT_APPLIED: [&str; 6] =
-    ["InvalidConfig", "SecretUnusable", "ImageTooOld", "ApplyRefused", "TierInUse", VOLUME_CONFLICT];
+/// With these reasons of the condition Ready, as with [`LASTING_BLOCKERS`], the operator leaves the StatefulSets as they are.
+const APPLY_FAILURES: [&str; 2] = ["ApplyRefused", "RoutesUnavailable"];
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -88,8 +87,8 @@ pub fn to_inspect<'a>(cluster: &'a ChronikCluster, lost: &[i32]) -> Result<Vec<&
     }
 
     let mut conditions = cluster.status.iter().flat_map(|status| &status.conditions);
-    if let Some(blocked) = conditions.find(|one| one.type_ == "Ready" && NOT_APPLIED.contains(&&*one.reason))
-    {
+    let stops_apply = |reason: &str| LASTING_BLOCKERS.contains(&reason) || APPLY_FAILURES.contains(&reason);
+    if let Some(blocked) = conditions.find(|one| one.type_ == "Ready" && stops_apply(&one.reason)) {
         bail!("the operator would not start the brokers again; correct this first: {}", blocked.message);
     }
 

@@ -313,4 +313,10 @@ fn a_recovery_begins_only_without_a_quorum_and_with_nodes_that_are_given_up() {
     assert!(inspected(&cluster, &[]).contains("kubectl taint node n11"));
     status_of(&mut cluster).brokers[1].node_lost_at = from(time(0));
     assert_eq!(inspected(&cluster, &[]), "12");
+
+    for reason in ["InvalidConfig", "StorageClassMissing", "RoutesUnavailable"] {
+        let ready = json!({"type": "Ready", "status": "False", "reason": reason, "message": "why", "lastTransitionTime": time(0)});
+        status_of(&mut cluster).conditions = vec![from(ready)];
+        assert!(inspected(&cluster, &[]).ends_with("correct this first: why"), "{reason}");
+    }
 }

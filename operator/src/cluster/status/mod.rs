@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::ResourceExt;
+pub use problems::LASTING_BLOCKERS;
 use problems::{Problem, describe, problems, why_node_down};
 
 use super::apply;

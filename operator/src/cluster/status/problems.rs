@@ -80,20 +80,23 @@ pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
     problems
 }
 
+/// The reasons of the [`Blocker`]s that last until a user does something.
+pub const LASTING_BLOCKERS: [&str; 7] = [
+    "InvalidConfig",
+    "StorageClassMissing",
+    "ClusterIdUnknown",
+    "ImageTooOld",
+    "SecretUnusable",
+    VOLUME_CONFLICT,
+    guard::IN_USE,
+];
+
 /// Why the spec, or a part of it, is not applied.
 fn spec_problems(input: &Input<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     if let Some(Blocker { reason, message }) = input.blocker {
-        problems.push(match *reason {
-            "InvalidConfig"
-            | "StorageClassMissing"
-            | "ClusterIdUnknown"
-            | "ImageTooOld"
-            | "SecretUnusable"
-            | VOLUME_CONFLICT
-            | guard::IN_USE => Problem::severe(reason, message),
-            _ => Problem::transient(reason, message),
-        });
+        let problem = if LASTING_BLOCKERS.contains(reason) { Problem::severe } else { Problem::transient };
+        problems.push(problem(reason, message));
     }
 
     if let ConfigVerdict::Invalid(errors) = input.config_verdict {
