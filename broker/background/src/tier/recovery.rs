@@ -23,7 +23,7 @@ pub async fn finish_recovery(store: &Store, metadata: &MetadataStore) {
         } else if let Err(e) = catch_up(store, metadata, owner).await {
             tracing::error!(
                 "the recovery waits for the tier, which may have newer records than this disk: {e}. To \
-                 continue without them, start once without chronik.tier.url"
+                 continue without them, start once without chronik.tier.url and the settings that need it"
             );
             sleep(RETRY_EVERY).await;
         }
