@@ -25,7 +25,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use chronik_rig::workspace::{cargo, target_dir};
-use chronik_suites::bench::{self, coordinators, cost, endurance, partitions, throughput};
+use chronik_suites::bench::{self, coordinators, cost, endurance, figures, partitions, throughput};
 use chronik_suites::kafka::{compare, differential, link, mirror};
 use chronik_suites::{clients, monitoring};
 use clap::Parser;
@@ -37,6 +37,8 @@ enum Task {
     Test(test::Args),
     /// Benchmark Chronik, Apache Kafka and a minimal reference server (the floor), and print a table.
     Bench(bench::Args),
+    /// Measure all figures that the manual publishes, and write its tables and its plot.
+    Figures(figures::Args),
     /// Test the broker with real Kafka clients.
     Clients(clients::Args),
     /// Compact the same records with Kafka and with Chronik, and compare the results.
@@ -112,6 +114,7 @@ fn run(task: &Task) -> Result<()> {
     match task {
         Task::Test(args) => test::run(&root, args),
         Task::Bench(args) => bench::run(&root, args),
+        Task::Figures(args) => figures::run(&root, args),
         Task::Clients(args) => clients::run(&root, args),
         Task::Compare(args) => compare::run(&root, args),
         Task::Coordinators(args) => coordinators::run(&root, args),

@@ -11,6 +11,9 @@ use crate::process::Run;
 use crate::server::Server;
 use crate::workspace::{succeed, target_dir};
 
+/// The version of the brokers.
+pub const VERSION: &str = "4.4.0";
+
 /// The artifact with the schemas of Kafka's messages.
 pub const KAFKA_CLIENTS: &str = "org.apache.kafka:kafka-clients:4.4.0";
 
@@ -112,7 +115,7 @@ pub fn cluster_with(
 
 /// Fetches Kafka's jars from Maven Central to the target directory, unless they are already there.
 pub fn fetch_jars(root: &Path) -> Result<PathBuf> {
-    fetch(root, "4.4.0", &[])
+    fetch(root, VERSION, &[])
 }
 
 /// The same for MirrorMaker 2. It is a client, and need not have the version of the brokers.

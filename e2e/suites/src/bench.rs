@@ -10,6 +10,7 @@ pub mod cost;
 mod counts;
 pub mod endurance;
 mod fetchers;
+pub mod figures;
 mod grid;
 pub(crate) mod host;
 mod large;
@@ -18,33 +19,62 @@ mod life;
 mod load;
 pub mod partitions;
 pub(crate) mod perf_tools;
+mod pressure;
 mod results;
+mod rounds;
 mod rows;
 mod security;
 pub(crate) mod table;
 pub mod throughput;
 pub(crate) mod tier;
+mod turns;
 mod used;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use chronik_rig::kafka;
-use chronik_rig::server::{Server, chronik_cluster};
+use chronik_rig::server::Server;
 use chronik_rig::workspace::{build_dist, target_dir};
 
 use crate::place::Place;
 use host::{Disk, machine};
 use load::{Setup, Size};
 use results::Results;
-use rows::{Load, Measured, ROWS, Row, Target};
+use rows::{Load, ROWS, Row, Target};
+use turns::Turns;
+
+/// The names of the servers in tables, with their default settings.
+const CHRONIK: &str = "Chronik";
+const KAFKA: &str = "Kafka";
 
 /// With `--cluster`, no round begins that would take longer than this in all.
 const CLUSTER_LIMIT: Duration = Duration::from_secs(12 * 60);
 /// The same with `--security`.
 const SECURITY_LIMIT: Duration = Duration::from_secs(400);
+
+/// What a benchmark runs, and where.
+#[derive(Clone, Copy)]
+struct Testbed<'a> {
+    /// The `chronik` program, which is also the load generator.
+    program: &'a Path,
+    /// Kafka's jars, if they are needed.
+    jars: Option<&'a Path>,
+    /// The directory for all data.
+    dir: &'a Path,
+    /// The disk of this directory.
+    disk: &'a Disk,
+    /// Chronik's settings, beyond its defaults.
+    settings: &'a [String],
+}
+
+impl<'a> Testbed<'a> {
+    fn jars(&self) -> Result<&'a Path> {
+        self.jars.context("no jars of Kafka")
+    }
+}
 
 /// Options of `cargo xtask bench`.
 #[derive(clap::Args)]
@@ -144,21 +174,28 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
         true => None,
         false => Some(kafka::fetch_jars(root)?),
     };
+    let settings = &args.place.set;
+    let bed = Testbed { program: &program, jars: jars.as_deref(), dir: &dir, disk: &disk, settings };
     if args.latency {
         println!("{}", machine(&disk));
         let seconds = args.duration.unwrap_or(if args.quick { 2.0 } else { 30.0 });
-        let (previous, jars, settings) = (args.previous.as_deref(), jars.as_deref(), &args.place.set);
-        let warmup = if args.quick { 0.5 } else { args.warmup };
-        latency::Comparison { program: &program, previous, jars, settings, dir: &dir, seconds, warmup }
-            .run(&out)?;
+        let comparison = latency::Comparison {
+            bed,
+            previous: args.previous.as_deref(),
+            rounds: 1,
+            seconds,
+            warmup: if args.quick { 0.5 } else { args.warmup },
+            kafka_warmup: 4.0 * seconds,
+        };
+        comparison.run(&out)?;
         return Ok(fs::remove_dir_all(&dir)?);
     }
 
     let mut results = Results::default();
-    let measured = measure_all(args, &chosen, &program, jars.as_deref(), &dir, &disk, &mut results);
+    let measured = turns(args, &chosen).measure(&bed, &mut results);
     let measured = measured.and_then(|()| match args.no_life || args.cluster || args.security {
         true => Ok(()),
-        false => measure_life(args, &program, jars.as_deref(), &dir, &mut results),
+        false => measure_life(args, &bed, &mut results),
     });
     // Even after an error, show what has been measured.
     publish(&out, &disk, args, &results)?;
@@ -172,21 +209,20 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
 
 /// Starts Chronik and, with `kafka`, also Kafka, with their data in `dir`, and waits until they are ready. Returns them
 /// with their names for tables.
-fn side_by_side(
-    program: &Path,
-    jars: &Path,
-    dir: &Path,
-    settings: &[String],
-    kafka: bool,
-) -> Result<Vec<(&'static str, Server)>> {
-    let mut brokers = vec![("Chronik", Server::chronik(program, &dir.join("chronik"), settings)?)];
+fn side_by_side(bed: &Testbed<'_>, kafka: bool) -> Result<Vec<(&'static str, Server)>> {
+    let mut brokers = vec![(CHRONIK, Server::chronik(bed.program, &bed.dir.join("chronik"), bed.settings)?)];
     if kafka {
-        brokers.push(("Kafka 4.4.0", kafka::start(jars, &dir.join("kafka"), &[])?));
+        brokers.push((KAFKA, kafka::start(bed.jars()?, &bed.dir.join("kafka"), &[])?));
     }
     for (name, broker) in &mut brokers {
         broker.wait_ready().context(*name)?;
     }
     Ok(brokers)
+}
+
+/// Writes what the servers have not flushed, which the kernel would otherwise write during the next measurement.
+fn write_back(dir: &Path) -> Result<()> {
+    Ok(rustix::fs::syncfs(fs::File::open(dir)?)?)
 }
 
 /// The rows that the options ask for.
@@ -205,127 +241,30 @@ fn chosen(args: &Args) -> Vec<&'static Row> {
     ROWS.iter().filter(wanted).filter(possible).collect()
 }
 
-/// Starts the servers that the rows need.
-fn start(setup: &mut Setup<'_>, args: &Args, chosen: &[&Row]) -> Result<()> {
-    let (program, jars, dir) = (setup.program, setup.jars, setup.dir);
-    let brokers = if args.cluster { rows::CLUSTER } else { 1 };
-    if chosen.iter().any(|row| matches!(row.target, Target::Chronik(_))) {
-        let mut settings = rows::profiles();
-        settings.extend(args.place.set.iter().cloned());
-        setup.chronik =
-            chronik_cluster(program, &dir.join("chronik"), &settings, brokers).context("Chronik")?;
-    }
-    if let Some(previous) = &args.previous
-        && chosen.iter().any(|row| matches!(row.target, Target::Previous(_)))
-    {
-        let dir = dir.join("previous");
-        setup.previous =
-            chronik_cluster(previous, &dir, &args.place.set, brokers).context("the previous Chronik")?;
-    }
-    if let Some(jars) = jars
-        && chosen.iter().any(|row| matches!(row.target, Target::Kafka(_)))
-    {
-        setup.kafka = kafka::cluster(jars, &dir.join("kafka"), brokers).context("Kafka")?;
-    }
-    Ok(())
-}
-
-fn measure_all(
-    args: &Args,
-    chosen: &[&Row],
-    program: &Path,
-    jars: Option<&Path>,
-    dir: &Path,
-    disk: &Disk,
-    results: &mut Results,
-) -> Result<()> {
-    let begun = Instant::now();
-    let mut setup = Setup::new(program, jars, dir, disk);
-    if args.security {
-        security::start(&mut setup, chosen, &args.place.set)?;
-        if !args.no_life {
-            eprintln!("memory of idle connections");
-            security::measure_idle(&setup, if args.quick { 200 } else { 2000 }, results)?;
-        }
-    } else {
-        start(&mut setup, args, chosen)?;
-    }
-    results.wal =
-        setup.chronik.iter().find_map(|broker| broker.metrics().ok()?.labels("chronik_wal_engine_info"));
+/// The number and the length of the rounds that the options ask for.
+fn turns<'a>(args: &'a Args, rows: &'a [&'static Row]) -> Turns<'a> {
     let limit = args.cluster.then_some(CLUSTER_LIMIT).or(args.security.then_some(SECURITY_LIMIT));
     let size = Size { warmup: args.warmup, duration: args.duration.unwrap_or(8.0), mib: 256 };
     let (rounds, size) = match args.quick {
         true => (1, Size { warmup: 1.0, duration: 2.0, mib: 32 }),
         false => (args.rounds.unwrap_or(if limit.is_some() { 3 } else { 5 }).max(1), size),
     };
-    results.rows = chosen.iter().copied().map(Measured::of).collect();
-    let mut warm = vec![std::mem::discriminant(&Target::Floor)];
-    for (row, measured) in chosen.iter().zip(&mut results.rows) {
-        eprintln!("warm-up  {}", row.title);
-        let server = std::mem::discriminant(&row.target);
-        match setup.warm_up(row, size, args.quick || warm.contains(&server)) {
-            Ok(verified) => measured.verified = verified,
-            Err(error) => measured.failures.push(format!("{error:#}")),
-        }
-        warm.push(server);
+    Turns {
+        rows,
+        previous: args.previous.as_deref(),
+        rounds,
+        tool_rounds: rounds,
+        size,
+        quick: args.quick,
+        limit,
+        idle_connections: (!args.no_life).then_some(if args.quick { 200 } else { 2000 }),
     }
-    let begun_rounds = Instant::now();
-    for round in 1..=rounds {
-        let per_round = begun_rounds.elapsed() / round.saturating_sub(1).max(1) as u32;
-        if round > 1 && limit.is_some_and(|limit| begun.elapsed() + per_round > limit) {
-            eprintln!("no time for more rounds");
-            break;
-        }
-        let mut rows: Vec<_> = chosen.iter().zip(&mut results.rows).collect();
-        if round % 2 == 0 {
-            // A row's result depends on what ran before it.
-            rows.reverse();
-        }
-        for (row, measured) in rows {
-            match setup.measure(row, size) {
-                Ok(sample) => {
-                    eprintln!(
-                        "round {round}/{rounds}  {:<40} {:>9.0}/s",
-                        row.title, sample.records_per_second
-                    );
-                    measured.samples.push(sample);
-                }
-                Err(error) => {
-                    eprintln!("round {round}/{rounds}  {:<40} FAILED: {error:#}", row.title);
-                    measured.failures.push(format!("{error:#}"));
-                    for broker in &mut setup.chronik {
-                        broker.check_alive().context("Chronik")?;
-                    }
-                }
-            }
-        }
-    }
-    // What they have not flushed would be written during the next measurements.
-    drop(setup);
-    rustix::fs::syncfs(fs::File::open(dir)?)?;
-    Ok(())
 }
 
-fn measure_life(
-    args: &Args,
-    program: &Path,
-    jars: Option<&Path>,
-    dir: &Path,
-    results: &mut Results,
-) -> Result<()> {
+fn measure_life(args: &Args, bed: &Testbed<'_>, results: &mut Results) -> Result<()> {
     let times = if args.quick { 1 } else { args.rounds.unwrap_or(5).clamp(1, 5) };
-    eprintln!("memory and startup of Chronik");
-    let start = |dir: &Path| Server::chronik(program, dir, &args.place.set);
-    results.chronik_life = Some(life::life(times, program, &dir.join("chronik-life"), start)?);
-    if let Some(jars) = jars {
-        eprintln!("memory and startup of Kafka");
-        let start = |dir: &Path| kafka::start(jars, dir, &[]);
-        results.kafka_life = Some(life::life(times.min(3), program, &dir.join("kafka-life"), start)?);
-    }
-    eprintln!("recovery of Chronik");
-    let settings = [&args.place.set[..], &[life::RECOVERY_POOL.to_owned()]].concat();
-    let start = |dir: &Path| Server::chronik(program, dir, &settings);
-    results.recovery = Some(life::recovery(program, &dir.join("chronik-life"), life::RECOVERY_BYTES, start)?);
+    results.lives = life::measure_starts(bed, times)?;
+    results.recovery = Some(life::measure_recovery(bed, life::RECOVERY_BYTES)?);
     Ok(())
 }
 

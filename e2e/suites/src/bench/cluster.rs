@@ -52,7 +52,15 @@ mod tests {
                 generator_us_per_request: None,
                 errors: 0,
             };
-            Measured { key, title: key, samples: vec![sample], verified: false, failures: vec![] }
+            Measured {
+                key,
+                title: key,
+                samples: vec![sample],
+                pressures: vec![],
+                warmed_up: true,
+                verified: false,
+                failures: vec![],
+            }
         };
         let used = Used { peer_messages: Some(400.0), peer_bytes: Some(600_000.0), ..Used::default() };
         let kafka = Used { processor_us: Some(350_000.0), ..Used::default() };

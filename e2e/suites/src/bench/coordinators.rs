@@ -12,7 +12,9 @@ use chronik_rig::server::Server;
 use chronik_rig::workspace::{build_dist, target_dir};
 
 use crate::bench::host::{Disk, machine, resident_mib};
-use crate::bench::rows;
+use crate::bench::pressure::{self, Pressure};
+use crate::bench::rounds::{Round, Rounds};
+use crate::bench::{Testbed, rows};
 use crate::place::Place;
 
 /// Options of `cargo xtask coordinators`.
@@ -35,8 +37,8 @@ pub struct Args {
 }
 
 /// One measurement: a command of `Coordinators.java`, with its own topic.
-struct Row {
-    title: &'static str,
+pub(super) struct Row {
+    pub title: &'static str,
     command: &'static str,
     partitions: u32,
     /// Arguments of the command after the topic.
@@ -47,6 +49,34 @@ struct Row {
     figures: &'static [&'static str],
 }
 
+/// What is measured, and how often.
+pub(super) struct Plan<'a> {
+    /// The root directory of the workspace.
+    pub root: &'a Path,
+    pub rows: &'a [Row],
+    pub rounds: Rounds,
+    /// Number of groups for measuring memory.
+    pub groups: u32,
+    pub with_kafka: bool,
+}
+
+/// The results of one server.
+pub(super) struct Measured {
+    pub server: &'static str,
+    /// The counted runs of each row of the plan.
+    pub rows: Vec<Vec<Sample>>,
+    /// The additional resident memory for the groups.
+    pub groups_mib: f64,
+}
+
+/// One run of one row.
+#[derive(Clone)]
+pub(super) struct Sample {
+    /// A value for each of the row's figures.
+    pub figures: Vec<f64>,
+    pub pressure: Pressure,
+}
+
 /// Time limit for a measurement.
 const RUN_TIMEOUT: Duration = Duration::from_secs(900);
 const MEMBERS: u32 = 8;
@@ -54,7 +84,8 @@ const MANY_MEMBERS: u32 = 100;
 /// Number of records of 1 KiB that the group of eight reads.
 const RECORDS: u32 = 512 << 10;
 
-fn rows(seconds: f64) -> Vec<Row> {
+/// All measurements. Those that have a fixed duration take `seconds`.
+pub(super) fn rows(seconds: f64) -> Vec<Row> {
     let transactions = |title, producers: u32, records: u32| Row {
         title,
         command: "transactions",
@@ -108,35 +139,12 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let disk = Disk::below(&dir)?;
     let program = args.place.program(|| build_dist(root))?;
     let jars = kafka::fetch_jars(root)?;
-    let mut brokers = super::side_by_side(&program, &jars, &dir, &args.place.set, !args.no_kafka)?;
-    let tools =
-        Tools { program: &program, jars: &jars, source: root.join("e2e/suites/kafka/Coordinators.java") };
+    let bed =
+        Testbed { program: &program, jars: Some(&jars), dir: &dir, disk: &disk, settings: &args.place.set };
     let rows = rows(args.seconds);
-    // The values of all rounds, by row, figure and broker.
-    let mut results: Vec<Vec<Vec<Vec<f64>>>> =
-        rows.iter().map(|row| vec![vec![Vec::new(); brokers.len()]; row.figures.len()]).collect();
-    // The first round warms the servers up and is not counted.
-    for round in 0..=args.rounds {
-        for (row, results) in rows.iter().zip(&mut results) {
-            for (at, (name, broker)) in brokers.iter_mut().enumerate() {
-                let figures = tools.measure(row, &broker.bootstrap, round);
-                let figures = figures.with_context(|| format!("{name}, {}", row.title));
-                broker.check_alive().context(*name)?;
-                let figures = figures?;
-                eprintln!("round {round}/{}  {name:<12} {:<42} {figures:?}", args.rounds, row.title);
-                if round > 0 {
-                    for (results, figure) in results.iter_mut().zip(figures) {
-                        results[at].push(figure);
-                    }
-                }
-            }
-        }
-    }
-    let mut memory = Vec::new();
-    for (name, broker) in &brokers {
-        let grown = tools.memory_of_groups(broker, args.groups).with_context(|| format!("{name}, groups"))?;
-        memory.push(grown);
-    }
+    let rounds = Rounds::after_warm_up(args.rounds);
+    let plan = Plan { root, rows: &rows, rounds, groups: args.groups, with_kafka: !args.no_kafka };
+    let servers = plan.measure(&bed)?;
 
     println!("\n{}", machine(&disk));
     println!(
@@ -144,27 +152,62 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
         args.rounds
     );
     print!("{:<68}", "");
-    for (name, _) in &brokers {
-        print!("{name:>30}");
+    for measured in &servers {
+        print!("{:>30}", measured.server);
     }
     println!();
-    for (row, results) in rows.iter().zip(&results) {
-        for (figure, results) in row.figures.iter().zip(results) {
+    for (number, row) in rows.iter().enumerate() {
+        for (at, figure) in row.figures.iter().enumerate() {
             print!("{:<68}", format!("{}: {figure}", row.title));
-            for values in results {
-                print!("{:>30}", summary(values));
+            for measured in &servers {
+                let values: Vec<f64> =
+                    measured.rows[number].iter().map(|sample| sample.figures[at]).collect();
+                print!("{:>30}", summary(&values));
             }
             println!();
         }
     }
     print!("{:<68}", format!("resident memory: MiB more for {} groups", args.groups));
-    for grown in memory {
-        print!("{grown:>30.1}");
+    for measured in &servers {
+        print!("{:>30.1}", measured.groups_mib);
     }
     println!();
-    drop(brokers);
     fs::remove_dir_all(&dir)?;
     Ok(())
+}
+
+impl Plan<'_> {
+    /// Starts the servers, runs all rounds, and then measures the memory of groups.
+    ///
+    /// # Errors
+    /// When a server does not start, or a measurement or its checks fail.
+    pub fn measure(&self, bed: &Testbed<'_>) -> Result<Vec<Measured>> {
+        let mut brokers = super::side_by_side(bed, self.with_kafka)?;
+        let source = self.root.join("e2e/suites/kafka/Coordinators.java");
+        let tools = Tools { program: bed.program, jars: bed.jars()?, source };
+        let mut servers = Vec::new();
+        for (server, _) in &brokers {
+            servers.push(Measured { server, rows: vec![Vec::new(); self.rows.len()], groups_mib: 0.0 });
+        }
+
+        for round in self.rounds.iter() {
+            for (number, row) in self.rows.iter().enumerate() {
+                for ((name, broker), measured) in round.order(brokers.iter_mut().zip(&mut servers)) {
+                    let sample = tools.measure(row, &broker.bootstrap, round);
+                    broker.check_alive().context(*name)?;
+                    let sample = sample.with_context(|| format!("{name}, {}", row.title))?;
+                    eprintln!("{round}  {name:<12} {:<42} {:?}", row.title, sample.figures);
+                    measured.rows[number].extend(round.is_counted().then_some(sample));
+                }
+            }
+        }
+
+        for ((name, broker), measured) in brokers.iter().zip(&mut servers) {
+            measured.groups_mib =
+                tools.memory_of_groups(broker, self.groups).with_context(|| format!("{name}, groups"))?;
+        }
+        Ok(servers)
+    }
 }
 
 /// The median with the lowest and the highest value.
@@ -187,17 +230,17 @@ struct Tools<'a> {
 }
 
 impl Tools<'_> {
-    fn measure(&self, row: &Row, bootstrap: &str, round: usize) -> Result<Vec<f64>> {
-        let topic = format!("{}-{round}-{}", row.command, row.more.join("-"));
+    fn measure(&self, row: &Row, bootstrap: &str, round: Round) -> Result<Sample> {
+        let topic = format!("{}-{}-{}", row.command, round.number, row.more.join("-"));
         self.topics(bootstrap, &["create", &topic, "--partitions", &row.partitions.to_string()])?;
         if row.filled > 0 {
             let filled = [row.partitions.to_string(), row.filled.to_string()];
             self.java("fill", bootstrap, &topic, &filled)?;
         }
-        let figures = self.java(row.command, bootstrap, &topic, &row.more)?;
+        let (figures, pressure) = pressure::watch(|| self.java(row.command, bootstrap, &topic, &row.more))?;
         ensure!(figures.len() == row.figures.len(), "unexpected output: {figures:?}");
         self.topics(bootstrap, &["delete", &topic])?;
-        Ok(figures)
+        Ok(Sample { figures, pressure })
     }
 
     /// The additional resident memory of a server for groups that have committed one offset each, in MiB.

@@ -12,8 +12,11 @@ use chronik_rig::workspace::{build_dist, target_dir};
 
 use super::host::{Disk, machine, processor_s};
 use super::perf_tools::PerfTools;
+use super::pressure::{self, Pressure};
+use super::rounds::Rounds;
 use super::rows::median;
 use super::table::{cell, columns, grouped};
+use super::{KAFKA, Testbed};
 use crate::place::Place;
 
 const CODECS: [&str; 5] = ["none", "lz4", "snappy", "zstd", "gzip"];
@@ -42,12 +45,16 @@ pub struct Args {
     place: Place,
 }
 
-/// One load on one broker.
-struct Row<'a> {
-    broker: &'a (&'static str, Server),
+/// A broker with its name in tables.
+type Named = (&'static str, Server);
+
+/// The counted runs of one load on one broker.
+pub(super) struct Row {
+    pub server: &'static str,
     /// `None`: the backlog is read.
-    codec: Option<&'static str>,
-    us_per_mib: Vec<f64>,
+    pub codec: Option<&'static str>,
+    pub us_per_mib: Vec<f64>,
+    pub pressures: Vec<Pressure>,
 }
 
 /// What all runs have in common.
@@ -66,46 +73,76 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     ensure!(args.rounds > 0 && args.mib > 0, "nothing to measure");
     let dir = args.place.run_dir(&target_dir(root).join("cost"))?;
     let (program, jars) = (args.place.program(|| build_dist(root))?, kafka::fetch_jars(root)?);
-    let loads = Loads {
-        program: &program,
-        tools: PerfTools { jars: &jars },
-        lines: dir.join("lines"),
-        mib: args.mib,
-    };
-    fs::write(&loads.lines, log_lines())?;
-
+    let disk = Disk::below(&dir)?;
     let settings = [&[SMALL_CACHE.to_owned()], &args.place.set[..]].concat();
-    let start = |name: &'static str, program: &Path, more: &[String]| -> Result<(&'static str, Server)> {
+    let bed = Testbed { program: &program, jars: Some(&jars), dir: &dir, disk: &disk, settings: &settings };
+
+    let start = |name: &'static str, program: &Path, more: &[String]| -> Result<Named> {
         let mut broker = Server::chronik(program, &dir.join(name), &[&settings[..], more].concat())?;
         broker.wait_ready()?;
         Ok((name, broker))
     };
-    let both = super::side_by_side(&program, &jars, &dir, &settings, true)?;
+    let both = super::side_by_side(&bed, true)?;
     let unchecked =
         start("Chronik unchecked", &program, &["chronik.check.compressed.records=false".to_owned()])?;
     let previous =
         args.previous.as_ref().map(|previous| start("Chronik previous", previous, &[])).transpose()?;
 
-    let mut rows = Vec::new();
+    let mut runs = Vec::new();
     let codecs: &[&'static str] = if args.backlog { &[] } else { &CODECS };
     for codec in codecs.iter().copied().map(Some).chain([None]) {
         let third = if codec.is_some() { Some(&unchecked) } else { previous.as_ref() };
-        rows.extend(both.iter().chain(third).map(|broker| Row { broker, codec, us_per_mib: Vec::new() }));
+        runs.extend(both.iter().chain(third).map(|broker| (broker, codec)));
     }
-    for round in 0..=args.rounds {
-        for (number, row) in rows.iter_mut().enumerate() {
-            let us = loads.measure(&row.broker.1, &format!("cost-{round}-{number}"), row.codec)?;
-            eprintln!("round {round}/{}  {}: {us:.0} us", args.rounds, row.title());
-            row.us_per_mib.extend((round > 0).then_some(us));
-        }
-    }
+    let rows = Loads::new(&bed, args.mib)?.in_rounds(&runs, Rounds::after_warm_up(args.rounds))?;
 
-    println!("\n{}\n{}", machine(&Disk::below(&dir)?), table(&rows));
+    println!("\n{}\n{}", machine(&disk), table(&rows));
     drop((both, unchecked, previous));
     Ok(fs::remove_dir_all(&dir)?)
 }
 
-impl Loads<'_> {
+/// Produces `mib` with each codec, to Chronik and to Kafka.
+///
+/// # Errors
+/// When a server does not start, or a run fails.
+pub(super) fn measure_codecs(bed: &Testbed<'_>, rounds: Rounds, mib: u32) -> Result<Vec<Row>> {
+    let both = super::side_by_side(bed, true)?;
+    let mut runs = Vec::new();
+    for codec in CODECS {
+        runs.extend(both.iter().map(|broker| (broker, Some(codec))));
+    }
+    Loads::new(bed, mib)?.in_rounds(&runs, rounds)
+}
+
+impl<'a> Loads<'a> {
+    fn new(bed: &Testbed<'a>, mib: u32) -> Result<Loads<'a>> {
+        let lines = bed.dir.join("lines");
+        fs::write(&lines, log_lines())?;
+        Ok(Loads { program: bed.program, tools: PerfTools { jars: bed.jars()? }, lines, mib })
+    }
+
+    /// Returns a row for each broker and codec in `runs`.
+    fn in_rounds(&self, runs: &[(&Named, Option<&'static str>)], rounds: Rounds) -> Result<Vec<Row>> {
+        let mut rows = Vec::new();
+        for &(&(server, _), codec) in runs {
+            rows.push(Row { server, codec, us_per_mib: Vec::new(), pressures: Vec::new() });
+        }
+
+        for round in rounds.iter() {
+            for (number, row) in round.order(rows.iter_mut().enumerate()) {
+                let ((_, broker), codec) = runs[number];
+                let topic = format!("cost-{}-{number}", round.number);
+                let (us, pressure) = pressure::watch(|| self.measure(broker, &topic, codec))?;
+                eprintln!("{round}  {}: {us:.0} us", row.title());
+                if round.is_counted() {
+                    row.us_per_mib.push(us);
+                    row.pressures.push(pressure);
+                }
+            }
+        }
+        Ok(rows)
+    }
+
     /// The broker's processor time for a MiB of uncompressed records, in microseconds.
     fn measure(&self, broker: &Server, topic: &str, codec: Option<&str>) -> Result<f64> {
         let bootstrap = &*broker.bootstrap;
@@ -161,11 +198,11 @@ fn log_lines() -> String {
     (0..4096).map(line).collect::<Vec<_>>().join("\n")
 }
 
-impl Row<'_> {
+impl Row {
     fn title(&self) -> String {
         match self.codec {
-            Some(codec) => format!("produce {codec}, {}", self.broker.0),
-            None => format!("backlog, {}", self.broker.0),
+            Some(codec) => format!("produce {codec}, {}", self.server),
+            None => format!("backlog, {}", self.server),
         }
     }
 
@@ -174,10 +211,10 @@ impl Row<'_> {
     }
 }
 
-fn table(rows: &[Row<'_>]) -> String {
+fn table(rows: &[Row]) -> String {
     let mut lines = vec![["", "to Kafka", "CPU us per MiB", "highest"].map(str::to_owned).to_vec()];
     for row in rows {
-        let kafka = rows.iter().find(|other| other.codec == row.codec && other.broker.0.starts_with("Kafka"));
+        let kafka = rows.iter().find(|other| other.codec == row.codec && other.server == KAFKA);
         let ratio = row.median().zip(kafka.and_then(Row::median)).map(|(own, kafka)| own / kafka);
         let highest = row.us_per_mib.iter().copied().reduce(f64::max);
         lines.push(vec![

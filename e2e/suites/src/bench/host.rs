@@ -6,13 +6,13 @@ use std::os::linux::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// Ticks per second in `/proc/PID/stat` (`USER_HZ`): 100 on all common architectures.
 const TICKS: f64 = 100.0;
 
 /// Description of the machine, to print above the table.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Machine {
     /// Kernel release.
     pub kernel: String,
@@ -107,9 +107,15 @@ pub fn machine(disk: &Disk) -> Machine {
         Some("1") => ", FUA",
         _ => ", no FUA",
     };
+    // Hypervisors give one name to processors of several generations, which only these numbers tell apart.
+    let processors = read("/proc/cpuinfo");
+    let mut cpu = field(&processors, "model name").unwrap_or_else(|| "unknown".to_owned());
+    if let Some((family, model)) = field(&processors, "cpu family").zip(field(&processors, "model\t")) {
+        cpu += &format!(" (family {family}, model {model})");
+    }
     Machine {
         kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
-        cpu: field(&read("/proc/cpuinfo"), "model name").unwrap_or_else(|| "unknown".to_owned()),
+        cpu,
         cpus: std::thread::available_parallelism().map_or(1, usize::from),
         memory_mib: kib / 1024,
         disk: name.unwrap_or_else(|| "unknown".to_owned()),

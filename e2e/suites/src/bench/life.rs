@@ -6,28 +6,39 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use chronik_rig::kafka;
 use chronik_rig::server::Server;
 use serde::Serialize;
 
+use super::Testbed;
 use super::host::{io_counter, processor_s, resident_mib};
-use super::rows::median;
+use super::pressure::{self, Pressure};
 
 /// How long a server is idle before its memory is measured.
 const IDLE: Duration = Duration::from_secs(5);
 /// How much is written before the crash, for measuring the recovery.
 pub const RECOVERY_BYTES: f64 = (1u64 << 30) as f64;
 /// A WAL size with which all of that stays in the WAL.
-pub const RECOVERY_POOL: &str = "chronik.wal.size.bytes=8589934592";
+const RECOVERY_POOL: &str = "chronik.wal.size.bytes=8589934592";
 
-/// Memory and startup times of a server; medians.
-#[derive(Debug, Clone, Default, Serialize)]
+/// Memory and startup times of a server, in one round.
+#[derive(Debug, Clone, Serialize)]
 pub struct Life {
     /// Resident memory when idle, in MiB.
-    pub idle_mib: Option<f64>,
+    pub idle_mib: f64,
     /// Time from the start of the process with an empty directory to the first acknowledged record, in seconds.
-    pub first_ack_new_s: Option<f64>,
+    pub first_ack_new_s: f64,
     /// The same with a directory that was used before.
-    pub first_ack_again_s: Option<f64>,
+    pub first_ack_again_s: f64,
+    /// During that second start.
+    pub pressure: Pressure,
+}
+
+/// The rounds of both servers.
+#[derive(Debug, Default, Serialize)]
+pub struct Lives {
+    pub chronik: Vec<Life>,
+    pub kafka: Vec<Life>,
 }
 
 /// Chronik's recovery after it was killed.
@@ -46,30 +57,51 @@ pub struct Recovery {
     pub read_mib: f64,
 }
 
-/// Measures startup and memory, each `times` times.
+/// Measures startup and memory of Chronik and, if the testbed has its jars, of Kafka, in turns.
 ///
 /// # Errors
 /// When a server does not start.
-pub fn life(times: usize, tool: &Path, dir: &Path, start: impl Fn(&Path) -> Result<Server>) -> Result<Life> {
-    let (mut idle, mut fresh, mut again) = (Vec::new(), Vec::new(), Vec::new());
-    for turn in 0..times {
-        let dir = dir.join(format!("life-{turn}"));
-        let begun = Instant::now();
-        let mut server = start(&dir)?;
-        first_ack(tool, &mut server)?;
-        fresh.push(begun.elapsed().as_secs_f64());
-        server.terminate()?;
-        let begun = Instant::now();
-        let mut server = start(&dir)?;
-        first_ack(tool, &mut server)?;
-        again.push(begun.elapsed().as_secs_f64());
-        server.wait_ready()?;
-        std::thread::sleep(IDLE);
-        idle.push(resident_mib(server.pid())?);
-        server.terminate()?;
-        std::fs::remove_dir_all(&dir)?;
+pub(super) fn measure_starts(bed: &Testbed<'_>, rounds: usize) -> Result<Lives> {
+    let mut lives = Lives::default();
+    for round in 1..=rounds {
+        eprintln!("round {round}/{rounds}  memory and startup");
+        lives.chronik.push(life(bed, |dir| Server::chronik(bed.program, dir, bed.settings))?);
+        if let Some(jars) = bed.jars {
+            lives.kafka.push(life(bed, |dir| kafka::start(jars, dir, &[]))?);
+        }
     }
-    Ok(Life { idle_mib: median(idle), first_ack_new_s: median(fresh), first_ack_again_s: median(again) })
+    Ok(lives)
+}
+
+fn life(bed: &Testbed<'_>, start: impl Fn(&Path) -> Result<Server>) -> Result<Life> {
+    let dir = bed.dir.join("life");
+    let timed_start = || {
+        let begun = Instant::now();
+        let mut server = start(&dir)?;
+        first_ack(bed.program, &mut server)?;
+        Ok((server, begun.elapsed().as_secs_f64()))
+    };
+
+    let (mut server, first_ack_new_s) = timed_start()?;
+    server.terminate()?;
+    let ((mut server, first_ack_again_s), pressure) = pressure::watch(timed_start)?;
+
+    server.wait_ready()?;
+    std::thread::sleep(IDLE);
+    let idle_mib = resident_mib(server.pid())?;
+    server.terminate()?;
+    std::fs::remove_dir_all(&dir)?;
+    Ok(Life { idle_mib, first_ack_new_s, first_ack_again_s, pressure })
+}
+
+/// The [`recovery`] of a broker whose WAL is large enough for all that was written.
+///
+/// # Errors
+/// When the broker does not start again.
+pub(super) fn measure_recovery(bed: &Testbed<'_>, bytes_min: f64) -> Result<Recovery> {
+    eprintln!("recovery of Chronik");
+    let settings = [bed.settings, &[RECOVERY_POOL.to_owned()]].concat();
+    recovery(bed.program, bed.dir, bytes_min, |dir| Server::chronik(bed.program, dir, &settings))
 }
 
 /// Writes at least `bytes_min`, kills the broker, and measures its recovery.

@@ -20,6 +20,8 @@ const READ_TOPIC: &str = "bench-read";
 const VALUE_BYTES: u64 = 1024;
 /// The longest warm-up, in runs.
 const WARM_UP_RUNS: usize = 18;
+/// The shortest one of a cold Kafka. Its rate may stand still for a while, although Java is still compiling.
+const KAFKA_WARM_UP_RUNS_MIN: usize = 12;
 /// A warm server's rate rises by less than this from run to run.
 const RISING: f64 = 1.05;
 
@@ -137,19 +139,20 @@ impl<'a> Setup<'a> {
                 return self.read(row, size).map(|_| false);
             }
         };
-        let size = Size { warmup: 0.0, duration: 5.0, ..size };
+        let size = Size { warmup: 0.0, duration: (2.5 * size.duration).min(5.0), ..size };
+        let runs_min = if matches!(row.target, Target::Kafka(_)) { KAFKA_WARM_UP_RUNS_MIN } else { 1 };
         let (mut best, mut steady) = (0.0, 0);
-        for _ in 0..if warm { 1 } else { WARM_UP_RUNS } {
+        for run in 1..=if warm { 1 } else { WARM_UP_RUNS } {
             let rate = self.closed_loop(row, producers, size, false)?.records_per_second;
             steady = if rate > best * RISING { 0 } else { steady + 1 };
             best = rate.max(best);
-            if steady == 2 {
+            if steady >= 2 && run >= runs_min {
                 break;
             }
         }
         let verify = matches!(row.target, Target::Chronik(_) | Target::Previous(_));
         if verify {
-            self.closed_loop(row, producers, Size { duration: 2.0, ..size }, true)?;
+            self.closed_loop(row, producers, Size { duration: size.duration.min(2.0), ..size }, true)?;
         }
         Ok(verify)
     }

@@ -12,6 +12,7 @@ use chronik_rig::server::{Server, chronik_cluster};
 use chronik_rig::workspace::{build_dist, target_dir};
 use serde::Serialize;
 
+use crate::bench::Testbed;
 use crate::bench::host::{Disk, machine, resident_mib};
 use crate::bench::rows::median;
 use crate::bench::table::columns;
@@ -53,41 +54,56 @@ pub struct Args {
     place: Place,
 }
 
+/// The size of the clusters and of their load.
+#[derive(Clone, Copy)]
+pub(super) struct Plan {
+    /// Those of the larger cluster.
+    pub partitions: usize,
+    /// How many of them are written to. The smaller cluster has only these.
+    pub loaded: usize,
+    /// Records per second.
+    pub rate: u32,
+    /// How long the brokers are measured while idle, and again under load.
+    pub seconds: f64,
+    /// Whether to go on after a restart without waiting for the preferred leaders.
+    pub quick: bool,
+}
+
 /// What three brokers use, all together.
 #[derive(Debug, Clone, Copy, Serialize)]
-struct Usage {
+pub(super) struct Usage {
     /// Processor time per second, in milliseconds.
-    processor_ms: f64,
+    pub processor_ms: f64,
     /// Resident memory.
-    memory_mib: f64,
+    pub memory_mib: f64,
     /// Messages between the brokers per second.
     messages: Option<f64>,
 }
 
 /// What follows the death of a broker. All times are in seconds, and begin with the kill or with the start.
 #[derive(Debug, Clone, Serialize)]
-struct Death {
+pub(super) struct Death {
     /// Whether it was the active controller.
-    of_controller: bool,
+    pub of_controller: bool,
     /// Until all partitions have a leader that lives.
     leaders_s: f64,
     /// Until a producer has an acknowledgement from each loaded partition.
-    acknowledged_s: f64,
+    pub acknowledged_s: f64,
     /// Until the broker is ready again.
     ready_s: f64,
     /// Until all of its replicas are in sync again.
-    in_sync_s: f64,
+    pub in_sync_s: f64,
 }
 
 #[derive(Debug, Clone, Serialize)]
-struct Figures {
-    partitions: usize,
-    create_s: f64,
-    idle: Usage,
-    loaded: Usage,
-    p50_ms: f64,
-    p99_ms: f64,
-    deaths: Vec<Death>,
+pub(super) struct Figures {
+    pub partitions: usize,
+    pub create_s: f64,
+    pub idle: Usage,
+    pub loaded: Usage,
+    pub p50_ms: f64,
+    pub p99_ms: f64,
+    pub deaths: Vec<Death>,
 }
 
 /// Measures both clusters, and prints a table.
@@ -104,12 +120,9 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let (partitions, seconds) =
         if args.quick { (args.loaded * 3, 1.0) } else { (args.partitions, args.seconds) };
     ensure!(args.loaded > 0 && partitions > args.loaded, "--partitions must be greater than --loaded");
-    let measure = |partitions| {
-        let setup = Setup { args, program: &program, disk: &disk, seconds, partitions };
-        let figures = setup.measure(&dir.join(partitions.to_string()));
-        figures.with_context(|| format!("{partitions} partitions; the logs are in {}", dir.display()))
-    };
-    let (few, many) = (measure(args.loaded)?, measure(partitions)?);
+    let bed = Testbed { program: &program, jars: None, dir: &dir, disk: &disk, settings: &args.place.set };
+    let plan = Plan { partitions, loaded: args.loaded, rate: args.rate, seconds, quick: args.quick };
+    let [few, many] = plan.measure(&bed)?;
     println!("\n{}", machine(&disk));
     println!("3 brokers, 3 replicas, acks=all, {} records/s to {} partitions\n", args.rate, args.loaded);
     println!("{}", table(&few, &many));
@@ -119,19 +132,32 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     Ok(())
 }
 
+impl Plan {
+    /// Measures the smaller cluster, and then the larger one.
+    ///
+    /// # Errors
+    /// When a broker does not start, or something takes too long.
+    pub fn measure(self, bed: &Testbed<'_>) -> Result<[Figures; 2]> {
+        let measure = |partitions: usize| {
+            let figures =
+                Setup { plan: self, bed, partitions }.measure(&bed.dir.join(partitions.to_string()));
+            figures.with_context(|| format!("{partitions} partitions; the logs are in {}", bed.dir.display()))
+        };
+        Ok([measure(self.loaded)?, measure(self.partitions)?])
+    }
+}
+
 struct Setup<'a> {
-    args: &'a Args,
-    program: &'a Path,
-    disk: &'a Disk,
-    seconds: f64,
+    plan: Plan,
+    bed: &'a Testbed<'a>,
     partitions: usize,
 }
 
 impl Setup<'_> {
     fn measure(&self, dir: &Path) -> Result<Figures> {
-        let mut brokers = chronik_cluster(self.program, dir, &self.args.place.set, 3)?;
+        let mut brokers = chronik_cluster(self.bed.program, dir, self.bed.settings, 3)?;
         let begun = Instant::now();
-        let mut left = self.partitions - self.args.loaded;
+        let mut left = self.partitions - self.plan.loaded;
         for number in 0.. {
             let partitions = left.min(TOPIC_PARTITIONS);
             if partitions == 0 {
@@ -140,13 +166,13 @@ impl Setup<'_> {
             self.create(&brokers, &format!("idle-{number}"), partitions)?;
             left -= partitions;
         }
-        self.create(&brokers, LOADED, self.args.loaded)?;
+        self.create(&brokers, LOADED, self.plan.loaded)?;
         let create_s = begun.elapsed().as_secs_f64();
         self.note(format_args!("created after {create_s:.1} s"));
         std::thread::sleep(REST);
 
         let (idle, ()) = self.usage(&brokers, || {
-            std::thread::sleep(Duration::from_secs_f64(self.seconds));
+            std::thread::sleep(Duration::from_secs_f64(self.plan.seconds));
             Ok(())
         })?;
         let (loaded, report) = self.usage(&brokers, || self.load(&brokers, dir))?;
@@ -166,9 +192,9 @@ impl Setup<'_> {
 
     /// What the brokers use while something happens.
     fn usage<T>(&self, brokers: &[Server], act: impl FnOnce() -> Result<T>) -> Result<(Usage, T)> {
-        let (before, begun) = (Used::until_now(brokers, self.disk), Instant::now());
+        let (before, begun) = (Used::until_now(brokers, self.bed.disk), Instant::now());
         let result = act()?;
-        let used = Used::until_now(brokers, self.disk).since(&before);
+        let used = Used::until_now(brokers, self.bed.disk).since(&before);
         let seconds = begun.elapsed().as_secs_f64();
         let memory = brokers.iter().map(|broker| resident_mib(broker.pid())).sum::<Result<f64>>()?;
         let usage = Usage {
@@ -184,7 +210,7 @@ impl Setup<'_> {
     }
 
     fn tool(&self, broker: &Server, args: &[&str]) -> Command {
-        let mut command = Command::new(self.program);
+        let mut command = Command::new(self.bed.program);
         command.args(args).args(["--bootstrap", &broker.bootstrap]);
         command
     }
@@ -201,9 +227,9 @@ impl Setup<'_> {
     /// A constant load on the partitions that are written to.
     fn load(&self, brokers: &[Server], dir: &Path) -> Result<serde_json::Value> {
         let json = dir.join("load.json");
-        let (producers, rate) = (self.args.loaded.to_string(), self.args.rate.to_string());
+        let (producers, rate) = (self.plan.loaded.to_string(), self.plan.rate.to_string());
         let load = ["bench", "--quiet", "--topic", LOADED, "--acks", "all", "--warmup", "0"];
-        let seconds = self.seconds.to_string();
+        let seconds = self.plan.seconds.to_string();
         let shape = ["--producers", &producers, "--rate", &rate, "--duration", &seconds];
         let output =
             self.tool(&brokers[0], &[&load[..], &shape].concat()).arg("--json").arg(&json).output()?;
@@ -233,7 +259,7 @@ impl Setup<'_> {
         let ready_s = begun.elapsed().as_secs_f64();
         let in_sync = || Ok(cluster(&brokers[other])?["partitions"]["underReplicated"] == 0);
         let in_sync_s = until(begun, in_sync).context("replicas in sync")?;
-        if !self.args.quick {
+        if !self.plan.quick {
             std::thread::sleep(BALANCED);
         }
         Ok(Death { of_controller, leaders_s, acknowledged_s, ready_s, in_sync_s })
@@ -246,7 +272,7 @@ impl Setup<'_> {
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
         if let Some(mut input) = child.stdin.take() {
             let lines: String =
-                (0..self.args.loaded * KEYS_PER_PARTITION).map(|key| format!("{key}:v\n")).collect();
+                (0..self.plan.loaded * KEYS_PER_PARTITION).map(|key| format!("{key}:v\n")).collect();
             // This fails if the program has already exited, because it was refused.
             let _ = input.write_all(lines.as_bytes());
         }
@@ -308,7 +334,11 @@ fn table(few: &Figures, many: &Figures) -> String {
         of("started again, in sync", |d| d.in_sync_s);
     }
 
+    format!("{}An idle replica takes {:.1} KiB.\n", columns(&lines), idle_replica_kib(few, many))
+}
+
+/// The memory that the larger cluster needs more, for each of its additional replicas.
+pub(super) fn idle_replica_kib(few: &Figures, many: &Figures) -> f64 {
     let idle_replicas = (many.partitions - few.partitions) as f64 * 3.0;
-    let kib = (many.idle.memory_mib - few.idle.memory_mib) * 1024.0 / idle_replicas;
-    format!("{}An idle replica takes {kib:.1} KiB.\n", columns(&lines))
+    (many.idle.memory_mib - few.idle.memory_mib) * 1024.0 / idle_replicas
 }

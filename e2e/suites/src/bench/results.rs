@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 
-use super::life::{Life, Recovery};
-use super::rows::Measured;
+use super::life::{Life, Lives, Recovery};
+use super::rows::{Measured, median};
 use super::table::{cell, columns, grouped, ms};
 
 /// All results.
@@ -13,10 +13,8 @@ pub struct Results {
     pub rows: Vec<Measured>,
     /// Chronik's WAL engine and flush mode, according to its metrics.
     pub wal: Option<String>,
-    /// Chronik's memory and startup times.
-    pub chronik_life: Option<Life>,
-    /// Kafka's memory and startup times.
-    pub kafka_life: Option<Life>,
+    /// Memory and startup times.
+    pub lives: Lives,
     /// Chronik's recovery times.
     pub recovery: Option<Recovery>,
     /// Chronik's memory for an idle connection with TLS, in bytes.
@@ -75,9 +73,9 @@ impl Results {
         }
         text.push('\n');
         let mut lines = vec![["", "Chronik", "Kafka"].map(str::to_owned).to_vec()];
-        let both = |number: fn(&Life) -> Option<f64>, unit: &str| {
-            [&self.chronik_life, &self.kafka_life].map(|life| {
-                let value = life.as_ref().and_then(number);
+        let both = |number: fn(&Life) -> f64, unit: &str| {
+            [&self.lives.chronik, &self.lives.kafka].map(|rounds| {
+                let value = median(rounds.iter().map(number));
                 value.map_or("-".to_owned(), |value| format!("{value:.2} {unit}"))
             })
         };
@@ -129,7 +127,15 @@ mod tests {
             errors: 0,
         };
         let samples = rates.iter().map(sample).collect();
-        Measured { key, title: key, samples, verified: false, failures: Vec::new() }
+        Measured {
+            key,
+            title: key,
+            samples,
+            pressures: Vec::new(),
+            warmed_up: true,
+            verified: false,
+            failures: Vec::new(),
+        }
     }
 
     #[test]

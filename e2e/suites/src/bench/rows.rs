@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use super::pressure::Pressure;
 use super::used::Used;
 
 /// The server under load.
@@ -78,7 +79,7 @@ const fn secured(key: &'static str, title: &'static str, target: Target, load: L
 pub const CLUSTER: usize = 3;
 
 /// All rows, in the order in which they run in a round.
-pub const ROWS: [Row; 36] = [
+pub const ROWS: [Row; 38] = [
     row("adaptive", "Chronik, adaptive (profile high)", Target::Chronik("high"), 128, 3),
     row("previous", "previous Chronik", Target::Previous("high"), 128, 3),
     row("kafka", "Kafka 4.4.0 as it ships (no flush)", Target::Kafka(false), 128, 3),
@@ -89,6 +90,8 @@ pub const ROWS: [Row; 36] = [
     row("partitions-1000", "Chronik, 1,000 partitions", Target::Chronik("high"), 128, 1000),
     row("lone", "Chronik, one producer", Target::Chronik("high"), 1, 1),
     row("lone-previous", "previous Chronik, one producer", Target::Previous("high"), 1, 1),
+    row("lone-kafka", "Kafka 4.4.0, one producer", Target::Kafka(false), 1, 1),
+    row("lone-kafka-flush", "Kafka 4.4.0, flushing, one producer", Target::Kafka(true), 1, 1),
     row("lone-floor", "floor, one producer", Target::Floor, 1, 1),
     large("large", "Chronik, 64 KiB (CPU per batch)", Target::Chronik("high")),
     large("large-previous", "previous Chronik, 64 KiB", Target::Previous("high")),
@@ -185,6 +188,10 @@ pub struct Measured {
     pub title: &'static str,
     /// Its runs, in order.
     pub samples: Vec<Sample>,
+    /// The pressure on the processors in each of them.
+    pub pressures: Vec<Pressure>,
+    /// Whether the warm-up has run to its end.
+    pub warmed_up: bool,
     /// Whether Chronik's records were read back and found correct.
     pub verified: bool,
     /// The errors of failed runs.
@@ -198,6 +205,8 @@ impl Measured {
             key: row.key,
             title: row.title,
             samples: Vec::new(),
+            pressures: Vec::new(),
+            warmed_up: false,
             verified: false,
             failures: Vec::new(),
         }

@@ -12,8 +12,10 @@ use chronik_rig::process::Run;
 use chronik_rig::workspace::{build_dist, target_dir};
 
 use crate::bench::host::{Disk, machine};
-use crate::bench::perf_tools::PerfTools;
-use crate::bench::rows;
+use crate::bench::perf_tools::{PerfTools, Produced};
+use crate::bench::pressure::{self, Pressure};
+use crate::bench::rounds::Rounds;
+use crate::bench::{Testbed, rows};
 use crate::place::Place;
 
 /// Options of `cargo xtask throughput`.
@@ -43,19 +45,32 @@ const SETTLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit until the device is idle.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The results of all runs of one row.
-#[derive(Debug)]
-struct Row {
-    broker: usize,
-    partitions: u32,
-    /// Producer throughput according to `kafka-producer-perf-test`, in MB (2^20 bytes) per second.
-    produced: Vec<f64>,
-    /// 99th percentile of the producer latency, in milliseconds.
-    p99_ms: Vec<f64>,
-    /// Consumer throughput, in MB per second.
-    consumed: Vec<f64>,
-    /// Write amplification: bytes written to the device per byte of values.
-    amplification: Vec<f64>,
+/// What is measured, and how often.
+pub(super) struct Plan<'a> {
+    pub rounds: Rounds,
+    /// The data that a run writes and reads.
+    pub mib: u64,
+    pub record_bytes: u64,
+    /// Each number of partitions has its own rows.
+    pub partitions: &'a [u32],
+    pub with_kafka: bool,
+}
+
+/// The counted runs of one server with one number of partitions.
+pub(super) struct Row {
+    pub server: &'static str,
+    pub partitions: u32,
+    pub samples: Vec<Sample>,
+}
+
+/// One run, which writes a topic and reads it back.
+pub(super) struct Sample {
+    pub produced: Produced,
+    pub consumed_per_second: f64,
+    /// Write amplification: bytes written to the device per byte of values. `None` if the device has no counter.
+    pub amplification: Option<f64>,
+    pub writing: Pressure,
+    pub reading: Pressure,
 }
 
 /// Builds the programs, runs the measurements and prints the table.
@@ -69,41 +84,17 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let disk = Disk::below(&dir)?;
     let program = args.place.program(|| build_dist(root))?;
     let jars = kafka::fetch_jars(root)?;
-    let mut brokers = super::side_by_side(&program, &jars, &dir, &args.place.set, !args.no_kafka)?;
-    let mut rows = Vec::new();
-    for &partitions in &args.partitions {
-        for broker in 0..brokers.len() {
-            let (produced, p99_ms, consumed, amplification) = Default::default();
-            rows.push(Row { broker, partitions, produced, p99_ms, consumed, amplification });
-        }
-    }
-    let tools = PerfTools { jars: &jars };
-    // The first round warms the servers up and is not counted.
-    for round in 0..=args.rounds {
-        for row in &mut rows {
-            let (name, broker) = &mut brokers[row.broker];
-            let topic = format!("throughput-{round}-{}", row.partitions);
-            let run = measure(args, (&program, &tools), &broker.bootstrap, &topic, row.partitions, &disk);
-            let run = run.with_context(|| format!("{name}, {} partitions", row.partitions));
-            let [produced, p99_ms, consumed, amplification] = match run {
-                Ok(figures) => figures,
-                Err(error) => {
-                    broker.check_alive().context(*name)?;
-                    return Err(error);
-                }
-            };
-            eprintln!(
-                "round {round}/{}  {name:<12} {:>2} partitions  in {produced:>6.1} MB/s  out {consumed:>6.1} MB/s",
-                args.rounds, row.partitions
-            );
-            if round > 0 {
-                row.produced.push(produced);
-                row.p99_ms.push(p99_ms);
-                row.consumed.push(consumed);
-                row.amplification.push(amplification);
-            }
-        }
-    }
+    let bed =
+        Testbed { program: &program, jars: Some(&jars), dir: &dir, disk: &disk, settings: &args.place.set };
+    let plan = Plan {
+        rounds: Rounds::after_warm_up(args.rounds),
+        mib: args.mib,
+        record_bytes: args.record_bytes,
+        partitions: &args.partitions,
+        with_kafka: !args.no_kafka,
+    };
+    let rows = plan.measure(&bed)?;
+
     println!("\n{}", machine(&disk));
     println!(
         "{} MiB in records of {} bytes, acks=all, default batching; medians of {} rounds, lowest and highest\n",
@@ -116,18 +107,23 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     );
     for row in &rows {
         let partitions = if row.partitions == 1 { "partition" } else { "partitions" };
+        let of = |figure: fn(&Sample) -> Option<f64>| row.samples.iter().filter_map(figure);
+        let mb = |records| plan.megabytes(records);
+        let produced: Vec<f64> = of(|sample| Some(sample.produced.records_per_second)).map(mb).collect();
+        let consumed: Vec<f64> = of(|sample| Some(sample.consumed_per_second)).map(mb).collect();
+        let p99_ms: Vec<f64> = of(|sample| Some(sample.produced.p99_ms)).collect();
+        let amplification: Vec<f64> = of(|sample| sample.amplification).collect();
         println!(
             "{:<28}{:>9.1}{:>15}{:>9.0}{:>10.1}{:>15}{:>23.2}",
-            format!("{}, {} {partitions}", brokers[row.broker].0, row.partitions),
-            median(&row.produced),
-            spread(&row.produced),
-            median(&row.p99_ms),
-            median(&row.consumed),
-            spread(&row.consumed),
-            median(&row.amplification),
+            format!("{}, {} {partitions}", row.server, row.partitions),
+            median(&produced),
+            spread(&produced),
+            median(&p99_ms),
+            median(&consumed),
+            spread(&consumed),
+            median(&amplification),
         );
     }
-    drop(brokers);
     fs::remove_dir_all(&dir)?;
     Ok(())
 }
@@ -141,29 +137,68 @@ fn spread(figures: &[f64]) -> String {
     format!("({:.0} to {:.0})", low.unwrap_or(f64::NAN), high.unwrap_or(f64::NAN))
 }
 
-/// One run. Returns the producer throughput in MB/s, its p99 latency in milliseconds, the consumer throughput in MB/s,
-/// and the write amplification.
-fn measure(
-    args: &Args,
-    (program, tools): (&Path, &PerfTools<'_>),
-    bootstrap: &str,
-    topic: &str,
-    partitions: u32,
-    disk: &Disk,
-) -> Result<[f64; 4]> {
-    let topics =
-        |rest: &[&str]| Run::new(program).args(["topics", "--bootstrap", bootstrap]).args(rest).output();
-    topics(&["create", topic, "--partitions", &partitions.to_string()])?;
-    let before = written_when_idle(disk)?;
-    let bytes = args.mib << 20;
-    let records = bytes / args.record_bytes;
-    let mb = |records: f64| records * args.record_bytes as f64 / f64::from(1 << 20);
-    let produced = tools.produce(bootstrap, topic, records, args.record_bytes)?;
-    let consumed = tools.consume(bootstrap, topic, records)?;
-    let written = written_when_idle(disk)?.zip(before).map(|(after, before)| after - before);
-    let amplification = written.map_or(f64::NAN, |written| written as f64 / bytes as f64);
-    topics(&["delete", topic])?;
-    Ok([mb(produced.records_per_second), produced.p99_ms, mb(consumed), amplification])
+impl Plan<'_> {
+    /// Starts the servers, and runs all rounds.
+    ///
+    /// # Errors
+    /// When a server does not start, a run fails, or a record is missing.
+    pub fn measure(&self, bed: &Testbed<'_>) -> Result<Vec<Row>> {
+        let mut brokers = super::side_by_side(bed, self.with_kafka)?;
+        let mut rows = Vec::new();
+        for &partitions in self.partitions {
+            rows.extend(brokers.iter().map(|(server, _)| Row { server, partitions, samples: Vec::new() }));
+        }
+
+        for round in self.rounds.iter() {
+            for (at, row) in round.order((0..brokers.len()).cycle().zip(&mut rows)) {
+                let (name, broker) = &mut brokers[at];
+                let topic = format!("throughput-{}-{}", round.number, row.partitions);
+                let sample = self.write_and_read(bed, &broker.bootstrap, &topic, row.partitions);
+                broker.check_alive().context(*name)?;
+                let sample = sample.with_context(|| format!("{name}, {} partitions", row.partitions))?;
+
+                eprintln!(
+                    "{round}  {name:<12} {:>2} partitions  in {:>6.1} MB/s  out {:>6.1} MB/s",
+                    row.partitions,
+                    self.megabytes(sample.produced.records_per_second),
+                    self.megabytes(sample.consumed_per_second)
+                );
+                row.samples.extend(round.is_counted().then_some(sample));
+            }
+        }
+        Ok(rows)
+    }
+
+    fn write_and_read(
+        &self,
+        bed: &Testbed<'_>,
+        bootstrap: &str,
+        topic: &str,
+        partitions: u32,
+    ) -> Result<Sample> {
+        let tools = PerfTools { jars: bed.jars()? };
+        let topics = |rest: &[&str]| {
+            Run::new(bed.program).args(["topics", "--bootstrap", bootstrap]).args(rest).output()
+        };
+        topics(&["create", topic, "--partitions", &partitions.to_string()])?;
+
+        let before = written_when_idle(bed.disk)?;
+        let bytes = self.mib << 20;
+        let records = bytes / self.record_bytes;
+        let (produced, writing) =
+            pressure::watch(|| tools.produce(bootstrap, topic, records, self.record_bytes))?;
+        let (consumed_per_second, reading) = pressure::watch(|| tools.consume(bootstrap, topic, records))?;
+        let written = written_when_idle(bed.disk)?.zip(before).map(|(after, before)| after - before);
+        let amplification = written.map(|written| written as f64 / bytes as f64);
+
+        topics(&["delete", topic])?;
+        Ok(Sample { produced, consumed_per_second, amplification, writing, reading })
+    }
+
+    /// The size of so many records in the MB of Kafka's tools, which have 2^20 bytes.
+    fn megabytes(&self, records: f64) -> f64 {
+        records * self.record_bytes as f64 / f64::from(1 << 20)
+    }
 }
 
 /// The number of bytes written to the device, after all dirty pages have been written back and the device is idle.

@@ -8,7 +8,7 @@ use plotters::prelude::*;
 use super::super::chart::{COLORS, FONT};
 use super::{Measured, RATES, grouped};
 
-pub fn draw(all: &[Measured], path: &Path) -> Result<()> {
+pub fn draw(all: &[&Measured], path: &Path) -> Result<()> {
     let image = SVGBackend::new(path, (960, 480)).into_drawing_area();
     image.fill(&WHITE)?;
     let slowest_ms = all.iter().map(|one| one.report.latency.p9999_us / 1e3).fold(10.0, f64::max);

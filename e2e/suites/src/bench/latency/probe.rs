@@ -21,6 +21,7 @@ pub struct Probe {
 
 #[derive(Serialize)]
 pub struct Flushes {
+    pub p50_us: f64,
     pub p99_us: f64,
     pub max_us: f64,
 }
@@ -52,7 +53,11 @@ impl Probe {
         let mut times = self.thread.join().map_err(|_| anyhow!("the flush probe has panicked"))??;
         times.sort_unstable();
         let us = |time: Option<&Duration>| time.map_or(0.0, |time| time.as_secs_f64() * 1e6);
-        Ok(Flushes { p99_us: us(times.get(times.len() * 99 / 100)), max_us: us(times.last()) })
+        Ok(Flushes {
+            p50_us: us(times.get(times.len() / 2)),
+            p99_us: us(times.get(times.len() * 99 / 100)),
+            max_us: us(times.last()),
+        })
     }
 }
 

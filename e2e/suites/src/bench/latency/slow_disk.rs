@@ -18,7 +18,7 @@ impl Comparison<'_> {
             eprintln!("no runs with a slow disk: {why}");
             return Ok(Vec::new());
         }
-        let dir = self.dir.join("slow");
+        let dir = self.bed.dir.join("slow");
         let disk = Mounted::new(&dir.join(format!("broker-{CLUSTER}/data/wal")), true)?;
         let brokers = self.start(Program::Current, &dir, CLUSTER)?;
         let measure = |variant| self.measure(variant, &brokers, &even_load(RATES[0]));
