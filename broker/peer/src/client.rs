@@ -12,10 +12,11 @@ use std::time::{Duration, Instant};
 use chronik_common::metrics::Sent;
 use chronik_protocol::ids::{BrokerId, IdHasher, Uuid};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::net::TcpStream;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::AbortHandle;
+use tokio::sync::{OwnedMutexGuard, mpsc, oneshot, watch};
+use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::{sleep, timeout};
 
 use super::frame::{Frame, Messages, encode, send};
@@ -130,7 +131,7 @@ impl PeerClient {
 
         // During the pause after a failed attempt, callers get its error at once. The pause ends early if the broker has
         // restarted since, because the failure says nothing about its new process.
-        let mut process = peers.process_of(self.to);
+        let process = peers.process_of(self.to);
         if let Some(failures) = &state.failed
             && state.tried_process == *process.borrow()
             && Instant::now() < failures.retry_at
@@ -138,11 +139,26 @@ impl PeerClient {
             return Err(failures.last_error.clone());
         }
 
-        // The task holds the lock on `state`, so that other callers wait for this attempt instead of making their own.
+        let stopped = |e: tokio::task::JoinError| PeerError::Unreachable {
+            address: String::new(),
+            why: format!("connecting was interrupted: {e}"),
+        };
+        self.start_attempt(peers, state, process).await.map_err(stopped)?
+    }
+
+    /// Connects in a task of its own. The task holds the lock on `state`, so that other callers wait for this attempt
+    /// instead of making their own.
+    // Within an `async fn`, all code for connecting would be compiled again in each crate that calls a peer.
+    fn start_attempt(
+        &self,
+        peers: &Arc<Peers>,
+        mut state: OwnedMutexGuard<State>,
+        mut process: watch::Receiver<Uuid>,
+    ) -> JoinHandle<Result<Arc<Connection>, PeerError>> {
         let &PeerClient { to, channel, .. } = self;
         let runtime = peers.runtime(channel.purpose);
         let peers = peers.clone();
-        let attempt = runtime.spawn(async move {
+        runtime.spawn(async move {
             let opened = loop {
                 state.tried_process = *process.borrow_and_update();
                 tokio::select! {
@@ -153,13 +169,7 @@ impl PeerClient {
                 }
             };
             state.record_attempt(&peers, to, opened)
-        });
-
-        let stopped = |e: tokio::task::JoinError| PeerError::Unreachable {
-            address: String::new(),
-            why: format!("connecting was interrupted: {e}"),
-        };
-        attempt.await.map_err(stopped)?
+        })
     }
 }
 
@@ -186,20 +196,20 @@ async fn open_any(peers: &Peers, to: BrokerId, channel: Channel) -> Result<Conne
 }
 
 /// Sends one request on a connection of its own.
-pub async fn ask(
-    peers: &Arc<Peers>,
-    address: &str,
+pub fn ask<'a>(
+    peers: &'a Arc<Peers>,
+    address: &'a str,
     request: PeerRequest,
     limit: Duration,
-) -> Result<(Introduction, PeerResponse), PeerError> {
-    let call = async {
+) -> BoxFuture<'a, Result<(Introduction, PeerResponse), PeerError>> {
+    let call = async move {
         let dialed = peers.dialer.connect(address, CONNECT_LIMIT).await;
         let (connection, other) =
             Connection::open(peers, address, dialed, None, Purpose::Single.into()).await?;
         Ok((other, connection.call(request).await?))
     };
     let address = address.to_string();
-    timeout(limit, call).await.unwrap_or(Err(PeerError::TimedOut { address, limit }))
+    Box::pin(async move { timeout(limit, call).await.unwrap_or(Err(PeerError::TimedOut { address, limit })) })
 }
 
 /// An open connection.
@@ -287,7 +297,7 @@ impl Connection {
     async fn call(&self, request: PeerRequest) -> Result<PeerResponse, PeerError> {
         let address = || self.address.clone();
         let id = self.next.fetch_add(1, Ordering::Relaxed);
-        let frame = encode(&Numbered { id, body: request });
+        let frame = encode_request(id, request);
         let frame = frame.map_err(|e| PeerError::Failed { address: address(), why: e.to_string() })?;
 
         let (answer, answered) = oneshot::channel();
@@ -311,6 +321,12 @@ impl Connection {
             }
         }
     }
+}
+
+/// Apart from its `async` caller, so that the serializers of all requests are compiled in this crate only.
+#[inline(never)]
+fn encode_request(id: u64, request: PeerRequest) -> io::Result<Frame> {
+    encode(&Numbered { id, body: request })
 }
 
 /// Removes a request from the waiting ones when it was answered or abandoned. If it was abandoned after a long silence,
