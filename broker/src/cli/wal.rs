@@ -47,7 +47,7 @@ enum WalCommand {
     Fenced {
         /// Data directory; its broker must be stopped
         data_dir: PathBuf,
-        /// Serve this partition again without the lost records, which leaves a gap in its offsets; `all` for all partitions
+        /// Serve this partition again without the lost records, whose offsets may be skipped or reused; `all` for all partitions
         #[arg(long, value_name = "TOPIC_ID-PARTITION")]
         accept_loss: Vec<String>,
         /// Print JSON

@@ -146,6 +146,11 @@ impl TestStorage {
         storage
     }
 
+    /// Changes `chronik.wal.file.bytes` for the next start.
+    pub fn set_wal_file_bytes(&mut self, bytes: u64) {
+        self.wal_file_bytes = bytes;
+    }
+
     pub fn now_ms(&self) -> i64 {
         self.clock.load(Ordering::Relaxed)
     }

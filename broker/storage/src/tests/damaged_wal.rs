@@ -8,7 +8,7 @@ use chronik_protocol::ids::{TopicIdPartition, WalPosition};
 use chronik_protocol::record_batch::BatchBuilder;
 
 use crate::testing::{Obstacles, TestStorage};
-use crate::wal::header_backups;
+use crate::wal::{files, header_backups};
 
 const NEEDLE: &[u8] = b"needle";
 
@@ -133,6 +133,28 @@ fn the_loss_of_the_newest_file_fences_the_partitions() {
         assert_eq!(storage.partition(later).unwrap().high_watermark(), records);
         assert!(!storage.damaged().contains(&later));
     }
+}
+
+/// Such a file would have to grow while it is written, which fails on a full disk.
+#[test]
+fn files_that_are_too_short_for_a_new_setting_are_replaced() {
+    let mut storage = TestStorage::new();
+    let id = storage.create_topic("t");
+    let mut records = write_through_all_files(&mut storage, id);
+    append(&mut storage, id, NEEDLE);
+    let old_bytes = *storage.wal_file_bytes().iter().max().unwrap();
+
+    storage.set_wal_file_bytes(2 * old_bytes);
+    storage.restart();
+    let dir = first_wal_file(&storage, id).with_file_name("");
+    let backups = header_backups::read(&dir).unwrap();
+    let (slot, _) = backups.iter().max_by_key(|(_, header)| header.generation).unwrap();
+    let active = std::fs::metadata(files::path_of(&dir, *slot)).unwrap();
+    assert!(active.len() == 2 * old_bytes && active.blocks() * 512 >= active.len(), "{active:?}");
+
+    records += 1 + write_through_all_files(&mut storage, id);
+    storage.restart();
+    assert_eq!((storage.partition(id).unwrap().high_watermark(), storage.damaged().len()), (records, 0));
 }
 
 /// A crash may interrupt the reuse or the removal of any file that is not needed.

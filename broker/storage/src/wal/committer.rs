@@ -94,8 +94,8 @@ fn first_free_slot(options: &WalOptions, shared: &Shared) -> io::Result<u32> {
     }
 }
 
-/// Makes `slot` the file being written, with a durable header and a backup of it. The file gets the length
-/// `file_bytes`, also if it was longer for a large entry, or was created with another setting.
+/// Makes `slot` the file being written, with a durable header and a backup of it. A file that was longer
+/// for a large entry is cut to `file_bytes`.
 fn open_generation(
     options: &WalOptions,
     shared: &Shared,
@@ -111,7 +111,7 @@ fn open_generation(
     );
 
     let file = files::open_for_groups(&files::path_of(&options.dir, slot), flush)?;
-    if file.metadata()?.len() != file_bytes {
+    if file.metadata()?.len() > file_bytes {
         file.set_len(file_bytes)?;
     }
 

@@ -250,7 +250,9 @@ impl Recovering {
             }
         }
 
-        for slot in damaged {
+        // After the size of the files was raised. Writing beyond a file's end would fail on a full disk.
+        let too_short = lengths.iter().filter(|(_, len)| *len < options.file_bytes).map(|(slot, _)| slot);
+        for slot in damaged.iter().chain(too_short) {
             pool.mark_damaged(*slot);
         }
         // Files that the previous run had released but not reused are still free.
@@ -353,10 +355,10 @@ impl Wal {
             lock(&self.shared.open_for_reading).remove(&slot);
             match std::fs::remove_file(&path) {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => {
-                    tracing::warn!(file = %path.display(), "cannot remove a damaged WAL file, and will try again: {e}");
+                    tracing::warn!(file = %path.display(), "cannot remove a WAL file that is damaged or too short, and will try again: {e}");
                 }
                 _ => {
-                    tracing::info!(file = %path.display(), "removed a damaged WAL file, which is no longer needed");
+                    tracing::info!(file = %path.display(), "removed a WAL file that is damaged or too short, and no longer needed");
                     self.shared.pool().remove(slot);
                 }
             }
