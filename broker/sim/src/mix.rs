@@ -104,7 +104,12 @@ listed! {
 
 impl Feature {
     pub fn can_meet(self, fault: Fault) -> bool {
-        self != Feature::SingleBroker || !fault.needs_replicas()
+        match self {
+            Feature::SingleBroker => !fault.needs_replicas(),
+            // Their topic commits records on one replica. If that loses them, it stays fenced until a person accepts the loss.
+            Feature::UncleanElections => fault != Fault::LostWalFile,
+            _ => true,
+        }
     }
 
     fn needs_replicas(self) -> bool {
@@ -167,7 +172,7 @@ impl Mix {
         let is_drawn = |fault: &&Fault| match fault {
             Fault::FailingStore => has_tier && one_in(2),
             Fault::MissingStoreUrl if !has_tier => false,
-            fault => one_in(4) && !(is_single && fault.needs_replicas()),
+            fault => one_in(4) && mix.features.iter().all(|feature| feature.can_meet(**fault)),
         };
         while mix.faults.is_empty() {
             mix.faults.extend(Fault::ALL.iter().filter(is_drawn));
