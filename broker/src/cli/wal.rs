@@ -195,7 +195,7 @@ fn print_files(recovered: &Recovered, out: &mut impl Write) -> Result<()> {
 
 fn print_damaged_files(recovered: &Recovered, out: &mut impl Write) -> Result<()> {
     for file in recovered.damaged_files() {
-        writeln!(out, "{} {}", files::file_name(file.slot), file.condition)?;
+        writeln!(out, "{} {}", files::file_name(file.slot), file.state)?;
     }
     Ok(())
 }
@@ -227,7 +227,7 @@ fn inspect_as_json(dir: &Path, detail: Detail, out: &mut impl Write) -> Result<(
             "generation": file.generation,
             "from": file.base.0,
             "to": file.end.0,
-            "condition": format!("{:?}", file.condition),
+            "condition": format!("{:?}", file.state),
         })
     });
     let damaged = recovered

@@ -7,18 +7,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Range;
 
-use chronik_protocol::ids::DiskUuid;
+use chronik_protocol::ids::{DiskUuid, WalPosition};
 
-use super::format::{BLOCK, FileHeader, FormatError};
-use super::recovery::{Media, RecoveryError};
+use super::format::{BLOCK, FILE_HEADER_LEN, FileHeader, FormatError, GroupHeader};
+use super::recovery::{FoundFile, Media, RecoveryError};
 
 /// Headers of WAL files, by slot.
 pub type HeaderBackups = BTreeMap<u32, FileHeader>;
 
 /// What is left of a file whose header is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Condition {
+pub enum FileState {
     Intact,
     /// Its own header is unreadable, or older than the backup.
     Headerless,
@@ -29,13 +30,13 @@ pub enum Condition {
 }
 
 /// Continues a sentence whose subject is the file.
-impl fmt::Display for Condition {
+impl fmt::Display for FileState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Condition::Intact => "is intact",
-            Condition::Headerless => "has a damaged header, and is read with the backup of it",
-            Condition::Shortened => "is shorter than it was",
-            Condition::Missing => "is missing",
+            FileState::Intact => "is intact",
+            FileState::Headerless => "has a damaged header, and is read with the backup of it",
+            FileState::Shortened => "is shorter than it was",
+            FileState::Missing => "is missing",
         })
     }
 }
@@ -46,13 +47,53 @@ pub(super) struct KnownFile {
     pub slot: u32,
     /// Its `file_bytes` is the real length, on which it depends what can be read.
     pub header: FileHeader,
-    pub condition: Condition,
+    pub state: FileState,
     /// The length that the file should have.
     pub expected_bytes: u64,
+    /// Positions from here on belong to another generation. The file has no content until recovery sets this.
+    pub limit: WalPosition,
+}
+
+impl KnownFile {
+    /// The file in a log that ends at `log_end`.
+    pub fn found(&self, log_end: WalPosition) -> FoundFile {
+        let FileHeader { generation, base, .. } = self.header;
+        let end = self.limit.min(log_end).max(base);
+        FoundFile { slot: self.slot, generation, base, end, state: self.state }
+    }
+
+    /// Whether some of the `needed` positions were written to this file, and not to a `later` one.
+    pub fn is_needed(&self, needed: Range<WalPosition>, later: &[KnownFile]) -> bool {
+        let next_bases = later.iter().map(|file| file.header.base);
+        let end = next_bases.fold(needed.end.min(self.expected_end()), WalPosition::min);
+        self.header.base.max(needed.start) < end
+    }
+
+    pub fn has_content(&self) -> bool {
+        self.limit > self.header.base
+    }
+
+    /// Where the content of a full file ends.
+    pub fn capacity_end(&self) -> WalPosition {
+        WalPosition(self.header.base.0.saturating_add(FileHeader::capacity(self.header.file_bytes)))
+    }
+
+    /// Like [`KnownFile::capacity_end`], if the file had its whole length.
+    pub fn expected_end(&self) -> WalPosition {
+        WalPosition(self.header.base.0.saturating_add(FileHeader::capacity(self.expected_bytes)))
+    }
+
+    pub fn place(&self, at: WalPosition) -> u64 {
+        FILE_HEADER_LEN + (at.0 - self.header.base.0)
+    }
+
+    pub fn is_ours(&self, h: &GroupHeader, at: WalPosition) -> bool {
+        h.generation == self.header.generation && h.position == at && h.end() <= self.limit
+    }
 }
 
 /// The files of a log.
-pub(super) struct Survey {
+pub(super) struct IdentifiedFiles {
     /// Ordered by generation.
     pub known: Vec<KnownFile>,
     /// The slots of the files that have neither a readable header nor a backup.
@@ -60,23 +101,23 @@ pub(super) struct Survey {
 }
 
 /// Reads the headers of all files of the log `wal`.
-pub(super) fn survey(media: &mut dyn Media, wal: DiskUuid) -> Result<Survey, RecoveryError> {
+pub(super) fn identify_files(media: &mut dyn Media, wal: DiskUuid) -> Result<IdentifiedFiles, RecoveryError> {
     let lengths: BTreeMap<u32, u64> = media.files().into_iter().collect();
     let mut backups = media.header_backups();
     backups.retain(|_, backup| backup.wal == wal);
     let slots: BTreeSet<u32> = lengths.keys().chain(backups.keys()).copied().collect();
 
-    let mut survey = Survey { known: Vec::new(), blank: Vec::new() };
+    let mut files = IdentifiedFiles { known: Vec::new(), blank: Vec::new() };
     for slot in slots {
         let length = lengths.get(&slot).copied();
         let own = if length.is_some() { read_own_header(media, slot, wal)? } else { None };
         match identify(slot, length, own, backups.get(&slot).copied()) {
-            Some(file) => survey.known.push(file),
-            None => survey.blank.push(slot),
+            Some(file) => files.known.push(file),
+            None => files.blank.push(slot),
         }
     }
-    survey.known.sort_by_key(|file| file.header.generation);
-    Ok(survey)
+    files.known.sort_by_key(|file| file.header.generation);
+    Ok(files)
 }
 
 /// Compares a file with its backup. `length` is `None` if the file does not exist.
@@ -92,16 +133,17 @@ fn identify(
 
     let file_bytes = length.unwrap_or(0);
     let expected_bytes = backup.map_or(file_bytes, |backup| backup.file_bytes);
-    let condition = if length.is_none() {
-        Condition::Missing
+    let state = if length.is_none() {
+        FileState::Missing
     } else if file_bytes < expected_bytes {
-        Condition::Shortened
+        FileState::Shortened
     } else if own.is_none_or(|own| own.generation < header.generation) {
-        Condition::Headerless
+        FileState::Headerless
     } else {
-        Condition::Intact
+        FileState::Intact
     };
-    Some(KnownFile { slot, header: FileHeader { file_bytes, ..header }, condition, expected_bytes })
+    let header = FileHeader { file_bytes, ..header };
+    Some(KnownFile { slot, header, state, expected_bytes, limit: header.base })
 }
 
 /// Reads both copies of the header in a file.

@@ -12,3 +12,4 @@ pub mod recovery;
 #[cfg(test)]
 mod tests;
 pub mod tuning;
+mod window;

@@ -3,7 +3,8 @@
 //! A file is recycled only when everything in it is in synced segments and the checkpoint that says so is synced as
 //! well (invariant 11): [`Pool::recycle`] must only be called with a synced checkpoint.
 //!
-//! A file in which damage was found is not reused, since a bad block may stay unreadable when it is overwritten.
+//! A *retired* file is removed instead of being reused: one that is too short, or one with damage, since a bad block may
+//! stay unreadable when it is overwritten.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,8 +31,7 @@ enum Slot {
 pub struct Pool {
     max_files: usize,
     slots: BTreeMap<u32, Slot>,
-    /// The slots whose files are removed instead of being reused.
-    damaged: BTreeSet<u32>,
+    retired: BTreeSet<u32>,
     generation: u64,
     /// The file before the first one opened by this process, as found by recovery.
     found_previous: Option<PreviousFile>,
@@ -42,7 +42,7 @@ impl Pool {
         Pool {
             max_files: max_files.max(2),
             slots: BTreeMap::new(),
-            damaged: BTreeSet::new(),
+            retired: BTreeSet::new(),
             generation: 0,
             found_previous: None,
         }
@@ -71,7 +71,7 @@ impl Pool {
     }
 
     fn free_slots(&self) -> impl Iterator<Item = u32> {
-        self.unused_slots().filter(|slot| !self.damaged.contains(slot))
+        self.unused_slots().filter(|slot| !self.retired.contains(slot))
     }
 
     fn unused_slots(&self) -> impl Iterator<Item = u32> {
@@ -91,15 +91,15 @@ impl Pool {
     }
 
     /// Keeps the file in this slot from being reused.
-    pub fn mark_damaged(&mut self, slot: u32) {
+    pub fn retire(&mut self, slot: u32) {
         if self.slots.contains_key(&slot) {
-            self.damaged.insert(slot);
+            self.retired.insert(slot);
         }
     }
 
-    /// The damaged files whose contents are no longer needed. Each keeps its slot until [`Pool::remove`].
-    pub fn unused_damaged(&self) -> Vec<u32> {
-        self.unused_slots().filter(|slot| self.damaged.contains(slot)).collect()
+    /// The retired files whose contents are no longer needed. Each keeps its slot until [`Pool::remove`].
+    pub fn unused_retired(&self) -> Vec<u32> {
+        self.unused_slots().filter(|slot| self.retired.contains(slot)).collect()
     }
 
     /// The file in this slot has been removed, so that a new one may be created.
@@ -109,12 +109,12 @@ impl Pool {
             !matches!(state, Some(Slot::Holds { .. })),
             "a WAL file that is still needed must not be removed"
         );
-        self.damaged.remove(&slot);
+        self.retired.remove(&slot);
     }
 
-    /// The files that count towards the limit. A damaged one that cannot be removed must not keep the log from continuing.
+    /// The files that count towards the limit. A retired one that cannot be removed must not keep the log from continuing.
     fn usable_files(&self) -> usize {
-        self.slots.len() - self.damaged.iter().filter(|slot| self.slots[slot] == Slot::Free).count()
+        self.slots.len() - self.retired.iter().filter(|slot| self.slots[slot] == Slot::Free).count()
     }
 
     /// The slot for an additional file, unless the pool has reached its limit. `beyond_limit` is for a start with all
@@ -229,19 +229,19 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_read_until_it_is_released_and_then_makes_room_for_a_new_one() {
+    fn a_retired_file_is_read_until_it_is_released_and_then_makes_room_for_a_new_one() {
         let mut pool = Pool::new(2);
         pool.add_free(0);
         pool.add_free(1);
         pool.open(0, WalPosition(0));
-        pool.mark_damaged(0);
+        pool.retire(0);
         pool.open(1, WalPosition(4096));
         assert_eq!(pool.locate(WalPosition(0)), Some((0, FILE_HEADER_LEN)));
-        assert!(pool.unused_damaged().is_empty());
+        assert!(pool.unused_retired().is_empty());
 
         pool.recycle(WalPosition(4096));
         assert_eq!(
-            (pool.free_slot(), pool.slot_to_add(false), pool.unused_damaged()),
+            (pool.free_slot(), pool.slot_to_add(false), pool.unused_retired()),
             (None, Some(2), vec![0])
         );
         pool.remove(0);

@@ -10,15 +10,12 @@
 //! newest file is lost, nothing says where the log ended, so all that the file could hold counts as durable.
 
 use std::fmt;
-use std::ops::Range;
 
 use chronik_protocol::ids::{DiskUuid, WalPosition};
 
-use super::format::{
-    BLOCK, FILE_HEADER_LEN, FileHeader, FormatError, GroupHeader, Item, PreviousFile, decode_directory,
-    decode_end_directory, decode_group, peek_header, peek_trailer,
-};
-use super::headers::{Condition, HeaderBackups, KnownFile, Survey, survey};
+use super::format::{BLOCK, FileHeader, GroupHeader, Item, PreviousFile};
+use super::headers::{FileState, HeaderBackups, IdentifiedFiles, KnownFile, identify_files};
+use super::window::{Damage, Evidence, Window};
 
 /// A sector that the device failed to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,15 +93,6 @@ enum Found {
     OutsideFile,
 }
 
-/// What was found after a hole, which determines how the hole is classified.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Evidence {
-    /// The greatest position after the hole that was recorded as durable.
-    durable: WalPosition,
-    /// There is a complete group or a later file after the hole.
-    complete: bool,
-}
-
 /// Which copy of a group's directory can be read. The one at the head is tried first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Directory {
@@ -179,7 +167,7 @@ pub struct FoundFile {
     pub base: WalPosition,
     /// Where its valid content ends; equal to `base` if it has none.
     pub end: WalPosition,
-    pub condition: Condition,
+    pub state: FileState,
 }
 
 #[derive(Debug)]
@@ -202,7 +190,7 @@ pub struct Recovered {
 impl Recovered {
     /// The files that are missing, too short, or without their own header.
     pub fn damaged_files(&self) -> impl Iterator<Item = &FoundFile> {
-        self.files.iter().filter(|file| file.condition != Condition::Intact)
+        self.files.iter().filter(|file| file.state != FileState::Intact)
     }
 }
 
@@ -240,20 +228,9 @@ pub fn recover(
     Ok(walk.finish())
 }
 
-#[derive(Clone, Copy)]
-struct WalkFile {
-    slot: u32,
-    header: FileHeader,
-    /// Positions from here on belong to another generation.
-    limit: WalPosition,
-    condition: Condition,
-    /// The length that the file should have. The header has the real one.
-    expected_bytes: u64,
-}
-
 struct Walk<'a> {
     window: Window<'a>,
-    files: Vec<WalkFile>,
+    files: Vec<KnownFile>,
     blank: Vec<u32>,
     /// What comes before this position is not needed.
     start: WalPosition,
@@ -277,8 +254,7 @@ impl<'a> Walk<'a> {
         checkpoint: Option<WalPosition>,
         bugs: PlantedBugs,
     ) -> Result<Walk<'a>, RecoveryError> {
-        let Survey { known, blank } = survey(media, wal)?;
-        let mut files: Vec<WalkFile> = known.into_iter().map(WalkFile::new).collect();
+        let IdentifiedFiles { known: mut files, blank } = identify_files(media, wal)?;
         let mut window = Window::new(media);
 
         // A file's `limit` is the end of its valid range. The planted bug, which only tests switch on, reads beyond that.
@@ -327,8 +303,8 @@ impl<'a> Walk<'a> {
     }
 
     /// The file whose valid range covers a position. If two do (only with a planted bug), the older one.
-    fn file_at(&self, at: WalPosition) -> Option<WalkFile> {
-        let covers = |f: &&WalkFile| f.header.base <= at && at.0 + BLOCK as u64 <= f.limit.0;
+    fn file_at(&self, at: WalPosition) -> Option<KnownFile> {
+        let covers = |f: &&KnownFile| f.header.base <= at && at.0 + BLOCK as u64 <= f.limit.0;
         self.files.iter().find(covers).copied()
     }
 
@@ -361,7 +337,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Handles a position in `file` without a complete group: the end of the log, or a hole in what was durable.
-    fn step_over_damage(&mut self, file: &WalkFile, found: Found, sink: &mut dyn FnMut(Event<'_>)) -> Row {
+    fn step_over_damage(&mut self, file: &KnownFile, found: Found, sink: &mut dyn FnMut(Event<'_>)) -> Row {
         let at = self.at;
         let evidence = self.evidence_after(file, at);
         let (directory, listed) = if let Some(head) = self.window.head(file, at) {
@@ -419,7 +395,7 @@ impl<'a> Walk<'a> {
     }
 
     /// What was found after a hole, in this file and in later ones. Scanned once per log, not once per hole.
-    fn evidence_after(&mut self, file: &WalkFile, at: WalPosition) -> Evidence {
+    fn evidence_after(&mut self, file: &KnownFile, at: WalPosition) -> Evidence {
         if self.evidence_to <= at {
             for f in self.files.clone() {
                 let from = if f.slot == file.slot { WalPosition(at.0 + BLOCK as u64) } else { f.header.base };
@@ -459,9 +435,9 @@ impl<'a> Walk<'a> {
             // The backup of a released file says nothing about what is in its slot now. But the newest generation must
             // stay known, or its number would be given out again.
             let is_newest = n + 1 == self.files.len();
-            if is_needed || is_newest || file.condition == Condition::Intact {
+            if is_needed || is_newest || file.state == FileState::Intact {
                 files.push(file.found(end));
-            } else if file.condition != Condition::Missing {
+            } else if file.state != FileState::Missing {
                 blank.push(file.slot);
             }
         }
@@ -472,249 +448,7 @@ impl<'a> Walk<'a> {
 }
 
 /// Where to begin without a checkpoint. An older file that is known only by its backup may have been released.
-fn oldest_position(files: &[WalkFile]) -> WalPosition {
-    let readable = files.iter().filter(|f| f.condition == Condition::Intact && f.has_content());
+fn oldest_position(files: &[KnownFile]) -> WalPosition {
+    let readable = files.iter().filter(|f| f.state == FileState::Intact && f.has_content());
     readable.chain(files.last()).map(|f| f.header.base).min().unwrap_or_default()
-}
-
-impl WalkFile {
-    /// The file has no content until its limit is set.
-    fn new(file: KnownFile) -> WalkFile {
-        let KnownFile { slot, header, condition, expected_bytes } = file;
-        WalkFile { slot, header, limit: header.base, condition, expected_bytes }
-    }
-
-    /// The file in a log that ends at `log_end`.
-    fn found(&self, log_end: WalPosition) -> FoundFile {
-        let FileHeader { generation, base, .. } = self.header;
-        let end = self.limit.min(log_end).max(base);
-        FoundFile { slot: self.slot, generation, base, end, condition: self.condition }
-    }
-
-    /// Whether some of the `needed` positions were written to this file, and not to a `later` one.
-    fn is_needed(&self, needed: Range<WalPosition>, later: &[WalkFile]) -> bool {
-        let next_bases = later.iter().map(|file| file.header.base);
-        let end = next_bases.fold(needed.end.min(self.expected_end()), WalPosition::min);
-        self.header.base.max(needed.start) < end
-    }
-
-    fn has_content(&self) -> bool {
-        self.limit > self.header.base
-    }
-
-    /// Where the content of a full file ends.
-    fn capacity_end(&self) -> WalPosition {
-        WalPosition(self.header.base.0.saturating_add(FileHeader::capacity(self.header.file_bytes)))
-    }
-
-    /// Like [`WalkFile::capacity_end`], if the file had its whole length.
-    fn expected_end(&self) -> WalPosition {
-        WalPosition(self.header.base.0.saturating_add(FileHeader::capacity(self.expected_bytes)))
-    }
-
-    fn place(&self, at: WalPosition) -> u64 {
-        FILE_HEADER_LEN + (at.0 - self.header.base.0)
-    }
-
-    fn is_ours(&self, h: &GroupHeader, at: WalPosition) -> bool {
-        h.generation == self.header.generation && h.position == at && h.end() <= self.limit
-    }
-}
-
-enum Damage {
-    Nothing,
-    Broken,
-}
-
-fn is_aligned(position: WalPosition) -> bool {
-    position.0.is_multiple_of(BLOCK as u64)
-}
-
-/// A part of one file in memory, so that blocks are read in large pieces.
-struct Window<'a> {
-    media: &'a mut dyn Media,
-    slot: u32,
-    start: u64,
-    buf: Vec<u8>,
-}
-
-const WINDOW: usize = 1 << 20;
-
-impl<'a> Window<'a> {
-    fn new(media: &'a mut dyn Media) -> Window<'a> {
-        Window { media, slot: u32::MAX, start: 0, buf: Vec::new() }
-    }
-
-    /// `len` bytes at `at`, or `None` if reading them fails.
-    fn bytes(&mut self, file: &WalkFile, at: u64, len: usize) -> Option<&[u8]> {
-        let end = at + len as u64;
-        let inside = self.slot == file.slot && self.start <= at && end <= self.start + self.buf.len() as u64;
-        if !inside && !self.fill(file, at, len.max(WINDOW)) && !self.fill(file, at, len) {
-            self.slot = u32::MAX;
-            return None;
-        }
-        let from = (at - self.start) as usize;
-        self.buf.get(from..from + len)
-    }
-
-    /// Moves the window to `len` bytes at `at`. Those that it has already are not read again.
-    fn fill(&mut self, file: &WalkFile, at: u64, len: usize) -> bool {
-        let overlaps =
-            self.slot == file.slot && (self.start..self.start + self.buf.len() as u64).contains(&at);
-        let kept_from = if overlaps { (at - self.start) as usize } else { self.buf.len() };
-        let kept = (self.buf.len() - kept_from).min(len);
-        self.buf.copy_within(kept_from..kept_from + kept, 0);
-        self.buf.resize(len, 0);
-        self.slot = file.slot;
-        self.start = at;
-
-        let is_read = self.media.read(file.slot, at + kept as u64, &mut self.buf[kept..]).is_ok();
-        if !is_read {
-            self.buf.truncate(kept);
-        }
-        is_read
-    }
-
-    /// Whether damage may have taken a file's last groups. No crash leaves a file like that.
-    fn has_lost_its_end(&mut self, file: &WalkFile) -> bool {
-        match file.condition {
-            Condition::Intact => false,
-            // The damage ends before the first complete group.
-            Condition::Headerless => !self.scan(file, file.header.base).complete,
-            Condition::Shortened | Condition::Missing => true,
-        }
-    }
-
-    /// Determines where the content of each file ends. The files must be ordered by generation.
-    fn set_limits(&mut self, files: &mut [WalkFile]) {
-        let mut next_base = WalPosition(u64::MAX);
-        for n in (0..files.len()).rev() {
-            let generation = files[n].header.generation;
-            let base = files[n].header.base;
-            // Lost files are known by the headers of the files after them.
-            let named = || files[n + 1..].iter().filter_map(|f| f.header.previous);
-            let lost = named().filter(|lost| lost.generation > generation).map(|lost| lost.base);
-            let limit = lost.fold(files[n].capacity_end().min(next_base), WalPosition::min);
-
-            let later = files[n + 1..].iter().map(|f| f.header.generation);
-            let next_generation =
-                later.chain(named().map(|p| p.generation)).filter(|g| *g >= generation).min();
-            next_base = next_base.min(base);
-            files[n].limit = limit;
-            if next_generation.is_some_and(|next| next > generation + 1) {
-                // The next file is lost, and with it the record of where it began. Nothing is ever truncated below a
-                // durable position, so that much is valid, and the rest may have been truncated.
-                let durable = self.scan(&files[n], base).durable;
-                files[n].limit = limit.min(durable.max(base));
-            }
-        }
-    }
-
-    /// Scans every block of a file for headers and trailers of its generation.
-    fn scan(&mut self, file: &WalkFile, from: WalPosition) -> Evidence {
-        let mut evidence = Evidence { durable: file.header.durable, complete: false };
-        let mut at = from;
-        while at.0 + BLOCK as u64 <= file.limit.0 {
-            if let Some((h, _)) = self.head(file, at) {
-                evidence.durable = evidence.durable.max(h.durable);
-                if self.group(file, at).is_ok() {
-                    evidence.complete = true;
-                    at = h.end();
-                    continue;
-                }
-            } else if let Some((h, _)) = self.tail_in(file, at) {
-                evidence.durable = evidence.durable.max(h.durable);
-            }
-            at.0 += BLOCK as u64;
-        }
-        evidence
-    }
-
-    /// Reads a complete group and verifies every checksum.
-    fn group(&mut self, file: &WalkFile, at: WalPosition) -> Result<(GroupHeader, Vec<Item>, &[u8]), Damage> {
-        let place = file.place(at);
-        let block = self.bytes(file, place, BLOCK).ok_or(Damage::Broken)?;
-        let h = match peek_header(block) {
-            Ok(h) if file.is_ours(&h, at) => h,
-            Ok(h) if h.generation != file.header.generation => return Err(Damage::Nothing),
-            // A block of zeros may be the start of a torn group; [`Walk::evidence_after`] looks at its other blocks.
-            Err(FormatError::Blank) => return Err(Damage::Nothing),
-            _ => return Err(Damage::Broken),
-        };
-        let bytes = self.bytes(file, place, h.group_len as usize).ok_or(Damage::Broken)?;
-        match decode_group(bytes) {
-            Ok((h, items)) => Ok((h, items, bytes)),
-            Err(_) => Err(Damage::Broken),
-        }
-    }
-
-    /// The start of the group that contains a position: a checkpoint names the bytes it needs, which may lie within a
-    /// group. `None` if the position is the start of a group, or in none that is known.
-    fn group_containing(&mut self, file: &WalkFile, position: WalPosition) -> Option<WalPosition> {
-        let mut block = WalPosition(position.0 / BLOCK as u64 * BLOCK as u64);
-        loop {
-            if let Some((h, _)) = self.head(file, block) {
-                let within = h.position < position && position < h.end();
-                // Otherwise the group that contains the position is damaged, and begins at the end of this group or
-                // later.
-                let begins = if within { h.position } else { h.end() };
-                return (begins < position && (within || !is_aligned(position))).then_some(begins);
-            }
-            if block <= file.header.base {
-                return (!is_aligned(position)).then_some(block);
-            }
-            block.0 -= BLOCK as u64;
-        }
-    }
-
-    /// The header and first directory of a group of this file, verified by their own checksum.
-    fn head(&mut self, file: &WalkFile, at: WalPosition) -> Option<(GroupHeader, Vec<Item>)> {
-        let place = file.place(at);
-        let h = peek_header(self.bytes(file, place, BLOCK)?).ok().filter(|h| file.is_ours(h, at))?;
-        let len = BLOCK.max(super::format::GROUP_HEADER_LEN + h.directory_len());
-        decode_directory(self.bytes(file, place, len)?).ok()
-    }
-
-    /// The trailer that ends with the block at `at`, and its directory.
-    fn tail_in(&mut self, file: &WalkFile, at: WalPosition) -> Option<(GroupHeader, Vec<Item>)> {
-        let place = file.place(at);
-        let h = peek_trailer(self.bytes(file, place, BLOCK)?).ok()?;
-        let ends_here = h.end().0 == at.0 + BLOCK as u64;
-        if !ends_here || h.position < file.header.base || !file.is_ours(&h, h.position) {
-            return None;
-        }
-        let from = file.place(h.position);
-        decode_end_directory(self.bytes(file, from, h.group_len as usize)?).ok()
-    }
-
-    /// The trailer of the group that starts at `at`, if it is found before another group begins.
-    fn tail_of(&mut self, file: &WalkFile, at: WalPosition) -> Option<(GroupHeader, Vec<Item>)> {
-        let mut block = at;
-        while block.0 + BLOCK as u64 <= file.limit.0 {
-            if let Some((h, items)) = self.tail_in(file, block) {
-                return (h.position == at).then_some((h, items));
-            }
-            block.0 += BLOCK as u64;
-            if self.head(file, block).is_some() {
-                return None;
-            }
-        }
-        None
-    }
-
-    /// The next position after `at` where a group of this file is recognisable.
-    fn next_group(&mut self, file: &WalkFile, at: WalPosition) -> Option<WalPosition> {
-        let mut block = WalPosition(at.0 + BLOCK as u64);
-        while block.0 + BLOCK as u64 <= file.limit.0 {
-            if self.head(file, block).is_some() {
-                return Some(block);
-            }
-            // The end of a group whose start is damaged as well.
-            if let Some((h, _)) = self.tail_in(file, block).filter(|(h, _)| h.position > at) {
-                return Some(h.position);
-            }
-            block.0 += BLOCK as u64;
-        }
-        None
-    }
 }

@@ -45,12 +45,6 @@ impl DirMedia {
         let backups = header_backups::read(dir)?;
         Ok(DirMedia { files, backups, ahead: ReadAhead::default(), errors: BTreeMap::new() })
     }
-
-    /// Flushes every file. The data may so far be in a cache only, and must not be lost in a power failure after it was
-    /// served.
-    pub fn sync(&self) -> io::Result<()> {
-        self.files.iter().try_for_each(|wal_file| wal_file.file.sync_data())
-    }
 }
 
 impl Media for DirMedia {

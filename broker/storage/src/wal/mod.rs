@@ -36,7 +36,7 @@ use chronik_core::simulated_bug;
 use chronik_core::wal::adaptive::Delay;
 use chronik_core::wal::commit::Tally;
 use chronik_core::wal::format::{self, Item};
-use chronik_core::wal::headers::Condition;
+use chronik_core::wal::headers::FileState;
 use chronik_core::wal::pool::Pool;
 use chronik_core::wal::profile::WalProfile;
 use chronik_core::wal::recovery::{self, Event, PlantedBugs, Recovered, RecoveryError};
@@ -153,10 +153,13 @@ pub fn recover(
     Ok(Recovering { options, checkpoint, recovered, damaged })
 }
 
-/// After a kill, the page cache may have groups that the disk lacks.
+/// After a kill, the page cache may have groups that the disk lacks. Once they are served, a power failure must not take them.
 fn sync_files(dir: &Path) -> Result<(), WalError> {
     simulated_bug!(ServeUnflushed => return Ok(()));
-    at(dir, DirMedia::open(dir).and_then(|media| media.sync()))
+    for (slot, _) in at(dir, files::list(dir))? {
+        at(dir, files::open_for_reading(dir, slot).and_then(|file| file.sync_data()))?;
+    }
+    Ok(())
 }
 
 /// Like [`recover`], but only reads.
@@ -185,7 +188,7 @@ fn read_files(
         tracing::error!(file = %files::path_of(dir, *slot).display(), at = place, "cannot read the write-ahead log: {e}");
     }
     for file in recovered.damaged_files() {
-        tracing::warn!(file = %files::path_of(dir, file.slot).display(), "a WAL file {}", file.condition);
+        tracing::warn!(file = %files::path_of(dir, file.slot).display(), "a WAL file {}", file.state);
     }
     Ok((recovered, media.errors.into_keys().collect()))
 }
@@ -224,7 +227,7 @@ impl Recovering {
         }
 
         let wal = Wal { dir, file_bytes, shared, inbox, thread: Mutex::new(Some(thread)) };
-        wal.remove_damaged_files();
+        wal.remove_retired_files();
         Ok(wal)
     }
 
@@ -239,7 +242,7 @@ impl Recovering {
         let length_of = |slot| lengths.iter().find(|(listed, _)| *listed == slot).map(|(_, len)| *len);
         for file in &recovered.files {
             pool.seen_generation(file.generation);
-            if file.condition == Condition::Missing {
+            if file.state == FileState::Missing {
                 continue;
             }
             // An empty file is of use only if it has the configured size.
@@ -253,7 +256,7 @@ impl Recovering {
         // After the size of the files was raised. Writing beyond a file's end would fail on a full disk.
         let too_short = lengths.iter().filter(|(_, len)| *len < options.file_bytes).map(|(slot, _)| slot);
         for slot in damaged.iter().chain(too_short) {
-            pool.mark_damaged(*slot);
+            pool.retire(*slot);
         }
         // Files that the previous run had released but not reused are still free.
         pool.recycle(*checkpoint);
@@ -296,7 +299,7 @@ impl Shared {
     fn mark_damaged(&self, position: WalPosition) {
         let mut pool = self.pool();
         if let Some((slot, _)) = pool.locate(position) {
-            pool.mark_damaged(slot);
+            pool.retire(slot);
         }
     }
 
@@ -335,7 +338,7 @@ impl Wal {
     pub fn recycle(&self, checkpoint: WalPosition) -> usize {
         let freed = self.shared.pool().recycle(checkpoint);
         if freed > 0 {
-            self.remove_damaged_files();
+            self.remove_retired_files();
             self.inbox.control(inbox::Control::FileFree);
         }
         freed
@@ -346,18 +349,18 @@ impl Wal {
         self.shared.mark_damaged(position);
     }
 
-    /// Removes the released files in which damage was found. The log creates new ones when it needs them.
-    fn remove_damaged_files(&self) {
-        let slots = self.shared.pool().unused_damaged();
+    /// Removes the released files that are damaged or too short. The log creates new ones when it needs them.
+    fn remove_retired_files(&self) {
+        let slots = self.shared.pool().unused_retired();
         for slot in slots {
             let path = files::path_of(&self.dir, slot);
             // An open file would keep the space that its replacement may need.
             lock(&self.shared.open_for_reading).remove(&slot);
-            match std::fs::remove_file(&path) {
-                Err(e) if e.kind() != io::ErrorKind::NotFound => {
+            match files::remove_if_exists(&path) {
+                Err(e) => {
                     tracing::warn!(file = %path.display(), "cannot remove a WAL file that is damaged or too short, and will try again: {e}");
                 }
-                _ => {
+                Ok(()) => {
                     tracing::info!(file = %path.display(), "removed a WAL file that is damaged or too short, and no longer needed");
                     self.shared.pool().remove(slot);
                 }

@@ -1,7 +1,7 @@
 //! Files that are missing, too short, or without their header, and what the backups of the headers make of that.
 
 use super::*;
-use crate::wal::headers::Condition;
+use crate::wal::headers::FileState;
 
 fn back_up_headers(disk: &mut Disk) {
     disk.1 = disk.0.keys().filter_map(|slot| Some((*slot, disk.header(*slot)?))).collect();
@@ -18,8 +18,8 @@ fn long_log() -> Log {
     log
 }
 
-fn damaged_files(r: &Recovered) -> Vec<(u32, Condition)> {
-    r.damaged_files().map(|file| (file.slot, file.condition)).collect()
+fn damaged_files(r: &Recovered) -> Vec<(u32, FileState)> {
+    r.damaged_files().map(|file| (file.slot, file.state)).collect()
 }
 
 fn recovered_from(disk: &mut Disk, checkpoint: Option<WalPosition>) -> Recovered {
@@ -37,7 +37,7 @@ fn a_file_without_its_header_is_read_with_the_backup() {
         disk.write(slot, 0, &[filling; 2 * BLOCK]);
         let (r, runs) = recovered(&mut disk, PlantedBugs::default());
         assert_eq!((&runs, r.end, r.holes.len()), (&all_runs, whole.end, 0), "file {slot}");
-        assert_eq!((damaged_files(&r), r.blank), (vec![(slot, Condition::Headerless)], vec![]));
+        assert_eq!((damaged_files(&r), r.blank), (vec![(slot, FileState::Headerless)], vec![]));
 
         // The next start finds it again, behind the generation that this one begins.
         disk.1 = r.needed_headers;
@@ -55,14 +55,14 @@ fn the_loss_of_the_newest_file_is_a_hole_as_large_as_the_file() {
     assert!(within < log.commit.next_position());
 
     let remains = [
-        (None, Condition::Missing),
-        (Some(Vec::new()), Condition::Shortened),
-        (Some(log.disk.0[&newest.slot][..3 * BLOCK].to_vec()), Condition::Shortened),
-        (Some(vec![0; FILE_BYTES as usize]), Condition::Headerless),
+        (None, FileState::Missing),
+        (Some(Vec::new()), FileState::Shortened),
+        (Some(log.disk.0[&newest.slot][..3 * BLOCK].to_vec()), FileState::Shortened),
+        (Some(vec![0; FILE_BYTES as usize]), FileState::Headerless),
         // An older file has taken its place.
-        (Some(log.disk.0[&0].clone()), Condition::Headerless),
+        (Some(log.disk.0[&0].clone()), FileState::Headerless),
     ];
-    for (content, condition) in remains {
+    for (content, state) in remains {
         for checkpoint in [WalPosition(0), within] {
             let mut disk = log.disk.clone();
             disk.0.remove(&newest.slot);
@@ -71,7 +71,7 @@ fn the_loss_of_the_newest_file_is_a_hole_as_large_as_the_file() {
             let r = recovered_from(&mut disk, Some(checkpoint));
             let lost = |r: &Recovered| (r.holes[0].start, r.holes.last().unwrap().end);
             assert_eq!((lost(&r), r.end), ((checkpoint.max(newest.base), file_end), file_end));
-            assert_eq!(damaged_files(&r), [(newest.slot, condition)]);
+            assert_eq!(damaged_files(&r), [(newest.slot, state)]);
             assert_eq!(r.previous.unwrap().generation, newest.generation);
 
             // A crash during the start, or before the next checkpoint, does not hide the loss.
