@@ -209,13 +209,18 @@ pub enum RecoveryError {
     Foreign { slot: u32, found: DiskUuid, wal: DiskUuid },
     #[error("file {slot} was written by a newer version of the program (WAL format {version})")]
     Newer { slot: u32, version: u16 },
+    #[error(
+        "file {slot} has records that the rest of the log lacks, but its header is lost, so it is unknown whether they \
+         are this broker's: see \"A WAL file without a header\" in the runbook"
+    )]
+    Unidentified { slot: u32 },
 }
 
 /// Walks the log from `checkpoint` to its end. Without a checkpoint it begins with the oldest file; tools use that.
 /// For a log whose files were never recycled pass position 0, so that a missing first file is detected.
 ///
 /// # Errors
-/// When the files belong to another log, or were written by a newer version.
+/// When the files belong to another log, were written by a newer version, or the log continues in a file without a header.
 pub fn recover(
     media: &mut dyn Media,
     wal: DiskUuid,
@@ -225,7 +230,26 @@ pub fn recover(
 ) -> Result<Recovered, RecoveryError> {
     let mut walk = Walk::open(media, wal, checkpoint, bugs)?;
     walk.run(sink);
-    Ok(walk.finish())
+    let recovered = walk.finish();
+
+    // Without a checkpoint, the log may seem to end before a file that was released.
+    if checkpoint.is_some() {
+        check_blank_files(media, &recovered)?;
+    }
+    Ok(recovered)
+}
+
+/// Fails if a file that would be removed shows that the log was durable beyond its end. The groups of a released file never
+/// do, and neither do those that were truncated. The file cannot be replayed, since only a header names its log.
+fn check_blank_files(media: &mut dyn Media, recovered: &Recovered) -> Result<(), RecoveryError> {
+    let blank_files = media.files().into_iter().filter(|(slot, _)| recovered.blank.contains(slot));
+    let mut window = Window::new(media);
+    for (slot, file_bytes) in blank_files {
+        if window.durable_without_header(slot, file_bytes) > Some(recovered.end) {
+            return Err(RecoveryError::Unidentified { slot });
+        }
+    }
+    Ok(())
 }
 
 struct Walk<'a> {

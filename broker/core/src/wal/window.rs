@@ -1,9 +1,9 @@
 //! Finds groups in the files of a log, for its recovery: whole ones, and what is left of damaged ones.
 
-use chronik_protocol::ids::WalPosition;
+use chronik_protocol::ids::{DiskUuid, WalPosition};
 
 use super::format::{
-    BLOCK, FileHeader, FormatError, GROUP_HEADER_LEN, GroupHeader, Item, decode_directory,
+    BLOCK, FILE_HEADER_LEN, FileHeader, FormatError, GROUP_HEADER_LEN, GroupHeader, Item, decode_directory,
     decode_end_directory, decode_group, peek_header, peek_trailer,
 };
 use super::headers::{FileState, KnownFile};
@@ -38,16 +38,19 @@ pub(super) struct Window<'a> {
 
 const WINDOW: usize = 1 << 20;
 
+/// How far a file without a header is searched for its first group. Each start finds such files: the spare ones, all zeros.
+const FIRST_GROUP_WITHIN: u64 = 2 << 20;
+
 impl<'a> Window<'a> {
     pub fn new(media: &'a mut dyn Media) -> Window<'a> {
         Window { media, slot: u32::MAX, start: 0, buf: Vec::new() }
     }
 
     /// `len` bytes at `at`, or `None` if reading them fails.
-    fn bytes(&mut self, file: &KnownFile, at: u64, len: usize) -> Option<&[u8]> {
+    fn bytes(&mut self, slot: u32, at: u64, len: usize) -> Option<&[u8]> {
         let end = at + len as u64;
-        let inside = self.slot == file.slot && self.start <= at && end <= self.start + self.buf.len() as u64;
-        if !inside && !self.fill(file, at, len.max(WINDOW)) && !self.fill(file, at, len) {
+        let inside = self.slot == slot && self.start <= at && end <= self.start + self.buf.len() as u64;
+        if !inside && !self.fill(slot, at, len.max(WINDOW)) && !self.fill(slot, at, len) {
             self.slot = u32::MAX;
             return None;
         }
@@ -56,17 +59,16 @@ impl<'a> Window<'a> {
     }
 
     /// Moves the window to `len` bytes at `at`. Those that it has already are not read again.
-    fn fill(&mut self, file: &KnownFile, at: u64, len: usize) -> bool {
-        let overlaps =
-            self.slot == file.slot && (self.start..self.start + self.buf.len() as u64).contains(&at);
+    fn fill(&mut self, slot: u32, at: u64, len: usize) -> bool {
+        let overlaps = self.slot == slot && (self.start..self.start + self.buf.len() as u64).contains(&at);
         let kept_from = if overlaps { (at - self.start) as usize } else { self.buf.len() };
         let kept = (self.buf.len() - kept_from).min(len);
         self.buf.copy_within(kept_from..kept_from + kept, 0);
         self.buf.resize(len, 0);
-        self.slot = file.slot;
+        self.slot = slot;
         self.start = at;
 
-        let is_read = self.media.read(file.slot, at + kept as u64, &mut self.buf[kept..]).is_ok();
+        let is_read = self.media.read(slot, at + kept as u64, &mut self.buf[kept..]).is_ok();
         if !is_read {
             self.buf.truncate(kept);
         }
@@ -108,6 +110,29 @@ impl<'a> Window<'a> {
         }
     }
 
+    /// The greatest position that the groups in a file without a header record as durable.
+    pub fn durable_without_header(&mut self, slot: u32, file_bytes: u64) -> Option<WalPosition> {
+        (FILE_HEADER_LEN..file_bytes.min(FIRST_GROUP_WITHIN)).step_by(BLOCK).find_map(|place| {
+            let group = peek_header(self.bytes(slot, place, BLOCK)?).ok()?;
+            let base = WalPosition(group.position.0.checked_sub(place - FILE_HEADER_LEN)?);
+            let header = FileHeader {
+                wal: DiskUuid::default(),
+                generation: group.generation,
+                base,
+                durable: WalPosition(0),
+                file_bytes,
+                previous: None,
+            };
+            let state = FileState::Headerless;
+            let mut file = KnownFile { slot, header, state, expected_bytes: file_bytes, limit: base };
+            file.limit = file.capacity_end();
+
+            // Only the checksum shows that generation and base are right.
+            self.head(&file, group.position)?;
+            Some(self.scan(&file, base).durable)
+        })
+    }
+
     /// Scans every block of a file for headers and trailers of its generation.
     pub fn scan(&mut self, file: &KnownFile, from: WalPosition) -> Evidence {
         let mut evidence = Evidence { durable: file.header.durable, complete: false };
@@ -135,7 +160,7 @@ impl<'a> Window<'a> {
         at: WalPosition,
     ) -> Result<(GroupHeader, Vec<Item>, &[u8]), Damage> {
         let place = file.place(at);
-        let block = self.bytes(file, place, BLOCK).ok_or(Damage::Broken)?;
+        let block = self.bytes(file.slot, place, BLOCK).ok_or(Damage::Broken)?;
         let h = match peek_header(block) {
             Ok(h) if file.is_ours(&h, at) => h,
             Ok(h) if h.generation != file.header.generation => return Err(Damage::Nothing),
@@ -143,7 +168,7 @@ impl<'a> Window<'a> {
             Err(FormatError::Blank) => return Err(Damage::Nothing),
             _ => return Err(Damage::Broken),
         };
-        let bytes = self.bytes(file, place, h.group_len as usize).ok_or(Damage::Broken)?;
+        let bytes = self.bytes(file.slot, place, h.group_len as usize).ok_or(Damage::Broken)?;
         match decode_group(bytes) {
             Ok((h, items)) => Ok((h, items, bytes)),
             Err(_) => Err(Damage::Broken),
@@ -172,21 +197,21 @@ impl<'a> Window<'a> {
     /// The header and first directory of a group of this file, verified by their own checksum.
     pub fn head(&mut self, file: &KnownFile, at: WalPosition) -> Option<(GroupHeader, Vec<Item>)> {
         let place = file.place(at);
-        let h = peek_header(self.bytes(file, place, BLOCK)?).ok().filter(|h| file.is_ours(h, at))?;
+        let h = peek_header(self.bytes(file.slot, place, BLOCK)?).ok().filter(|h| file.is_ours(h, at))?;
         let len = BLOCK.max(GROUP_HEADER_LEN + h.directory_len());
-        decode_directory(self.bytes(file, place, len)?).ok()
+        decode_directory(self.bytes(file.slot, place, len)?).ok()
     }
 
     /// The trailer that ends with the block at `at`, and its directory.
     fn tail_in(&mut self, file: &KnownFile, at: WalPosition) -> Option<(GroupHeader, Vec<Item>)> {
         let place = file.place(at);
-        let h = peek_trailer(self.bytes(file, place, BLOCK)?).ok()?;
+        let h = peek_trailer(self.bytes(file.slot, place, BLOCK)?).ok()?;
         let ends_here = h.end().0 == at.0 + BLOCK as u64;
         if !ends_here || h.position < file.header.base || !file.is_ours(&h, h.position) {
             return None;
         }
         let from = file.place(h.position);
-        decode_end_directory(self.bytes(file, from, h.group_len as usize)?).ok()
+        decode_end_directory(self.bytes(file.slot, from, h.group_len as usize)?).ok()
     }
 
     /// The trailer of the group that starts at `at`, if it is found before another group begins.

@@ -106,3 +106,33 @@ fn warn_of_full_disk(dir: &Path, error: &io::Error) {
         "cannot back up the header of a WAL file, so a loss of that file might go unnoticed: {error}"
     );
 }
+
+#[cfg(test)]
+mod tests {
+    use chronik_protocol::ids::{DiskUuid, WalPosition};
+
+    use super::*;
+
+    #[test]
+    fn a_full_disk_is_no_error_and_leaves_no_outdated_backups() {
+        let dir = tempfile::tempdir().unwrap();
+        let (dir, start) = (dir.path(), WalPosition(0));
+        let header = FileHeader {
+            wal: DiskUuid::default(),
+            generation: 1,
+            base: start,
+            durable: start,
+            file_bytes: 1 << 20,
+            previous: None,
+        };
+        std::os::unix::fs::symlink("/dev/full", dir.join(FILE_NAME)).unwrap();
+
+        store(dir, 3, &header).unwrap();
+        replace_all(dir, &HeaderBackups::from([(3, header)])).unwrap();
+        assert!(!dir.join(FILE_NAME).exists());
+
+        // There is space again.
+        store(dir, 2, &header).unwrap();
+        assert_eq!(read(dir).unwrap(), HeaderBackups::from([(2, header)]));
+    }
+}

@@ -86,19 +86,47 @@ fn the_loss_of_the_newest_file_is_a_hole_as_large_as_the_file() {
 
 #[test]
 fn a_file_without_a_header_or_a_backup_is_not_read() {
-    let mut log = Log::new();
-    log.push(0, 0, b"of this log");
-    log.drain();
-    back_up_headers(&mut log.disk);
+    let mut log = long_log();
+    let (_, own_runs) = recovered(&mut log.disk, PlantedBugs::default());
 
     // Groups do not say which log they belong to.
     let mut other = long_log();
     other.disk.write(0, 0, &[0; 2 * BLOCK]);
-    log.disk.0.insert(5, other.disk.0[&0].clone());
-    log.disk.1.insert(5, FileHeader { wal: DiskUuid::default(), ..other.disk.1[&0] });
+    log.disk.0.insert(50, other.disk.0[&0].clone());
+    log.disk.1.insert(50, FileHeader { wal: DiskUuid::default(), ..other.disk.1[&0] });
 
     let (r, runs) = recovered(&mut log.disk, PlantedBugs::default());
-    assert_eq!((runs, r.holes.len(), r.blank), (vec![(0, 0, 0)], 0, vec![5]));
+    assert_eq!((runs, r.holes.len(), r.blank), (own_runs, 0, vec![50]));
+}
+
+#[test]
+fn a_log_that_continues_in_a_file_without_a_header_or_a_backup_is_refused() {
+    let log = long_log();
+    let newest = log.commit.file();
+    let earlier_use = HeaderBackups::from([(newest.slot, log.disk.1[&0])]);
+
+    for backups in [HeaderBackups::new(), earlier_use] {
+        for (filling, blocks) in [(0, 2), (0xFF, 2), (0, 5), (0xFF, 5)] {
+            let mut disk = Disk(log.disk.0.clone(), backups.clone());
+            disk.write(newest.slot, 0, &vec![filling; blocks * BLOCK]);
+            let result = recover(&mut disk, WAL, Some(newest.base), PlantedBugs::default(), &mut |_| {});
+            assert!(matches!(result, Err(RecoveryError::Unidentified { slot }) if slot == newest.slot));
+        }
+    }
+}
+
+/// A start may reuse the newest file, and a crash may then tear its new header.
+#[test]
+fn a_released_file_without_a_header_or_a_backup_is_blank() {
+    let mut log = long_log();
+    let (newest, end) = (log.commit.file(), log.commit.next_position());
+    log.disk.1.clear();
+    log.disk.write(newest.slot, 0, &[0xFF; 2 * BLOCK]);
+
+    for checkpoint in [Some(end), None] {
+        let r = recovered_from(&mut log.disk, checkpoint);
+        assert_eq!((r.holes.len(), r.blank), (0, vec![newest.slot]));
+    }
 }
 
 #[test]
