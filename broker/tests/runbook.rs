@@ -157,3 +157,29 @@ async fn the_procedures_do_what_the_page_says() -> Result<()> {
     ensure!(admin.blocks.next().is_none(), "the page has a further procedure");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_wal_files_are_reported_until_the_loss_is_accepted() -> Result<()> {
+    let blocks = PAGE.split("```sh\n").filter_map(|rest| rest.split("```").next());
+    let blocks = Vec::from_iter(blocks.filter(|block| block.contains("--accept-loss all")));
+    let mut admin =
+        Administrator { cluster: Cluster::new(1, "")?, blocks: blocks.into_iter(), segment: PathBuf::new() };
+    topic(&mut admin.cluster.client().await?, "orders", &[]).await?;
+    admin.write("<in a segment>").await?;
+    admin.cluster.running.remove(&1).unwrap().stop()?;
+    admin.cluster.start(1)?;
+
+    admin.cluster.kill(1);
+    admin.shell(r#"rm "$DATA"/wal/*.wal"#)?;
+    admin.cluster.start(1)?;
+    let status =
+        admin.cluster.expect("cluster status", "has lost records, and does not serve 1 partition:").await?;
+    ensure!(!status.contains("all in sync"), "{status}");
+
+    admin.succeed("--accept-loss")?;
+    admin.cluster.expect("cluster status", "all in sync").await?;
+    admin.write("<after the loss>").await?;
+    admin.cluster.kill(1);
+    admin.cluster.start(1)?;
+    admin.expect_records(&["<in a segment>", "<after the loss>"]).await
+}

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::admin::AdminOptions;
 use super::reassignments::topics_without_copies;
-use crate::cli::Table;
+use crate::cli::{Table, count};
 
 /// The status must not wait for an admin server behind a firewall.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -126,6 +126,11 @@ impl Status {
         self.details.as_ref()?.brokers.iter().find(|broker| broker.id == id)?.impairment.as_deref()
     }
 
+    /// The partitions that the admin server's own broker has fenced. Kafka's protocol shows a single broker's as in sync.
+    fn fenced_partitions(&self) -> i64 {
+        self.details.as_ref().map_or(0, |cluster| cluster.partitions.fenced)
+    }
+
     /// All brokers, and controllers that are not brokers.
     fn brokers(&self, id_heading: &'static str) -> Table<7> {
         let quorum = self.quorum.as_ref().map(|quorum| quorum.replicas.as_slice()).unwrap_or_default();
@@ -166,6 +171,13 @@ impl Status {
             if let Some(impairment) = self.impairment(broker.id) {
                 problems.push(format!("broker {} is impaired ({impairment}): see its log", broker.id));
             }
+        }
+
+        if let fenced @ 1.. = self.fenced_partitions() {
+            problems.push(format!(
+                "a broker has lost records, and does not serve {}: see \"A damaged write-ahead log\" in the runbook",
+                count(fenced, "partition")
+            ));
         }
 
         if let Some((id, error)) = self.tier.iter().find_map(|(id, tier)| Some((id, tier.error.as_ref()?))) {
@@ -285,6 +297,7 @@ impl Status {
         let (waiting, first_waiting) = self.waiting_for_tier();
         let all_in_sync = self.partitions > 0
             && waiting == 0
+            && self.fenced_partitions() == 0
             && unhealthy.iter().all(|(_, partitions)| partitions.is_empty());
         writeln!(out, "Partitions  {}{}", self.partitions, if all_in_sync { ", all in sync" } else { "" })?;
 
