@@ -17,8 +17,6 @@ const BENCHMARKS: &str = "docs/reference/benchmarks.md";
 const PLOT: &str = "docs/reference/latency.svg";
 /// All files of the manual that are written, below the root of the workspace.
 pub const WRITTEN: [&str; 3] = [README, BENCHMARKS, PLOT];
-/// The text of the page with the benchmarks, with empty blocks.
-pub const TEMPLATE: &str = "e2e/suites/src/bench/figures/benchmarks.template";
 
 const END: &str = "<!-- end -->";
 
@@ -87,7 +85,7 @@ impl Pages {
         let readme = fill(&read(README)?, "headline", &headline::block(origin, sections))?;
 
         let flushes_us: Vec<f64> = sections.values().map(|finished| finished.flush_us).collect();
-        let mut benchmarks = fill(&read(TEMPLATE)?, "origin", &markdown::origin(origin, &flushes_us))?;
+        let mut benchmarks = fill(&read(BENCHMARKS)?, "origin", &markdown::origin(origin, &flushes_us))?;
         for section in Section::all() {
             let block = match sections.get(section) {
                 Some(finished) => section_block(*section, finished),

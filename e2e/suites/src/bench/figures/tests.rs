@@ -51,7 +51,7 @@ fn workspace() -> PathBuf {
 /// A directory with copies of the files from which the pages are made.
 fn copy_of_the_manual() -> tempfile::TempDir {
     let root = tempfile::tempdir().unwrap();
-    for path in WRITTEN.iter().chain([&super::pages::TEMPLATE]) {
+    for path in WRITTEN {
         let copy = root.path().join(path);
         fs::create_dir_all(copy.parent().unwrap()).unwrap();
         fs::copy(workspace().join(path), copy).unwrap();
