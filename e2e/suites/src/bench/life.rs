@@ -44,8 +44,7 @@ pub struct Lives {
 /// Chronik's recovery after it was killed.
 #[derive(Debug, Clone, Serialize)]
 pub struct Recovery {
-    /// Size of the values written before the crash, in MiB. They are only in the WAL: segments are written once half of
-    /// it is in use.
+    /// Size of the values written before the crash, in MiB. Only those after the last checkpoint are replayed.
     pub wal_mib: f64,
     /// Time from the start of the process until it is ready, in seconds.
     pub ready_s: f64,

@@ -54,7 +54,7 @@ pub fn saturation(table: &Table) -> Option<String> {
     }
 
     let loads = if loads.len() == of_chronik.len() {
-        "in all rows".to_owned()
+        "throughout".to_owned()
     } else {
         format!("for {}", loads.join("; "))
     };

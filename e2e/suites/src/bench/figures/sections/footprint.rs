@@ -30,7 +30,7 @@ pub fn memory_and_start(place: &Workplace<'_>) -> Result<Vec<Table>> {
 
     let recovery = life::measure_recovery(&place.bed, place.size(life::RECOVERY_BYTES, 1e6))?;
     table.remarks.push(format!(
-        "After `kill -9` with {} MiB in the WAL, Chronik's start takes {} s (one run).",
+        "After {} MiB of writes and `kill -9`, Chronik's start takes {} s (one run).",
         grouped(recovery.wal_mib),
         number(recovery.first_ack_s)
     ));
