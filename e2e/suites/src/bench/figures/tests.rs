@@ -74,8 +74,8 @@ fn a_table_has_ratios_marks_and_notes() {
 
 - **Kafka is ahead** (bold): *128 producers* (p99 ms).
 - The rounds overlap (≈), so the difference may be noise: *128 producers* (p99 ms).
-- **Kafka lacked processor time** throughout: the processors were 97% busy (with Chronik: 60%). Expect other ratios on
-  a larger machine.
+- **Kafka lacked processor time** throughout: the processors were 97% busy (with Chronik: 60%). Expect other ratios on a
+  larger machine.
 - Medians of 3 rounds. Steal time in the worst run: 2%.
 ";
     assert_eq!(with_notes(&example()), expected);
