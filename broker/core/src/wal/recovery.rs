@@ -239,13 +239,22 @@ pub fn recover(
     Ok(recovered)
 }
 
-/// Fails if a file that would be removed shows that the log was durable beyond its end. The groups of a released file never
+/// Fails if a file that would be removed shows that the log continues beyond its end. The groups of a released file never
 /// do, and neither do those that were truncated. The file cannot be replayed, since only a header names its log.
 fn check_blank_files(media: &mut dyn Media, recovered: &Recovered) -> Result<(), RecoveryError> {
     let blank_files = media.files().into_iter().filter(|(slot, _)| recovered.blank.contains(slot));
+    let newest_generation = recovered.files.iter().map(|file| file.generation).max().unwrap_or(0);
+    let end = recovered.end;
+
     let mut window = Window::new(media);
     for (slot, file_bytes) in blank_files {
-        if window.durable_without_header(slot, file_bytes) > Some(recovered.end) {
+        let Some(file) = window.file_without_header(slot, file_bytes) else { continue };
+        let was_durable_beyond_end = window.scan(&file, file.header.base).durable > end;
+        // Nothing records the last group as durable, although it may have been acknowledged.
+        let has_next_group = file.header.generation > newest_generation
+            && file.header.base <= end
+            && window.group(&file, end).is_ok_and(|(group, _, _)| !group.is_seal());
+        if was_durable_beyond_end || has_next_group {
             return Err(RecoveryError::Unidentified { slot });
         }
     }

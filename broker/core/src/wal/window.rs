@@ -110,8 +110,8 @@ impl<'a> Window<'a> {
         }
     }
 
-    /// The greatest position that the groups in a file without a header record as durable.
-    pub fn durable_without_header(&mut self, slot: u32, file_bytes: u64) -> Option<WalPosition> {
+    /// Derives the generation and the base of a file without a header from its first readable group.
+    pub fn file_without_header(&mut self, slot: u32, file_bytes: u64) -> Option<KnownFile> {
         (FILE_HEADER_LEN..file_bytes.min(FIRST_GROUP_WITHIN)).step_by(BLOCK).find_map(|place| {
             let group = peek_header(self.bytes(slot, place, BLOCK)?).ok()?;
             let base = WalPosition(group.position.0.checked_sub(place - FILE_HEADER_LEN)?);
@@ -128,8 +128,7 @@ impl<'a> Window<'a> {
             file.limit = file.capacity_end();
 
             // Only the checksum shows that generation and base are right.
-            self.head(&file, group.position)?;
-            Some(self.scan(&file, base).durable)
+            self.head(&file, group.position).map(|_| file)
         })
     }
 

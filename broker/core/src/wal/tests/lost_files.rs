@@ -115,6 +115,17 @@ fn a_log_that_continues_in_a_file_without_a_header_or_a_backup_is_refused() {
     }
 }
 
+#[test]
+fn a_single_group_in_a_file_without_a_header_or_a_backup_is_not_dropped() {
+    let mut log = Log::new();
+    log.push(0, 0, b"acknowledged");
+    log.drain();
+    log.disk.write(0, 0, &[0; 2 * BLOCK]);
+
+    let result = recover(&mut log.disk, WAL, Some(WalPosition(0)), PlantedBugs::default(), &mut |_| {});
+    assert!(matches!(result, Err(RecoveryError::Unidentified { slot: 0 })));
+}
+
 /// A start may reuse the newest file, and a crash may then tear its new header.
 #[test]
 fn a_released_file_without_a_header_or_a_backup_is_blank() {
