@@ -1,5 +1,6 @@
 //! Runs every `sh` block of the runbook, after the fault that it is for.
 
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -13,6 +14,10 @@ use crate::scrub::flip_at;
 
 const PAGE: &str = include_str!("../../docs/operate/runbook.md");
 
+fn blocks() -> impl Iterator<Item = &'static str> {
+    PAGE.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next())
+}
+
 /// Follows the page on broker 1.
 struct Administrator {
     cluster: Cluster,
@@ -21,8 +26,26 @@ struct Administrator {
 }
 
 impl Administrator {
+    fn new(cluster: Cluster, blocks: impl IntoIterator<Item = &'static str>) -> Administrator {
+        Administrator { cluster, blocks: Vec::from_iter(blocks).into_iter(), segment: PathBuf::new() }
+    }
+
+    /// A single broker that was restarted, so that its one record is in a segment.
+    async fn after_restart(blocks: impl IntoIterator<Item = &'static str>) -> Result<Administrator> {
+        let mut admin = Administrator::new(Cluster::new(1, "")?, blocks);
+        topic(&mut admin.cluster.client().await?, "orders", &[]).await?;
+        admin.write("<in a segment>").await?;
+        admin.cluster.running.remove(&1).unwrap().stop()?;
+        admin.cluster.start(1)?;
+        Ok(admin)
+    }
+
     fn data(&self) -> PathBuf {
         self.cluster.dir(1).join("data")
+    }
+
+    fn wal_files(&self) -> Result<Vec<PathBuf>> {
+        Ok(self.data().join("wal").read_dir()?.flatten().map(|file| file.path()).collect())
     }
 
     /// Runs the next block, which has these words. Returns its output, with a line `failed` for each command that fails.
@@ -76,22 +99,26 @@ impl Administrator {
     }
 }
 
-/// Flips a bit of this text in one of the files, and returns that file.
-fn damage(files: impl IntoIterator<Item = PathBuf>, text: &str) -> Result<PathBuf> {
+/// The first of the files that has this text, and where.
+fn find(files: impl IntoIterator<Item = PathBuf>, text: &str) -> Result<(PathBuf, u64)> {
     for file in files.into_iter().filter(|file| file.is_file()) {
         if let Some(at) = std::fs::read(&file)?.windows(text.len()).position(|it| it == text.as_bytes()) {
-            return flip_at(&file, at as u64).map(|()| file);
+            return Ok((file, at as u64));
         }
     }
     anyhow::bail!("no file has {text}")
 }
 
+/// Flips a bit of this text in one of the files, and returns that file.
+fn damage(files: impl IntoIterator<Item = PathBuf>, text: &str) -> Result<PathBuf> {
+    let (file, at) = find(files, text)?;
+    flip_at(&file, at)?;
+    Ok(file)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_procedures_do_what_the_page_says() -> Result<()> {
-    let blocks = PAGE.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
-    let cluster = Cluster::new(0, "unclean.leader.election.enable: true\n")?;
-    let mut admin =
-        Administrator { cluster, blocks: Vec::from_iter(blocks).into_iter(), segment: PathBuf::new() };
+    let mut admin = Administrator::new(Cluster::new(0, "unclean.leader.election.enable: true\n")?, blocks());
 
     admin.succeed("--data-dir")?;
     topic(&mut admin.cluster.client().await?, "orders", &[("segment.ms", "1")]).await?;
@@ -126,7 +153,7 @@ async fn the_procedures_do_what_the_page_says() -> Result<()> {
             admin.cluster.shell.output("produce --topic unwritten", value.as_bytes())?;
         }
         admin.cluster.kill(1);
-        damage(admin.data().join("wal").read_dir()?.flatten().map(|file| file.path()), &lost)?;
+        damage(admin.wal_files()?, &lost)?;
         if admin.shell(r#"chronik wal verify "$DATA/wal""#)?.ends_with("failed\n") {
             break;
         }
@@ -160,14 +187,8 @@ async fn the_procedures_do_what_the_page_says() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_wal_files_are_reported_until_the_loss_is_accepted() -> Result<()> {
-    let blocks = PAGE.split("```sh\n").filter_map(|rest| rest.split("```").next());
-    let blocks = Vec::from_iter(blocks.filter(|block| block.contains("--accept-loss all")));
-    let mut admin =
-        Administrator { cluster: Cluster::new(1, "")?, blocks: blocks.into_iter(), segment: PathBuf::new() };
-    topic(&mut admin.cluster.client().await?, "orders", &[]).await?;
-    admin.write("<in a segment>").await?;
-    admin.cluster.running.remove(&1).unwrap().stop()?;
-    admin.cluster.start(1)?;
+    let blocks = blocks().filter(|block| block.contains("--accept-loss all"));
+    let mut admin = Administrator::after_restart(blocks).await?;
 
     admin.cluster.kill(1);
     admin.shell(r#"rm "$DATA"/wal/*.wal"#)?;
@@ -178,6 +199,32 @@ async fn lost_wal_files_are_reported_until_the_loss_is_accepted() -> Result<()> 
 
     admin.succeed("--accept-loss")?;
     admin.cluster.expect("cluster status", "all in sync").await?;
+    admin.write("<after the loss>").await?;
+    admin.cluster.kill(1);
+    admin.cluster.start(1)?;
+    admin.expect_records(&["<in a segment>", "<after the loss>"]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wal_file_without_a_header_stops_the_start_until_it_is_moved() -> Result<()> {
+    const BOTH_HEADERS: [u8; 8192] = [0; 8192];
+    let mut admin = Administrator::after_restart([]).await?;
+    admin.write("<only in the WAL>").await?;
+    admin.cluster.kill(1);
+
+    let (file, _) = find(admin.wal_files()?, "<only in the WAL>")?;
+    std::fs::File::options().write(true).open(&file)?.write_all_at(&BOTH_HEADERS, 0)?;
+    std::fs::remove_file(file.with_file_name("headers"))?;
+    let damaged = std::fs::read(&file)?;
+
+    let mut broker = admin.cluster.spawn(1)?;
+    let (status, log) = (broker.wait_exit()?, broker.output());
+    let words = "has records that the rest of the log lacks, but its header is lost";
+    ensure!(status.code() == Some(1) && log.contains(words) && PAGE.contains(words), "{status}: {log}");
+    ensure!(std::fs::read(&file)? == damaged, "the file was changed");
+
+    std::fs::rename(&file, admin.cluster.dir(1).join("kept.wal"))?;
+    admin.cluster.start(1)?;
     admin.write("<after the loss>").await?;
     admin.cluster.kill(1);
     admin.cluster.start(1)?;
