@@ -133,10 +133,10 @@ mod tests {
             "crash",
             "e2e",
             "clients",
+            "unit",
             "lints",
             "sim",
             "deny",
-            "unit",
             "failover",
         ];
         assert_eq!(chosen("--push"), expected);

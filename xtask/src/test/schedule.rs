@@ -135,6 +135,7 @@ fn next(steps: &[&'static Step], states: &[State]) -> Option<(usize, Next)> {
 mod tests {
     use super::State::{Failed, Passed, Pending, Running};
     use super::*;
+    use crate::test::steps::STEPS;
 
     const fn step(name: &'static str, lane: Lane, after: &'static [&'static str]) -> Step {
         Step { name, what: "", level: Level::Full, lane, after, run: |_| Ok(()) }
@@ -164,6 +165,16 @@ mod tests {
         let next = |states: [State; 4]| next(&[&CRASH, &LINTS, &LINTS, &LINTS], &states);
         assert_eq!(next([Running, Running, Pending, Pending]), Some((2, Next::Start)));
         assert_eq!(next([Passed, Running, Running, Pending]), None);
+    }
+
+    #[test]
+    fn clippy_does_not_take_the_lock_of_cargo_before_a_step_that_needs_it() {
+        let named = |name| STEPS.iter().find(|step| step.name == name).unwrap();
+        for compiling in ["build", "harness", "unit"] {
+            let steps = [named(compiling), named("lints")];
+            assert_eq!(next(&steps, &[Running, Pending]), None, "{compiling}");
+            assert_eq!(next(&steps, &[Passed, Pending]), Some((1, Next::Start)), "{compiling}");
+        }
     }
 
     #[test]

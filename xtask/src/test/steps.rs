@@ -40,13 +40,14 @@ pub static STEPS: [Step; 30] = [
     step("lifecycle", "a cluster under load grows, shrinks, is upgraded and is balanced", Nightly, Main, &["build", "broker", "versions"], lifecycle),
     step("memory", "bursts of clients get no broker with 512 MiB killed", Nightly, Main, &["build", "broker"], memory),
 
-    // Other builds would wait for its lock.
-    step("lints", "clippy and actionlint find nothing; generated files are up to date", Push, Background, &["build", "harness"], lints),
+    step("unit", "cargo test", Push, Side, &["build"], unit),
+
+    // Clippy holds the lock of `target/debug` at the lowest priority, so it follows all steps that run cargo there.
+    step("lints", "clippy and actionlint find nothing; generated files are up to date", Push, Background, &["build", "harness", "unit"], lints),
     step("fuzzers", "builds the fuzz targets", Full, Background, &[], fuzzers),
     step("sim", "the simulator: clusters with faults, by seed", Push, Background, &["build", "broker"], sim),
     step("deny", "licences, sources and bans of all dependencies", Push, Background, &[], deny),
 
-    step("unit", "cargo test", Push, Side, &["build"], unit),
     step("failover", "three brokers that are killed, paused and cut off lose nothing", Push, Side, &["build", "broker"], failover),
     step("link", "a link copies Kafka exactly, and an application moves", Full, Side, &["broker"], link),
     step("tier", "real clients read from a real S3 server, over failovers", Full, Side, &["broker"], tier),
