@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::ledger::Ledger;
 use super::plan::Plan;
+use super::read_back::fetch_until_records;
 
 const FETCH_BYTES: i32 = 8 << 20;
 const FAULTS_MAX: usize = 10;
@@ -85,7 +86,8 @@ impl Verifier {
             let end = client.list_offset(&plan.topic, target.index, Position::Latest).await?;
             let mut next = target.start_offset;
             while next < end {
-                let fetched = client.fetch(&plan.topic, target.index, next, FETCH_BYTES, 1_000).await?;
+                let fetch = async || client.fetch(&plan.topic, target.index, next, FETCH_BYTES, 1_000).await;
+                let fetched = fetch_until_records(fetch).await?;
                 let before = next;
                 for batch in batches(fetched.records) {
                     let batch = batch.with_context(|| format!("{}-{}", plan.topic, target.index))?;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use chronik_broker::bench::fetch_until_records;
 use chronik_client::{Acks, BatchBuilder, ClientError, NewRecord, NewTopic, batches};
 
 use super::record::Generator;
@@ -42,7 +43,8 @@ pub async fn produce_consume(bootstrap: &str, topic: &str, count: u64, timeout: 
     let mut number = 0;
     while number < count {
         let before = number;
-        let fetched = retried(async || client.fetch(topic, 0, next, 1 << 20, 5000).await).await?;
+        let mut fetch = async || client.fetch(topic, 0, next, 1 << 20, 5000).await;
+        let fetched = retried(async || fetch_until_records(&mut fetch).await).await?;
         for batch in batches(fetched.records) {
             for record in batch?.records()?.into_iter().filter(|record| record.offset >= base) {
                 if number == count || record.offset < next {

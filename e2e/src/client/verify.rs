@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use chronik_broker::bench::fetch_until_records;
 use chronik_client::{Client, Position, batches};
 use chronik_workload::{Delivery, Fault, Id};
 use serde::{Deserialize, Serialize};
@@ -174,7 +175,8 @@ async fn read(client: &mut Client, topic: &str, partition: i32, checker: &mut Ch
     let mut next = start;
     while next < end {
         let before = next;
-        let fetched = retried(async || client.fetch(topic, partition, next, FETCH_BYTES, 1000).await).await?;
+        let mut fetch = async || client.fetch(topic, partition, next, FETCH_BYTES, 1000).await;
+        let fetched = retried(async || fetch_until_records(&mut fetch).await).await?;
         for batch in batches(fetched.records) {
             let batch = batch?;
             for record in batch.records()? {

@@ -13,6 +13,7 @@ use chronik_storage::clock::now_ms;
 
 use super::workload::{Batch, Case, acknowledged_at};
 use crate::bench::endurance::create;
+use crate::bench::fetch_until_records;
 use crate::cli::Server;
 
 const FETCH_BYTES: i32 = 4 << 20;
@@ -218,7 +219,8 @@ impl Side {
         let mut compacted = Vec::new();
         let mut next = start;
         while next < end {
-            let fetched = self.client.fetch(&name, 0, next, FETCH_BYTES, WAIT_MS).await?;
+            let fetch = async || self.client.fetch(&name, 0, next, FETCH_BYTES, WAIT_MS).await;
+            let fetched = fetch_until_records(fetch).await?;
             let before = next;
             for batch in batches(fetched.records) {
                 let batch = batch?;
