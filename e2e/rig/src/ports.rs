@@ -1,12 +1,11 @@
 //! Free ports on the loopback address.
 
+use std::fs::File;
 use std::net::TcpListener;
 use std::ops::Range;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixListener};
 use std::sync::{Mutex, PoisonError};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
 /// The kernel might give a higher port to a client, before a broker takes it or while the broker restarts.
 const PORTS: Range<u16> = 10_240..32_768;
@@ -14,7 +13,7 @@ const PORTS: Range<u16> = 10_240..32_768;
 const BLOCK: u16 = 512;
 
 /// The reservations of this process, and the unused ports of the last one.
-static RESERVED: Mutex<(Vec<UnixListener>, Range<u16>)> = Mutex::new((Vec::new(), 0..0));
+static RESERVED: Mutex<(Vec<File>, Range<u16>)> = Mutex::new((Vec::new(), 0..0));
 
 /// The first of `count` consecutive free ports. No other test gets them while this process runs.
 pub fn free_ports(count: u16) -> Result<u16> {
@@ -22,9 +21,7 @@ pub fn free_ports(count: u16) -> Result<u16> {
     let (reservations, unused) = &mut *RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
     loop {
         if unused.len() < usize::from(count) {
-            let mut blocks = PORTS.step_by(usize::from(BLOCK));
-            let (first, reservation) =
-                blocks.find_map(|first| Some((first, reserve(first)?))).context("no ports are free")?;
+            let (first, reservation) = reserve_block()?;
             reservations.push(reservation);
             *unused = first..first + BLOCK;
         }
@@ -36,10 +33,23 @@ pub fn free_ports(count: u16) -> Result<u16> {
     }
 }
 
-/// Like a port, the name of an abstract socket belongs to the network namespace, and is released when its process ends.
-fn reserve(first: u16) -> Option<UnixListener> {
-    let name = SocketAddr::from_abstract_name(format!("chronik-rig-ports-{first}")).ok()?;
-    UnixListener::bind_addr(&name).ok()
+/// The first port of a block that no process has reserved, and the locked file that reserves it.
+fn reserve_block() -> Result<(u16, File)> {
+    for first in PORTS.step_by(usize::from(BLOCK)) {
+        let path = lock_path(first);
+        // The file of another user can be locked, but not written.
+        let file = File::open(&path).or_else(|_| File::create(&path));
+        let file = file.with_context(|| format!("cannot open {path}"))?;
+        if file.try_lock().is_ok() {
+            return Ok((first, file));
+        }
+    }
+    bail!("no ports are free")
+}
+
+/// A reservation must hold in all network namespaces, because SeaweedFS names sockets in `/tmp` after its ports.
+fn lock_path(first: u16) -> String {
+    format!("/tmp/chronik-rig-ports-{first}.lock")
 }
 
 pub fn address(port: u16) -> String {
@@ -59,6 +69,6 @@ mod tests {
     fn ports_are_given_out_once_and_reserved_for_this_process() {
         let (first, second) = (free_ports(300).unwrap(), free_ports(300).unwrap());
         assert!(first.abs_diff(second) >= 300);
-        assert!(reserve(second - second % BLOCK).is_none());
+        assert!(File::open(lock_path(second - second % BLOCK)).unwrap().try_lock().is_err());
     }
 }
