@@ -8,6 +8,7 @@ use chronik_crash::faults::{self as crash_faults, TestEnv};
 use chronik_crash::process::Spec;
 use chronik_crash::rounds::{Crash, Run, Totals};
 use chronik_faultfs::mount::{Mounted, unavailable};
+use chronik_rig::directory::empty_directory;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 /// Small WAL files, so that they are recycled within a few rounds.
@@ -152,7 +153,8 @@ fn ci(common: &Common) -> Result<()> {
 fn kill(common: &Common, rounds: u64, engine: Engine) -> Result<Line> {
     let name = format!("kill, {}", engine_name(engine));
     println!("# {name}");
-    let directory = empty_directory(&common.work_dir.join("disk"))?;
+    let directory = common.work_dir.join("disk");
+    empty_directory(&directory)?;
     let mut run = Run::new(spec(common, &directory.join("data"), engine)?, Crash::Kill, seed(common)?)?;
     finish(name, &mut run, rounds)
 }
@@ -221,14 +223,6 @@ fn spec(common: &Common, data_dir: &Path, engine: Engine) -> Result<Spec> {
         spec = spec.with(name, value);
     }
     Ok(spec)
-}
-
-fn empty_directory(directory: &Path) -> Result<PathBuf> {
-    if directory.exists() {
-        std::fs::remove_dir_all(directory)?;
-    }
-    std::fs::create_dir_all(directory)?;
-    Ok(directory.to_owned())
 }
 
 fn seed(common: &Common) -> Result<u64> {

@@ -2,6 +2,7 @@
 
 pub mod conda;
 pub mod dev_cluster;
+pub mod directory;
 pub mod http;
 pub mod kafka;
 pub mod level;

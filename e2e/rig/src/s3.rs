@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
+use crate::directory::empty_directory;
 use crate::http;
 use crate::ports::{address, free_ports};
 use crate::process::{Run, Running, until};
@@ -28,8 +29,9 @@ pub struct S3 {
 }
 
 impl S3 {
-    /// Starts a server with the empty [`BUCKET`]. `pem` has its key and certificate for TLS.
+    /// Starts a server with the empty [`BUCKET`] in `dir`, which is emptied first. `pem` has its key and certificate for TLS.
     pub fn start(program: &Path, dir: &Path, pem: Option<&str>) -> Result<S3> {
+        empty_directory(dir)?;
         let keys_dir = dir.join("keys");
         fs::create_dir_all(&keys_dir)?;
         KEYS.iter().try_for_each(|(name, value)| fs::write(keys_dir.join(name), value))?;

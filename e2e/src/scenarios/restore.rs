@@ -30,10 +30,6 @@ const TOPIC: &str = "kept";
 pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     // A run that fails leaves its store for examination.
     let dir = stage.out.join("s3");
-    if dir.exists() {
-        std::fs::remove_dir_all(&dir)?;
-    }
-
     let store = S3::start(&SEAWEEDFS.program(&stage.root)?, &dir, None)?;
     tokio::select! {
         result = lose_and_restore(stage, figures) => result?,

@@ -25,6 +25,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use chronik_rig::directory::empty_directory;
 use chronik_rig::server::Server;
 use chronik_rig::workspace::{build, target_dir};
 use clap::builder::PossibleValuesParser;
@@ -135,9 +136,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
 
 /// Starts a broker in `dir`, which is emptied first.
 fn start_broker(bin: &Path, dir: &Path) -> Result<Server> {
-    if dir.exists() {
-        std::fs::remove_dir_all(dir)?;
-    }
+    empty_directory(dir)?;
     // Each new group waits so long for more members: 3 s by default.
     let mut broker = Server::chronik(bin, dir, &["group.initial.rebalance.delay.ms=300".to_owned()])?;
     broker.wait_ready()?;

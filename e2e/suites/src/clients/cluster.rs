@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use chronik_rig::dev_cluster::{self, DevCluster};
+use chronik_rig::directory::empty_directory;
 use chronik_rig::process::{Run, until};
 use serde_json::Value;
 
@@ -19,9 +20,7 @@ pub struct Cluster {
 impl Cluster {
     /// Starts `bin` with its data and logs in `dir`, which is emptied first.
     pub fn start(bin: &Path, dir: &Path, settings: &[String]) -> Result<Cluster> {
-        if dir.exists() {
-            std::fs::remove_dir_all(dir)?;
-        }
+        empty_directory(dir)?;
         // Topics of programs that say nothing of it, such as Kafka Streams, have a replica on each broker.
         let settings = [settings, &[format!("default.replication.factor={BROKERS}")]].concat();
         Ok(Cluster {

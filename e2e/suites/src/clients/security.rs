@@ -7,6 +7,7 @@ mod rights;
 use std::path::Path;
 
 use anyhow::Result;
+use chronik_rig::directory::empty_directory;
 
 use super::install::Places;
 use super::report::Report;
@@ -30,9 +31,7 @@ pub struct Security<'a> {
 impl Security<'_> {
     /// `dir` is emptied first.
     pub fn run(&self, bin: &Path, dir: &Path, extent: Extent) -> Result<()> {
-        if dir.exists() {
-            std::fs::remove_dir_all(dir)?;
-        }
+        empty_directory(dir)?;
         let shared = Secured::start(bin, &dir.join("rights"))?;
         // A broker of its own, on which every connection is accounted for.
         let renewed = Secured::start(bin, &dir.join("renewal"))?;
