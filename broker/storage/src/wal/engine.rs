@@ -151,10 +151,7 @@ impl GroupFile {
         match self {
             GroupFile::Blocking(_) => self.write_blocking(flush, bytes, at),
             GroupFile::IoUring(file) => match write_on_ring(file, flush, bytes, at).await {
-                // At the limit of threads, the kernel cancels an operation that needs a worker. The disk has not failed.
-                (Err(e), bytes) if e.raw_os_error() == Some(libc::ECANCELED) => {
-                    self.write_blocking(flush, bytes, at)
-                }
+                (Err(e), bytes) if was_not_done(&e) => self.write_blocking(flush, bytes, at),
                 (result, bytes) => result.map(|()| Written { bytes, used_io_uring: true }),
             },
             GroupFile::Pwrite(file) => {
@@ -177,6 +174,13 @@ impl GroupFile {
             }
         }
     }
+}
+
+/// Whether the result of an operation on the ring says that the kernel has not carried it out, and so that the disk has not
+/// failed. It cancels operations at the limit of threads, and some versions pass on an interruption, or a lack of requests or
+/// memory. The whole group is then written and flushed again, so a real failure still shows.
+fn was_not_done(e: &io::Error) -> bool {
+    matches!(e.raw_os_error(), Some(libc::ECANCELED | libc::EAGAIN | libc::EINTR))
 }
 
 /// In `fdatasync` mode, the flush is sent only after the complete write: with linked requests, the flush could happen
@@ -205,6 +209,13 @@ fn write_and_flush(file: &File, flush: FlushMode, bytes: Bytes, at: u64) -> io::
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_write_that_was_not_carried_out_is_repeated() {
+        let is_repeated = |errno| was_not_done(&io::Error::from_raw_os_error(errno));
+        assert_eq!([libc::ECANCELED, libc::EAGAIN, libc::EINTR].map(is_repeated), [true; 3]);
+        assert_eq!([libc::EIO, libc::ENOSPC, libc::EROFS, libc::EDQUOT].map(is_repeated), [false; 4]);
+    }
 
     #[test]
     fn an_operation_that_was_not_submitted_is_tried_again() {
