@@ -5,20 +5,22 @@
 //!
 //! - It returns unused pages to the kernel only after a delay.
 //! - Each thread has its own pages for each size of block, which stay resident however few of their blocks are in use.
+//!
+//! Memory that is never touched must take no space, so a broker turns transparent huge pages off for its process.
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::{c_int, c_long};
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use mimalloc::MiMalloc;
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
-/// Whether the process uses much of its memory limit.
-static IS_SHORT: AtomicBool = AtomicBool::new(false);
+/// Blocks above this size get their own page. None does, unless the process uses much of its memory limit.
+static OWN_PAGE_ABOVE: AtomicUsize = AtomicUsize::new(usize::MAX);
 
 /// Every block has this alignment. Asking for it would take twice as long.
 const BLOCK_ALIGNMENT: usize = size_of::<usize>();
@@ -38,7 +40,7 @@ const PURGE_DELAY: c_int = 15;
 /// With mimalloc's default of one second, a quarter of the pages that a backlog is read into have to be faulted in again.
 const USUAL_PURGE_DELAY_MS: c_long = 10_000;
 
-// SAFETY: these are the signatures in `mimalloc.h`. The functions take no pointers. Other threads may still see the old
+// SAFETY: these are the signatures in `mimalloc.h` and `unistd.h`. The functions take no pointers. Other threads may still see the old
 // value of an option, which only changes when they return memory.
 unsafe extern "C" {
     safe fn mi_option_get(option: c_int) -> c_long;
@@ -47,6 +49,7 @@ unsafe extern "C" {
     safe fn mi_collect(force: bool);
     safe fn mi_malloc(size: usize) -> *mut u8;
     safe fn mi_malloc_aligned(size: usize, alignment: usize) -> *mut u8;
+    safe fn getpagesize() -> c_int;
 }
 
 /// mimalloc, except that a block of medium size gets its own page while memory is short. The rest of that page is never
@@ -55,7 +58,13 @@ struct Allocator;
 
 #[inline(always)]
 fn needs_own_page(size: usize) -> bool {
-    size > SMALL_BLOCK_BYTES && size < OWN_PAGE_BYTES && IS_SHORT.load(Ordering::Relaxed)
+    size > SMALL_BLOCK_BYTES && size < OWN_PAGE_BYTES && size > OWN_PAGE_ABOVE.load(Ordering::Relaxed)
+}
+
+/// A block with its own page takes whole pages of the kernel. Where those have 16 or 64 KiB, as on some arm64 systems, that would
+/// multiply the memory of the smaller blocks.
+fn own_page_above(kernel_page_bytes: usize) -> usize {
+    SMALL_BLOCK_BYTES.max(kernel_page_bytes * 5 / 2)
 }
 
 // SAFETY: every block comes from mimalloc, and is at least as large as requested. mimalloc finds a block's size by its
@@ -103,6 +112,14 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
+/// Where transparent huge pages are set to `always`, touching one byte can take 2 MiB. mimalloc's feature `no_thp` only keeps it
+/// from asking for them.
+pub fn disable_huge_pages() {
+    if let Err(e) = rustix::thread::disable_transparent_huge_pages(true) {
+        tracing::warn!("cannot turn off transparent huge pages, so the broker may need more memory: {e}");
+    }
+}
+
 /// Lets the allocator keep freed memory for reuse, unless `MIMALLOC_PURGE_DELAY` sets another delay.
 pub fn keep_freed_memory() {
     mi_option_set_default(PURGE_DELAY, USUAL_PURGE_DELAY_MS);
@@ -111,7 +128,9 @@ pub fn keep_freed_memory() {
 /// Starts a thread that makes the allocator return freed memory at once while the process uses much of `limit_bytes`.
 pub fn watch(limit_bytes: u64) -> io::Result<()> {
     let usual_delay_ms = mi_option_get(PURGE_DELAY);
+    let own_page_above = own_page_above(getpagesize() as usize);
     let watch = move || {
+        let mut is_short = false;
         loop {
             std::thread::sleep(CHECK_INTERVAL);
             let Some(percent) = anonymous_bytes().and_then(|used| (100 * used).checked_div(limit_bytes))
@@ -119,15 +138,16 @@ pub fn watch(limit_bytes: u64) -> io::Result<()> {
                 continue;
             };
 
-            let is_short = IS_SHORT.load(Ordering::Relaxed);
             if !is_short && percent >= SHORT_ABOVE_PERCENT {
                 // In this order: without a delay, mimalloc assumes that nothing is left to return.
                 mi_collect(true);
                 mi_option_set(PURGE_DELAY, 0);
-                IS_SHORT.store(true, Ordering::Relaxed);
+                OWN_PAGE_ABOVE.store(own_page_above, Ordering::Relaxed);
+                is_short = true;
             } else if is_short && percent < AMPLE_BELOW_PERCENT {
                 mi_option_set(PURGE_DELAY, usual_delay_ms);
-                IS_SHORT.store(false, Ordering::Relaxed);
+                OWN_PAGE_ABOVE.store(usize::MAX, Ordering::Relaxed);
+                is_short = false;
             }
         }
     };
@@ -139,4 +159,18 @@ fn anonymous_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.strip_suffix("kB"))?;
     Some(kib.trim().parse::<u64>().ok()? << 10)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_block_with_its_own_page_wastes_little_whatever_the_size_of_the_kernels_pages() {
+        for page_bytes in [4 << 10, 16 << 10, 64 << 10] {
+            for size in (own_page_above(page_bytes) + 1..OWN_PAGE_BYTES).step_by(512) {
+                assert!(size.next_multiple_of(page_bytes) <= size * 7 / 5, "{size} in pages of {page_bytes}");
+            }
+        }
+    }
 }

@@ -161,3 +161,14 @@ async fn all_records_that_the_leader_lacks_are_set_aside_before_a_replica_is_cop
     ensure!(["first", "second", "third", "last"].iter().all(|value| saved.contains(value)), "{saved:?}");
     Ok(())
 }
+
+#[test]
+fn a_broker_uses_no_transparent_huge_pages() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let mut broker = crate::common::start(dir.path(), "")?;
+    broker.wait_ready()?;
+    let status = std::fs::read_to_string(format!("/proc/{}/status", broker.pid()))?;
+    // Linux has this line from 5.0 on.
+    ensure!(!status.contains("THP_enabled:\t1"), "{status}");
+    Ok(())
+}
