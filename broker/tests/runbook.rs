@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use chronik_client::Position;
 use chronik_rig::process::Run;
 
 use crate::common::PROGRAM;
@@ -196,6 +197,18 @@ async fn lost_wal_files_are_reported_until_the_loss_is_accepted() -> Result<()> 
     let status =
         admin.cluster.expect("cluster status", "has lost records, and does not serve 1 partition:").await?;
     ensure!(!status.contains("all in sync"), "{status}");
+
+    // A consumer at or beyond the shortened end must not take it for the real one.
+    let mut client = admin.cluster.client().await?;
+    for offset in [0, 1, 5] {
+        let refused =
+            client.fetch("orders", 0, offset, 1 << 20, 0).await.err().context("a fetch was served")?;
+        ensure!(refused.to_string().contains("KAFKA_STORAGE_ERROR"), "{offset}: {refused}");
+    }
+    let refused =
+        client.list_offset("orders", 0, Position::Latest).await.err().context("the end was served")?;
+    ensure!(refused.to_string().contains("KAFKA_STORAGE_ERROR"), "{refused}");
+    admin.cluster.expect("topics describe orders", "orders").await?;
 
     admin.succeed("--accept-loss")?;
     admin.cluster.expect("cluster status", "all in sync").await?;

@@ -5,7 +5,7 @@ mod delete_records;
 use std::io::Write;
 
 use anyhow::{Result, bail};
-use chronik_client::{Client, ConfigEntry, ConfigSource, NewTopic, Position, Resource, Topic};
+use chronik_client::{Client, ConfigEntry, ConfigSource, NewTopic, Position, Resource, ResponseError, Topic};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -282,6 +282,19 @@ async fn describe(
     settings.print_or("No settings are changed. Use --all to see the defaults.", out)
 }
 
+/// A fenced partition tells no offsets, and must not hide the others.
+async fn offset_unless_fenced(
+    client: &mut Client,
+    topic: &str,
+    partition: i32,
+    position: Position,
+) -> Result<Option<i64>> {
+    match client.list_offset(topic, partition, position).await {
+        Err(error) if is_refused(&error, ResponseError::KafkaStorageError.code()) => Ok(None),
+        offset => Ok(Some(offset?)),
+    }
+}
+
 /// The replicas and offsets of each partition.
 async fn partition_table(client: &mut Client, name: &str, topic: &Topic, json: bool) -> Result<Table<7>> {
     let no_leader = if json { Value::Null } else { "none".into() };
@@ -291,8 +304,8 @@ async fn partition_table(client: &mut Client, name: &str, topic: &Topic, json: b
         let mut start = None;
         let mut end = None;
         if partition.leader.is_some() {
-            start = Some(client.list_offset(name, partition.index, Position::Earliest).await?);
-            end = Some(client.list_offset(name, partition.index, Position::Latest).await?);
+            start = offset_unless_fenced(client, name, partition.index, Position::Earliest).await?;
+            end = offset_unless_fenced(client, name, partition.index, Position::Latest).await?;
         }
 
         rows.push([

@@ -50,10 +50,14 @@ impl<'a> LocalReplica<'a> {
         }
     }
 
+    /// # Errors
+    /// NOT_LEADER_OR_FOLLOWER if the log is not ready, or KAFKA_STORAGE_ERROR at the leader of a fenced one. Not even its offsets
+    /// are served then: consumers would reset their positions by them.
     pub fn log(&self) -> Result<Arc<dyn PartitionHandle>, ResponseError> {
         let is_served =
             |log: &Arc<dyn PartitionHandle>| if self.is_leader { !log.awaits_tier() } else { log.is_whole() };
-        self.logs.partition(self.id).filter(is_served).ok_or(ResponseError::NotLeaderOrFollower)
+        let log = self.logs.partition(self.id).filter(is_served).ok_or(ResponseError::NotLeaderOrFollower)?;
+        if log.is_fenced() { Err(ResponseError::KafkaStorageError) } else { Ok(log) }
     }
 }
 

@@ -55,6 +55,10 @@ impl PartitionHandle for Partition {
         self.status().awaits_tier()
     }
 
+    fn is_fenced(&self) -> bool {
+        self.status().fenced().is_some()
+    }
+
     fn until_committed(&self, end: Offset) -> Option<Confirmation> {
         self.appender().until_committed(end)
     }

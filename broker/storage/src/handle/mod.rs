@@ -36,6 +36,10 @@ pub trait Logs: Send + Sync {
     fn partitions_fenced(&self) -> usize {
         0
     }
+    /// Whether producers or followers wait for the disk for much of the time.
+    fn is_disk_saturated(&self) -> bool {
+        false
+    }
     /// Why all produce requests are rejected at the moment, if they are.
     fn refuses_produce(&self) -> Option<String> {
         None
@@ -116,6 +120,11 @@ pub trait PartitionHandle: Send + Sync {
 
     /// Whether the log lacks records that are in the tier. Until it has them, nobody may read it, even at its leader.
     fn awaits_tier(&self) -> bool {
+        false
+    }
+
+    /// Whether the log has lost records, or may have. It is not served until an administrator or another replica resolves that.
+    fn is_fenced(&self) -> bool {
         false
     }
 

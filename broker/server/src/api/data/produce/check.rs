@@ -119,8 +119,12 @@ fn writable_partition(
     if let Some(linked) = topic.active_link() {
         return Err(Rejection::of_request(ResponseError::PolicyViolation, linked.refusal()));
     }
-    let partition =
-        led.log().map_err(|e| Rejection::of_request(e, "the partition is not open on this broker"))?;
+    let partition = led.log().map_err(|e| match e {
+        ResponseError::KafkaStorageError => {
+            Rejection::of_request(e, "the partition is fenced, because it may have lost records")
+        }
+        _ => Rejection::of_request(e, "the partition is not open on this broker"),
+    })?;
 
     if request.acks == -1 && led.in_sync_replicas < led.min_in_sync {
         let in_sync = led.in_sync_replicas;

@@ -127,7 +127,7 @@ fn first_batches(request: &ParsedRequest<'_>) -> (Vec<FirstBatch>, Vec<(Position
         let log = match request.broker.led_partition(&topic, batch.partition).and_then(|led| led.log()) {
             Ok(log) => log,
             Err(error) => {
-                let why = "this broker did not lead the partition when the transaction was verified";
+                let why = "this broker did not lead or serve the partition when the transaction was verified";
                 elsewhere.push((position, Rejection::of_request(error, why)));
                 continue;
             }
