@@ -3,9 +3,11 @@
 //! - [`state`]: the file system as a pure state machine;
 //! - [`mount`]: the same behind a FUSE mount;
 //! - [`control`]: a line protocol over a unix socket, for other processes;
-//! - [`seed`]: the randomness that makes each round repeatable.
+//! - [`seed`]: the randomness that makes each round repeatable;
+//! - [`limited`]: a disk with a limited bandwidth, for benchmarks.
 
 pub mod control;
+pub mod limited;
 pub mod mount;
 pub mod seed;
 pub mod state;

@@ -104,7 +104,7 @@ pub fn unavailable() -> Option<String> {
         .map(|error| format!("/dev/fuse cannot be opened: {error}"))
 }
 
-fn detach(path: &Path) {
+pub(crate) fn detach(path: &Path) {
     // This fails in the usual case, that nothing is mounted there.
     let _ = rustix::mount::unmount(path, rustix::mount::UnmountFlags::DETACH);
 }
@@ -116,7 +116,7 @@ fn errno(refused: Refused) -> Errno {
     Errno::from_i32(refused)
 }
 
-fn file_attr(attr: Attr) -> FileAttr {
+pub(crate) fn file_attr(attr: Attr) -> FileAttr {
     FileAttr {
         ino: INodeNo(attr.ino),
         size: attr.size,

@@ -8,6 +8,7 @@ mod cluster;
 pub mod coordinators;
 pub mod cost;
 mod counts;
+mod disk;
 pub mod endurance;
 mod fetchers;
 pub mod figures;
@@ -117,6 +118,15 @@ pub struct Args {
     /// Measure what a GiB costs with the buffers of a large machine; needs strace, and 16 GiB in /dev/shm.
     #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "rows"])]
     large: bool,
+    /// Measure brokers whose disks are the limit, on models of such disks; about an hour, as root.
+    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "large", "rows"])]
+    disk: bool,
+    /// With --disk: only these disks.
+    #[arg(long, requires = "disk", value_delimiter = ',')]
+    models: Vec<disk::Model>,
+    /// With --disk: only these cases.
+    #[arg(long, requires = "disk", value_delimiter = ',')]
+    cases: Vec<disk::Case>,
     /// With --counts: fail if a request costs more than expected in the profile `ci`.
     #[arg(long, requires = "counts")]
     check: bool,
@@ -169,13 +179,20 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     }
     let chosen = chosen(args);
     // Kafka's jars contain its test tools, too.
-    let needs_tools = chosen.iter().any(|row| matches!(row.load, Load::Batches | Load::Read));
+    let needs_tools = chosen.iter().any(|row| matches!(row.load, Load::Batches | Load::Read)) && !args.disk;
     let jars = match args.no_kafka && !needs_tools {
         true => None,
         false => Some(kafka::fetch_jars(root)?),
     };
     let settings = &args.place.set;
     let bed = Testbed { program: &program, jars: jars.as_deref(), dir: &dir, disk: &disk, settings };
+    if args.disk {
+        println!("{}", machine(&disk));
+        let seconds = args.duration.or(args.quick.then_some(3.0));
+        let previous = args.previous.as_deref();
+        disk::run(&bed, &disk::Selection { models: &args.models, cases: &args.cases, seconds, previous })?;
+        return Ok(fs::remove_dir_all(&dir)?);
+    }
     if args.latency {
         println!("{}", machine(&disk));
         let seconds = args.duration.unwrap_or(if args.quick { 2.0 } else { 30.0 });

@@ -1,0 +1,78 @@
+//! The loads of the benchmark on limited disks.
+
+use clap::ValueEnum;
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Case {
+    /// 1,000 producers saturate 1,000 partitions with batches of 16 KiB
+    Partitions,
+    /// Batches of 256 KiB saturate 6 partitions, with 4 MiB in flight
+    Large,
+    /// The same with 80 MiB in flight
+    Deep,
+    /// Batches of 16 KiB to 100 partitions, at 30% of the disk's bandwidth
+    Steady,
+    /// The same, right after 100,000 single records, `kill -9` and a start; Kafka keeps running
+    Crash,
+    /// 900 producers saturate 300 partitions on three brokers, with three replicas; all records are read back
+    Cluster,
+    /// 1,000 single records of 256 bytes a second, to 100 partitions
+    Light,
+}
+
+impl Case {
+    pub fn brokers(self) -> usize {
+        if self == Case::Cluster { 3 } else { 1 }
+    }
+
+    pub fn partitions(self) -> u32 {
+        match self {
+            Case::Partitions => 1000,
+            Case::Large | Case::Deep => 6,
+            Case::Steady | Case::Crash | Case::Light => 100,
+            Case::Cluster => 300,
+        }
+    }
+
+    /// Whether it says something about a disk that has no modelled limit.
+    pub fn needs_no_limit(self) -> bool {
+        matches!(self, Case::Partitions | Case::Large | Case::Deep)
+    }
+
+    /// The length of the measurement on the slow disk.
+    pub fn seconds(self) -> f64 {
+        match self {
+            Case::Partitions | Case::Large | Case::Deep => 50.0,
+            Case::Steady | Case::Crash => 130.0,
+            Case::Cluster => 120.0,
+            Case::Light => 25.0,
+        }
+    }
+
+    /// A saturating load first has to fill the caches.
+    pub fn warmup_seconds(self) -> f64 {
+        match self {
+            Case::Partitions | Case::Large | Case::Deep | Case::Cluster => 12.0,
+            Case::Steady | Case::Crash | Case::Light => 3.0,
+        }
+    }
+
+    /// The options of `chronik bench`, for a disk with this bandwidth.
+    pub fn load(self, bytes_per_second: f64) -> String {
+        let batches = |producers: u32, in_flight: u32, kib: u32| {
+            format!(
+                "--producers {producers} --in-flight {in_flight} --record-bytes 1024 --records-per-batch {kib}"
+            )
+        };
+        match self {
+            Case::Partitions => batches(1000, 5, 16),
+            Case::Large => batches(1, 16, 256),
+            Case::Deep => batches(64, 5, 256),
+            Case::Steady | Case::Crash => {
+                format!("{} --rate {:.0}", batches(4, 64, 16), 0.3 * bytes_per_second / 1024.0)
+            }
+            Case::Cluster => format!("{} --verify", batches(900, 5, 16)),
+            Case::Light => "--producers 64 --in-flight 64 --rate 1000".to_owned(),
+        }
+    }
+}
