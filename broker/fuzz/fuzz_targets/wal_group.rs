@@ -32,6 +32,7 @@ fn seeds() -> Vec<Vec<u8>> {
         patch: true,
         body: body.clone(),
         profile: 0,
+        is_from_leader: false,
         client: (),
     };
     let mut file = Vec::new();

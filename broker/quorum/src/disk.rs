@@ -195,6 +195,7 @@ impl MetaWal for DiskWal {
             patch: false,
             body: entry.body,
             profile: 0,
+            is_from_leader: false,
             client,
         });
     }

@@ -114,6 +114,9 @@ impl Replication {
         if rank.can_wait && limits.write_after > Instant::now() {
             sleep_until(limits.write_after).await;
         }
+        let bytes = answers.iter().map(|(_, _, answer)| answer.record_bytes() as u64).sum();
+        self.logs.disk.brake().admit_catching_up(bytes).await;
+
         let started = Instant::now();
         let written = self.append_fetched(leader, answers, rank.throttle, behind);
 

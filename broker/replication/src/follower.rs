@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chronik_core::feature_level::FETCHERS_LEVEL;
-use chronik_core::replication::Window;
+use chronik_core::replication::{Credit, Received, Window};
 use chronik_peer::message::replication::{ReplicateRequest, ReplicateResponse};
 use chronik_peer::{PeerError, PeerRequest, PeerResponse};
 use chronik_protocol::ids::{BrokerId, ByPartition, LeaderEpoch, Offset, TopicIdPartition, Uuid};
@@ -34,6 +34,9 @@ const RETRY: Duration = Duration::from_millis(100);
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 /// The most requests under way. More than the leader keeps waiting, so that a flush can be reported at once.
 const REQUESTS_MAX: usize = 4;
+/// How often a follower that waits for its disk shows that it is alive. Its leader pauses producers only for a moment after
+/// each request.
+const BRAKED_REQUEST_EVERY: Duration = Duration::from_millis(250);
 
 /// A response, and the time since its request was sent.
 type TimedResponse = (ReplicateResponse, Duration);
@@ -51,6 +54,11 @@ struct Session {
     unflushed_bytes: usize,
     /// The most that the partition of any of these records allows, if that is more than the window. The fetchers share it.
     unflushed_bytes_max: usize,
+    received: Received,
+    /// The credit in the last request.
+    credit: Credit,
+    /// Since when the follower has waited for its disk without sending a request.
+    braked_since: Option<Instant>,
 }
 
 /// The records of one answer, while they are being flushed.
@@ -68,6 +76,12 @@ struct Stream {
 }
 
 impl Session {
+    /// Whether the leader has to hear of this credit although no partition has changed.
+    fn has_to_report(&self, credit: &Credit) -> bool {
+        let is_silent = self.braked_since.is_some_and(|at| at.elapsed() >= BRAKED_REQUEST_EVERY);
+        is_silent || credit.exceeds(&self.credit)
+    }
+
     /// The first request is answered at once, and shows whether the leader accepts the session.
     fn may_ask(&self) -> bool {
         self.answers.len() < if self.next == 1 { 1 } else { REQUESTS_MAX }
@@ -110,13 +124,21 @@ impl Replication {
         session: &mut Session,
     ) -> Result<(), ReplicationError> {
         let changed = queues.queue(session.fetcher.index);
+        let brake = self.logs.disk.brake();
         while session.fetcher.count == self.fetchers() {
+            let debt = brake.followers_debt();
+            let credit = session.received.credit(debt);
+            session.braked_since = debt.map(|_| session.braked_since.unwrap_or_else(Instant::now));
+
             // The leader sends records only in answers, so a request should be waiting there even if nothing has changed.
-            let wants_more = session.answers.is_empty() && self.has_room(session);
+            let is_idle = session.answers.is_empty() && !credit.is_withheld;
+            let wants_more = (is_idle && self.has_room(session)) || session.has_to_report(&credit);
             if session.may_ask() && (wants_more || !changed.is_empty()) {
-                let request = self.request(leader, queues, session)?;
+                let request = self.request(leader, queues, session, &credit)?;
                 if !request.is_empty() || (wants_more && !session.streams.is_empty()) {
                     session.next += 1;
+                    session.credit = credit;
+                    session.braked_since = None;
                     session.answers.push_back(self.ask(leader, request));
                 } else if session.streams.is_empty() && session.answers.is_empty() {
                     return Ok(());
@@ -131,6 +153,7 @@ impl Replication {
                     self.append(answers, changed, session);
                 }
                 () = changed.any(), if session.may_ask() => {}
+                () = brake.pause(debt.map_or(Duration::ZERO, |debt| debt.wait)), if debt.is_some() => {}
             }
         }
         Ok(())
@@ -165,6 +188,7 @@ impl Replication {
         leader: BrokerId,
         queues: &FetcherQueues,
         session: &mut Session,
+        credit: &Credit,
     ) -> Result<ReplicateRequest, ReplicationError> {
         let mut fetches = Vec::new();
         let mut flushed = Vec::new();
@@ -204,7 +228,7 @@ impl Replication {
         }
 
         let broker_epoch = self.own_epoch()?;
-        let has_room = self.has_room(session);
+        let has_room = self.has_room(session) && !credit.is_withheld;
         Ok(ReplicateRequest {
             session: session.id,
             number: session.next,
@@ -215,6 +239,7 @@ impl Replication {
             dropped,
             has_room,
             bytes_max: self.asked_bytes(session.window),
+            stopped_topics: credit.stopped_topics.clone(),
         })
     }
 
@@ -237,12 +262,17 @@ impl Replication {
 
     /// Appends the records of a response. A partition that cannot take its answer is requested again.
     fn append(&self, answers: ReplicateResponse, changed: &Arc<ChangedPartitions>, session: &mut Session) {
+        let debt = self.logs.disk.brake().charge_followers(answers.record_bytes() as u64);
         for (id, number, answer) in answers.answers {
             // An answer with another number is outdated: the partition was requested again since.
             let stream = session.streams.get_mut(&id).filter(|stream| stream.number == Some(number));
             let (Some(stream), Some(partition)) = (stream, self.logs.get(id)) else { continue };
 
             let bytes = answer.record_bytes();
+            if let Some(debt) = debt {
+                session.received.add(debt, id.topic_id, bytes);
+            }
+
             let next = answer.next();
             match partition.follower().fetch_answered(answer) {
                 Ok(Appended::Records) => {

@@ -102,21 +102,33 @@ impl Replication {
     /// Applies a request to its session: ends the streams that are `dropped`, opens those in `fetches`, and counts what the
     /// follower has `flushed`. Fails if another session has replaced this one.
     fn record_request(&self, session: &Session, request: ReplicateRequest) -> Result<(), ReplicationError> {
-        let ReplicateRequest { number, broker_epoch, fetches, flushed, dropped, has_room, bytes_max, .. } =
-            request;
+        let ReplicateRequest {
+            number,
+            broker_epoch,
+            fetches,
+            flushed,
+            dropped,
+            has_room,
+            bytes_max,
+            stopped_topics,
+            ..
+        } = request;
         let Session { follower: (follower, _), changed, order, .. } = session;
         let now_ms = steady_ms();
 
-        session.with(|wanted| {
+        let repeated = session.with(|wanted| {
             wanted.last_ms = now_ms;
             wanted.answer_bytes = Window::granted(bytes_max);
+            for partition in wanted.stop_topics(stopped_topics) {
+                changed.add(partition);
+            }
 
             for partition in dropped {
                 wanted.streams.remove(&partition);
             }
             for (partition, next) in fetches {
                 let state = StreamState::New;
-                let stream = Stream { number, reported: next, next, state, sent_bounds: None };
+                let stream = Stream { number, reported: next, next, state, last_send: 0, sent_bounds: None };
                 wanted.streams.insert(partition, stream);
                 changed.add(partition);
             }
@@ -131,13 +143,14 @@ impl Replication {
                 }
             }
             order.arrive(has_room);
+            wanted.reports_to_repeat(has_room)
         })?;
         // The session's oldest unanswered request may be waiting for records. It must look again: with too many requests
         // behind it, it is answered even without records, and `has_room` may now allow it to send some.
         changed.wake();
 
         // The reports may move high watermarks. This happens without the lock of the session.
-        for (partition, report) in flushed {
+        for (partition, report) in flushed.into_iter().chain(repeated) {
             if let Some(log) = self.logs.get(partition) {
                 log.leader().fetched((*follower, broker_epoch), &report, now_ms);
             }
@@ -154,7 +167,8 @@ impl Replication {
     ) -> Result<Vec<(TopicIdPartition, u64, Answer)>, ReplicationError> {
         let changed = &session.changed;
         // Taken under the session's lock, so that a session that has ended cannot take the changes that its successor needs.
-        let (taken, mut left) = session.with(|wanted| (changed.take(), wanted.answer_bytes))?;
+        let (taken, mut left) =
+            session.with(|wanted| (wanted.in_sending_order(changed.take()), wanted.answer_bytes))?;
         let count = taken.len();
 
         let mut answers = Vec::new();
@@ -198,6 +212,10 @@ impl Replication {
                 changed.add(partition);
             }
             answers.push((partition, number, answer));
+        }
+
+        if count > 0 {
+            session.with(|wanted| wanted.was_full = left == 0)?;
         }
         Ok(answers)
     }
@@ -342,8 +360,7 @@ impl Replication {
         for session in sessions.iter().filter(|session| is_active(session.follower)) {
             let wanted = lock(&session.wanted);
             let heard = (session.follower, wanted.last_ms);
-            let flowing = wanted.streams.iter().filter(|(_, stream)| stream.state == StreamState::Flowing);
-            idle.extend(flowing.map(|(partition, stream)| (*partition, stream.reported, heard)));
+            idle.extend(wanted.reports().map(|(partition, report)| (partition, report, heard)));
         }
 
         // Without the lock, since there may be many.

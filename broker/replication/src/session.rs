@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use chronik_core::replication::{Fetch, FetchResult};
 use chronik_protocol::ids::{
-    BrokerEpoch, BrokerId, ByPartition, Offset, PartitionSet, TopicIdPartition, Uuid,
+    BrokerEpoch, BrokerId, ByPartition, Offset, PartitionSet, TopicId, TopicIdPartition, Uuid,
 };
 use chronik_storage::lock;
 use chronik_storage::partition::changed::ChangedPartitions;
@@ -16,6 +16,8 @@ use super::error::ReplicationError;
 
 /// How many requests wait for records. When another arrives, the oldest is answered without records.
 const WAITING_MAX: u64 = 2;
+/// How often the lag is measured in partitions whose records wait for the follower.
+const REPEAT_REPORTS_MS: i64 = 250;
 const ENDED: u64 = u64::MAX;
 
 /// The session of one fetcher. Its requests are answered in order.
@@ -58,9 +60,61 @@ pub struct Subscription {
     pub last_ms: i64,
     /// The most bytes of records in one answer, according to the last request. A larger batch comes alone.
     pub answer_bytes: usize,
+    /// The topics of which the follower takes no records at the moment, and their partitions that have changed meanwhile.
+    stopped_topics: Vec<TopicId>,
+    held_back: PartitionSet,
+    /// Whether the last answer had no room for all records.
+    pub was_full: bool,
+    /// Counts the reads of all streams, for [`Stream::last_send`].
+    sends: u64,
+    /// When [`Subscription::reports_to_repeat`] has last returned any.
+    repeated_ms: i64,
 }
 
 impl Subscription {
+    /// Replaces the stopped topics. Returns the changed partitions of those that are no longer stopped.
+    pub fn stop_topics(&mut self, topics: Vec<TopicId>) -> Vec<TopicIdPartition> {
+        if self.stopped_topics == topics {
+            return Vec::new();
+        }
+        self.stopped_topics = topics;
+        self.held_back.extract_if(|partition| !self.stopped_topics.contains(&partition.topic_id)).collect()
+    }
+
+    /// The `changed` partitions in the order in which to send their records. Those of stopped topics are kept until their topic
+    /// continues.
+    pub fn in_sending_order(&mut self, mut changed: PartitionSet) -> Vec<TopicIdPartition> {
+        if !self.stopped_topics.is_empty() {
+            self.held_back
+                .extend(changed.extract_if(|partition| self.stopped_topics.contains(&partition.topic_id)));
+        }
+
+        // If they do not all fit, they take turns. By chance alone, some would wait until they leave the ISR.
+        let mut partitions: Vec<TopicIdPartition> = changed.into_iter().collect();
+        if self.was_full {
+            partitions
+                .sort_by_cached_key(|partition| self.streams.get(partition).map(|stream| stream.last_send));
+        }
+        partitions
+    }
+
+    /// The last report of each partition whose records are being sent.
+    pub fn reports(&self) -> impl Iterator<Item = (TopicIdPartition, Fetch)> {
+        let flowing = self.streams.iter().filter(|(_, stream)| stream.state == StreamState::Flowing);
+        flowing.map(|(partition, stream)| (*partition, stream.reported))
+    }
+
+    /// All [reports](Self::reports) from time to time, while the follower takes less than there is. It reports nothing of the
+    /// partitions that wait for their turn, so their lag would go unnoticed, and their producers would not be paused.
+    pub fn reports_to_repeat(&mut self, has_room: bool) -> Vec<(TopicIdPartition, Fetch)> {
+        let has_backlog = self.was_full || !has_room || !self.held_back.is_empty();
+        if !has_backlog || self.last_ms - self.repeated_ms < REPEAT_REPORTS_MS {
+            return Vec::new();
+        }
+        self.repeated_ms = self.last_ms;
+        self.reports().collect()
+    }
+
     /// A partition of which something can be sent.
     pub fn open(&mut self, partition: TopicIdPartition) -> Option<&mut Stream> {
         self.streams.get_mut(&partition).filter(|stream| stream.state != StreamState::Over)
@@ -75,6 +129,9 @@ impl Subscription {
         found: &FetchResult,
         next: Option<Fetch>,
     ) -> Delivery {
+        self.sends += 1;
+        let send = self.sends;
+
         // While the log was read, the follower may have dropped the partition, or asked for it again.
         let Some(stream) = self.open(partition).filter(|stream| stream.number == number) else {
             return Delivery::Skip;
@@ -83,6 +140,7 @@ impl Subscription {
         match (found, next) {
             (FetchResult::Records { high_watermark, log_start, .. }, Some(next)) => {
                 stream.next = next;
+                stream.last_send = send;
                 stream.state = StreamState::Flowing;
                 stream.sent_bounds = Some((*high_watermark, *log_start));
                 Delivery::Send
@@ -178,6 +236,8 @@ pub struct Stream {
     /// The request that would ask for what is sent next.
     pub next: Fetch,
     pub state: StreamState,
+    /// The higher this is, the later it has sent records. 0 before the first.
+    pub last_send: u64,
     /// The high watermark and the start of the log that were sent last.
     pub sent_bounds: Option<(Offset, Offset)>,
 }
@@ -189,4 +249,52 @@ pub enum StreamState {
     Flowing,
     /// The logs differ. The follower asks again when it has truncated its own.
     Over,
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    fn partitions() -> impl Iterator<Item = TopicIdPartition> {
+        (0..100).map(|partition| TopicIdPartition { topic_id: TopicId::default(), partition })
+    }
+
+    fn subscription() -> Subscription {
+        let (reported, next, state) = (Fetch::default(), Fetch::default(), StreamState::Flowing);
+        let stream = |id| (id, Stream { number: 0, reported, next, state, last_send: 0, sent_bounds: None });
+        Subscription {
+            streams: partitions().map(stream).collect(),
+            last_ms: 1_000,
+            ..Subscription::default()
+        }
+    }
+
+    #[test]
+    fn partitions_that_do_not_all_fit_into_an_answer_take_turns() {
+        let mut wanted = Subscription { was_full: true, ..subscription() };
+        let found =
+            FetchResult::Records { batches: Bytes::new(), high_watermark: 0, log_start: 0, held_from: None };
+        let mut sent = PartitionSet::default();
+        for _ in 0..10 {
+            for partition in wanted.in_sending_order(partitions().collect()).into_iter().take(10) {
+                wanted.advance(partition, 0, &found, Some(Fetch::default()));
+                sent.insert(partition);
+            }
+        }
+        assert_eq!(sent.len(), 100);
+    }
+
+    #[test]
+    fn the_lag_of_all_partitions_is_measured_regularly_while_records_wait_for_the_follower() {
+        let mut wanted = subscription();
+        assert_eq!(wanted.reports_to_repeat(true).len(), 0);
+        wanted.stop_topics(vec![TopicId::default()]);
+        assert!(wanted.in_sending_order(partitions().take(1).collect()).is_empty());
+        assert_eq!([(); 2].map(|()| wanted.reports_to_repeat(true).len()), [100, 0]);
+        wanted.last_ms += REPEAT_REPORTS_MS;
+        assert_eq!(wanted.reports_to_repeat(true).len(), 100);
+        assert_eq!(wanted.stop_topics(Vec::new()).len(), 1);
+    }
 }

@@ -83,8 +83,13 @@ fn open_logs(dir: &std::path::Path, before: &MetadataImage) -> Arc<LogManager> {
         workers: None,
         profiles: observer.profiles.definitions(),
     };
-    let (wal, recovered) =
-        logs::open(&data_dir, options, chronik_core::log::ProducerBudget::UNLIMITED).unwrap().split();
+    let (wal, recovered) = logs::open(
+        &data_dir,
+        options,
+        logs::ReplayMemory { producers: chronik_core::log::ProducerBudget::UNLIMITED, cache_bytes: 0 },
+    )
+    .unwrap()
+    .split();
     let wal = wal.start(observer.clone()).unwrap();
     let disk = Arc::new(Disk::new(wal, &observer, data_dir, wal_dir, 1 << 20, 0, Arc::default()));
     LogManager::start(before.local().broker_id, disk, recovered, before).unwrap()
@@ -178,8 +183,14 @@ async fn replicated() -> ([Member; 3], TopicIdPartition) {
 
 async fn replicated_with(lag_max_ms: i64, min_in_sync: usize) -> ([Member; 3], TopicIdPartition) {
     let members = cluster::<3>().await.map(|node| Member::new(node, lag_max_ms));
+    let id = create_topic(&members, "t", 1, min_in_sync).await;
+    (members, id)
+}
+
+/// Two partitions that the last member leads; returns the first.
+async fn create_topic(members: &[Member; 3], name: &str, id: u128, min_in_sync: usize) -> TopicIdPartition {
     let topic = NewTopic {
-        name: "t".to_string(),
+        name: name.to_string(),
         num_partitions: -1,
         replication_factor: -1,
         assignments: [0, 1].map(|number| (number, vec![BrokerId(3), BrokerId(1), BrokerId(2)])).to_vec(),
@@ -188,10 +199,10 @@ async fn replicated_with(lag_max_ms: i64, min_in_sync: usize) -> ([Member; 3], T
             .to_vec(),
     };
     let create = |image: &MetadataImage| {
-        let mut fresh = || TopicId(Uuid::from_u128(1));
+        let mut fresh = || TopicId(Uuid::from_u128(id));
         Ok(create_topics(image, std::slice::from_ref(&topic), Intent::Apply, &mut fresh))
     };
-    let topic_id = change(&members, create).await[0].1.as_ref().unwrap().topic_id;
+    let topic_id = change(members, create).await[0].1.as_ref().unwrap().topic_id;
     let id = TopicIdPartition { topic_id, partition: 0 };
     until("all know it", || members.iter().all(|member| member.logs.get(id).is_some())).await;
     let leads = |partition| {
@@ -199,7 +210,7 @@ async fn replicated_with(lag_max_ms: i64, min_in_sync: usize) -> ([Member; 3], T
         partition.is_some_and(|partition| partition.leader().replica_lag().is_some())
     };
     until("the last one leads", || leads(0) && leads(1)).await;
-    (members, id)
+    id
 }
 
 fn state(member: &Member) -> PartitionImage {
@@ -292,6 +303,7 @@ async fn a_partition_with_many_records_does_not_hold_back_others() {
             broker_epoch,
             fetcher: Fetcher::default(),
             bytes_max: None,
+            stopped_topics: Vec::new(),
             fetches,
             flushed,
             dropped,
@@ -306,6 +318,44 @@ async fn a_partition_with_many_records_does_not_hold_back_others() {
     let busy = Uuid::new_v4();
     assert_eq!(answers(busy, 0, vec![(many, fetch), (one, fetch)], false).await, 0);
     assert_eq!(answers(busy, 1, Vec::new(), true).await, 2, "when it has room");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_braked_follower_stops_only_the_busy_topic_and_continues_by_itself() {
+    // No request ends by its time limit.
+    let (members, busy) = replicated_with(4 * 3_600_000, 2).await;
+    let quiet = create_topic(&members, "quiet", 2, 2).await;
+    let [follower, _, leader] = &members;
+    for id in [busy, quiet] {
+        append(&leader.partition(id), "first", Until::Committed).await.unwrap();
+    }
+
+    // The follower's debt is renewed for as long as the test needs it, and stays below the one that stops all topics.
+    let brake = follower.logs.disk.brake();
+    brake.fix_at(Some(1e6));
+    let in_debt = async {
+        loop {
+            while brake.followers_debt().map(|debt| debt.wait) < Some(Duration::from_millis(700)) {
+                brake.charge_followers(10_000);
+            }
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    let stopped = async {
+        append(&leader.partition(busy), &"x".repeat(100_000), Until::Committed).await.unwrap();
+        let waiting = append(&leader.partition(busy), "held back", Until::Committed);
+        for _ in 0..3 {
+            append(&leader.partition(quiet), "passes", Until::Committed).await.unwrap();
+        }
+        assert_eq!(follower.partition(busy).offsets().log_end, 2);
+        waiting
+    };
+    let waiting = tokio::select! {
+        biased;
+        () = in_debt => unreachable!(),
+        waiting = stopped => waiting,
+    };
+    waiting.await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -448,6 +448,7 @@ impl TestStorage {
             patch: false,
             body: Bytes::new(),
             profile: 0,
+            is_from_leader: false,
             client: Arc::new(Barrier(Mutex::new(Some(sender)))),
         });
         self.wait(delivered)
@@ -522,7 +523,9 @@ impl TestStorage {
             workers: None,
             profiles: observer.profiles.definitions(),
         };
-        let (wal, recovered) = logs::open(&data_dir, options, ProducerBudget::UNLIMITED).unwrap().split();
+        let memory =
+            logs::ReplayMemory { producers: ProducerBudget::UNLIMITED, cache_bytes: self.tail_bytes };
+        let (wal, recovered) = logs::open(&data_dir, options, memory).unwrap().split();
         let wal = wal.start(observer.clone()).unwrap();
         let mut disk = Disk::new(wal, &observer, data_dir, wal_dir, self.tail_bytes, 0, Arc::default());
         let clock = self.clock.clone();

@@ -160,6 +160,14 @@ spec:
           annotations:
             summary: "The disk of {{ "{{ $labels.pod }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} will be full within a day."
             description: Disk usage has been growing for hours. The dashboard shows the size of each topic. Enlarge the volume, shorten the retention, or add brokers.
+        - alert: ChronikDiskSaturated
+          expr: avg_over_time(chronik_disk_saturated[10m]) > 0.5
+          for: 10m
+          labels:
+            severity: warning
+          annotations:
+            summary: "The disk of {{ "{{ $labels.pod }}" }} in {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} is at its limit."
+            description: Producers are slowed down to the rate of the disk. Give the volume more bandwidth or operations, move the write-ahead log to a volume of its own, or add brokers.
         # Only the active controller has a value above 0.
         - alert: ChronikBalanceAdviceWaiting
           expr: max by (namespace, broker_cluster) (chronik_balance_advice_waiting_seconds) > {{ $adviceSeconds }}

@@ -62,6 +62,23 @@ tests:
               summary: The disk of main-1 in shop/main has 8 % free.
               description: Produce requests are rejected when the disk is full. Enlarge the volume, shorten the retention, or add brokers.
 
+  - name: a disk that stays at its limit, and one that is there for a short burst
+    interval: 1m
+    input_series:
+      - series: chronik_disk_saturated{namespace="shop",broker_cluster="main",pod="main-1"}
+        values: 0+0x19 1+0x40
+      - series: chronik_disk_saturated{namespace="shop",broker_cluster="main",pod="main-2"}
+        values: 0+0x19 1+0x7 0+0x32
+    alert_rule_test:
+      - { eval_time: 30m, alertname: ChronikDiskSaturated }
+      - eval_time: 40m
+        alertname: ChronikDiskSaturated
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, pod: main-1 }
+            exp_annotations:
+              summary: The disk of main-1 in shop/main is at its limit.
+              description: Producers are slowed down to the rate of the disk. Give the volume more bandwidth or operations, move the write-ahead log to a volume of its own, or add brokers.
+
   - name: advice that waits until moves begin, and advice that is followed in time
     interval: 1m
     input_series:

@@ -11,6 +11,7 @@
 //! to which leaders upload their logs.
 
 mod ack_rule;
+mod credit;
 pub mod follower;
 pub mod leader;
 #[cfg(test)]
@@ -21,6 +22,7 @@ mod window;
 use bytes::Bytes;
 use chronik_protocol::ids::{LeaderEpoch, Offset};
 use chronik_protocol::record_batch::{BatchHeader, Batches, Crc};
+pub use credit::{Credit, Received};
 pub use follower::{FollowError, Follower, Step};
 pub use leader::{IsrProposal, Leader};
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 //! Replay skips what is in segments already, so the WAL may overlap with them. A partition that has lost records, or
 //! may have, is fenced: it is not served until an operator, or its other replicas, have resolved that.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use chronik_protocol::ids::{Offset, TopicIdPartition, WalPosition};
@@ -69,6 +69,9 @@ pub struct Replay {
     /// Part of the WAL was lost, and it is unknown what it held.
     unknown_loss: Option<String>,
     max_producers: usize,
+    /// The runs whose bytes are in memory, oldest first: the partition, the index among its runs, and the size.
+    cached: VecDeque<(TopicIdPartition, usize, usize)>,
+    cached_bytes: usize,
 }
 
 impl Replay {
@@ -78,7 +81,14 @@ impl Replay {
             (id, Partition::new(state, producers))
         };
         let partitions = checkpoint.partitions.into_iter().map(open).collect();
-        Replay { partitions, deleted: Default::default(), unknown_loss: None, max_producers }
+        Replay {
+            partitions,
+            deleted: Default::default(),
+            unknown_loss: None,
+            max_producers,
+            cached: VecDeque::new(),
+            cached_bytes: 0,
+        }
     }
 
     /// Forgets the least recent producers if the partitions know too many.
@@ -108,7 +118,7 @@ impl Replay {
     }
 
     /// Applies a complete group. `keep` is called with the bytes of each run, and returns them if they are to stay in
-    /// memory.
+    /// memory, until [`Replay::evict`].
     pub fn group(&mut self, group: &FoundGroup<'_>, keep: &mut dyn FnMut(&[u8]) -> Option<Bytes>) {
         for item in group.items {
             if self.deleted.contains(&item.tp) {
@@ -118,7 +128,13 @@ impl Replay {
                 EntryKind::Append => {
                     let body = group.body(item);
                     let position = group.body_position(item);
-                    self.partition(item.tp).append(item, position, body, keep);
+                    let partition = self.partition(item.tp);
+                    let index = partition.runs.len();
+                    partition.append(item, position, body, keep);
+                    if partition.runs.get(index).is_some_and(|run| run.bytes.is_some()) {
+                        self.cached.push_back((item.tp, index, body.len()));
+                        self.cached_bytes += body.len();
+                    }
                 }
                 EntryKind::LogStart => {
                     self.partition(item.tp).start_at(item.first, group.body_position(item))
@@ -135,6 +151,20 @@ impl Replay {
                 | EntryKind::QuorumVote
                 | EntryKind::QuorumTruncate
                 | EntryKind::QuorumPurge => {}
+            }
+        }
+    }
+
+    /// Drops the bytes of the oldest runs, until at most `bytes_max` are in memory.
+    pub fn evict(&mut self, bytes_max: usize) {
+        while self.cached_bytes > bytes_max
+            && let Some((id, index, bytes)) = self.cached.pop_front()
+        {
+            self.cached_bytes -= bytes;
+            if let Some(run) =
+                self.partitions.get_mut(&id).and_then(|partition| partition.runs.get_mut(index))
+            {
+                run.bytes = None;
             }
         }
     }
@@ -305,6 +335,7 @@ impl Partition {
 
         // A log's tail has no gaps. So the runs of a fenced partition go to segments first, and its log continues after them.
         let is_fenced = fenced.is_some();
+        let (runs, salvaged) = if is_fenced { (Vec::new(), self.runs) } else { (self.runs, Vec::new()) };
         let segment_end = if is_fenced { self.next } else { self.state.segment_end.max(log_start) };
 
         // The producer state has to reach the end of the log, even if the last batches have had no producer.
@@ -322,7 +353,7 @@ impl Partition {
                 transactions: self.transactions,
                 undo: self.undo,
                 removals: self.state.removals,
-                runs: if is_fenced { Vec::new() } else { self.runs.clone() },
+                runs,
             },
             committed,
             segments: self.state.segments,
@@ -330,7 +361,7 @@ impl Partition {
             is_incomplete: is_damaged || ends_below_committed || self.state.incomplete,
             segment_producers: self.segment_producers,
             fenced,
-            salvaged: if is_fenced { self.runs } else { Vec::new() },
+            salvaged,
         }
     }
 }

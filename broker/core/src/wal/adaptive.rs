@@ -1,12 +1,14 @@
-//! The `adaptive` policy: keeps a group open only while that saves processor time or a flush.
+//! The `adaptive` policy: keeps a group open only while that saves processor time, a flush, or an operation of the disk.
 //!
 //! - **While all workers are busy**, the processors limit the rate, and each group costs them a fixed amount of time.
 //!   More entries are about to join, and nobody could send the responses any sooner.
 //! - **After a slow flush**, the producers that it has released are about to send again. If the disk takes one group at
 //!   a time and the next one starts without them, two halves of the producers alternate, and each waits for two
 //!   flushes.
+//! - **During a slow flush**, a further group in flight gains a fraction of that flush, and costs an operation, of which such
+//!   disks have few. It has to bring the bytes that are worth one.
 //!
-//! Neither applies to a lone producer with one batch in flight.
+//! None of these applies to a lone producer with one batch in flight.
 
 /// The processor time that a group costs, and so the most that an entry saves by joining another group.
 const GROUP_COST_US: u64 = 50;
@@ -18,6 +20,8 @@ const SLOW_FLUSH_US: u64 = 500;
 /// The pause before waiting for producers again after they did not send in time: they do not wait for their responses,
 /// or are far away.
 const RETRY_AFTER_US: u64 = 500_000;
+/// From this size on, a group is worth an operation of its own while another one is in flight.
+pub const FURTHER_GROUP_BYTES: u64 = 128 << 10;
 
 /// Why the next group is not written yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +30,8 @@ pub enum Delay {
     BusyWorkers,
     /// The wait ends when this many further entries have arrived.
     Producers { missing: u64 },
+    /// The wait ends when no group is in flight, or at [`FURTHER_GROUP_BYTES`].
+    Operations,
 }
 
 /// The entries that wait for a group, of all profiles.
@@ -34,6 +40,8 @@ pub struct Queued {
     pub entries: u64,
     pub bytes: u64,
     pub oldest_us: u64,
+    /// A group is in flight, and the entries may wait for it to save an operation.
+    pub may_save_operation: bool,
 }
 
 /// A group that has become durable.
@@ -42,7 +50,7 @@ pub struct Flushed {
     pub entries: u64,
     pub flush_us: u64,
     pub at_us: u64,
-    /// The log writes one group at a time.
+    /// The log writes one group at a time, at least while groups are as small as this one.
     pub is_serial: bool,
 }
 
@@ -99,10 +107,15 @@ impl Adaptive {
 
     /// Until when the next group stays open, and why. `None` if it is due.
     pub fn delay(&self, queued: Queued, workers_are_busy: bool, now_us: u64) -> Option<(u64, Delay)> {
+        if queued.may_save_operation && self.flush_us >= SLOW_FLUSH_US && queued.bytes < FURTHER_GROUP_BYTES {
+            return Some((u64::MAX, Delay::Operations));
+        }
+
         let missing = self.last.entries.saturating_sub(self.returned);
         if self.is_gathering() && missing > 0 && now_us < self.gather_until_us() {
             return Some((self.gather_until_us(), Delay::Producers { missing }));
         }
+
         let others = queued.entries.max(self.last.entries).saturating_sub(1);
         let until_us = queued.oldest_us + (others * GROUP_COST_US).min(BUSY_WAIT_MAX_US);
         (workers_are_busy && queued.bytes < BUSY_WAIT_BYTES_MAX && now_us < until_us)

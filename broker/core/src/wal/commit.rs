@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 
 use chronik_protocol::ids::WalPosition;
 
-use super::adaptive::{Adaptive, Delay, Flushed, Queued};
+use super::adaptive::{Adaptive, Delay, FURTHER_GROUP_BYTES, Flushed, Queued};
 use super::format::{
     BLOCK, Entry, FILE_HEADER_LEN, FileHeader, GROUP_HEADER_LEN, GroupBuffer, ITEM_LEN, Item, Layout,
     round_up,
@@ -99,17 +99,36 @@ pub struct Done<C, B> {
     pub queued_us: u64,
     /// From submission to completion, in microseconds.
     pub flush_us: u64,
+    /// The time of the completion, in microseconds.
+    pub written_us: u64,
     /// Why the adaptive policy has kept it open.
     pub delay: Option<Delay>,
     pub is_seal: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     pub profile: usize,
     pub entries: u64,
     pub records: u64,
     pub bytes: u64,
+    /// The part of `records` and `bytes` that [is from leaders](Entry::is_from_leader) on other brokers.
+    pub records_from_leaders: u64,
+    pub bytes_from_leaders: u64,
+}
+
+impl Tally {
+    fn add<C>(&mut self, entry: &Entry<C>) {
+        let records = u64::from(entry.records);
+        let bytes = entry.body.len() as u64;
+        self.entries += 1;
+        self.records += records;
+        self.bytes += bytes;
+        if entry.is_from_leader {
+            self.records_from_leaders += records;
+            self.bytes_from_leaders += bytes;
+        }
+    }
 }
 
 struct Waiting<C> {
@@ -155,6 +174,12 @@ pub struct GroupCommit<C, B> {
     layout: Layout,
     in_flight: VecDeque<InFlight<C, B>>,
     max_in_flight: usize,
+    /// Whether the adaptive policy may use fewer groups in flight than `max_in_flight`.
+    saves_operations: bool,
+    /// See [`Sizes::group_bytes`](super::sizes::Sizes::group_bytes).
+    group_bytes_max: u64,
+    /// The entries at the front of the queue that only `group_bytes_max` has kept out of a group. They stay due.
+    left_over: usize,
     file: ActiveFile,
     next: WalPosition,
     durable: WalPosition,
@@ -192,6 +217,9 @@ impl<C: Clone, B> GroupCommit<C, B> {
             layout: Layout::default(),
             in_flight: VecDeque::new(),
             max_in_flight: max_in_flight.max(1),
+            saves_operations: false,
+            group_bytes_max: u64::MAX,
+            left_over: 0,
             file,
             next: file.base,
             durable: file.base,
@@ -232,6 +260,16 @@ impl<C: Clone, B> GroupCommit<C, B> {
     /// Changes how many groups may be in flight. Those that are already in flight are not affected.
     pub fn set_max_in_flight(&mut self, max_in_flight: usize) {
         self.max_in_flight = max_in_flight.max(1);
+    }
+
+    /// Lets the adaptive policy leave slots unused: see [`Delay::Operations`].
+    pub fn save_operations(&mut self) {
+        self.saves_operations = true;
+    }
+
+    /// Limits the bytes of all profiles in a group. A larger entry forms a group of its own.
+    pub fn set_group_bytes_max(&mut self, bytes: u64) {
+        self.group_bytes_max = bytes;
     }
 
     /// Whether none of the threads that submit entries is idle.
@@ -298,6 +336,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
             entries: self.queue.len() as u64,
             bytes: self.waiting_bytes(),
             oldest_us: first.arrived_us,
+            may_save_operation: self.may_save_operation(),
         };
         let open =
             self.adaptive_profile().and_then(|_| self.adaptive.delay(queued, self.workers_are_busy, now_us));
@@ -313,13 +352,23 @@ impl<C: Clone, B> GroupCommit<C, B> {
             })
             .min()
             .unwrap_or(now_us);
-        if due_us > now_us && !stopping {
+        if due_us > now_us && self.left_over == 0 && !stopping {
             self.delay = open.map(|(_, delay)| delay);
             self.first_delay = self.first_delay.or(self.delay);
             return Step::Wait { until_us: Some(due_us) };
         }
 
         self.write_if_it_fits(group_bound(1, first.entry.body.len() as u64))
+    }
+
+    /// Nobody waits for a seal, and a profile that has filled a group gains nothing by waiting.
+    fn may_save_operation(&self) -> bool {
+        let has_room = |Lane { load, limits, .. }: &Lane| {
+            load.waiting_records < limits.max_group_records && load.waiting_bytes < limits.max_group_bytes
+        };
+        self.saves_operations
+            && self.in_flight.iter().any(|group| !group.is_seal)
+            && self.lanes.iter().all(has_room)
     }
 
     /// Why the adaptive policy keeps the next group open, as of the last [`GroupCommit::poll`].
@@ -447,11 +496,14 @@ impl<C: Clone, B> GroupCommit<C, B> {
             if (exceeds_limit && tally.entries > 0) || exceeds_file {
                 break;
             }
+            if bytes + len > self.group_bytes_max && !entries.is_empty() {
+                self.left_over = self.queue.len();
+                break;
+            }
 
-            tally.entries += 1;
-            tally.records += records;
-            tally.bytes += len;
+            tally.add(&waiting.entry);
             bytes += len;
+            self.left_over = self.left_over.saturating_sub(1);
             let Some(waiting) = self.queue.pop_front() else { break };
             oldest_us = oldest_us.min(waiting.arrived_us);
             entries.push(waiting.entry);
@@ -501,7 +553,9 @@ impl<C: Clone, B> GroupCommit<C, B> {
             let flush_us = done_us.saturating_sub(group.submitted_us);
             if !group.is_seal {
                 let entries = group.tallies.iter().map(|tally| tally.entries).sum();
-                let is_serial = self.max_in_flight == 1;
+                let is_small = group.end.0 - group.position.0 < FURTHER_GROUP_BYTES;
+                let is_serial = self.max_in_flight == 1
+                    || (self.saves_operations && is_small && self.in_flight.is_empty());
                 self.adaptive
                     .flushed(Flushed { entries, flush_us, at_us: now_us, is_serial }, !self.queue.is_empty());
             }
@@ -521,6 +575,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
                 padding: group.padding,
                 queued_us: group.queued_us,
                 flush_us,
+                written_us: done_us,
                 delay: group.delay,
                 is_seal: group.is_seal,
             });
@@ -566,7 +621,7 @@ impl<C, B> GroupCommit<C, B> {
 #[inline]
 fn tally_of(tallies: &mut Vec<Tally>, profile: usize) -> &mut Tally {
     let at = tallies.iter().position(|tally| tally.profile == profile).unwrap_or_else(|| {
-        tallies.push(Tally { profile, entries: 0, records: 0, bytes: 0 });
+        tallies.push(Tally { profile, ..Tally::default() });
         tallies.len() - 1
     });
     &mut tallies[at]

@@ -400,6 +400,8 @@ pub struct Entry<C> {
     pub body: Bytes,
     /// Index of the WAL profile that determines how long the entry may wait.
     pub profile: usize,
+    /// It comes from the partition's leader on another broker, and so takes no room in the queues of producers.
+    pub is_from_leader: bool,
     pub client: C,
 }
 

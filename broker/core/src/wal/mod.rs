@@ -1,6 +1,7 @@
 //! The write-ahead log: entry format, group commit, the pool of files, recovery.
 
 pub mod adaptive;
+pub mod brake;
 pub mod commit;
 pub mod format;
 pub mod headers;
@@ -9,6 +10,7 @@ pub mod policy;
 pub mod pool;
 pub mod profile;
 pub mod recovery;
+pub mod sizes;
 #[cfg(test)]
 mod tests;
 pub mod tuning;

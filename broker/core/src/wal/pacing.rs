@@ -2,7 +2,7 @@
 //!
 //! A flush of the log waits for all that the device has accepted before. So background work is written in flushed *pieces* that
 //! take a few times as long as a flush of the log, with pauses between them. The further the work is behind, the less it
-//! yields, until the log itself has to wait for it: see [`Pressure`].
+//! yields: see [`Pressure`]. If that is not enough, the [brake](super::brake) slows producers down.
 
 use std::time::Duration;
 
@@ -15,9 +15,11 @@ const FLUSHES_PER_PIECE: u32 = 4;
 const PAUSE_FACTOR: f64 = 3.0;
 /// A slow piece says little about the next.
 pub const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// Bounds for the log's delay per byte, in case the measured rate says nothing about the disk.
-const RATE_MIN: f64 = 8e6;
-const SLOWDOWN_MAX: f64 = 8.0;
+/// A turn of the segment writer should take about this long, since a flush of the log may have to wait for all of it.
+pub const TURN_TIME: Duration = Duration::from_millis(50);
+/// The bounds of a turn. Until it ends, its records count twice as used space.
+const TURN_BYTES_MIN: usize = 2 << 20;
+pub const TURN_BYTES_MAX: usize = 8 << 20;
 
 /// How far background work is behind.
 ///
@@ -25,7 +27,6 @@ const SLOWDOWN_MAX: f64 = 8.0;
 /// |---|---|
 /// | 0 to 0.5 | the pauses shrink to nothing |
 /// | 0.5 to 1 | the pieces grow to [`PIECE_BYTES_MAX`] |
-/// | from 0.5 | the log is slowed down, at 1 to the rate of the work |
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
 pub struct Pressure(pub f64);
 
@@ -70,12 +71,11 @@ impl Pressure {
         let share = if self.is_high() { window >> 10 } else { 0 };
         share.clamp(PIECE_BYTES_MIN as u64, PIECE_BYTES_MAX as u64) as usize
     }
+}
 
-    /// The minimum time that the log must take per MiB, if its records are written to segments at this rate.
-    pub fn time_per_mib(self, rate: &Rate) -> Duration {
-        let seconds = f64::from(1 << 20) / rate.bytes_per_second().max(RATE_MIN);
-        Duration::from_secs_f64(seconds * self.excess().min(SLOWDOWN_MAX))
-    }
+/// About the bytes that the segment writer writes to all partitions of one turn, if it has this rate.
+pub fn turn_bytes(rate: &Rate) -> usize {
+    ((rate.bytes_per_second() * TURN_TIME.as_secs_f64()) as usize).clamp(TURN_BYTES_MIN, TURN_BYTES_MAX)
 }
 
 /// The lag, in bytes, at which the segment writer starts.
@@ -97,7 +97,8 @@ impl Rate {
         self.seconds = self.seconds * KEPT + took.as_secs_f64();
     }
 
-    fn bytes_per_second(&self) -> f64 {
+    /// 0 before the first piece.
+    pub fn bytes_per_second(&self) -> f64 {
         if self.seconds > 0.0 { self.bytes / self.seconds } else { 0.0 }
     }
 }
@@ -152,18 +153,5 @@ mod tests {
         let flushes = [200, 5_000, 210, 90_000].into_iter().cycle().take(1_000);
         let usual = flushes.fold(90_000, usual_flush_us);
         assert!((170..=240).contains(&usual), "{usual}");
-    }
-
-    /// Producers offer ten times what can be copied, in steps of 10 ms.
-    #[test]
-    fn a_saturated_log_settles_at_the_rate_of_copying_within_its_window() {
-        let (window, copying, mut lag) = (128 * MIB, rate(200), 0);
-        for step in 0..500 {
-            let time_per_mib = Pressure::of_lag(lag, window).time_per_mib(&copying);
-            let written = ((10 * MS).div_duration_f64(time_per_mib).min(20.0) * MIB as f64) as u64;
-            lag = (lag + written).saturating_sub(2 * MIB);
-            assert!(lag <= window && written >= MIB, "step {step}: {lag} behind, {written} written");
-            assert!(step < 100 || written.abs_diff(2 * MIB) < MIB / 10, "step {step}: {written} written");
-        }
     }
 }

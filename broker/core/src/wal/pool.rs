@@ -86,8 +86,25 @@ impl Pool {
     /// Whether a file should be created in advance. A large pool grows for long, so it keeps several ready: zeroing one
     /// can take longer than filling one.
     pub fn needs_spare(&self) -> bool {
+        self.free() < self.spares()
+    }
+
+    fn spares(&self) -> usize {
         let (used, _) = self.fill();
-        self.free() < used.min(self.max_files / FILES_PER_SPARE).max(1)
+        used.min(self.max_files / FILES_PER_SPARE).max(1)
+    }
+
+    /// Whether a checkpoint at this position would release a file, without which the log would soon have to create one or wait.
+    pub fn needs_checkpoint_at(&self, position: WalPosition) -> bool {
+        let is_released =
+            |state: &Slot| matches!(state, Slot::Holds { end: Some(end), .. } if *end <= position);
+        self.free() <= self.spares() && self.slots.values().any(is_released)
+    }
+
+    /// Whether another file is worth creating while the disk has time, for a log that has `filled` so many files in its life. A
+    /// log that is hardly used does not grow.
+    pub fn wants_file_ahead(&self, filled: u64) -> bool {
+        self.usable_files() < self.max_files && (self.usable_files() as u64) < 2 * (filled + 1)
     }
 
     /// Keeps the file in this slot from being reused.
@@ -264,6 +281,18 @@ mod tests {
             });
             assert_eq!(spares, expected);
         }
+    }
+
+    #[test]
+    fn a_pool_grows_ahead_of_need_only_as_far_as_the_log_is_used() {
+        let files = [0, 1, 2, 100].map(|filled| {
+            let mut pool = Pool::new(8);
+            while pool.wants_file_ahead(filled) {
+                pool.add_free(pool.slot_to_add(false).unwrap());
+            }
+            pool.files()
+        });
+        assert_eq!(files, [2, 4, 6, 8]);
     }
 
     #[test]

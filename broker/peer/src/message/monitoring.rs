@@ -50,6 +50,9 @@ pub struct BrokerReport {
     /// Whether the broker was compiled without optimisation.
     #[serde(default)]
     pub is_unoptimised: bool,
+    /// Whether producers or followers wait for its disk for much of the time.
+    #[serde(default)]
+    pub is_disk_saturated: bool,
     pub disks: Vec<DiskSpace>,
     /// Of the first thousand topics, those with replicas on this broker.
     pub topics: Vec<TopicReport>,
@@ -80,6 +83,8 @@ pub struct WalReport {
     pub io_uring_groups: Option<u64>,
     pub delayed_for_workers: u64,
     pub delayed_for_producers: u64,
+    #[serde(default)]
+    pub delayed_for_operations: u64,
 }
 
 /// A topic on one broker. The counters are those of `/metrics`.

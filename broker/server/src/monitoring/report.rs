@@ -46,6 +46,7 @@ pub async fn own(broker: &Arc<Broker>) -> BrokerReport {
         broker_id: broker.config.broker_id.0,
         version: env!("CARGO_PKG_VERSION").to_string(),
         is_unoptimised: build_info::IS_UNOPTIMISED,
+        is_disk_saturated: broker.logs.is_disk_saturated(),
         topics: topics(broker, &image, space.as_deref()),
         disks: space.as_ref().map(|space| space.disks.clone()).unwrap_or_default(),
         groups,
@@ -99,6 +100,7 @@ fn wal(broker: &Broker) -> WalReport {
         io_uring_groups: Some(metrics.io_uring_groups.get()),
         delayed_for_workers: metrics.delayed_for_workers.get(),
         delayed_for_producers: metrics.delayed_for_producers.get(),
+        delayed_for_operations: metrics.delayed_for_operations.get(),
     }
 }
 

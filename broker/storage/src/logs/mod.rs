@@ -23,7 +23,7 @@ use chronik_protocol::ids::{
     BrokerEpoch, BrokerId, ByPartition, LeaderEpoch, Offset, TopicId, TopicIdPartition,
 };
 
-pub use self::recovery::{OpenError, Opened, RecoveredPartitions, inspect, open};
+pub use self::recovery::{OpenError, Opened, RecoveredPartitions, ReplayMemory, inspect, open};
 use crate::clock::{SystemClock, now_ms};
 use crate::handle::{Logs, PartitionHandle};
 use crate::lock;
@@ -134,6 +134,7 @@ impl LogManager {
         for partition in partitions.values().filter(|p| p.segment_writing().oldest_needed().is_some()) {
             partition.segment_writing().queue_for_writer();
         }
+        manager.disk.cached_by_replay(partitions.values());
         manager.partitions.store(Arc::new(partitions));
         Ok(manager)
     }
@@ -339,13 +340,16 @@ impl LogManager {
             removed.extend(changed_map.get_or_insert_with(|| before.clone()).remove(&id));
         }
 
+        // Closed first: a checkpoint releases the WAL files of partitions that are not in the map, and an open one may read them.
+        for partition in &removed {
+            partition.close(Closed::Deleted);
+        }
         if let Some(map) = changed_map {
             self.partitions.store(Arc::new(map));
             self.disk.work.lock().partitions_changed = true;
         }
 
         for partition in &removed {
-            partition.close(Closed::Deleted);
             self.log_event(partition, EntryKind::PartitionDeleted);
         }
         if !removed.is_empty() {
@@ -376,6 +380,7 @@ impl LogManager {
             patch: false,
             body: Bytes::new(),
             profile: partition.settings().profile.index,
+            is_from_leader: false,
             client: Arc::new(NoClient),
         });
     }
@@ -504,6 +509,10 @@ impl Logs for LogManager {
 
     fn partitions_fenced(&self) -> usize {
         self.fenced().len()
+    }
+
+    fn is_disk_saturated(&self) -> bool {
+        self.disk.saturation.is_saturated()
     }
 
     fn refuses_produce(&self) -> Option<String> {

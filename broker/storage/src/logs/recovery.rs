@@ -44,13 +44,21 @@ pub struct Opened {
     partitions: RecoveredPartitions,
 }
 
+/// The memory that a replay may use.
+#[derive(Clone, Copy)]
+pub struct ReplayMemory {
+    pub producers: ProducerBudget,
+    /// For the newest records, so that they need not be read again to reach their segments.
+    pub cache_bytes: usize,
+}
+
 /// Reads the checkpoint, and replays the write-ahead log from there.
-pub fn open(data_dir: &Path, options: WalOptions, producers: ProducerBudget) -> Result<Opened, OpenError> {
+pub fn open(data_dir: &Path, options: WalOptions, memory: ReplayMemory) -> Result<Opened, OpenError> {
     // Make sure that the rename of the newest checkpoint is durable before anything relies on it.
     wal::files::sync_dir(data_dir)
         .map_err(|source| OpenError::Io { path: data_dir.to_path_buf(), source })?;
     let (wal, partitions) =
-        replay(data_dir, producers, |from, sink| wal::recover(options, from, sink), |wal| &wal.recovered)?;
+        replay(data_dir, memory, |from, sink| wal::recover(options, from, sink), |wal| &wal.recovered)?;
     Ok(Opened { wal, partitions })
 }
 
@@ -62,7 +70,7 @@ pub fn inspect(
 ) -> Result<Vec<(TopicIdPartition, LogEnd)>, OpenError> {
     let (_, partitions) = replay(
         data_dir,
-        ProducerBudget::UNLIMITED,
+        ReplayMemory { producers: ProducerBudget::UNLIMITED, cache_bytes: 0 },
         |from, sink| wal::inspect(wal_dir, wal_id, from, sink),
         |recovered| recovered,
     )?;
@@ -83,7 +91,7 @@ pub fn inspect(
 /// partitions; `recovered` selects the part of that result which lists the log's files.
 fn replay<T>(
     data_dir: &Path,
-    producers: ProducerBudget,
+    ReplayMemory { producers, cache_bytes }: ReplayMemory,
     read: impl FnOnce(WalPosition, &mut dyn FnMut(Event<'_>)) -> Result<T, WalError>,
     recovered: fn(&T) -> &Recovered,
 ) -> Result<(T, RecoveredPartitions), OpenError> {
@@ -98,8 +106,10 @@ fn replay<T>(
     let mut unchecked_bytes = 0;
     let result = read(position, &mut |event| match event {
         Event::Group(group) => {
-            // The callback returns `None`, so no replayed records are kept in memory.
-            replay.group(&group, &mut |_: &[u8]| -> Option<Bytes> { None });
+            replay.group(&group, &mut |run: &[u8]| {
+                (run.len() <= cache_bytes).then(|| Bytes::copy_from_slice(run))
+            });
+            replay.evict(cache_bytes);
             unchecked_bytes += group.items.iter().map(|item| group.body(item).len() as u64).sum::<u64>();
             if unchecked_bytes >= ProducerBudget::CHECK_EVERY_BYTES {
                 unchecked_bytes = 0;

@@ -1,6 +1,7 @@
 //! The metrics of the storage. The hot path keeps handles of them.
 
 mod histogram;
+mod saturation;
 mod traffic;
 mod upkeep;
 mod wal;
@@ -13,6 +14,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 
 use crate::lock;
+pub use saturation::SaturationMetrics;
 pub use traffic::{ReplicaTraffic, Traffic, TrafficByTopic};
 pub use upkeep::{CleanerMetrics, ScrubMetrics};
 pub use wal::{ProduceStages, ProfileMetrics, WalMetrics};
@@ -24,6 +26,7 @@ pub type Labels = Vec<(&'static str, String)>;
 pub struct StorageMetrics {
     pub cleaner: CleanerMetrics,
     pub scrub: ScrubMetrics,
+    pub saturation: SaturationMetrics,
     pub traffic: TrafficByTopic,
     /// Bytes that were read from segments and the write-ahead log to serve or search records.
     pub read_bytes: Counter,
@@ -52,6 +55,7 @@ impl StorageMetrics {
             cleaner,
             scrub,
             read_bytes,
+            saturation: SaturationMetrics::register(registry),
             traffic: TrafficByTopic::default(),
             wal,
             profiles: Mutex::default(),

@@ -26,6 +26,7 @@ pub struct WalMetrics {
     /// Groups that the adaptive policy has kept open, for each of its reasons.
     pub delayed_for_workers: Counter,
     pub delayed_for_producers: Counter,
+    pub delayed_for_operations: Counter,
 }
 
 /// The metrics of one WAL profile.
@@ -170,6 +171,7 @@ impl Families {
         WalMetrics {
             delayed_for_workers: delayed("workers"),
             delayed_for_producers: delayed("producers"),
+            delayed_for_operations: delayed("operations"),
             groups: self.groups.get_or_create_owned(&labels),
             io_uring_groups: self.io_uring_groups.get_or_create_owned(&labels),
             io_uring_bytes: self.io_uring_bytes.get_or_create_owned(&labels),

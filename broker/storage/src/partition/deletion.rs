@@ -62,6 +62,7 @@ impl Deleter<'_> {
             patch: false,
             body: Bytes::new(),
             profile: self.partition.settings().profile.index,
+            is_from_leader: false,
             client: self.partition.arc(),
         });
         Ok(true)

@@ -13,10 +13,11 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_core::wal::adaptive::{BUSY_WAIT_BYTES_MAX, Delay};
+use chronik_core::wal::adaptive::{BUSY_WAIT_BYTES_MAX, Delay, FURTHER_GROUP_BYTES};
 use chronik_core::wal::commit::{ActiveFile, Done, DoneRun, GroupCommit, Step};
 use chronik_core::wal::format::FileHeader;
 use chronik_core::wal::pacing::Pressure;
+use chronik_core::wal::sizes::{GroupWritten, SizeEstimate};
 use chronik_protocol::ids::WalPosition;
 
 use super::buffer::AlignedBuf;
@@ -37,9 +38,6 @@ type DurableGroup = Done<Arc<dyn WalClient>, Written>;
 
 /// The time between attempts to create or extend a file on a disk that is full or fails.
 const PREPARE_AGAIN_AFTER_US: u64 = 500_000;
-
-/// How soon a delayed group notices that the segment writer has caught up.
-const CHECK_DELAY_AFTER_US: u64 = 20_000;
 
 /// Opens the first file of this run, after `end`, and starts the thread.
 pub fn start(
@@ -141,6 +139,7 @@ struct Committer {
     commit: Commit,
     writer: GroupWriter,
     modes: ModeChooser,
+    sizes: SizeEstimate,
     started: Instant,
     timer: Timer,
     parker: Parker,
@@ -148,8 +147,6 @@ struct Committer {
     preparing: Cell<bool>,
     /// After a failure, no file is created or extended before this time, in microseconds.
     prepare_after_us: u64,
-    /// When the last group was sent, in microseconds, and its size.
-    last_group: (u64, usize),
     /// Whether the observer has been notified that all files are full.
     reported_full: bool,
     /// A worker has run out of work since the last group was sent.
@@ -168,16 +165,21 @@ impl Committer {
     ) -> io::Result<Committer> {
         let mode = options.mode.load().mode;
         let file = OpenFile::new(options.engine, mode, &files::path_of(&options.dir, active.slot), file);
-        let commit = GroupCommit::new(active, &options.profiles, file.max_in_flight(), 0);
+        let mut commit = GroupCommit::new(active, &options.profiles, file.max_in_flight(), 0);
+        // A number of groups in flight that was configured is used as it is.
+        if options.other_modes.iter().any(|other| other.in_flight != mode.in_flight) {
+            commit.save_operations();
+        }
+
         Ok(Committer {
             writer: GroupWriter::new(file),
             modes: ModeChooser::new(options.mode.clone(), &options.other_modes),
+            sizes: SizeEstimate::default(),
             timer: Timer::new()?,
             started: Instant::now(),
             parker: Parker::new(),
             preparing: Cell::new(false),
             prepare_after_us: 0,
-            last_group: (0, 0),
             reported_full: false,
             workers_were_idle: false,
             stopping: false,
@@ -235,6 +237,7 @@ impl Committer {
                     // Replaces a damaged file before others take its space.
                     self.create_spare_file();
                 }
+                Control::AddFileAhead => self.create_file(false),
                 Control::FilePrepared(result) => self.file_prepared(result),
                 Control::Stop => self.stopping = true,
             }
@@ -277,9 +280,6 @@ impl Committer {
         loop {
             let now_us = self.now_us();
             match self.commit.poll(now_us, self.stopping) {
-                Step::Write if now_us < self.write_after_us() && !self.stopping => {
-                    return Some(self.write_after_us().min(now_us + CHECK_DELAY_AFTER_US));
-                }
                 Step::Write => self.send_group(now_us),
                 Step::Roll { base, min_file_bytes } => {
                     let has_rolled = self.roll(base, min_file_bytes);
@@ -301,14 +301,7 @@ impl Committer {
         for run in self.commit.newest_runs() {
             run.client.sealed(logged(run, &bytes));
         }
-        self.last_group = (now_us, bytes.len());
         self.workers_were_idle = false;
-    }
-
-    /// While the segment writer is behind, no group is written before this time.
-    fn write_after_us(&self) -> u64 {
-        let (sent_us, bytes) = self.last_group;
-        sent_us + self.shared.pacer.group_interval_us(bytes)
     }
 
     /// Writes the next groups in this mode.
@@ -366,31 +359,29 @@ impl Committer {
 
     /// Creates the next file in advance, unless the log is stopping.
     fn create_spare_file(&self) {
-        if !self.stopping {
+        if !self.stopping && self.shared.pool().needs_spare() {
             self.create_file(false);
         }
     }
 
-    /// Creates a zeroed file if too few are free, on a separate thread: zeroing takes longer than many flushes.
+    /// Creates a zeroed file unless the pool is at its limit, on a separate thread: zeroing takes longer than many flushes.
     fn create_file(&self, beyond_limit: bool) {
-        let add = {
-            let pool = self.shared.pool();
-            if pool.needs_spare() { pool.slot_to_add(beyond_limit) } else { None }
-        };
-        let Some(slot) = add else { return };
+        let Some(slot) = self.shared.pool().slot_to_add(beyond_limit) else { return };
 
         let dir = self.options.dir.clone();
         let file_bytes = self.options.file_bytes;
         let shared = self.shared.clone();
         let base = self.commit.file().base;
         self.prepare_file(move || {
-            // The new file must be ready before the current one is full.
+            // Without a spare file, the new one must be ready before the current one is full.
             let used = || shared.delivered.load(Ordering::Acquire).saturating_sub(base.0);
             let pressure = || {
                 if shared.awaits_file.load(Ordering::Relaxed) {
                     Pressure::FULL
-                } else {
+                } else if shared.pool().needs_spare() {
                     Pressure(2.0 * used() as f64 / file_bytes as f64)
+                } else {
+                    Pressure::NONE
                 }
             };
             files::create_zeroed(&dir, &files::file_name(slot), file_bytes, &shared.pacer, &pressure)?;
@@ -430,6 +421,10 @@ impl Committer {
             }
             Some((Delay::Producers { missing }, profile)) => {
                 WakeFor::Enough { profile, entries: missing, bytes: u64::MAX }
+            }
+            Some((Delay::Operations, profile)) => {
+                let bytes = FURTHER_GROUP_BYTES.saturating_sub(self.commit.waiting_bytes());
+                WakeFor::Enough { profile, entries: u64::MAX, bytes }
             }
             None => WakeFor::Any,
         }
@@ -489,6 +484,11 @@ impl Committer {
             self.shared.delivered.store(group.end.0, Ordering::Release);
 
             self.shared.pacer.flushed(group.flush_us);
+            self.resize(GroupWritten {
+                bytes: len as u64,
+                flush_us: group.flush_us,
+                at_us: group.written_us,
+            });
             self.observer.group(&GroupStats {
                 end: group.end,
                 bytes: len,
@@ -503,6 +503,14 @@ impl Committer {
                 let bytes = group.tallies.iter().map(|tally| tally.bytes).sum();
                 self.modes.flushed(bytes, group.flush_us, self.commit.is_contended(), self.now_us());
             }
+        }
+    }
+
+    /// Adapts the sizes of groups and queues to the rate that this group has shown.
+    fn resize(&mut self, group: GroupWritten) {
+        if let Some(sizes) = self.sizes.written(group, self.writer.file.max_in_flight()) {
+            self.commit.set_group_bytes_max(sizes.group_bytes);
+            self.observer.resized(sizes);
         }
     }
 

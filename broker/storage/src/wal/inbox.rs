@@ -14,6 +14,8 @@ pub enum Control {
     Profiles(Vec<WalProfile>),
     /// Files of the pool have been released or removed.
     FileFree,
+    /// The disk has time to create a file that the log does not need yet.
+    AddFileAhead,
     /// The file that was being created or extended is ready, or could not be.
     FilePrepared(std::io::Result<()>),
     Stop,

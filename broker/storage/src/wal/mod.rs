@@ -40,6 +40,7 @@ use chronik_core::wal::headers::FileState;
 use chronik_core::wal::pool::Pool;
 use chronik_core::wal::profile::WalProfile;
 use chronik_core::wal::recovery::{self, Event, PlantedBugs, Recovered, RecoveryError};
+use chronik_core::wal::sizes::Sizes;
 use chronik_protocol::ids::{DiskUuid, WalPosition};
 pub use engine::Engine;
 pub use inbox::Inbox;
@@ -87,6 +88,8 @@ pub struct GroupStats<'a> {
 /// Gets notified about every durable group, after its clients, and once if the log fails.
 pub trait WalObserver: Send + Sync {
     fn group(&self, stats: &GroupStats<'_>);
+    /// The device has become faster or slower. Called before [`WalObserver::group`].
+    fn resized(&self, _sizes: Sizes) {}
     /// All files are full. Nothing can be written until a checkpoint releases one.
     fn pool_is_full(&self);
 
@@ -344,6 +347,27 @@ impl Wal {
         freed
     }
 
+    /// [`Pool::needs_checkpoint_at`]
+    pub fn needs_checkpoint_at(&self, position: WalPosition) -> bool {
+        self.shared.pool().needs_checkpoint_at(position)
+    }
+
+    /// [`Pool::wants_file_ahead`]
+    pub fn wants_file_ahead(&self) -> bool {
+        self.shared.pool().wants_file_ahead(self.delivered().0 / self.file_bytes)
+    }
+
+    /// Begins to create another file, unless one is being created, or the log has all that it may have.
+    pub fn add_file_ahead(&self) {
+        self.inbox.control(inbox::Control::AddFileAhead);
+    }
+
+    /// Whether one [read](Wal::read) can reach both positions.
+    pub fn are_in_one_file(&self, one: WalPosition, other: WalPosition) -> bool {
+        let pool = self.shared.pool();
+        pool.locate(one).zip(pool.locate(other)).is_some_and(|((one, _), (other, _))| one == other)
+    }
+
     /// Reports that the bytes at `position` are not those that were written. Their file is replaced once it is released.
     pub fn mark_damaged(&self, position: WalPosition) {
         self.shared.mark_damaged(position);
@@ -388,6 +412,11 @@ impl Wal {
     pub fn is_in_last_quarter(&self) -> bool {
         let pool = self.shared.pool();
         pool.free() == 0 && pool.locate(self.delivered()).is_none_or(|(_, at)| at >= self.file_bytes / 4 * 3)
+    }
+
+    /// The usual size of a file.
+    pub fn file_bytes(&self) -> u64 {
+        self.file_bytes
     }
 
     /// The total size of the WAL's files, at their maximum number.

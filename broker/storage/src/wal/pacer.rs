@@ -12,8 +12,6 @@ use crate::lock;
 
 /// A log that has written nothing for this long needs no pauses.
 const IDLE_AFTER_US: u64 = 1_000_000;
-/// The longest pause between groups. It is limited since offset commits and followers wait for the log, too.
-const GROUP_INTERVAL_MAX_US: u64 = 500_000;
 
 pub struct Pacer {
     origin: Instant,
@@ -23,14 +21,13 @@ pub struct Pacer {
     /// When the pauses for all pieces so far are over. Threads share it instead of taking turns with a lock, so that
     /// one whose disk hangs, or which has a low priority, holds up no other.
     rested_at: Mutex<Instant>,
-    log_ns_per_mib: AtomicU64,
 }
 
 impl Default for Pacer {
     fn default() -> Pacer {
         let origin = Instant::now();
-        let [flush_us, idle_at_us, log_ns_per_mib] = [0; 3].map(AtomicU64::new);
-        Pacer { origin, flush_us, idle_at_us, rested_at: Mutex::new(origin), log_ns_per_mib }
+        let [flush_us, idle_at_us] = [0; 2].map(AtomicU64::new);
+        Pacer { origin, flush_us, idle_at_us, rested_at: Mutex::new(origin) }
     }
 }
 
@@ -65,17 +62,6 @@ impl Pacer {
         let mut rested_at = lock(&self.rested_at);
         *rested_at = (now.max(*rested_at + worked) + pressure.pause(worked)).min(now + PAUSE_MAX);
         rested_at.saturating_duration_since(now)
-    }
-
-    /// Makes the log take at least this long for each MiB, until the next call.
-    pub fn throttle_wal(&self, time_per_mib: Duration) {
-        self.log_ns_per_mib.store(time_per_mib.as_nanos() as u64, Ordering::Relaxed);
-    }
-
-    /// How long after the start of a group of this size the next one may start, in microseconds.
-    pub(super) fn group_interval_us(&self, bytes: usize) -> u64 {
-        let ns = self.log_ns_per_mib.load(Ordering::Relaxed).saturating_mul(bytes as u64) >> 20;
-        (ns / 1000).min(GROUP_INTERVAL_MAX_US)
     }
 
     /// Writes to `file` from its current position on. `pressure` is asked for each piece.
@@ -141,15 +127,6 @@ mod tests {
         assert_eq!(std::fs::read(file.path()).unwrap().len(), 2 * PIECE_BYTES_MIN);
         writer.flush().unwrap();
         assert!(std::fs::read(file.path()).unwrap() == bytes);
-    }
-
-    #[test]
-    fn the_delay_of_the_log_is_bounded_and_ends_with_its_cause() {
-        let pacer = Pacer::default();
-        pacer.throttle_wal(Duration::from_millis(100));
-        assert_eq!([1 << 20, 50 << 20].map(|bytes| pacer.group_interval_us(bytes)), [100_000, 500_000]);
-        pacer.throttle_wal(Duration::ZERO);
-        assert_eq!(pacer.group_interval_us(50 << 20), 0);
     }
 
     #[test]

@@ -37,6 +37,7 @@ impl Log {
             patch: false,
             body: Bytes::from(vec![0; bytes]),
             profile: 0,
+            is_from_leader: false,
             client: at_us,
         };
         self.commit.push(entry, at_us);
@@ -142,4 +143,48 @@ fn a_group_stays_open_while_the_workers_are_busy() {
     log.commit.set_workers_busy(true);
     log.push(0, BUSY_WAIT_BYTES_MAX as usize);
     assert_eq!(log.commit.poll(10, false), Step::Write, "it is large enough");
+}
+
+/// A log with four slots on a disk whose flushes take 4 ms, with one small group in flight.
+fn log_with_a_slow_flush_in_flight(profile: WalProfile) -> Log {
+    let mut log = Log::new(profile, []);
+    log.commit.set_max_in_flight(4);
+    log.commit.save_operations();
+    for _ in 0..2 {
+        log.push(log.now_us, 10);
+        log.write(4_000);
+    }
+    log.push(log.now_us, 10);
+    assert_eq!(log.commit.poll(log.now_us, false), Step::Write, "the disk is free");
+    log.commit.take(log.now_us, Vec::<u8>::with_capacity);
+    log
+}
+
+#[test]
+fn a_further_group_on_a_slow_disk_has_to_be_worth_its_operation() {
+    let mut log = log_with_a_slow_flush_in_flight(built_in()["high"].0.clone());
+    log.push(log.now_us, 10);
+    let until_us = Some(log.now_us + 100_000);
+    assert_eq!(log.commit.poll(log.now_us, false), Step::Wait { until_us }, "at most for max.delay.us");
+    assert_eq!(log.commit.delay(), Some(Delay::Operations));
+    log.push(log.now_us, FURTHER_GROUP_BYTES as usize);
+    assert_eq!(log.commit.poll(log.now_us, false), Step::Write);
+
+    let mut low = log_with_a_slow_flush_in_flight(built_in()["low"].0.clone());
+    low.push(low.now_us, 10);
+    assert_eq!(low.commit.poll(low.now_us, false), Step::Write, "`low` never waits");
+}
+
+#[test]
+fn entries_that_the_size_of_a_group_has_left_over_stay_due() {
+    let hybrid = WalProfile { max_group_bytes: 30_000, ..built_in()["ultra"].0.clone() };
+    let mut log = Log::new(hybrid, []);
+    log.commit.set_group_bytes_max(15_000);
+    (0..3).for_each(|_| log.push(0, 10_000));
+    for _ in 0..3 {
+        assert_eq!(log.commit.poll(log.now_us, false), Step::Write);
+        assert_eq!(log.write(10).len(), 1);
+    }
+    log.push(log.now_us, 10_000);
+    assert_eq!(log.commit.poll(log.now_us, false), Step::Wait { until_us: Some(log.now_us + 5_000) });
 }

@@ -95,6 +95,7 @@ impl Log {
             patch: true,
             body: Bytes::from(body),
             profile: 0,
+            is_from_leader: false,
             client: tag,
         };
         *offset += 1;

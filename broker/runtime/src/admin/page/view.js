@@ -88,6 +88,7 @@ function verdict({ cluster: { controllerId, partitions, brokers }, reports, link
   if (partitions.offline || partitions.fenced) return badge("bad", "Partitions offline");
   if (partitions.underMinIsr) return badge("bad", "Too few replicas in sync");
   if (partitions.underReplicated || brokers.some((b) => b.fenced || b.impairment)) return badge("warn", "Degraded");
+  if (reports.some(({ isDiskSaturated }) => isDiskSaturated)) return badge("warn", "Disk at its limit");
   if (reports.some(({ tier }) => tier?.error || tier?.isBehind)) return badge("warn", "Tier needs attention");
   if (links.some(({ problem }) => problem)) return badge("warn", "Link needs attention");
   return badge("good", "All in sync");
@@ -100,6 +101,14 @@ function showUnoptimised({ reports }) {
   const notice = document.getElementById("unoptimised");
   notice.hidden = !ids.length;
   notice.replaceChildren(`${subject}, and many times slower than a release. To measure or deploy, use `, command, ".");
+}
+
+function showSaturated({ reports }) {
+  const ids = reports.filter((report) => report.isDiskSaturated).map((report) => report.brokerId);
+  const subject = ids.length === 1 ? `The disk of broker ${ids[0]} is at its limit` : `The disks of brokers ${list(ids)} are at their limit`;
+  const notice = document.getElementById("saturated");
+  notice.hidden = !ids.length;
+  notice.replaceChildren(`${subject}, so producers are slowed down. Add bandwidth, operations or brokers.`);
 }
 
 function showTiles({ cluster: { brokers, partitions, controllerId }, topics }, rate) {
@@ -190,6 +199,7 @@ function showCommit({ reports }) {
     ["Groups through io_uring", share("ioUringGroups"), "number"],
     ["Kept open for busy workers", share("delayedForWorkers"), "number"],
     ["For returning producers", share("delayedForProducers"), "number"],
+    ["To save operations", share("delayedForOperations"), "number"],
   ]);
 }
 
@@ -337,7 +347,7 @@ export function show(status) {
   const note = missing.length ? span("warn", ` · no report from broker ${list(missing.map(({ id }) => id))}`) : "";
   document.getElementById("source").replaceChildren(`Cluster ${cluster.clusterId}, as broker ${brokerId} sees it`, note);
   document.getElementById("verdict").replaceChildren(verdict(status));
-  const parts = [showUnoptimised, showTiles, showCauses, showBrokers, showCommit, showTier, showLinks, showBalance, showPartitions, showTopics, showGroups];
+  const parts = [showUnoptimised, showSaturated, showTiles, showCauses, showBrokers, showCommit, showTier, showLinks, showBalance, showPartitions, showTopics, showGroups];
   for (const part of parts) part(status, rate);
 }
 

@@ -12,7 +12,7 @@ use chronik_quorum::{DiskWal, MetadataStore, QuorumError, QuorumOptions, Replaye
 use chronik_storage::clock::SystemClock;
 use chronik_storage::directory::identity::DirIdentity;
 use chronik_storage::lock;
-use chronik_storage::logs::{self, LogManager};
+use chronik_storage::logs::{self, LogManager, ReplayMemory};
 use chronik_storage::partition::disk::Disk;
 use chronik_storage::partition::disk::admission::Admission;
 use chronik_storage::partition::disk::observer::DataObserver;
@@ -141,7 +141,8 @@ fn open_logs(
     clock: Arc<SystemClock>,
 ) -> Result<RecoveredLogs> {
     let producers = ProducerBudget::of_bytes(config.producer_memory_bytes);
-    let (wal, partitions) = logs::open(&config.data_dir, options, producers)?.split();
+    let memory = ReplayMemory { producers, cache_bytes: config.tail_cache_bytes };
+    let (wal, partitions) = logs::open(&config.data_dir, options, memory)?.split();
     let replayed_bytes = wal.recovered.replayed_bytes;
     let wal = wal.start(observer.clone())?;
 

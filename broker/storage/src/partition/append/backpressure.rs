@@ -1,4 +1,4 @@
-//! Admission of a partition's batches: room in the queues of the write-ahead log, and pauses for slow replicas.
+//! Admission of a partition's batches: pauses for slow replicas, the brake, and room in the queues of the write-ahead log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::Appender;
 use crate::partition::disk::Disk;
 use crate::partition::disk::profiles::ProfileEntry;
+use crate::partition::disk::saturation::Bottleneck;
 
 /// How often a waiting producer checks whether it still has to wait for a replica.
 const PAUSE_STEP: Duration = Duration::from_millis(100);
@@ -37,8 +38,8 @@ impl Drop for Reservation {
 }
 
 impl Appender<'_> {
-    /// Reserves room in the queues of the profile and of the broker, if there is enough at the moment and no replica has to catch
-    /// up first.
+    /// Reserves room in the queues of the profile and of the broker, if there is enough at the moment, and neither a replica nor
+    /// the segment writer has to catch up first.
     pub(crate) fn try_reserve(self, profile: &ProfileEntry, records: u64, bytes: u64) -> Option<Reservation> {
         if self.partition.gate.pause().is_some() {
             return None;
@@ -46,7 +47,8 @@ impl Appender<'_> {
         profile.queue.try_admit(records, bytes).then_some(())?;
         let mut reservation = self.reservation(profile, records, bytes);
         reservation.in_broker_queue = self.partition.disk.queue.try_admit(records, bytes);
-        reservation.in_broker_queue.then_some(reservation)
+        // The brake comes last, since what it has charged cannot be given back.
+        (reservation.in_broker_queue && self.partition.disk.brake().try_admit(bytes)).then_some(reservation)
     }
 
     /// Waits for room in the queues of the profile and of the broker, and reserves it.
@@ -55,9 +57,15 @@ impl Appender<'_> {
             // The pause ends early if this broker loses the leadership.
             tokio::time::sleep(pause.min(PAUSE_STEP)).await;
         }
+        let disk = &self.partition.disk;
+        disk.brake().admit(bytes).await;
+
+        let counted = profile.waits_for_device().then(|| disk.saturation.begin_wait(Bottleneck::Wal));
         profile.queue.admit(records, bytes).await;
+        drop(counted);
+
         let mut reservation = self.reservation(profile, records, bytes);
-        self.partition.disk.queue.admit(records, bytes).await;
+        disk.queue.admit(records, bytes).await;
         reservation.in_broker_queue = true;
         reservation
     }

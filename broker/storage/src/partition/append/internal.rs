@@ -13,16 +13,23 @@ use crate::clock::now_ms;
 use crate::partition::State;
 use crate::wal::Entry;
 
+/// Where batches come from that already have their offsets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::partition) enum Source {
+    /// The partition's leader on another broker.
+    Leader,
+    /// Another cluster or the tier, from which this broker copies them as the leader.
+    Outside,
+}
+
 impl Appender<'_> {
-    pub(in crate::partition) fn submit_all(self, batches: &Bytes, entries: &[Replicated]) {
+    /// Writes batches that a follower has received, or that a leader has copied from a link or the tier. Nobody waits here: a
+    /// follower is limited by its window and its own account at the brake, and the others have waited like producers.
+    pub(in crate::partition) fn submit_all(self, batches: &Bytes, entries: &[Replicated], source: Source) {
         for Replicated { first, last_offset, leader_epoch, records, bytes, .. } in entries {
-            self.submit(
-                EntryKind::Append,
-                *first..*last_offset,
-                *leader_epoch,
-                *records,
-                batches.slice(bytes.clone()),
-            );
+            let body = batches.slice(bytes.clone());
+            let entry = self.entry(EntryKind::Append, *first..*last_offset, *leader_epoch, *records, body);
+            self.submit_entry(Entry { is_from_leader: source == Source::Leader, ..entry });
         }
     }
 
@@ -30,15 +37,23 @@ impl Appender<'_> {
     pub(in crate::partition) fn submit(
         self,
         kind: EntryKind,
-        Range { start: first, end: last }: Range<Offset>,
+        offsets: Range<Offset>,
         leader_epoch: LeaderEpoch,
         records: u32,
         body: Bytes,
     ) {
-        let profile = self.partition.settings().profile.clone();
-        // Followers never wait for room: the leader's producers have waited already.
-        self.force_reserve(&profile, u64::from(records), body.len() as u64).submitted();
-        self.partition.disk.wal.submit(Entry {
+        self.submit_entry(self.entry(kind, offsets, leader_epoch, records, body));
+    }
+
+    fn entry(
+        self,
+        kind: EntryKind,
+        Range { start: first, end: last }: Range<Offset>,
+        leader_epoch: LeaderEpoch,
+        records: u32,
+        body: Bytes,
+    ) -> Entry {
+        Entry {
             kind,
             tp: self.partition.id,
             first,
@@ -47,9 +62,19 @@ impl Appender<'_> {
             records,
             patch: false,
             body,
-            profile: profile.index,
+            profile: self.partition.settings().profile.index,
+            is_from_leader: false,
             client: self.partition.arc(),
-        });
+        }
+    }
+
+    fn submit_entry(self, entry: Entry) {
+        if !entry.is_from_leader {
+            self.partition.disk.profiles.with(entry.profile, |profile| {
+                self.force_reserve(profile, u64::from(entry.records), entry.body.len() as u64).submitted();
+            });
+        }
+        self.partition.disk.wal.submit(entry);
     }
 
     /// Ends transactions that no coordinator knows.

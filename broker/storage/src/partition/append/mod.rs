@@ -19,6 +19,7 @@ use chronik_protocol::record_batch::{
 
 pub(crate) use self::backpressure::Reservation;
 pub(super) use self::gate::Gate;
+pub(super) use self::internal::Source;
 use super::disk::free_space;
 use super::waiting::Confirmation;
 use super::{Accepted, Acknowledge, Partition, Refused, State, check_open};
@@ -148,6 +149,7 @@ impl Appender<'_> {
                     patch: true,
                     body,
                     profile,
+                    is_from_leader: false,
                     client: self.partition.arc(),
                 });
                 drop(state);

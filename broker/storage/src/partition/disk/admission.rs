@@ -18,6 +18,8 @@ struct Usage {
     bytes: AtomicU64,
     max_records: AtomicU64,
     max_bytes: AtomicU64,
+    /// Nothing is admitted once this much is held. Below it, any size is, so small requests cannot keep a large one out.
+    soft_limit_bytes: AtomicU64,
 }
 
 impl Usage {
@@ -27,8 +29,9 @@ impl Usage {
 
     /// A request larger than the whole queue is admitted when the queue is empty.
     fn fits(&self, held: (u64, u64), records: u64, bytes: u64) -> bool {
-        held.0 + records <= self.max_records.load(Relaxed) && held.1 + bytes <= self.max_bytes.load(Relaxed)
-            || held == (0, 0)
+        let is_within_limits = held.0 + records <= self.max_records.load(Relaxed)
+            && held.1 + bytes <= self.max_bytes.load(Relaxed);
+        (is_within_limits && held.1 < self.soft_limit_bytes.load(Relaxed)) || held == (0, 0)
     }
 
     /// Returns what was held before.
@@ -79,7 +82,8 @@ pub struct Admission {
 impl Admission {
     pub fn new(max_records: u64, max_bytes: u64) -> Admission {
         let [records, bytes, max_records, max_bytes] = [0, 0, max_records, max_bytes].map(AtomicU64::new);
-        let usage = Usage { records, bytes, max_records, max_bytes };
+        let usage =
+            Usage { records, bytes, max_records, max_bytes, soft_limit_bytes: AtomicU64::new(u64::MAX) };
         Admission { usage, waiters: Mutex::default(), has_waiters: AtomicBool::new(false) }
     }
 
@@ -90,6 +94,12 @@ impl Admission {
     pub fn set_limits(&self, max_records: u64, max_bytes: u64) {
         self.usage.max_records.store(max_records, Relaxed);
         self.usage.max_bytes.store(max_bytes, Relaxed);
+        self.admit_waiters();
+    }
+
+    /// Admits nothing more while the queue holds this many bytes.
+    pub fn set_soft_limit(&self, bytes: u64) {
+        self.usage.soft_limit_bytes.store(bytes, Relaxed);
         self.admit_waiters();
     }
 
@@ -214,6 +224,17 @@ mod tests {
         queue.release(3, 0);
         assert_eq!(waiters.each_mut().map(is_ready), [false, true, false, true]);
         assert_eq!(queue.held(), (10, 0));
+    }
+
+    #[test]
+    fn a_queue_at_its_soft_limit_takes_large_and_small_requests_in_their_order() {
+        let queue = Admission::new(10, 1000);
+        queue.set_soft_limit(100);
+        queue.force(2, 120);
+        let mut waiters = [500, 10].map(|bytes| Box::pin(queue.admit(1, bytes)));
+        assert_eq!(waiters.each_mut().map(is_ready), [false; 2]);
+        queue.release(1, 60);
+        assert_eq!(waiters.each_mut().map(is_ready), [true, false]);
     }
 
     #[test]

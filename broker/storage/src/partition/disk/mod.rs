@@ -1,11 +1,13 @@
 //! The parts that all partitions share: the write-ahead log, the memory for the newest records, the queues of the WAL
-//! profiles, and the tasks of the segment writer.
+//! profiles, the brake, and the tasks of the segment writer.
 
 pub mod admission;
+pub mod brake;
 pub(crate) mod free_space;
 pub mod live_settings;
 pub mod observer;
 pub mod profiles;
+pub mod saturation;
 mod tail_cache;
 pub mod trash;
 pub(crate) mod work;
@@ -18,10 +20,12 @@ use chronik_core::clock::Now;
 use chronik_protocol::ids::Offset;
 
 use self::admission::Admission;
+use self::brake::{BrakeState, Braking};
 use self::free_space::FreeSpace;
 use self::live_settings::LiveSettings;
 use self::observer::DataObserver;
 use self::profiles::ProfileTable;
+use self::saturation::Saturation;
 use self::tail_cache::TailCache;
 use self::trash::Trash;
 use self::work::Work;
@@ -39,6 +43,8 @@ pub struct Disk {
     pub profiles: Arc<ProfileTable>,
     /// The queue shared by all profiles.
     pub queue: Arc<Admission>,
+    brake: BrakeState,
+    pub saturation: Saturation,
     pub data_dir: PathBuf,
     pub wal_dir: PathBuf,
     pub(crate) work: Arc<Work>,
@@ -73,6 +79,8 @@ impl Disk {
             wal,
             profiles: observer.profiles.clone(),
             queue: observer.queue.clone(),
+            brake: BrakeState::default(),
+            saturation: Saturation::new(observer.profiles.metrics.saturation.clone()),
             trash: Trash::new(&data_dir),
             data_dir,
             wal_dir,
@@ -89,6 +97,10 @@ impl Disk {
             system_clock: system_clock.clone(),
             clock: Box::new(move || system_clock.now()),
         }
+    }
+
+    pub fn brake(&self) -> Braking<'_> {
+        Braking { disk: self }
     }
 
     /// To be called once, before clients are served.
@@ -132,6 +144,11 @@ impl Disk {
     pub(crate) fn cached(&self, partition: &Arc<Partition>, last_offset: Offset, bytes: usize) {
         self.tails.push(partition, last_offset, bytes);
         self.tails.evict(self.tail_bytes_max, || self.wal.cached_bytes());
+    }
+
+    /// Registers the runs that replay has left in the memory of these partitions.
+    pub(crate) fn cached_by_replay<'a>(&self, partitions: impl Iterator<Item = &'a Arc<Partition>>) {
+        self.tails.push_replayed(partitions);
     }
 
     /// Registers a partition with data that is only in the write-ahead log.

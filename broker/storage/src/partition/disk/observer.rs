@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use chronik_core::wal::adaptive::Delay;
+use chronik_core::wal::sizes::Sizes;
 use tokio::sync::watch;
 
 use super::admission::Admission;
@@ -37,12 +38,13 @@ impl DataObserver {
 impl WalObserver for DataObserver {
     fn group(&self, stats: &GroupStats<'_>) {
         let mut records = 0;
-        let mut bytes = 0;
         for tally in stats.tallies {
             records += tally.records;
-            bytes += tally.bytes;
+            let queued_records = tally.records - tally.records_from_leaders;
+            let queued_bytes = tally.bytes - tally.bytes_from_leaders;
+            self.queue.release(queued_records, queued_bytes);
             self.profiles.with(tally.profile, |profile| {
-                profile.queue.release(tally.records, tally.bytes);
+                profile.queue.release(queued_records, queued_bytes);
                 let metrics = &profile.metrics;
                 metrics.appended_records.inc_by(tally.records);
                 metrics.appended_bytes.inc_by(tally.bytes);
@@ -54,14 +56,25 @@ impl WalObserver for DataObserver {
                 metrics.queue_bytes.set(waiting_bytes as i64);
             });
         }
-        self.queue.release(records, bytes);
         if stats.end.0 % WAKE_WRITER_BYTES < stats.bytes as u64 {
             self.work.request(|tasks| tasks.wal_has_grown = true);
         }
         observe_group(&self.metrics, stats, records);
     }
 
+    fn resized(&self, sizes: Sizes) {
+        self.profiles.resize_queues(sizes);
+    }
+
     fn pool_is_full(&self) {
+        let times = self.profiles.metrics.saturation.wal_full.inc() + 1;
+        // Less and less often, since a small log may be full several times a second.
+        if times.is_power_of_two() {
+            tracing::warn!(
+                times,
+                "the write-ahead log is full: nothing is acknowledged until its oldest records are in segments"
+            );
+        }
         self.work.request(|tasks| tasks.urgent = true);
     }
 
@@ -90,6 +103,7 @@ pub fn observe_group(metrics: &WalMetrics, stats: &GroupStats<'_>, records: u64)
     match stats.delay {
         Some(Delay::BusyWorkers) => _ = metrics.delayed_for_workers.inc(),
         Some(Delay::Producers { .. }) => _ = metrics.delayed_for_producers.inc(),
+        Some(Delay::Operations) => _ = metrics.delayed_for_operations.inc(),
         None => {}
     }
 }

@@ -22,6 +22,8 @@ struct List {
     runs: VecDeque<Written>,
     /// The total size of `runs`.
     bytes: usize,
+    /// The size of the first runs, which replay has copied. They are in no group buffer.
+    replayed_bytes: usize,
 }
 
 #[derive(Default)]
@@ -41,17 +43,34 @@ impl TailCache {
         list.bytes += bytes;
     }
 
+    /// Registers the runs that are in memory at the start, before any others.
+    pub fn push_replayed<'a>(&self, partitions: impl Iterator<Item = &'a Arc<Partition>>) {
+        let mut runs = Vec::new();
+        for partition in partitions {
+            let state = partition.state();
+            let in_memory = state.log.tail().runs().filter(|run| run.bytes.is_some());
+            runs.extend(in_memory.map(|run| (run.span, partition, run.last_offset)));
+        }
+        runs.sort_unstable_by_key(|(span, ..)| span.position);
+
+        for (span, partition, last_offset) in runs {
+            self.push(partition, last_offset, span.len as usize);
+            self.list().replayed_bytes += span.len as usize;
+        }
+    }
+
     /// Evicts the oldest runs while more than `bytes_max` are `cached`, and also while the list itself exceeds this size:
     /// it still contains runs of deleted records, which would otherwise stay forever if nothing has to be evicted.
     pub fn evict(&self, bytes_max: usize, cached: impl Fn() -> usize) {
         loop {
             let oldest = {
                 let mut list = self.list();
-                if cached() <= bytes_max && list.bytes <= bytes_max {
+                if cached() + list.replayed_bytes <= bytes_max && list.bytes <= bytes_max {
                     return;
                 }
                 let Some(oldest) = list.runs.pop_front() else { return };
                 list.bytes -= oldest.bytes;
+                list.replayed_bytes = list.replayed_bytes.saturating_sub(oldest.bytes);
                 oldest
             };
             let Some(partition) = oldest.partition.upgrade() else { continue };

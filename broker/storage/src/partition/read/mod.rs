@@ -175,9 +175,12 @@ impl Reader<'_> {
 
     /// Reads a run from the write-ahead log, and verifies the checksum of every batch.
     pub(crate) fn read_span(self, span: WalSpan) -> io::Result<Option<Bytes>> {
-        let Some(bytes) = self.partition.disk.wal.read(span.position, span.len as usize)? else {
-            return Ok(None);
-        };
+        let read = self.partition.disk.wal.read(span.position, span.len as usize)?;
+        read.map(|bytes| self.verify_span(span, bytes)).transpose()
+    }
+
+    /// Verifies the checksum of every batch in a run that was read from the write-ahead log.
+    pub(crate) fn verify_span(self, span: WalSpan, bytes: Bytes) -> io::Result<Bytes> {
         if let Some(e) = Batches::new(&bytes, Crc::Check).find_map(Result::err) {
             self.partition.disk.wal.mark_damaged(span.position);
             return Err(io::Error::other(format!(
@@ -186,7 +189,7 @@ impl Reader<'_> {
                 span.position
             )));
         }
-        Ok(Some(bytes))
+        Ok(bytes)
     }
 }
 

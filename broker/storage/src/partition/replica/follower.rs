@@ -21,6 +21,7 @@ use chronik_protocol::record_batch::{Batches, Crc};
 use super::set_aside::may_have_lost_records;
 use super::{Assignment, ReplicaQueues, Role, answer, is_flushed, notify};
 use crate::clock::now_ms;
+use crate::partition::append::Source;
 use crate::partition::disk::free_space;
 use crate::partition::{Partition, State};
 
@@ -310,7 +311,7 @@ impl Following<'_> {
         };
 
         let entries = state.replicate(&batches, now_ms())?;
-        self.partition.appender().submit_all(&batches, &entries);
+        self.partition.appender().submit_all(&batches, &entries, Source::Leader);
         if state.set_commit_limit(high_watermark, answer) {
             self.partition.listeners.wake();
         }

@@ -7,7 +7,7 @@ use chronik_protocol::ids::{LeaderEpoch, Offset};
 use chronik_protocol::record_batch::{Batches, Crc, EndMarker};
 
 use crate::clock::now_ms;
-use crate::partition::append::check_writable;
+use crate::partition::append::{Source, check_writable};
 use crate::partition::waiting::Confirmation;
 use crate::partition::{Partition, Refused, State};
 use crate::wal::Pacer;
@@ -92,7 +92,7 @@ impl<'a> Linked<'a> {
         self.partition
             .traffic
             .add_produced(entries.iter().map(|entry| u64::from(entry.records)).sum(), batches.len() as u64);
-        self.partition.appender().submit_all(&batches, &entries);
+        self.partition.appender().submit_all(&batches, &entries, Source::Outside);
         Ok(())
     }
 

@@ -14,6 +14,7 @@ use chronik_protocol::record_batch::EndMarker;
 use super::set_aside::save_whole;
 use super::{Assignment, answer};
 use crate::clock::now_ms;
+use crate::partition::append::Source;
 use crate::partition::disk::free_space;
 use crate::partition::{Partition, State};
 
@@ -86,13 +87,14 @@ impl Takeover<'_> {
     /// # Errors
     /// As [`Takeover::restart_at`], and if the disk is full.
     pub async fn append_downloaded(self, batches: Bytes) -> io::Result<()> {
+        self.partition.disk.brake().admit(batches.len() as u64).await;
         if !self.partition.disk.space.admits(batches.len() as u64) {
             return Err(io::Error::other(free_space::REFUSED));
         }
         {
             let (_assignment, mut state) = lock_if_elected(self.partition, self.epoch)?;
             let entries = state.replicate(&batches, now_ms()).map_err(io::Error::other)?;
-            self.partition.appender().submit_all(&batches, &entries);
+            self.partition.appender().submit_all(&batches, &entries, Source::Outside);
             let end = state.log.log_end();
             state.set_commit_limit(end, answer);
         }

@@ -153,12 +153,16 @@ fn records_for_other_brokers_do_not_wait_behind_producers() {
         log_start: 0,
         held_from: None,
     };
+    let held = partition.disk.queue.held();
     assert_eq!(partition.follower().fetch_answered(Answer { to, found }), Ok(Appended::Records));
+    assert_eq!(partition.disk.queue.held(), held, "they take none of the producers' room");
     storage.settle();
     assert_eq!(
         partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).map(|next| next.flushed),
         Some(1)
     );
+    storage.settle();
+    assert_eq!(partition.disk.queue.held(), held, "and release none");
 }
 
 #[test]

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use chronik_core::log::{LogError, ProducerStateMap, Run};
+use chronik_core::log::{LogError, ProducerStateMap, Run, WalSpan};
+use chronik_core::wal::brake::Unwritten;
 use chronik_protocol::ids::{Offset, WalPosition};
 
 use crate::partition::Partition;
@@ -53,12 +54,35 @@ impl SegmentWriting<'_> {
         self.partition.state().log.oldest_needed()
     }
 
-    /// Durable runs from `from` on that are not in a synced segment, limited to about `max_bytes`.
-    pub fn runs_from(self, from: Offset, max_bytes: usize) -> Vec<Run> {
+    /// The partition's part of the writer's backlog, if it has one.
+    pub fn unwritten(self) -> Option<Unwritten> {
+        let state = self.partition.state();
+        let oldest = state.log.oldest_needed().filter(|_| !state.is_deleted())?;
+        Some(Unwritten { oldest, bytes: state.wal_only_bytes() })
+    }
+
+    /// [`Self::oldest_needed`], if that data has left the memory.
+    pub fn oldest_if_evicted(self) -> Option<WalPosition> {
+        let state = self.partition.state();
+        let oldest = state.log.wal_only_runs().next()?;
+        (oldest.bytes.is_none() && !state.is_deleted()).then_some(oldest.span.position)
+    }
+
+    /// The runs that begin before `limit`, and are neither in memory nor in a synced segment.
+    pub fn evicted_before(self, limit: WalPosition) -> Vec<WalSpan> {
+        let state = self.partition.state();
+        let runs =
+            state.log.wal_only_runs().take_while(|run| run.span.position < limit && !state.is_deleted());
+        runs.filter(|run| run.bytes.is_none()).map(|run| run.span).collect()
+    }
+
+    /// Durable runs from `from` on that are not in a synced segment, limited to about `max_bytes`. They end before the first one
+    /// that is not `wanted`.
+    pub fn runs_from(self, from: Offset, max_bytes: usize, wanted: impl Fn(&Run) -> bool) -> Vec<Run> {
         let state = self.partition.state();
         let mut bytes = 0;
         let mut runs = Vec::new();
-        for run in state.log.runs_from(from) {
+        for run in state.log.runs_from(from).take_while(|run| wanted(run)) {
             runs.push(run.clone());
             bytes += run.span.len as usize;
             if bytes >= max_bytes {
@@ -66,10 +90,6 @@ impl SegmentWriting<'_> {
             }
         }
         runs
-    }
-
-    pub fn has_runs_from(self, from: Offset) -> bool {
-        self.partition.state().log.runs_from(from).next().is_some()
     }
 
     /// The offset after the last synced batch.

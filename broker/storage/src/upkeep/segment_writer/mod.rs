@@ -3,11 +3,14 @@
 //!
 //! Partitions that grow fast are written continuously, a few megabytes at a time. All others are written together, when
 //! the log has grown by most of the memory for recent records, so that nothing has to be read back from it. A
-//! checkpoint follows. It is also due when half of the WAL files are in use.
+//! checkpoint follows. It is also due when half of the WAL files are in use. Under a heavy load, these passes begin earlier,
+//! and finally follow each other without a break, while the brake keeps producers to their rate.
 
+mod backlog;
 mod checkpointing;
 mod eviction;
 mod helpers;
+mod read_back;
 mod removal;
 mod retention;
 #[cfg(test)]
@@ -20,8 +23,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chronik_core::wal::pacing::{Pressure, Rate, copy_lag};
-use chronik_protocol::ids::WalPosition;
+use chronik_core::wal::brake::Planner;
+use chronik_core::wal::pacing::{Pressure, copy_lag};
+use chronik_protocol::ids::{PartitionSet, WalPosition};
 
 pub(crate) use self::checkpointing::CheckpointKind;
 use self::helpers::Helpers;
@@ -80,13 +84,19 @@ pub struct SegmentWriter {
     /// See [`SegmentWriter::closing_early`].
     closing_early: Option<Arc<[Arc<Partition>]>>,
     started: Instant,
-    /// The end of the log when the writer last began to write all partitions, or at startup.
+    /// The end of the log when the writer last began to write all partitions. At first, the oldest replayed record.
     written_to: WalPosition,
     /// From this end of the log on, writing all partitions is followed by a checkpoint.
     next_checkpoint: WalPosition,
     /// The position of the last checkpoint. No later checkpoint needs the log before it.
     released_to: WalPosition,
-    write_rate: Rate,
+    /// No checkpoint is written during a pass before the backlog begins here.
+    next_release: WalPosition,
+    planner: Planner,
+    /// The partitions whose last turn has failed.
+    failing: PartitionSet,
+    /// When the writer last considered adding a WAL file ahead of need.
+    file_added_at: Instant,
     checkpoints: CheckpointWriter,
     helpers: Helpers,
 }
@@ -99,7 +109,11 @@ impl SegmentWriter {
 
     pub(crate) fn new(disk: Arc<Disk>, partitions: Arc<PartitionMap>) -> SegmentWriter {
         let delivered = disk.wal.delivered();
+        let replayed = disk.work.lock().unwritten.clone();
+        let oldest =
+            replayed.iter().filter_map(|partition| partition.segment_writing().oldest_needed()).min();
         SegmentWriter {
+            planner: Planner::new(write_window_bytes(&disk), delivered),
             disk,
             partitions,
             last_error: None,
@@ -114,10 +128,12 @@ impl SegmentWriter {
             evicted_at: Instant::now(),
             closing_early: None,
             started: Instant::now(),
-            written_to: delivered,
+            written_to: oldest.unwrap_or(delivered),
             next_checkpoint: delivered,
             released_to: WalPosition(0),
-            write_rate: Rate::default(),
+            next_release: WalPosition(0),
+            failing: PartitionSet::default(),
+            file_added_at: Instant::now(),
             checkpoints: CheckpointWriter::default(),
             helpers: Helpers::default(),
         }
@@ -127,9 +143,9 @@ impl SegmentWriter {
         let mut is_busy = false;
         loop {
             if !is_busy {
-                self.disk.wal.pacer().throttle_wal(Duration::ZERO);
                 self.disk.work.wait(TICK);
             }
+            self.update_brake();
             self.disk.space.check_regularly();
 
             let requests = self.take_requests();
@@ -142,6 +158,7 @@ impl SegmentWriter {
             if requests.stop {
                 return;
             }
+            self.update_brake();
             is_busy = self.is_behind();
         }
     }
@@ -193,12 +210,14 @@ impl SegmentWriter {
     fn is_behind(&self) -> bool {
         let lag = self.disk.wal.delivered().0.saturating_sub(self.written_to.0);
         lag >= copy_lag(self.write_window_bytes().min(self.disk.tail_bytes_max() as u64))
+            || self.planner.pressure() > Pressure::NONE
     }
 
     /// Removes obsolete files, and every `log.retention.check.interval.ms` applies retention and makes a checkpoint due.
     /// That moves records that are only in the write-ahead log into segments, where they can be compacted.
     fn run_periodic_tasks(&mut self) {
         self.remove_obsolete();
+        self.add_wal_file_if_quiet();
         if self.evicted_at.elapsed() >= EVICT_EVERY {
             eviction::evict(&self.disk, &self.partitions);
             self.evicted_at = Instant::now();
@@ -240,11 +259,28 @@ impl SegmentWriter {
                 }
 
                 if !requests.stop {
-                    self.disk.wal.pacer().throttle_wal(Duration::ZERO);
-                    std::thread::sleep(RETRY_AFTER_ERROR);
+                    self.pause_after_error(&e);
                     self.disk.work.lock().urgent |= requests.urgent;
                 }
             }
+        }
+    }
+
+    /// An error of one partition must not make the others fall behind, so the pause ends when they need the writer.
+    fn pause_after_error(&mut self, e: &io::Error) {
+        if is_disk_full(e) {
+            // Producers are refused, and followers have to go on with what is left.
+            self.disk.brake().set(None);
+            return std::thread::sleep(RETRY_AFTER_ERROR);
+        }
+
+        let began = Instant::now();
+        loop {
+            self.update_brake();
+            if began.elapsed() >= RETRY_AFTER_ERROR || self.planner.pressure() > Pressure::NONE {
+                return;
+            }
+            std::thread::sleep(TICK);
         }
     }
 
@@ -271,23 +307,28 @@ impl SegmentWriter {
     }
 
     fn write_all_partitions(&mut self) -> io::Result<()> {
-        // Read before the queue is taken: a partition that is queued later has only later records.
+        // Read before the queue is copied: a partition that is queued later has only later records.
         let end = self.disk.wal.delivered();
-        let mut unwritten = std::mem::take(&mut self.disk.work.lock().unwritten);
-        let written = self.write_partitions(&unwritten, end, YIELD_AFTER_BYTES);
+        let queued = self.disk.work.lock().unwritten.clone();
+        let written = self.write_partitions(&queued, end, YIELD_AFTER_BYTES);
         if !matches!(written, Ok(false)) {
             self.written_to = end;
         }
+
+        let mut unwritten = std::mem::take(&mut self.disk.work.lock().unwritten);
         unwritten
             .retain(|partition| !partition.is_deleted() && partition.segment_writing().dequeue_from_writer());
+        let still_unwritten = unwritten.iter().map(|partition| partition.id);
+        self.failing = still_unwritten.filter(|id| self.failing.contains(id)).collect();
         self.disk.work.lock().unwritten.append(&mut unwritten);
+
+        // What the last plan knew of is written, however little work that was.
+        self.planner.plan(self.backlog());
         written.map(drop)
     }
 
-    /// The part of the write-ahead log within which records should reach their segments, in bytes: the part that is
-    /// still in memory.
     fn write_window_bytes(&self) -> u64 {
-        (self.disk.tail_bytes_max() as u64).max(WRITE_WINDOW_BYTES_MIN).min(self.disk.wal.capacity() / 4)
+        write_window_bytes(&self.disk)
     }
 
     /// Full pressure while others wait for the writer, or for the space that it frees.
@@ -308,4 +349,9 @@ impl SegmentWriter {
     fn upkeep_pressure(&self) -> Pressure {
         if self.is_behind() { Pressure::FULL } else { self.urgency() }
     }
+}
+
+/// The part of the write-ahead log within which records should reach their segments, in bytes: the part that is still in memory.
+fn write_window_bytes(disk: &Disk) -> u64 {
+    (disk.tail_bytes_max() as u64).max(WRITE_WINDOW_BYTES_MIN).min(disk.wal.capacity() / 4)
 }

@@ -14,15 +14,19 @@ fn produce(storage: &mut TestStorage, id: TopicIdPartition) {
     storage.settle();
 }
 
+/// Puts a file in the place of the topic's directory, so that nothing can be created below it.
+fn make_unwritable(storage: &TestStorage, id: TopicIdPartition) {
+    let dir = storage.partition(id).unwrap().on_disk_for_test().segments.dir().to_path_buf();
+    let topic_dir = dir.parent().unwrap();
+    std::fs::create_dir_all(topic_dir.parent().unwrap()).unwrap();
+    std::fs::write(topic_dir, "").unwrap();
+}
+
 #[test]
 fn a_partition_that_cannot_write_its_directory_frees_the_wal_and_keeps_its_records() {
     let mut storage = TestStorage::new();
     let [broken, other] = ["broken", "other"].map(|name| storage.create_topic(name));
-    // Nothing can be created below a file.
-    let dir = storage.partition(broken).unwrap().on_disk_for_test().segments.dir().to_path_buf();
-    let topic_dir = dir.parent().unwrap();
-    std::fs::create_dir_all(topic_dir.parent().unwrap()).unwrap();
-    std::fs::write(topic_dir, "").unwrap();
+    make_unwritable(&storage, broken);
     produce(&mut storage, broken);
     while !storage.is_nearly_full() {
         produce(&mut storage, other);
@@ -192,4 +196,124 @@ fn compaction_does_not_wait_for_a_retention_check() {
         assert_eq!(offsets(&storage), expected);
         storage.pass_time(101);
     }
+}
+
+/// Writes a single record to each partition in turn, each in a group of its own.
+fn produce_single_records(storage: &mut TestStorage, ids: &[TopicIdPartition], rounds: u8) {
+    for round in 0..rounds {
+        for id in ids {
+            let mut batch = BatchBuilder::new();
+            batch.push(NewRecord { timestamp: 0, key: None, value: Some(&[round; 300]), headers: &[] });
+            storage.append(&storage.partition(*id).unwrap(), &batch.build()).unwrap();
+            storage.settle();
+        }
+    }
+}
+
+fn assert_has_single_records(storage: &TestStorage, ids: &[TopicIdPartition], rounds: u8) {
+    for id in ids {
+        let reader = storage.reader(*id);
+        let read =
+            storage.runtime.block_on(reader.read(0, rounds.into(), 1 << 20, FirstBatch::Always)).unwrap();
+        let records = chronik_client::batches(read.pieces.concat().into())
+            .flat_map(|batch| batch.unwrap().records().unwrap());
+        assert!(records.map(|record| record.value.unwrap()[0]).eq(0..rounds), "{id}");
+    }
+}
+
+fn read_back_bytes(storage: &mut TestStorage) -> u64 {
+    storage.writer().disk.profiles.metrics.saturation.read_back_bytes.get()
+}
+
+/// The bytes that this thread has read from files, and in how many calls.
+fn reads_of_this_thread() -> (u64, u64) {
+    let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+    let count =
+        |name| counts.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim().parse().unwrap();
+    (count("rchar:"), count("syscr:"))
+}
+
+#[test]
+fn evicted_records_are_read_back_once_and_together() {
+    let mut storage = TestStorage::with_sizes(1 << 20, 1 << 20);
+    let ids = storage.create_partitions("t", 3);
+    produce_single_records(&mut storage, &ids, 50);
+    ids.iter().for_each(|id| storage.evict(*id));
+
+    let (bytes_before, calls_before) = reads_of_this_thread();
+    storage.checkpoint(true).unwrap();
+    let (bytes, calls) = reads_of_this_thread();
+    assert!(calls - calls_before < 20, "{} reads for 150 runs", calls - calls_before);
+    assert!(bytes - bytes_before <= storage.delivered().0);
+    assert!((150 * 300..=storage.delivered().0).contains(&read_back_bytes(&mut storage)));
+
+    storage.restart();
+    assert_has_single_records(&storage, &ids, 50);
+}
+
+#[test]
+fn replay_keeps_the_newest_records_in_memory() {
+    for (cache_bytes, fits) in [(128 << 10, true), (16 << 10, false)] {
+        let mut storage = TestStorage::with_sizes(1 << 20, cache_bytes);
+        let ids = storage.create_partitions("t", 3);
+        produce_single_records(&mut storage, &ids, 30);
+        let durable = storage.delivered();
+        storage.crash(Debris::default(), durable);
+
+        let in_memory = |storage: &TestStorage| -> usize {
+            ids.iter()
+                .map(|id| storage.partition(*id).unwrap().state_for_test().log.tail().memory_bytes())
+                .sum()
+        };
+        assert!((cache_bytes.min(90 * 300) - 400..=cache_bytes).contains(&in_memory(&storage)));
+        storage.checkpoint(true).unwrap();
+        assert_eq!(read_back_bytes(&mut storage) == 0, fits);
+        assert_has_single_records(&storage, &ids, 30);
+
+        let other = storage.create_topic("other");
+        (0..3).for_each(|_| produce(&mut storage, other));
+        assert_eq!(in_memory(&storage), 0, "newer records take their place");
+    }
+}
+
+#[test]
+fn files_are_released_during_a_long_pass() {
+    let mut storage = TestStorage::new();
+    let ids = storage.create_partitions("t", 12);
+    let mut produced = ids.iter();
+    while !storage.is_nearly_full() {
+        produce(&mut storage, *produced.next().unwrap());
+    }
+
+    // More partitions than one turn takes.
+    let more = storage.create_partitions("more", 20);
+    let partitions: Vec<_> = ids.iter().chain(&more).map(|id| storage.partition(*id).unwrap()).collect();
+    produce_single_records(&mut storage, &more, 1);
+    let end = storage.delivered();
+    assert!(storage.writer().write_partitions(&partitions, end, usize::MAX).unwrap());
+    assert!(!storage.is_nearly_full());
+}
+
+#[test]
+fn a_partition_that_cannot_be_written_does_not_brake_the_others() {
+    let mut storage = TestStorage::new();
+    let [broken, other] = ["broken", "other"].map(|name| storage.create_topic(name));
+    make_unwritable(&storage, broken);
+    produce(&mut storage, broken);
+    (0..4).for_each(|_| produce(&mut storage, other));
+    assert_eq!(storage.writer().backlog().len(), 2);
+
+    storage.checkpoint(true).unwrap_err();
+    assert_eq!(storage.writer().backlog().len(), 0);
+    assert_eq!(storage.writer().planner.load(), 0.0);
+
+    // A further attempt reads its first runs, and not the whole stretch of the log in which they are.
+    for _ in 0..2 {
+        produce_single_records(&mut storage, &[broken], 1);
+        produce(&mut storage, other);
+    }
+    storage.evict(broken);
+    let before = read_back_bytes(&mut storage);
+    storage.checkpoint(true).unwrap_err();
+    assert!(read_back_bytes(&mut storage) - before < 52_000);
 }

@@ -9,28 +9,30 @@ use std::time::{Duration, Instant};
 
 use chronik_core::feature_level::INTEGRITY_LEVEL;
 use chronik_core::simulated_bug;
-use chronik_core::wal::pacing::Pressure;
+use chronik_core::wal::pacing::{Pressure, TURN_BYTES_MAX, turn_bytes};
 use chronik_protocol::ids::WalPosition;
 
 use super::SegmentWriter;
+use super::read_back::ReadBack;
 use super::writing::{SegmentWrite, UnreadableWal};
 use crate::partition::Partition;
 use crate::partition::replica::DivergentRecords;
 use crate::partition::upkeep::{Remedy, WriteFailure};
 use crate::wal::files::is_disk_full;
 
-/// About the bytes that all partitions of one turn write together. Until the turn ends, these records count twice as used space.
-const TURN_BYTES: usize = 8 << 20;
+/// The most memory for records that are read back from the write-ahead log, or half of the write window if that is less.
+const READ_BACK_BYTES_MAX: u64 = 64 << 20;
 /// Under pressure, several partitions take their turns together, because the file system can make their files durable at once.
 const THREADS: usize = 16;
 /// For this long, a partition's records may fail to reach its segments before something else is tried.
 pub(super) const WRITE_RETRY_PERIOD: Duration = Duration::from_secs(5);
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Turn {
     bytes: usize,
     piece_bytes: usize,
     pressure: Pressure,
+    read_back: Arc<ReadBack>,
 }
 
 #[derive(Default)]
@@ -58,29 +60,35 @@ impl SegmentWriter {
         let mut queue: BinaryHeap<_> = (0..partitions.len()).filter_map(waiting).collect();
         let mut first_error = None;
         let mut written_bytes = 0;
+        let mut read_back = Arc::new(ReadBack::default());
 
-        while let Some(&Reverse((oldest, _))) = queue.peek() {
+        while let Some(&Reverse((oldest, index))) = queue.peek() {
             if written_bytes >= yield_after_bytes
                 && (self.truncating || !self.disk.work.lock().truncations.is_empty())
             {
                 break;
             }
 
-            // Pressure is how urgent the writing is. It rises with the bytes of the WAL that follow the oldest unwritten
-            // record, and is full while others wait for the writer.
-            let lag = Pressure::of_lag(
-                self.disk.wal.delivered().0.saturating_sub(oldest.0),
-                self.write_window_bytes(),
-            );
-            let pressure = lag.max(self.urgency());
-            let oldest_first = std::iter::from_fn(|| queue.pop()).map(|Reverse((_, index))| index);
+            self.release_files_if_needed();
+            let pressure = self.pressure_for(oldest);
+            if !read_back.reaches(oldest) {
+                // Its memory is released before the next stretch is read.
+                drop(read_back);
+                read_back = Arc::new(self.read_back_from(&partitions[index], partitions, pressure));
+            }
+
+            // Partitions whose turn would begin beyond a stretch that was read back wait for the next one.
+            let is_next = |Reverse((position, _)): &Reverse<(WalPosition, usize)>| {
+                read_back.reaches(*position) == read_back.reaches(oldest)
+            };
+            let oldest_first = std::iter::from_fn(|| if is_next(queue.peek()?) { queue.pop() } else { None });
             let piece_bytes = pressure.piece_bytes_min(self.write_window_bytes());
             let bytes_of = |index: usize| piece_bytes.min(partitions[index].wal_only_bytes() as usize);
-            let next = next_turn(oldest_first, pressure, bytes_of);
+            let bytes = turn_bytes(self.planner.record_rate());
+            let next = next_turn(oldest_first.map(|Reverse((_, index))| index), pressure, bytes, bytes_of);
 
-            let results = self.take_turns(next.iter().map(|index| &partitions[*index]).collect(), pressure);
-            // If the lag is high, the write-ahead log is slowed down, so that the segments can catch up.
-            self.disk.wal.pacer().throttle_wal(lag.time_per_mib(&self.write_rate));
+            let in_turn = next.iter().map(|index| &partitions[*index]).collect();
+            let results = self.take_turns(in_turn, pressure, &read_back);
             written_bytes += results.iter().flatten().map(|written| written.bytes).sum::<usize>();
 
             for (index, result) in next.into_iter().zip(results) {
@@ -96,31 +104,70 @@ impl SegmentWriter {
         first_error.map_or(Ok(queue.is_empty()), Err)
     }
 
-    /// Writes a part of each of these partitions at the same time.
+    /// Reads the stretch of the log that begins with the oldest unwritten record of `first`, if that has left the memory. Partitions
+    /// that cannot be written are left out, or each of their attempts would read a whole stretch in vain.
+    fn read_back_from(&self, first: &Partition, all: &[Arc<Partition>], pressure: Pressure) -> ReadBack {
+        let is_writable = |partition: &Partition| !self.failing.contains(&partition.id);
+        let Some(from) = first.segment_writing().oldest_if_evicted().filter(|_| is_writable(first)) else {
+            return ReadBack::default();
+        };
+
+        let limit = WalPosition(from.0 + READ_BACK_BYTES_MAX.min(self.write_window_bytes() / 2));
+        let writable = all.iter().filter(|partition| is_writable(partition));
+        let spans = writable.flat_map(|partition| partition.segment_writing().evicted_before(limit));
+        ReadBack::read(&self.disk, spans.collect(), pressure)
+    }
+
+    /// How urgent the writing is. It rises with the bytes of the WAL that follow the `oldest` unwritten record, and as the
+    /// log's growth nears the brake. It is full while others wait for the writer.
+    fn pressure_for(&self, oldest: WalPosition) -> Pressure {
+        let lag = self.disk.wal.delivered().0.saturating_sub(oldest.0);
+        Pressure::of_lag(lag, self.write_window_bytes()).max(self.planner.pressure()).max(self.urgency())
+    }
+
+    /// Writes a part of each of these partitions at the same time, and tells the brake.
     fn take_turns(
         &mut self,
         partitions: Vec<&Arc<Partition>>,
         pressure: Pressure,
+        read_back: &Arc<ReadBack>,
     ) -> Vec<io::Result<Written>> {
+        let rate = self.planner.record_rate();
         let least = pressure.piece_bytes_min(self.write_window_bytes());
-        let piece_bytes = self.disk.wal.pacer().piece_bytes(&self.write_rate, pressure).max(least);
+        let piece_bytes = self.disk.wal.pacer().piece_bytes(rate, pressure).max(least);
         // A turn without pressure has pauses, in which the pressure may rise.
         let bytes = if pressure.is_high() {
-            least.max(TURN_BYTES / partitions.len())
+            least.max(turn_bytes(rate) / partitions.len())
         } else {
-            TURN_BYTES.min(8 * piece_bytes)
+            TURN_BYTES_MAX.min(8 * piece_bytes)
         };
-        let turn = Turn { bytes, piece_bytes: piece_bytes.min(bytes), pressure };
+        let turn =
+            Turn { bytes, piece_bytes: piece_bytes.min(bytes), pressure, read_back: read_back.clone() };
 
-        let job = |partition: &Arc<Partition>| {
-            let partition = partition.clone();
+        let job = |partition: &&Arc<Partition>| {
+            let partition = Arc::clone(partition);
+            let turn = turn.clone();
             move || turn.take(&partition)
         };
-        let results = self.helpers.run(partitions.into_iter().map(job).collect());
+        let results = self.helpers.run(partitions.iter().map(job).collect());
 
-        let written = || results.iter().flatten();
-        let worked = written().map(|written| written.worked).max().unwrap_or_default();
-        self.write_rate.add(written().map(|written| written.bytes as u64).sum(), worked);
+        for (partition, result) in partitions.iter().zip(&results) {
+            if result.is_ok() {
+                self.failing.remove(&partition.id);
+            } else {
+                self.failing.insert(partition.id);
+            }
+        }
+
+        let written = || results.iter().flatten().filter(|written| written.bytes > 0);
+        if let Some(worked) = written().map(|written| written.worked).max() {
+            self.planner.wrote(
+                written().map(|written| written.bytes as u64).sum(),
+                written().count(),
+                worked,
+            );
+        }
+        self.update_brake();
         results
     }
 }
@@ -130,6 +177,7 @@ impl SegmentWriter {
 fn next_turn(
     oldest_first: impl Iterator<Item = usize>,
     pressure: Pressure,
+    turn_bytes: usize,
     bytes_of: impl Fn(usize) -> usize,
 ) -> Vec<usize> {
     let mut next = Vec::new();
@@ -138,7 +186,7 @@ fn next_turn(
         next.push(index);
         bytes += bytes_of(index);
         // Half, since a partition may write more than its smallest piece.
-        if bytes >= TURN_BYTES / 2 {
+        if bytes >= turn_bytes / 2 {
             break;
         }
     }
@@ -148,7 +196,7 @@ fn next_turn(
 impl Turn {
     /// Takes a partition's turn. Records that cannot be written keep the shared WAL files from being reused. So after
     /// [`WRITE_RETRY_PERIOD`] the partition gets a new segment, and [`free_wal_of`] is called if the WAL is nearly full.
-    fn take(self, partition: &Arc<Partition>) -> io::Result<Written> {
+    fn take(&self, partition: &Arc<Partition>) -> io::Result<Written> {
         let written = self.write_pieces(partition);
         let Err(e) = written else {
             partition.segment_writing().write_succeeded();
@@ -173,10 +221,11 @@ impl Turn {
         Err(io::Error::new(e.kind(), format!("{}: {e}", partition.name())))
     }
 
-    fn write_pieces(self, partition: &Arc<Partition>) -> io::Result<Written> {
+    fn write_pieces(&self, partition: &Arc<Partition>) -> io::Result<Written> {
         let mut written = Written::default();
         let mut started = Instant::now();
-        let mut write = (!partition.is_deleted()).then(|| SegmentWrite::begin(partition));
+        let mut write = (!partition.is_deleted())
+            .then(|| SegmentWrite::begin(partition).with_read_back(self.read_back.clone()));
         while let Some(mut unfinished) = write.take() {
             partition.disk.space.check_regularly();
             written.bytes += unfinished.chunk(self.piece_bytes, partition.disk.now_ms())?;
@@ -228,7 +277,7 @@ mod tests {
 
     #[test]
     fn a_turn_has_many_partitions_only_if_each_writes_little() {
-        let count = |pressure, bytes: usize| next_turn(0..1000, pressure, |_| bytes).len();
+        let count = |pressure, bytes: usize| next_turn(0..1000, pressure, TURN_BYTES_MAX, |_| bytes).len();
         assert_eq!([1, 256 << 10, 1 << 20].map(|bytes| count(Pressure::FULL, bytes)), [16, 16, 4]);
         assert_eq!(count(Pressure::NONE, 1), 1);
     }

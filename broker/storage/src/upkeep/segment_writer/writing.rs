@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chronik_core::log::{self, Run, SegmentBatches};
+use chronik_protocol::ids::Offset;
 
+use super::read_back::ReadBack;
 use crate::partition::Partition;
 use crate::segments::{Chunk, Limits};
 
@@ -20,6 +22,9 @@ pub struct SegmentWrite<'a> {
     limits: Limits,
     state: log::SegmentWriteProgress,
     producers_max: usize,
+    read_back: Arc<ReadBack>,
+    /// The offset at which this write began.
+    first: Offset,
 }
 
 impl<'a> SegmentWrite<'a> {
@@ -37,19 +42,38 @@ impl<'a> SegmentWrite<'a> {
             limits,
             state: log::SegmentWriteProgress::begin(producers, next, synced_end),
             producers_max,
+            read_back: Arc::default(),
+            first: next,
         }
+    }
+
+    /// Takes the runs that are not in memory from this stretch of the log.
+    pub fn with_read_back(self, read_back: Arc<ReadBack>) -> SegmentWrite<'a> {
+        SegmentWrite { read_back, ..self }
+    }
+
+    /// The next runs of about `max_bytes`. Evicted ones beyond the stretch that was read back are left for the next stretch,
+    /// except the first of this write, so that each write makes progress.
+    fn next_runs(&self, max_bytes: usize) -> Vec<Run> {
+        let writing = self.partition.segment_writing();
+        let is_available = |run: &Run| run.bytes.is_some() || !self.read_back.ends_before(run.span.position);
+        let runs = writing.runs_from(self.state.next(), max_bytes, is_available);
+        if runs.is_empty() && self.state.next() == self.first {
+            return writing.runs_from(self.first, 1, |_| true);
+        }
+        runs
     }
 
     /// Whether there are runs left to write.
     pub fn has_more(&self) -> bool {
-        self.partition.segment_writing().has_runs_from(self.state.next())
+        !self.next_runs(1).is_empty()
     }
 
     /// Writes runs of about `max_bytes`, and returns their size: 0 if there was nothing to write. After an error, the caller must
     /// abandon the unsynced part of the segments.
     pub fn chunk(&mut self, max_bytes: usize, now_ms: i64) -> io::Result<usize> {
         let max_bytes = max_bytes.min(usize::try_from(self.limits.bytes / 2).unwrap_or(max_bytes)).max(1);
-        let runs = self.partition.segment_writing().runs_from(self.state.next(), max_bytes);
+        let runs = self.next_runs(max_bytes);
         let run_bytes = runs.iter().map(|run| run.span.len as usize).sum();
 
         // One write for the whole chunk, since a run may be as small as a record.
@@ -74,8 +98,14 @@ impl<'a> SegmentWrite<'a> {
             return Ok(bytes.clone());
         }
 
-        let read =
-            self.partition.reader().read_span(run.span).map_err(|e| io::Error::other(UnreadableWal(e)))?;
+        let reader = self.partition.reader();
+        let unreadable = |e| io::Error::other(UnreadableWal(e));
+        if let Some(bytes) = self.read_back.get(run.span) {
+            return reader.verify_span(run.span, bytes).map_err(unreadable);
+        }
+
+        self.partition.disk.profiles.metrics.saturation.read_back_bytes.inc_by(u64::from(run.span.len));
+        let read = reader.read_span(run.span).map_err(unreadable)?;
         let position = run.span.position;
         read.ok_or_else(|| {
             io::Error::other(format!("WAL position {position} was reused before it reached a segment"))

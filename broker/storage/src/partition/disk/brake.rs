@@ -1,0 +1,200 @@
+//! Slows producers and followers down to the rate of the segment writer, by the rules of `core/wal/brake`.
+//!
+//! They wait before their records get into the write-ahead log. So its queue stays short, and offset commits, markers and
+//! deletions pass at once.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use chronik_core::replication::Window;
+use chronik_core::wal::brake::{Account, Accounts, Brake, Debt, RateLimit};
+
+use super::Disk;
+use super::saturation::Bottleneck;
+use crate::lock;
+
+/// How soon those who wait notice that the limit has risen.
+const PAUSE_MAX: Duration = Duration::from_millis(20);
+/// The smallest window of a follower, which is what each of the others gets in its turn.
+const CATCH_UP_PART_BYTES: u64 = Window::BYTES_MIN as u64;
+
+#[derive(Default)]
+struct Metered {
+    limit: Option<RateLimit>,
+    accounts: Accounts,
+    /// A test has set the limit, and the segment writer must not replace it.
+    is_fixed: bool,
+}
+
+/// The part of a [`Disk`] that [`Braking`] works on.
+pub(super) struct BrakeState {
+    /// [`Brake::from`]. Before that position, admission only reads this.
+    from: AtomicU64,
+    metered: Mutex<Metered>,
+    /// The producer that is next holds this, and the others wait for it in their order of arrival.
+    next_producer: tokio::sync::Mutex<()>,
+    origin: Instant,
+}
+
+impl Default for BrakeState {
+    fn default() -> BrakeState {
+        BrakeState {
+            from: AtomicU64::new(u64::MAX),
+            metered: Mutex::default(),
+            next_producer: tokio::sync::Mutex::new(()),
+            origin: Instant::now(),
+        }
+    }
+}
+
+/// The brake of a disk.
+#[derive(Clone, Copy)]
+pub struct Braking<'a> {
+    pub(super) disk: &'a Disk,
+}
+
+impl Braking<'_> {
+    /// Replaces the brake. With `None`, admission is free.
+    pub fn set(self, brake: Option<Brake>) {
+        let state = &self.disk.brake;
+        let mut metered = lock(&state.metered);
+        if !metered.is_fixed {
+            metered.limit = brake.map(|brake| brake.limit);
+            state.from.store(brake.map_or(u64::MAX, |brake| brake.from.0), Ordering::Relaxed);
+        }
+    }
+
+    /// Brakes to this many bytes per second, or not at all, whatever the segment writer does.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn fix_at(self, bytes_per_second: Option<f64>) {
+        let state = &self.disk.brake;
+        let mut metered = lock(&state.metered);
+        metered.is_fixed = true;
+        metered.limit = bytes_per_second.map(RateLimit::constant);
+        state.from.store(0, Ordering::Relaxed);
+    }
+
+    #[inline]
+    fn is_free(self) -> bool {
+        self.disk.wal.delivered().0 < self.disk.brake.from.load(Ordering::Relaxed)
+    }
+
+    /// Calls `act` with the current balances. `None` while admission is free.
+    fn with_accounts<T>(self, act: impl FnOnce(&mut Accounts) -> Option<T>) -> Option<T> {
+        if self.is_free() {
+            return None;
+        }
+        let state = &self.disk.brake;
+        let mut metered = lock(&state.metered);
+        let bytes_per_second = metered.limit?.bytes_per_second(self.disk.wal.delivered());
+        metered.accounts.fill(bytes_per_second, state.origin.elapsed());
+        act(&mut metered.accounts)
+    }
+
+    /// Charges a producer's batch, or returns how long it has to wait for that.
+    fn charge_or_wait(self, bytes: u64) -> Option<Duration> {
+        self.with_accounts(|accounts| {
+            let wait = accounts.wait(Account::Producers);
+            if wait.is_none() {
+                accounts.charge(Account::Producers, bytes);
+            }
+            wait
+        })
+    }
+
+    /// Admits a producer's batch, unless it has to wait, or others do.
+    #[inline]
+    pub(crate) fn try_admit(self, bytes: u64) -> bool {
+        self.is_free()
+            || self
+                .disk
+                .brake
+                .next_producer
+                .try_lock()
+                .is_ok_and(|_next| self.charge_or_wait(bytes).is_none())
+    }
+
+    /// Waits until a producer's batch is admitted.
+    pub(crate) async fn admit(self, bytes: u64) {
+        if self.is_free() {
+            return;
+        }
+        let _next = self.disk.brake.next_producer.lock().await;
+        while let Some(wait) = self.charge_or_wait(bytes) {
+            self.pause(wait).await;
+        }
+    }
+
+    /// Charges records that a follower has received. It pays for them by asking for the next ones later.
+    pub fn charge_followers(self, bytes: u64) -> Option<Debt> {
+        self.with_accounts(|accounts| {
+            accounts.charge(Account::Followers, bytes);
+            accounts.followers_debt()
+        })
+    }
+
+    /// `None` if followers may ask for more.
+    pub fn followers_debt(self) -> Option<Debt> {
+        self.with_accounts(|accounts| accounts.followers_debt())
+    }
+
+    /// Waits until a replica that catches up may write this much. It pays one part after each debt of the followers, so that
+    /// those in sync keep their turns.
+    pub async fn admit_catching_up(self, mut bytes: u64) {
+        while bytes > 0 {
+            let number = self.followers_debt().map(|debt| debt.number);
+            while let Some(debt) = self.followers_debt().filter(|debt| Some(debt.number) == number) {
+                self.pause(debt.wait).await;
+            }
+
+            let part = bytes.min(CATCH_UP_PART_BYTES);
+            self.charge_followers(part);
+            bytes -= part;
+        }
+    }
+
+    /// Sleeps for a wait that the brake has asked for, or until it is time to ask again.
+    pub async fn pause(self, wait: Duration) {
+        let _counted = self.disk.saturation.begin_wait(Bottleneck::Segments);
+        tokio::time::sleep(wait.min(PAUSE_MAX)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use chronik_client::{BatchBuilder, NewRecord};
+
+    use crate::testing::TestStorage;
+
+    #[test]
+    fn producers_wait_in_their_order_while_followers_and_the_brokers_own_records_pass() {
+        let mut storage = TestStorage::new();
+        let id = storage.create_topic("t");
+        let partition = storage.partition(id).unwrap();
+        let (brake, profile) = (partition.disk.brake(), partition.settings().profile.clone());
+        assert!(brake.try_admit(1 << 40) && brake.try_admit(1 << 40), "nothing is counted without a brake");
+
+        brake.fix_at(Some(1e6));
+        assert!(partition.appender().try_reserve(&profile, 1, 1 << 40).is_some(), "one batch always fits");
+        assert!(brake.followers_debt().is_none());
+        assert!(partition.appender().try_reserve(&profile, 1, 1).is_none());
+        assert_eq!(profile.queue.held(), (0, 0), "whoever waits at the brake holds no room");
+
+        let mut own = BatchBuilder::new();
+        own.push(NewRecord { timestamp: 0, key: Some(b"k"), value: None, headers: &[] });
+        storage.wait(partition.appender().append_own(own.build(), 0).unwrap());
+
+        let _in_runtime = storage.runtime.enter();
+        let mut first = pin!(brake.admit(1));
+        assert!(first.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        crate::lock(&partition.disk.brake.metered).accounts = Default::default();
+        assert!(!brake.try_admit(1), "nobody overtakes");
+        storage.runtime.block_on(first);
+        assert!(brake.try_admit(1));
+        assert!(partition.disk.profiles.metrics.saturation.waited_for_segments.get() > 0.0);
+    }
+}
