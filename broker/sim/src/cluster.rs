@@ -157,8 +157,9 @@ impl Cluster {
                 ("log.local.retention.ms", one_of(&["0", "0", "3000"])),
             ]);
         }
-        for feature in
-            [Feature::SingleBroker, Feature::TinyLogs].into_iter().filter(|feature| mix.has(*feature))
+        for feature in [Feature::SingleBroker, Feature::TinyLogs, Feature::LimitedDisks]
+            .into_iter()
+            .filter(|feature| mix.has(*feature))
         {
             count_feature(feature);
         }
@@ -174,6 +175,10 @@ impl Cluster {
             had_disaster: Cell::new(false),
         };
         cluster.brokers().for_each(replace_disks);
+        for id in cluster.brokers().filter(|_| mix.has(Feature::LimitedDisks)) {
+            let bytes_per_second = pick([1_000_000, 2_000_000, 8_000_000]);
+            world(|world| world.hosts[id].disk_bytes_per_second = bytes_per_second);
+        }
         cluster
     }
 

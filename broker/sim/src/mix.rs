@@ -66,6 +66,8 @@ listed! {
         TinyLogs,
         /// One broker instead of a cluster.
         SingleBroker,
+        /// The brokers' disks have so little bandwidth, and some records are so large, that producers and followers are braked.
+        LimitedDisks,
     }
 }
 
@@ -157,6 +159,7 @@ impl Mix {
             Feature::SingleBroker => is_single,
             // Its runs are longer.
             Feature::Balancing => !is_single && one_in_aside(4),
+            Feature::LimitedDisks => one_in_aside(3),
             feature => one_in(2) && !(is_single && feature.needs_replicas()),
         };
         let mut mix = Mix {
@@ -185,6 +188,8 @@ impl Mix {
         use Feature::*;
         match feature {
             Decommissions => self.has(Moves),
+            // Its large records would not fit the small disks of that feature.
+            LimitedDisks => !self.has(Balancing),
             Restore | TierChanges => self.has(Tier),
             EarlierRestore | RepeatedRestore => self.has(Restore),
             QuorumRecovery => self.has(Tier) && !self.has(Restore),

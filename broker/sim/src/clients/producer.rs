@@ -58,7 +58,8 @@ impl Batch {
             // Keys go out of use, so that their last values and tombstones become old.
             let (key, is_tombstone) = (now().as_secs() / 2 + number(0..=3), one_in(4));
             let id = records.add(partition, key, is_tombstone, transaction);
-            let value = vec![b'v'; number(0..=if one_in(10) { 5000 } else { 100 }) as usize];
+            let large_bytes = if run.mix.has(Feature::LimitedDisks) { 60_000 } else { 5000 };
+            let value = vec![b'v'; number(0..=if one_in(10) { large_bytes } else { 100 }) as usize];
             builder.push(NewRecord {
                 timestamp: now_ms(),
                 key: Some(&key.to_be_bytes()),

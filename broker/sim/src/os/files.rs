@@ -3,6 +3,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Component, Path};
+use std::time::Duration;
 
 use chronik_faultfs::state::{Attr, BLOCK_BYTES, FileSystem, Handle, Ino, NewAttr, ROOT};
 
@@ -18,6 +19,8 @@ pub struct Disk {
     /// No operation ends while this is set.
     pub is_hung: bool,
     flush_time: Nanos,
+    /// With a limited bandwidth: when all bytes so far have been transferred.
+    busy_until: Duration,
     unwritable: Option<Ino>,
 }
 
@@ -30,7 +33,13 @@ impl Default for Disk {
 impl Disk {
     /// An empty disk. `flush_time` is the longest time of an ordinary flush, in nanoseconds.
     pub fn new(flush_time: Nanos) -> Disk {
-        Disk { files: FileSystem::new(false), is_hung: false, flush_time, unwritable: None }
+        Disk {
+            files: FileSystem::new(false),
+            is_hung: false,
+            flush_time,
+            busy_until: Duration::ZERO,
+            unwritable: None,
+        }
     }
 
     fn find(&self, path: &Path) -> Result<Ino, Errno> {
@@ -186,6 +195,26 @@ fn use_device(disk: usize, is_flush: bool) {
     }
 }
 
+/// Adds bytes to the queue of a file's disk, if its bandwidth is limited. Returns the time until that queue is empty.
+fn transfer(fd: i32, bytes: usize) -> Result<Nanos, Errno> {
+    world(|world| {
+        let Some(bytes_per_second) = world.hosts[world.host()].disk_bytes_per_second else { return Ok(0) };
+        let (now, disk) = (world.elapsed(), world.file(fd)?.disk);
+        let busy_until = &mut world.disk(disk).busy_until;
+        *busy_until = now.max(*busy_until) + Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64);
+        Ok((*busy_until - now).as_nanos() as Nanos)
+    })
+}
+
+/// Waits for these bytes, and for all that were queued before them.
+fn wait_for_transfer(fd: i32, bytes: usize) -> Result<(), Errno> {
+    match transfer(fd, bytes)? {
+        0 => {}
+        time => threads::sleep(time),
+    }
+    Ok(())
+}
+
 /// Runs an operation that changes a directory.
 fn change<T>(place: &Place, operation: impl FnOnce(&mut FileSystem) -> Result<T, Errno>) -> Result<T, Errno> {
     use_device(place.disk, false);
@@ -282,6 +311,10 @@ fn on_file<T>(
 
 /// Reads at an offset, or at the file's position.
 pub(super) fn read(fd: i32, buffer: &mut [u8], at: Option<u64>) -> Result<usize, Errno> {
+    // Other reads are assumed to find their pages in the cache.
+    if world(|world| world.file(fd).map(|file| file.flags))? & libc::O_DIRECT != 0 {
+        wait_for_transfer(fd, buffer.len())?;
+    }
     on_file(fd, false, |disk, file| {
         let bytes = disk.files.read(file.ino, file.handle, at.unwrap_or(file.position), buffer.len())?;
         buffer[..bytes.len()].copy_from_slice(&bytes);
@@ -302,6 +335,7 @@ pub(super) fn write(fd: i32, bytes: &[u8], at: Option<u64>) -> Result<usize, Err
         file.position += if at.is_none() { bytes.len() as u64 } else { 0 };
         Ok(file.flags)
     })?;
+    transfer(fd, bytes.len())?;
     if flags & libc::O_DSYNC != 0 {
         flush(fd)?;
     }
@@ -327,6 +361,7 @@ pub(super) fn truncate(fd: i32, size: u64) -> Result<(), Errno> {
 }
 
 pub(super) fn flush(fd: i32) -> Result<(), Errno> {
+    wait_for_transfer(fd, 0)?;
     on_file(fd, true, |disk, file| match disk.files.attr(file.ino)?.directory {
         true => disk.files.flush_dir(file.ino),
         false => disk.files.flush(file.ino, file.handle),

@@ -43,6 +43,8 @@ pub struct Host {
     pub disks: [Disk; 2],
     /// Disk 0 reports no more free space than its segments leave of this. Writes succeed nevertheless.
     pub segment_space_bytes: Option<u64>,
+    /// The bandwidth of each disk, if it is limited.
+    pub disk_bytes_per_second: Option<u64>,
     /// By how much its system clock is wrong, in milliseconds.
     pub clock_error_ms: i64,
     /// The power fails at the disk operation that counts this down to zero.
