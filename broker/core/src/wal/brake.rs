@@ -34,6 +34,8 @@ const SYNC_BYTES: u64 = 64 << 10;
 const OVERDUE_SHARE: f64 = 0.25;
 /// The lowest limit, in bytes per second, in case the writer's rate says nothing about the disk.
 const RATE_MIN: f64 = 128e3;
+/// A log is quiet below this part of the writer's rate, and of its own limit.
+const QUIET_SHARE: f64 = 0.125;
 /// The growth of the log is measured over this time, or over an eighth of the window.
 const GROWTH_SAMPLE: Duration = Duration::from_millis(100);
 
@@ -219,6 +221,12 @@ impl Planner {
             return 0.0;
         }
         self.growth / limit.bytes_per_second(self.end)
+    }
+
+    /// Whether the log grows so slowly that the disk has time for work that can wait.
+    pub fn is_quiet(&self) -> bool {
+        self.growth < (QUIET_SHARE * self.work_rate.bytes_per_second()).max(RATE_MIN)
+            && self.load() < QUIET_SHARE
     }
 
     /// The pressure on the writer that keeps the log from reaching its limit.

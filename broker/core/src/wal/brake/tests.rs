@@ -283,6 +283,11 @@ fn admission_is_free_while_the_backlog_is_small_or_the_load_is_light() {
 }
 
 #[test]
+fn a_log_is_not_quiet_just_because_the_writer_keeps_up() {
+    assert!(planner(5, 10).is_quiet() && !planner(50, 10).is_quiet() && !planner(5, 110).is_quiet());
+}
+
+#[test]
 fn the_writer_hurries_before_producers_have_to_wait() {
     let planner = planner(55, 60);
     assert!(planner.load() < 1.0 && planner.pressure().is_high(), "{}", planner.load());

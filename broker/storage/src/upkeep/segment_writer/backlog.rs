@@ -6,8 +6,6 @@ use chronik_core::wal::brake::Unwritten;
 
 use super::SegmentWriter;
 
-/// Files are added ahead of need while the log grows at less than this part of its limit.
-const QUIET_LOAD: f64 = 0.25;
 const ADD_FILE_EVERY: Duration = Duration::from_secs(1);
 
 impl SegmentWriter {
@@ -35,8 +33,7 @@ impl SegmentWriter {
         }
         self.file_added_at = Instant::now();
 
-        let is_quiet =
-            self.planner.load() < QUIET_LOAD && !self.is_behind() && !self.disk.saturation.is_saturated();
+        let is_quiet = self.planner.is_quiet() && !self.is_behind();
         // On a disk that is getting full, records need the space more.
         if is_quiet && self.disk.space.has_room_for(2 * self.disk.wal.capacity()) {
             self.disk.wal.add_file_ahead();
