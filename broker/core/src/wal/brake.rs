@@ -36,6 +36,9 @@ const OVERDUE_SHARE: f64 = 0.25;
 const RATE_MIN: f64 = 128e3;
 /// A log is quiet below this part of the writer's rate, and of its own limit.
 const QUIET_SHARE: f64 = 0.125;
+/// In the writer's rates, no turn weighs more than this. The first turns after a burst take seconds, since the log has crowded
+/// them out, and would keep the limit low long after the brake has made room for the writer.
+const TURN_WEIGHT_MAX: Duration = Duration::from_millis(200);
 /// The growth of the log is measured over this time, or over an eighth of the window.
 const GROWTH_SAMPLE: Duration = Duration::from_millis(100);
 
@@ -138,9 +141,12 @@ impl Planner {
     /// The writer has written `bytes` to the segments of so many partitions, and synced them.
     pub fn wrote(&mut self, bytes: u64, partitions: usize, took: Duration) {
         let work = bytes + partitions as u64 * SYNC_BYTES;
-        self.work_rate.add(work, took);
-        self.record_rate.add(bytes, took);
         self.work_since_plan += work;
+
+        let counted = took.min(TURN_WEIGHT_MAX);
+        let part = if counted < took { counted.div_duration_f64(took) } else { 1.0 };
+        self.work_rate.add((work as f64 * part) as u64, counted);
+        self.record_rate.add((bytes as f64 * part) as u64, counted);
     }
 
     /// The rate at which the writer writes records, without its pauses.

@@ -288,6 +288,15 @@ fn a_log_is_not_quiet_just_because_the_writer_keeps_up() {
 }
 
 #[test]
+fn turns_that_the_log_has_crowded_out_are_soon_forgotten() {
+    let mut planner = Planner::new(WINDOW, WalPosition(0));
+    for millis in [3_000, 2_000, 100, 100, 100, 100] {
+        planner.wrote(2 * MIB, 0, Duration::from_millis(millis));
+    }
+    assert!(planner.record_rate().bytes_per_second() > 10.0 * MIB as f64, "half of the disk's rate");
+}
+
+#[test]
 fn the_writer_hurries_before_producers_have_to_wait() {
     let planner = planner(55, 60);
     assert!(planner.load() < 1.0 && planner.pressure().is_high(), "{}", planner.load());

@@ -94,6 +94,10 @@ impl Braking<'_> {
 
     /// Charges a producer's batch, or returns how long it has to wait for that.
     fn charge_or_wait(self, bytes: u64) -> Option<Duration> {
+        // A batch that is about to be refused costs the disk nothing, and its producer should learn the reason at once.
+        if self.disk.space.refuses_produce().is_some() {
+            return None;
+        }
         self.with_accounts(|accounts| {
             let wait = accounts.wait(Account::Producers);
             if wait.is_none() {
@@ -196,5 +200,18 @@ mod tests {
         storage.runtime.block_on(first);
         assert!(brake.try_admit(1));
         assert!(partition.disk.profiles.metrics.saturation.waited_for_segments.get() > 0.0);
+    }
+
+    #[test]
+    fn nobody_waits_for_a_full_disk() {
+        let mut storage = TestStorage::new();
+        let id = storage.create_topic("t");
+        let disk = storage.partition(id).unwrap().disk.clone();
+        disk.brake().fix_at(Some(1e6));
+        assert!(disk.brake().try_admit(1 << 40) && !disk.brake().try_admit(1));
+
+        disk.fill(true);
+        disk.space.check_now();
+        assert!(disk.brake().try_admit(1));
     }
 }
