@@ -20,6 +20,9 @@ const SLOW_FLUSH_US: u64 = 500;
 /// The pause before waiting for producers again after they did not send in time: they do not wait for their responses,
 /// or are far away.
 const RETRY_AFTER_US: u64 = 500_000;
+/// Flushes this slow show that a disk has few operations, or that it queues them because they are used up. On faster disks,
+/// saving them would cost much of the latency.
+const FEW_OPERATIONS_FLUSH_US: u64 = 2_000;
 /// From this size on, a group is worth an operation of its own while another one is in flight.
 pub const FURTHER_GROUP_BYTES: u64 = 128 << 10;
 
@@ -100,6 +103,11 @@ impl Adaptive {
         self.is_contended = false;
     }
 
+    /// Whether the disk's operations are worth saving.
+    pub fn has_few_operations(&self) -> bool {
+        self.flush_us >= FEW_OPERATIONS_FLUSH_US
+    }
+
     /// Whether producers share the log, although none of them may be waiting at the moment.
     pub fn is_contended(&self) -> bool {
         self.is_contended
@@ -107,7 +115,7 @@ impl Adaptive {
 
     /// Until when the next group stays open, and why. `None` if it is due.
     pub fn delay(&self, queued: Queued, workers_are_busy: bool, now_us: u64) -> Option<(u64, Delay)> {
-        if queued.may_save_operation && self.flush_us >= SLOW_FLUSH_US && queued.bytes < FURTHER_GROUP_BYTES {
+        if queued.may_save_operation && self.has_few_operations() && queued.bytes < FURTHER_GROUP_BYTES {
             return Some((u64::MAX, Delay::Operations));
         }
 

@@ -107,6 +107,8 @@ struct Plan {
 #[derive(Debug)]
 pub struct Planner {
     window: u64,
+    /// No record counts as older than this. See [`Planner::with_replayed`].
+    earliest: WalPosition,
     /// The writer's rate of work, and that of records alone.
     work_rate: Rate,
     record_rate: Rate,
@@ -127,6 +129,7 @@ impl Planner {
         Planner {
             // The groups that are queued or in flight need memory, too.
             window: window - window / 16,
+            earliest: WalPosition(0),
             work_rate: Rate::default(),
             record_rate: Rate::default(),
             end,
@@ -136,6 +139,17 @@ impl Planner {
             plan: None,
             work_since_plan: 0,
         }
+    }
+
+    /// The backlog begins with so many bytes from a replay. They take no more of the memory than that, however much padding, or
+    /// records that are already in segments, lie between them in the log.
+    pub fn with_replayed(self, bytes: u64) -> Planner {
+        Planner { earliest: WalPosition(self.end.0.saturating_sub(bytes)), ..self }
+    }
+
+    /// The position from which the age of a record at `position` counts.
+    pub fn aged_from(&self, position: WalPosition) -> WalPosition {
+        position.max(self.earliest)
     }
 
     /// The writer has written `bytes` to the segments of so many partitions, and synced them.
@@ -195,7 +209,7 @@ impl Planner {
     fn limit_for(&self, oldest_first: &[Unwritten]) -> Option<RateLimit> {
         let work_rate = Some(self.work_rate.bytes_per_second()).filter(|rate| *rate > 0.0)?;
         let deadline = |oldest: WalPosition, work: u64| Deadline {
-            position: oldest.0 + self.window,
+            position: self.aged_from(oldest).0 + self.window,
             seconds: (work + self.window / 4) as f64 / work_rate,
         };
 
@@ -223,7 +237,7 @@ impl Planner {
     /// The log's growth as a part of its limit. 0 while the backlog is within the last quarter of the window.
     pub fn load(&self) -> f64 {
         let Some(Plan { oldest, limit: Some(limit), .. }) = self.plan else { return 0.0 };
-        if self.end.0 < oldest.0 + self.window / 4 {
+        if self.end.0 < self.aged_from(oldest).0 + self.window / 4 {
             return 0.0;
         }
         self.growth / limit.bytes_per_second(self.end)
@@ -246,6 +260,6 @@ impl Planner {
         // Far from the limit, nobody needs to count the bytes, unless the writer stops looking and the backlog gets old.
         let is_near = self.end < self.applied_until || self.pressure().is_high();
         let free_bytes = if is_near { 0 } else { self.window / 4 * 3 };
-        Some(Brake { from: WalPosition(oldest.0 + free_bytes), limit: limit? })
+        Some(Brake { from: WalPosition(self.aged_from(oldest).0 + free_bytes), limit: limit? })
     }
 }

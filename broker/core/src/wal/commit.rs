@@ -554,8 +554,9 @@ impl<C: Clone, B> GroupCommit<C, B> {
             if !group.is_seal {
                 let entries = group.tallies.iter().map(|tally| tally.entries).sum();
                 let is_small = group.end.0 - group.position.0 < FURTHER_GROUP_BYTES;
-                let is_serial = self.max_in_flight == 1
-                    || (self.saves_operations && is_small && self.in_flight.is_empty());
+                let is_saving = self.saves_operations && self.adaptive.has_few_operations();
+                let is_serial =
+                    self.max_in_flight == 1 || (is_saving && is_small && self.in_flight.is_empty());
                 self.adaptive
                     .flushed(Flushed { entries, flush_us, at_us: now_us, is_serial }, !self.queue.is_empty());
             }

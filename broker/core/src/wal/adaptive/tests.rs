@@ -145,14 +145,14 @@ fn a_group_stays_open_while_the_workers_are_busy() {
     assert_eq!(log.commit.poll(10, false), Step::Write, "it is large enough");
 }
 
-/// A log with four slots on a disk whose flushes take 4 ms, with one small group in flight.
-fn log_with_a_slow_flush_in_flight(profile: WalProfile) -> Log {
+/// A log with four slots on a disk whose flushes take this long, with one small group in flight.
+fn log_with_a_flush_in_flight(profile: WalProfile, flush_us: u64) -> Log {
     let mut log = Log::new(profile, []);
     log.commit.set_max_in_flight(4);
     log.commit.save_operations();
     for _ in 0..2 {
         log.push(log.now_us, 10);
-        log.write(4_000);
+        log.write(flush_us);
     }
     log.push(log.now_us, 10);
     assert_eq!(log.commit.poll(log.now_us, false), Step::Write, "the disk is free");
@@ -162,7 +162,7 @@ fn log_with_a_slow_flush_in_flight(profile: WalProfile) -> Log {
 
 #[test]
 fn a_further_group_on_a_slow_disk_has_to_be_worth_its_operation() {
-    let mut log = log_with_a_slow_flush_in_flight(built_in()["high"].0.clone());
+    let mut log = log_with_a_flush_in_flight(built_in()["high"].0.clone(), 4_000);
     log.push(log.now_us, 10);
     let until_us = Some(log.now_us + 100_000);
     assert_eq!(log.commit.poll(log.now_us, false), Step::Wait { until_us }, "at most for max.delay.us");
@@ -170,9 +170,11 @@ fn a_further_group_on_a_slow_disk_has_to_be_worth_its_operation() {
     log.push(log.now_us, FURTHER_GROUP_BYTES as usize);
     assert_eq!(log.commit.poll(log.now_us, false), Step::Write);
 
-    let mut low = log_with_a_slow_flush_in_flight(built_in()["low"].0.clone());
-    low.push(low.now_us, 10);
-    assert_eq!(low.commit.poll(low.now_us, false), Step::Write, "`low` never waits");
+    for (profile, flush_us) in [("low", 4_000), ("high", 1_000)] {
+        let mut log = log_with_a_flush_in_flight(built_in()[profile].0.clone(), flush_us);
+        log.push(log.now_us, 10);
+        assert_eq!(log.commit.poll(log.now_us, false), Step::Write, "{profile} with {flush_us} us");
+    }
 }
 
 #[test]

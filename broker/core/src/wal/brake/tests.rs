@@ -297,6 +297,20 @@ fn turns_that_the_log_has_crowded_out_are_soon_forgotten() {
 }
 
 #[test]
+fn replayed_records_brake_by_their_size_and_not_by_the_padding_between_them() {
+    let end = WalPosition(1 << 30);
+    let is_free = |replayed_mib: u64| {
+        let bytes = replayed_mib * MIB;
+        let mut planner = Planner::new(WINDOW, end).with_replayed(bytes);
+        planner.wrote(100 * MIB, 0, Duration::from_secs(1));
+        planner.plan(vec![Unwritten { oldest: WalPosition(0), bytes }]);
+        assert_eq!(planner.oldest(), WalPosition(0), "their files are still needed");
+        planner.brake().unwrap().from > end
+    };
+    assert!(is_free(30) && !is_free(120));
+}
+
+#[test]
 fn the_writer_hurries_before_producers_have_to_wait() {
     let planner = planner(55, 60);
     assert!(planner.load() < 1.0 && planner.pressure().is_high(), "{}", planner.load());

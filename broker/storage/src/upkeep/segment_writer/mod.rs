@@ -86,6 +86,8 @@ pub struct SegmentWriter {
     started: Instant,
     /// The end of the log when the writer last began to write all partitions. At first, the oldest replayed record.
     written_to: WalPosition,
+    /// The end of the log at startup.
+    replayed_to: WalPosition,
     /// From this end of the log on, writing all partitions is followed by a checkpoint.
     next_checkpoint: WalPosition,
     /// The position of the last checkpoint. No later checkpoint needs the log before it.
@@ -112,8 +114,9 @@ impl SegmentWriter {
         let replayed = disk.work.lock().unwritten.clone();
         let oldest =
             replayed.iter().filter_map(|partition| partition.segment_writing().oldest_needed()).min();
+        let replayed_bytes = replayed.iter().map(|partition| partition.wal_only_bytes()).sum();
         SegmentWriter {
-            planner: Planner::new(write_window_bytes(&disk), delivered),
+            planner: Planner::new(write_window_bytes(&disk), delivered).with_replayed(replayed_bytes),
             disk,
             partitions,
             last_error: None,
@@ -129,6 +132,7 @@ impl SegmentWriter {
             closing_early: None,
             started: Instant::now(),
             written_to: oldest.unwrap_or(delivered),
+            replayed_to: delivered,
             next_checkpoint: delivered,
             released_to: WalPosition(0),
             next_release: WalPosition(0),

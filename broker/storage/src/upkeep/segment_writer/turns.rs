@@ -22,6 +22,8 @@ use crate::wal::files::is_disk_full;
 
 /// The most memory for records that are read back from the write-ahead log, or half of the write window if that is less.
 const READ_BACK_BYTES_MAX: u64 = 64 << 20;
+/// Replayed records of all partitions are due at the same time. So they are written with hardly a pause, but in small pieces.
+const REPLAYED_PRESSURE: Pressure = Pressure(0.49);
 /// Under pressure, several partitions take their turns together, because the file system can make their files durable at once.
 const THREADS: usize = 16;
 /// For this long, a partition's records may fail to reach its segments before something else is tried.
@@ -121,8 +123,10 @@ impl SegmentWriter {
     /// How urgent the writing is. It rises with the bytes of the WAL that follow the `oldest` unwritten record, and as the
     /// log's growth nears the brake. It is full while others wait for the writer.
     fn pressure_for(&self, oldest: WalPosition) -> Pressure {
-        let lag = self.disk.wal.delivered().0.saturating_sub(oldest.0);
-        Pressure::of_lag(lag, self.write_window_bytes()).max(self.planner.pressure()).max(self.urgency())
+        let lag = self.disk.wal.delivered().0.saturating_sub(self.planner.aged_from(oldest).0);
+        let least = if oldest < self.replayed_to { REPLAYED_PRESSURE } else { Pressure::NONE };
+        let of_lag = Pressure::of_lag(lag, self.write_window_bytes()).max(least);
+        of_lag.max(self.planner.pressure()).max(self.urgency())
     }
 
     /// Writes a part of each of these partitions at the same time, and tells the brake.
