@@ -341,21 +341,21 @@ async fn a_braked_follower_stops_only_the_busy_topic_and_continues_by_itself() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
+    let mut held_back = None;
     let stopped = async {
         append(&leader.partition(busy), &"x".repeat(100_000), Until::Committed).await.unwrap();
-        let waiting = append(&leader.partition(busy), "held back", Until::Committed);
+        held_back = Some(append(&leader.partition(busy), "held back", Until::Committed));
         for _ in 0..3 {
             append(&leader.partition(quiet), "passes", Until::Committed).await.unwrap();
         }
         assert_eq!(follower.partition(busy).offsets().log_end, 2);
-        waiting
     };
-    let waiting = tokio::select! {
+    tokio::select! {
         biased;
         () = in_debt => unreachable!(),
-        waiting = stopped => waiting,
-    };
-    waiting.await.unwrap();
+        () = stopped => {}
+    }
+    held_back.unwrap().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

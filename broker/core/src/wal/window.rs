@@ -1,5 +1,7 @@
 //! Finds groups in the files of a log, for its recovery: whole ones, and what is left of damaged ones.
 
+use std::ops::Range;
+
 use chronik_protocol::ids::{DiskUuid, WalPosition};
 
 use super::format::{
@@ -34,6 +36,8 @@ pub(super) struct Window<'a> {
     slot: u32,
     start: u64,
     buf: Vec<u8>,
+    /// The slot and the place of the last large read that has failed. Repeating it for each block would take long.
+    unreadable: (u32, Range<u64>),
 }
 
 const WINDOW: usize = 1 << 20;
@@ -43,19 +47,33 @@ const FIRST_GROUP_WITHIN: u64 = 2 << 20;
 
 impl<'a> Window<'a> {
     pub fn new(media: &'a mut dyn Media) -> Window<'a> {
-        Window { media, slot: u32::MAX, start: 0, buf: Vec::new() }
+        Window { media, slot: u32::MAX, start: 0, buf: Vec::new(), unreadable: (u32::MAX, 0..0) }
     }
 
     /// `len` bytes at `at`, or `None` if reading them fails.
     fn bytes(&mut self, slot: u32, at: u64, len: usize) -> Option<&[u8]> {
         let end = at + len as u64;
         let inside = self.slot == slot && self.start <= at && end <= self.start + self.buf.len() as u64;
-        if !inside && !self.fill(slot, at, len.max(WINDOW)) && !self.fill(slot, at, len) {
+        if !inside && !self.fill_ahead(slot, at, len.max(WINDOW)) && !self.fill(slot, at, len) {
             self.slot = u32::MAX;
             return None;
         }
         let from = (at - self.start) as usize;
         self.buf.get(from..from + len)
+    }
+
+    /// As [`Self::fill`], but does not try again where that has failed before.
+    fn fill_ahead(&mut self, slot: u32, at: u64, len: usize) -> bool {
+        let (failed_slot, failed) = &self.unreadable;
+        if *failed_slot == slot && failed.contains(&at) {
+            return false;
+        }
+
+        let is_read = self.fill(slot, at, len);
+        if !is_read {
+            self.unreadable = (slot, at..at + len as u64);
+        }
+        is_read
     }
 
     /// Moves the window to `len` bytes at `at`. Those that it has already are not read again.
@@ -242,5 +260,44 @@ impl<'a> Window<'a> {
             block.0 += BLOCK as u64;
         }
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::headers::HeaderBackups;
+    use super::super::recovery::Unreadable;
+    use super::*;
+
+    const BAD_AT: u64 = 200 * BLOCK as u64;
+
+    #[derive(Default)]
+    struct OneBadBlock {
+        requested_bytes: usize,
+    }
+
+    impl Media for OneBadBlock {
+        fn files(&mut self) -> Vec<(u32, u64)> {
+            Vec::new()
+        }
+
+        fn read(&mut self, _: u32, at: u64, buf: &mut [u8]) -> Result<(), Unreadable> {
+            self.requested_bytes += buf.len();
+            if (at..at + buf.len() as u64).contains(&BAD_AT) { Err(Unreadable) } else { Ok(()) }
+        }
+
+        fn header_backups(&mut self) -> HeaderBackups {
+            HeaderBackups::new()
+        }
+    }
+
+    #[test]
+    fn a_bad_block_costs_one_large_read_and_hides_no_other_block() {
+        let mut media = OneBadBlock::default();
+        let mut window = Window::new(&mut media);
+        let blocks = (0..4 * WINDOW as u64).step_by(BLOCK);
+        let lost: Vec<u64> = blocks.filter(|at| window.bytes(0, *at, BLOCK).is_none()).collect();
+        assert_eq!(lost, [BAD_AT]);
+        assert_eq!(media.requested_bytes, 5 * WINDOW);
     }
 }
