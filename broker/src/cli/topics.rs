@@ -282,7 +282,7 @@ async fn describe(
     settings.print_or("No settings are changed. Use --all to see the defaults.", out)
 }
 
-/// A fenced partition tells no offsets, and must not hide the others.
+/// `None` for a fenced partition, so that its error does not keep the other partitions from being listed.
 async fn offset_unless_fenced(
     client: &mut Client,
     topic: &str,

@@ -84,7 +84,7 @@ pub fn run(bed: &Testbed<'_>, selection: &Selection<'_>) -> Result<()> {
     for &model in all_if_empty(selection.models) {
         let mut lines = vec![HEAD.map(String::from).to_vec()];
         for &case in
-            all_if_empty(selection.cases).iter().filter(|case| model != Model::Own || case.needs_no_limit())
+            all_if_empty(selection.cases).iter().filter(|case| model != Model::Own || case.runs_on_own_disk())
         {
             let title = format!("{} on {}", name_of(&case), name_of(&model));
             eprintln!("{title}");

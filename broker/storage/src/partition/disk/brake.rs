@@ -14,7 +14,7 @@ use super::Disk;
 use super::saturation::Bottleneck;
 use crate::lock;
 
-/// How soon those who wait notice that the limit has risen.
+/// How often a waiting producer or follower checks whether the limit has risen.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 /// The smallest window of a follower, which is what each of the others gets in its turn.
 const CATCH_UP_PART_BYTES: u64 = Window::BYTES_MIN as u64;

@@ -15,7 +15,7 @@ const RELIEVED_SHARE: f64 = 0.1;
 /// What records wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bottleneck {
-    /// The queue of the write-ahead log has all that its device takes in a moment.
+    /// The device of the write-ahead log, whose queue is full.
     Wal,
     /// The brake keeps the log to the rate of the segment writer.
     Segments,

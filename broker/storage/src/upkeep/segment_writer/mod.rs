@@ -326,7 +326,7 @@ impl SegmentWriter {
         self.failing = still_unwritten.filter(|id| self.failing.contains(id)).collect();
         self.disk.work.lock().unwritten.append(&mut unwritten);
 
-        // What the last plan knew of is written, however little work that was.
+        // The pass has written the backlog of the last plan, so that plan is outdated even if it was small.
         self.planner.plan(self.backlog());
         written.map(drop)
     }

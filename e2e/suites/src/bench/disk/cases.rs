@@ -34,8 +34,8 @@ impl Case {
         }
     }
 
-    /// Whether it says something about a disk that has no modelled limit.
-    pub fn needs_no_limit(self) -> bool {
+    /// Whether it also runs on the machine's own disk, which has no modelled limit.
+    pub fn runs_on_own_disk(self) -> bool {
         matches!(self, Case::Partitions | Case::Large | Case::Deep)
     }
 
