@@ -41,7 +41,6 @@ struct State {
     for_either: WaitingTime,
     period_began: Instant,
     waited_in_period: Duration,
-    is_saturated: bool,
 }
 
 pub struct Saturation {
@@ -66,14 +65,8 @@ impl Saturation {
     pub fn new(metrics: SaturationMetrics) -> Saturation {
         let now = Instant::now();
         let [for_wal, for_segments, for_either] = [(); 3].map(|()| WaitingTime { counted_until: now });
-        let state = State {
-            for_wal,
-            for_segments,
-            for_either,
-            period_began: now,
-            waited_in_period: Duration::ZERO,
-            is_saturated: false,
-        };
+        let state =
+            State { for_wal, for_segments, for_either, period_began: now, waited_in_period: Duration::ZERO };
         Saturation { state: Mutex::new(state), metrics }
     }
 
@@ -101,24 +94,23 @@ impl Saturation {
         let share = std::mem::take(&mut state.waited_in_period).div_duration_f64(period).min(1.0);
         state.period_began = now;
 
-        if !state.is_saturated && share >= SATURATED_SHARE {
-            state.is_saturated = true;
+        if !self.is_saturated() && share >= SATURATED_SHARE {
+            self.metrics.saturated.set(1);
             tracing::warn!(
                 "the disk is at its limit: producers or followers have waited for it during {:.0}% of the last {} s, and are \
                  slowed down to its rate",
                 100.0 * share,
                 period.as_secs()
             );
-        } else if state.is_saturated && share < RELIEVED_SHARE {
-            state.is_saturated = false;
+        } else if self.is_saturated() && share < RELIEVED_SHARE {
+            self.metrics.saturated.set(0);
             tracing::info!("the disk keeps up with the load again");
         }
-        self.metrics.saturated.set(i64::from(state.is_saturated));
     }
 
     /// Whether the disk is at its limit.
     pub fn is_saturated(&self) -> bool {
-        lock(&self.state).is_saturated
+        self.metrics.saturated.get() > 0
     }
 }
 

@@ -144,12 +144,12 @@ impl SegmentWriter {
     }
 
     fn run(&mut self) {
-        let mut is_busy = false;
         loop {
-            if !is_busy {
-                self.disk.work.wait(TICK);
-            }
             self.update_brake();
+            if !self.is_behind() {
+                self.disk.work.wait(TICK);
+                self.update_brake();
+            }
             self.disk.space.check_regularly();
 
             let requests = self.take_requests();
@@ -162,8 +162,6 @@ impl SegmentWriter {
             if requests.stop {
                 return;
             }
-            self.update_brake();
-            is_busy = self.is_behind();
         }
     }
 
