@@ -32,6 +32,8 @@ pub struct Pressure(pub f64);
 
 impl Pressure {
     pub const NONE: Pressure = Pressure(0.0);
+    /// From here on, the work gets no pauses.
+    pub const HIGH: Pressure = Pressure(0.5);
     pub const FULL: Pressure = Pressure(1.0);
 
     /// The pressure for records that are `lag` bytes behind the end of the log, and should be written to segments while
@@ -46,7 +48,7 @@ impl Pressure {
 
     /// Whether the work gets no pauses.
     pub fn is_high(self) -> bool {
-        self.0 >= 0.5
+        self >= Pressure::HIGH
     }
 
     fn excess(self) -> f64 {
@@ -73,9 +75,19 @@ impl Pressure {
     }
 }
 
-/// About the bytes that the segment writer writes to all partitions of one turn, if it has this rate.
+/// The bytes that a segment writer with this rate divides between the partitions that wait for a turn.
 pub fn turn_bytes(rate: &Rate) -> usize {
-    ((rate.bytes_per_second() * TURN_TIME.as_secs_f64()) as usize).clamp(TURN_BYTES_MIN, TURN_BYTES_MAX)
+    bytes_in(TURN_TIME, rate)
+}
+
+/// About the bytes of all turns that are under way. Only half of them are in the device's queue: the other turns copy their
+/// records, or wait for the file system's journal.
+pub fn overlapping_bytes(rate: &Rate) -> usize {
+    bytes_in(2 * TURN_TIME, rate)
+}
+
+fn bytes_in(time: Duration, rate: &Rate) -> usize {
+    ((rate.bytes_per_second() * time.as_secs_f64()) as usize).clamp(TURN_BYTES_MIN, TURN_BYTES_MAX)
 }
 
 /// The lag, in bytes, at which the segment writer starts.

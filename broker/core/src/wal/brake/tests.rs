@@ -317,6 +317,23 @@ fn the_writer_hurries_before_producers_have_to_wait() {
 }
 
 #[test]
+fn the_writer_uses_a_dip_of_a_saturating_load_to_get_ahead() {
+    let pressure_after_dip = |seconds: u64, lag_mib: u64| {
+        let mut saturated = planner(100, 70);
+        let end = saturated.end;
+        for tenths in 1..=10 * seconds {
+            saturated.log_grew(end, Duration::from_millis(20_000 + 100 * tenths));
+        }
+        saturated.plan(vec![Unwritten { oldest: WalPosition(end.0 - lag_mib * MIB), bytes: lag_mib * MIB }]);
+        assert!(saturated.load() < 0.1);
+        saturated.pressure()
+    };
+    assert_eq!(pressure_after_dip(2, 70), Pressure::HIGH);
+    assert_eq!(pressure_after_dip(2, 50), Pressure::NONE, "it is far enough ahead");
+    assert_eq!(pressure_after_dip(10, 70), Pressure::NONE, "the load has ended");
+}
+
+#[test]
 fn the_limit_tightens_while_the_writer_does_not_plan_but_never_stops_the_log() {
     let planner = planner(100, 60);
     let limit = planner.brake().unwrap().limit;

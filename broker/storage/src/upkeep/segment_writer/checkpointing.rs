@@ -71,19 +71,20 @@ impl SegmentWriter {
         written
     }
 
-    /// Writes a checkpoint in the middle of a pass if the log is running out of files, and the backlog has left one.
-    pub(super) fn release_files_if_needed(&mut self) {
+    /// Whether the log is running out of files, and the backlog has left one.
+    pub(super) fn is_release_due(&self) -> bool {
         let wal = &self.disk.wal;
         let oldest = self.planner.oldest();
-        let is_due =
+        let is_time =
             oldest >= self.next_release && (wal.delivered() >= self.next_checkpoint || wal.is_short());
         // A checkpoint completes truncations, whose records may be what this pass is writing.
-        if !is_due || self.truncating || !wal.needs_checkpoint_at(oldest) {
-            return;
-        }
+        is_time && !self.truncating && wal.needs_checkpoint_at(oldest)
+    }
 
+    /// Writes a checkpoint in the middle of a pass.
+    pub(super) fn release_files(&mut self) {
         // A partition that cannot be written may keep the file, so this is not tried again at once.
-        self.next_release = WalPosition(oldest.0 + wal.file_bytes() / 2);
+        self.next_release = WalPosition(self.planner.oldest().0 + self.disk.wal.file_bytes() / 2);
         // The checkpoint after the pass reports an error that lasts.
         if let Err(e) = self.write_checkpoint() {
             tracing::debug!("cannot write a checkpoint during a pass: {e}");

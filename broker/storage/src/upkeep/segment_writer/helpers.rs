@@ -1,48 +1,56 @@
 //! Additional threads that write segments while the segment writer is behind.
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread::Builder;
+use std::thread::{self, Builder};
 
-type Job = Box<dyn FnOnce() + Send>;
+/// A thread that runs what is sent to it, and ends when this is dropped.
+type Helper = Sender<Box<dyn FnOnce() + Send>>;
 
-/// A thread is started when it is first needed, and ends when this is dropped.
-#[derive(Default)]
-pub(super) struct Helpers(Vec<Sender<Job>>);
+/// The result of a job, and the helper that is free again.
+type Done<T> = (thread::Result<T>, Option<Helper>);
 
-impl Helpers {
-    /// Runs the jobs at the same time, and returns their results in order. This thread runs the last one, and those for which the
-    /// process gets no more threads.
-    pub fn run<T, F>(&mut self, mut jobs: Vec<F>) -> Vec<io::Result<T>>
-    where
-        T: Send + 'static,
-        F: FnOnce() -> io::Result<T> + Send + 'static,
-    {
-        while self.0.len() + 1 < jobs.len()
-            && let Ok(helper) = start()
-        {
-            self.0.push(helper);
-        }
+/// Runs jobs with results of the type `T`. A thread is started when it is first needed, and ends when this is dropped.
+pub(super) struct Helpers<T> {
+    idle: Vec<Helper>,
+    done: Sender<Done<T>>,
+    results: Receiver<Done<T>>,
+}
 
-        let own = jobs.split_off(self.0.len().min(jobs.len().saturating_sub(1)));
-        let send = |(job, helper): (F, &Sender<Job>)| {
-            let (done, result) = channel();
-            // If the helper has panicked, the job is dropped, and the receiver notices.
-            let _ = helper.send(Box::new(move || _ = done.send(job())));
-            result
+impl<T: Send + 'static> Helpers<T> {
+    pub fn new() -> Helpers<T> {
+        let (done, results) = channel();
+        Helpers { idle: Vec::new(), done, results }
+    }
+
+    /// Starts a job on a thread of its own. If the process gets no more threads, this one runs it.
+    pub fn start(&mut self, job: impl FnOnce() -> T + Send + 'static) {
+        let Some(helper) = self.idle.pop().or_else(|| spawn_helper().ok()) else { return self.run_here(job) };
+        let (done, returned) = (self.done.clone(), helper.clone());
+        // A helper survives the panic of a job, so it is still there.
+        let _ = helper.send(Box::new(move || {
+            let _ = done.send((catch_unwind(AssertUnwindSafe(job)), Some(returned)));
+        }));
+    }
+
+    /// Runs a job on this thread. Its result is returned like the others.
+    pub fn run_here(&mut self, job: impl FnOnce() -> T) {
+        let _ = self.done.send((Ok(job()), None));
+    }
+
+    /// Waits for the job that ends next. To be called once for each job.
+    pub fn next_result(&mut self) -> T {
+        let Ok((result, helper)) = self.results.recv() else {
+            unreachable!("`self.done` keeps the channel open")
         };
-        let sent: Vec<Receiver<io::Result<T>>> = jobs.into_iter().zip(&self.0).map(send).collect();
-
-        let own: Vec<io::Result<T>> = own.into_iter().map(|job| job()).collect();
-        let receive = |result: Receiver<_>| {
-            result.recv().unwrap_or_else(|_| Err(io::Error::other("a thread panicked")))
-        };
-        sent.into_iter().map(receive).chain(own).collect()
+        self.idle.extend(helper);
+        result.unwrap_or_else(|panic| resume_unwind(panic))
     }
 }
 
-fn start() -> io::Result<Sender<Job>> {
-    let (helper, jobs) = channel::<Job>();
+fn spawn_helper() -> io::Result<Helper> {
+    let (helper, jobs): (Helper, _) = channel();
     Builder::new().name("segment-helper".to_string()).spawn(move || {
         for job in jobs {
             job();
@@ -53,26 +61,24 @@ fn start() -> io::Result<Sender<Job>> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Barrier};
-
     use super::*;
 
     #[test]
-    fn jobs_run_at_the_same_time_on_threads_that_are_kept() {
-        let mut helpers = Helpers::default();
-        let mut run = || {
-            let all_run = Arc::new(Barrier::new(3));
-            let job = |n| {
-                let all_run = all_run.clone();
-                move || {
-                    all_run.wait();
-                    Ok((n, std::thread::current().id()))
-                }
-            };
-            helpers.run((0..3).map(job).collect()).into_iter().map(Result::unwrap).collect::<Vec<_>>()
-        };
-        let first = run();
-        assert_eq!(first.iter().map(|(n, _)| *n).collect::<Vec<_>>(), [0, 1, 2]);
-        assert_eq!(run(), first);
+    fn a_slow_job_holds_up_no_others_and_threads_are_kept() {
+        let mut helpers = Helpers::new();
+        let (finish, may_finish) = channel::<()>();
+        helpers.start(move || {
+            may_finish.recv().unwrap();
+            thread::current().id()
+        });
+
+        let [first, second] = [(); 2].map(|()| {
+            helpers.start(|| thread::current().id());
+            helpers.next_result()
+        });
+        assert_eq!(first, second);
+
+        finish.send(()).unwrap();
+        assert_ne!(helpers.next_result(), first);
     }
 }

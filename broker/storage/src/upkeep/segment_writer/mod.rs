@@ -10,12 +10,13 @@ mod backlog;
 mod checkpointing;
 mod eviction;
 mod helpers;
+mod pass;
 mod read_back;
 mod removal;
 mod retention;
 #[cfg(test)]
 mod tests;
-mod turns;
+mod turn;
 pub(crate) mod writing;
 
 use std::io;
@@ -29,6 +30,7 @@ use chronik_protocol::ids::{PartitionSet, WalPosition};
 
 pub(crate) use self::checkpointing::CheckpointKind;
 use self::helpers::Helpers;
+use self::pass::TurnResult;
 pub(crate) use self::removal::remove_deleted;
 use super::checkpoints::CheckpointWriter;
 use crate::partition::disk::Disk;
@@ -100,7 +102,7 @@ pub struct SegmentWriter {
     /// When the writer last considered adding a WAL file ahead of need.
     file_added_at: Instant,
     checkpoints: CheckpointWriter,
-    helpers: Helpers,
+    helpers: Helpers<TurnResult>,
 }
 
 impl SegmentWriter {
@@ -139,7 +141,7 @@ impl SegmentWriter {
             failing: PartitionSet::default(),
             file_added_at: Instant::now(),
             checkpoints: CheckpointWriter::default(),
-            helpers: Helpers::default(),
+            helpers: Helpers::new(),
         }
     }
 

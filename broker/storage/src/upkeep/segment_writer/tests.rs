@@ -2,7 +2,7 @@ use chronik_client::{BatchBuilder, NewRecord, Producer};
 use chronik_core::log::FirstBatch;
 use chronik_protocol::ids::TopicIdPartition;
 
-use super::turns::WRITE_RETRY_PERIOD;
+use super::turn::WRITE_RETRY_PERIOD;
 use super::*;
 use crate::partition::Acknowledge;
 use crate::testing::{Debris, TestStorage};
@@ -285,12 +285,15 @@ fn files_are_released_during_a_long_pass() {
         produce(&mut storage, *produced.next().unwrap());
     }
 
-    // More partitions than one turn takes.
-    let more = storage.create_partitions("more", 20);
-    let partitions: Vec<_> = ids.iter().chain(&more).map(|id| storage.partition(*id).unwrap()).collect();
+    let more = storage.create_partitions("more", 1);
     produce_single_records(&mut storage, &more, 1);
+
+    // In two parts, since the last turn could otherwise overlap with the first ones.
     let end = storage.delivered();
-    assert!(storage.writer().write_partitions(&partitions, end, usize::MAX).unwrap());
+    for part in [ids, more] {
+        let partitions: Vec<_> = part.iter().map(|id| storage.partition(*id).unwrap()).collect();
+        assert!(storage.writer().write_partitions(&partitions, end, usize::MAX).unwrap());
+    }
     assert!(!storage.is_nearly_full());
 }
 
