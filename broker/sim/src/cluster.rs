@@ -157,9 +157,8 @@ impl Cluster {
                 ("log.local.retention.ms", one_of(&["0", "0", "3000"])),
             ]);
         }
-        for feature in [Feature::SingleBroker, Feature::TinyLogs, Feature::LimitedDisks]
-            .into_iter()
-            .filter(|feature| mix.has(*feature))
+        for feature in
+            [Feature::SingleBroker, Feature::TinyLogs].into_iter().filter(|feature| mix.has(*feature))
         {
             count_feature(feature);
         }

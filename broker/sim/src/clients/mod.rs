@@ -37,8 +37,8 @@ pub use transactor::commit_again;
 
 use crate::mix::Feature;
 use crate::oracle::{Partition, Topic};
-use crate::random::one_in;
-use crate::report::ensure;
+use crate::random::{one_in, pause};
+use crate::report::{count_feature, ensure};
 use crate::run::Run;
 
 fn text(text: &str) -> StrBytes {
@@ -93,6 +93,7 @@ pub async fn start(run: &Rc<Run>) {
             Feature::RecreatedTopics => run.start_client(name(0), recreator::recreate),
             Feature::TierChanges => run.start_client(name(0), tier::change),
             Feature::Links => run.start_client(name(0), link::copy_and_promote),
+            Feature::LimitedDisks => run.start_client(name(0), watch_brakes),
             Feature::ShareGroup => {
                 // Each stays with one broker, and so also uses leaders that have been replaced.
                 for (number, broker) in run.cluster.brokers().chain([1]).enumerate() {
@@ -136,6 +137,24 @@ pub async fn check_all(run: &Run) {
     offsets::check_committed(run).await;
     if run.mix.has(Feature::ShareGroup) {
         share::check_none_skipped(run).await;
+    }
+}
+
+/// Counts limited disks as met whenever a brake has held anybody back. A broker forgets that when it restarts, so this keeps asking.
+async fn watch_brakes(run: &Run) {
+    const WAITED: &str = "chronik_disk_wait_seconds_total{cause=\"segments\"} ";
+    let has_braked = |page: &String| {
+        page.lines()
+            .filter_map(|line| line.strip_prefix(WAITED)?.parse().ok())
+            .any(|seconds: f64| seconds > 0.0)
+    };
+
+    let operator = Operator::new(run);
+    while !run.is_ending.get() {
+        if operator.metrics().await.iter().any(has_braked) {
+            return count_feature(Feature::LimitedDisks);
+        }
+        pause(2000..=2000).await;
     }
 }
 
