@@ -66,7 +66,7 @@ listed! {
         TinyLogs,
         /// One broker instead of a cluster.
         SingleBroker,
-        /// The brokers' disks have so little bandwidth, and some records are so large, that producers and followers are braked.
+        /// The brokers' disks have so little bandwidth, and some producers send such floods, that producers and followers are braked.
         LimitedDisks,
     }
 }

@@ -137,6 +137,7 @@ pub async fn move_replicas(run: &Run) {
         let mut replicas: Vec<BrokerId> = run.cluster.brokers().map(|id| BrokerId(id as i32)).collect();
         replicas.sort_by_cached_key(|_| number(0..=1000));
         let is_unclean = topic == Topic::Unclean.name();
+        let is_large = topic == Topic::Plain.name() && run.mix.has(Feature::LimitedDisks);
         replicas.truncate(if is_unclean { 2 } else { 3 });
         let partition = ReassignablePartition::default()
             .with_partition_index(if is_unclean || topic == Topic::Replicated.name() {
@@ -157,7 +158,8 @@ pub async fn move_replicas(run: &Run) {
         pause(100..=2000).await;
         // The first replica takes over, if it has caught up.
         elect_preferred_leaders(&mut route).await;
-        pause(100..=2000).await;
+        // Others wait for a moment without moves.
+        pause(if is_large { 10_000..=30_000 } else { 100..=2000 }).await;
     }
 }
 

@@ -5,23 +5,18 @@ use std::time::Duration;
 use chronik_runtime::admin::TierStatus;
 use tokio::time::sleep;
 
-use super::operator::Operator;
+use super::operator::{Operator, metric};
 use crate::os::now;
 use crate::report::ensure;
 use crate::run::{PATIENCE, Run};
 
 /// The conditions of the chart's alerts, for the metrics of one broker.
 fn is_alert_firing(page: &str) -> bool {
-    let value = |name: &str| {
-        let found = page.lines().find_map(|line| {
-            line.strip_prefix("chronik_tier_")?.strip_prefix(name)?.trim().parse::<i64>().ok()
-        });
-        found.expect("a metric of the tier")
-    };
+    let value = |name: &str| metric(page, &format!("chronik_tier_{name}")).expect("a metric of the tier");
     let interval = value("upload_interval_seconds");
-    value("failing") + value("waiting_partitions") > 0
-        || value("upload_lag_seconds") - 2 * interval > 60
-        || value("recovery_point_age_seconds") - 3 * interval > 120
+    value("failing") + value("waiting_partitions") > 0.0
+        || value("upload_lag_seconds") - 2.0 * interval > 60.0
+        || value("recovery_point_age_seconds") - 3.0 * interval > 120.0
 }
 
 /// Waits until both the status and an alert show a problem, or neither does.

@@ -142,12 +142,8 @@ pub async fn check_all(run: &Run) {
 
 /// Counts limited disks as met whenever a brake has held anybody back. A broker forgets that when it restarts, so this keeps asking.
 async fn watch_brakes(run: &Run) {
-    const WAITED: &str = "chronik_disk_wait_seconds_total{cause=\"segments\"} ";
-    let has_braked = |page: &String| {
-        page.lines()
-            .filter_map(|line| line.strip_prefix(WAITED)?.parse().ok())
-            .any(|seconds: f64| seconds > 0.0)
-    };
+    const WAITED: &str = "chronik_disk_wait_seconds_total{cause=\"segments\"}";
+    let has_braked = |page: &String| operator::metric(page, WAITED) > Some(0.0);
 
     let operator = Operator::new(run);
     while !run.is_ending.get() {

@@ -156,3 +156,8 @@ impl Operator<'_> {
         );
     }
 }
+
+/// The value of a series on a page of [`Operator::metrics`]. `series` is its name with its labels.
+pub fn metric(page: &str, series: &str) -> Option<f64> {
+    page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
+}

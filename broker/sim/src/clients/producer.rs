@@ -25,6 +25,10 @@ use crate::run::{PATIENCE, Run};
 pub const BY_ID: i16 = 13;
 /// Brokers remember the last five batches of a producer.
 const REMEMBERED: usize = 5;
+/// A flood is a series of large batches without pauses, in all about twice what a broker keeps in memory.
+const FLOOD_BATCHES: u32 = 30;
+/// With more, a replica would take too long to copy.
+const FLOODS_MAX: u32 = 3;
 
 /// A batch of new records. Their only header is their id.
 pub struct Batch {
@@ -51,6 +55,18 @@ impl Batch {
         sequence: &mut i32,
         transaction: Option<TransactionId>,
     ) -> Batch {
+        let value_bytes = || number(0..=if one_in(10) { 5000 } else { 100 });
+        Batch::with_sizes(run, partition, producer, sequence, transaction, value_bytes)
+    }
+
+    fn with_sizes(
+        run: &Run,
+        partition: Partition,
+        producer: Producer,
+        sequence: &mut i32,
+        transaction: Option<TransactionId>,
+        value_bytes: fn() -> u64,
+    ) -> Batch {
         let builder = BatchBuilder::new().producer(producer, *sequence);
         let mut builder = if transaction.is_some() { builder.transactional() } else { builder };
         let mut records = run.records.borrow_mut();
@@ -58,8 +74,7 @@ impl Batch {
             // Keys go out of use, so that their last values and tombstones become old.
             let (key, is_tombstone) = (now().as_secs() / 2 + number(0..=3), one_in(4));
             let id = records.add(partition, key, is_tombstone, transaction);
-            let large_bytes = if run.mix.has(Feature::LimitedDisks) { 60_000 } else { 5000 };
-            let value = vec![b'v'; number(0..=if one_in(10) { large_bytes } else { 100 }) as usize];
+            let value = vec![b'v'; value_bytes() as usize];
             builder.push(NewRecord {
                 timestamp: now_ms(),
                 key: Some(&key.to_be_bytes()),
@@ -128,6 +143,8 @@ pub async fn produce(run: &Run, partition: Partition) {
     // In a partition that is often idle, old batches are the newest, and logs become empty.
     let idle_one_in = if partition.0 == Topic::Mixed && one_in(2) { 4 } else { 40 };
     let may_burst = !partition.0.may_lose_records() && remembered == REMEMBERED;
+    let may_flood = partition.0 == Topic::Plain && run.mix.has(Feature::LimitedDisks);
+    let (mut floods, mut flood_left) = (0, 0);
     // The last batches of producers that stall until the end.
     let mut stalled: Vec<Vec<Batch>> = Vec::new();
     while !run.is_ending.get() {
@@ -135,7 +152,14 @@ pub async fn produce(run: &Run, partition: Partition) {
         let mut sent: VecDeque<Batch> = VecDeque::new();
         while !run.is_ending.get() && !one_in(100) {
             let deleted = run.records.borrow().deleted(partition);
-            let batch = Batch::new(run, partition, producer, &mut sequence, None);
+            if may_flood && floods < FLOODS_MAX && flood_left == 0 && one_in(40) {
+                floods += 1;
+                flood_left = FLOOD_BATCHES;
+            }
+            let batch = match flood_left {
+                0 => Batch::new(run, partition, producer, &mut sequence, None),
+                _ => Batch::with_sizes(run, partition, producer, &mut sequence, None, || number(0..=180_000)),
+            };
             let answer = match one_in(5) {
                 true => tokio::select! {
                     answer = batch.send_with_retries(run, &mut route) => answer,
@@ -160,6 +184,10 @@ pub async fn produce(run: &Run, partition: Partition) {
                 sent = burst.into_iter().rev().collect();
             }
             sent.truncate(remembered);
+            if flood_left > 0 {
+                flood_left -= 1;
+                continue;
+            }
             let is_idle = one_in(idle_one_in);
             pause(if is_idle { 1000..=8000 } else { 10..=400 }).await;
             if may_burst && one_in(16) {
