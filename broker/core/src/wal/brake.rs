@@ -40,7 +40,7 @@ const QUIET_SHARE: f64 = 0.125;
 /// them out, and would keep the limit low long after the brake has made room for the writer.
 const TURN_WEIGHT_MAX: Duration = Duration::from_millis(200);
 /// For this long after the load was near the limit, the writer takes no pauses while its backlog is large.
-const HURRY_TIME: Duration = Duration::from_secs(5);
+const NO_PAUSES_TIME: Duration = Duration::from_secs(5);
 /// The growth of the log is measured over this time, or over an eighth of the window.
 const GROWTH_SAMPLE: Duration = Duration::from_millis(100);
 
@@ -121,8 +121,8 @@ pub struct Planner {
     growth: f64,
     /// The brake is applied until the log ends here. If it came and went with the load, each release would let a burst through.
     applied_until: WalPosition,
-    /// See [`HURRY_TIME`].
-    hurries_until: Option<Duration>,
+    /// See [`NO_PAUSES_TIME`].
+    no_pauses_until: Option<Duration>,
     plan: Option<Plan>,
     work_since_plan: u64,
 }
@@ -140,7 +140,7 @@ impl Planner {
             sampled: (end, Duration::ZERO),
             growth: 0.0,
             applied_until: end,
-            hurries_until: None,
+            no_pauses_until: None,
             plan: None,
             work_since_plan: 0,
         }
@@ -153,7 +153,7 @@ impl Planner {
     }
 
     /// The position from which the age of a record at `position` counts.
-    pub fn aged_from(&self, position: WalPosition) -> WalPosition {
+    fn aged_from(&self, position: WalPosition) -> WalPosition {
         position.max(self.earliest)
     }
 
@@ -187,9 +187,9 @@ impl Planner {
 
         if self.pressure_of_load().is_high() {
             self.applied_until = WalPosition(end.0 + self.window);
-            self.hurries_until = Some(now + HURRY_TIME);
+            self.no_pauses_until = Some(now + NO_PAUSES_TIME);
         }
-        self.hurries_until.take_if(|until| now >= *until);
+        self.no_pauses_until.take_if(|until| now >= *until);
     }
 
     /// Whether the backlog has changed enough to look at all its partitions again.
@@ -241,15 +241,15 @@ impl Planner {
         self.plan.map_or(WalPosition(0), |plan| plan.oldest)
     }
 
-    /// The bytes of the log that follow the oldest record of this plan.
-    fn lag(&self, plan: Plan) -> u64 {
-        self.end.0.saturating_sub(self.aged_from(plan.oldest).0)
+    /// The bytes of the log that follow a record at this position.
+    pub fn lag(&self, position: WalPosition) -> u64 {
+        self.end.0.saturating_sub(self.aged_from(position).0)
     }
 
     /// The log's growth as a part of its limit. 0 while the backlog is within the last quarter of the window.
     pub fn load(&self) -> f64 {
         let Some(plan @ Plan { limit: Some(limit), .. }) = self.plan else { return 0.0 };
-        if self.lag(plan) < self.window / 4 {
+        if self.lag(plan.oldest) < self.window / 4 {
             return 0.0;
         }
         self.growth / limit.bytes_per_second(self.end)
@@ -265,9 +265,9 @@ impl Planner {
     pub fn pressure(&self) -> Pressure {
         // The writer uses a short dip of the load to get ahead. In a cluster, the brakes of other brokers cause such dips, and
         // writers that paused then would keep slowing each other down.
-        let is_far_behind = self.plan.is_some_and(|plan| self.lag(plan) >= self.window / 2);
+        let is_far_behind = self.plan.is_some_and(|plan| self.lag(plan.oldest) >= self.window / 2);
         let least =
-            if self.hurries_until.is_some() && is_far_behind { Pressure::HIGH } else { Pressure::NONE };
+            if self.no_pauses_until.is_some() && is_far_behind { Pressure::HIGH } else { Pressure::NONE };
         self.pressure_of_load().max(least)
     }
 

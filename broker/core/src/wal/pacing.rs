@@ -62,8 +62,8 @@ impl Pressure {
 
     /// The size of the next piece.
     pub fn piece_bytes(self, rate: &Rate, flush_time: Duration) -> usize {
-        let usual = rate.bytes_per_second() * (flush_time * FLUSHES_PER_PIECE).as_secs_f64();
-        let usual = (usual as usize).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX);
+        let usual =
+            (rate.bytes_in(flush_time * FLUSHES_PER_PIECE) as usize).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX);
         usual + ((PIECE_BYTES_MAX - usual) as f64 * self.excess().min(1.0).powi(2)) as usize
     }
 
@@ -77,17 +77,13 @@ impl Pressure {
 
 /// The bytes that a segment writer with this rate divides between the partitions that wait for a turn.
 pub fn turn_bytes(rate: &Rate) -> usize {
-    bytes_in(TURN_TIME, rate)
+    (rate.bytes_in(TURN_TIME) as usize).clamp(TURN_BYTES_MIN, TURN_BYTES_MAX)
 }
 
 /// About the bytes of all turns that are under way. Only half of them are in the device's queue: the other turns copy their
 /// records, or wait for the file system's journal.
 pub fn overlapping_bytes(rate: &Rate) -> usize {
-    bytes_in(2 * TURN_TIME, rate)
-}
-
-fn bytes_in(time: Duration, rate: &Rate) -> usize {
-    ((rate.bytes_per_second() * time.as_secs_f64()) as usize).clamp(TURN_BYTES_MIN, TURN_BYTES_MAX)
+    (rate.bytes_in(2 * TURN_TIME) as usize).clamp(TURN_BYTES_MIN, TURN_BYTES_MAX)
 }
 
 /// The lag, in bytes, at which the segment writer starts.
@@ -112,6 +108,10 @@ impl Rate {
     /// 0 before the first piece.
     pub fn bytes_per_second(&self) -> f64 {
         if self.seconds > 0.0 { self.bytes / self.seconds } else { 0.0 }
+    }
+
+    pub fn bytes_in(&self, time: Duration) -> u64 {
+        (self.bytes_per_second() * time.as_secs_f64()) as u64
     }
 }
 

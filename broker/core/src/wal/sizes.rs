@@ -78,12 +78,11 @@ impl SizeEstimate {
         }
 
         let bytes_per_second = self.rate.bytes_per_second();
-        let bytes_in = |time: Duration| (bytes_per_second * time.as_secs_f64()) as u64;
         let group_time = Duration::from_micros((self.small_flush_us * FLUSHES_PER_GROUP).max(GROUP_US_MIN));
         // A busy device takes a group and a turn of the segment writer alternately. Much smaller groups would starve the log, and
         // lower the rate that they are derived from.
-        let turn_bytes = bytes_in(TURN_TIME).min(TURN_BYTES_MAX as u64 / 2);
-        let group_bytes = bytes_in(group_time).max(turn_bytes).max(GROUP_BYTES_MIN);
+        let turn_bytes = self.rate.bytes_in(TURN_TIME).min(TURN_BYTES_MAX as u64 / 2);
+        let group_bytes = self.rate.bytes_in(group_time).max(turn_bytes).max(GROUP_BYTES_MIN);
 
         let is_close = |known: Sizes| {
             let ratios =

@@ -23,8 +23,8 @@ struct Setup {
     seed: u64,
 }
 
-/// The writer's current turn.
-struct Turn {
+/// The turns of the writer that overlap. The planner learns of them together.
+struct Round {
     partitions: Vec<(usize, u64)>,
     work_left: f64,
     began: Duration,
@@ -39,7 +39,7 @@ struct Model {
     /// What is left of the current pass, with the next partition last.
     pass: Vec<usize>,
     pass_end: u64,
-    turn: Option<Turn>,
+    round: Option<Round>,
     planner: Planner,
     accounts: Accounts,
     /// The bytes that the log may still write in this step.
@@ -64,7 +64,7 @@ impl Model {
             unwritten: vec![VecDeque::new(); setup.partitions],
             pass: Vec::new(),
             pass_end: 0,
-            turn: None,
+            round: None,
             planner: Planner::new(WINDOW, WalPosition(0)),
             accounts: Accounts::default(),
             log_budget: 0.0,
@@ -114,8 +114,8 @@ impl Model {
         }
     }
 
-    /// Begins a turn as the segment writer would, if it has work that is due.
-    fn begin_turn(&mut self) {
+    /// Begins a round as the segment writer would, if it has work that is due.
+    fn begin_round(&mut self) {
         self.update_brake();
         let is_behind =
             self.end - self.pass_end >= copy_lag(WINDOW) || self.planner.pressure() > Pressure::NONE;
@@ -141,37 +141,37 @@ impl Model {
         let work =
             partitions.iter().map(|(_, batches)| batches * self.setup.batch_bytes + self.setup.sync_bytes);
         let work_left = work.sum::<u64>() as f64;
-        self.turn = (!partitions.is_empty()).then_some(Turn { partitions, work_left, began: self.now });
+        self.round = (!partitions.is_empty()).then_some(Round { partitions, work_left, began: self.now });
     }
 
-    fn end_turn(&mut self, turn: &Turn) {
-        for &(index, batches) in &turn.partitions {
+    fn end_round(&mut self, round: &Round) {
+        for &(index, batches) in &round.partitions {
             self.unwritten[index].drain(..batches as usize);
             if let Some(&oldest) = self.unwritten[index].front().filter(|oldest| **oldest < self.pass_end) {
                 self.pass
                     .insert(self.pass.partition_point(|other| self.unwritten[*other][0] > oldest), index);
             }
         }
-        let bytes = turn.partitions.iter().map(|(_, batches)| batches * self.setup.batch_bytes).sum();
-        self.planner.wrote(bytes, turn.partitions.len(), self.now - turn.began);
+        let bytes = round.partitions.iter().map(|(_, batches)| batches * self.setup.batch_bytes).sum();
+        self.planner.wrote(bytes, round.partitions.len(), self.now - round.began);
     }
 
     /// Lets the writer use up to this many bytes of the disk, within a step of this length. Returns how many it has used.
     fn write_segments(&mut self, disk_bytes: f64, step: Duration) -> f64 {
         let (began, mut used) = (self.now, 0.0);
         while used < disk_bytes
-            && let Some(mut turn) = self.turn.take()
+            && let Some(mut round) = self.round.take()
         {
-            let part = turn.work_left.min(disk_bytes - used);
+            let part = round.work_left.min(disk_bytes - used);
             used += part;
-            turn.work_left -= part;
+            round.work_left -= part;
             self.now = began + step.mul_f64(used / disk_bytes);
-            if turn.work_left > 0.0 {
-                self.turn = Some(turn);
+            if round.work_left > 0.0 {
+                self.round = Some(round);
                 break;
             }
-            self.end_turn(&turn);
-            self.begin_turn();
+            self.end_round(&round);
+            self.begin_round();
         }
         self.now = began + step;
         used
@@ -183,11 +183,11 @@ impl Model {
         let mut interval = || {
             let mut result = Interval::default();
             for _ in 0..(INTERVAL_BYTES / STEP_BYTES) as usize {
-                if self.turn.is_none() {
-                    self.begin_turn();
+                if self.round.is_none() {
+                    self.begin_round();
                 }
                 // Unless the brake holds it back, the log crowds out the writer.
-                let admitted = self.produce(if self.turn.is_some() { 0.8 * STEP_BYTES } else { STEP_BYTES });
+                let admitted = self.produce(if self.round.is_some() { 0.8 * STEP_BYTES } else { STEP_BYTES });
                 let written = self.write_segments((STEP_BYTES - admitted).max(0.0), step);
                 result.admitted += admitted / INTERVAL_BYTES;
                 result.busy += (admitted + written) / INTERVAL_BYTES;

@@ -31,7 +31,7 @@ struct Pass<'a> {
     /// lowest position on top.
     queue: BinaryHeap<Reverse<(WalPosition, usize)>>,
     running: Running,
-    ended: Ended,
+    unreported: UnreportedTurns,
     last_ended_at: Instant,
     read_back: Arc<ReadBack>,
     written_bytes: usize,
@@ -46,9 +46,9 @@ struct Running {
     bytes: usize,
 }
 
-/// The turns of which the planner does not know yet.
+/// The turns that have ended, and of which the planner does not know yet.
 #[derive(Default)]
-struct Ended {
+struct UnreportedTurns {
     turns: usize,
     bytes: u64,
     /// The time in which any of them has worked.
@@ -64,23 +64,23 @@ pub(super) struct TurnResult {
 
 impl<'a> Pass<'a> {
     fn new(partitions: &'a [Arc<Partition>]) -> Pass<'a> {
-        let waiting =
-            |index: usize| Some(Reverse((partitions[index].segment_writing().oldest_needed()?, index)));
-        Pass {
+        let mut pass = Pass {
             partitions,
-            queue: (0..partitions.len()).filter_map(waiting).collect(),
+            queue: BinaryHeap::new(),
             running: Running::default(),
-            ended: Ended::default(),
+            unreported: UnreportedTurns::default(),
             last_ended_at: Instant::now(),
             read_back: Arc::default(),
             written_bytes: 0,
             first_error: None,
             is_disk_full: false,
-        }
+        };
+        (0..partitions.len()).for_each(|index| pass.enqueue(index, WalPosition(u64::MAX)));
+        pass
     }
 
-    /// Queues a partition again if it still has unwritten records before `end`.
-    fn queue_again(&mut self, index: usize, end: WalPosition) {
+    /// Queues a partition if it has unwritten records before `end`.
+    fn enqueue(&mut self, index: usize, end: WalPosition) {
         let oldest = self.partitions[index].segment_writing().oldest_needed().filter(|oldest| *oldest < end);
         self.queue.extend(oldest.map(|oldest| Reverse((oldest, index))));
     }
@@ -90,8 +90,8 @@ impl Running {
     /// The most turns at a time. The file system can make the files of all of them durable at once.
     const TURNS_MAX: usize = 16;
 
-    /// Whether another turn may begin, if all together should write about `bytes_max`. A flush of the log may have to wait for
-    /// all these bytes, and more threads that copy would keep it from the processors.
+    /// Whether another turn may begin, if all together should write about `bytes_max`. More would delay the flushes of the
+    /// log, and keep it from the processors.
     fn has_room(&self, pressure: Pressure, bytes_max: usize) -> bool {
         self.turns == 0 || (pressure.is_high() && self.turns < Running::TURNS_MAX && self.bytes < bytes_max)
     }
@@ -184,9 +184,8 @@ impl SegmentWriter {
     /// How urgent the writing is. It rises with the bytes of the WAL that follow the `oldest` unwritten record, and as the
     /// log's growth nears the brake. It is full while others wait for the writer.
     fn pressure_for(&self, oldest: WalPosition) -> Pressure {
-        let lag = self.disk.wal.delivered().0.saturating_sub(self.planner.aged_from(oldest).0);
         let least = if oldest < self.replayed_to { REPLAYED_PRESSURE } else { Pressure::NONE };
-        let of_lag = Pressure::of_lag(lag, self.write_window_bytes()).max(least);
+        let of_lag = Pressure::of_lag(self.planner.lag(oldest), self.write_window_bytes()).max(least);
         of_lag.max(self.planner.pressure()).max(self.urgency())
     }
 
@@ -223,11 +222,11 @@ impl SegmentWriter {
             // A partition gets another turn only if this one has made progress.
             Ok(Written { bytes: 0, .. }) => {}
             Ok(Written { bytes, worked }) => {
-                pass.queue_again(index, end);
+                pass.enqueue(index, end);
                 pass.written_bytes += bytes;
-                pass.ended.turns += 1;
-                pass.ended.bytes += bytes as u64;
-                pass.ended.worked += worked.min(pass.last_ended_at.elapsed());
+                pass.unreported.turns += 1;
+                pass.unreported.bytes += bytes as u64;
+                pass.unreported.worked += worked.min(pass.last_ended_at.elapsed());
                 pass.last_ended_at = Instant::now();
             }
             Err(e) => {
@@ -237,8 +236,8 @@ impl SegmentWriter {
         }
 
         // Turns that overlap often end together, so only a whole round of them shows the writer's rate.
-        if pass.ended.turns > pass.running.turns {
-            let Ended { turns, bytes, worked } = std::mem::take(&mut pass.ended);
+        if pass.unreported.turns > pass.running.turns {
+            let UnreportedTurns { turns, bytes, worked } = std::mem::take(&mut pass.unreported);
             self.planner.wrote(bytes, turns, worked);
         }
         self.update_brake();
@@ -247,7 +246,41 @@ impl SegmentWriter {
 
 #[cfg(test)]
 mod tests {
+    use chronik_client::{BatchBuilder, NewRecord};
+
     use super::*;
+    use crate::testing::TestStorage;
+
+    #[test]
+    fn a_checkpoint_that_is_due_waits_for_the_running_turns_and_stops_new_ones() {
+        let mut storage = TestStorage::with_sizes(192 << 10, 4 << 20);
+        let mut partitions = Vec::new();
+        for id in storage.create_partitions("t", 12) {
+            if !storage.is_nearly_full() {
+                let mut batch = BatchBuilder::new();
+                batch.push(NewRecord { timestamp: 0, key: None, value: Some(&[7; 50_000]), headers: &[] });
+                partitions.push(storage.partition(id).unwrap());
+                storage.append(partitions.last().unwrap(), &batch.build()).unwrap();
+                storage.settle();
+            }
+        }
+        let end = storage.delivered();
+        let (writer, mut pass) = (storage.writer(), Pass::new(&partitions));
+
+        // Stands for a turn that takes long.
+        pass.running.turns = 1;
+        while writer.begin_next_turn(&mut pass) {
+            let result = writer.helpers.next_result();
+            writer.end_turn(&mut pass, result, end);
+        }
+        assert!(writer.is_release_due() && !pass.queue.is_empty());
+        assert!(storage.is_nearly_full());
+
+        pass.running.turns = 0;
+        assert!(storage.writer().begin_next_turn(&mut pass));
+        storage.writer().helpers.next_result().written.unwrap();
+        assert!(!storage.is_nearly_full());
+    }
 
     #[test]
     fn many_turns_overlap_only_under_high_pressure_and_if_each_writes_little() {
