@@ -1,7 +1,8 @@
 //! The sparse index of a segment, by offset and by timestamp, in a file next to it.
 //!
 //! There is an entry for one batch in every 64 KiB: its base offset, its position in the file, and the latest timestamp of
-//! all batches before it. All three ascend, so the file is searched by bisection on disk, and needs no memory.
+//! all batches before it. All three ascend, so the file is searched by bisection on disk, and needs no memory. After a clean
+//! stop, the [recent marks](super::recent) follow the entries, until the index is used again.
 //!
 //! The index can always be rebuilt from the batches. Each entry has a checksum; if entries are missing,
 //! damaged or belong to another file, they are rebuilt. So the index is never flushed, and errors while writing it are
@@ -17,17 +18,23 @@ use chronik_protocol::record_batch::{BatchHeader, HEADER_LEN, NO_TIMESTAMP, late
 
 use super::named;
 use super::read::fill;
+use super::recent::RecentMarks;
 use super::walk::BATCH_BYTES_USUAL;
 
 /// The minimum distance between two entries, in bytes.
 pub const INDEX_EVERY: u64 = 64 * 1024;
-const MAGIC: &[u8; 4] = b"CIX1";
+type Magic = &'static [u8; 4];
+const MAGIC: Magic = b"CIX1";
+/// That of a recent mark. Older versions take it for a damaged last entry, and remove it.
+const RECENT_MAGIC: Magic = b"CIR1";
+/// Recent marks are stored only if they save reading this much.
+const RECENT_BYTES_MIN: u64 = 4 << 10;
 const ENTRY_LEN: usize = 32;
 /// The number of bytes read at a time when walking over headers.
 const WALK_BYTES: u64 = 16 * 1024;
 
 /// The index entry of one batch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
     pub offset: Offset,
     pub at: u64,
@@ -37,8 +44,12 @@ pub struct Entry {
 
 impl Entry {
     fn encode(&self) -> [u8; ENTRY_LEN] {
+        self.encode_as(MAGIC)
+    }
+
+    fn encode_as(&self, magic: Magic) -> [u8; ENTRY_LEN] {
         let mut out = [0; ENTRY_LEN];
-        out[..4].copy_from_slice(MAGIC);
+        out[..4].copy_from_slice(magic);
         out[4..12].copy_from_slice(&self.offset.to_be_bytes());
         out[12..20].copy_from_slice(&self.at.to_be_bytes());
         out[20..28].copy_from_slice(&self.latest_before.to_be_bytes());
@@ -48,8 +59,12 @@ impl Entry {
     }
 
     fn decode(bytes: &[u8; ENTRY_LEN]) -> Option<Entry> {
+        Entry::decode_as(bytes, MAGIC)
+    }
+
+    fn decode_as(bytes: &[u8; ENTRY_LEN], magic: Magic) -> Option<Entry> {
         let (body, crc) = bytes.split_last_chunk::<4>()?;
-        if body.first_chunk() != Some(MAGIC) || crc32c::crc32c(body) != u32::from_be_bytes(*crc) {
+        if body.first_chunk() != Some(magic) || crc32c::crc32c(body) != u32::from_be_bytes(*crc) {
             return None;
         }
         let word = |at: usize| body.get(at..)?.first_chunk().copied();
@@ -70,30 +85,44 @@ pub struct Indexed {
     latest: i64,
     /// `None` unless all batches were added by this process.
     batch_bytes_max: Option<usize>,
+    /// The offset after the last batch, if any was added.
+    next: Option<Offset>,
+    recent: RecentMarks,
 }
 
 impl Default for Indexed {
     fn default() -> Self {
-        Indexed { to: 0, entries: 0, last_at: 0, latest: NO_TIMESTAMP, batch_bytes_max: Some(0) }
+        Indexed {
+            to: 0,
+            entries: 0,
+            last_at: 0,
+            latest: NO_TIMESTAMP,
+            batch_bytes_max: Some(0),
+            next: None,
+            recent: RecentMarks::default(),
+        }
     }
 }
 
 impl Indexed {
     /// Adds the next batch of the file, with its [`latest_timestamp`]. Returns its entry, if it gets one.
     pub fn note(&mut self, header: &BatchHeader, latest: i64) -> Option<Entry> {
-        let entry = (self.to - self.last_at >= INDEX_EVERY).then_some(Entry {
-            offset: header.base_offset,
-            at: self.to,
-            latest_before: self.latest,
-        });
-        if entry.is_some() {
+        let entry = Entry { offset: header.base_offset, at: self.to, latest_before: self.latest };
+        let has_entry = self.to - self.last_at >= INDEX_EVERY;
+        if has_entry {
             self.last_at = self.to;
             self.entries += 1;
+            self.recent = RecentMarks::default();
+        } else if self.next == Some(header.base_offset) {
+            // No checksum covers the offset, so a mark needs the batch before it to agree.
+            self.recent.push(entry, self.last_at);
         }
+
+        self.next = Some(header.next_offset());
         self.latest = self.latest.max(latest);
         self.batch_bytes_max = self.batch_bytes_max.map(|max| max.max(header.size_in_bytes()));
         self.to += header.size_in_bytes() as u64;
-        entry
+        has_entry.then_some(entry)
     }
 
     /// The position up to which batches have been added.
@@ -104,6 +133,11 @@ impl Indexed {
     /// The size of the largest batch, if that is known.
     pub fn batch_bytes_max(&self) -> Option<usize> {
         self.batch_bytes_max
+    }
+
+    /// The position of the last entry's batch. All recent marks are later.
+    pub fn last_entry_at(&self) -> u64 {
+        self.last_at
     }
 
     /// The number of entries.
@@ -122,11 +156,24 @@ pub fn path_of(log: &Path) -> PathBuf {
 /// # Errors
 /// When the file cannot be written, which callers may ignore.
 pub fn write(log: &Path, first: u64, entries: &[Entry]) -> io::Result<()> {
+    write_as(log, first, entries, MAGIC)
+}
+
+/// Writes the recent marks after the entries.
+///
+/// # Errors
+/// As for [`write`].
+pub fn write_recent(log: &Path, indexed: &Indexed) -> io::Result<()> {
+    let is_worthwhile = indexed.to - indexed.last_at >= RECENT_BYTES_MIN;
+    write_as(log, indexed.entries, if is_worthwhile { indexed.recent.all() } else { &[] }, RECENT_MAGIC)
+}
+
+fn write_as(log: &Path, first: u64, entries: &[Entry], magic: Magic) -> io::Result<()> {
     if entries.is_empty() {
         return Ok(());
     }
     let file = OpenOptions::new().write(true).create(true).truncate(false).open(path_of(log))?;
-    let bytes: Vec<u8> = entries.iter().flat_map(Entry::encode).collect();
+    let bytes: Vec<u8> = entries.iter().flat_map(|entry| entry.encode_as(magic)).collect();
     file.write_all_at(&bytes, first * ENTRY_LEN as u64)
 }
 
@@ -136,7 +183,8 @@ pub fn write(log: &Path, first: u64, entries: &[Entry]) -> io::Result<()> {
 /// When the segment file itself cannot be read.
 pub fn complete(log: &Path, end: u64) -> io::Result<Indexed> {
     // If the index is missing or unreadable, start from the beginning.
-    let mut indexed = last_good(log, end).unwrap_or_default();
+    let of_entries = last_good(log, end).unwrap_or_default();
+    let mut indexed = with_recent(log, end, of_entries).unwrap_or(of_entries);
     let first = indexed.entries;
     let mut entries = Vec::new();
     walk_headers(log, indexed.to, end, &mut |header, latest| entries.extend(indexed.note(header, latest)))?;
@@ -161,19 +209,38 @@ fn last_good(log: &Path, end: u64) -> Option<Indexed> {
             _ => {}
         }
     };
-    let mut header = [0; HEADER_LEN];
-    File::open(log).ok()?.read_exact_at(&mut header, entry.at).ok()?;
-    let is_of_this_file = BatchHeader::parse(&header).ok()?.base_offset == entry.offset;
-    is_of_this_file.then_some(Indexed {
+    is_of_file(log, &entry).then_some(Indexed {
         to: entry.at,
         entries: count + 1,
         last_at: entry.at,
         latest: entry.latest_before,
         batch_bytes_max: None,
+        ..Indexed::default()
     })
 }
 
-/// Finds the last entry for which `is_before` returns true, by bisection over the entries counted in `indexed`.
+/// The state at the last of the recent marks that follow the entries of `indexed`, if there are any, and they match this file.
+fn with_recent(log: &Path, end: u64, mut indexed: Indexed) -> Option<Indexed> {
+    let index = File::open(path_of(log)).ok()?;
+    let stored =
+        (indexed.entries..).map_while(|n| Entry::decode_as(&bytes_at(&index, n).ok()?, RECENT_MAGIC));
+    let positions = indexed.last_at + 1..end.min(indexed.last_at + INDEX_EVERY);
+    for mark in stored.take_while(|mark| positions.contains(&mark.at)) {
+        indexed.recent.push(mark, indexed.last_at);
+    }
+
+    let last = indexed.recent.all().last().filter(|last| is_of_file(log, last))?;
+    Some(Indexed { to: last.at, latest: last.latest_before, batch_bytes_max: None, ..indexed })
+}
+
+/// Whether the batch of an entry begins where the entry says.
+fn is_of_file(log: &Path, entry: &Entry) -> bool {
+    let mut header = [0; HEADER_LEN];
+    File::open(log).and_then(|file| file.read_exact_at(&mut header, entry.at)).is_ok()
+        && BatchHeader::parse(&header).is_ok_and(|header| header.base_offset == entry.offset)
+}
+
+/// Finds the last entry for which `is_before` returns true: among the recent marks, or by bisection over the entries counted in `indexed`.
 ///
 /// # Errors
 /// `InvalidData` when an entry is damaged or missing, so that the index must be [rebuilt](rebuild).
@@ -182,8 +249,9 @@ pub fn search(
     indexed: &Indexed,
     is_before: &dyn Fn(&Entry) -> bool,
 ) -> io::Result<Option<Entry>> {
-    if indexed.entries == 0 {
-        return Ok(None);
+    let recent = indexed.recent.all().iter().copied().rfind(is_before);
+    if recent.is_some() || indexed.entries == 0 {
+        return Ok(recent);
     }
     let damaged = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what.to_string());
     let index = File::open(path_of(log)).map_err(|e| damaged(&e.to_string()))?;
@@ -212,7 +280,10 @@ pub fn entries(log: &Path) -> Vec<Entry> {
 
 /// Whether the index of a file contains exactly these entries, or only the first of them. Missing entries are not an error.
 pub fn matches(log: &Path, entries: &[Entry]) -> bool {
-    let bytes = std::fs::read(path_of(log)).unwrap_or_default();
+    let mut bytes = std::fs::read(path_of(log)).unwrap_or_default();
+    while bytes.last_chunk().is_some_and(|last| Entry::decode_as(last, RECENT_MAGIC).is_some()) {
+        bytes.truncate(bytes.len() - ENTRY_LEN);
+    }
     let should: Vec<u8> = entries.iter().flat_map(Entry::encode).collect();
     should.starts_with(&bytes)
 }
@@ -238,9 +309,13 @@ pub fn rebuild(log: &Path, end: u64) -> io::Result<Indexed> {
 }
 
 fn entry_at(index: &File, n: u64) -> io::Result<Option<Entry>> {
+    Ok(Entry::decode(&bytes_at(index, n)?))
+}
+
+fn bytes_at(index: &File, n: u64) -> io::Result<[u8; ENTRY_LEN]> {
     let mut bytes = [0; ENTRY_LEN];
     index.read_exact_at(&mut bytes, n * ENTRY_LEN as u64)?;
-    Ok(Entry::decode(&bytes))
+    Ok(bytes)
 }
 
 /// Calls `each` with the header and the latest timestamp of each batch from `from` to `end`, which must be batch
@@ -355,7 +430,7 @@ mod tests {
         let mut rotten = bytes.clone();
         rotten[bytes.len() / ENTRY_LEN / 2 * ENTRY_LEN + 9] ^= 4;
         std::fs::write(&index, &rotten).unwrap();
-        let e = search(&path, &whole, &|_| true).unwrap_err();
+        let e = search(&path, &whole, &|entry| entry.offset < 100).unwrap_err();
         assert_eq!(e.kind(), io::ErrorKind::InvalidData);
         assert_eq!(rebuild(&path, end).unwrap(), whole);
         check(&path, &whole, end, 200);
@@ -365,9 +440,29 @@ mod tests {
         assert_eq!(complete(&path, end).unwrap(), whole);
         // No index.
         std::fs::remove_file(&index).unwrap();
-        assert!(search(&path, &whole, &|_| true).is_err());
+        assert!(search(&path, &whole, &|entry| entry.offset < 100).is_err());
         assert_eq!(complete(&path, end).unwrap(), whole);
         assert_eq!(std::fs::read(&index).unwrap(), bytes);
+    }
+
+    #[test]
+    fn recent_marks_are_stored_after_the_entries_and_used_only_for_their_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, end) = file(dir.path(), 20);
+        let whole = complete(&path, end).unwrap();
+        let (regular, last) = (entries(&path), *whole.recent.all().last().unwrap());
+        assert_eq!(search(&path, &whole, &|entry| entry.offset <= 19).unwrap().unwrap().offset, 19);
+
+        write_recent(&path, &whole).unwrap();
+        assert!(matches(&path, &regular) && entries(&path) == regular);
+        let of_entries = last_good(&path, end).unwrap();
+        assert_eq!(with_recent(&path, end, of_entries).unwrap().to, last.at, "only the last batch is read");
+        assert!(with_recent(&path, last.at, of_entries).unwrap().to < last.at, "after a truncation");
+        assert_eq!(complete(&path, end).unwrap(), reopened(whole));
+        assert!(with_recent(&path, end, of_entries).is_none(), "they are removed before the file changes");
+
+        write_as(&path, whole.entries, &[Entry { offset: 99, ..last }], RECENT_MAGIC).unwrap();
+        assert_eq!(complete(&path, end).unwrap(), reopened(whole));
     }
 
     #[test]

@@ -13,6 +13,7 @@ mod find;
 mod health;
 pub mod index;
 mod read;
+mod recent;
 mod select;
 mod verify;
 mod walk;
@@ -289,7 +290,14 @@ impl Segments {
         let Some((&base, _)) = newest.filter(|(_, segment)| segment.state.end_offset > end) else {
             return Ok(None);
         };
-        let Some(place) = self.place(base, &|entry| entry.offset <= end)? else { return Ok(None) };
+
+        // Not from a recent mark: it may be the cut itself, which no batch would then confirm.
+        let path = self.path_of(&self.segments[&base].state);
+        let loaded = self.segments.get_mut(&base).and_then(|segment| indexed(segment, &path));
+        let last_entry_at = loaded.map_or(0, |indexed| indexed.last_entry_at());
+        let Some(place) = self.place(base, &|entry| entry.offset <= end && entry.at <= last_entry_at)? else {
+            return Ok(None);
+        };
 
         let mut at = place.at;
         let mut next = place.first;
@@ -540,6 +548,14 @@ impl Segments {
     pub fn close(&mut self) {
         if self.unsynced.is_none() {
             self.active = None;
+        }
+    }
+
+    /// Stores where the last batches are, for the first reads after the next start.
+    pub fn store_recent_marks(&self) {
+        if let Some(Segment { state, indexed: Some(indexed), .. }) = self.segments.values().next_back() {
+            // Without them, these reads only take longer.
+            let _ = index::write_recent(&self.path_of(state), indexed);
         }
     }
 

@@ -44,6 +44,11 @@ impl<'a> SegmentFiles<'a> {
         self.partition.on_disk().segments.close_old(age_ms, now_ms);
     }
 
+    /// [`Segments::store_recent_marks`](crate::segments::Segments::store_recent_marks)
+    pub fn store_recent_marks(self) {
+        self.partition.on_disk().segments.store_recent_marks();
+    }
+
     /// Removes the partition's directories.
     pub fn remove_all(self) -> io::Result<()> {
         self.partition.on_disk().segments.remove(&|path| self.partition.disk.discard_file(path))

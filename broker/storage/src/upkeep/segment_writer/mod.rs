@@ -162,6 +162,10 @@ impl SegmentWriter {
             self.write_what_is_due(&requests);
 
             if requests.stop {
+                self.partitions
+                    .load()
+                    .values()
+                    .for_each(|partition| partition.segment_files().store_recent_marks());
                 return;
             }
         }
