@@ -79,6 +79,7 @@ pub struct Partition {
     gate: Gate,
     /// Where reads have ended within runs of the write-ahead log.
     wal_bookmarks: Bookmarks,
+    scans: read::latest::Scans,
     /// Whether the log has a state in the tier.
     uses_tier: AtomicBool,
     /// The number of [`tier::CompactionHold`]s.
@@ -113,6 +114,7 @@ impl Partition {
             compaction_holds: AtomicU32::new(0),
             on_disk: OnDiskLock::new(on_disk),
             wal_bookmarks: Bookmarks::default(),
+            scans: Default::default(),
             listeners: Listeners::default(),
             is_queued_for_writer: AtomicBool::new(false),
         })

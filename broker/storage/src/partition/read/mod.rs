@@ -1,6 +1,7 @@
 //! Reads records of a partition: from memory, from the write-ahead log, or from segments.
 
 mod disk;
+pub(super) mod latest;
 pub(super) mod results;
 pub(super) mod salvage;
 pub(super) mod search;

@@ -1,21 +1,18 @@
 //! Searches the records on this broker by their timestamps.
 
-use std::cmp::Reverse;
 use std::ops::Range;
 
 use bytes::Bytes;
 use chronik_core::log::{FirstBatch, TimestampAndOffset, TimestampPlan};
 use chronik_protocol::ids::Offset;
-use chronik_protocol::record_batch::{BatchHeader, Batches, Compression, Crc, NO_TIMESTAMP, record_times};
+use chronik_protocol::record_batch::{BatchHeader, Batches, Compression, Crc, record_times};
 
 use super::{check_readable, disk};
 use crate::partition::{FoundOffset, Partition, ReadError};
 use crate::segments::Selection;
 
 /// The bytes that a search reads at a time. The index leads it to within twice as many.
-const SEARCH_BYTES: usize = 32 << 10;
-/// The bytes that are read at a time where no index helps.
-const SCAN_BYTES: usize = 1 << 20;
+pub(super) const SEARCH_BYTES: usize = 32 << 10;
 
 /// The result of searching a part of the log.
 enum Searched {
@@ -31,64 +28,6 @@ pub(crate) struct TimeSearch<'a> {
 }
 
 impl TimeSearch<'_> {
-    /// Finds the first record with the latest timestamp below the offset `to`.
-    pub(crate) async fn latest_record(self, to: Offset) -> Result<Option<FoundOffset>, ReadError> {
-        let this = self.partition.arc();
-        let (log_start, parts) =
-            self.partition.disk.readers.run(move || Ok(this.time_search().parts_by_time(to))).await?;
-
-        let mut latest = NO_TIMESTAMP;
-        for (bound, Range { start, end }) in parts {
-            if bound <= latest {
-                break;
-            }
-            // The bound may be the timestamp of a record that was deleted or compacted, or is not visible yet.
-            match self.search_time(bound, start, end).await? {
-                Some(found) => return Ok(Some(found)),
-                None => latest = self.latest_between(start, end, latest).await?,
-            }
-        }
-        if latest < 0 {
-            return Ok(None);
-        }
-        self.search_time(latest, log_start, to).await
-    }
-
-    /// The first readable offset, and the segments and runs from there to `to`, each with an upper bound of its timestamps. The
-    /// latest bound comes first, and of equal ones the lowest offset. Blocks.
-    fn parts_by_time(self, to: Offset) -> (Offset, Vec<(i64, Range<Offset>)>) {
-        // The runs first: they may be written to a segment meanwhile.
-        let (log_start, mut parts) = {
-            let log = &self.partition.state().log;
-            let runs = log.tail().runs().map(|run| (run.max_timestamp, run.base_offset..run.next_offset()));
-            (log.log_start().max(log.first_offset()), runs.collect::<Vec<_>>())
-        };
-        let segments = self.partition.on_disk().segments.states();
-        parts.extend(
-            segments.iter().map(|segment| (segment.max_timestamp, segment.base_offset..segment.end_offset)),
-        );
-
-        for (_, offsets) in &mut parts {
-            *offsets = offsets.start.max(log_start)..offsets.end.min(to);
-        }
-        parts.retain(|(_, offsets)| !offsets.is_empty());
-        parts.sort_unstable_by_key(|(bound, offsets)| (Reverse(*bound), offsets.start));
-        (log_start, parts)
-    }
-
-    /// Reads a part of the log to find the latest timestamp of its records, if there is a later one than `latest`.
-    async fn latest_between(self, from: Offset, up_to: Offset, mut latest: i64) -> Result<i64, ReadError> {
-        let mut at = from;
-        while at < up_to {
-            let read = self.partition.reader().read_pieces(at, up_to, SCAN_BYTES, FirstBatch::Always).await?;
-            let Some(end) = read.end() else { break };
-            latest =
-                self.partition.disk.readers.run(move || Ok(latest_in(&read.pieces, from, latest))).await?;
-            at = end;
-        }
-        Ok(latest)
-    }
-
     /// Finds the first record of `timestamp` or later, from `from` on and below the offset `to`.
     pub(crate) async fn search_time(
         self,
