@@ -10,6 +10,7 @@ use chronik_core::security::acl::Standing;
 use chronik_protocol::ids::BrokerId;
 use kafka_protocol::protocol::StrBytes;
 
+use super::pace::ReadPace;
 use crate::broker::throttler::ConnectionQuotas;
 
 /// The connection on which a request was received.
@@ -30,6 +31,7 @@ pub struct ConnectionInfo {
     pub authenticated: OnceLock<String>,
     pub quotas: ConnectionQuotas,
     pub read_pause: ReadPause,
+    pub read_pace: ReadPace,
 }
 
 /// A pause before the connection's next request is read. Unlike a request that waits, it takes no memory.
@@ -65,6 +67,7 @@ impl ConnectionInfo {
             authenticated: OnceLock::new(),
             quotas: ConnectionQuotas::default(),
             read_pause: ReadPause { origin: Instant::now(), until_us: AtomicU64::new(0) },
+            read_pace: ReadPace::default(),
         }
     }
 

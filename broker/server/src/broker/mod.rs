@@ -3,6 +3,7 @@
 mod connection;
 pub(crate) mod fetch_memory;
 pub(crate) mod fetch_sessions;
+pub mod pace;
 pub(crate) mod recent;
 pub(crate) mod throttler;
 

@@ -43,10 +43,12 @@ impl Activity {
     }
 
     /// Notes that the broker waits for the rest of a request from now on. The time for which it did not read is not the
-    /// client's fault.
-    pub(super) fn expect_rest(&self) {
-        self.arrived(Instant::now());
+    /// client's fault. Returns the current time.
+    pub(super) fn expect_rest(&self) -> Instant {
+        let now = Instant::now();
+        self.arrived(now);
         self.partial.store(true, Ordering::Relaxed);
+        now
     }
 
     /// Notes that bytes have arrived.

@@ -1,17 +1,19 @@
 //! The limits for all requests of clients: `chronik.requests.max` and `chronik.request.memory.bytes`.
 //!
-//! A request has a slot only until its handler first waits. It is charged for its memory as long as it has it. Four rules keep
+//! A request has a slot only until its handler first waits. It is charged for its memory as long as it has it. Five rules keep
 //! requests that wait from blocking others:
 //!
 //! - Once half of the memory is used, each connection is served one request at a time, as Kafka always does.
 //! - The smallest requests never wait. Their frames are in the connection's buffer anyway.
 //! - Small requests have a reserve, which large ones cannot take.
+//! - The large requests of [slow senders](crate::broker::pace) take only a part of the memory while they arrive.
 //! - One request at a time is counted outside of the limit. So requests that have partly arrived cannot all wait for each other.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chronik_common::memory_budget::MemoryBudget;
 use chronik_common::metrics::NetworkMetrics;
 use chronik_storage::partition::disk::admission::Admission;
 use prometheus_client::metrics::counter::Counter;
@@ -28,6 +30,9 @@ const SMALLEST_BYTES: usize = 12 << 10;
 const SMALL_BYTES: usize = 32 << 10;
 /// The reserve is this part of the memory.
 const RESERVE_DIVISOR: u64 = 8;
+/// Slow senders get this part, which is well below the half that ends pipelining. At least this many of them fit into it.
+const SLOW_DIVISOR: usize = 4;
+const SLOW_SENDERS_MIN: usize = 4;
 /// For what an [`Admission`] need not limit.
 const UNLIMITED: u64 = u64::MAX / 2;
 
@@ -39,6 +44,8 @@ pub struct Budget {
     overcommit: Arc<Semaphore>,
     /// The memory of that request, and of the smallest ones beyond the limit.
     excess: Arc<Admission>,
+    /// A slow sender needs its bytes here, too, and waits here first.
+    slow_senders: MemoryBudget,
     pub slow_readers: SlowReaders,
     bytes_max: u64,
     read_pauses: Counter,
@@ -58,6 +65,7 @@ pub struct Charge {
 impl Budget {
     pub fn new(requests_max: usize, bytes_max: usize, metrics: &NetworkMetrics) -> Budget {
         let slow_readers = SlowReaders::new(bytes_max);
+        let slow_senders = MemoryBudget::new(bytes_max / SLOW_DIVISOR, metrics.memory_waits("requests"));
         let bytes_max = bytes_max as u64;
         let reserve_bytes = bytes_max / RESERVE_DIVISOR;
         Budget {
@@ -66,6 +74,7 @@ impl Budget {
             reserve: Arc::new(Admission::new(UNLIMITED, reserve_bytes)),
             overcommit: Arc::new(Semaphore::new(1)),
             excess: Arc::new(Admission::new(UNLIMITED, UNLIMITED)),
+            slow_senders,
             slow_readers,
             bytes_max,
             read_pauses: metrics.read_pauses.clone(),
@@ -87,7 +96,14 @@ impl Budget {
     }
 
     pub fn has_waiters(&self) -> bool {
-        self.memory.has_waiters()
+        self.memory.has_waiters() || self.slow_senders.free_bytes() == 0
+    }
+
+    /// Waits until a slow sender may continue a request of this size, for which it has `charge` so far. It keeps the result until the
+    /// request has arrived. The request outside of the limit never waits, since all others may depend on its end.
+    pub async fn admit_slow_sender(&self, charge: &Charge, bytes: usize) -> OwnedSemaphorePermit {
+        let wanted = if charge.overcommit.is_some() { 0 } else { bytes };
+        self.slow_senders.reserve(wanted.min(self.slow_senders.limit() / SLOW_SENDERS_MIN)).await
     }
 
     /// Counts a connection that is not read for lack of memory.
@@ -253,6 +269,20 @@ mod tests {
         assert!(grows(&mut second, 10));
         drop(second);
         assert_eq!((budget.used_bytes(), budget.memory_waits.get()), (0, 4));
+    }
+
+    /// The slow senders that were admitted may be waiting for its place outside of the limit.
+    #[test]
+    fn the_request_outside_of_the_limit_does_not_wait_for_other_slow_senders() {
+        let budget = Budget::new(1, 8 * MIB, &NetworkMetrics::default());
+        let admit = |charge: &Charge| budget.admit_slow_sender(charge, 16 * MIB).now_or_never();
+        let [mut inside, mut outside] = [(); 2].map(|()| budget.empty_charge());
+        for charge in [&mut inside, &mut outside] {
+            budget.grow(charge, 5 * MIB).now_or_never().unwrap();
+        }
+
+        let _admitted = [(); SLOW_SENDERS_MIN].map(|()| admit(&inside).unwrap());
+        assert!(admit(&inside).is_none() && admit(&outside).is_some());
     }
 
     /// As with a hanging disk, and a thousand producers of small batches.

@@ -28,6 +28,7 @@ use super::budget::{Budget, Charge};
 use super::responses::{self, Pending, Responses, WriteError, WriteHalf, WriterGone};
 use crate::api::quota::Account;
 use crate::api::{self, Close, Reply, Request, RequestHead, RequestPermit};
+use crate::broker::pace::{SendPace, TELLING_BYTES};
 use crate::broker::{Broker, ConnectionInfo};
 
 /// How long a connection that is being closed may take to receive its remaining responses.
@@ -35,7 +36,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How soon a muted connection notices that its quotas have changed.
 const MUTE_CHECK: Duration = Duration::from_millis(500);
 /// The buffer of a large request begins with at most this size, which is enough for the defaults of all clients. Beyond that, it
-/// grows by [`GROWTH_FACTOR`] whenever it is full.
+/// grows by [`GROWTH_FACTOR`] whenever it is full. While the client's pace is unknown, it begins with [`TELLING_BYTES`].
 const FIRST_BUFFER_BYTES: usize = 2 << 20;
 const GROWTH_FACTOR: usize = 4;
 /// What a request takes beside its decoded form: its task, and its places in queues.
@@ -99,6 +100,7 @@ async fn serve_requests(
         responses: &responses,
         closing: Box::pin(activity.close_requested.notified()),
         received: Instant::now(),
+        pace: SendPace::default(),
         client_id: ClientId::default(),
         session: Session::new(&broker, &conn),
     };
@@ -107,7 +109,7 @@ async fn serve_requests(
     let mut reader = pin!(reader.run());
     let mut writer = pin!(async {
         if let Err(WriteError::Closed(Close(why))) =
-            responses::write_all(write, &responses, &broker, &budget).await
+            responses::write_all(write, &responses, &broker, &budget, &conn.read_pace).await
         {
             log_closed(&broker, &conn, &why);
         }
@@ -144,6 +146,7 @@ struct Reader<'a> {
     closing: Pin<Box<Notified<'a>>>,
     /// When the last bytes have arrived, or the last pause has ended.
     received: Instant,
+    pace: SendPace,
     client_id: ClientId,
     /// `None` on a listener without SASL.
     session: Option<Session<'a>>,
@@ -246,17 +249,31 @@ impl Reader<'_> {
 
         let mut charge = self.budget.empty_charge();
         let mut capacity = 0;
+        let mut slow_permit = None;
+        // The time spent waiting for the client, and not for memory.
+        let mut waited = Duration::ZERO;
         while frame.len() < size {
             if frame.len() >= capacity {
-                let next = next_capacity(frame.len(), size);
+                if slow_permit.is_none() && self.pace.is_slow(size, frame.len(), waited) {
+                    slow_permit = Some(self.budget.admit_slow_sender(&charge, size).await);
+                }
+                let is_judged = slow_permit.is_some() || self.pace == SendPace::Fast;
+                let next = next_capacity(
+                    frame.len(),
+                    size,
+                    if is_judged { FIRST_BUFFER_BYTES } else { TELLING_BYTES },
+                );
                 self.budget.grow(&mut charge, next - capacity).await;
                 frame.reserve_exact(next - frame.len());
                 capacity = next;
             }
+
             let room = capacity - frame.len();
-            self.activity.expect_rest();
+            let began = self.activity.expect_rest();
             self.receive(&mut (&mut frame).limit(room)).await?;
+            waited += self.received - began;
         }
+        self.pace = self.pace.after(size, waited);
         Ok((frame.into(), charge))
     }
 
@@ -415,9 +432,9 @@ impl Reader<'_> {
 
 /// The next size of the buffer for a frame, of which `arrived` bytes are there. The sizes are counted down from the
 /// frame's, so that growing copies at most a third of it.
-fn next_capacity(arrived: usize, frame_size: usize) -> usize {
+fn next_capacity(arrived: usize, frame_size: usize, first_bytes: usize) -> usize {
     let mut capacity = frame_size;
-    while capacity > FIRST_BUFFER_BYTES.max(arrived * GROWTH_FACTOR) {
+    while capacity > first_bytes.max(arrived * GROWTH_FACTOR) {
         capacity = capacity.div_ceil(GROWTH_FACTOR);
     }
     capacity

@@ -19,6 +19,7 @@ use super::budget::{Budget, HOLD_LIMIT};
 use super::slow_readers::{SlowReader, SlowReaders};
 use crate::api::{Close, Frame};
 use crate::broker::Broker;
+use crate::broker::pace::ReadPace;
 
 /// Responses are written together up to this many buffers or bytes.
 const BUFFERS_MAX: usize = 256;
@@ -155,6 +156,7 @@ pub async fn write_all(
     responses: &Responses,
     broker: &Broker,
     budget: &Budget,
+    pace: &ReadPace,
 ) -> Result<(), WriteError> {
     let mut out: Vec<Bytes> = Vec::new();
     loop {
@@ -165,13 +167,16 @@ pub async fn write_all(
 
         let total = total_bytes(&out);
         // Most responses fit into the socket at once, and need no timer.
-        match vectored::write_all(write, &mut out).now_or_never() {
-            Some(written) => written?,
+        let took = match vectored::write_all(write, &mut out).now_or_never() {
+            Some(written) => written.map(|()| Duration::ZERO)?,
             None => {
+                let began = Instant::now();
                 let is_memory_needed = || budget.has_waiters() || broker.fetch_memory.is_exhausted();
                 Box::pin(write_rest(write, &mut out, &budget.slow_readers, is_memory_needed)).await?;
+                began.elapsed()
             }
-        }
+        };
+        pace.sent(total, took);
         out.shrink_to(BUFFERS_MAX);
         broker.metrics.network.bytes_sent.inc_by(total as u64);
     }

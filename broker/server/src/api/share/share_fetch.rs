@@ -82,6 +82,7 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     };
 
     let listener = request.conn.listener.clone();
+    let conn = request.conn.clone();
     // The permit is released when this function returns, so a waiting fetch takes nothing from the request budget.
     let (responder, _permit) = request.into_responder();
     Ok(Reply::Later(Box::pin(async move {
@@ -92,14 +93,15 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         // The confirmation is awaited before the fetch. Otherwise acquired records could wait here until the lease has
         // ended, which is the time for which this broker may deliver them.
         let acknowledged = applied.confirmed().await;
-        let (mut fetched, trailer) = fetch.run(&broker).await;
+        let (mut fetched, memory) = fetch.run(&broker, &conn.read_pace).await;
         include(&mut fetched, added);
 
         let response =
             compose(&broker, &listener, fetched, acknowledged).with_acquisition_lock_timeout_ms(lock_ms);
         let mut frame = responder.respond(&Unchanged(response))?;
-        // The trailer has no bytes. It keeps the memory of the records reserved until the response has been sent.
-        frame.pieces.extend(trailer);
+        if let Some(memory) = memory {
+            memory.attach_to(&mut frame.pieces);
+        }
         Ok(frame)
     })))
 }

@@ -25,14 +25,17 @@ impl Client {
     }
 
     async fn sharing(fixture: &Fixture, budget: &Arc<Budget>) -> Client {
+        Client::on(fixture.conn.clone(), fixture, budget).await
+    }
+
+    async fn on(conn: Arc<ConnectionInfo>, fixture: &Fixture, budget: &Arc<Budget>) -> Client {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (accepted, _) = listener.accept().await.unwrap();
-        let (broker, conn) = (fixture.broker.clone(), fixture.conn.clone());
+        let broker = fixture.broker.clone();
         let activity = Arc::new(Activity::new(Instant::now()));
-        for socket in [&stream, &accepted] {
-            socket.set_nodelay(true).unwrap();
-        }
+        stream.set_nodelay(true).unwrap();
+        crate::net::socket::configure_client(&accepted).unwrap();
         tokio::spawn(serve(accepted, conn, broker, budget.clone(), activity.clone()));
         Client { stream, sent: 0, activity }
     }
@@ -162,9 +165,12 @@ fn a_large_request_gives_up_its_buffer_before_other_replicas_have_its_records() 
         assert_eq!(budget.used_bytes(), 0, "an announced size takes nothing");
         client.stream.write_all(&frame[100..20_000]).await.unwrap();
         until(|| received.get() == 20_000).await;
+        assert_eq!(budget.used_bytes() as usize, (frame.len() - SIZE_LEN).div_ceil(4), "its pace is unknown");
+        client.stream.write_all(&frame[20_000..30_000]).await.unwrap();
+        until(|| received.get() == 30_000).await;
         assert_eq!(budget.used_bytes() as usize, frame.len() - SIZE_LEN);
 
-        client.stream.write_all(&frame[20_000..]).await.unwrap();
+        client.stream.write_all(&frame[30_000..]).await.unwrap();
         until(|| budget.used_bytes() < 10_000).await;
         commit();
         assert_eq!((client.answered().await, budget.used_bytes()), (Some(0), 0));

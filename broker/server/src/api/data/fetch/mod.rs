@@ -5,8 +5,7 @@
 //! answered at once, and its connection pauses instead.
 //!
 //! One reading of all requested partitions is a pass. The permit is the request's charge against the broker's memory for
-//! requests. Records are charged to another budget, `fetch_memory`. The trailer is an empty buffer at the end of a response,
-//! which keeps the memory of its records reserved until it is sent. The tier is the object store that has the older records.
+//! requests. Records are charged to another budget, `fetch_memory`, until they are sent. The tier is the object store that has the older records.
 
 mod encode;
 mod pass;
@@ -17,7 +16,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use chronik_core::metadata::MetadataImage;
 use chronik_protocol::ids::BrokerId;
 use encode::{FetchResponseBody, PartitionResponse, encode};
@@ -34,6 +32,7 @@ use crate::api::quota::Account;
 use crate::api::{
     Access, Api, Close, ISOLATION_LEVELS, READ_COMMITTED, Reply, Request, RequestPermit, Responder, text,
 };
+use crate::broker::fetch_memory::Reservation;
 pub use crate::broker::fetch_sessions::FetchSessions;
 use crate::broker::fetch_sessions::{Context, PartitionKey, SessionFields, TopicKey, Wanted, select_changed};
 use crate::broker::{Broker, ConnectionInfo};
@@ -93,11 +92,12 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         reader.throttled = account.is_some_and(|account| account.withholds_records());
         let conn = request.conn.clone();
         let (responder, permit) = request.into_responder();
-        let (response, trailer) =
-            fetch(&responder, &conn, permit, context, reader, min_bytes, deadline).await;
+        let (response, memory) = fetch(&responder, &conn, permit, context, reader, min_bytes, deadline).await;
 
         let mut frame = responder.finish(encode(response, &responder.head))?;
-        frame.pieces.extend(trailer);
+        if let Some(memory) = memory {
+            memory.attach_to(&mut frame.pieces);
+        }
         Ok(frame)
     })))
 }
@@ -149,7 +149,7 @@ fn invalid_request(body: &FetchRequest, version: i16, error: ResponseError) -> F
     FetchResponseBody { error_code: error.code(), session_id: body.session_id, topics, endpoints: Vec::new() }
 }
 
-/// Returns the response, and the empty buffer that keeps its memory reserved until it is sent.
+/// Returns the response, and the memory of its records.
 async fn fetch(
     Responder { broker, head, .. }: &Responder,
     conn: &ConnectionInfo,
@@ -158,9 +158,9 @@ async fn fetch(
     mut reader: Reader,
     min_bytes: usize,
     deadline: Instant,
-) -> (FetchResponseBody, Option<Bytes>) {
+) -> (FetchResponseBody, Option<Reservation>) {
     let wanted = context.wanted();
-    let (pass, image, trailer) =
+    let (pass, image, memory) =
         read_enough(broker, conn, permit, wanted, &mut reader, min_bytes, deadline).await;
 
     broker.metrics.fetched_bytes.inc_by(pass.bytes as u64);
@@ -182,10 +182,10 @@ async fn fetch(
             partition.current_leader = None;
         }
     }
-    (response, trailer)
+    (response, memory)
 }
 
-/// Reads until there is enough to respond with. Returns that, the metadata by which it was read, and the response's trailer.
+/// Reads until there is enough to respond with. Returns that, the metadata by which it was read, and the memory of its records.
 async fn read_enough(
     broker: &Broker,
     conn: &ConnectionInfo,
@@ -194,7 +194,7 @@ async fn read_enough(
     reader: &mut Reader,
     min_bytes: usize,
     deadline: Instant,
-) -> (Pass, Arc<MetadataImage>, Option<Bytes>) {
+) -> (Pass, Arc<MetadataImage>, Option<Reservation>) {
     let partitions_bytes_max = wanted.iter().map(|partition| i64::from(partition.max_bytes.max(0))).sum();
     let max_bytes = usize::try_from(reader.max_bytes.min(partitions_bytes_max)).unwrap_or(0);
     // Memory that is kept from one pass to the next: for a first batch that did not fit, and for waiting.
@@ -203,7 +203,8 @@ async fn read_enough(
 
     loop {
         let admitted = broker.fetch_memory.admit_partitions(wanted.len()).await;
-        let memory = for_batch.take().unwrap_or_else(|| broker.fetch_memory.reserve(max_bytes));
+        let memory =
+            for_batch.take().unwrap_or_else(|| broker.fetch_memory.reserve(max_bytes, &conn.read_pace));
         let image = broker.metadata.image();
         // A right may have been revoked while the request waited.
         reader.access.renew(&image);
@@ -214,8 +215,8 @@ async fn read_enough(
         let is_due =
             pass.is_enough(min_bytes) || reader.throttled || wanted.is_empty() || time_left.is_zero();
         if is_due && pass.needs_memory.is_none() {
-            let trailer = memory.into_trailer(pass.bytes);
-            return (pass, image, trailer);
+            let memory = memory.shrink_to(pass.bytes);
+            return (pass, image, memory);
         }
 
         for_waiting = for_waiting.or_else(|| broker.fetch_memory.admit_wait(wanted.len()));
@@ -228,7 +229,8 @@ async fn read_enough(
         // The first batch did not fit. The next pass has the memory for it, or leaves it out if this wait times out.
         if let Some(batch_bytes) = pass.needs_memory {
             drop((pass, memory));
-            for_batch = broker.fetch_memory.reserve_batch(batch_bytes, max_bytes, deadline).await;
+            for_batch =
+                broker.fetch_memory.reserve_batch(batch_bytes, max_bytes, &conn.read_pace, deadline).await;
             reader.waits_for_memory = for_batch.is_some();
             continue;
         }
@@ -237,8 +239,8 @@ async fn read_enough(
         // asking again at once. A download from the tier is still waited for, since dropping it would cancel the read.
         if for_waiting.is_none() && pass.results.iter().all(|result| result.download.is_none()) {
             conn.read_pause.begin(time_left.min(PAUSE_MAX));
-            let trailer = memory.into_trailer(pass.bytes);
-            return (pass, image, trailer);
+            let memory = memory.shrink_to(pass.bytes);
+            return (pass, image, memory);
         }
 
         // While waiting, the request holds no records.

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use chronik_coordination::share::{FetchLimits, Fetched, LEASE, SharePartition};
 use chronik_coordinators::share::config::ShareConfig;
 use chronik_coordinators::share::session::SessionKey;
@@ -26,6 +25,7 @@ use super::super::readable;
 use crate::api::Access;
 use crate::broker::Broker;
 use crate::broker::fetch_memory::Reservation;
+use crate::broker::pace::ReadPace;
 
 /// How often a waiting request checks the metadata. Changes of its partitions wake it at once.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -93,8 +93,8 @@ impl Drop for Waiting {
 }
 
 impl Fetch {
-    /// Returns the results, and the empty buffer that keeps the memory of their records reserved until the response is sent.
-    pub async fn run(mut self, broker: &Broker) -> (Results, Option<Bytes>) {
+    /// Returns the results, and the memory of their records.
+    pub async fn run(mut self, broker: &Broker, pace: &ReadPace) -> (Results, Option<Reservation>) {
         // Even a request that does not want to wait has to wait for a lease. Otherwise a member that fetches less often than
         // once per `LEASE` would find the lease ended each time, and never get a record.
         let lease_deadline = self.deadline.max(Instant::now() + LEASE);
@@ -111,7 +111,7 @@ impl Fetch {
 
             // `for_batch` is set if the previous pass found a batch that did not fit, and its memory has been reserved.
             let (memory, batch_bytes) =
-                for_batch.take().unwrap_or_else(|| (broker.fetch_memory.reserve(self.max_bytes), 0));
+                for_batch.take().unwrap_or_else(|| (broker.fetch_memory.reserve(self.max_bytes, pace), 0));
             // The first batch of a response may exceed the member's limit.
             let max_bytes = self.max_bytes.max(batch_bytes).min(memory.bytes());
             // Whole batches rarely fill `max_bytes`, so half of it is enough to respond.
@@ -124,7 +124,7 @@ impl Fetch {
                 drop(memory);
                 // The 0 asks for no memory beyond that of the batch.
                 let reserved =
-                    broker.fetch_memory.reserve_batch(batch_bytes, 0, self.deadline.into_std()).await;
+                    broker.fetch_memory.reserve_batch(batch_bytes, 0, pace, self.deadline.into_std()).await;
                 for_batch = reserved.map(|reserved| (reserved, batch_bytes));
                 self.waits_for_memory = for_batch.is_some();
                 continue;
@@ -145,7 +145,7 @@ impl Fetch {
                 self.advance_turn(broker, &results, &waiting);
                 let bytes = results.values().flatten().map(Fetched::bytes).sum();
                 broker.metrics.fetched_bytes.inc_by(bytes as u64);
-                return (results, memory.into_trailer(bytes));
+                return (results, memory.shrink_to(bytes));
             }
 
             // While it waits, the request holds no memory for records.

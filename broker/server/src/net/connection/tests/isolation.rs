@@ -1,4 +1,4 @@
-//! Requests that wait for a replica or a disk delay no others, whatever their API is.
+//! Requests that wait for a replica or a disk delay no others, whatever their API is. Neither do slow clients.
 
 use crate::tests::group::{ask, commit_of};
 use chronik_core::internal_topics::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
@@ -135,4 +135,67 @@ fn no_api_delays_others_while_a_follower_and_a_segment_hang() {
             );
         }
     });
+}
+
+const SLOW_CLIENTS: usize = 30;
+const LARGE_BYTES: usize = 900_000;
+
+#[tokio::test]
+async fn slow_senders_leave_memory_for_a_fast_one() {
+    let fixture = Fixture::with(&[]).await;
+    let budget = Arc::new(Budget::new(2, 8 << 20, &fixture.broker.metrics.network));
+    let request = produce_to("unknown", LARGE_BYTES);
+
+    let mut slow = Vec::new();
+    for _ in 0..SLOW_CLIENTS {
+        let mut client = Client::sharing(&fixture, &budget).await;
+        let frame = client.frame(ApiKey::Produce, 9, &encoded(&request, 9));
+        client.stream.write_all(&frame[..10_000]).await.unwrap();
+        slow.push((client, frame));
+    }
+    until(|| budget.used_bytes() >= (SLOW_CLIENTS * LARGE_BYTES / 16) as u64).await;
+    // This is what makes them slow.
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    for (client, frame) in &mut slow {
+        client.stream.write_all(&frame[10_000..70_000]).await.unwrap();
+    }
+    let waits = fixture.broker.metrics.network.memory_waits("requests");
+    until(|| waits.get() == SLOW_CLIENTS as u64 - 4).await;
+
+    let mut fast = Client::sharing(&fixture, &budget).await;
+    fast.send(9, &request).await;
+    assert_eq!((fast.answered().await, waits.get()), (Some(0), SLOW_CLIENTS as u64 - 4));
+
+    let finish = async |(mut client, frame): (Client, Vec<u8>)| {
+        client.stream.write_all(&frame[70_000..]).await.unwrap();
+        assert_eq!(client.answered().await, Some(0));
+    };
+    futures::future::join_all(slow.into_iter().map(finish)).await;
+}
+
+#[tokio::test]
+async fn slow_readers_leave_memory_for_a_fast_one() {
+    let fixture = Fixture::with(&[("chronik.fetch.memory.bytes", "8388608")]).await;
+    fixture.create_topic("t", 1).await;
+    fixture.log("t", 0).append(LARGE_BYTES as i64 / 100, 0);
+    fixture.log("t", 0).commit(LARGE_BYTES as i64 / 100);
+    let budget = Arc::new(Budget::new(2, 8 << 20, &fixture.broker.metrics.network));
+    let partitions = vec![FetchPartition::default().with_partition_max_bytes(1 << 20)];
+    let topic = FetchTopic::default().with_topic(name().into()).with_partitions(partitions);
+    let request = FetchRequest::default().with_max_wait_ms(i32::MAX).with_topics(vec![topic]);
+
+    let mut slow = Vec::new();
+    for _ in 0..SLOW_CLIENTS {
+        let conn = ConnectionInfo::new(fixture.conn.peer, fixture.conn.listener.clone());
+        conn.read_pace.sent(LARGE_BYTES, Duration::from_secs(5));
+        let mut client = Client::on(Arc::new(conn), &fixture, &budget).await;
+        client.send(12, &request).await;
+        slow.push(client);
+    }
+    until(|| fixture.broker.fetch_memory.is_exhausted()).await;
+
+    let mut fast = Client::sharing(&fixture, &budget).await;
+    fast.send(12, &request).await;
+    assert!(fast.stream.read_i32().await.unwrap() as usize > LARGE_BYTES);
+    assert!(fixture.broker.fetch_memory.used() <= (4 << 20) + LARGE_BYTES);
 }

@@ -1,5 +1,6 @@
 //! What Fetch and searches by time cost, by counts, for logs and requests of any shape.
 
+use bytes::Bytes;
 use chronik_protocol::ids::TopicIdPartition;
 use chronik_protocol::record_batch::{BatchBuilder, Batches, Crc};
 use chronik_storage::testing::TestStorage;
