@@ -23,8 +23,8 @@ async function shows(page, selector, text) {
   console.log(`${scenario}: ${selector} shows ${text}`);
 }
 
-function load(topic, rate) {
-  const line = `bench --quiet --topic ${topic} --rate ${rate} --producers 12 --in-flight 4 --acks all --warmup 0 --duration 120`;
+function load(topic, options) {
+  const line = `bench --quiet --topic ${topic} ${options} --producers 12 --in-flight 4 --acks all --warmup 0 --duration 120`;
   const child = spawn(program, line.split(" "), { env, stdio: "ignore" });
   process.on("exit", () => child.kill("SIGKILL"));
   return child;
@@ -40,7 +40,8 @@ async function consume(groupId, topic) {
 async function contents(page) {
   await page.goto(address);
   await shows(page, "#topics", "No topics yet");
-  if (program.endsWith("/debug/chronik")) {
+  const isUnoptimised = program.endsWith("/debug/chronik");
+  if (isUnoptimised) {
     await shows(page, "#unoptimised", /^Brokers 1, 2, 3 are unoptimised builds.* cargo run --release -p chronik-broker\.$/);
   } else {
     assert.ok(await page.locator("#unoptimised").isHidden());
@@ -60,7 +61,9 @@ async function contents(page) {
   const move = { topic: "invoices", partitionAssignment: [{ partition: 0, replicas: [1, 3] }] };
   await admin.alterPartitionReassignments({ topics: [move] });
   const consumers = await Promise.all([consume("shipping", "orders"), consume("fraud-check", "payments")]);
-  const loads = [load("orders", 1500), load("payments", 300), load("clicks", 3000)];
+  // A backfill shows the profiles apart, but would leave an unoptimised broker no time for the page.
+  const clicks = isUnoptimised ? "--rate 3000" : "--record-bytes 1024 --records-per-batch 256";
+  const loads = [load("orders", "--rate 1500"), load("payments", "--rate 300"), load("clicks", clicks)];
 
   await page.reload();
   await shows(page, "#verdict", "All in sync");

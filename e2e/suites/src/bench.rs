@@ -12,6 +12,7 @@ mod disk;
 pub mod endurance;
 mod fetchers;
 pub mod figures;
+mod files;
 mod grid;
 pub(crate) mod host;
 mod large;
@@ -119,10 +120,16 @@ pub struct Args {
     #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "rows"])]
     large: bool,
     /// Measure brokers whose disks are the limit, on models of such disks; about an hour, as root.
-    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "large", "rows"])]
+    #[arg(long, group = "modelled", conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "large", "rows"])]
     disk: bool,
-    /// With --disk: only these disks.
-    #[arg(long, requires = "disk", value_delimiter = ',')]
+    /// Measure quiet topics while other work saturates a modelled disk; about 20 minutes, as root.
+    #[arg(long, group = "modelled", conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "large", "rows"])]
+    neighbours: bool,
+    /// With --neighbours: only beside this work.
+    #[arg(long, requires = "neighbours", value_delimiter = ',')]
+    beside: Vec<disk::neighbours::Neighbour>,
+    /// With --disk or --neighbours: only these disks.
+    #[arg(long, requires = "modelled", value_delimiter = ',')]
     models: Vec<disk::Model>,
     /// With --disk: only these cases.
     #[arg(long, requires = "disk", value_delimiter = ',')]
@@ -180,17 +187,26 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let chosen = chosen(args);
     // Kafka's jars contain its test tools, too.
     let needs_tools = chosen.iter().any(|row| matches!(row.load, Load::Batches | Load::Read)) && !args.disk;
-    let jars = match args.no_kafka && !needs_tools {
+    let jars = match args.no_kafka && !needs_tools && !args.neighbours {
         true => None,
         false => Some(kafka::fetch_jars(root)?),
     };
     let settings = &args.place.set;
     let bed = Testbed { program: &program, jars: jars.as_deref(), dir: &dir, disk: &disk, settings };
-    if args.disk {
+    if args.disk || args.neighbours {
         println!("{}", machine(&disk));
         let seconds = args.duration.or(args.quick.then_some(3.0));
-        let previous = args.previous.as_deref();
-        disk::run(&bed, &disk::Selection { models: &args.models, cases: &args.cases, seconds, previous })?;
+        let selection = disk::Selection {
+            models: &args.models,
+            seconds,
+            previous: args.previous.as_deref(),
+            with_kafka: !args.no_kafka,
+        };
+        if args.disk {
+            disk::run(&bed, &selection, &args.cases)?;
+        } else {
+            disk::neighbours::run(&bed, root, &selection, &args.beside)?;
+        }
         return Ok(fs::remove_dir_all(&dir)?);
     }
     if args.latency {

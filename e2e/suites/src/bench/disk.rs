@@ -1,6 +1,8 @@
 //! `cargo xtask bench --disk`: Chronik beside Kafka when the disk is the limit. Each broker gets a modelled disk of its own.
 
+mod brokers;
 mod cases;
+pub mod neighbours;
 mod run;
 
 use std::time::Duration;
@@ -10,8 +12,9 @@ use chronik_faultfs::limited::Limits;
 use chronik_faultfs::mount;
 use clap::ValueEnum;
 
+use self::brokers::Program;
 pub use self::cases::Case;
-use self::run::{Measured, Program, Run};
+use self::run::{Measured, Run};
 use super::Testbed;
 use super::table::{cell, columns, ms};
 
@@ -54,10 +57,23 @@ impl Model {
 /// What to measure. An empty list stands for all.
 pub struct Selection<'a> {
     pub models: &'a [Model],
-    pub cases: &'a [Case],
     /// The length of each measurement, instead of the case's own.
     pub seconds: Option<f64>,
     pub previous: Option<&'a std::path::Path>,
+    pub with_kafka: bool,
+}
+
+impl<'a> Selection<'a> {
+    /// The programs to measure, the current one first. Fails if this machine cannot model disks.
+    fn programs(&self, bed: &Testbed<'a>) -> Result<Vec<Program<'a>>> {
+        if let Some(why) = mount::unavailable() {
+            anyhow::bail!("limited disks cannot be modelled: {why}");
+        }
+        let mut programs = vec![Program::Current(bed.program)];
+        programs.extend(self.previous.map(Program::Previous));
+        programs.extend(bed.jars.filter(|_| self.with_kafka).map(Program::Kafka));
+        Ok(programs)
+    }
 }
 
 fn all_if_empty<T: ValueEnum>(chosen: &[T]) -> &[T] {
@@ -72,19 +88,12 @@ fn name_of(value: &impl ValueEnum) -> String {
 ///
 /// # Errors
 /// Also if Chronik has refused a request, lost a record, fallen silent, shrunk an ISR or elected a controller.
-pub fn run(bed: &Testbed<'_>, selection: &Selection<'_>) -> Result<()> {
-    if let Some(why) = mount::unavailable() {
-        anyhow::bail!("limited disks cannot be modelled: {why}");
-    }
-    let mut programs = vec![Program::Current(bed.program)];
-    programs.extend(selection.previous.map(Program::Previous));
-    programs.extend(bed.jars.map(Program::Kafka));
-
+pub fn run(bed: &Testbed<'_>, selection: &Selection<'_>, cases: &[Case]) -> Result<()> {
+    let programs = selection.programs(bed)?;
     let mut failed = Vec::new();
     for &model in all_if_empty(selection.models) {
         let mut lines = vec![HEAD.map(String::from).to_vec()];
-        for &case in
-            all_if_empty(selection.cases).iter().filter(|case| model != Model::Own || case.runs_on_own_disk())
+        for &case in all_if_empty(cases).iter().filter(|case| model != Model::Own || case.runs_on_own_disk())
         {
             let title = format!("{} on {}", name_of(&case), name_of(&model));
             eprintln!("{title}");
@@ -96,7 +105,7 @@ pub fn run(bed: &Testbed<'_>, selection: &Selection<'_>) -> Result<()> {
             if has_failed(&results[0]) {
                 failed.push(title);
             }
-            let kafka = results.last().filter(|_| bed.jars.is_some());
+            let kafka = results.last().filter(|_| selection.with_kafka);
             lines.extend(runs.iter().zip(&results).map(|(run, measured)| line(run, measured, kafka)));
         }
         println!("\ndisk: {}\n{}", name_of(&model), columns(&lines));

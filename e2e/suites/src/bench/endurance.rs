@@ -43,6 +43,8 @@ pub struct Args {
     place: Place,
 }
 
+/// Segments of at least this size belong to the cold topic. Those of the topics under load are smaller.
+const COLD_BYTES: u64 = 16 << 20;
 /// Between two looks at the process; at the directory every fifth time.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// What filling, the cold consumer and reading back may take beside the load.
@@ -169,7 +171,7 @@ fn course(name: &'static str, args: &Args, program: &Path, mut server: Server, d
                 if phase == "without the reader" {
                     // Beside the watching: syncing takes its time.
                     let data = dir.join("data");
-                    std::thread::spawn(move || watch::evict(&data));
+                    std::thread::spawn(move || super::files::evict(&data, COLD_BYTES));
                 }
                 watch.enter(&phase, &server)?;
             }

@@ -8,14 +8,13 @@ use std::path::{Path, PathBuf};
 use anyhow::Result;
 use chronik_rig::server::Server;
 
+use crate::bench::files::each_file;
 use crate::bench::host::{processor_s, resident_mib};
 
 /// The disk usage is only measured every so many samples, because that takes longer.
 const DISK_EVERY: usize = 5;
 /// The unit of `st_blocks`, in bytes.
 const BLOCK_BYTES: u64 = 512;
-/// Segments of at least this size belong to the cold topic.
-const COLD_BYTES: u64 = 16 << 20;
 
 /// The resource usage in one phase.
 #[derive(Debug, Clone, Default)]
@@ -107,37 +106,11 @@ impl Watch {
     }
 }
 
-fn each_file(dir: &Path, visit: &mut impl FnMut(&Path, &fs::Metadata)) {
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        // The file may have been deleted since the directory was read.
-        let Ok(metadata) = entry.metadata() else { continue };
-        match metadata.is_dir() {
-            true => each_file(&entry.path(), visit),
-            false => visit(&entry.path(), &metadata),
-        }
-    }
-}
-
 /// The allocated size of all files below `dir`, in bytes.
 fn allocated(dir: &Path) -> u64 {
     let mut bytes = 0;
     each_file(dir, &mut |_, metadata| bytes += metadata.blocks() * BLOCK_BYTES);
     bytes
-}
-
-/// Removes the large files below `dir` from the page cache, so that a cold read comes from the disk. The files of the
-/// topics under load are smaller.
-pub fn evict(dir: &Path) {
-    each_file(dir, &mut |path, metadata| {
-        if metadata.len() < COLD_BYTES {
-            return;
-        }
-        if let Ok(file) = fs::File::open(path) {
-            // Dirty pages are not removed.
-            let _ = file.sync_data();
-            let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
-        }
-    });
 }
 
 /// The upper bounds and cumulative counts in the histogram of the data WAL's flush times.
@@ -197,7 +170,7 @@ mod tests {
         fs::write(dir.path().join("deep/file"), [1; 100_000]).unwrap();
         let sparse = fs::File::create(dir.path().join("sparse")).unwrap();
         sparse.set_len(1 << 30).unwrap();
-        evict(dir.path());
+        crate::bench::files::evict(dir.path(), 16 << 20);
         assert!((100_000..1 << 20).contains(&allocated(dir.path())));
         assert!(processor_s(std::process::id()) >= 0.0);
     }
