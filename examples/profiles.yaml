@@ -20,6 +20,8 @@ spec:
       maxDelayUs: 20000
       maxGroupBytes: 33554432
       maxQueueBytes: 134217728
+      # On a disk at its limit, each of its topics gets half as much as one with `high`, whose weight is 10.
+      weight: 5
     # A change of a built-in profile.
     low:
       maxQueueRecords: 2000

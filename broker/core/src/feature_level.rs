@@ -1,7 +1,7 @@
 //! The feature levels, and the metadata records, formats and peer requests that each of them allows.
 
 /// The newest feature level that this version can run at, and the one a new cluster begins with.
-pub const FEATURE_LEVEL: u16 = 12;
+pub const FEATURE_LEVEL: u16 = 13;
 
 /// From this feature level on, `MetadataRecord::KafkaPlacement` may occur. Clusters that were founded at
 /// level 1 keep their level, so that the program that founded them can still open them.
@@ -80,3 +80,6 @@ pub const PENDING_DELETIONS_LEVEL: u16 = 12;
 
 /// From this feature level on, a reassignment remembers whether its partition was assigned by hand, and that mark can be removed.
 pub const MANUAL_MARKS_LEVEL: u16 = 12;
+
+/// From this feature level on, a WAL profile may set its `weight`.
+pub const WEIGHTS_LEVEL: u16 = 13;

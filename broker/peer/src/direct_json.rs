@@ -129,8 +129,7 @@ macro_rules! integers {
 object!(Numbered<PeerRequest>: "{" Numbered { id, body } "}");
 wrapper!(PeerRequest: r#"{"Replicate":"# PeerRequest::Replicate "}");
 object!(ReplicateRequest: "{" ReplicateRequest {
-    session, number, broker_epoch, fetcher = Fetcher::default(), fetches, flushed, dropped, has_room, bytes_max = None,
-    stopped_topics = Vec::new()
+    session, number, broker_epoch, fetcher = Fetcher::default(), fetches, flushed, dropped, has_room, bytes_max = None
 } "}");
 object!(Fetcher: "{" Fetcher { index, count } "}");
 tuple!(partition: TopicIdPartition, fetch: Fetch);

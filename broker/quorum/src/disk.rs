@@ -106,6 +106,7 @@ impl DiskWal {
                 max_queue_records: u64::MAX,
                 max_queue_bytes: u64::MAX,
                 ack: AckMode::Durable,
+                weight: None,
             }],
         };
 
@@ -196,6 +197,7 @@ impl MetaWal for DiskWal {
             body: entry.body,
             profile: 0,
             is_from_leader: false,
+            is_quiet: false,
             client,
         });
     }

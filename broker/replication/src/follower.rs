@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chronik_core::feature_level::FETCHERS_LEVEL;
-use chronik_core::replication::{Credit, Received, Window};
+use chronik_core::replication::{Credit, Window};
 use chronik_peer::message::replication::{ReplicateRequest, ReplicateResponse};
 use chronik_peer::{PeerError, PeerRequest, PeerResponse};
 use chronik_protocol::ids::{BrokerId, ByPartition, LeaderEpoch, Offset, TopicIdPartition, Uuid};
@@ -54,9 +54,11 @@ struct Session {
     unflushed_bytes: usize,
     /// The most that the partition of any of these records allows, if that is more than the window. The fetchers share it.
     unflushed_bytes_max: usize,
-    received: Received,
-    /// The credit in the last request.
     credit: Credit,
+    /// Whether the last request has said that there is no room, because the credit was used up.
+    was_braked: bool,
+    /// Whether the last answer was not empty.
+    was_answered: bool,
     /// Since when the follower has waited for its disk without sending a request.
     braked_since: Option<Instant>,
 }
@@ -76,10 +78,10 @@ struct Stream {
 }
 
 impl Session {
-    /// Whether the leader has to hear of this credit although no partition has changed.
-    fn has_to_report(&self, credit: &Credit) -> bool {
+    /// Whether the leader has to hear of the brake although no partition has changed.
+    fn has_to_report(&self, is_braked: bool) -> bool {
         let is_silent = self.braked_since.is_some_and(|at| at.elapsed() >= BRAKED_REQUEST_EVERY);
-        is_silent || credit.exceeds(&self.credit)
+        is_silent || (self.was_braked && !is_braked)
     }
 
     /// The first request is answered at once, and shows whether the leader accepts the session.
@@ -127,17 +129,19 @@ impl Replication {
         let brake = self.logs.disk.brake();
         while session.fetcher.count == self.fetchers() {
             let debt = brake.followers_debt();
-            let credit = session.received.credit(debt);
+            let is_braked = session.credit.is_used_up(debt);
             session.braked_since = debt.map(|_| session.braked_since.unwrap_or_else(Instant::now));
 
             // The leader sends records only in answers, so a request should be waiting there even if nothing has changed.
-            let is_idle = session.answers.is_empty() && !credit.is_withheld;
-            let wants_more = (is_idle && self.has_room(session)) || session.has_to_report(&credit);
+            // Without room, it may still bring quiet topics. An empty answer ends that, so a follower whose disk hangs falls silent.
+            let is_idle = session.answers.is_empty();
+            let wants_more = (is_idle && (session.was_answered || (!is_braked && self.has_room(session))))
+                || session.has_to_report(is_braked);
             if session.may_ask() && (wants_more || !changed.is_empty()) {
-                let request = self.request(leader, queues, session, &credit)?;
+                let request = self.request(leader, queues, session, is_braked)?;
                 if !request.is_empty() || (wants_more && !session.streams.is_empty()) {
                     session.next += 1;
-                    session.credit = credit;
+                    session.was_braked = is_braked;
                     session.braked_since = None;
                     session.answers.push_back(self.ask(leader, request));
                 } else if session.streams.is_empty() && session.answers.is_empty() {
@@ -188,7 +192,7 @@ impl Replication {
         leader: BrokerId,
         queues: &FetcherQueues,
         session: &mut Session,
-        credit: &Credit,
+        is_braked: bool,
     ) -> Result<ReplicateRequest, ReplicationError> {
         let mut fetches = Vec::new();
         let mut flushed = Vec::new();
@@ -228,7 +232,7 @@ impl Replication {
         }
 
         let broker_epoch = self.own_epoch()?;
-        let has_room = self.has_room(session) && !credit.is_withheld;
+        let has_room = self.has_room(session) && !is_braked;
         Ok(ReplicateRequest {
             session: session.id,
             number: session.next,
@@ -239,7 +243,6 @@ impl Replication {
             dropped,
             has_room,
             bytes_max: self.asked_bytes(session.window),
-            stopped_topics: credit.stopped_topics.clone(),
         })
     }
 
@@ -262,17 +265,18 @@ impl Replication {
 
     /// Appends the records of a response. A partition that cannot take its answer is requested again.
     fn append(&self, answers: ReplicateResponse, changed: &Arc<ChangedPartitions>, session: &mut Session) {
-        let debt = self.logs.disk.brake().charge_followers(answers.record_bytes() as u64);
+        session.was_answered = !answers.answers.is_empty();
+        let all_bytes = answers.record_bytes();
+        if let Some(debt) = self.logs.disk.brake().charge_followers(all_bytes as u64) {
+            session.credit.received(all_bytes, debt);
+        }
+
         for (id, number, answer) in answers.answers {
             // An answer with another number is outdated: the partition was requested again since.
             let stream = session.streams.get_mut(&id).filter(|stream| stream.number == Some(number));
             let (Some(stream), Some(partition)) = (stream, self.logs.get(id)) else { continue };
 
             let bytes = answer.record_bytes();
-            if let Some(debt) = debt {
-                session.received.add(debt, id.topic_id, bytes);
-            }
-
             let next = answer.next();
             match partition.follower().fetch_answered(answer) {
                 Ok(Appended::Records) => {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chronik_core::replication::order::Turn;
 use chronik_core::replication::{Answer, Fetch, FetchResult, Throttle, Window};
 use chronik_peer::message::replication::{CatchUpRequest, ReplicateRequest, ReplicateResponse};
 use chronik_protocol::ids::{BrokerEpoch, BrokerId, TopicIdPartition};
@@ -22,7 +23,7 @@ use super::{Replication, lock};
 
 /// How long high watermarks wait for records to be sent with.
 const BOUNDS_DELAY: Duration = Duration::from_millis(5);
-/// The smallest share of an answer for one partition. Above that, the partitions share it evenly.
+/// The smallest share of an answer for one partition. Above that, the partitions share it by their portions.
 const SHARE_BYTES_MIN: usize = 64 << 10;
 
 impl Replication {
@@ -46,7 +47,7 @@ impl Replication {
         order.earlier_answered(number).await;
 
         loop {
-            let mut answers = if order.has_room() { self.find_records(&session).await? } else { Vec::new() };
+            let mut answers = self.find_records(&session).await?;
             if !answers.is_empty() || order.is_due(number) || Instant::now() >= until {
                 self.add_bounds(&session, &mut answers)?;
                 return Ok(ReplicateResponse::new(answers));
@@ -56,10 +57,8 @@ impl Replication {
             if session.with(|wanted| !wanted.moved.is_empty())? {
                 until = until.min(Instant::now() + BOUNDS_DELAY);
             }
-            let waited = changed.until(|changed| {
-                let has_records = order.has_room() && !changed.is_empty();
-                has_records || order.is_due(number) || order.has_ended()
-            });
+            let waited =
+                changed.until(|changed| !changed.is_empty() || order.is_due(number) || order.has_ended());
             // An error means that the time is up.
             let _ = timeout_at(until, waited).await;
         }
@@ -102,24 +101,15 @@ impl Replication {
     /// Applies a request to its session: ends the streams that are `dropped`, opens those in `fetches`, and counts what the
     /// follower has `flushed`. Fails if another session has replaced this one.
     fn record_request(&self, session: &Session, request: ReplicateRequest) -> Result<(), ReplicationError> {
-        let ReplicateRequest {
-            number,
-            broker_epoch,
-            fetches,
-            flushed,
-            dropped,
-            has_room,
-            bytes_max,
-            stopped_topics,
-            ..
-        } = request;
+        let ReplicateRequest { number, broker_epoch, fetches, flushed, dropped, has_room, bytes_max, .. } =
+            request;
         let Session { follower: (follower, _), changed, order, .. } = session;
         let now_ms = steady_ms();
 
         let repeated = session.with(|wanted| {
             wanted.last_ms = now_ms;
             wanted.answer_bytes = Window::granted(bytes_max);
-            for partition in wanted.stop_topics(stopped_topics) {
+            for partition in wanted.set_room(has_room) {
                 changed.add(partition);
             }
 
@@ -142,8 +132,8 @@ impl Replication {
                     }
                 }
             }
-            order.arrive(has_room);
-            wanted.reports_to_repeat(has_room)
+            order.arrive();
+            wanted.reports_to_repeat()
         })?;
         // The session's oldest unanswered request may be waiting for records. It must look again: with too many requests
         // behind it, it is answered even without records, and `has_room` may now allow it to send some.
@@ -167,23 +157,31 @@ impl Replication {
     ) -> Result<Vec<(TopicIdPartition, u64, Answer)>, ReplicationError> {
         let changed = &session.changed;
         // Taken under the session's lock, so that a session that has ended cannot take the changes that its successor needs.
-        let (taken, mut left) =
-            session.with(|wanted| (wanted.in_sending_order(changed.take()), wanted.answer_bytes))?;
-        let count = taken.len();
+        let (turns, bytes_max) =
+            session.with(|wanted| wanted.plan_answer(changed.take(), |id| self.priority(id)))?;
+        if turns.is_empty() {
+            return Ok(Vec::new());
+        }
 
         let mut answers = Vec::new();
-        for (index, partition) in taken.into_iter().enumerate() {
-            if left == 0 {
+        let mut left = bytes_max;
+        let mut portions_left: f64 = turns.iter().map(|turn| turn.portion).sum();
+        let mut is_full = false;
+        for Turn { partition, portion, has_overtaken } in turns {
+            // The remaining partitions divide the bytes that are left, so that a busy one cannot hold back the others.
+            let share = ((left as f64 * portion / portions_left.max(portion)) as usize).max(SHARE_BYTES_MIN);
+            portions_left -= portion;
+            if left == 0 || (has_overtaken && left < bytes_max / 2) {
+                is_full = true;
                 changed.add(partition);
                 continue;
             }
+
             let open = session.with(|wanted| {
                 wanted.open(partition).map(|stream| (stream.number, stream.next, stream.state))
             })?;
             let Some((number, to, state)) = open else { continue };
 
-            // The remaining partitions divide the bytes that are left, so that a busy one cannot hold back the others.
-            let share = (left / (count - index)).max(SHARE_BYTES_MIN);
             let found = match self.find(session.follower, partition, &to, state, share).await {
                 Ok(Some(found)) => found,
                 // This broker may be about to learn that it leads. The partition is marked as changed then.
@@ -209,15 +207,21 @@ impl Replication {
             if let Some(next) = next
                 && self.logs.get(partition).is_some_and(|log| log.leader().has_records_from(next.from))
             {
+                is_full = true;
                 changed.add(partition);
             }
             answers.push((partition, number, answer));
         }
 
-        if count > 0 {
-            session.with(|wanted| wanted.was_full = left == 0)?;
-        }
+        session.with(|wanted| wanted.answer_found(bytes_max - left, is_full))?;
         Ok(answers)
+    }
+
+    /// Whether a partition's topic is quiet, and its weight.
+    fn priority(&self, partition: TopicIdPartition) -> (bool, u32) {
+        self.logs
+            .get(partition)
+            .map_or((false, 1), |log| (log.appender().is_quiet(), log.settings().profile.weight()))
     }
 
     /// What to answer a follower about a partition: the records that it lacks, about `bytes_max` of them, or where its log

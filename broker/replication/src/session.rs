@@ -1,11 +1,12 @@
 //! What a leader remembers of one of a follower's fetchers.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use chronik_core::replication::order::{Candidate, Turn, sending_order};
 use chronik_core::replication::{Fetch, FetchResult};
 use chronik_protocol::ids::{
-    BrokerEpoch, BrokerId, ByPartition, Offset, PartitionSet, TopicId, TopicIdPartition, Uuid,
+    BrokerEpoch, BrokerId, ByPartition, Offset, PartitionSet, TopicIdPartition, Uuid,
 };
 use chronik_storage::lock;
 use chronik_storage::partition::changed::ChangedPartitions;
@@ -18,6 +19,8 @@ use super::error::ReplicationError;
 const WAITING_MAX: u64 = 2;
 /// How often the lag is measured in partitions whose records wait for the follower.
 const REPEAT_REPORTS_MS: i64 = 250;
+/// What quiet topics may send to a follower that has no room, until it has some again.
+const QUIET_BYTES_MAX: usize = 256 << 10;
 const ENDED: u64 = u64::MAX;
 
 /// The session of one fetcher. Its requests are answered in order.
@@ -60,11 +63,15 @@ pub struct Subscription {
     pub last_ms: i64,
     /// The most bytes of records in one answer, according to the last request. A larger batch comes alone.
     pub answer_bytes: usize,
-    /// The topics of which the follower takes no records at the moment, and their partitions that have changed meanwhile.
-    stopped_topics: Vec<TopicId>,
+    /// Whether the follower takes all topics, according to its last request. If not: the bytes that it was sent since, and the
+    /// changed partitions that wait for its room.
+    has_room: bool,
+    bytes_without_room: usize,
     held_back: PartitionSet,
+    /// A request may change `has_room` while the records of an answer are read.
+    is_planned_without_room: bool,
     /// Whether the last answer had no room for all records.
-    pub was_full: bool,
+    was_full: bool,
     /// Counts the reads of all streams, for [`Stream::last_send`].
     sends: u64,
     /// When [`Subscription::reports_to_repeat`] has last returned any.
@@ -72,30 +79,53 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// Replaces the stopped topics. Returns the changed partitions of those that are no longer stopped.
-    pub fn stop_topics(&mut self, topics: Vec<TopicId>) -> Vec<TopicIdPartition> {
-        if self.stopped_topics == topics {
-            return Vec::new();
+    /// Notes whether the follower has room. Returns the changed partitions that have waited for it.
+    pub fn set_room(&mut self, has_room: bool) -> PartitionSet {
+        self.has_room = has_room;
+        if !has_room {
+            return PartitionSet::default();
         }
-        self.stopped_topics = topics;
-        self.held_back.extract_if(|partition| !self.stopped_topics.contains(&partition.topic_id)).collect()
+        self.bytes_without_room = 0;
+        self.was_full |= !self.held_back.is_empty();
+        std::mem::take(&mut self.held_back)
     }
 
-    /// The `changed` partitions in the order in which to send their records. Those of stopped topics are kept until their topic
-    /// continues.
-    pub fn in_sending_order(&mut self, mut changed: PartitionSet) -> Vec<TopicIdPartition> {
-        if !self.stopped_topics.is_empty() {
-            self.held_back
-                .extend(changed.extract_if(|partition| self.stopped_topics.contains(&partition.topic_id)));
+    /// Plans an answer for the `changed` partitions: their order, and the most bytes. Those that have to wait for the follower's
+    /// room are kept. `priority` says whether a partition is quiet, and its weight.
+    pub fn plan_answer(
+        &mut self,
+        changed: PartitionSet,
+        priority: impl Fn(TopicIdPartition) -> (bool, u32),
+    ) -> (Vec<Turn>, usize) {
+        self.is_planned_without_room = !self.has_room;
+        if self.has_room && !self.was_full {
+            return (changed.into_iter().map(Turn::even).collect(), self.answer_bytes);
         }
 
-        // If they do not all fit, they take turns. By chance alone, some would wait until they leave the ISR.
-        let mut partitions: Vec<TopicIdPartition> = changed.into_iter().collect();
-        if self.was_full {
-            partitions
-                .sort_by_cached_key(|partition| self.streams.get(partition).map(|stream| stream.last_send));
+        let bytes_max = if self.has_room {
+            self.answer_bytes
+        } else {
+            QUIET_BYTES_MAX.saturating_sub(self.bytes_without_room)
+        };
+        let mut candidates = Vec::new();
+        for partition in changed {
+            let (is_quiet, weight) = priority(partition);
+            if self.has_room || (is_quiet && bytes_max > 0) {
+                let last_send = self.streams.get(&partition).map_or(0, |stream| stream.last_send);
+                candidates.push(Candidate { partition, is_quiet, weight, last_send });
+            } else {
+                self.held_back.insert(partition);
+            }
         }
-        partitions
+        (sending_order(candidates), bytes_max)
+    }
+
+    /// Notes the bytes of the planned answer, and whether it had no room for all records.
+    pub fn answer_found(&mut self, bytes: usize, is_full: bool) {
+        if self.is_planned_without_room {
+            self.bytes_without_room += bytes;
+        }
+        self.was_full = is_full;
     }
 
     /// The last report of each partition whose records are being sent.
@@ -106,8 +136,8 @@ impl Subscription {
 
     /// All [reports](Self::reports) from time to time, while the follower takes less than there is. It reports nothing of the
     /// partitions that wait for their turn, so their lag would go unnoticed, and their producers would not be paused.
-    pub fn reports_to_repeat(&mut self, has_room: bool) -> Vec<(TopicIdPartition, Fetch)> {
-        let has_backlog = self.was_full || !has_room || !self.held_back.is_empty();
+    pub fn reports_to_repeat(&mut self) -> Vec<(TopicIdPartition, Fetch)> {
+        let has_backlog = self.was_full || !self.has_room;
         if !has_backlog || self.last_ms - self.repeated_ms < REPEAT_REPORTS_MS {
             return Vec::new();
         }
@@ -173,15 +203,12 @@ pub enum Delivery {
 pub struct RequestOrder {
     arrived: AtomicU64,
     answered: AtomicU64,
-    /// Whether the follower takes records, according to its last request.
-    has_room: AtomicBool,
     on_arrival: Notify,
     on_answer: Notify,
 }
 
 impl RequestOrder {
-    pub fn arrive(&self, has_room: bool) {
-        self.has_room.store(has_room, Ordering::SeqCst);
+    pub fn arrive(&self) {
         self.arrived.fetch_add(1, Ordering::SeqCst);
         self.on_arrival.notify_waiters();
     }
@@ -211,10 +238,6 @@ impl RequestOrder {
             }
             happened.await;
         }
-    }
-
-    pub fn has_room(&self) -> bool {
-        self.has_room.load(Ordering::SeqCst)
     }
 
     pub fn has_ended(&self) -> bool {
@@ -254,6 +277,7 @@ pub enum StreamState {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use chronik_protocol::ids::TopicId;
 
     use super::*;
 
@@ -267,6 +291,8 @@ mod tests {
         Subscription {
             streams: partitions().map(stream).collect(),
             last_ms: 1_000,
+            answer_bytes: 1 << 20,
+            has_room: true,
             ..Subscription::default()
         }
     }
@@ -278,7 +304,8 @@ mod tests {
             FetchResult::Records { batches: Bytes::new(), high_watermark: 0, log_start: 0, held_from: None };
         let mut sent = PartitionSet::default();
         for _ in 0..10 {
-            for partition in wanted.in_sending_order(partitions().collect()).into_iter().take(10) {
+            let (turns, _) = wanted.plan_answer(partitions().collect(), |_| (false, 10));
+            for Turn { partition, .. } in turns.into_iter().take(10) {
                 wanted.advance(partition, 0, &found, Some(Fetch::default()));
                 sent.insert(partition);
             }
@@ -289,12 +316,28 @@ mod tests {
     #[test]
     fn the_lag_of_all_partitions_is_measured_regularly_while_records_wait_for_the_follower() {
         let mut wanted = subscription();
-        assert_eq!(wanted.reports_to_repeat(true).len(), 0);
-        wanted.stop_topics(vec![TopicId::default()]);
-        assert!(wanted.in_sending_order(partitions().take(1).collect()).is_empty());
-        assert_eq!([(); 2].map(|()| wanted.reports_to_repeat(true).len()), [100, 0]);
+        assert_eq!(wanted.reports_to_repeat().len(), 0);
+        wanted.set_room(false);
+        assert_eq!([(); 2].map(|()| wanted.reports_to_repeat().len()), [100, 0]);
         wanted.last_ms += REPEAT_REPORTS_MS;
-        assert_eq!(wanted.reports_to_repeat(true).len(), 100);
-        assert_eq!(wanted.stop_topics(Vec::new()).len(), 1);
+        assert_eq!(wanted.reports_to_repeat().len(), 100);
+    }
+
+    #[test]
+    fn a_follower_without_room_gets_only_quiet_topics_and_only_so_much() {
+        let mut wanted = subscription();
+        let plan = |wanted: &mut Subscription| {
+            let (turns, bytes) = wanted.plan_answer(partitions().collect(), |id| (id.partition < 3, 10));
+            (turns.len(), bytes >> 10)
+        };
+        wanted.set_room(false);
+        assert_eq!(plan(&mut wanted), (3, 256));
+        wanted.answer_found(256 << 10, true);
+        assert_eq!(plan(&mut wanted), (0, 0));
+
+        assert_eq!(wanted.set_room(true).len(), 100);
+        assert_eq!(plan(&mut wanted), (100, 1024));
+        wanted.set_room(false);
+        assert_eq!(plan(&mut wanted), (3, 256));
     }
 }

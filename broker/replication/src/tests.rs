@@ -303,7 +303,6 @@ async fn a_partition_with_many_records_does_not_hold_back_others() {
             broker_epoch,
             fetcher: Fetcher::default(),
             bytes_max: None,
-            stopped_topics: Vec::new(),
             fetches,
             flushed,
             dropped,
@@ -330,7 +329,7 @@ async fn a_braked_follower_stops_only_the_busy_topic_and_continues_by_itself() {
         append(&leader.partition(id), "first", Until::Committed).await.unwrap();
     }
 
-    // The follower's debt is renewed for as long as the test needs it, and stays below the one that stops all topics.
+    // The follower's debt is renewed for as long as the test needs it.
     let brake = follower.logs.disk.brake();
     brake.fix_at(Some(1e6));
     let in_debt = async {
@@ -343,7 +342,8 @@ async fn a_braked_follower_stops_only_the_busy_topic_and_continues_by_itself() {
     };
     let mut held_back = None;
     let stopped = async {
-        append(&leader.partition(busy), &"x".repeat(100_000), Until::Committed).await.unwrap();
+        append(&leader.partition(busy), &"x".repeat(1_000_000), Until::Committed).await.unwrap();
+        // The leader has heard that there is no room, since the commit came with that request.
         held_back = Some(append(&leader.partition(busy), "held back", Until::Committed));
         for _ in 0..3 {
             append(&leader.partition(quiet), "passes", Until::Committed).await.unwrap();

@@ -449,6 +449,7 @@ impl TestStorage {
             body: Bytes::new(),
             profile: 0,
             is_from_leader: false,
+            is_quiet: false,
             client: Arc::new(Barrier(Mutex::new(Some(sender)))),
         });
         self.wait(delivered)

@@ -347,6 +347,11 @@ pub struct WalProfile {
     /// together, it can be lost. `buffered`: with `acks=1` and without idempotence, nothing; a crash can lose the record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ack: Option<Ack>,
+    /// The share of a disk at its limit that each topic with this profile gets, relative to the other busy topics. By default
+    /// 40 for `low`, 20 for `medium`, 5 for `ultra`, and otherwise 10. Needs feature level 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 1000))]
+    pub weight: Option<i64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -15,6 +15,7 @@ pub(super) struct Definitions {
     info: Family<Labels, Gauge>,
     max_delay: Family<Labels, Gauge<f64, AtomicU64>>,
     topics: Family<Labels, Gauge>,
+    weight: Family<Labels, Gauge>,
     limits: [Family<Labels, Gauge>; LIMITS.len()],
 }
 
@@ -44,6 +45,7 @@ impl Definitions {
             info: Family::default(),
             max_delay: Family::default(),
             topics: Family::default(),
+            weight: Family::default(),
             limits: Default::default(),
         };
         registry.register(
@@ -58,6 +60,8 @@ impl Definitions {
             "Number of topics that use the profile",
             definitions.topics.clone(),
         );
+        let help = "The share of a disk at its limit that each busy topic gets, by profile";
+        registry.register("wal_profile_weight", help, definitions.weight.clone());
         for ((name, help, _), family) in LIMITS.iter().zip(&definitions.limits) {
             registry.register(*name, *help, family.clone());
         }
@@ -69,6 +73,7 @@ impl Definitions {
         self.info.clear();
         self.max_delay.clear();
         self.topics.clear();
+        self.weight.clear();
         for family in &self.limits {
             family.clear();
         }
@@ -80,6 +85,7 @@ impl Definitions {
             self.info.get_or_create_owned(&labels.iter().cloned().chain(definition).collect()).set(1);
             self.max_delay.get_or_create_owned(&labels).set(profile.max_delay_us as f64 / 1e6);
             self.topics.get_or_create_owned(&labels).set(0);
+            self.weight.get_or_create_owned(&labels).set(profile.weight_as(name).into());
             for ((_, _, limit), family) in LIMITS.iter().zip(&self.limits) {
                 family.get_or_create_owned(&labels).set(i64::try_from(limit(profile)).unwrap_or(i64::MAX));
             }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronik_core::balance::{self, LEADER_RACKS};
 use chronik_core::feature_level::{
     BALANCE_LEVEL, CLIENT_METRICS_LEVEL, EARLY_ACKS_LEVEL, MAINTENANCE_LEVEL, SAFE_DEFAULTS_LEVEL,
-    SHARE_GROUPS_LEVEL,
+    SHARE_GROUPS_LEVEL, WEIGHTS_LEVEL,
 };
 use chronik_core::metadata::config::client_metrics::{self, SubscriptionError};
 use chronik_core::metadata::config::tls::TlsKey;
@@ -419,12 +419,14 @@ fn profile_records(
     }
 
     let records = profiles.records(image)?;
-    let is_early = |record: &MetadataRecord| match record {
-        MetadataRecord::WalProfile { definition: Some(profile), .. } => profile.ack.is_early(),
-        _ => false,
-    };
-    if records.iter().any(is_early) {
-        require_level(image, EARLY_ACKS_LEVEL, "A profile with ack=quorum or ack=replicated")?;
+    for record in &records {
+        let MetadataRecord::WalProfile { definition: Some(profile), .. } = record else { continue };
+        if profile.ack.is_early() {
+            require_level(image, EARLY_ACKS_LEVEL, "A profile with ack=quorum or ack=replicated")?;
+        }
+        if profile.weight.is_some() {
+            require_level(image, WEIGHTS_LEVEL, "A profile with a weight")?;
+        }
     }
     Ok(records)
 }
@@ -887,5 +889,29 @@ mod tests {
         assert_eq!(image.topic("t").unwrap().config.wal_profile.max_delay_us, 5);
         let image = alter(&image, default, &[delete("chronik.wal.profile.high")]).unwrap();
         assert_eq!(image.topic("t").unwrap().config.wal_profile.max_delay_us, 100_000);
+    }
+
+    #[test]
+    fn a_weight_needs_its_level_and_goes_with_the_other_fields() {
+        const WEIGHT: &str = "chronik.wal.profile.x.weight";
+        let default = || ConfigResource::BrokerDefault;
+        let old = founded_at(WEIGHTS_LEVEL - 1, &[(1, None)]);
+        let (_, refused) = alter(&old, default(), &[set(WEIGHT, "100")]).unwrap_err();
+        assert!(refused.contains("level 13"), "{refused}");
+        let changed =
+            alter(&old, default(), &[set("chronik.wal.profile.low.max.delay.us", "5"), delete(WEIGHT)])
+                .unwrap();
+        assert_eq!(changed.wal_profile("low").unwrap().weight_as("low"), 40);
+
+        let image =
+            alter(&founded_at(WEIGHTS_LEVEL, &[(1, None)]), default(), &[set(WEIGHT, "100")]).unwrap();
+        let weight = |image: &MetadataImage| image.wal_profile("x").map(|profile| profile.weight_as("x"));
+        assert_eq!(weight(&image), Some(100));
+        assert_eq!(weight(&alter(&image, default(), &[delete(WEIGHT)]).unwrap()), Some(10));
+
+        let released = chronik_core::wal::profile::WalProfile::FIELDS[..7].iter();
+        let names: Vec<String> = released.map(|field| format!("chronik.wal.profile.x.{field}")).collect();
+        let resets: Vec<_> = names.iter().map(|name| delete(name)).collect();
+        assert_eq!(weight(&alter(&image, default(), &resets).unwrap()), None);
     }
 }

@@ -14,6 +14,7 @@ mod ack_rule;
 mod credit;
 pub mod follower;
 pub mod leader;
+pub mod order;
 #[cfg(test)]
 mod tests;
 mod throttle;
@@ -22,7 +23,7 @@ mod window;
 use bytes::Bytes;
 use chronik_protocol::ids::{LeaderEpoch, Offset};
 use chronik_protocol::record_batch::{BatchHeader, Batches, Crc};
-pub use credit::{Credit, Received};
+pub use credit::Credit;
 pub use follower::{FollowError, Follower, Step};
 pub use leader::{IsrProposal, Leader};
 use serde::{Deserialize, Serialize};

@@ -22,6 +22,7 @@ use super::format::{
 };
 use super::policy::{GroupPolicy, Load, policy_of};
 use super::profile::{PolicyKind, WalProfile};
+use super::queue::{Queue, Waiting};
 
 /// The largest entry body: the format has 32 bits for the length of a group. A file is made as large as it needs.
 pub const ENTRY_BYTES_MAX: u64 = u32::MAX as u64 / 2;
@@ -131,11 +132,6 @@ impl Tally {
     }
 }
 
-struct Waiting<C> {
-    entry: Entry<C>,
-    arrived_us: u64,
-}
-
 /// The totals of the entries that were taken for a group.
 struct Dequeued {
     tallies: Vec<Tally>,
@@ -167,7 +163,7 @@ struct Lane {
 
 /// See the module documentation. `C` identifies the client that waits for an entry, `B` is a group's buffer.
 pub struct GroupCommit<C, B> {
-    queue: VecDeque<Waiting<C>>,
+    queue: Queue<C>,
     lanes: Vec<Lane>,
     /// The entries of the group that is being formed, and their layout. Both are kept for their memory.
     forming: Vec<Entry<C>>,
@@ -178,6 +174,8 @@ pub struct GroupCommit<C, B> {
     saves_operations: bool,
     /// See [`Sizes::group_bytes`](super::sizes::Sizes::group_bytes).
     group_bytes_max: u64,
+    /// See [`Sizes::in_flight_bytes`](super::sizes::Sizes::in_flight_bytes).
+    in_flight_bytes_max: u64,
     /// The entries at the front of the queue that only `group_bytes_max` has kept out of a group. They stay due.
     left_over: usize,
     file: ActiveFile,
@@ -211,7 +209,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
     /// An empty log that continues at the base of `file`, whose header must be durable.
     pub fn new(file: ActiveFile, profiles: &[WalProfile], max_in_flight: usize, now_us: u64) -> Self {
         let mut this = GroupCommit {
-            queue: VecDeque::new(),
+            queue: Queue::new(),
             lanes: Vec::new(),
             forming: Vec::new(),
             layout: Layout::default(),
@@ -219,6 +217,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
             max_in_flight: max_in_flight.max(1),
             saves_operations: false,
             group_bytes_max: u64::MAX,
+            in_flight_bytes_max: u64::MAX,
             left_over: 0,
             file,
             next: file.base,
@@ -272,6 +271,16 @@ impl<C: Clone, B> GroupCommit<C, B> {
         self.group_bytes_max = bytes;
     }
 
+    /// Keeps the entries of busy topics waiting while the groups in flight have this many bytes.
+    pub fn set_in_flight_bytes_max(&mut self, bytes: u64) {
+        self.in_flight_bytes_max = bytes;
+    }
+
+    /// Whether the next group may have entries of busy topics. If not, the free slots are for quiet ones.
+    fn takes_busy(&self) -> bool {
+        self.next.0 - self.durable.0 < self.in_flight_bytes_max
+    }
+
     /// Whether none of the threads that submit entries is idle.
     pub fn set_workers_busy(&mut self, are_busy: bool) {
         self.workers_are_busy = are_busy;
@@ -318,7 +327,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
         lane.load.waiting_bytes += entry.body.len() as u64;
         lane.oldest_us.get_or_insert(now_us);
         self.adaptive.arrived(now_us);
-        self.queue.push_back(Waiting { entry, arrived_us: now_us });
+        self.queue.push(Waiting { entry, arrived_us: now_us });
     }
 
     /// What to do now. With `stopping`, waiting entries and the durable position are written at once.
@@ -327,7 +336,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
         if self.failed || !self.has_free_slot() {
             return Step::Wait { until_us: None };
         }
-        let Some(first) = self.queue.front() else {
+        let Some(first) = self.queue.front(self.takes_busy()) else {
             return self.poll_seal(now_us, stopping);
         };
 
@@ -415,7 +424,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
         self.recorded = self.recorded.max(recorded);
     }
 
-    /// Forms the next group from the front of the queue, in arrival order, up to the profiles' limits and the space
+    /// Forms the next group from the front of the queue, up to the profiles' limits and the space
     /// left in the file; or a seal when nothing is waiting. Call it only when [`GroupCommit::poll`] returned
     /// [`Step::Write`]. `alloc` returns an empty buffer of a capacity.
     pub fn take<A: GroupBuffer>(&mut self, now_us: u64, alloc: impl FnOnce(usize) -> A) -> Submission<A> {
@@ -482,7 +491,8 @@ impl<C: Clone, B> GroupCommit<C, B> {
         let mut tallies: Vec<Tally> = Vec::with_capacity(1);
         let mut bytes = 0;
         let mut oldest_us = now_us;
-        while let Some(waiting) = self.queue.front() {
+        let takes_busy = self.takes_busy();
+        while let Some(waiting) = self.queue.front(takes_busy) {
             let len = waiting.entry.body.len() as u64;
             let records = u64::from(waiting.entry.records);
             let profile = waiting.entry.profile;
@@ -504,7 +514,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
             tally.add(&waiting.entry);
             bytes += len;
             self.left_over = self.left_over.saturating_sub(1);
-            let Some(waiting) = self.queue.pop_front() else { break };
+            let Some(waiting) = self.queue.pop() else { break };
             oldest_us = oldest_us.min(waiting.arrived_us);
             entries.push(waiting.entry);
         }
@@ -531,8 +541,9 @@ impl<C: Clone, B> GroupCommit<C, B> {
             for lane in &mut self.lanes {
                 lane.oldest_us = None;
             }
-            for waiting in &self.queue {
-                self.lanes[waiting.entry.profile].oldest_us.get_or_insert(waiting.arrived_us);
+            for Waiting { entry, arrived_us } in self.queue.iter() {
+                let oldest_us = self.lanes[entry.profile].oldest_us.get_or_insert(*arrived_us);
+                *oldest_us = (*oldest_us).min(*arrived_us);
             }
         }
     }
@@ -594,7 +605,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
     pub fn fail(&mut self) -> Vec<C> {
         self.failed = true;
         let in_flight = self.in_flight.drain(..).flat_map(|g| g.runs.into_iter().map(|r| r.client));
-        in_flight.chain(self.queue.drain(..).map(|w| w.entry.client)).collect()
+        in_flight.chain(self.queue.drain().map(|w| w.entry.client)).collect()
     }
 
     pub fn has_failed(&self) -> bool {

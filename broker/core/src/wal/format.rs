@@ -402,6 +402,8 @@ pub struct Entry<C> {
     pub profile: usize,
     /// It comes from the partition's leader on another broker, and so takes no room in the queues of producers.
     pub is_from_leader: bool,
+    /// Its topic is [quiet](super::quiet), so it may overtake the entries of other partitions.
+    pub is_quiet: bool,
     pub client: C,
 }
 

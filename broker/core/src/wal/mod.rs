@@ -3,12 +3,16 @@
 pub mod adaptive;
 pub mod brake;
 pub mod commit;
+pub mod depth;
 pub mod format;
 pub mod headers;
+pub mod line;
 pub mod pacing;
 pub mod policy;
 pub mod pool;
 pub mod profile;
+mod queue;
+pub mod quiet;
 pub mod recovery;
 pub mod sizes;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! WAL profiles: how quickly a topic's records are committed, and how many may be queued.
+//! WAL profiles: how quickly a topic's records are committed, how many may be queued, and its share of a busy disk.
 //!
 //! A profile's limits are upper bounds, not a schedule: its policy decides when a group is written.
 
@@ -89,6 +89,9 @@ pub struct WalProfile {
     pub max_queue_records: u64,
     pub max_queue_bytes: u64,
     pub ack: AckMode,
+    /// `None` unless it was set, which needs [`WEIGHTS_LEVEL`](crate::feature_level::WEIGHTS_LEVEL). See [`WalProfile::weight_as`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub weight: Option<u32>,
 }
 
 /// The default profile of a broker.
@@ -106,6 +109,7 @@ pub fn built_in() -> BTreeMap<&'static str, (WalProfile, &'static str)> {
         max_queue_records: 50_000,
         max_queue_bytes: 64 * MIB,
         ack: AckMode::Durable,
+        weight: None,
     };
 
     let low = WalProfile {
@@ -150,7 +154,7 @@ pub fn built_in() -> BTreeMap<&'static str, (WalProfile, &'static str)> {
 pub enum ProfileError {
     #[error(
         "unknown WAL profile field {0:?}; known: policy, max.delay.us, max.group.records, max.group.bytes, \
-         max.queue.records, max.queue.bytes, ack"
+         max.queue.records, max.queue.bytes, ack, weight"
     )]
     UnknownField(String),
     #[error("{field}={value:?}: {why}")]
@@ -161,10 +165,25 @@ pub enum ProfileError {
 
 /// The longest configurable delay: 10 s.
 const MAX_DELAY_US: u64 = 10_000_000;
+const WEIGHT_MAX: u64 = 1_000;
+
+/// The only field that a profile need not have.
+pub const WEIGHT_FIELD: &str = "weight";
+
+/// The weight of a profile that does not set one. It goes by the name, so that it also applies to a built-in profile whose changed
+/// definition was stored before there were weights.
+pub fn default_weight(name: &str) -> u32 {
+    match name {
+        "low" => 40,
+        "medium" => 20,
+        "ultra" => 5,
+        _ => 10,
+    }
+}
 
 impl WalProfile {
     /// The configuration names of the fields, in display order.
-    pub const FIELDS: [&'static str; 7] = [
+    pub const FIELDS: [&'static str; 8] = [
         "policy",
         "max.delay.us",
         "max.group.records",
@@ -172,9 +191,15 @@ impl WalProfile {
         "max.queue.records",
         "max.queue.bytes",
         "ack",
+        WEIGHT_FIELD,
     ];
 
-    /// The value of one of [`WalProfile::FIELDS`] as a configuration value.
+    /// The share of the disk that each of its topics gets beside other busy ones, if the profile has this name.
+    pub fn weight_as(&self, name: &str) -> u32 {
+        self.weight.unwrap_or_else(|| default_weight(name))
+    }
+
+    /// The value of one of [`WalProfile::FIELDS`] as a configuration value. `None` for a weight that is not set.
     pub fn get(&self, field: &str) -> Option<String> {
         Some(match field {
             "policy" => self.policy.name().to_string(),
@@ -184,6 +209,7 @@ impl WalProfile {
             "max.queue.records" => self.max_queue_records.to_string(),
             "max.queue.bytes" => self.max_queue_bytes.to_string(),
             "ack" => self.ack.name().to_string(),
+            WEIGHT_FIELD => self.weight?.to_string(),
             _ => return None,
         })
     }
@@ -218,6 +244,7 @@ impl WalProfile {
             "max.group.bytes" => self.max_group_bytes = number("max.group.bytes", 4096, 1 << 30)?,
             "max.queue.records" => self.max_queue_records = number("max.queue.records", 1, 100_000_000)?,
             "max.queue.bytes" => self.max_queue_bytes = number("max.queue.bytes", 4096, 1 << 34)?,
+            WEIGHT_FIELD => self.weight = Some(number(WEIGHT_FIELD, 1, WEIGHT_MAX)? as u32),
             other => return Err(ProfileError::UnknownField(other.to_string())),
         }
         Ok(())
@@ -240,6 +267,7 @@ mod tests {
     #[test]
     fn every_field_reads_back_as_it_was_set() {
         for (_, (profile, _)) in built_in() {
+            let profile = WalProfile { weight: Some(7), ..profile };
             let mut copy = built_in()["low"].0.clone();
             for field in WalProfile::FIELDS {
                 copy.set(field, &profile.get(field).unwrap()).unwrap();
@@ -257,6 +285,7 @@ mod tests {
             ("ack", "maybe"),
             ("max.delay.us", "0"),
             ("max.delay.us", "x"),
+            ("weight", "0"),
             ("size", "1"),
         ] {
             let e = p.set(field, value).unwrap_err().to_string();

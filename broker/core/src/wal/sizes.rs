@@ -1,7 +1,8 @@
 //! The sizes of commit groups and queues, which follow time: 50 MB are a moment on one disk, and seconds on another.
 //!
 //! A group takes a few flushes' time, or as long as a turn of the segment writer, at the rate that the device has while the log
-//! keeps it busy. A queue holds a few groups. The fields of a profile remain as upper limits.
+//! keeps it busy. A queue holds a few groups. The fields of a profile remain as upper limits. While a quiet topic is being
+//! written, the [depth](super::depth) limits the groups further.
 
 use std::time::Duration;
 
@@ -17,6 +18,8 @@ const GROUP_US_MIN: u64 = 10_000;
 const GROUPS_WAITING: u64 = 2;
 /// A policy that waits gathers one portion while the last one is written, and the rate may be out of date.
 const HELD_BACK_FACTOR: u64 = 3;
+/// See [`Sizes::margin_bytes`]. Clients send batches of up to a megabyte.
+pub const MARGIN_BYTES_MIN: u64 = 2 << 20;
 /// The sizes change only by more than this factor, so that measuring costs the queues nothing.
 const CHANGE_FACTOR: f64 = 1.5;
 
@@ -25,25 +28,41 @@ const CHANGE_FACTOR: f64 = 1.5;
 pub struct Sizes {
     /// The most bytes in a group, unless it has a single batch.
     pub group_bytes: u64,
+    /// Whether the depth has made the groups smaller.
+    is_shallow: bool,
     max_in_flight: usize,
     bytes_per_second: f64,
 }
 
 impl Sizes {
-    /// The bytes of a profile that keep the device busy. Records that its policy still holds back come on top.
-    pub fn queue_bytes(&self, profile: &WalProfile) -> u64 {
+    /// Entries of busy topics join a group only while less than this is in flight: one full group, but not two.
+    pub fn in_flight_bytes(&self) -> u64 {
+        if self.is_shallow { self.group_bytes / 2 * 3 } else { u64::MAX }
+    }
+
+    /// The bytes of all profiles that keep the device busy, without their [slack](Sizes::slack_bytes).
+    pub fn due_bytes(&self) -> u64 {
+        self.group_bytes * (self.max_in_flight as u64 + GROUPS_WAITING)
+    }
+
+    /// The bytes of a profile that do not count as due. If producers do not wait for the flush, a long queue is what hides a slow
+    /// one from them.
+    pub fn slack_bytes(&self, profile: &WalProfile) -> u64 {
+        if profile.ack == AckMode::Durable { self.held_back_bytes(profile) } else { u64::MAX }
+    }
+
+    /// The room for the records that a profile's policy still holds back.
+    pub fn held_back_bytes(&self, profile: &WalProfile) -> u64 {
         let held_back_us = match profile.policy {
             PolicyKind::Pipelined | PolicyKind::Adaptive => 0,
             PolicyKind::Hybrid | PolicyKind::Fixed | PolicyKind::AdaptiveThresholds => profile.max_delay_us,
         };
-        let held_back_bytes = (self.bytes_per_second * held_back_us as f64 / 1e6) as u64;
-        self.group_bytes * (self.max_in_flight as u64 + GROUPS_WAITING) + HELD_BACK_FACTOR * held_back_bytes
+        HELD_BACK_FACTOR * (self.bytes_per_second * held_back_us as f64 / 1e6) as u64
     }
 
-    /// Whether a profile's queue ends at [`Sizes::queue_bytes`]. If producers do not wait for the flush, a long queue is what
-    /// hides a slow one from them.
-    pub fn applies_to_queue_of(profile: &WalProfile) -> bool {
-        profile.ack == AckMode::Durable
+    /// How far a topic that is behind in the [line](super::line) may exceed the limits.
+    pub fn margin_bytes(&self) -> u64 {
+        (2 * self.group_bytes).max(MARGIN_BYTES_MIN)
     }
 }
 
@@ -53,6 +72,8 @@ pub struct GroupWritten {
     pub bytes: u64,
     pub flush_us: u64,
     pub at_us: u64,
+    /// The [depth](super::depth) in bytes, while a quiet topic is being written.
+    pub depth: Option<u64>,
 }
 
 /// Derives the [`Sizes`] from the log's own writes.
@@ -65,6 +86,11 @@ pub struct SizeEstimate {
 }
 
 impl SizeEstimate {
+    /// Whether only the depth keeps this many waiting bytes out of the next group.
+    pub fn is_limited_by_depth(&self, waiting_bytes: u64) -> bool {
+        self.sizes.is_some_and(|sizes| sizes.is_shallow && waiting_bytes > sizes.group_bytes)
+    }
+
     /// Returns the sizes if they have changed.
     pub fn written(&mut self, group: GroupWritten, max_in_flight: usize) -> Option<Sizes> {
         // Groups that were in flight together have shared the device's time.
@@ -82,18 +108,23 @@ impl SizeEstimate {
         // A busy device takes a group and a turn of the segment writer alternately. Much smaller groups would starve the log, and
         // lower the rate that they are derived from.
         let turn_bytes = self.rate.bytes_in(TURN_TIME).min(TURN_BYTES_MAX as u64 / 2);
-        let group_bytes = self.rate.bytes_in(group_time).max(turn_bytes).max(GROUP_BYTES_MIN);
+        let deep_bytes = self.rate.bytes_in(group_time).max(turn_bytes).max(GROUP_BYTES_MIN);
+
+        // The log has half of the depth, in one group or in two.
+        let shallow_bytes = group.depth.map_or(u64::MAX, |depth| depth / 2 / max_in_flight.min(2) as u64);
+        let group_bytes = shallow_bytes.clamp(GROUP_BYTES_MIN, deep_bytes);
+        let is_shallow = shallow_bytes <= deep_bytes;
 
         let is_close = |known: Sizes| {
             let ratios =
                 [group_bytes as f64 / known.group_bytes as f64, bytes_per_second / known.bytes_per_second];
-            known.max_in_flight == max_in_flight
+            (known.max_in_flight, known.is_shallow) == (max_in_flight, is_shallow)
                 && ratios.iter().all(|ratio| (1.0 / CHANGE_FACTOR..CHANGE_FACTOR).contains(ratio))
         };
         if self.sizes.is_some_and(is_close) {
             return None;
         }
-        self.sizes = Some(Sizes { group_bytes, max_in_flight, bytes_per_second });
+        self.sizes = Some(Sizes { group_bytes, is_shallow, max_in_flight, bytes_per_second });
         self.sizes
     }
 }
@@ -109,7 +140,8 @@ mod tests {
         for _ in 0..500 {
             let bytes = estimate.sizes.map_or(4096, |sizes| sizes.group_bytes);
             flush_us = latency_us + (bytes as f64 * 1e6 / bytes_per_second) as u64;
-            estimate.written(GroupWritten { bytes, flush_us, at_us: estimate.last_written_us + flush_us }, 1);
+            let at_us = estimate.last_written_us + flush_us;
+            estimate.written(GroupWritten { bytes, flush_us, at_us, depth: None }, 1);
         }
         (estimate.sizes.unwrap(), flush_us)
     }
@@ -138,9 +170,23 @@ mod tests {
 
     #[test]
     fn a_profile_that_waits_has_room_for_what_arrives_meanwhile() {
-        let sizes = Sizes { group_bytes: 1_000_000, max_in_flight: 4, bytes_per_second: 100e6 };
+        let sizes =
+            Sizes { group_bytes: 1_000_000, is_shallow: false, max_in_flight: 4, bytes_per_second: 100e6 };
         let patient = WalProfile { max_delay_us: 1_000_000, ..built_in()["ultra"].0.clone() };
-        assert_eq!(sizes.queue_bytes(&built_in()["high"].0), 6_000_000);
-        assert_eq!(sizes.queue_bytes(&patient), 306_000_000);
+        assert_eq!((sizes.due_bytes(), sizes.slack_bytes(&built_in()["high"].0)), (6_000_000, 0));
+        assert_eq!(sizes.slack_bytes(&patient), 300_000_000);
+    }
+
+    #[test]
+    fn groups_are_small_while_a_quiet_topic_is_being_written() {
+        let mut estimate = SizeEstimate::default();
+        let (deep, flush_us) = saturate(&mut estimate, 125e6, 800);
+        let mut next = |depth| {
+            let at_us = estimate.last_written_us + flush_us;
+            estimate.written(GroupWritten { bytes: deep.group_bytes, flush_us, at_us, depth }, 4).unwrap()
+        };
+        let shallow = next(Some(2 << 20));
+        assert_eq!((shallow.group_bytes, shallow.in_flight_bytes()), (512 << 10, 768 << 10));
+        assert!(matches!(next(None), Sizes { group_bytes: 4_000_000.., is_shallow: false, .. }));
     }
 }

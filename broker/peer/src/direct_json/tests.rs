@@ -39,11 +39,10 @@ prop_compose! {
         fetches in vec((partition(), fetch()), 0..3),
         flushed in vec((partition(), fetch()), 0..3),
         dropped in vec(partition(), 0..3),
-        stopped_topics in vec(partition().prop_map(|id| id.topic_id), 0..3),
     ) -> ReplicateRequest {
         let (session, broker_epoch) = (Uuid::from_u128(session), BrokerEpoch(epoch));
         let fetcher = Fetcher { index: count - 1, count };
-        ReplicateRequest { session, number, broker_epoch, fetcher, fetches, flushed, dropped, has_room, bytes_max, stopped_topics }
+        ReplicateRequest { session, number, broker_epoch, fetcher, fetches, flushed, dropped, has_room, bytes_max }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use chronik_core::replication::{Answer, Fetch};
-use chronik_protocol::ids::{BrokerEpoch, TopicId, TopicIdPartition, Uuid};
+use chronik_protocol::ids::{BrokerEpoch, TopicIdPartition, Uuid};
 use chronik_storage::partition::replica::fetchers::Fetcher;
 use serde::{Deserialize, Serialize};
 
@@ -26,16 +26,12 @@ pub struct ReplicateRequest {
     pub flushed: Vec<(TopicIdPartition, Fetch)>,
     /// Partitions of which the leader shall send nothing more.
     pub dropped: Vec<TopicIdPartition>,
-    /// Whether the leader may send records now. False while the follower has too many unflushed records, or is far
-    /// ahead of its disk.
+    /// Whether the leader may send records now. False while the follower has too many unflushed records, or is ahead of
+    /// its disk. The leader then sends only a few records of quiet topics.
     pub has_room: bool,
     /// The follower's window, if it is not the smallest one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_max: Option<usize>,
-    /// Topics of which the leader shall send no records until a later request, because the follower's disk is at its limit.
-    /// Older versions ignore this, and the follower then stops all topics with `has_room`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub stopped_topics: Vec<TopicId>,
 }
 
 impl ReplicateRequest {

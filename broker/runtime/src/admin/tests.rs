@@ -240,6 +240,7 @@ async fn metrics_follow_changes_of_profiles() {
         "chronik_wal_profile_max_delay_seconds{profile=\"bulk\"} 0.0025\n",
         "chronik_wal_profile_max_group_records{profile=\"low\"} 1000\n",
         "chronik_wal_profile_max_queue_bytes{profile=\"low\"} 8388608\n",
+        "chronik_wal_profile_weight{profile=\"low\"} 40\n",
         "chronik_wal_profile_topics{profile=\"bulk\"} 1\n",
         "chronik_wal_profile_topics{profile=\"high\"} 0\n",
     ] {

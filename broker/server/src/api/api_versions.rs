@@ -187,7 +187,7 @@ mod tests {
                 ("group.version", 0, 1),
                 ("transaction.version", 0, 2),
                 ("eligible.leader.replicas.version", 0, 1),
-                ("chronik.version", 1, 12),
+                ("chronik.version", 1, 13),
                 ("share.version", 0, 2),
             ];
             assert_eq!(supported, if version >= LEVEL_0_FROM { all.to_vec() } else { vec![all[0], all[4]] });
@@ -199,7 +199,7 @@ mod tests {
                 ("group.version", 1, 1),
                 ("transaction.version", 2, 2),
                 ("eligible.leader.replicas.version", 1, 1),
-                ("chronik.version", 12, 12),
+                ("chronik.version", 13, 13),
                 ("share.version", 2, 2),
             ];
             assert_eq!(finalized, levels);

@@ -93,7 +93,10 @@ pub async fn start(run: &Rc<Run>) {
             Feature::RecreatedTopics => run.start_client(name(0), recreator::recreate),
             Feature::TierChanges => run.start_client(name(0), tier::change),
             Feature::Links => run.start_client(name(0), link::copy_and_promote),
-            Feature::LimitedDisks => run.start_client(name(0), watch_brakes),
+            Feature::LimitedDisks => {
+                run.start_client(name(0), watch_brakes);
+                run.start_client(name(1), profiles::change_weights);
+            }
             Feature::ShareGroup => {
                 // Each stays with one broker, and so also uses leaders that have been replaced.
                 for (number, broker) in run.cluster.brokers().chain([1]).enumerate() {

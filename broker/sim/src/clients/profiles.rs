@@ -1,4 +1,4 @@
-//! Profiles with early acknowledgements, whose `ack` changes while they are in use.
+//! Profiles with early acknowledgements, whose `ack` changes while they are in use. On limited disks, so do the weights.
 
 use kafka_protocol::messages::IncrementalAlterConfigsRequest;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
@@ -33,13 +33,27 @@ pub async fn define(run: &Run, route: &mut Route) {
 }
 
 async fn set_ack(route: &mut Route, profile: &str, ack: &str) {
-    let name = text(&format!("chronik.wal.profile.{profile}.ack"));
-    let config = AlterableConfig::default().with_name(name).with_value(Some(text(ack)));
+    set(route, profile, "ack", ack).await;
+}
+
+async fn set(route: &mut Route, profile: &str, field: &str, value: &str) {
+    let name = text(&format!("chronik.wal.profile.{profile}.{field}"));
+    let config = AlterableConfig::default().with_name(name).with_value(Some(text(value)));
     let resource = AlterConfigsResource::default().with_resource_type(BROKER).with_configs(vec![config]);
     let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
     let answer = route.retry(1, &request, |response| response.responses[0].error_code).await;
     ensure!(answer.error.is_none(), "retries succeed", "{:?}", answer.response);
-    tracing::debug!("the profile {profile} has ack={ack}");
+    tracing::debug!("the profile {profile} has {field}={value}");
+}
+
+pub async fn change_weights(run: &Run) {
+    let mut route = Route::new(run);
+    while !run.is_ending.get() {
+        if let Some((profile, weight)) = of(run, Topic::Plain).zip(pick(["1", "10", "1000"])) {
+            set(&mut route, profile, "weight", weight).await;
+        }
+        pause(2000..=8000).await;
+    }
 }
 
 pub async fn change_quorum(run: &Run) {

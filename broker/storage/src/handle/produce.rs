@@ -10,7 +10,8 @@ use chronik_core::wal::profile::AckMode;
 use chronik_protocol::record_batch::BatchSummary;
 
 use super::{Acks, Produced, Producing};
-use crate::partition::{Partition, Reservation, Settings};
+use crate::partition::disk::line::Reservation;
+use crate::partition::{Partition, Settings};
 
 /// A validated batch on its way into a partition.
 struct Append<'a> {

@@ -381,6 +381,7 @@ impl LogManager {
             body: Bytes::new(),
             profile: partition.settings().profile.index,
             is_from_leader: false,
+            is_quiet: false,
             client: Arc::new(NoClient),
         });
     }

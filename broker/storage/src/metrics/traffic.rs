@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, Weak};
 
+use chronik_core::wal::quiet::RecentBytes;
 use chronik_protocol::ids::TopicId;
 
 use crate::lock;
@@ -37,6 +38,8 @@ impl Flow {
 pub struct Traffic {
     pub produced: Flow,
     pub fetched: Flow,
+    /// Also counts what followers have written.
+    recent: RecentBytes,
 }
 
 /// What clients have written to and read from one replica. It is also added to the counters of its topic.
@@ -60,6 +63,11 @@ impl ReplicaTraffic {
     pub fn add_fetched(&self, records: u64, bytes: u64) {
         self.topic.fetched.add(records, bytes);
         self.fetched_bytes.fetch_add(bytes, Relaxed);
+    }
+
+    /// What its topic has written to this broker of late.
+    pub(crate) fn recent(&self) -> &RecentBytes {
+        &self.topic.recent
     }
 
     pub fn produced_bytes(&self) -> u64 {

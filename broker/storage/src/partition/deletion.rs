@@ -63,6 +63,7 @@ impl Deleter<'_> {
             body: Bytes::new(),
             profile: self.partition.settings().profile.index,
             is_from_leader: false,
+            is_quiet: false,
             client: self.partition.arc(),
         });
         Ok(true)

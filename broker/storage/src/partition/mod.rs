@@ -35,7 +35,6 @@ use chronik_protocol::ids::{ByPartition, Offset, TopicIdPartition};
 
 pub use self::append::Appender;
 use self::append::Gate;
-pub(crate) use self::append::Reservation;
 pub use self::deletion::Deleter;
 use self::disk::Disk;
 use self::disk::profiles::ProfileEntry;

@@ -41,15 +41,15 @@ pub fn records_of(header: &BatchHeader, batch: &Bytes) -> io::Result<Bytes> {
     compression::decompress(header.attributes, &batch.slice(HEADER_LEN..))
 }
 
-/// Reads the `wanted` batches from `place` on, and leaves a bookmark after them. `count` gets the size of each read
-/// from the file.
+/// Reads the `wanted` batches from `place` on, and leaves a bookmark after them. `begin` is called with the size of
+/// each read from the file, and its result is kept until that read has ended.
 ///
 /// # Errors
 /// `InvalidData` when the first batch is damaged.
-pub fn read(place: &ReadPosition, wanted: Selection, count: &dyn Fn(u64)) -> io::Result<Selected> {
+pub fn read<T>(place: &ReadPosition, wanted: Selection, begin: &dyn Fn(u64) -> T) -> io::Result<Selected> {
     let file = open(&place.path)?;
     let source = |buffer: &mut Vec<u8>, range: Range<u64>| {
-        count(range.end - range.start);
+        let _reading = begin(range.end - range.start);
         append_range(&file, buffer, range)
     };
     let selected = select(&source, place.cursor(), place.expected_end.clone(), wanted);

@@ -15,8 +15,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chronik_core::wal::adaptive::{BUSY_WAIT_BYTES_MAX, Delay, FURTHER_GROUP_BYTES};
 use chronik_core::wal::commit::{ActiveFile, Done, DoneRun, GroupCommit, Step};
+use chronik_core::wal::depth::Depth;
 use chronik_core::wal::format::FileHeader;
 use chronik_core::wal::pacing::Pressure;
+use chronik_core::wal::quiet::{Allowance, QuietWriter};
 use chronik_core::wal::sizes::{GroupWritten, SizeEstimate};
 use chronik_protocol::ids::WalPosition;
 
@@ -140,6 +142,8 @@ struct Committer {
     writer: GroupWriter,
     modes: ModeChooser,
     sizes: SizeEstimate,
+    quiet: QuietWriter,
+    depth: Depth,
     started: Instant,
     timer: Timer,
     parker: Parker,
@@ -175,6 +179,8 @@ impl Committer {
             writer: GroupWriter::new(file),
             modes: ModeChooser::new(options.mode.clone(), &options.other_modes),
             sizes: SizeEstimate::default(),
+            quiet: QuietWriter::default(),
+            depth: Depth::default(),
             timer: Timer::new()?,
             started: Instant::now(),
             parker: Parker::new(),
@@ -249,6 +255,7 @@ impl Committer {
                 continue;
             }
             let arrived_us = arrived.saturating_duration_since(self.started).as_micros() as u64;
+            self.quiet.saw(entry.tp.topic_id, entry.is_quiet, arrived_us);
             self.commit.push(entry, arrived_us);
         }
     }
@@ -482,13 +489,9 @@ impl Committer {
                 run.client.durable(logged);
             }
             self.shared.delivered.store(group.end.0, Ordering::Release);
+            self.shared.allowance.store(Allowance::at(group.end, group.written_us).0, Ordering::Relaxed);
 
-            self.shared.pacer.flushed(group.flush_us);
-            self.resize(GroupWritten {
-                bytes: len as u64,
-                flush_us: group.flush_us,
-                at_us: group.written_us,
-            });
+            self.resize(len as u64, group.flush_us, group.written_us);
             self.observer.group(&GroupStats {
                 end: group.end,
                 bytes: len,
@@ -506,10 +509,22 @@ impl Committer {
         }
     }
 
-    /// Adapts the sizes of groups and queues to the rate that this group has shown.
-    fn resize(&mut self, group: GroupWritten) {
-        if let Some(sizes) = self.sizes.written(group, self.writer.file.max_in_flight()) {
+    /// Adapts the depth, the pieces of background work, and the sizes of groups and queues to what a group has shown.
+    fn resize(&mut self, bytes: u64, flush_us: u64, at_us: u64) {
+        let pacer = &self.shared.pacer;
+        let max_in_flight = self.writer.file.max_in_flight();
+        let quiet_for_us = self.quiet.left_us(at_us);
+        if quiet_for_us > 0 {
+            let has_backlog = self.sizes.is_limited_by_depth(self.commit.waiting_bytes());
+            self.depth.flushed(flush_us, max_in_flight, pacer.take_held_back() || has_backlog);
+        }
+        pacer.flushed(flush_us, self.depth.bytes(), quiet_for_us);
+
+        let depth = (quiet_for_us > 0).then(|| self.depth.bytes());
+        let group = GroupWritten { bytes, flush_us, at_us, depth };
+        if let Some(sizes) = self.sizes.written(group, max_in_flight) {
             self.commit.set_group_bytes_max(sizes.group_bytes);
+            self.commit.set_in_flight_bytes_max(sizes.in_flight_bytes());
             self.observer.resized(sizes);
         }
     }

@@ -18,6 +18,7 @@ mod parker;
 pub mod probe;
 pub mod progress;
 pub mod reader;
+mod reads;
 mod timer;
 mod workers;
 mod writer;
@@ -39,6 +40,7 @@ use chronik_core::wal::format::{self, Item};
 use chronik_core::wal::headers::FileState;
 use chronik_core::wal::pool::Pool;
 use chronik_core::wal::profile::WalProfile;
+use chronik_core::wal::quiet::Allowance;
 use chronik_core::wal::recovery::{self, Event, PlantedBugs, Recovered, RecoveryError};
 use chronik_core::wal::sizes::Sizes;
 use chronik_protocol::ids::{DiskUuid, WalPosition};
@@ -47,6 +49,7 @@ pub use inbox::Inbox;
 pub use media::DirMedia;
 pub use mode::{ChosenMode, FlushMode, WriteMode};
 pub use pacer::Pacer;
+pub use reads::Reading;
 pub use workers::Workers;
 
 use crate::lock;
@@ -208,6 +211,7 @@ impl Recovering {
         let shared = Arc::new(Shared {
             pool: Mutex::new(pool),
             delivered: AtomicU64::new(recovered.end.0),
+            allowance: AtomicU64::new(0),
             cached: Arc::new(AtomicUsize::new(0)),
             failed: AtomicBool::new(false),
             progress: Default::default(),
@@ -277,6 +281,8 @@ pub struct Shared {
     pub pool: Mutex<Pool>,
     /// Everything before this position is durable, and its clients have been notified.
     delivered: AtomicU64,
+    /// The [`Allowance`] as of the last group.
+    allowance: AtomicU64,
     /// The total size of the group buffers that are still in use.
     pub cached: Arc<AtomicUsize>,
     failed: AtomicBool,
@@ -395,6 +401,12 @@ impl Wal {
     /// Everything before this position is durable, and its clients have been notified.
     pub fn delivered(&self) -> WalPosition {
         WalPosition(self.shared.delivered.load(Ordering::Acquire))
+    }
+
+    /// What a quiet topic could have written so far.
+    #[inline]
+    pub fn allowance(&self) -> Allowance {
+        Allowance(self.shared.allowance.load(Ordering::Relaxed))
     }
 
     /// The number of files in use, and the maximum number of files.

@@ -1,13 +1,14 @@
-//! The pacer of all background I/O beside one write-ahead log, by the rules of `core/wal/pacing`.
+//! The pacer of all background I/O beside one write-ahead log, by the rules of `core/wal/pacing` and `core/wal/depth`.
 
 use std::fs::File;
 use std::io::{self, Write};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use chronik_core::wal::pacing::{PAUSE_MAX, Pressure, Rate, usual_flush_us};
 
+use super::reads::{Reading, Reads};
 use crate::lock;
 
 /// A log that has written nothing for this long needs no pauses.
@@ -21,13 +22,28 @@ pub struct Pacer {
     /// When the pauses for all pieces so far are over. Threads share it instead of taking turns with a lock, so that
     /// one whose disk hangs, or which has a low priority, holds up no other.
     rested_at: Mutex<Instant>,
+    /// The depth in bytes, and until when a quiet topic counts as being written.
+    depth: AtomicU64,
+    quiet_until_us: AtomicU64,
+    /// Whether the depth has limited any work since the log last asked.
+    has_held_back: AtomicBool,
+    reads: Reads,
 }
 
 impl Default for Pacer {
     fn default() -> Pacer {
         let origin = Instant::now();
-        let [flush_us, idle_at_us] = [0; 2].map(AtomicU64::new);
-        Pacer { origin, flush_us, idle_at_us, rested_at: Mutex::new(origin) }
+        let [flush_us, idle_at_us, depth, quiet_until_us] = [0; 4].map(AtomicU64::new);
+        Pacer {
+            origin,
+            flush_us,
+            idle_at_us,
+            rested_at: Mutex::new(origin),
+            depth,
+            quiet_until_us,
+            has_held_back: AtomicBool::new(false),
+            reads: Reads::default(),
+        }
     }
 }
 
@@ -36,16 +52,49 @@ impl Pacer {
         self.origin.elapsed().as_micros() as u64
     }
 
-    /// Records the duration of a group's flush. Only the WAL thread calls this.
-    pub(super) fn flushed(&self, flush_us: u64) {
+    /// Records the duration of a group's flush, and the depth that applies for the next `quiet_for_us`. Only the WAL thread calls this.
+    pub(super) fn flushed(&self, flush_us: u64, depth: u64, quiet_for_us: u64) {
+        let now_us = self.now_us();
         self.flush_us
             .store(usual_flush_us(self.flush_us.load(Ordering::Relaxed), flush_us), Ordering::Relaxed);
-        self.idle_at_us.store(self.now_us() + IDLE_AFTER_US, Ordering::Relaxed);
+        self.idle_at_us.store(now_us + IDLE_AFTER_US, Ordering::Relaxed);
+        self.depth.store(depth, Ordering::Relaxed);
+        self.quiet_until_us.store(now_us + quiet_for_us, Ordering::Release);
+    }
+
+    pub(super) fn take_held_back(&self) -> bool {
+        self.has_held_back.swap(false, Ordering::Relaxed)
+    }
+
+    /// The bytes that one kind of work may give to the device at once; no limit unless a quiet topic is being written.
+    fn depth(&self) -> u64 {
+        let has_quiet = self.now_us() < self.quiet_until_us.load(Ordering::Acquire);
+        if has_quiet { self.depth.load(Ordering::Relaxed) } else { u64::MAX }
+    }
+
+    /// As much of the `wanted` bytes as the depth allows.
+    pub fn within_depth(&self, wanted: usize) -> usize {
+        let depth = usize::try_from(self.depth()).unwrap_or(usize::MAX);
+        if depth < wanted {
+            self.has_held_back.store(true, Ordering::Relaxed);
+        }
+        wanted.min(depth)
     }
 
     /// The size of the next piece of work that has this rate.
     pub fn piece_bytes(&self, rate: &Rate, pressure: Pressure) -> usize {
-        pressure.piece_bytes(rate, Duration::from_micros(self.flush_us.load(Ordering::Relaxed)))
+        self.within_depth(
+            pressure.piece_bytes(rate, Duration::from_micros(self.flush_us.load(Ordering::Relaxed))),
+        )
+    }
+
+    /// Blocks until the depth has room for a read of this size. The caller must hold no lock.
+    pub fn begin_read(&self, bytes: u64) -> Reading<'_> {
+        let (reading, has_waited) = self.reads.begin(bytes, || self.depth());
+        if has_waited {
+            self.has_held_back.store(true, Ordering::Relaxed);
+        }
+        reading
     }
 
     /// Pauses after a piece of work that began at `started`.
@@ -138,6 +187,16 @@ mod tests {
         let first = *pacer.rested_at.lock().unwrap();
         pacer.pause_after(worked, Pressure::NONE);
         assert!(*pacer.rested_at.lock().unwrap() >= first + 4 * worked);
+    }
+
+    #[test]
+    fn pieces_keep_to_the_depth_only_while_a_quiet_topic_is_being_written() {
+        let pacer = Pacer::default();
+        let piece = |quiet_for_us| {
+            pacer.flushed(1_000, 1 << 20, quiet_for_us);
+            (pacer.piece_bytes(&Rate::default(), Pressure::FULL), pacer.take_held_back())
+        };
+        assert_eq!([piece(3_600_000_000), piece(0)], [(1 << 20, true), (4 << 20, false)]);
     }
 
     #[test]

@@ -3452,6 +3452,15 @@ spec:
                       - null
                       nullable: true
                       type: string
+                    weight:
+                      description: |-
+                        The share of a disk at its limit that each topic with this profile gets, relative to the other busy topics. By default
+                        40 for `low`, 20 for `medium`, 5 for `ultra`, and otherwise 10. Needs feature level 13.
+                      format: int64
+                      maximum: 1000.0
+                      minimum: 1.0
+                      nullable: true
+                      type: integer
                   type: object
                 description: |-
                   WAL profiles by name: new ones, or changes to the built-in `low`, `medium`, `high` and `ultra`. Applied without

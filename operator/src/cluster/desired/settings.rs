@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use chronik_core::balance;
 use chronik_core::feature_level::{ADAPTIVE_HIGH_LEVEL, BALANCE_LEVEL};
 use chronik_core::metadata::config::tier::{ALL_TOPICS, decides_retention};
+use chronik_core::wal::profile::WEIGHT_FIELD;
 
 use super::tier::{self, restore};
 use crate::cluster::observed::facts::{Facts, PodFacts};
@@ -81,7 +82,7 @@ pub const LIVE_SETTINGS: [&str; 63] = [
 pub const PROFILE_SETTING: &str = "chronik.wal.profile";
 const PROFILE_PREFIX: &str = "chronik.wal.profile.";
 
-/// The fields of a WAL profile, in the order of the values in [`BUILT_IN_PROFILES`].
+/// The fields that every WAL profile has, in the order of the values in [`BUILT_IN_PROFILES`].
 pub const PROFILE_FIELDS: [&str; 7] = [
     "policy",
     "max.delay.us",
@@ -262,6 +263,9 @@ fn profile_fields(
             fields.insert(field, value);
         }
     }
+
+    // Only if it is set, since older brokers reject it.
+    fields.extend(profile.weight.map(|weight| (WEIGHT_FIELD, weight.to_string())));
     fields
 }
 
@@ -328,15 +332,25 @@ mod tests {
     fn the_built_in_profiles_match_the_brokers() {
         let brokers: BTreeMap<&str, Vec<String>> = profile::built_in()
             .into_iter()
-            .map(|(name, (profile, _))| (name, Core::FIELDS.map(|f| profile.get(f).unwrap()).to_vec()))
+            .map(|(name, (profile, _))| (name, PROFILE_FIELDS.map(|f| profile.get(f).unwrap()).to_vec()))
             .collect();
         let ours: BTreeMap<&str, Vec<String>> = BUILT_IN_PROFILES
             .into_iter()
             .map(|(name, values)| (name, values.map(str::to_string).to_vec()))
             .collect();
         assert_eq!(ours, brokers);
-        assert_eq!(PROFILE_FIELDS, Core::FIELDS);
+        assert_eq!([&PROFILE_FIELDS[..], &[WEIGHT_FIELD]].concat(), Core::FIELDS);
         assert_eq!(profile::DEFAULT_PROFILE, "high");
+    }
+
+    #[test]
+    fn a_weight_is_sent_only_if_it_is_set() {
+        let mut spec = small().spec;
+        let profiles = serde_json::json!({"low": {"weight": 40}, "heavy": {"weight": 100}, "own": {}});
+        spec.wal_profiles = serde_json::from_value(profiles).unwrap();
+        let profiles = live(&spec, &Facts::default()).profiles;
+        let weights = ["low", "heavy", "own"].map(|name| profiles[name].get("weight").map(String::as_str));
+        assert_eq!(weights, [Some("40"), Some("100"), None]);
     }
 
     #[test]

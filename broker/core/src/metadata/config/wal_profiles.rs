@@ -10,7 +10,7 @@ use super::table::broker_setting;
 use super::{ConfigEntry, ConfigError, ConfigKind, ConfigSource, ConfigSynonym};
 use crate::metadata::image::{ConfigMap, MetadataImage};
 use crate::metadata::record::{ConfigResource, MetadataRecord};
-use crate::wal::profile::{self, DEFAULT_PROFILE, WalProfile};
+use crate::wal::profile::{self, DEFAULT_PROFILE, WEIGHT_FIELD, WalProfile};
 
 /// The setting that selects the profile of a topic, or the default profile of a broker.
 pub const PROFILE_SETTING: &str = "chronik.wal.profile";
@@ -98,7 +98,9 @@ impl ProfileEdits {
 impl Edit {
     fn apply(&self, name: &str, before: Option<WalProfile>) -> Result<Option<WalProfile>, ConfigError> {
         let sets = self.fields.values().any(Option::is_some);
-        let removes = self.remove || self.fields.len() == WalProfile::FIELDS.len();
+        // Older tools do not know the weight.
+        let is_named = |field: &&str| *field == WEIGHT_FIELD || self.fields.contains_key(field);
+        let removes = self.remove || WalProfile::FIELDS.iter().all(is_named);
         if !sets && (removes || before.is_none()) {
             return Ok(base(name).filter(|_| is_built_in(name)));
         }
@@ -106,8 +108,11 @@ impl Edit {
         let start = before.filter(|_| !self.remove).or_else(|| fallback.clone());
         let Some(mut definition) = start else { return Ok(None) };
         for (field, value) in &self.fields {
-            let reset = || fallback.as_ref().and_then(|p| p.get(field)).unwrap_or_default();
-            let value = value.clone().unwrap_or_else(reset);
+            let Some(value) = value.clone().or_else(|| fallback.as_ref()?.get(field)) else {
+                // Only the weight has no value to fall back on.
+                definition.weight = None;
+                continue;
+            };
             definition.set(field, &value).map_err(|e| ConfigError::BadValue {
                 name: format!("{PROFILE_SETTING}.{name}.{field}"),
                 value,
@@ -165,6 +170,9 @@ pub(super) fn describe(image: &MetadataImage, fields: Fields) -> Vec<ConfigEntry
             let default = built_in.as_ref().and_then(|p| p.get(field));
             let source =
                 if value == default { ConfigSource::Default } else { ConfigSource::DynamicDefaultBroker };
+            let default_weight =
+                (field == WEIGHT_FIELD).then(|| profile::default_weight(profile_name).to_string());
+            let (value, default) = (value.or(default_weight.clone()), default.or(default_weight));
             if fields == Fields::Changed && source == ConfigSource::Default {
                 continue;
             }
@@ -216,6 +224,10 @@ fn field_doc(field: &str) -> &'static str {
             "What an acknowledgement waits for. durable: the flush, with acks=all of all in-sync replicas. quorum: \
              with acks=all, the flush of a majority. replicated: with acks=all, until all in-sync replicas have the \
              record in memory. buffered: with acks=1, nothing, so that a crash can lose acknowledged records."
+        }
+        WEIGHT_FIELD => {
+            "The share of a disk at its limit that each topic with this profile gets, relative to the weights of the \
+             other busy topics."
         }
         _ => "",
     }

@@ -38,6 +38,7 @@ impl Log {
             body: Bytes::from(vec![0; bytes]),
             profile: 0,
             is_from_leader: false,
+            is_quiet: false,
             client: at_us,
         };
         self.commit.push(entry, at_us);

@@ -75,12 +75,18 @@ impl Accounts {
 
     /// About how long the account has to wait until it may write again. `None` if it may now.
     pub fn wait(&self, account: Account) -> Option<Duration> {
+        self.wait_with_margin(account, 0)
+    }
+
+    /// The same for a writer that may overdraw the account by `margin` bytes.
+    pub fn wait_with_margin(&self, account: Account, margin: u64) -> Option<Duration> {
         let (balance, other, share) = match account {
             Account::Producers => (self.producers, self.followers, PRODUCERS_SHARE),
             Account::Followers => (self.followers, self.producers, 1.0 - PRODUCERS_SHARE),
         };
         let share = if other >= self.credit_max() { 1.0 } else { share };
-        (balance < 0.0).then(|| Duration::from_secs_f64(-balance / (self.bytes_per_second * share)))
+        let debt = -balance - margin as f64;
+        (debt > 0.0).then(|| Duration::from_secs_f64(debt / (self.bytes_per_second * share)))
     }
 }
 

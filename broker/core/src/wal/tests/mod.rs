@@ -96,6 +96,7 @@ impl Log {
             body: Bytes::from(body),
             profile: 0,
             is_from_leader: false,
+            is_quiet: false,
             client: tag,
         };
         *offset += 1;

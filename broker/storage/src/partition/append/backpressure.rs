@@ -1,41 +1,16 @@
-//! Admission of a partition's batches: pauses for slow replicas, the brake, and room in the queues of the write-ahead log.
+//! Admission of a partition's batches: pauses for slow replicas, and its topic's turn in the [line](crate::partition::disk::line).
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use chronik_core::internal_topics::INTERNAL_TOPICS;
+
 use super::Appender;
-use crate::partition::disk::Disk;
+use crate::partition::disk::line::{Reservation, Size};
 use crate::partition::disk::profiles::ProfileEntry;
-use crate::partition::disk::saturation::Bottleneck;
 
 /// How often a waiting producer checks whether it still has to wait for a replica.
 const PAUSE_STEP: Duration = Duration::from_millis(100);
-
-/// Reserved room in the queues. It is released when this is dropped, or, after [`Reservation::submitted`], when the
-/// batch is durable.
-pub(crate) struct Reservation {
-    disk: Arc<Disk>,
-    profile: usize,
-    records: u64,
-    bytes: u64,
-    in_broker_queue: bool,
-}
-
-impl Reservation {
-    /// The batch was submitted to the write-ahead log, which releases the room later.
-    pub fn submitted(mut self) {
-        self.records = 0;
-        self.bytes = 0;
-    }
-}
-
-impl Drop for Reservation {
-    fn drop(&mut self) {
-        if self.records > 0 || self.bytes > 0 {
-            self.disk.release(self.profile, self.in_broker_queue, self.records, self.bytes);
-        }
-    }
-}
 
 impl Appender<'_> {
     /// Reserves room in the queues of the profile and of the broker, if there is enough at the moment, and neither a replica nor
@@ -44,50 +19,43 @@ impl Appender<'_> {
         if self.partition.gate.pause().is_some() {
             return None;
         }
-        profile.queue.try_admit(records, bytes).then_some(())?;
-        let mut reservation = self.reservation(profile, records, bytes);
-        reservation.in_broker_queue = self.partition.disk.queue.try_admit(records, bytes);
-        // The brake comes last, since what it has charged cannot be given back.
-        (reservation.in_broker_queue && self.partition.disk.brake().try_admit(bytes)).then_some(reservation)
+        self.partition.disk.admitting().try_reserve(profile, Size { records, bytes })
     }
 
     /// Waits for room in the queues of the profile and of the broker, and reserves it.
-    pub(crate) async fn reserve(self, profile: &ProfileEntry, records: u64, bytes: u64) -> Reservation {
-        while let Some(pause) = self.partition.gate.pause() {
+    pub(crate) async fn reserve(self, profile: &Arc<ProfileEntry>, records: u64, bytes: u64) -> Reservation {
+        let partition = self.partition;
+        while let Some(pause) = partition.gate.pause() {
             // The pause ends early if this broker loses the leadership.
             tokio::time::sleep(pause.min(PAUSE_STEP)).await;
         }
-        let disk = &self.partition.disk;
-        disk.brake().admit(bytes).await;
-
-        let counted = profile.waits_for_device().then(|| disk.saturation.begin_wait(Bottleneck::Wal));
-        profile.queue.admit(records, bytes).await;
-        drop(counted);
-
-        let mut reservation = self.reservation(profile, records, bytes);
-        disk.queue.admit(records, bytes).await;
-        reservation.in_broker_queue = true;
-        reservation
+        let size = Size { records, bytes };
+        partition
+            .disk
+            .admitting()
+            .reserve(partition.id.topic_id, self.is_quiet(), profile.clone(), size)
+            .await
     }
 
     /// Reserves room for batches that the broker itself writes, even if the queues are full: other brokers and
     /// clients wait for these batches. The number of these batches is bounded by the requests that cause them.
     pub(crate) fn force_reserve(self, profile: &ProfileEntry, records: u64, bytes: u64) -> Reservation {
-        profile.queue.force(records, bytes);
-        self.partition.disk.queue.force(records, bytes);
-        let mut reservation = self.reservation(profile, records, bytes);
-        reservation.in_broker_queue = true;
-        reservation
+        self.partition.disk.admitting().force_reserve(profile, Size { records, bytes })
     }
 
-    /// A reservation that so far holds room in the profile's queue only.
-    fn reservation(self, profile: &ProfileEntry, records: u64, bytes: u64) -> Reservation {
-        Reservation {
-            disk: self.partition.disk.clone(),
-            profile: profile.index,
-            records,
-            bytes,
-            in_broker_queue: false,
-        }
+    /// Whether the partition's records go before those of busy topics (`core/wal/quiet`). Those of internal topics always do.
+    pub fn is_quiet(self) -> bool {
+        self.partition.traffic.recent().is_quiet(self.partition.disk.wal.allowance()) || self.is_internal()
+    }
+
+    /// Counts bytes that are about to be submitted, and returns whether they are quiet.
+    #[inline]
+    pub(super) fn count_written(self, bytes: usize) -> bool {
+        self.partition.traffic.recent().add(bytes as u64, self.partition.disk.wal.allowance())
+            || self.is_internal()
+    }
+
+    fn is_internal(self) -> bool {
+        INTERNAL_TOPICS.contains(&&*self.partition.topic)
     }
 }

@@ -18,6 +18,8 @@ use crate::wal::Entry;
 pub(in crate::partition) enum Source {
     /// The partition's leader on another broker.
     Leader,
+    /// The same, for a replica that catches up. These never go first, and do not make their topic busy.
+    CatchUp,
     /// Another cluster or the tier, from which this broker copies them as the leader.
     Outside,
 }
@@ -26,10 +28,12 @@ impl Appender<'_> {
     /// Writes batches that a follower has received, or that a leader has copied from a link or the tier. Nobody waits here: a
     /// follower is limited by its window and its own account at the brake, and the others have waited like producers.
     pub(in crate::partition) fn submit_all(self, batches: &Bytes, entries: &[Replicated], source: Source) {
+        let is_from_leader = source != Source::Outside;
+        let is_quiet = source != Source::CatchUp && self.count_written(batches.len());
         for Replicated { first, last_offset, leader_epoch, records, bytes, .. } in entries {
             let body = batches.slice(bytes.clone());
             let entry = self.entry(EntryKind::Append, *first..*last_offset, *leader_epoch, *records, body);
-            self.submit_entry(Entry { is_from_leader: source == Source::Leader, ..entry });
+            self.submit_entry(Entry { is_from_leader, is_quiet, ..entry });
         }
     }
 
@@ -64,6 +68,7 @@ impl Appender<'_> {
             body,
             profile: self.partition.settings().profile.index,
             is_from_leader: false,
+            is_quiet: false,
             client: self.partition.arc(),
         }
     }

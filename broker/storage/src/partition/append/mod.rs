@@ -17,7 +17,6 @@ use chronik_protocol::record_batch::{
     patch_base,
 };
 
-pub(crate) use self::backpressure::Reservation;
 pub(super) use self::gate::Gate;
 pub(super) use self::internal::Source;
 use super::disk::free_space;
@@ -147,6 +146,7 @@ impl Appender<'_> {
                     records: batch.record_count as u32,
                     // The write-ahead log sets the base offset and the leader epoch in its own copy of the batch.
                     patch: true,
+                    is_quiet: self.count_written(body.len()),
                     body,
                     profile,
                     is_from_leader: false,

@@ -1,6 +1,6 @@
-//! Bounded queues for the write-ahead log, one per WAL profile and one for the whole broker.
+//! Bounded queues: for the write-ahead log, one per WAL profile and one for the whole broker, and for the memory of requests.
 //!
-//! A request that does not fit waits here, and the broker does not read from its connection meanwhile. This bounds memory
+//! A request that does not fit waits, and the broker does not read from its connection meanwhile. This bounds memory
 //! and slows the client down through TCP; no request fails because a queue is full.
 
 use std::collections::VecDeque;
@@ -18,8 +18,6 @@ struct Usage {
     bytes: AtomicU64,
     max_records: AtomicU64,
     max_bytes: AtomicU64,
-    /// Nothing is admitted once this much is held. Below it, any size is, so small requests cannot keep a large one out.
-    soft_limit_bytes: AtomicU64,
 }
 
 impl Usage {
@@ -27,11 +25,12 @@ impl Usage {
         (self.records.load(SeqCst), self.bytes.load(SeqCst))
     }
 
-    /// A request larger than the whole queue is admitted when the queue is empty.
+    /// No request counts as more than seven eighths of the queue. So any size fits into a queue that is nearly empty, and a trickle
+    /// of small requests cannot keep a large one out.
     fn fits(&self, held: (u64, u64), records: u64, bytes: u64) -> bool {
-        let is_within_limits = held.0 + records <= self.max_records.load(Relaxed)
-            && held.1 + bytes <= self.max_bytes.load(Relaxed);
-        (is_within_limits && held.1 < self.soft_limit_bytes.load(Relaxed)) || held == (0, 0)
+        let fits = |held: u64, more: u64, max: u64| held + more.min(max - max / 8) <= max;
+        fits(held.0, records, self.max_records.load(Relaxed))
+            && fits(held.1, bytes, self.max_bytes.load(Relaxed))
     }
 
     /// Returns what was held before.
@@ -82,8 +81,7 @@ pub struct Admission {
 impl Admission {
     pub fn new(max_records: u64, max_bytes: u64) -> Admission {
         let [records, bytes, max_records, max_bytes] = [0, 0, max_records, max_bytes].map(AtomicU64::new);
-        let usage =
-            Usage { records, bytes, max_records, max_bytes, soft_limit_bytes: AtomicU64::new(u64::MAX) };
+        let usage = Usage { records, bytes, max_records, max_bytes };
         Admission { usage, waiters: Mutex::default(), has_waiters: AtomicBool::new(false) }
     }
 
@@ -94,12 +92,6 @@ impl Admission {
     pub fn set_limits(&self, max_records: u64, max_bytes: u64) {
         self.usage.max_records.store(max_records, Relaxed);
         self.usage.max_bytes.store(max_bytes, Relaxed);
-        self.admit_waiters();
-    }
-
-    /// Admits nothing more while the queue holds this many bytes.
-    pub fn set_soft_limit(&self, bytes: u64) {
-        self.usage.soft_limit_bytes.store(bytes, Relaxed);
         self.admit_waiters();
     }
 
@@ -205,14 +197,14 @@ mod tests {
         let queue = Admission::new(10, 1000);
         assert!(is_ready(&mut Box::pin(queue.admit(50, 10))));
         assert!(!queue.try_admit(1, 1), "an oversized request fills the queue");
-        let mut waiter = Box::pin(queue.admit(4, 100));
+        let mut waiter = Box::pin(queue.admit(4, 150));
         assert!(!is_ready(&mut waiter));
         queue.release(50, 10);
         assert!(is_ready(&mut waiter));
-        assert_eq!(queue.held(), (4, 100));
-        assert!(!queue.try_admit(1, 901), "bytes are bounded too");
+        assert_eq!(queue.held(), (4, 150));
+        assert!(!queue.try_admit(1, 851), "bytes are bounded too");
         queue.set_limits(10, 2000);
-        assert!(queue.try_admit(1, 901));
+        assert!(queue.try_admit(1, 851));
     }
 
     #[test]
@@ -224,17 +216,6 @@ mod tests {
         queue.release(3, 0);
         assert_eq!(waiters.each_mut().map(is_ready), [false, true, false, true]);
         assert_eq!(queue.held(), (10, 0));
-    }
-
-    #[test]
-    fn a_queue_at_its_soft_limit_takes_large_and_small_requests_in_their_order() {
-        let queue = Admission::new(10, 1000);
-        queue.set_soft_limit(100);
-        queue.force(2, 120);
-        let mut waiters = [500, 10].map(|bytes| Box::pin(queue.admit(1, bytes)));
-        assert_eq!(waiters.each_mut().map(is_ready), [false; 2]);
-        queue.release(1, 60);
-        assert_eq!(waiters.each_mut().map(is_ready), [true, false]);
     }
 
     #[test]
@@ -259,7 +240,7 @@ mod tests {
             for _ in 0..5_000 {
                 queue.admit(1, bytes).await;
                 let before = inside.fetch_add(bytes, SeqCst);
-                assert!(before == 0 || before + bytes <= 100, "{bytes} bytes beside {before}");
+                assert!(before + bytes.min(88) <= 100, "{bytes} bytes beside {before}");
                 inside.fetch_sub(bytes, SeqCst);
                 queue.release(1, bytes);
             }

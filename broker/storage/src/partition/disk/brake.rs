@@ -15,7 +15,7 @@ use super::saturation::Bottleneck;
 use crate::lock;
 
 /// How often a waiting producer or follower checks whether the limit has risen.
-const PAUSE_MAX: Duration = Duration::from_millis(20);
+pub(super) const PAUSE_MAX: Duration = Duration::from_millis(20);
 /// The smallest window of a follower, which is what each of the others gets in its turn.
 const CATCH_UP_PART_BYTES: u64 = Window::BYTES_MIN as u64;
 
@@ -32,19 +32,12 @@ pub(super) struct BrakeState {
     /// [`Brake::from`]. Before that position, admission only reads this.
     from: AtomicU64,
     metered: Mutex<Metered>,
-    /// The producer that is next holds this, and the others wait for it in their order of arrival.
-    next_producer: tokio::sync::Mutex<()>,
     origin: Instant,
 }
 
 impl Default for BrakeState {
     fn default() -> BrakeState {
-        BrakeState {
-            from: AtomicU64::new(u64::MAX),
-            metered: Mutex::default(),
-            next_producer: tokio::sync::Mutex::new(()),
-            origin: Instant::now(),
-        }
+        BrakeState { from: AtomicU64::new(u64::MAX), metered: Mutex::default(), origin: Instant::now() }
     }
 }
 
@@ -92,42 +85,20 @@ impl Braking<'_> {
         act(&mut metered.accounts)
     }
 
-    /// Charges a producer's batch, or returns how long it has to wait for that.
-    fn charge_or_wait(self, bytes: u64) -> Option<Duration> {
+    /// Charges a producer's batch, or returns how long it has to wait for that. It may overdraw the account by `margin` bytes.
+    #[inline]
+    pub(super) fn charge_or_wait(self, bytes: u64, margin: u64) -> Option<Duration> {
         // A batch that is about to be refused costs the disk nothing, and its producer should learn the reason at once.
-        if self.disk.space.refuses_produce().is_some() {
+        if self.is_free() || self.disk.space.refuses_produce().is_some() {
             return None;
         }
         self.with_accounts(|accounts| {
-            let wait = accounts.wait(Account::Producers);
+            let wait = accounts.wait_with_margin(Account::Producers, margin);
             if wait.is_none() {
                 accounts.charge(Account::Producers, bytes);
             }
             wait
         })
-    }
-
-    /// Admits a producer's batch, unless it has to wait, or others do.
-    #[inline]
-    pub(crate) fn try_admit(self, bytes: u64) -> bool {
-        self.is_free()
-            || self
-                .disk
-                .brake
-                .next_producer
-                .try_lock()
-                .is_ok_and(|_next| self.charge_or_wait(bytes).is_none())
-    }
-
-    /// Waits until a producer's batch is admitted.
-    pub(crate) async fn admit(self, bytes: u64) {
-        if self.is_free() {
-            return;
-        }
-        let _next = self.disk.brake.next_producer.lock().await;
-        while let Some(wait) = self.charge_or_wait(bytes) {
-            self.pause(wait).await;
-        }
     }
 
     /// Charges records that a follower has received. It pays for them by asking for the next ones later.
@@ -167,20 +138,21 @@ impl Braking<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
-    use std::task::{Context, Waker};
-
     use chronik_client::{BatchBuilder, NewRecord};
 
     use crate::testing::TestStorage;
 
     #[test]
-    fn producers_wait_in_their_order_while_followers_and_the_brokers_own_records_pass() {
+    fn producers_wait_while_followers_and_the_brokers_own_records_pass() {
         let mut storage = TestStorage::new();
         let id = storage.create_topic("t");
         let partition = storage.partition(id).unwrap();
         let (brake, profile) = (partition.disk.brake(), partition.settings().profile.clone());
-        assert!(brake.try_admit(1 << 40) && brake.try_admit(1 << 40), "nothing is counted without a brake");
+        assert_eq!(
+            [(); 2].map(|()| brake.charge_or_wait(1 << 40, 0)),
+            [None; 2],
+            "nothing is counted without a brake"
+        );
 
         brake.fix_at(Some(1e6));
         assert!(partition.appender().try_reserve(&profile, 1, 1 << 40).is_some(), "one batch always fits");
@@ -191,15 +163,6 @@ mod tests {
         let mut own = BatchBuilder::new();
         own.push(NewRecord { timestamp: 0, key: Some(b"k"), value: None, headers: &[] });
         storage.wait(partition.appender().append_own(own.build(), 0).unwrap());
-
-        let _in_runtime = storage.runtime.enter();
-        let mut first = pin!(brake.admit(1));
-        assert!(first.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
-        crate::lock(&partition.disk.brake.metered).accounts = Default::default();
-        assert!(!brake.try_admit(1), "nobody overtakes");
-        storage.runtime.block_on(first);
-        assert!(brake.try_admit(1));
-        assert!(partition.disk.profiles.metrics.saturation.waited_for_segments.get() > 0.0);
     }
 
     #[test]
@@ -208,10 +171,11 @@ mod tests {
         let id = storage.create_topic("t");
         let disk = storage.partition(id).unwrap().disk.clone();
         disk.brake().fix_at(Some(1e6));
-        assert!(disk.brake().try_admit(1 << 40) && !disk.brake().try_admit(1));
+        let is_admitted = |bytes| disk.brake().charge_or_wait(bytes, 0).is_none();
+        assert!(is_admitted(1 << 40) && !is_admitted(1));
 
         disk.fill(true);
         disk.space.check_now();
-        assert!(disk.brake().try_admit(1));
+        assert!(is_admitted(1));
     }
 }

@@ -1,9 +1,10 @@
 //! The parts that all partitions share: the write-ahead log, the memory for the newest records, the queues of the WAL
-//! profiles, the brake, and the tasks of the segment writer.
+//! profiles, the line in front of them, the brake, and the tasks of the segment writer.
 
 pub mod admission;
 pub mod brake;
 pub(crate) mod free_space;
+pub(crate) mod line;
 pub mod live_settings;
 pub mod observer;
 pub mod profiles;
@@ -22,6 +23,7 @@ use chronik_protocol::ids::Offset;
 use self::admission::Admission;
 use self::brake::{BrakeState, Braking};
 use self::free_space::FreeSpace;
+use self::line::{Admitting, LineState};
 use self::live_settings::LiveSettings;
 use self::observer::DataObserver;
 use self::profiles::ProfileTable;
@@ -43,6 +45,7 @@ pub struct Disk {
     pub profiles: Arc<ProfileTable>,
     /// The queue shared by all profiles.
     pub queue: Arc<Admission>,
+    line: Arc<LineState>,
     brake: BrakeState,
     pub saturation: Saturation,
     pub data_dir: PathBuf,
@@ -79,6 +82,7 @@ impl Disk {
             wal,
             profiles: observer.profiles.clone(),
             queue: observer.queue.clone(),
+            line: observer.line.clone(),
             brake: BrakeState::default(),
             saturation: Saturation::new(observer.profiles.metrics.saturation.clone()),
             trash: Trash::new(&data_dir),
@@ -97,6 +101,10 @@ impl Disk {
             system_clock: system_clock.clone(),
             clock: Box::new(move || system_clock.now()),
         }
+    }
+
+    pub(crate) fn admitting(self: &Arc<Disk>) -> Admitting<'_> {
+        Admitting { disk: self }
     }
 
     pub fn brake(&self) -> Braking<'_> {
@@ -154,13 +162,5 @@ impl Disk {
     /// Registers a partition with data that is only in the write-ahead log.
     pub(crate) fn queue_for_writer(&self, partition: Arc<Partition>) {
         self.work.lock().unwritten.push(partition);
-    }
-
-    /// Releases reserved room in the queues for data that was not submitted after all.
-    pub(crate) fn release(&self, profile: usize, in_broker_queue: bool, records: u64, bytes: u64) {
-        self.profiles.with(profile, |p| p.queue.release(records, bytes));
-        if in_broker_queue {
-            self.queue.release(records, bytes);
-        }
     }
 }

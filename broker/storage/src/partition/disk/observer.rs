@@ -7,6 +7,7 @@ use chronik_core::wal::sizes::Sizes;
 use tokio::sync::watch;
 
 use super::admission::Admission;
+use super::line::LineState;
 use super::profiles::ProfileTable;
 use super::work::Work;
 use crate::metrics::WalMetrics;
@@ -19,6 +20,7 @@ const WAKE_WRITER_BYTES: u64 = 16 << 20;
 pub struct DataObserver {
     pub profiles: Arc<ProfileTable>,
     pub queue: Arc<Admission>,
+    pub(super) line: Arc<LineState>,
     pub(crate) work: Arc<Work>,
     metrics: WalMetrics,
     failure: watch::Sender<Option<String>>,
@@ -31,7 +33,14 @@ impl DataObserver {
         metrics: WalMetrics,
         failure: watch::Sender<Option<String>>,
     ) -> DataObserver {
-        DataObserver { profiles, queue: Arc::new(queue), work: Arc::default(), metrics, failure }
+        DataObserver {
+            profiles,
+            queue: Arc::new(queue),
+            line: Arc::default(),
+            work: Arc::default(),
+            metrics,
+            failure,
+        }
     }
 }
 
@@ -56,6 +65,8 @@ impl WalObserver for DataObserver {
                 metrics.queue_bytes.set(waiting_bytes as i64);
             });
         }
+        self.line.room_was_released();
+
         if stats.end.0 % WAKE_WRITER_BYTES < stats.bytes as u64 {
             self.work.request(|tasks| tasks.wal_has_grown = true);
         }

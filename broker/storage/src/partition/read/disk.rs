@@ -9,6 +9,7 @@ use chronik_protocol::ids::{LeaderEpoch, Offset, WalPosition};
 use super::{Check, MAX_ATTEMPTS, Source, plan};
 use crate::partition::{Partition, ReadBytes, ReadError, Rest};
 use crate::segments::{self, Cursor, KnownDamage, Selected, Selection};
+use crate::wal::Reading;
 
 /// Limits the time of one read. A run may be a single record, and each takes a request to the device.
 const PIECES_MAX: usize = 1024;
@@ -142,7 +143,7 @@ impl<'a> DiskRead<'a> {
         }
 
         let Some(place) = place else { return Ok(self.continue_at(to)) };
-        let selected = segments::read(&place, wanted, &|bytes| self.count(bytes))?;
+        let selected = segments::read(&place, wanted, &|bytes| self.begin_read(bytes))?;
         if selected.bytes.is_empty() && selected.rest == Rest::Nothing && !self.has_batches() {
             // Compaction has removed the rest of this segment.
             return Ok(self.continue_at(place.end_offset.min(to)));
@@ -159,7 +160,7 @@ impl<'a> DiskRead<'a> {
         let certain_end = if run.end - at <= wanted.max_bytes as u64 { run.end } else { at };
 
         let source = |buffer: &mut Vec<u8>, range: Range<u64>| {
-            self.count(range.end - range.start);
+            let _reading = self.begin_read(range.end - range.start);
             let read =
                 self.partition.disk.wal.read(WalPosition(range.start), (range.end - range.start) as usize)?;
             let moved =
@@ -174,8 +175,10 @@ impl<'a> DiskRead<'a> {
         Ok(self.add(selected))
     }
 
-    fn count(&self, bytes: u64) {
-        self.partition.disk.profiles.metrics.read_bytes.inc_by(bytes);
+    fn begin_read(&self, bytes: u64) -> Reading<'a> {
+        let disk = &self.partition.disk;
+        disk.profiles.metrics.read_bytes.inc_by(bytes);
+        disk.wal.pacer().begin_read(bytes)
     }
 
     fn add(&mut self, Selected { bytes, cursor, rest }: Selected) -> Step {

@@ -218,8 +218,9 @@ impl Following<'_> {
             }
             Ok(Step::Append) => {
                 *matched_in = Some(image.leader_epoch);
+                let source = if *is_behind { Source::CatchUp } else { Source::Leader };
                 let Received { has_records, leader_high_watermark } =
-                    self.replicate(&mut state, answer.found)?;
+                    self.replicate(&mut state, answer.found, source)?;
 
                 // `is_behind` means outside the ISR and not caught up yet. An answer whose records were dropped for lack of
                 // disk space is empty, too, but does not show that this replica has caught up.
@@ -305,13 +306,18 @@ impl Following<'_> {
     }
 
     /// Appends what the leader has sent, and follows its high watermark and the start of its log.
-    fn replicate(self, state: &mut State, found: FetchResult) -> Result<Received, AppendRefused> {
+    fn replicate(
+        self,
+        state: &mut State,
+        found: FetchResult,
+        source: Source,
+    ) -> Result<Received, AppendRefused> {
         let FetchResult::Records { batches, high_watermark, log_start, .. } = found else {
             return Ok(Received::default());
         };
 
         let entries = state.replicate(&batches, now_ms())?;
-        self.partition.appender().submit_all(&batches, &entries, Source::Leader);
+        self.partition.appender().submit_all(&batches, &entries, source);
         if state.set_commit_limit(high_watermark, answer) {
             self.partition.listeners.wake();
         }

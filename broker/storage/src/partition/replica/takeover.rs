@@ -87,7 +87,8 @@ impl Takeover<'_> {
     /// # Errors
     /// As [`Takeover::restart_at`], and if the disk is full.
     pub async fn append_downloaded(self, batches: Bytes) -> io::Result<()> {
-        self.partition.disk.brake().admit(batches.len() as u64).await;
+        let profile = self.partition.settings().profile.clone();
+        drop(self.partition.appender().reserve(&profile, 1, batches.len() as u64).await);
         if !self.partition.disk.space.admits(batches.len() as u64) {
             return Err(io::Error::other(free_space::REFUSED));
         }

@@ -92,8 +92,8 @@ impl Running {
 
     /// Whether another turn may begin, if all together should write about `bytes_max`. More would delay the flushes of the
     /// log, and keep it from the processors.
-    fn has_room(&self, pressure: Pressure, bytes_max: usize) -> bool {
-        self.turns == 0 || (pressure.is_high() && self.turns < Running::TURNS_MAX && self.bytes < bytes_max)
+    fn has_room(&self, pressure: Pressure, bytes_max: impl FnOnce() -> usize) -> bool {
+        self.turns == 0 || (pressure.is_high() && self.turns < Running::TURNS_MAX && self.bytes < bytes_max())
     }
 }
 
@@ -129,7 +129,9 @@ impl SegmentWriter {
         let Some(&Reverse((oldest, index))) = pass.queue.peek() else { return false };
         let partition = &pass.partitions[index];
         let pressure = self.pressure_for(oldest);
-        if !pass.running.has_room(pressure, overlapping_bytes(self.planner.record_rate())) {
+        if !pass.running.has_room(pressure, || {
+            self.disk.wal.pacer().within_depth(overlapping_bytes(self.planner.record_rate()))
+        }) {
             return false;
         }
 
@@ -192,12 +194,13 @@ impl SegmentWriter {
     /// The sizes for the turn of the partition that is next in the queue.
     fn plan_turn(&self, pass: &Pass<'_>, pressure: Pressure) -> Turn {
         let rate = self.planner.record_rate();
+        let pacer = self.disk.wal.pacer();
         let least = pressure.piece_bytes_min(self.write_window_bytes());
-        let piece_bytes = self.disk.wal.pacer().piece_bytes(rate, pressure).max(least);
+        let piece_bytes = pacer.piece_bytes(rate, pressure).max(pacer.within_depth(least));
 
         let bytes = if pressure.is_high() {
             let sharing = pass.queue.len() + pass.running.turns;
-            (turn_bytes(rate) / sharing).max(2 * least)
+            (pacer.within_depth(turn_bytes(rate)) / sharing).max(pacer.within_depth(2 * least))
         } else {
             // Such a turn has pauses, in which the pressure may rise.
             TURN_BYTES_MAX.min(8 * piece_bytes)
@@ -286,7 +289,7 @@ mod tests {
     fn many_turns_overlap_only_under_high_pressure_and_if_each_writes_little() {
         let overlapping = |pressure, bytes_each: usize| {
             let is_full = |turns: &usize| {
-                !Running { turns: *turns, bytes: turns * bytes_each }.has_room(pressure, TURN_BYTES_MAX)
+                !Running { turns: *turns, bytes: turns * bytes_each }.has_room(pressure, || TURN_BYTES_MAX)
             };
             (0..1000).find(is_full).unwrap()
         };
