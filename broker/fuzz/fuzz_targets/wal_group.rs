@@ -33,7 +33,7 @@ fn seeds() -> Vec<Vec<u8>> {
         body: body.clone(),
         profile: 0,
         is_from_leader: false,
-is_quiet: false,
+        is_quiet: false,
         client: (),
     };
     let mut file = Vec::new();
