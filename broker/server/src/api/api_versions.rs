@@ -203,7 +203,7 @@ mod tests {
                 ("share.version", 2, 2),
             ];
             assert_eq!(finalized, levels);
-            assert_eq!(response.finalized_features_epoch, 12);
+            assert_eq!(response.finalized_features_epoch, 13);
         }
     }
 

@@ -239,9 +239,11 @@ mod tests {
         let work = async |bytes: u64| {
             for _ in 0..5_000 {
                 queue.admit(1, bytes).await;
-                let before = inside.fetch_add(bytes, SeqCst);
-                assert!(before + bytes.min(88) <= 100, "{bytes} bytes beside {before}");
-                inside.fetch_sub(bytes, SeqCst);
+                // An oversized request counts as seven eighths of the queue.
+                let counted = bytes.min(88);
+                let before = inside.fetch_add(counted, SeqCst);
+                assert!(before + counted <= 100, "{bytes} bytes beside {before}");
+                inside.fetch_sub(counted, SeqCst);
                 queue.release(1, bytes);
             }
         };
