@@ -125,6 +125,9 @@ pub struct Args {
     /// Measure quiet topics while other work saturates a modelled disk; about 20 minutes, as root.
     #[arg(long, group = "modelled", conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "large", "rows"])]
     neighbours: bool,
+    /// Measure a fast consumer and a fast producer beside slow ones; about two minutes.
+    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "large", "modelled", "rows"])]
+    slow_clients: bool,
     /// With --neighbours: only beside this work.
     #[arg(long, requires = "neighbours", value_delimiter = ',')]
     beside: Vec<disk::neighbours::Neighbour>,
@@ -187,13 +190,13 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let chosen = chosen(args);
     // Kafka's jars contain its test tools, too.
     let needs_tools = chosen.iter().any(|row| matches!(row.load, Load::Batches | Load::Read)) && !args.disk;
-    let jars = match args.no_kafka && !needs_tools && !args.neighbours {
+    let jars = match args.no_kafka && !needs_tools && !args.neighbours && !args.slow_clients {
         true => None,
         false => Some(kafka::fetch_jars(root)?),
     };
     let settings = &args.place.set;
     let bed = Testbed { program: &program, jars: jars.as_deref(), dir: &dir, disk: &disk, settings };
-    if args.disk || args.neighbours {
+    if args.disk || args.neighbours || args.slow_clients {
         println!("{}", machine(&disk));
         let seconds = args.duration.or(args.quick.then_some(3.0));
         let selection = disk::Selection {
@@ -204,8 +207,10 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
         };
         if args.disk {
             disk::run(&bed, &selection, &args.cases)?;
-        } else {
+        } else if args.neighbours {
             disk::neighbours::run(&bed, root, &selection, &args.beside)?;
+        } else {
+            disk::slow_clients::run(&bed, root, &selection)?;
         }
         return Ok(fs::remove_dir_all(&dir)?);
     }

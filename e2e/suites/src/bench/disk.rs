@@ -4,12 +4,12 @@ mod brokers;
 mod cases;
 pub mod neighbours;
 mod run;
+pub mod slow_clients;
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use chronik_faultfs::limited::Limits;
-use chronik_faultfs::mount;
 use clap::ValueEnum;
 
 use self::brokers::Program;
@@ -64,15 +64,12 @@ pub struct Selection<'a> {
 }
 
 impl<'a> Selection<'a> {
-    /// The programs to measure, the current one first. Fails if this machine cannot model disks.
-    fn programs(&self, bed: &Testbed<'a>) -> Result<Vec<Program<'a>>> {
-        if let Some(why) = mount::unavailable() {
-            anyhow::bail!("limited disks cannot be modelled: {why}");
-        }
+    /// The programs to measure, the current one first.
+    fn programs(&self, bed: &Testbed<'a>) -> Vec<Program<'a>> {
         let mut programs = vec![Program::Current(bed.program)];
         programs.extend(self.previous.map(Program::Previous));
         programs.extend(bed.jars.filter(|_| self.with_kafka).map(Program::Kafka));
-        Ok(programs)
+        programs
     }
 }
 
@@ -89,7 +86,7 @@ fn name_of(value: &impl ValueEnum) -> String {
 /// # Errors
 /// Also if Chronik has refused a request, lost a record, fallen silent, shrunk an ISR or elected a controller.
 pub fn run(bed: &Testbed<'_>, selection: &Selection<'_>, cases: &[Case]) -> Result<()> {
-    let programs = selection.programs(bed)?;
+    let programs = selection.programs(bed);
     let mut failed = Vec::new();
     for &model in all_if_empty(selection.models) {
         let mut lines = vec![HEAD.map(String::from).to_vec()];

@@ -5,8 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use chronik_faultfs::limited::{LimitedDisk, Usage};
+use chronik_faultfs::mount;
 use chronik_rig::kafka;
 use chronik_rig::process::{self, until};
 use chronik_rig::server::{Server, chronik_cluster};
@@ -195,6 +196,9 @@ impl<'a> Brokers<'a> {
 
 /// Mounts a disk as the data directory of a broker.
 fn mount_disk(program: Program<'_>, dir: &Path, id: usize) -> Result<LimitedDisk> {
+    if let Some(why) = mount::unavailable() {
+        bail!("limited disks cannot be modelled: {why}");
+    }
     let path = data_dir(program, dir, id);
     let disk = LimitedDisk::new(&path).context("cannot mount a limited disk")?;
     // Kafka takes every directory for a partition.

@@ -37,20 +37,21 @@ struct Measured {
     disk: DiskRates,
 }
 
-/// Runs `Neighbours.java`.
+/// Runs a Java program of `e2e/suites/kafka`.
 #[derive(Clone, Copy)]
-struct Java<'a> {
-    root: &'a Path,
-    jars: &'a Path,
+pub(super) struct Java<'a> {
+    pub root: &'a Path,
+    pub jars: &'a Path,
+    pub file: &'a str,
 }
 
 impl Java<'_> {
-    fn command(self, brokers: &Brokers<'_>, words: &str) -> process::Run {
+    pub fn command(self, brokers: &Brokers<'_>, words: &str) -> process::Run {
         // A small JVM, which leaves the processors to the brokers.
         let options = ["-Xmx512M", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp"];
         process::Run::new("java")
             .args(options)
-            .args([self.jars.join("*"), self.root.join("e2e/suites/kafka/Neighbours.java")])
+            .args([self.jars.join("*"), self.root.join("e2e/suites/kafka").join(self.file)])
             .args([brokers.bootstrap()])
             .args(words.split_whitespace())
             .limit(FINISH_LIMIT)
@@ -67,8 +68,8 @@ pub fn run(
     selection: &Selection<'_>,
     neighbours: &[Neighbour],
 ) -> Result<()> {
-    let java = Java { root, jars: bed.jars()? };
-    let programs = selection.programs(bed)?;
+    let java = Java { root, jars: bed.jars()?, file: "Neighbours.java" };
+    let programs = selection.programs(bed);
     let models = if selection.models.is_empty() { &[Model::Gp3] } else { selection.models };
 
     for &model in models {
