@@ -57,8 +57,7 @@ struct Session {
     credit: Credit,
     /// Whether the last request has said that there is no room, because the credit was used up.
     was_braked: bool,
-    /// Whether the last answer was not empty.
-    was_answered: bool,
+    last_answer_had_content: bool,
     /// Since when the follower has waited for its disk without sending a request.
     braked_since: Option<Instant>,
 }
@@ -135,7 +134,8 @@ impl Replication {
             // The leader sends records only in answers, so a request should be waiting there even if nothing has changed.
             // Without room, it may still bring quiet topics. An empty answer ends that, so a follower whose disk hangs falls silent.
             let is_idle = session.answers.is_empty();
-            let wants_more = (is_idle && (session.was_answered || (!is_braked && self.has_room(session))))
+            let wants_more = (is_idle
+                && (session.last_answer_had_content || (!is_braked && self.has_room(session))))
                 || session.has_to_report(is_braked);
             if session.may_ask() && (wants_more || !changed.is_empty()) {
                 let request = self.request(leader, queues, session, is_braked)?;
@@ -265,7 +265,7 @@ impl Replication {
 
     /// Appends the records of a response. A partition that cannot take its answer is requested again.
     fn append(&self, answers: ReplicateResponse, changed: &Arc<ChangedPartitions>, session: &mut Session) {
-        session.was_answered = !answers.answers.is_empty();
+        session.last_answer_had_content = !answers.answers.is_empty();
         let all_bytes = answers.record_bytes();
         if let Some(debt) = self.logs.disk.brake().charge_followers(all_bytes as u64) {
             session.credit.received(all_bytes, debt);

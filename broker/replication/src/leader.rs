@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_core::replication::order::Turn;
+use chronik_core::replication::order::Share;
 use chronik_core::replication::{Answer, Fetch, FetchResult, Throttle, Window};
 use chronik_peer::message::replication::{CatchUpRequest, ReplicateRequest, ReplicateResponse};
 use chronik_protocol::ids::{BrokerEpoch, BrokerId, TopicIdPartition};
@@ -157,21 +157,21 @@ impl Replication {
     ) -> Result<Vec<(TopicIdPartition, u64, Answer)>, ReplicationError> {
         let changed = &session.changed;
         // Taken under the session's lock, so that a session that has ended cannot take the changes that its successor needs.
-        let (turns, bytes_max) =
-            session.with(|wanted| wanted.plan_answer(changed.take(), |id| self.priority(id)))?;
-        if turns.is_empty() {
+        let plan = session.with(|wanted| wanted.plan_answer(changed.take(), |id| self.priority(id)))?;
+        if plan.shares.is_empty() {
             return Ok(Vec::new());
         }
 
         let mut answers = Vec::new();
-        let mut left = bytes_max;
-        let mut portions_left: f64 = turns.iter().map(|turn| turn.portion).sum();
+        let mut left = plan.bytes_max;
+        let mut portions_left: f64 = plan.shares.iter().map(|share| share.portion).sum();
         let mut is_full = false;
-        for Turn { partition, portion, has_overtaken } in turns {
+        for &Share { partition, portion, has_overtaken } in &plan.shares {
             // The remaining partitions divide the bytes that are left, so that a busy one cannot hold back the others.
-            let share = ((left as f64 * portion / portions_left.max(portion)) as usize).max(SHARE_BYTES_MIN);
+            let share_bytes =
+                ((left as f64 * portion / portions_left.max(portion)) as usize).max(SHARE_BYTES_MIN);
             portions_left -= portion;
-            if left == 0 || (has_overtaken && left < bytes_max / 2) {
+            if left == 0 || (has_overtaken && left < plan.bytes_max / 2) {
                 is_full = true;
                 changed.add(partition);
                 continue;
@@ -182,7 +182,7 @@ impl Replication {
             })?;
             let Some((number, to, state)) = open else { continue };
 
-            let found = match self.find(session.follower, partition, &to, state, share).await {
+            let found = match self.find(session.follower, partition, &to, state, share_bytes).await {
                 Ok(Some(found)) => found,
                 // This broker may be about to learn that it leads. The partition is marked as changed then.
                 Ok(None) => continue,
@@ -213,7 +213,7 @@ impl Replication {
             answers.push((partition, number, answer));
         }
 
-        session.with(|wanted| wanted.answer_found(bytes_max - left, is_full))?;
+        session.with(|wanted| wanted.answer_found(&plan, plan.bytes_max - left, is_full))?;
         Ok(answers)
     }
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use chronik_core::replication::order::{Candidate, Turn, sending_order};
+use chronik_core::replication::order::{Candidate, Share, sending_order};
 use chronik_core::replication::{Fetch, FetchResult};
 use chronik_protocol::ids::{
     BrokerEpoch, BrokerId, ByPartition, Offset, PartitionSet, TopicIdPartition, Uuid,
@@ -20,7 +20,7 @@ const WAITING_MAX: u64 = 2;
 /// How often the lag is measured in partitions whose records wait for the follower.
 const REPEAT_REPORTS_MS: i64 = 250;
 /// What quiet topics may send to a follower that has no room, until it has some again.
-const QUIET_BYTES_MAX: usize = 256 << 10;
+const BYTES_WITHOUT_ROOM_MAX: usize = 256 << 10;
 const ENDED: u64 = u64::MAX;
 
 /// The session of one fetcher. Its requests are answered in order.
@@ -68,14 +68,21 @@ pub struct Subscription {
     has_room: bool,
     bytes_without_room: usize,
     held_back: PartitionSet,
-    /// A request may change `has_room` while the records of an answer are read.
-    is_planned_without_room: bool,
     /// Whether the last answer had no room for all records.
     was_full: bool,
     /// Counts the reads of all streams, for [`Stream::last_send`].
     sends: u64,
     /// When [`Subscription::reports_to_repeat`] has last returned any.
     repeated_ms: i64,
+}
+
+/// What an answer may contain.
+pub struct AnswerPlan {
+    /// In the order of sending.
+    pub shares: Vec<Share>,
+    pub bytes_max: usize,
+    /// As of the planning: another request may change it while the records are read.
+    has_room: bool,
 }
 
 impl Subscription {
@@ -90,39 +97,40 @@ impl Subscription {
         std::mem::take(&mut self.held_back)
     }
 
-    /// Plans an answer for the `changed` partitions: their order, and the most bytes. Those that have to wait for the follower's
-    /// room are kept. `priority` says whether a partition is quiet, and its weight.
+    /// Plans an answer for the `changed` partitions. Those that have to wait for the follower's room are kept.
+    /// `priority` says whether a partition is quiet, and its weight.
     pub fn plan_answer(
         &mut self,
         changed: PartitionSet,
         priority: impl Fn(TopicIdPartition) -> (bool, u32),
-    ) -> (Vec<Turn>, usize) {
-        self.is_planned_without_room = !self.has_room;
-        if self.has_room && !self.was_full {
-            return (changed.into_iter().map(Turn::even).collect(), self.answer_bytes);
+    ) -> AnswerPlan {
+        let has_room = self.has_room;
+        if has_room && !self.was_full {
+            let shares = changed.into_iter().map(Share::even).collect();
+            return AnswerPlan { shares, bytes_max: self.answer_bytes, has_room };
         }
 
-        let bytes_max = if self.has_room {
+        let bytes_max = if has_room {
             self.answer_bytes
         } else {
-            QUIET_BYTES_MAX.saturating_sub(self.bytes_without_room)
+            BYTES_WITHOUT_ROOM_MAX.saturating_sub(self.bytes_without_room)
         };
         let mut candidates = Vec::new();
         for partition in changed {
             let (is_quiet, weight) = priority(partition);
-            if self.has_room || (is_quiet && bytes_max > 0) {
+            if has_room || (is_quiet && bytes_max > 0) {
                 let last_send = self.streams.get(&partition).map_or(0, |stream| stream.last_send);
                 candidates.push(Candidate { partition, is_quiet, weight, last_send });
             } else {
                 self.held_back.insert(partition);
             }
         }
-        (sending_order(candidates), bytes_max)
+        AnswerPlan { shares: sending_order(candidates), bytes_max, has_room }
     }
 
     /// Notes the bytes of the planned answer, and whether it had no room for all records.
-    pub fn answer_found(&mut self, bytes: usize, is_full: bool) {
-        if self.is_planned_without_room {
+    pub fn answer_found(&mut self, plan: &AnswerPlan, bytes: usize, is_full: bool) {
+        if !plan.has_room {
             self.bytes_without_room += bytes;
         }
         self.was_full = is_full;
@@ -304,8 +312,8 @@ mod tests {
             FetchResult::Records { batches: Bytes::new(), high_watermark: 0, log_start: 0, held_from: None };
         let mut sent = PartitionSet::default();
         for _ in 0..10 {
-            let (turns, _) = wanted.plan_answer(partitions().collect(), |_| (false, 10));
-            for Turn { partition, .. } in turns.into_iter().take(10) {
+            let plan = wanted.plan_answer(partitions().collect(), |_| (false, 10));
+            for Share { partition, .. } in plan.shares.into_iter().take(10) {
                 wanted.advance(partition, 0, &found, Some(Fetch::default()));
                 sent.insert(partition);
             }
@@ -327,12 +335,12 @@ mod tests {
     fn a_follower_without_room_gets_only_quiet_topics_and_only_so_much() {
         let mut wanted = subscription();
         let plan = |wanted: &mut Subscription| {
-            let (turns, bytes) = wanted.plan_answer(partitions().collect(), |id| (id.partition < 3, 10));
-            (turns.len(), bytes >> 10)
+            let plan = wanted.plan_answer(partitions().collect(), |id| (id.partition < 3, 10));
+            wanted.answer_found(&plan, plan.bytes_max, true);
+            (plan.shares.len(), plan.bytes_max >> 10)
         };
         wanted.set_room(false);
         assert_eq!(plan(&mut wanted), (3, 256));
-        wanted.answer_found(256 << 10, true);
         assert_eq!(plan(&mut wanted), (0, 0));
 
         assert_eq!(wanted.set_room(true).len(), 100);

@@ -5,7 +5,7 @@
 use crate::wal::brake::Debt;
 
 /// A fetcher waits for the end of a debt once it has received this many bytes during it.
-const TURN_BYTES: usize = 64 << 10;
+const CREDIT_BYTES: usize = 64 << 10;
 
 /// What one fetcher has received during the current debt of its broker's followers.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ impl Credit {
     }
 
     pub fn is_used_up(&self, debt: Option<Debt>) -> bool {
-        debt.is_some_and(|debt| Some(debt.number) == self.debt_number) && self.received_bytes >= TURN_BYTES
+        debt.is_some_and(|debt| Some(debt.number) == self.debt_number) && self.received_bytes >= CREDIT_BYTES
     }
 }
 

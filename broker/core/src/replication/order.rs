@@ -1,6 +1,6 @@
 //! The order of the partitions in a leader's answer, when their records do not all fit.
 //!
-//! As at admission (`wal/line`), quiet topics come first, and the others share by their weights. But every topic gets a turn before
+//! As at admission (`wal/fair_queue`), quiet topics come first, and the others share by their weights. But every topic gets a turn before
 //! any gets a second one, and the partitions of a topic take turns, since one that waits for long leaves the ISR.
 
 use chronik_protocol::ids::TopicIdPartition;
@@ -16,9 +16,9 @@ pub struct Candidate {
     pub last_send: u64,
 }
 
-/// A partition's place in an answer.
+/// A partition's part of an answer.
 #[derive(Clone, Copy, Debug)]
-pub struct Turn {
+pub struct Share {
     pub partition: TopicIdPartition,
     /// Its claim to the answer's bytes, relative to those of the others.
     pub portion: f64,
@@ -26,28 +26,28 @@ pub struct Turn {
     pub has_overtaken: bool,
 }
 
-impl Turn {
+impl Share {
     /// For answers in which everything is expected to fit.
-    pub fn even(partition: TopicIdPartition) -> Turn {
-        Turn { partition, portion: 1.0, has_overtaken: false }
+    pub fn even(partition: TopicIdPartition) -> Share {
+        Share { partition, portion: 1.0, has_overtaken: false }
     }
 }
 
-pub fn sending_order(mut candidates: Vec<Candidate>) -> Vec<Turn> {
+pub fn sending_order(mut candidates: Vec<Candidate>) -> Vec<Share> {
     let has_busy = candidates.iter().any(|candidate| !candidate.is_quiet);
     candidates.sort_unstable_by_key(|candidate| (candidate.partition.topic_id, candidate.last_send));
 
-    let mut turns = Vec::with_capacity(candidates.len());
+    let mut shares = Vec::with_capacity(candidates.len());
     for topic in candidates.chunk_by(|one, other| one.partition.topic_id == other.partition.topic_id) {
         for (earlier, &Candidate { partition, is_quiet, weight, last_send }) in (0_u64..).zip(topic) {
             let start = (earlier << 16) / u64::from(weight.max(1));
             let portion = f64::from(weight) / topic.len() as f64;
-            let turn = Turn { partition, portion, has_overtaken: is_quiet && has_busy };
-            turns.push(((!is_quiet, start, last_send), turn));
+            let share = Share { partition, portion, has_overtaken: is_quiet && has_busy };
+            shares.push(((!is_quiet, start, last_send), share));
         }
     }
-    turns.sort_unstable_by_key(|(place, _)| *place);
-    turns.into_iter().map(|(_, turn)| turn).collect()
+    shares.sort_unstable_by_key(|(place, _)| *place);
+    shares.into_iter().map(|(_, share)| share).collect()
 }
 
 #[cfg(test)]
@@ -67,12 +67,12 @@ mod tests {
             })
         };
         let all = topic(1, 1000, false, 10).chain(topic(2, 6, false, 40)).chain(topic(3, 2, true, 5));
-        let turns = sending_order(all.collect());
+        let shares = sending_order(all.collect());
 
-        let topic_of = |turn: &Turn| turn.partition.topic_id.0.as_u128();
-        assert_eq!(Vec::from_iter(turns.iter().take(11).map(topic_of)), [3, 3, 1, 2, 2, 2, 2, 1, 2, 2, 1]);
+        let topic_of = |share: &Share| share.partition.topic_id.0.as_u128();
+        assert_eq!(Vec::from_iter(shares.iter().take(11).map(topic_of)), [3, 3, 1, 2, 2, 2, 2, 1, 2, 2, 1]);
         let portions =
-            |id| turns.iter().filter(|turn| topic_of(turn) == id).map(|turn| turn.portion).sum::<f64>();
+            |id| shares.iter().filter(|share| topic_of(share) == id).map(|share| share.portion).sum::<f64>();
         assert_eq!([1, 2].map(|id| portions(id).round()), [10.0, 40.0]);
     }
 }

@@ -266,14 +266,11 @@ impl<C: Clone, B> GroupCommit<C, B> {
         self.saves_operations = true;
     }
 
-    /// Limits the bytes of all profiles in a group. A larger entry forms a group of its own.
-    pub fn set_group_bytes_max(&mut self, bytes: u64) {
-        self.group_bytes_max = bytes;
-    }
-
-    /// Keeps the entries of busy topics waiting while the groups in flight have this many bytes.
-    pub fn set_in_flight_bytes_max(&mut self, bytes: u64) {
-        self.in_flight_bytes_max = bytes;
+    /// Limits the bytes of all profiles in a group; a larger entry forms a group of its own. The entries of busy topics wait while
+    /// the groups in flight have `in_flight_bytes`.
+    pub fn set_limits(&mut self, group_bytes: u64, in_flight_bytes: u64) {
+        self.group_bytes_max = group_bytes;
+        self.in_flight_bytes_max = in_flight_bytes;
     }
 
     /// Whether the next group may have entries of busy topics. If not, the free slots are for quiet ones.

@@ -3,10 +3,10 @@
 pub mod adaptive;
 pub mod brake;
 pub mod commit;
-pub mod depth;
+pub mod device_limit;
+pub mod fair_queue;
 pub mod format;
 pub mod headers;
-pub mod line;
 pub mod pacing;
 pub mod policy;
 pub mod pool;

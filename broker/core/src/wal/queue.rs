@@ -21,16 +21,16 @@ impl<C> Waiting<C> {
     }
 }
 
-/// Entries leave in the order of `ahead`, and then in that of `rest`. An entry moves to the back of `ahead` only if it is the first
-/// of its partition in `rest`.
+/// Entries leave in the order of `priority`, and then in that of `normal`. An entry moves to the back of `priority` only if it is the first
+/// of its partition in `normal`.
 pub(super) struct Queue<C> {
-    ahead: VecDeque<Waiting<C>>,
-    rest: VecDeque<Waiting<C>>,
-    /// The bytes that have overtaken the first entry of `rest`.
+    priority: VecDeque<Waiting<C>>,
+    normal: VecDeque<Waiting<C>>,
+    /// The bytes that have overtaken the first entry of `normal`.
     overtaken_bytes: usize,
-    /// The number of the first entry of `rest`, among all that it has ever had.
+    /// The number of the first entry of `normal`, among all that it has ever had.
     first_number: u64,
-    /// The number of each partition's last entry in `rest`, for the entries before `indexed_to`. It is updated only when a quiet
+    /// The number of each partition's last entry in `normal`, for the entries before `indexed_to`. It is updated only when a quiet
     /// entry asks, so it costs nothing without one.
     last_numbers: ByPartition<u64>,
     indexed_to: u64,
@@ -39,8 +39,8 @@ pub(super) struct Queue<C> {
 impl<C> Queue<C> {
     pub fn new() -> Queue<C> {
         Queue {
-            ahead: VecDeque::new(),
-            rest: VecDeque::new(),
+            priority: VecDeque::new(),
+            normal: VecDeque::new(),
             overtaken_bytes: 0,
             first_number: 0,
             last_numbers: ByPartition::default(),
@@ -49,65 +49,67 @@ impl<C> Queue<C> {
     }
 
     pub fn len(&self) -> usize {
-        self.ahead.len() + self.rest.len()
+        self.priority.len() + self.normal.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.ahead.is_empty() && self.rest.is_empty()
+        self.priority.is_empty() && self.normal.is_empty()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Waiting<C>> {
-        self.ahead.iter().chain(&self.rest)
+        self.priority.iter().chain(&self.normal)
     }
 
     pub fn drain(&mut self) -> impl Iterator<Item = Waiting<C>> {
-        let Queue { ahead, rest, .. } = std::mem::replace(self, Queue::new());
-        ahead.into_iter().chain(rest)
+        let Queue { priority, normal, .. } = std::mem::replace(self, Queue::new());
+        priority.into_iter().chain(normal)
     }
 
     #[inline]
     pub fn push(&mut self, waiting: Waiting<C>) {
         if !waiting.entry.is_quiet {
-            return self.rest.push_back(waiting);
+            return self.normal.push_back(waiting);
         }
-        if self.has_in_rest(waiting.entry.tp) {
-            self.take_along(waiting.entry.tp);
+        if self.has_in_normal(waiting.entry.tp) {
+            self.promote_partition(waiting.entry.tp);
         }
 
-        self.overtaken_bytes = if self.rest.is_empty() { 0 } else { self.overtaken_bytes + waiting.bytes() };
-        self.ahead.push_back(waiting);
+        self.overtaken_bytes =
+            if self.normal.is_empty() { 0 } else { self.overtaken_bytes + waiting.bytes() };
+        self.priority.push_back(waiting);
         while self.overtaken_bytes >= OVERTAKEN_BYTES_MAX
-            && let Some(overtaken) = self.pop_rest()
+            && let Some(overtaken) = self.pop_normal()
         {
             self.overtaken_bytes = self.overtaken_bytes.saturating_sub(overtaken.bytes());
-            self.ahead.push_back(overtaken);
+            self.priority.push_back(overtaken);
         }
     }
 
-    /// If a quiet entry waited behind them instead, so would the next one, for as long as the queue is not empty.
+    /// Moves all entries of a partition to `priority`. Otherwise, a partition that has become quiet would stay in `normal` for as long
+    /// as each new entry finds an earlier one there.
     #[cold]
-    fn take_along(&mut self, partition: TopicIdPartition) {
-        for waiting in std::mem::take(&mut self.rest) {
+    fn promote_partition(&mut self, partition: TopicIdPartition) {
+        for waiting in std::mem::take(&mut self.normal) {
             if waiting.entry.tp == partition {
                 self.overtaken_bytes += waiting.bytes();
-                self.ahead.push_back(waiting);
+                self.priority.push_back(waiting);
             } else {
-                self.rest.push_back(waiting);
+                self.normal.push_back(waiting);
             }
         }
         // The others have new numbers.
         self.indexed_to = self.first_number;
     }
 
-    fn has_in_rest(&mut self, partition: TopicIdPartition) -> bool {
-        if self.rest.is_empty() {
+    fn has_in_normal(&mut self, partition: TopicIdPartition) -> bool {
+        if self.normal.is_empty() {
             return false;
         }
         if self.indexed_to <= self.first_number {
             self.last_numbers.clear();
             self.indexed_to = self.first_number;
         }
-        for waiting in self.rest.range((self.indexed_to - self.first_number) as usize..) {
+        for waiting in self.normal.range((self.indexed_to - self.first_number) as usize..) {
             self.last_numbers.insert(waiting.entry.tp, self.indexed_to);
             self.indexed_to += 1;
         }
@@ -117,25 +119,25 @@ impl<C> Queue<C> {
     /// The next entry. Without `with_busy`, only those count that are ahead of the busy ones.
     #[inline]
     pub fn front(&self, with_busy: bool) -> Option<&Waiting<C>> {
-        self.ahead.front().or_else(|| self.rest.front().filter(|_| with_busy))
+        self.priority.front().or_else(|| self.normal.front().filter(|_| with_busy))
     }
 
     #[inline]
     pub fn pop(&mut self) -> Option<Waiting<C>> {
-        self.ahead.pop_front().or_else(|| {
+        self.priority.pop_front().or_else(|| {
             self.overtaken_bytes = 0;
-            self.pop_rest()
+            self.pop_normal()
         })
     }
 
     #[inline]
-    fn pop_rest(&mut self) -> Option<Waiting<C>> {
-        self.rest.pop_front().inspect(|_| self.first_number += 1)
+    fn pop_normal(&mut self) -> Option<Waiting<C>> {
+        self.normal.pop_front().inspect(|_| self.first_number += 1)
     }
 
     #[cfg(test)]
     pub fn back_mut(&mut self) -> Option<&mut Waiting<C>> {
-        self.rest.back_mut()
+        self.normal.back_mut()
     }
 }
 

@@ -11,7 +11,7 @@ use chronik_protocol::ids::{TopicId, WalPosition};
 const LOG_DIVISOR: u64 = 64;
 const US_PER_BYTE: u64 = 4;
 /// A topic becomes busy once it is this far beyond the allowance.
-const QUIET_BYTES_MAX: u64 = 128 << 10;
+const BURST_BYTES: u64 = 128 << 10;
 /// No more than this is remembered, so a busy topic is quiet again a few seconds after its last batch.
 const RECENT_BYTES_MAX: u64 = 1 << 20;
 /// A quiet topic counts as being written for this long after each batch. Consumers commit their offsets every five seconds.
@@ -36,7 +36,7 @@ pub struct RecentBytes {
 
 impl RecentBytes {
     pub fn is_quiet(&self, allowance: Allowance) -> bool {
-        self.covered_at.load(Ordering::Relaxed) <= allowance.0 + QUIET_BYTES_MAX
+        self.covered_at.load(Ordering::Relaxed) <= allowance.0 + BURST_BYTES
     }
 
     /// Counts a batch, and returns whether the topic was quiet before it. So a rare batch is quiet however large it is.
@@ -44,7 +44,7 @@ impl RecentBytes {
     pub fn add(&self, bytes: u64, allowance: Allowance) -> bool {
         let recent = self.covered_at.load(Ordering::Relaxed).saturating_sub(allowance.0);
         self.covered_at.store(allowance.0 + (recent + bytes).min(RECENT_BYTES_MAX), Ordering::Relaxed);
-        recent <= QUIET_BYTES_MAX
+        recent <= BURST_BYTES
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A group takes a few flushes' time, or as long as a turn of the segment writer, at the rate that the device has while the log
 //! keeps it busy. A queue holds a few groups. The fields of a profile remain as upper limits. While a quiet topic is being
-//! written, the [depth](super::depth) limits the groups further.
+//! written, the [device limit](super::device_limit) makes the groups smaller.
 
 use std::time::Duration;
 
@@ -28,8 +28,8 @@ const CHANGE_FACTOR: f64 = 1.5;
 pub struct Sizes {
     /// The most bytes in a group, unless it has a single batch.
     pub group_bytes: u64,
-    /// Whether the depth has made the groups smaller.
-    is_shallow: bool,
+    /// Whether the device limit has made the groups smaller.
+    is_limited: bool,
     max_in_flight: usize,
     bytes_per_second: f64,
 }
@@ -37,7 +37,7 @@ pub struct Sizes {
 impl Sizes {
     /// Entries of busy topics join a group only while less than this is in flight: one full group, but not two.
     pub fn in_flight_bytes(&self) -> u64 {
-        if self.is_shallow { self.group_bytes / 2 * 3 } else { u64::MAX }
+        if self.is_limited { self.group_bytes / 2 * 3 } else { u64::MAX }
     }
 
     /// The bytes of all profiles that keep the device busy, without their [slack](Sizes::slack_bytes).
@@ -60,7 +60,7 @@ impl Sizes {
         HELD_BACK_FACTOR * (self.bytes_per_second * held_back_us as f64 / 1e6) as u64
     }
 
-    /// How far a topic that is behind in the [line](super::line) may exceed the limits.
+    /// How far a topic that is behind in the [fair queue](super::fair_queue) may exceed the limits.
     pub fn margin_bytes(&self) -> u64 {
         (2 * self.group_bytes).max(MARGIN_BYTES_MIN)
     }
@@ -72,8 +72,8 @@ pub struct GroupWritten {
     pub bytes: u64,
     pub flush_us: u64,
     pub at_us: u64,
-    /// The [depth](super::depth) in bytes, while a quiet topic is being written.
-    pub depth: Option<u64>,
+    /// The [device limit](super::device_limit) in bytes, while a quiet topic is being written.
+    pub device_limit: Option<u64>,
 }
 
 /// Derives the [`Sizes`] from the log's own writes.
@@ -86,9 +86,9 @@ pub struct SizeEstimate {
 }
 
 impl SizeEstimate {
-    /// Whether only the depth keeps this many waiting bytes out of the next group.
-    pub fn is_limited_by_depth(&self, waiting_bytes: u64) -> bool {
-        self.sizes.is_some_and(|sizes| sizes.is_shallow && waiting_bytes > sizes.group_bytes)
+    /// Whether only the device limit keeps this many waiting bytes out of the next group.
+    pub fn is_held_back_by_limit(&self, waiting_bytes: u64) -> bool {
+        self.sizes.is_some_and(|sizes| sizes.is_limited && waiting_bytes > sizes.group_bytes)
     }
 
     /// Returns the sizes if they have changed.
@@ -108,23 +108,24 @@ impl SizeEstimate {
         // A busy device takes a group and a turn of the segment writer alternately. Much smaller groups would starve the log, and
         // lower the rate that they are derived from.
         let turn_bytes = self.rate.bytes_in(TURN_TIME).min(TURN_BYTES_MAX as u64 / 2);
-        let deep_bytes = self.rate.bytes_in(group_time).max(turn_bytes).max(GROUP_BYTES_MIN);
+        let usual_bytes = self.rate.bytes_in(group_time).max(turn_bytes).max(GROUP_BYTES_MIN);
 
-        // The log has half of the depth, in one group or in two.
-        let shallow_bytes = group.depth.map_or(u64::MAX, |depth| depth / 2 / max_in_flight.min(2) as u64);
-        let group_bytes = shallow_bytes.clamp(GROUP_BYTES_MIN, deep_bytes);
-        let is_shallow = shallow_bytes <= deep_bytes;
+        // The log has half of the device limit, in one group or in two.
+        let limited_bytes =
+            group.device_limit.map_or(u64::MAX, |limit| limit / 2 / max_in_flight.min(2) as u64);
+        let group_bytes = limited_bytes.clamp(GROUP_BYTES_MIN, usual_bytes);
+        let is_limited = limited_bytes <= usual_bytes;
 
         let is_close = |known: Sizes| {
             let ratios =
                 [group_bytes as f64 / known.group_bytes as f64, bytes_per_second / known.bytes_per_second];
-            (known.max_in_flight, known.is_shallow) == (max_in_flight, is_shallow)
+            (known.max_in_flight, known.is_limited) == (max_in_flight, is_limited)
                 && ratios.iter().all(|ratio| (1.0 / CHANGE_FACTOR..CHANGE_FACTOR).contains(ratio))
         };
         if self.sizes.is_some_and(is_close) {
             return None;
         }
-        self.sizes = Some(Sizes { group_bytes, is_shallow, max_in_flight, bytes_per_second });
+        self.sizes = Some(Sizes { group_bytes, is_limited, max_in_flight, bytes_per_second });
         self.sizes
     }
 }
@@ -141,7 +142,7 @@ mod tests {
             let bytes = estimate.sizes.map_or(4096, |sizes| sizes.group_bytes);
             flush_us = latency_us + (bytes as f64 * 1e6 / bytes_per_second) as u64;
             let at_us = estimate.last_written_us + flush_us;
-            estimate.written(GroupWritten { bytes, flush_us, at_us, depth: None }, 1);
+            estimate.written(GroupWritten { bytes, flush_us, at_us, device_limit: None }, 1);
         }
         (estimate.sizes.unwrap(), flush_us)
     }
@@ -171,7 +172,7 @@ mod tests {
     #[test]
     fn a_profile_that_waits_has_room_for_what_arrives_meanwhile() {
         let sizes =
-            Sizes { group_bytes: 1_000_000, is_shallow: false, max_in_flight: 4, bytes_per_second: 100e6 };
+            Sizes { group_bytes: 1_000_000, is_limited: false, max_in_flight: 4, bytes_per_second: 100e6 };
         let patient = WalProfile { max_delay_us: 1_000_000, ..built_in()["ultra"].0.clone() };
         assert_eq!((sizes.due_bytes(), sizes.slack_bytes(&built_in()["high"].0)), (6_000_000, 0));
         assert_eq!(sizes.slack_bytes(&patient), 300_000_000);
@@ -180,13 +181,15 @@ mod tests {
     #[test]
     fn groups_are_small_while_a_quiet_topic_is_being_written() {
         let mut estimate = SizeEstimate::default();
-        let (deep, flush_us) = saturate(&mut estimate, 125e6, 800);
-        let mut next = |depth| {
+        let (usual, flush_us) = saturate(&mut estimate, 125e6, 800);
+        let mut next = |device_limit| {
             let at_us = estimate.last_written_us + flush_us;
-            estimate.written(GroupWritten { bytes: deep.group_bytes, flush_us, at_us, depth }, 4).unwrap()
+            estimate
+                .written(GroupWritten { bytes: usual.group_bytes, flush_us, at_us, device_limit }, 4)
+                .unwrap()
         };
-        let shallow = next(Some(2 << 20));
-        assert_eq!((shallow.group_bytes, shallow.in_flight_bytes()), (512 << 10, 768 << 10));
-        assert!(matches!(next(None), Sizes { group_bytes: 4_000_000.., is_shallow: false, .. }));
+        let limited = next(Some(2 << 20));
+        assert_eq!((limited.group_bytes, limited.in_flight_bytes()), (512 << 10, 768 << 10));
+        assert!(matches!(next(None), Sizes { group_bytes: 4_000_000.., is_limited: false, .. }));
     }
 }

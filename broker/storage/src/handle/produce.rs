@@ -10,7 +10,7 @@ use chronik_core::wal::profile::AckMode;
 use chronik_protocol::record_batch::BatchSummary;
 
 use super::{Acks, Produced, Producing};
-use crate::partition::disk::line::Reservation;
+use crate::partition::disk::fair_queue::{Reservation, Size};
 use crate::partition::{Partition, Settings};
 
 /// A validated batch on its way into a partition.
@@ -30,17 +30,16 @@ pub(super) fn produce<'a>(
     now_ms: i64,
 ) -> Producing<'a> {
     let settings = partition.settings();
-    let records = u64::from(batch.record_count.unsigned_abs());
-    let bytes = body.len() as u64;
+    let size = Size::of(batch, &body);
     let append = Append { partition, batch, body, acks, now_ms };
-    if let Some(room) = append.partition.appender().try_reserve(&settings.profile, records, bytes) {
+    if let Some(room) = append.partition.appender().try_reserve(&settings.profile, size) {
         return append.submit(room, &settings);
     }
 
     let settings = settings.clone();
     let began = Instant::now();
     Producing::Waiting(Box::pin(async move {
-        let room = append.partition.appender().reserve(&settings.profile, records, bytes).await;
+        let room = append.partition.appender().reserve(&settings.profile, size).await;
         let waited = Some(began.elapsed());
         Produced { waited, ..append.submit(room, &settings).finish().await }
     }))

@@ -2,13 +2,13 @@
 
 use std::io;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use chronik_core::store::checkpoint::SegmentState;
 use chronik_protocol::ids::Offset;
 
-use super::index::{self, Entry, INDEX_EVERY};
+use super::index::{self, Entry, INDEX_EVERY, Indexed};
 use super::{Bookmarks, Cursor, Segment, Segments, Selection, indexed};
 
 /// If no batch is larger than this part of a read, reading up to the limit costs less than searching the index for the last one.
@@ -115,15 +115,24 @@ impl Segments {
     }
 
     /// The last indexed batch of a segment for which `is_before` is true, or the start of the segment.
-    pub(super) fn place(
+    fn place(
         &mut self,
         base: Offset,
         is_before: &dyn Fn(&Entry) -> bool,
     ) -> io::Result<Option<ReadPosition>> {
+        self.place_by(base, |path, indexed| index::search(path, indexed, is_before))
+    }
+
+    /// The batch that `search` finds in the index of a segment, or the start of the segment. A damaged index is rebuilt.
+    pub(super) fn place_by(
+        &mut self,
+        base: Offset,
+        search: impl Fn(&Path, &Indexed) -> io::Result<Option<Entry>>,
+    ) -> io::Result<Option<ReadPosition>> {
         let path = self.segments.get(&base).map(|segment| self.path_of(&segment.state));
         let Some((segment, path)) = self.segments.get_mut(&base).zip(path) else { return Ok(None) };
         let known = match indexed(segment, &path) {
-            Some(known) => index::search(&path, &known, is_before),
+            Some(known) => search(&path, &known),
             None => Ok(None),
         };
         let entry = match known {
@@ -132,7 +141,7 @@ impl Segments {
                 let rebuilt = index::rebuild(&path, segment.state.bytes)?;
                 segment.indexed = Some(rebuilt);
                 // If the index cannot be written, the segment is read from the start.
-                index::search(&path, &rebuilt, is_before).unwrap_or_default()
+                search(&path, &rebuilt).unwrap_or_default()
             }
             found => found?,
         };

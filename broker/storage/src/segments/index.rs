@@ -135,11 +135,6 @@ impl Indexed {
         self.batch_bytes_max
     }
 
-    /// The position of the last entry's batch. All recent marks are later.
-    pub fn last_entry_at(&self) -> u64 {
-        self.last_at
-    }
-
     /// The number of entries.
     pub fn entries(&self) -> u64 {
         self.entries
@@ -240,18 +235,32 @@ fn is_of_file(log: &Path, entry: &Entry) -> bool {
         && BatchHeader::parse(&header).is_ok_and(|header| header.base_offset == entry.offset)
 }
 
-/// Finds the last entry for which `is_before` returns true: among the recent marks, or by bisection over the entries counted in `indexed`.
+/// Finds the last recent mark or entry for which `is_before` returns true.
 ///
 /// # Errors
-/// `InvalidData` when an entry is damaged or missing, so that the index must be [rebuilt](rebuild).
+/// As for [`search_entries`].
 pub fn search(
     log: &Path,
     indexed: &Indexed,
     is_before: &dyn Fn(&Entry) -> bool,
 ) -> io::Result<Option<Entry>> {
-    let recent = indexed.recent.all().iter().copied().rfind(is_before);
-    if recent.is_some() || indexed.entries == 0 {
-        return Ok(recent);
+    match indexed.recent.all().iter().copied().rfind(is_before) {
+        Some(mark) => Ok(Some(mark)),
+        None => search_entries(log, indexed, is_before),
+    }
+}
+
+/// Finds the last entry for which `is_before` returns true, by bisection over the entries counted in `indexed`.
+///
+/// # Errors
+/// `InvalidData` when an entry is damaged or missing, so that the index must be [rebuilt](rebuild).
+pub fn search_entries(
+    log: &Path,
+    indexed: &Indexed,
+    is_before: &dyn Fn(&Entry) -> bool,
+) -> io::Result<Option<Entry>> {
+    if indexed.entries == 0 {
+        return Ok(None);
     }
     let damaged = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what.to_string());
     let index = File::open(path_of(log)).map_err(|e| damaged(&e.to_string()))?;

@@ -292,12 +292,10 @@ impl Segments {
         };
 
         // Not from a recent mark: it may be the cut itself, which no batch would then confirm.
-        let path = self.path_of(&self.segments[&base].state);
-        let loaded = self.segments.get_mut(&base).and_then(|segment| indexed(segment, &path));
-        let last_entry_at = loaded.map_or(0, |indexed| indexed.last_entry_at());
-        let Some(place) = self.place(base, &|entry| entry.offset <= end && entry.at <= last_entry_at)? else {
-            return Ok(None);
-        };
+        let place = self.place_by(base, |path, indexed| {
+            index::search_entries(path, indexed, &|entry| entry.offset <= end)
+        })?;
+        let Some(place) = place else { return Ok(None) };
 
         let mut at = place.at;
         let mut next = place.first;

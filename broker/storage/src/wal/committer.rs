@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use chronik_core::wal::adaptive::{BUSY_WAIT_BYTES_MAX, Delay, FURTHER_GROUP_BYTES};
 use chronik_core::wal::commit::{ActiveFile, Done, DoneRun, GroupCommit, Step};
-use chronik_core::wal::depth::Depth;
+use chronik_core::wal::device_limit::DeviceLimit;
 use chronik_core::wal::format::FileHeader;
 use chronik_core::wal::pacing::Pressure;
 use chronik_core::wal::quiet::{Allowance, QuietWriter};
@@ -143,7 +143,7 @@ struct Committer {
     modes: ModeChooser,
     sizes: SizeEstimate,
     quiet: QuietWriter,
-    depth: Depth,
+    device_limit: DeviceLimit,
     started: Instant,
     timer: Timer,
     parker: Parker,
@@ -180,7 +180,7 @@ impl Committer {
             modes: ModeChooser::new(options.mode.clone(), &options.other_modes),
             sizes: SizeEstimate::default(),
             quiet: QuietWriter::default(),
-            depth: Depth::default(),
+            device_limit: DeviceLimit::default(),
             timer: Timer::new()?,
             started: Instant::now(),
             parker: Parker::new(),
@@ -509,22 +509,21 @@ impl Committer {
         }
     }
 
-    /// Adapts the depth, the pieces of background work, and the sizes of groups and queues to what a group has shown.
+    /// Adapts the device limit, the pieces of background work, and the sizes of groups and queues to what a group has shown.
     fn resize(&mut self, bytes: u64, flush_us: u64, at_us: u64) {
         let pacer = &self.shared.pacer;
         let max_in_flight = self.writer.file.max_in_flight();
         let quiet_for_us = self.quiet.left_us(at_us);
         if quiet_for_us > 0 {
-            let has_backlog = self.sizes.is_limited_by_depth(self.commit.waiting_bytes());
-            self.depth.flushed(flush_us, max_in_flight, pacer.take_held_back() || has_backlog);
+            let has_backlog = self.sizes.is_held_back_by_limit(self.commit.waiting_bytes());
+            self.device_limit.flushed(flush_us, max_in_flight, pacer.take_held_back() || has_backlog);
         }
-        pacer.flushed(flush_us, self.depth.bytes(), quiet_for_us);
+        pacer.flushed(flush_us, self.device_limit.bytes(), quiet_for_us);
 
-        let depth = (quiet_for_us > 0).then(|| self.depth.bytes());
-        let group = GroupWritten { bytes, flush_us, at_us, depth };
+        let device_limit = (quiet_for_us > 0).then(|| self.device_limit.bytes());
+        let group = GroupWritten { bytes, flush_us, at_us, device_limit };
         if let Some(sizes) = self.sizes.written(group, max_in_flight) {
-            self.commit.set_group_bytes_max(sizes.group_bytes);
-            self.commit.set_in_flight_bytes_max(sizes.in_flight_bytes());
+            self.commit.set_limits(sizes.group_bytes, sizes.in_flight_bytes());
             self.observer.resized(sizes);
         }
     }

@@ -1,4 +1,4 @@
-//! The pacer of all background I/O beside one write-ahead log, by the rules of `core/wal/pacing` and `core/wal/depth`.
+//! The pacer of all background I/O beside one write-ahead log, by the rules of `core/wal/pacing` and `core/wal/device_limit`.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -22,10 +22,10 @@ pub struct Pacer {
     /// When the pauses for all pieces so far are over. Threads share it instead of taking turns with a lock, so that
     /// one whose disk hangs, or which has a low priority, holds up no other.
     rested_at: Mutex<Instant>,
-    /// The depth in bytes, and until when a quiet topic counts as being written.
-    depth: AtomicU64,
+    /// The device limit in bytes, and until when a quiet topic counts as being written.
+    device_limit: AtomicU64,
     quiet_until_us: AtomicU64,
-    /// Whether the depth has limited any work since the log last asked.
+    /// Whether the device limit has limited any work since the log last asked.
     has_held_back: AtomicBool,
     reads: Reads,
 }
@@ -33,13 +33,13 @@ pub struct Pacer {
 impl Default for Pacer {
     fn default() -> Pacer {
         let origin = Instant::now();
-        let [flush_us, idle_at_us, depth, quiet_until_us] = [0; 4].map(AtomicU64::new);
+        let [flush_us, idle_at_us, device_limit, quiet_until_us] = [0; 4].map(AtomicU64::new);
         Pacer {
             origin,
             flush_us,
             idle_at_us,
             rested_at: Mutex::new(origin),
-            depth,
+            device_limit,
             quiet_until_us,
             has_held_back: AtomicBool::new(false),
             reads: Reads::default(),
@@ -52,13 +52,13 @@ impl Pacer {
         self.origin.elapsed().as_micros() as u64
     }
 
-    /// Records the duration of a group's flush, and the depth that applies for the next `quiet_for_us`. Only the WAL thread calls this.
-    pub(super) fn flushed(&self, flush_us: u64, depth: u64, quiet_for_us: u64) {
+    /// Records the duration of a group's flush, and the device limit that applies for the next `quiet_for_us`. Only the WAL thread calls this.
+    pub(super) fn flushed(&self, flush_us: u64, device_limit: u64, quiet_for_us: u64) {
         let now_us = self.now_us();
         self.flush_us
             .store(usual_flush_us(self.flush_us.load(Ordering::Relaxed), flush_us), Ordering::Relaxed);
         self.idle_at_us.store(now_us + IDLE_AFTER_US, Ordering::Relaxed);
-        self.depth.store(depth, Ordering::Relaxed);
+        self.device_limit.store(device_limit, Ordering::Relaxed);
         self.quiet_until_us.store(now_us + quiet_for_us, Ordering::Release);
     }
 
@@ -67,30 +67,30 @@ impl Pacer {
     }
 
     /// The bytes that one kind of work may give to the device at once; no limit unless a quiet topic is being written.
-    fn depth(&self) -> u64 {
+    fn device_limit(&self) -> u64 {
         let has_quiet = self.now_us() < self.quiet_until_us.load(Ordering::Acquire);
-        if has_quiet { self.depth.load(Ordering::Relaxed) } else { u64::MAX }
+        if has_quiet { self.device_limit.load(Ordering::Relaxed) } else { u64::MAX }
     }
 
-    /// As much of the `wanted` bytes as the depth allows.
-    pub fn within_depth(&self, wanted: usize) -> usize {
-        let depth = usize::try_from(self.depth()).unwrap_or(usize::MAX);
-        if depth < wanted {
+    /// As much of the `wanted` bytes as the device limit allows.
+    pub fn within_limit(&self, wanted: usize) -> usize {
+        let limit = usize::try_from(self.device_limit()).unwrap_or(usize::MAX);
+        if limit < wanted {
             self.has_held_back.store(true, Ordering::Relaxed);
         }
-        wanted.min(depth)
+        wanted.min(limit)
     }
 
     /// The size of the next piece of work that has this rate.
     pub fn piece_bytes(&self, rate: &Rate, pressure: Pressure) -> usize {
-        self.within_depth(
+        self.within_limit(
             pressure.piece_bytes(rate, Duration::from_micros(self.flush_us.load(Ordering::Relaxed))),
         )
     }
 
-    /// Blocks until the depth has room for a read of this size. The caller must hold no lock.
+    /// Blocks until the device limit has room for a read of this size. The caller must hold no lock.
     pub fn begin_read(&self, bytes: u64) -> Reading<'_> {
-        let (reading, has_waited) = self.reads.begin(bytes, || self.depth());
+        let (reading, has_waited) = self.reads.begin(bytes, || self.device_limit());
         if has_waited {
             self.has_held_back.store(true, Ordering::Relaxed);
         }
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_keep_to_the_depth_only_while_a_quiet_topic_is_being_written() {
+    fn pieces_keep_to_the_device_limit_only_while_a_quiet_topic_is_being_written() {
         let pacer = Pacer::default();
         let piece = |quiet_for_us| {
             pacer.flushed(1_000, 1 << 20, quiet_for_us);

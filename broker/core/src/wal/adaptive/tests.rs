@@ -182,7 +182,7 @@ fn a_further_group_on_a_slow_disk_has_to_be_worth_its_operation() {
 fn entries_that_the_size_of_a_group_has_left_over_stay_due() {
     let hybrid = WalProfile { max_group_bytes: 30_000, ..built_in()["ultra"].0.clone() };
     let mut log = Log::new(hybrid, []);
-    log.commit.set_group_bytes_max(15_000);
+    log.commit.set_limits(15_000, u64::MAX);
     (0..3).for_each(|_| log.push(0, 10_000));
     for _ in 0..3 {
         assert_eq!(log.commit.poll(log.now_us, false), Step::Write);

@@ -1,4 +1,4 @@
-//! Admission of a partition's batches: pauses for slow replicas, and its topic's turn in the [line](crate::partition::disk::line).
+//! Admission of a partition's batches: pauses for slow replicas, and its topic's turn at the [disk](crate::partition::disk::fair_queue).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use chronik_core::internal_topics::INTERNAL_TOPICS;
 
 use super::Appender;
-use crate::partition::disk::line::{Reservation, Size};
+use crate::partition::disk::fair_queue::{Reservation, Size};
 use crate::partition::disk::profiles::ProfileEntry;
 
 /// How often a waiting producer checks whether it still has to wait for a replica.
@@ -15,32 +15,25 @@ const PAUSE_STEP: Duration = Duration::from_millis(100);
 impl Appender<'_> {
     /// Reserves room in the queues of the profile and of the broker, if there is enough at the moment, and neither a replica nor
     /// the segment writer has to catch up first.
-    pub(crate) fn try_reserve(self, profile: &ProfileEntry, records: u64, bytes: u64) -> Option<Reservation> {
+    pub(crate) fn try_reserve(self, profile: &ProfileEntry, size: Size) -> Option<Reservation> {
         if self.partition.gate.pause().is_some() {
             return None;
         }
-        self.partition.disk.admitting().try_reserve(profile, Size { records, bytes })
+        self.partition.disk.admitting().try_reserve(profile, size)
     }
 
     /// Waits for room in the queues of the profile and of the broker, and reserves it.
-    pub(crate) async fn reserve(self, profile: &Arc<ProfileEntry>, records: u64, bytes: u64) -> Reservation {
+    pub(crate) async fn reserve(self, profile: &Arc<ProfileEntry>, size: Size) -> Reservation {
         let partition = self.partition;
         while let Some(pause) = partition.gate.pause() {
             // The pause ends early if this broker loses the leadership.
             tokio::time::sleep(pause.min(PAUSE_STEP)).await;
         }
-        let size = Size { records, bytes };
         partition
             .disk
             .admitting()
             .reserve(partition.id.topic_id, self.is_quiet(), profile.clone(), size)
             .await
-    }
-
-    /// Reserves room for batches that the broker itself writes, even if the queues are full: other brokers and
-    /// clients wait for these batches. The number of these batches is bounded by the requests that cause them.
-    pub(crate) fn force_reserve(self, profile: &ProfileEntry, records: u64, bytes: u64) -> Reservation {
-        self.partition.disk.admitting().force_reserve(profile, Size { records, bytes })
     }
 
     /// Whether the partition's records go before those of busy topics (`core/wal/quiet`). Those of internal topics always do.

@@ -11,6 +11,7 @@ use chronik_protocol::record_batch::{EndMarker, patch_base};
 use super::{Appender, check_own};
 use crate::clock::now_ms;
 use crate::partition::State;
+use crate::partition::disk::fair_queue::Size;
 use crate::wal::Entry;
 
 /// Where batches come from that already have their offsets.
@@ -75,9 +76,10 @@ impl Appender<'_> {
 
     fn submit_entry(self, entry: Entry) {
         if !entry.is_from_leader {
-            self.partition.disk.profiles.with(entry.profile, |profile| {
-                self.force_reserve(profile, u64::from(entry.records), entry.body.len() as u64).submitted();
-            });
+            let disk = &self.partition.disk;
+            let size = Size { records: u64::from(entry.records), bytes: entry.body.len() as u64 };
+            disk.profiles
+                .with(entry.profile, |profile| disk.admitting().force_reserve(profile, size).submitted());
         }
         self.partition.disk.wal.submit(entry);
     }

@@ -22,6 +22,7 @@ pub(super) use self::internal::Source;
 use super::disk::free_space;
 use super::waiting::Confirmation;
 use super::{Accepted, Acknowledge, Partition, Refused, State, check_open};
+use crate::partition::disk::fair_queue::Size;
 use crate::wal::Entry;
 
 /// Appends batches to a partition, and finds room for them in the queues of the write-ahead log.
@@ -60,8 +61,7 @@ impl Appender<'_> {
         }
 
         let profile = self.partition.settings().profile.clone();
-        let reservation =
-            self.force_reserve(&profile, u64::from(batch.record_count.unsigned_abs()), body.len() as u64);
+        let reservation = self.partition.disk.admitting().force_reserve(&profile, Size::of(&batch, &body));
         let until = Some(Until::Committed);
         let accepted = self.assign_and_submit(&batch, body, profile.index, until, now_ms)?;
         if accepted.queued {

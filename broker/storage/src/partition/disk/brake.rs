@@ -140,6 +140,7 @@ impl Braking<'_> {
 mod tests {
     use chronik_client::{BatchBuilder, NewRecord};
 
+    use crate::partition::disk::fair_queue::Size;
     use crate::testing::TestStorage;
 
     #[test]
@@ -155,9 +156,12 @@ mod tests {
         );
 
         brake.fix_at(Some(1e6));
-        assert!(partition.appender().try_reserve(&profile, 1, 1 << 40).is_some(), "one batch always fits");
+        assert!(
+            partition.appender().try_reserve(&profile, Size { records: 1, bytes: 1 << 40 }).is_some(),
+            "one batch always fits"
+        );
         assert!(brake.followers_debt().is_none());
-        assert!(partition.appender().try_reserve(&profile, 1, 1).is_none());
+        assert!(partition.appender().try_reserve(&profile, Size { records: 1, bytes: 1 }).is_none());
         assert_eq!(profile.queue.held(), (0, 0), "whoever waits at the brake holds no room");
 
         let mut own = BatchBuilder::new();

@@ -1,10 +1,10 @@
 //! The parts that all partitions share: the write-ahead log, the memory for the newest records, the queues of the WAL
-//! profiles, the line in front of them, the brake, and the tasks of the segment writer.
+//! profiles, admission to them, the brake, and the tasks of the segment writer.
 
 pub mod admission;
 pub mod brake;
+pub(crate) mod fair_queue;
 pub(crate) mod free_space;
-pub(crate) mod line;
 pub mod live_settings;
 pub mod observer;
 pub mod profiles;
@@ -22,8 +22,8 @@ use chronik_protocol::ids::Offset;
 
 use self::admission::Admission;
 use self::brake::{BrakeState, Braking};
+use self::fair_queue::{Admitting, Waiters};
 use self::free_space::FreeSpace;
-use self::line::{Admitting, LineState};
 use self::live_settings::LiveSettings;
 use self::observer::DataObserver;
 use self::profiles::ProfileTable;
@@ -45,7 +45,7 @@ pub struct Disk {
     pub profiles: Arc<ProfileTable>,
     /// The queue shared by all profiles.
     pub queue: Arc<Admission>,
-    line: Arc<LineState>,
+    waiters: Arc<Waiters>,
     brake: BrakeState,
     pub saturation: Saturation,
     pub data_dir: PathBuf,
@@ -82,7 +82,7 @@ impl Disk {
             wal,
             profiles: observer.profiles.clone(),
             queue: observer.queue.clone(),
-            line: observer.line.clone(),
+            waiters: observer.waiters.clone(),
             brake: BrakeState::default(),
             saturation: Saturation::new(observer.profiles.metrics.saturation.clone()),
             trash: Trash::new(&data_dir),

@@ -7,7 +7,7 @@ use chronik_core::wal::sizes::Sizes;
 use tokio::sync::watch;
 
 use super::admission::Admission;
-use super::line::LineState;
+use super::fair_queue::Waiters;
 use super::profiles::ProfileTable;
 use super::work::Work;
 use crate::metrics::WalMetrics;
@@ -20,7 +20,7 @@ const WAKE_WRITER_BYTES: u64 = 16 << 20;
 pub struct DataObserver {
     pub profiles: Arc<ProfileTable>,
     pub queue: Arc<Admission>,
-    pub(super) line: Arc<LineState>,
+    pub(super) waiters: Arc<Waiters>,
     pub(crate) work: Arc<Work>,
     metrics: WalMetrics,
     failure: watch::Sender<Option<String>>,
@@ -36,7 +36,7 @@ impl DataObserver {
         DataObserver {
             profiles,
             queue: Arc::new(queue),
-            line: Arc::default(),
+            waiters: Arc::default(),
             work: Arc::default(),
             metrics,
             failure,
@@ -65,7 +65,7 @@ impl WalObserver for DataObserver {
                 metrics.queue_bytes.set(waiting_bytes as i64);
             });
         }
-        self.line.room_was_released();
+        self.waiters.room_was_released();
 
         if stats.end.0 % WAKE_WRITER_BYTES < stats.bytes as u64 {
             self.work.request(|tasks| tasks.wal_has_grown = true);

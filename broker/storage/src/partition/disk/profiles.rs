@@ -45,8 +45,7 @@ struct Defined {
 }
 
 impl Defined {
-    fn resize_queue(&self, sizes: Option<Sizes>) {
-        let Some(sizes) = sizes else { return };
+    fn resize_queue(&self, sizes: Sizes) {
         let device_bytes = sizes.due_bytes() + sizes.held_back_bytes(&self.definition);
         self.entry.device_bytes.store(device_bytes, Ordering::Relaxed);
         self.entry.slack_bytes.store(sizes.slack_bytes(&self.definition), Ordering::Relaxed);
@@ -96,7 +95,9 @@ impl ProfileTable {
             found.definition = definition.clone();
             found.entry.queue.set_limits(definition.max_queue_records, definition.max_queue_bytes);
             found.entry.weight.store(definition.weight_as(name), Ordering::Relaxed);
-            found.resize_queue(sizes);
+            if let Some(sizes) = sizes {
+                found.resize_queue(sizes);
+            }
             return (found.entry.clone(), true);
         }
 
@@ -110,7 +111,9 @@ impl ProfileTable {
             device_bytes: AtomicU64::new(u64::MAX),
         });
         let defined = Defined { entry: entry.clone(), definition: definition.clone() };
-        defined.resize_queue(sizes);
+        if let Some(sizes) = sizes {
+            defined.resize_queue(sizes);
+        }
         all.push(defined);
         (entry, true)
     }
@@ -122,7 +125,7 @@ impl ProfileTable {
         self.due_bytes_max.store(sizes.due_bytes(), Ordering::Relaxed);
         self.margin_bytes.store(sizes.margin_bytes(), Ordering::Relaxed);
         for defined in all.iter() {
-            defined.resize_queue(Some(sizes));
+            defined.resize_queue(sizes);
         }
     }
 

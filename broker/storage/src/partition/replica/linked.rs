@@ -8,6 +8,7 @@ use chronik_protocol::record_batch::{Batches, Crc, EndMarker};
 
 use crate::clock::now_ms;
 use crate::partition::append::{Source, check_writable};
+use crate::partition::disk::fair_queue::Size;
 use crate::partition::waiting::Confirmation;
 use crate::partition::{Partition, Refused, State};
 use crate::wal::Pacer;
@@ -69,7 +70,7 @@ impl<'a> Linked<'a> {
 
             let profile = self.partition.settings().profile.clone();
             let bytes = piece.len() as u64;
-            drop(self.partition.appender().reserve(&profile, 1, bytes).await);
+            drop(self.partition.appender().reserve(&profile, Size { records: 1, bytes }).await);
             self.partition.appender().check_space_for(bytes)?;
             self.append_piece(epoch, with_epoch(&piece, epoch))?;
             tokio::task::yield_now().await;

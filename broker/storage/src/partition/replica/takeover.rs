@@ -15,6 +15,7 @@ use super::set_aside::save_whole;
 use super::{Assignment, answer};
 use crate::clock::now_ms;
 use crate::partition::append::Source;
+use crate::partition::disk::fair_queue::Size;
 use crate::partition::disk::free_space;
 use crate::partition::{Partition, State};
 
@@ -88,7 +89,12 @@ impl Takeover<'_> {
     /// As [`Takeover::restart_at`], and if the disk is full.
     pub async fn append_downloaded(self, batches: Bytes) -> io::Result<()> {
         let profile = self.partition.settings().profile.clone();
-        drop(self.partition.appender().reserve(&profile, 1, batches.len() as u64).await);
+        drop(
+            self.partition
+                .appender()
+                .reserve(&profile, Size { records: 1, bytes: batches.len() as u64 })
+                .await,
+        );
         if !self.partition.disk.space.admits(batches.len() as u64) {
             return Err(io::Error::other(free_space::REFUSED));
         }

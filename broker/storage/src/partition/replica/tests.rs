@@ -7,6 +7,7 @@ use chronik_protocol::record_batch::BatchBuilder;
 use std::sync::atomic::Ordering;
 
 use super::*;
+use crate::partition::disk::fair_queue::Size;
 use crate::testing::{Obstacles, TestStorage};
 
 const LEADER: BrokerId = BrokerId(2);
@@ -143,7 +144,7 @@ fn records_for_other_brokers_do_not_wait_behind_producers() {
     let epoch = follow(&partition).leader_epoch;
     partition.disk.queue.force(u64::MAX / 2, u64::MAX / 2);
     assert!(
-        partition.appender().try_reserve(&partition.settings().profile, 1, 1).is_none(),
+        partition.appender().try_reserve(&partition.settings().profile, Size { records: 1, bytes: 1 }).is_none(),
         "producers have to wait"
     );
     let to = partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).unwrap();

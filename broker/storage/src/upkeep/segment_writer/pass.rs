@@ -130,7 +130,7 @@ impl SegmentWriter {
         let partition = &pass.partitions[index];
         let pressure = self.pressure_for(oldest);
         if !pass.running.has_room(pressure, || {
-            self.disk.wal.pacer().within_depth(overlapping_bytes(self.planner.record_rate()))
+            self.disk.wal.pacer().within_limit(overlapping_bytes(self.planner.record_rate()))
         }) {
             return false;
         }
@@ -196,11 +196,11 @@ impl SegmentWriter {
         let rate = self.planner.record_rate();
         let pacer = self.disk.wal.pacer();
         let least = pressure.piece_bytes_min(self.write_window_bytes());
-        let piece_bytes = pacer.piece_bytes(rate, pressure).max(pacer.within_depth(least));
+        let piece_bytes = pacer.piece_bytes(rate, pressure).max(pacer.within_limit(least));
 
         let bytes = if pressure.is_high() {
             let sharing = pass.queue.len() + pass.running.turns;
-            (pacer.within_depth(turn_bytes(rate)) / sharing).max(pacer.within_depth(2 * least))
+            (pacer.within_limit(turn_bytes(rate)) / sharing).max(pacer.within_limit(2 * least))
         } else {
             // Such a turn has pauses, in which the pressure may rise.
             TURN_BYTES_MAX.min(8 * piece_bytes)

@@ -1,4 +1,4 @@
-//! Admits producers' batches to the write-ahead log: at once while nobody waits, and otherwise in the order of `core/wal/line`.
+//! Admits producers' batches to the write-ahead log: at once while nobody waits, and otherwise in the order of `core/wal/fair_queue`.
 //!
 //! A batch needs room in the queues of its profile and of the broker, a device that does not have enough to do already, and the
 //! consent of the brake. It holds none of these while it waits.
@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use chronik_core::wal::line::{Line, Standing, Waiter};
+use chronik_core::wal::fair_queue::{FairQueue, Standing, Waiter};
 use chronik_protocol::ids::TopicId;
+use chronik_protocol::record_batch::BatchSummary;
 use tokio::sync::{Notify, oneshot};
 
 use super::Disk;
@@ -17,7 +18,7 @@ use super::profiles::ProfileEntry;
 use super::saturation::Bottleneck;
 use crate::lock;
 
-/// How often the line is looked at if no room is released: a limit may have risen.
+/// How often the waiters are checked if no room is released: a limit may have risen.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// The room that a batch takes in the queues.
@@ -25,6 +26,13 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 pub(crate) struct Size {
     pub records: u64,
     pub bytes: u64,
+}
+
+impl Size {
+    #[inline]
+    pub fn of(batch: &BatchSummary, body: &[u8]) -> Size {
+        Size { records: u64::from(batch.record_count.unsigned_abs()), bytes: body.len() as u64 }
+    }
 }
 
 /// Reserved room in the queues. It is released when this is dropped, or, after [`Reservation::submitted`], when the
@@ -48,7 +56,7 @@ impl Drop for Reservation {
         if let Some(Size { records, bytes }) = self.size {
             self.disk.profiles.with(self.profile, |profile| profile.queue.release(records, bytes));
             self.disk.queue.release(records, bytes);
-            self.disk.line.room_was_released();
+            self.disk.waiters.room_was_released();
         }
     }
 }
@@ -92,7 +100,7 @@ enum Obstacle {
     Brake(Duration),
 }
 
-/// What the line waits for, apart from released room.
+/// What the queue waits for, apart from released room.
 #[derive(Default)]
 struct Awaited {
     brake: Option<Duration>,
@@ -101,8 +109,8 @@ struct Awaited {
 
 /// The part of a [`Disk`] that [`Admitting`] works on.
 #[derive(Default)]
-pub struct LineState {
-    line: Mutex<Line<Batch>>,
+pub struct Waiters {
+    queue: Mutex<FairQueue<Batch>>,
     /// A waiter sets this before it reads the queues, and whoever releases room reads it afterwards. So no wake-up is lost.
     has_waiters: AtomicBool,
     /// One of the waiters holds this, and admits the others. So only one task wakes up for a timer or for released room.
@@ -110,7 +118,7 @@ pub struct LineState {
     changed: Notify,
 }
 
-impl LineState {
+impl Waiters {
     pub(super) fn room_was_released(&self) {
         if self.has_waiters.load(Ordering::SeqCst) {
             self.changed.notify_one();
@@ -128,7 +136,7 @@ impl Admitting<'_> {
     /// Reserves room for a batch, unless it has to wait, or others do.
     #[inline]
     pub fn try_reserve(self, profile: &ProfileEntry, size: Size) -> Option<Reservation> {
-        let is_free = !self.disk.line.has_waiters.load(Ordering::SeqCst);
+        let is_free = !self.disk.waiters.has_waiters.load(Ordering::SeqCst);
         (is_free && self.take_room(profile, size, 0).is_ok()).then(|| self.reservation(profile.index, size))
     }
 
@@ -140,12 +148,12 @@ impl Admitting<'_> {
         profile: Arc<ProfileEntry>,
         size: Size,
     ) -> Reservation {
-        let state = &self.disk.line;
+        let waiters = &self.disk.waiters;
         let (admitted, mut reservation) = oneshot::channel();
         let is_first_of_topic = {
-            let mut line = lock(&state.line);
-            let is_first = line.push(Batch { topic, profile, size, is_quiet, admitted });
-            self.admit_from(&mut line);
+            let mut queue = lock(&waiters.queue);
+            let is_first = queue.push(Batch { topic, profile, size, is_quiet, admitted });
+            self.admit_from(&mut queue);
             is_first
         };
         if let Ok(reservation) = reservation.try_recv() {
@@ -154,16 +162,17 @@ impl Admitting<'_> {
 
         // The brake may let this batch pass sooner than those for which the timer is set.
         if is_first_of_topic {
-            state.changed.notify_one();
+            waiters.changed.notify_one();
         }
         tokio::select! {
             biased;
-            reservation = reservation => reservation.expect("a batch leaves the line only with its reservation"),
-            never = self.serve_line() => match never {},
+            reservation = reservation => reservation.expect("a batch leaves the queue only with its reservation"),
+            never = self.serve_queue() => match never {},
         }
     }
 
-    /// Reserves room even if the queues are full. The caller must limit how often this happens.
+    /// Reserves room even if the queues are full. This is for batches that the broker itself writes: other brokers and clients wait
+    /// for them, and their number is bounded by the requests that cause them.
     pub fn force_reserve(self, profile: &ProfileEntry, size: Size) -> Reservation {
         profile.queue.force(size.records, size.bytes);
         self.disk.queue.force(size.records, size.bytes);
@@ -175,29 +184,29 @@ impl Admitting<'_> {
     }
 
     /// Admits batches whenever there may be room, once no other waiter does so.
-    async fn serve_line(self) -> std::convert::Infallible {
-        let state = &self.disk.line;
-        let _serving = state.serving.lock().await;
+    async fn serve_queue(self) -> std::convert::Infallible {
+        let waiters = &self.disk.waiters;
+        let _serving = waiters.serving.lock().await;
         loop {
-            let awaited = self.admit_from(&mut lock(&state.line));
+            let awaited = self.admit_from(&mut lock(&waiters.queue));
 
             let count = |bottleneck| self.disk.saturation.begin_wait(bottleneck);
             let _for_segments = awaited.brake.map(|_| count(Bottleneck::Segments));
             let _for_wal = awaited.is_device_busy.then(|| count(Bottleneck::Wal));
             let limit = awaited.brake.map_or(CHECK_EVERY, |wait| wait.min(PAUSE_MAX));
             // An error means that the time is up.
-            let _ = tokio::time::timeout(limit, state.changed.notified()).await;
+            let _ = tokio::time::timeout(limit, waiters.changed.notified()).await;
         }
     }
 
     /// Admits all batches that can be, and returns what the others wait for.
-    fn admit_from(self, line: &mut Line<Batch>) -> Awaited {
-        let has_waiters = &self.disk.line.has_waiters;
+    fn admit_from(self, queue: &mut FairQueue<Batch>) -> Awaited {
+        let has_waiters = &self.disk.waiters.has_waiters;
         has_waiters.store(true, Ordering::SeqCst);
         loop {
             let mut awaited = Awaited::default();
-            let Some((batch, has_room)) = self.take_next(line, &mut awaited) else {
-                has_waiters.store(!line.is_empty(), Ordering::SeqCst);
+            let Some((batch, has_room)) = self.take_next(queue, &mut awaited) else {
+                has_waiters.store(!queue.is_empty(), Ordering::SeqCst);
                 return awaited;
             };
             if has_room {
@@ -208,11 +217,11 @@ impl Admitting<'_> {
     }
 
     /// Removes the next batch that has got its room (true), or whose request was cancelled (false).
-    fn take_next(self, line: &mut Line<Batch>, awaited: &mut Awaited) -> Option<(Batch, bool)> {
+    fn take_next(self, queue: &mut FairQueue<Batch>, awaited: &mut Awaited) -> Option<(Batch, bool)> {
         let margin_bytes = self.disk.profiles.margin_bytes();
         let mut has_room = false;
         let mut is_broker_queue_full = false;
-        let batch = line.pop(margin_bytes, |batch: &Batch, standing: Standing| {
+        let batch = queue.pop(margin_bytes, |batch: &Batch, standing: Standing| {
             if batch.admitted.is_closed() {
                 return true;
             }

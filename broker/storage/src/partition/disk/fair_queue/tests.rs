@@ -24,7 +24,7 @@ impl Rig {
         storage.settle();
         let disk = storage.partition(id).unwrap().disk.clone();
         // Groups of 256 KiB, of which the device needs three.
-        let group = GroupWritten { bytes: 4096, flush_us: 2_000, at_us: 2_000, depth: None };
+        let group = GroupWritten { bytes: 4096, flush_us: 2_000, at_us: 2_000, device_limit: None };
         disk.profiles.resize_queues(SizeEstimate::default().written(group, 1).unwrap());
         Rig { storage, disk }
     }
@@ -126,7 +126,7 @@ fn a_batch_that_is_larger_than_its_queue_is_not_overtaken_for_ever() {
 }
 
 #[test]
-fn a_cancelled_batch_keeps_no_room_and_another_one_serves_the_line() {
+fn a_cancelled_batch_keeps_no_room_and_another_one_admits_the_rest() {
     let rig = Rig::new();
     let high = rig.profile("high");
     let (held, cancelled_early) = rig.saturate(&high);

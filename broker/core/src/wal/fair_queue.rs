@@ -4,7 +4,7 @@
 //! time is next, and its batches keep their order. So topics share the bytes by weight, however many connections each has.
 //!
 //! A connection has only one batch here, so a topic may be absent just when there is room. It keeps its time, and is then *behind*
-//! the line's. Such a topic may exceed the limits by a margin until it has caught up. A topic that asks for less than its share is
+//! the queue's time. Such a topic may exceed the limits by a margin until it has caught up. A topic that asks for less than its share is
 //! always behind, and so does not wait. How far a topic can fall behind bounds what it can overtake.
 
 #[cfg(test)]
@@ -28,7 +28,7 @@ pub trait Waiter {
     fn is_quiet(&self) -> bool;
 }
 
-/// How a topic compares with the line.
+/// How a topic compares with the time of the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     /// It has had its share.
@@ -63,7 +63,7 @@ struct Topic<W> {
     waiting: VecDeque<W>,
 }
 
-pub struct Line<W> {
+pub struct FairQueue<W> {
     /// The latest time at which a batch has started.
     now: u128,
     /// No topic is further behind than this.
@@ -74,13 +74,13 @@ pub struct Line<W> {
     places: Vec<BTreeSet<Place>>,
 }
 
-impl<W> Default for Line<W> {
-    fn default() -> Line<W> {
-        Line { now: 0, earliest: 0, topics: HashMap::default(), places: Vec::new() }
+impl<W> Default for FairQueue<W> {
+    fn default() -> FairQueue<W> {
+        FairQueue { now: 0, earliest: 0, topics: HashMap::default(), places: Vec::new() }
     }
 }
 
-impl<W: Waiter> Line<W> {
+impl<W: Waiter> FairQueue<W> {
     pub fn is_empty(&self) -> bool {
         self.places.iter().all(BTreeSet::is_empty)
     }

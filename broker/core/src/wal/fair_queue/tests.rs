@@ -1,4 +1,4 @@
-//! The line between models of connections, which each have one batch in it, and a queue that is released in whole groups.
+//! The fair queue between models of connections, which each have one batch in it, and a queue that is released in whole groups.
 
 use chronik_protocol::ids::Uuid;
 use proptest::prelude::*;
@@ -45,7 +45,7 @@ impl Waiter for Batch {
 
 #[derive(Default)]
 struct Model {
-    line: Line<Batch>,
+    fair_queue: FairQueue<Batch>,
     queued_bytes: u64,
     sent: u64,
     /// The next batches of the connections that were just admitted.
@@ -61,13 +61,13 @@ impl Model {
 
     fn push(&mut self, batch: Batch) {
         self.sent += 1;
-        self.line.push(Batch { number: self.sent, ..batch });
+        self.fair_queue.push(Batch { number: self.sent, ..batch });
         self.admit();
     }
 
     fn admit(&mut self) {
         while let Some(batch) = self
-            .line
+            .fair_queue
             .pop(MARGIN_BYTES, |_, standing| self.queued_bytes < QUEUE_BYTES + standing.margin(MARGIN_BYTES))
         {
             self.queued_bytes += batch.load.batch_bytes;
@@ -165,11 +165,11 @@ fn topics_that_pass_for_quiet_overtake_only_by_their_claim() {
 
 #[test]
 fn a_profile_whose_queue_is_full_holds_up_its_own_batches_and_no_others() {
-    let mut line = Line::default();
+    let mut fair_queue = FairQueue::default();
     for (topic, profile) in [(0, 0), (1, 0), (2, 1)] {
-        line.push(single(topic, profile, false));
+        fair_queue.push(single(topic, profile, false));
     }
-    let mut pop = || line.pop(MARGIN_BYTES, |batch, _| batch.topic != 0).map(|batch| batch.topic);
+    let mut pop = || fair_queue.pop(MARGIN_BYTES, |batch, _| batch.topic != 0).map(|batch| batch.topic);
     assert_eq!([pop(), pop()], [Some(2), None]);
 }
 
@@ -180,5 +180,5 @@ fn topics_that_are_far_behind_are_forgotten() {
         model.push(single(topic, 0, true));
         model.write_groups(1);
     }
-    assert!(model.line.topics.len() < 20, "{}", model.line.topics.len());
+    assert!(model.fair_queue.topics.len() < 20, "{}", model.fair_queue.topics.len());
 }

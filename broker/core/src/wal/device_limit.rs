@@ -1,7 +1,7 @@
 //! How many bytes the broker gives to the device at once while a [quiet](super::quiet) topic is being written.
 //!
-//! A flush waits for all that the device has accepted before, so no order in front of it helps if its own queue is long. The *depth*
-//! bounds the log's groups, the turns of the segment writer, other background work, and reads. It follows the flushes of the log: it
+//! A flush waits for all that the device has accepted before, so no order in front of it helps if its own queue is long. The *device
+//! limit* bounds the log's groups, the turns of the segment writer, other background work, and reads. It follows the flushes of the log: it
 //! shrinks while they take too long, and grows while it holds work back. Work that does not delay them, such as reads from the page
 //! cache or from another device, is therefore not limited for long.
 
@@ -15,24 +15,24 @@ const TARGET_FLUSHES: u64 = 3;
 const SERIAL_TARGET_US: u64 = 4_000;
 
 #[derive(Debug)]
-pub struct Depth {
+pub struct DeviceLimit {
     bytes: u64,
-    /// The fastest flush of about the last thousand. The usual time would grow with the depth, and the depth with it.
+    /// The fastest flush of about the last thousand. The usual time would grow with the limit, and the limit with it.
     fastest_us: u64,
 }
 
-impl Default for Depth {
-    fn default() -> Depth {
-        Depth { bytes: 2 * BYTES_MIN, fastest_us: u64::MAX / 2 }
+impl Default for DeviceLimit {
+    fn default() -> DeviceLimit {
+        DeviceLimit { bytes: 2 * BYTES_MIN, fastest_us: u64::MAX / 2 }
     }
 }
 
-impl Depth {
+impl DeviceLimit {
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Counts a flush of the log. `has_held_back` tells whether any work has waited for the depth since the last one.
+    /// Counts a flush of the log. `has_held_back` tells whether any work has waited for the limit since the last one.
     pub fn flushed(&mut self, flush_us: u64, max_in_flight: usize, has_held_back: bool) {
         self.fastest_us = (self.fastest_us + self.fastest_us.div_ceil(1024)).min(flush_us);
         let target_us = if max_in_flight == 1 { SERIAL_TARGET_US } else { TARGET_US };
@@ -55,29 +55,29 @@ mod tests {
     use super::*;
 
     /// The flush time in milliseconds after a while on a device that work keeps full. One flush in 100 finds it empty.
-    fn settled_ms(depth: &mut Depth, bytes_per_us: u64, latency_us: u64) -> u64 {
-        let flush_us = |depth: &Depth| latency_us + depth.bytes() / bytes_per_us;
+    fn settled_ms(limit: &mut DeviceLimit, bytes_per_us: u64, latency_us: u64) -> u64 {
+        let flush_us = |limit: &DeviceLimit| latency_us + limit.bytes() / bytes_per_us;
         for flush in 0..2_000 {
-            depth.flushed(if flush % 100 == 0 { latency_us } else { flush_us(depth) }, 4, true);
+            limit.flushed(if flush % 100 == 0 { latency_us } else { flush_us(limit) }, 4, true);
         }
-        (flush_us(depth) + 500) / 1000
+        (flush_us(limit) + 500) / 1000
     }
 
     #[test]
-    fn the_depth_keeps_any_device_busy_and_its_queue_short() {
-        let mut depth = Depth::default();
+    fn the_limit_keeps_any_device_busy_and_its_queue_short() {
+        let mut limit = DeviceLimit::default();
         let devices = [(125, 800), (3_000, 80), (125, 800), (10, 4_000)];
         assert_eq!(
-            devices.map(|(rate, latency_us)| settled_ms(&mut depth, rate, latency_us)),
+            devices.map(|(rate, latency_us)| settled_ms(&mut limit, rate, latency_us)),
             [12, 12, 12, 56]
         );
-        assert!((85..=100).contains(&settled_ms(&mut Depth::default(), 200, 30_000)));
+        assert!((85..=100).contains(&settled_ms(&mut DeviceLimit::default(), 200, 30_000)));
     }
 
     #[test]
     fn an_idle_device_does_not_raise_it() {
-        let mut depth = Depth::default();
-        (0..1000).for_each(|_| depth.flushed(100, 4, false));
-        assert_eq!(depth.bytes(), Depth::default().bytes());
+        let mut limit = DeviceLimit::default();
+        (0..1000).for_each(|_| limit.flushed(100, 4, false));
+        assert_eq!(limit.bytes(), DeviceLimit::default().bytes());
     }
 }
