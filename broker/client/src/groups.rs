@@ -1,5 +1,7 @@
 //! Administration of consumer groups. This client never joins one itself.
 
+use bytes::Bytes;
+use chronik_core::last_rebalance::{LAST_REBALANCE_TAG, LastRebalance};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::consumer_group_describe_response::Assignment;
 use kafka_protocol::messages::offset_commit_request::{
@@ -22,6 +24,8 @@ use super::retry::{first_error, unless_refused};
 pub(super) const OF_ANOTHER_TYPE: [i16; 2] = [69, 35];
 /// The type of a member that uses the classic protocol.
 const CLASSIC_MEMBER: i8 = 0;
+/// From this version on, DescribeGroups has tagged fields.
+const TAGS_FROM: i16 = 5;
 
 /// A group in a list of groups.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -142,6 +146,25 @@ impl Client {
             return Ok(group);
         }
         self.describe_classic_group(id).await
+    }
+
+    /// Why a group of any type has last rebalanced. `None` if it has not since its coordinator changed, and with Kafka.
+    ///
+    /// # Errors
+    /// [`ClientError`] if the coordinator cannot be reached.
+    pub async fn last_rebalance(&mut self, id: &str) -> Result<Option<LastRebalance>, ClientError> {
+        if self.offered(ApiKey::DescribeGroups).await?.is_none_or(|offered| offered.max < TAGS_FROM) {
+            return Ok(None);
+        }
+        let request = DescribeGroupsRequest::default()
+            .with_groups(vec![group_id(id)])
+            .with_unknown_tagged_field(LAST_REBALANCE_TAG, Bytes::new());
+        let code = |r: &DescribeGroupsResponse| r.groups.first().map_or(0, |group| group.error_code);
+        let response = self.call(Target::Group(id), &request, code).await?;
+
+        let field =
+            response.groups.first().and_then(|group| group.unknown_tagged_fields.get(&LAST_REBALANCE_TAG));
+        Ok(field.and_then(|field| LastRebalance::decode(field)))
     }
 
     async fn describe_classic_group(&mut self, id: &str) -> Result<Group, ClientError> {

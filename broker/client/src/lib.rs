@@ -45,6 +45,7 @@ pub use batch::{
     Batch, BatchBuilder, BatchError, NewRecord, Producer, Record, batches, header as batch_header,
 };
 pub use chronik_core::controller::{Host, Layout};
+pub use chronik_core::last_rebalance::LastRebalance;
 pub use chronik_core::security::acl::{
     Acl, Filter as AclFilter, Operation, PatternFilter, PatternType, Permission, Resource as AclResource,
     ResourceType,

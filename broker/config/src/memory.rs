@@ -24,6 +24,9 @@ const SHARES: [(&str, u64, Option<u64>); 6] = [
     (TIER, 8, None),
     ("chronik.producer.memory.bytes", 4, None),
 ];
+/// The same for the stored state of the coordinators. It is no buffer: it grows only with the ids that clients name.
+const STATE_SHARES: [(&str, u64, Option<u64>); 2] =
+    [("chronik.group.memory.bytes", 8, None), ("chronik.transaction.memory.bytes", 32, None)];
 const BUFFER_BYTES_MIN: u64 = 1 << 20;
 /// A start after a crash replays about as much as the cache holds.
 const BUFFER_BYTES_MAX: u64 = 2 << 30;
@@ -78,7 +81,9 @@ pub(super) fn disk_bytes(dir: &Path) -> Option<u64> {
 /// Gives the buffers that were not set their shares of `limit`.
 pub(super) fn fit(config: &mut Config, values: &mut Values, limit: u64) {
     let has_tier = config.tier.location.is_some();
-    for (name, divisor, large) in SHARES.into_iter().filter(|(name, ..)| has_tier || *name != TIER) {
+    for (name, divisor, large) in
+        SHARES.into_iter().chain(STATE_SHARES).filter(|(name, ..)| has_tier || *name != TIER)
+    {
         let Some(key) = find(name).filter(|_| !values.set.contains_key(name)) else { continue };
         let Ok(default) = key.default.parse::<u64>() else { continue };
         let large = large.map_or(0, |divisor| limit / divisor);

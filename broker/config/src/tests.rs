@@ -160,6 +160,30 @@ fn every_key_of_kafka_is_known_and_asks_for_nothing_by_default() {
 }
 
 #[test]
+fn the_manual_names_every_default_that_differs_from_kafkas() {
+    let manual = include_str!("../../../docs/reference/compatibility.md");
+    let (_, defaults) = manual.split_once("### Other defaults").unwrap();
+    let table = defaults.split("\n#").next().unwrap();
+    let named: Vec<&str> =
+        table.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()).collect();
+
+    let of_kafka =
+        OF_KAFKA.lines().filter_map(|line| line.split_once('=')).filter(|(_, default)| !default.is_empty());
+    let differs = |(name, default): &(&str, &str)| find(name).is_some_and(|key| key.default != *default);
+    for (name, default) in of_kafka.filter(differs) {
+        assert!(named.contains(&name), "{name} is {:?}, and in Kafka {default}", find(name).unwrap().default);
+    }
+    assert!(named.iter().all(|name| find(name).is_some()), "{named:?}");
+}
+
+#[test]
+fn settings_take_the_lowest_values_that_tests_of_kafka_use() {
+    let lowest =
+        "group.min.session.timeout.ms=0\ngroup.initial.rebalance.delay.ms=0\nmax.connections.per.ip=1\n";
+    assert_eq!(properties(lowest).err(), None);
+}
+
+#[test]
 fn of_keys_for_the_same_setting_the_finest_counts() {
     for (text, ms) in [
         ("log.retention.ms=5\nlog.retention.minutes=2\nlog.retention.hours=1", "5"),

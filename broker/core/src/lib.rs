@@ -15,6 +15,7 @@ mod controller_error;
 pub mod expired;
 pub mod feature_level;
 pub mod internal_topics;
+pub mod last_rebalance;
 pub mod link;
 pub mod log;
 pub mod metadata;

@@ -1,12 +1,23 @@
 //! Regular expressions that users write, which must match a whole name. They are compiled within limits.
 
+mod re2;
+
 use regex::{Regex, RegexBuilder};
 use regex_automata::nfa::thompson::NFA;
 
 /// The maximum size of a compiled expression, in bytes.
 const SIZE_LIMIT: usize = 1 << 20;
 
-/// Supports the syntax of RE2 and Java, without look-around and back-references.
+/// For the expressions of Kafka's requests, which mean what they do in RE2/J. So `\w` has only ASCII characters.
+///
+/// # Errors
+/// As for [`compile`].
+pub fn compile_re2(expression: &str) -> Result<Regex, String> {
+    // What only the library's own syntax allows stays valid, and its error messages quote the user's text.
+    compile(&re2::translate(expression)).or_else(|_| compile(expression))
+}
+
+/// Supports most of the syntax of RE2 and Java, without look-around and back-references. Classes such as `\w` are those of Unicode.
 ///
 /// # Errors
 /// A description of what is wrong with the expression, for users.

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::io::Write;
 
 use anyhow::{Result, bail, ensure};
-use chronik_client::{Client, CommittedOffset, Group, GroupEpochs, GroupMember, Position};
+use chronik_client::{Client, CommittedOffset, Group, GroupEpochs, GroupMember, LastRebalance, Position};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
+use super::cluster::progress::duration;
 use super::retry::{Optional, SHORT_RETRY_LIMIT};
 use super::{Server, Table, count, find_topic, note, offset_at_time, runtime, table, time};
 
@@ -153,7 +154,12 @@ async fn describe(client: &mut Client, id: &str, json: bool, out: &mut impl Writ
     let group = client.describe_group(id).await?;
     ensure!(group.state != "Dead", "there is no group {id}");
     let rows = progress(client, &group).await?;
-    if json { Ok(writeln!(out, "{:#}", as_json(&group, &rows))?) } else { show(&group, &rows, out) }
+    let last = client.last_rebalance(id).await?;
+    if json {
+        Ok(writeln!(out, "{:#}", as_json(&group, &rows, last.as_ref()))?)
+    } else {
+        show(&group, &rows, last.as_ref(), out)
+    }
 }
 
 /// How far a group has read, by topic and partition.
@@ -211,7 +217,7 @@ fn uncommitted_records(row: &Row) -> Option<i64> {
 
 /// The description of a group as JSON: its members, and one entry for each of `rows`, whose keys are topic and partition.
 /// The epochs and the members' `target` are null for a classic group, whose protocol has neither.
-fn as_json(group: &Group, rows: &BTreeMap<(String, i32), Row>) -> Value {
+fn as_json(group: &Group, rows: &BTreeMap<(String, i32), Row>, last: Option<&LastRebalance>) -> Value {
     let assignment = |partitions: &[(String, i32)]| -> Value {
         partitions.iter().map(|(topic, index)| json!({ "topic": topic, "partition": index })).collect()
     };
@@ -248,6 +254,7 @@ fn as_json(group: &Group, rows: &BTreeMap<(String, i32), Row>) -> Value {
         "assignor": Some(&group.protocol).filter(|name| !name.is_empty()),
         "epoch": group.epochs.map(|epochs| epochs.group),
         "assignment_epoch": group.epochs.map(|epochs| epochs.assignment),
+        "last_rebalance": last.map(|last| json!({ "age_ms": last.age_ms, "cause": last.cause })),
         "members": members.collect::<Value>(),
         "partitions": partitions.collect::<Value>(),
     })
@@ -263,7 +270,12 @@ fn owner<'a>(group: &'a Group, row: &Row) -> Option<&'a GroupMember> {
     row.member.and_then(|number| group.members.get(number)).filter(|_| !is_share_group(group))
 }
 
-fn show(group: &Group, rows: &BTreeMap<(String, i32), Row>, out: &mut impl Write) -> Result<()> {
+fn show(
+    group: &Group,
+    rows: &BTreeMap<(String, i32), Row>,
+    last: Option<&LastRebalance>,
+    out: &mut impl Write,
+) -> Result<()> {
     writeln!(out, "Group     {}", group.id)?;
     writeln!(out, "Type      {}", kind(group))?;
     writeln!(out, "State     {}", group.state)?;
@@ -278,6 +290,9 @@ fn show(group: &Group, rows: &BTreeMap<(String, i32), Row>, out: &mut impl Write
         writeln!(out, "Epoch     {group}{behind}")?;
     }
     writeln!(out, "Members   {}", group.members.len())?;
+    if let Some(LastRebalance { age_ms, cause }) = last {
+        writeln!(out, "\nLast rebalance, {} ago: {cause}", duration(age_ms.unsigned_abs() / 1000))?;
+    }
 
     show_reconciliation(group, out)?;
     if is_share_group(group) && has_members {
@@ -532,8 +547,19 @@ mod tests {
 
     fn shown(group: &Group, rows: &BTreeMap<(String, i32), Row>) -> String {
         let mut out = Vec::new();
-        show(group, rows, &mut out).unwrap();
+        show(group, rows, None, &mut out).unwrap();
         String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn the_last_rebalance_is_shown_with_its_age() {
+        let last = LastRebalance { age_ms: 12_500, cause: "member m-1 has left".into() };
+        let (group, rows, mut out) = (group(Vec::new()), BTreeMap::new(), Vec::new());
+        show(&group, &rows, Some(&last), &mut out).unwrap();
+        assert!(
+            String::from_utf8(out).unwrap().contains("\nLast rebalance, 12 s ago: member m-1 has left\n")
+        );
+        assert_eq!(as_json(&group, &rows, Some(&last))["last_rebalance"]["age_ms"], 12_500);
     }
 
     #[test]
@@ -565,7 +591,7 @@ mod tests {
         let row = Row { start: Some(2), end: Some(9), member: Some(0), ..Row::default() };
         let rows = BTreeMap::from([(("t".to_owned(), 0), row)]);
         assert!(shown(&group, &rows).ends_with("t      0          -       9    <=7  m-1     10.0.0.1\n"));
-        let partition = &as_json(&group, &rows)["partitions"][0];
+        let partition = &as_json(&group, &rows, None)["partitions"][0];
         assert_eq!((&partition["lag"], &partition["uncommitted_records"]), (&Value::Null, &json!(7)));
     }
 
@@ -587,7 +613,7 @@ mod tests {
             ("t".to_owned(), 0),
             Row { offset: Some(5), end: Some(9), share_lag: None, start: None, member: Some(0) },
         )]);
-        let shown = as_json(&group, &rows);
+        let shown = as_json(&group, &rows, None);
         assert_eq!(
             (&shown["partitions"][0]["lag"], &shown["partitions"][0]["member"]),
             (&json!(4), &json!("m-1"))

@@ -144,6 +144,14 @@ spec:
             summary: "Some groups of {{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.broker_cluster }}" }} have no consumer lag metrics."
             description: The limit of lag series is reached. Raise chronik.metrics.lag.series.max, or delete groups that are no longer used.
         # The write-ahead log has a fixed size, so only the usage of the data disk grows.
+        - alert: ChronikCoordinatorMemoryAlmostFull
+          expr: max by (namespace, broker_cluster, pod) (chronik_consumer_group_memory_bytes / chronik_consumer_group_memory_limit_bytes) > 0.8 or max by (namespace, broker_cluster, pod) (chronik_transaction_memory_bytes / chronik_transaction_memory_limit_bytes) > 0.8
+          for: 5m
+          labels:
+            severity: warning
+          annotations:
+            summary: "{{ "{{ $labels.namespace }}" }}/{{ "{{ $labels.pod }}" }} will soon refuse new groups or transactional ids."
+            description: Look for an application that leaves groups or ids behind. Or raise chronik.group.memory.bytes or chronik.transaction.memory.bytes.
         - alert: ChronikDiskAlmostFull
           expr: chronik_disk_free_bytes{dir="data"} / chronik_disk_size_bytes * 100 < {{ $diskFreePercent }}
           for: 5m

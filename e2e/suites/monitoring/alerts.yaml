@@ -160,6 +160,23 @@ tests:
               summary: shop/main-1 cannot write to a share group's dead-letter topic.
               description: The broker's log names the share group and the cause.
 
+  - name: transactional ids that fill their budget
+    interval: 1m
+    input_series:
+      - series: chronik_transaction_memory_bytes{namespace="shop",broker_cluster="main",pod="main-1"}
+        values: 700+10x25
+      - series: chronik_transaction_memory_limit_bytes{namespace="shop",broker_cluster="main",pod="main-1"}
+        values: 1000+0x25
+    alert_rule_test:
+      - { eval_time: 10m, alertname: ChronikCoordinatorMemoryAlmostFull }
+      - eval_time: 20m
+        alertname: ChronikCoordinatorMemoryAlmostFull
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, broker_cluster: main, pod: main-1 }
+            exp_annotations:
+              summary: shop/main-1 will soon refuse new groups or transactional ids.
+              description: Look for an application that leaves groups or ids behind. Or raise chronik.group.memory.bytes or chronik.transaction.memory.bytes.
+
   - name: a link whose source goes away
     interval: 1m
     input_series:

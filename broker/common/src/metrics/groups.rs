@@ -2,18 +2,22 @@
 
 use chronik_coordinators::group::Counts;
 use chronik_storage::metrics::Labels;
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use super::sum;
-use crate::metrics::LoadMetrics;
+use crate::metrics::{LoadMetrics, MemoryMetrics};
 
 /// The metrics of the group coordinator.
 #[derive(Clone, Debug)]
 pub struct GroupMetrics {
     groups: Family<Labels, Gauge>,
     offsets: Gauge,
+    pub rebalances: Counter,
+    pub members_expired: Counter,
+    pub memory: MemoryMetrics,
     pub load: LoadMetrics,
 }
 
@@ -22,6 +26,13 @@ impl GroupMetrics {
         let metrics = GroupMetrics {
             groups: Family::default(),
             offsets: Gauge::default(),
+            rebalances: Counter::default(),
+            members_expired: Counter::default(),
+            memory: MemoryMetrics::register(
+                registry,
+                ["consumer_group_memory_bytes", "consumer_group_memory_limit_bytes"],
+                "groups and committed offsets",
+            ),
             load: LoadMetrics::default(),
         };
         registry.register(
@@ -30,6 +41,16 @@ impl GroupMetrics {
             metrics.groups.clone(),
         );
         registry.register("consumer_group_offsets", "Committed offsets", metrics.offsets.clone());
+        registry.register(
+            "consumer_group_rebalances",
+            "Rebalances that groups have begun",
+            metrics.rebalances.clone(),
+        );
+        registry.register(
+            "consumer_group_members_expired",
+            "Members that were removed after a timeout",
+            metrics.members_expired.clone(),
+        );
         registry.register(
             "consumer_group_load_seconds",
             "Time to load a partition of __consumer_offsets",

@@ -8,7 +8,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use super::sum;
-use crate::metrics::LoadMetrics;
+use crate::metrics::{LoadMetrics, MemoryMetrics};
 
 /// The metrics of the transaction coordinator.
 #[derive(Clone, Debug)]
@@ -17,6 +17,7 @@ pub struct TxnMetrics {
     /// Markers that are durable.
     pub markers: Counter,
     pub load: LoadMetrics,
+    pub memory: MemoryMetrics,
 }
 
 impl TxnMetrics {
@@ -25,6 +26,11 @@ impl TxnMetrics {
             transactions: Family::default(),
             markers: Counter::default(),
             load: LoadMetrics::default(),
+            memory: MemoryMetrics::register(
+                registry,
+                ["transaction_memory_bytes", "transaction_memory_limit_bytes"],
+                "transactional ids",
+            ),
         };
         registry.register(
             "transactional_ids",

@@ -3,12 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chronik_coordinators::coordinator::{RecordError, Subject};
+use chronik_coordinators::coordinator::{Limits, RecordError, Subject};
 use chronik_core::clock::Now;
 use chronik_core::expired::Expired;
 use chronik_core::metadata::MetadataImage;
 use chronik_protocol::ids::{ProducerEpoch, ProducerId};
 use chronik_protocol::record_batch::{BatchBuilder, EndMarker, Verified};
+use kafka_protocol::error::ResponseError;
+use tokio::sync::oneshot;
+
+use super::Answered;
 
 /// A state machine without I/O, which holds the state of one partition of an internal topic. A step changes the state
 /// immediately. Its answer is sent to the client only when its records, and those of all earlier steps, are durable. If they
@@ -25,9 +29,26 @@ pub trait Machine: Send + Sized + 'static {
     /// An action outside of the machine, which is carried out once the step is durable.
     type Effect: Send + 'static;
 
-    /// An empty machine. It must refuse calls that would lead to a batch larger than `batch_bytes_max`, so that no client
-    /// can make an append fail.
-    fn new(config: &Self::Config, batch_bytes_max: usize) -> Self;
+    /// An empty machine.
+    fn new(config: &Self::Config) -> Self;
+
+    /// Called before each step.
+    fn set_limits(&mut self, _limits: Limits) {}
+
+    /// About how much memory its state takes. Called after each step.
+    fn memory_bytes(&self) -> usize {
+        0
+    }
+
+    /// The memory of all machines of a broker from which they have no [room](Limits::has_room).
+    fn memory_limit(_image: &MetadataImage) -> usize {
+        usize::MAX
+    }
+
+    /// Whether a step may take too long for a thread that serves connections.
+    fn is_slow(&self, _work: &Work<Self>) -> bool {
+        false
+    }
 
     /// Applies a record while loading. Records are replayed in the order of their offsets. If another broker has
     /// written it, `at_ms` replaces its times: see [`chronik_core::terms::Terms`].
@@ -87,6 +108,27 @@ pub trait Machine: Send + Sized + 'static {
 
     /// When [`Machine::tick`] must be called next, by [`Now::steady_ms`].
     fn next_tick_ms(&self) -> Option<i64>;
+}
+
+pub type AnswerSender<A> = oneshot::Sender<Answered<A>>;
+type Inspection<M> = Box<dyn FnOnce(&M) + Send>;
+
+/// What a machine has to do in one step.
+pub enum Work<M: Machine> {
+    Call(M::Call, AnswerSender<M::Answer>),
+    Metadata(Arc<MetadataImage>),
+    Loaded,
+    Tick,
+    Inspect(Inspection<M>),
+}
+
+impl<M: Machine> Work<M> {
+    pub(super) fn refuse(self, error: ResponseError) {
+        if let Work::Call(_, sender) = self {
+            // Fails if the request was cancelled.
+            let _ = sender.send(Err(error));
+        }
+    }
 }
 
 /// The producer of a batch; -1 and -1 for batches without one.
@@ -153,6 +195,8 @@ pub struct Outcome<M: Machine> {
     pub effects: Vec<M::Effect>,
     /// What has expired in this step, for the broker's log.
     pub expired: Vec<Expired>,
+    /// Why requests were refused, for the broker's log.
+    pub refusals: Vec<String>,
 }
 
 impl<M: Machine> Default for Outcome<M> {
@@ -165,6 +209,7 @@ impl<M: Machine> Default for Outcome<M> {
             answers: Vec::new(),
             effects: Vec::new(),
             expired: Vec::new(),
+            refusals: Vec::new(),
         }
     }
 }

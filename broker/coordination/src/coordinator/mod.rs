@@ -1,19 +1,21 @@
 //! The common part of the group and the transaction coordinator.
 //!
 //! A coordinator has one state machine ([`Machine`], implemented in `chronik-coordinators`) for each partition of its internal
-//! topic that this broker leads. This module loads the machines, writes their records, and provides timers. A call changes its
-//! machine and appends its records immediately. Its answer is returned when the records are committed, and in the order of the
-//! calls. If that takes too long, the client is told to try again. The records stay in the log, and the machine keeps its state.
+//! topic that this broker leads. This module loads the machines, writes their records, and provides timers. Calls change their
+//! machine and append their records in the order in which they were made. An answer is returned when the records are committed, in the same
+//! order. If that takes too long, the client is told to try again. The records stay in the log, and the machine keeps its state.
 
 mod load;
 mod machine;
+mod memory;
+mod release;
 mod slot;
 mod timer;
 mod uncommitted;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -27,8 +29,11 @@ use chronik_protocol::record_batch::Verified;
 use chronik_quorum::MetadataStore;
 use chronik_storage::handle::Logs;
 use chronik_storage::handle::led::LedPartition;
+use chronik_storage::lock;
+use futures::future::join_all;
 use kafka_protocol::error::ResponseError;
-pub(crate) use machine::{Machine, Origin, Outcome, Record, Transactional};
+pub(crate) use machine::{Machine, Origin, Outcome, Record, Transactional, Work};
+pub use memory::Memory;
 use slot::Slot;
 use timer::Timer;
 use tokio::sync::{Semaphore, oneshot};
@@ -38,6 +43,8 @@ pub type Answered<A> = Result<A, ResponseError>;
 
 /// The maximum number of partitions that are loaded at the same time. This limits disk and memory usage.
 const MAX_CONCURRENT_LOADS: usize = 2;
+/// The maximum number of [slow steps](Machine::is_slow) that run at the same time. Kafka has as many threads for groups.
+const MAX_SLOW_STEPS: usize = 4;
 /// How long requests wait for the creation of the internal topic. After that, clients have to retry.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -74,17 +81,21 @@ struct Parts<M: Machine> {
     setup: Arc<Setup<M>>,
     timer: Arc<Timer>,
     loads: Arc<Semaphore>,
+    slow_steps: Arc<Semaphore>,
+    memory: Arc<Memory>,
     /// `offsets.commit.timeout.ms`
     commit_limit: Duration,
 }
 
 impl<M: Machine> Clone for Parts<M> {
     fn clone(&self) -> Self {
-        let Parts { setup, timer, loads, commit_limit } = self;
+        let Parts { setup, timer, loads, slow_steps, memory, commit_limit } = self;
         Parts {
             setup: setup.clone(),
             timer: timer.clone(),
             loads: loads.clone(),
+            slow_steps: slow_steps.clone(),
+            memory: memory.clone(),
             commit_limit: *commit_limit,
         }
     }
@@ -95,7 +106,14 @@ impl<M: Machine> Coordinator<M> {
     pub(crate) fn start(setup: Setup<M>) -> Arc<Coordinator<M>> {
         let loads = Arc::new(Semaphore::new(MAX_CONCURRENT_LOADS));
         let commit_limit = settings::OFFSETS_COMMIT_TIMEOUT.get(&setup.metadata.image());
-        let parts = Parts { setup: Arc::new(setup), timer: Arc::default(), loads, commit_limit };
+        let parts = Parts {
+            setup: Arc::new(setup),
+            timer: Arc::default(),
+            loads,
+            slow_steps: Arc::new(Semaphore::new(MAX_SLOW_STEPS)),
+            memory: Arc::default(),
+            commit_limit,
+        };
         let coordinator =
             Arc::new(Coordinator { parts, shards: ArcSwap::default(), stopping: AtomicBool::new(false) });
 
@@ -179,14 +197,36 @@ impl<M: Machine> Coordinator<M> {
         self.shards.load().get(&self.partition_of(key)?)?.verification(id, epoch)
     }
 
-    /// Calls `inspect` with every loaded machine.
-    pub fn inspect<T>(&self, inspect: impl Fn(&M) -> T) -> Vec<T> {
-        self.shards.load().values().filter_map(|shard| shard.inspect(&inspect)).collect()
+    /// Calls `inspect` with every loaded machine, one after the other, and returns the state that it has changed.
+    pub async fn fold<S: Send + 'static>(&self, state: S, inspect: fn(&M, &mut S)) -> S {
+        let shared = Arc::new(Mutex::new(Some(state)));
+        for shard in self.shards.load_full().values() {
+            let shared = shared.clone();
+            // Fails if the machine is not loaded.
+            let _ = shard
+                .inspect(move |machine| lock(&shared).as_mut().map(|state| inspect(machine, state)))
+                .await;
+        }
+        lock(&shared).take().expect("only this function takes the state")
     }
 
-    /// Calls `inspect` with the machine of this term, if it is loaded.
+    /// What `inspect` returns for every loaded machine.
+    pub async fn inspect<T: Send + 'static>(&self, inspect: fn(&M) -> T) -> Vec<T> {
+        let pending: Vec<_> = self.shards.load().values().map(|shard| shard.inspect(inspect)).collect();
+        join_all(pending).await.into_iter().flatten().collect()
+    }
+
+    pub fn memory(&self) -> &Memory {
+        &self.parts.memory
+    }
+
+    /// Calls `inspect` with the machine of this term, if it is loaded. Only for machines without [slow steps](Machine::is_slow).
     pub fn inspect_in<T>(&self, term: Term, inspect: impl Fn(&M) -> T) -> Option<T> {
-        self.shards.load().get(&term.partition).filter(|shard| shard.epoch == term.epoch)?.inspect(inspect)
+        self.shards
+            .load()
+            .get(&term.partition)
+            .filter(|shard| shard.epoch == term.epoch)?
+            .inspect_now(inspect)
     }
 
     /// Passes a request to the shard of a partition, unless this term is over.
@@ -226,6 +266,8 @@ impl<M: Machine> Coordinator<M> {
         if self.stopping.load(Ordering::SeqCst) {
             return;
         }
+
+        self.parts.memory.set_limit(M::memory_limit(image));
 
         // The clock notes who has led in each epoch, so that a load knows which broker's times the records have.
         let clock = self.parts.setup.logs.clock();

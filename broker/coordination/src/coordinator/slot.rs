@@ -3,6 +3,9 @@
 //! A *step* is one action of the machine, such as handling a request. It changes the machine at once, and yields records to
 //! append, answers, and *effects*: actions outside of the machine. A *ticket* is the number by which an answer finds its
 //! request.
+//!
+//! A step that [may be slow](Machine::is_slow) takes the machine to another thread, and later steps wait in a queue. So the
+//! threads that serve connections neither run it nor wait for the slot's lock.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -10,9 +13,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use chronik_coordinators::coordinator::Subject;
+use chronik_common::logging::LineLimit;
+use chronik_coordinators::coordinator::Limits;
 use chronik_core::clock::Now;
 use chronik_core::log::AppendError;
+use chronik_core::metadata::MetadataImage;
 use chronik_core::simulated_bug;
 use chronik_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicIdPartition};
 use chronik_protocol::record_batch::{FirstSequence, Verified};
@@ -26,8 +31,11 @@ use kafka_protocol::error::ResponseError;
 use tokio::sync::{mpsc, oneshot};
 
 use super::load::LoadStats;
+use super::machine::{AnswerSender, Work};
+use super::memory::Charge;
+use super::release::{Release, release_in_order};
 use super::uncommitted::Uncommitted;
-use super::{Answered, Machine, Origin, Outcome, Parts, Record, Setup, Term, Transactional, load};
+use super::{Answered, Machine, Origin, Outcome, Parts, Record, Term, Transactional, load};
 
 /// How long to wait before another attempt to load a partition.
 const RETRY_LOAD_AFTER: Duration = Duration::from_secs(5);
@@ -37,6 +45,8 @@ const RELOAD_AFTER: Duration = Duration::from_millis(100);
 const RECORD_OVERHEAD: usize = 32;
 /// The maximum size of a batch in addition to its records.
 const BATCH_OVERHEAD: usize = 128;
+
+static REFUSALS: LineLimit = LineLimit::new();
 
 /// A machine, and the requests that wait for its answers.
 pub struct Slot<M: Machine> {
@@ -52,6 +62,8 @@ pub struct Slot<M: Machine> {
 enum State<M: Machine> {
     Loading(Loading<M>),
     Active(Box<Active<M>>),
+    /// Another thread has the machine. This work waits for it.
+    Busy(VecDeque<Work<M>>),
     /// This broker no longer leads the partition, or is shutting down.
     Closed,
 }
@@ -72,24 +84,21 @@ struct Active<M: Machine> {
     machine: M,
     /// The offset of the last metadata image that was passed to the machine.
     metadata_offset: Option<u64>,
+    batch_bytes_max: usize,
+    memory: Charge,
     last_ticket: u64,
     waiting: Waiting<M::Answer>,
     release: mpsc::UnboundedSender<Release<M>>,
     uncommitted: Arc<Uncommitted>,
 }
 
-type AnswerSender<A> = oneshot::Sender<Answered<A>>;
 /// The requests that wait, by ticket.
 type Waiting<A> = HashMap<u64, AnswerSender<A>>;
 
-/// The answers and effects of a step, which are released when its append and all earlier ones are committed.
-struct Release<M: Machine> {
-    committed: Option<Confirmation>,
-    changed: Vec<Subject>,
-    /// The deadline until which the step's requests wait for other replicas.
-    until: Instant,
-    answers: Vec<(AnswerSender<M::Answer>, M::Answer)>,
-    effects: Vec<M::Effect>,
+/// The result of a step, with its records as batches.
+struct Performed<M: Machine> {
+    outcome: Outcome<M>,
+    batches: Vec<Bytes>,
 }
 
 impl<M: Machine> Slot<M> {
@@ -200,16 +209,22 @@ impl<M: Machine> Slot<M> {
         }
     }
 
-    /// An empty machine with the current settings of the coordinator and its topic.
+    /// An empty machine with the current metadata.
     fn empty(&self) -> M {
-        let image = self.parts.setup.metadata.image();
+        let mut machine = M::new(&self.parts.setup.config);
+        // An empty machine has nothing to write.
+        machine.metadata(self.now(), self.parts.setup.metadata.image());
+        machine
+    }
+
+    fn now(&self) -> Now {
+        self.parts.setup.logs.clock().now()
+    }
+
+    fn batch_bytes_max(&self, image: &MetadataImage) -> usize {
         let topic = image.topic_by_id(self.id.topic_id);
         let allowed = topic.and_then(|topic| usize::try_from(topic.config.max_message_bytes).ok());
-        let batch_bytes_max = allowed.unwrap_or(usize::MAX).min(self.log.batch_bytes_max());
-        let mut machine = M::new(&self.parts.setup.config, batch_bytes_max);
-        // An empty machine has nothing to write.
-        machine.metadata(self.parts.setup.logs.clock().now(), image);
-        machine
+        allowed.unwrap_or(usize::MAX).min(self.log.batch_bytes_max())
     }
 
     fn loaded(self: &Arc<Self>, machine: M) {
@@ -224,6 +239,8 @@ impl<M: Machine> Slot<M> {
         let active = Active {
             machine,
             metadata_offset: None,
+            batch_bytes_max: 0,
+            memory: self.parts.memory.charge(),
             last_ticket: 0,
             waiting: HashMap::new(),
             release,
@@ -231,76 +248,62 @@ impl<M: Machine> Slot<M> {
         };
         *state = State::Active(Box::new(active));
 
-        self.pass_metadata(&mut state);
-        self.act(&mut state, |active, now| active.machine.loaded(now));
-        for (_, call, sender) in calls {
-            self.enter(&mut state, call, sender);
-        }
+        let calls = calls.into_iter().map(|(_, call, sender)| Work::Call(call, sender));
+        self.enter_all(&mut state, std::iter::once(Work::Loaded).chain(calls).collect());
     }
 
     /// See [`super::Coordinator::call`].
     pub fn call(self: &Arc<Self>, call: M::Call) -> oneshot::Receiver<Answered<M::Answer>> {
         let (sender, receiver) = oneshot::channel();
-        self.enter(&mut self.state(), call, sender);
+        self.enter(&mut self.state(), Work::Call(call, sender));
         receiver
     }
 
-    /// Passes a call to the machine, queues it while that is being loaded, or refuses it.
-    fn enter(
-        self: &Arc<Self>,
-        state: &mut MutexGuard<'_, State<M>>,
-        call: M::Call,
-        sender: AnswerSender<M::Answer>,
-    ) {
+    fn enter_all(self: &Arc<Self>, state: &mut State<M>, mut works: VecDeque<Work<M>>) {
+        while let Some(work) = works.pop_front() {
+            self.enter(state, work);
+            if let State::Busy(queued) = state {
+                // If new metadata has made the machine busy, that work is in the queue.
+                if let Some(first) = queued.pop_front() {
+                    works.push_front(first);
+                }
+                *queued = works;
+                return;
+            }
+        }
+    }
+
+    /// Passes work to the machine, queues it while that is busy or being loaded, or refuses it.
+    fn enter(self: &Arc<Self>, state: &mut State<M>, work: Work<M>) {
         // The handler may have seen a change of which this slot has not been told yet.
         self.pass_metadata(state);
 
-        // Such a call does not wait for the records of earlier steps. During a load, it is refused instead of queued.
-        let is_answered_at_once = M::is_answered_at_once(&call);
-        let refusal = match &mut **state {
-            State::Loading(loading) if !is_answered_at_once => {
+        match (&mut *state, work) {
+            (State::Busy(queued), work) => queued.push_back(work),
+            (State::Loading(loading), Work::Call(call, sender)) if !M::is_answered_at_once(&call) => {
                 let until = Instant::now() + self.parts.commit_limit;
                 loading.calls.push_back((until, call, sender));
                 tokio::spawn(self.clone().refuse_timed_out(until));
-                return;
             }
-            State::Loading(_) => Some(ResponseError::CoordinatorLoadInProgress),
-            State::Closed => Some(ResponseError::NotCoordinator),
-            // Too few replicas are in sync to commit records. Not every call that writes is refused then: members would lose
-            // their place in their group.
-            State::Active(_) if M::needs_replicas(&call) && !self.can_commit() => {
-                Some(ResponseError::CoordinatorNotAvailable)
-            }
-            State::Active(_) => {
-                // The machine cannot undo a step, so the log is asked first whether it would accept a transaction's data.
-                let refused = M::transactional(&call).and_then(|batch| self.check_own_append(&batch).err());
-                refused.map(|why| error_of(&why))
-            }
-        };
-        if let Some(error) = refusal {
-            // Fails if the request was cancelled.
-            let _ = sender.send(Err(error));
-            return;
+            (State::Loading(_), work) => work.refuse(ResponseError::CoordinatorLoadInProgress),
+            (State::Closed, work) => work.refuse(ResponseError::NotCoordinator),
+            (State::Active(_), work) => match self.check_writable(&work) {
+                Ok(()) => self.run(state, work),
+                Err(error) => work.refuse(error),
+            },
         }
+    }
 
-        self.act(state, |active, now| {
-            // Whether the call is a query about things that no uncommitted step has changed.
-            let shows_only_committed =
-                M::shown(&call).is_some_and(|shown| !active.uncommitted.has_any(&shown));
-            let (mut outcome, ticket) = active.handle(now, call);
-
-            // An answer waits until this step and all earlier ones are committed, unless it depends on none of them.
-            let own = outcome.answers.iter().position(|(answered, _)| *answered == ticket);
-            let mut needs_commit = !outcome.records.is_empty();
-            simulated_bug!(EpochsBeforeDurable => needs_commit = false);
-            let may_answer_now = (is_answered_at_once || shows_only_committed) && !needs_commit;
-            match own.filter(|_| may_answer_now) {
-                // Fails if the request was cancelled.
-                Some(own) => _ = sender.send(Ok(outcome.answers.remove(own).1)),
-                None => _ = active.waiting.insert(ticket, sender),
-            }
-            outcome
-        });
+    /// Refuses a call whose records the log would not take, since the machine cannot undo a step.
+    fn check_writable(&self, work: &Work<M>) -> Result<(), ResponseError> {
+        let Work::Call(call, _) = work else { return Ok(()) };
+        // Not every call that writes is refused while too few replicas are in sync: members would lose their place in their group.
+        if M::needs_replicas(call) && !self.can_commit() {
+            return Err(ResponseError::CoordinatorNotAvailable);
+        }
+        M::transactional(call)
+            .map_or(Ok(()), |batch| self.check_own_append(&batch))
+            .map_err(|why| error_of(&why))
     }
 
     /// At `until`, refuses the requests whose deadline has passed while the machine is still loading.
@@ -328,34 +331,96 @@ impl<M: Machine> Slot<M> {
 
     /// Passes the newest metadata to the machine, which may be newer than the change that caused this call. Since the lock
     /// is held, the machine never gets an older image after a newer one.
-    fn pass_metadata(self: &Arc<Self>, state: &mut MutexGuard<'_, State<M>>) {
+    fn pass_metadata(self: &Arc<Self>, state: &mut State<M>) {
         let image = self.parts.setup.metadata.image();
-        let State::Active(active) = &mut **state else { return };
+        let State::Active(active) = state else { return };
         if active.metadata_offset.replace(image.offset()) != Some(image.offset()) {
-            self.act(state, |active, now| active.machine.metadata(now, image));
+            active.batch_bytes_max = self.batch_bytes_max(&image);
+            self.run(state, Work::Metadata(image));
         }
     }
 
     /// Performs all actions that are due. Returns when to call this again.
     pub fn tick(self: &Arc<Self>) -> Option<i64> {
-        let next =
-            |slot: &Slot<M>| Some(slot.next_tick_ms.load(Ordering::SeqCst)).filter(|ms| *ms < i64::MAX);
-        if next(self)? <= steady_ms() {
-            self.act(&mut self.state(), |active, now| active.machine.tick(now));
+        let next = || Some(self.next_tick_ms.load(Ordering::SeqCst)).filter(|ms| *ms < i64::MAX);
+        if next()? <= steady_ms() {
+            self.enter(&mut self.state(), Work::Tick);
         }
-        next(self)
+        next()
     }
 
-    /// Performs a step of the machine, and writes its records. Does nothing if the machine is not loaded.
-    fn act(
-        self: &Arc<Self>,
-        state: &mut MutexGuard<'_, State<M>>,
-        change: impl FnOnce(&mut Active<M>, Now) -> Outcome<M>,
-    ) {
-        let State::Active(active) = &mut **state else { return };
-        let outcome = change(active, self.parts.setup.logs.clock().now());
+    /// Performs a step of an active machine, here or on another thread, and writes its records.
+    fn run(self: &Arc<Self>, state: &mut State<M>, work: Work<M>) {
+        let State::Active(active) = state else { return };
+        if !active.machine.is_slow(&work) {
+            let performed = self.perform(active, work);
+            return self.finish(state, performed);
+        }
 
-        match self.append(&outcome) {
+        let State::Active(mut active) = std::mem::replace(state, State::Busy(VecDeque::new())) else {
+            return;
+        };
+        self.next_tick_ms.store(i64::MAX, Ordering::SeqCst);
+        let slot = self.clone();
+        tokio::spawn(async move {
+            // The semaphore is never closed.
+            let permit = slot.parts.slow_steps.clone().acquire_owned().await;
+            tokio::task::spawn_blocking(move || {
+                let performed = slot.perform(&mut active, work);
+                slot.resume(active, performed);
+                drop(permit);
+            });
+        });
+    }
+
+    fn perform(&self, active: &mut Active<M>, work: Work<M>) -> Performed<M> {
+        let has_room = self.parts.memory.has_room();
+        active.machine.set_limits(Limits { batch_bytes_max: active.batch_bytes_max, has_room });
+
+        let now = self.now();
+        let outcome = match work {
+            Work::Call(call, sender) => active.handle(now, call, sender),
+            Work::Metadata(image) => active.machine.metadata(now, image),
+            Work::Loaded => active.machine.loaded(now),
+            Work::Tick => active.machine.tick(now),
+            Work::Inspect(inspect) => {
+                inspect(&active.machine);
+                Outcome::default()
+            }
+        };
+        active.memory.set(active.machine.memory_bytes());
+
+        let now_ms = chronik_storage::clock::now_ms();
+        let mut batches = batches(&outcome.records, outcome.origin, self.log.batch_bytes_max(), now_ms);
+        batches.extend(outcome.marker.map(|marker| Bytes::from(marker.batch(now_ms))));
+        Performed { outcome, batches }
+    }
+
+    /// Takes the machine back after a slow step, and continues with the work that has waited.
+    fn resume(self: &Arc<Self>, active: Box<Active<M>>, performed: Performed<M>) {
+        let mut state = self.state();
+        // Otherwise, it was closed meanwhile, and must not write any more.
+        let State::Busy(mut queued) = std::mem::replace(&mut *state, State::Closed) else {
+            return refuse_all(active.waiting, ResponseError::NotCoordinator);
+        };
+
+        // The timer cannot reach a machine that is always busy. It comes last, since heartbeats may be waiting.
+        let is_due = active.machine.next_tick_ms().is_some_and(|at_ms| at_ms <= steady_ms());
+        if is_due && !queued.iter().any(|work| matches!(work, Work::Tick)) {
+            queued.push_back(Work::Tick);
+        }
+
+        *state = State::Active(active);
+        self.finish(&mut state, performed);
+        self.enter_all(&mut state, queued);
+        self.pass_metadata(&mut state);
+    }
+
+    /// Appends the batches of a step. The last one is committed after all others.
+    fn finish(self: &Arc<Self>, state: &mut State<M>, Performed { outcome, batches }: Performed<M>) {
+        let State::Active(active) = state else { return };
+        let now_ms = chronik_storage::clock::now_ms();
+        match batches.into_iter().try_fold(None, |_, batch| self.log.append_own(batch, now_ms).map(Some)) {
             Ok(committed) => {
                 self.release_when_committed(active, outcome, committed);
                 self.tick_at(active.machine.next_tick_ms());
@@ -374,9 +439,12 @@ impl<M: Machine> Slot<M> {
         outcome: Outcome<M>,
         committed: Option<Confirmation>,
     ) {
-        let Outcome { answers, effects, expired, changed, .. } = outcome;
+        let Outcome { answers, effects, expired, refusals, changed, .. } = outcome;
         for expired in expired {
             tracing::info!(partition = self.id.partition, "{expired}");
+        }
+        for line in refusals.into_iter().filter_map(|line| REFUSALS.admit(|| line)) {
+            tracing::warn!("{line}");
         }
 
         let answers: Vec<_> = answers
@@ -416,7 +484,7 @@ impl<M: Machine> Slot<M> {
         self.parts.timer.schedule(at_ms);
     }
 
-    /// Checks whether the log would accept this data now. Since the slot is locked and nobody else writes to the partition,
+    /// Checks whether the log would accept this data now. Since no other step comes in between, and nobody else writes to the partition,
     /// the following append succeeds then.
     fn check_own_append(&self, transactional: &Transactional) -> Result<(), Refused> {
         let (batch, verified) = transactional.sample();
@@ -428,26 +496,17 @@ impl<M: Machine> Slot<M> {
         self.log.verification(id, epoch, FirstSequence::Any)
     }
 
-    /// Appends the records of a step, as one batch if possible. The result is for the last batch, which is
-    /// committed after all others.
-    fn append(&self, outcome: &Outcome<M>) -> Result<Option<Confirmation>, Refused> {
-        let now_ms = chronik_storage::clock::now_ms();
-        let mut committed = None;
-        for batch in batches(&outcome.records, outcome.origin, self.log.batch_bytes_max(), now_ms) {
-            committed = Some(self.log.append_own(batch, now_ms)?);
-        }
-        if let Some(marker) = outcome.marker {
-            committed = Some(self.log.append_own(marker.batch(now_ms).into(), now_ms)?);
-        }
-        Ok(committed)
-    }
-
     /// Ends all waiting requests with an error, except those whose records are being written.
     pub fn close(&self) {
         let before = std::mem::replace(&mut *self.state(), State::Closed);
         self.next_tick_ms.store(i64::MAX, Ordering::SeqCst);
         match before {
             State::Active(active) => refuse_all(active.waiting, ResponseError::NotCoordinator),
+            State::Busy(queued) => {
+                for work in queued {
+                    work.refuse(ResponseError::NotCoordinator);
+                }
+            }
             State::Loading(loading) => {
                 for (.., sender) in loading.calls {
                     let _ = sender.send(Err(ResponseError::NotCoordinator));
@@ -457,19 +516,47 @@ impl<M: Machine> Slot<M> {
         }
     }
 
-    /// Calls `inspect` with the machine, if it is loaded.
-    pub fn inspect<T>(&self, inspect: impl Fn(&M) -> T) -> Option<T> {
+    /// Calls `inspect` with the machine, as a step. The receiver fails unless the machine is loaded.
+    pub fn inspect<T: Send + 'static>(
+        self: &Arc<Self>,
+        inspect: impl FnOnce(&M) -> T + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        let (sender, receiver) = oneshot::channel();
+        // Sending fails if the caller was cancelled.
+        self.enter(&mut self.state(), Work::Inspect(Box::new(|machine| _ = sender.send(inspect(machine)))));
+        receiver
+    }
+
+    /// See [`super::Coordinator::inspect_in`].
+    pub fn inspect_now<T>(&self, inspect: impl Fn(&M) -> T) -> Option<T> {
         match &*self.state() {
             State::Active(active) => Some(inspect(&active.machine)),
+            State::Busy(_) => unreachable!("the machine of {} has slow steps", M::MANAGES),
             State::Loading(_) | State::Closed => None,
         }
     }
 }
 
 impl<M: Machine> Active<M> {
-    fn handle(&mut self, now: Now, call: M::Call) -> (Outcome<M>, u64) {
+    fn handle(&mut self, now: Now, call: M::Call, sender: AnswerSender<M::Answer>) -> Outcome<M> {
+        // Whether the call is a query about things that no uncommitted step has changed.
+        let shows_only_committed = M::shown(&call).is_some_and(|shown| !self.uncommitted.has_any(&shown));
+        let is_answered_at_once = M::is_answered_at_once(&call);
         self.last_ticket += 1;
-        (self.machine.handle(now, self.last_ticket, call), self.last_ticket)
+        let ticket = self.last_ticket;
+        let mut outcome = self.machine.handle(now, ticket, call);
+
+        // An answer waits until this step and all earlier ones are committed, unless it depends on none of them.
+        let own = outcome.answers.iter().position(|(answered, _)| *answered == ticket);
+        let mut needs_commit = !outcome.records.is_empty();
+        simulated_bug!(EpochsBeforeDurable => needs_commit = false);
+        let may_answer_now = (is_answered_at_once || shows_only_committed) && !needs_commit;
+        match own.filter(|_| may_answer_now) {
+            // Fails if the request was cancelled.
+            Some(own) => _ = sender.send(Ok(outcome.answers.remove(own).1)),
+            None => _ = self.waiting.insert(ticket, sender),
+        }
+        outcome
     }
 }
 
@@ -477,85 +564,6 @@ fn refuse_all<A>(waiting: Waiting<A>, error: ResponseError) {
     for sender in waiting.into_values() {
         // Fails if the request was cancelled.
         let _ = sender.send(Err(error));
-    }
-}
-
-impl<M: Machine> Release<M> {
-    /// Waits until it is known whether the step's records are committed.
-    async fn is_committed(&mut self) -> bool {
-        simulated_bug!(AnswerBeforeDurable => return true);
-        match &mut self.committed {
-            Some(committed) => committed.await.is_ok(),
-            None => true,
-        }
-    }
-
-    fn waits_for_others(&self) -> bool {
-        self.committed.as_ref().is_some_and(Confirmation::waits_for_others)
-    }
-
-    fn refuse(&mut self, error: ResponseError) {
-        for (sender, _) in self.answers.drain(..) {
-            // Fails if the request was cancelled.
-            let _ = sender.send(Err(error));
-        }
-    }
-}
-
-/// Releases answers and effects in the order of steps, when their records are committed. Effects follow from what is in the
-/// log, so they are carried out even if the slot was closed meanwhile, or the answer came too late. A step whose records were
-/// not committed takes all later ones with it: they were decided on a state that the log does not have.
-async fn release_in_order<M: Machine>(
-    term: Term,
-    setup: Arc<Setup<M>>,
-    uncommitted: Arc<Uncommitted>,
-    mut released: mpsc::UnboundedReceiver<Release<M>>,
-) {
-    // The steps that are not committed yet. The first `late` of them have timed out, and their requests were refused.
-    let mut steps: VecDeque<Release<M>> = VecDeque::new();
-    let mut late = 0;
-    let mut are_all_committed = true;
-
-    loop {
-        let next_late = steps.get(late).map(|step| step.until);
-        let Some(first) = steps.front_mut() else {
-            match released.recv().await {
-                Some(step) => steps.push_back(step),
-                None => return,
-            }
-            continue;
-        };
-
-        // Only a wait for other replicas times out. The clients of such a step try again, while the step stays in the queue.
-        let waits_for_others = first.waits_for_others();
-        let too_long = tokio::time::sleep_until(next_late.unwrap_or_else(Instant::now).into());
-        tokio::select! {
-            biased;
-            is_committed = first.is_committed() => {
-                are_all_committed &= is_committed;
-                late = late.saturating_sub(1);
-                let Some(mut step) = steps.pop_front() else { continue };
-                if !are_all_committed {
-                    // If the log has failed, the broker is shutting down. The error is Kafka's for a storage error.
-                    step.refuse(ResponseError::NotCoordinator);
-                    continue;
-                }
-
-                uncommitted.remove(step.changed);
-                for (sender, answer) in step.answers {
-                    let _ = sender.send(Ok(answer));
-                }
-                for effect in step.effects {
-                    (setup.effects)(term, effect);
-                }
-            }
-            () = too_long, if waits_for_others && next_late.is_some() => {
-                steps[late].refuse(ResponseError::CoordinatorNotAvailable);
-                late += 1;
-            }
-            // Later steps have later deadlines, so another is needed only when all in the queue have timed out.
-            Some(step) = released.recv(), if next_late.is_none() => steps.push_back(step),
-        }
     }
 }
 

@@ -2,14 +2,14 @@
 //!
 //! The state machine is [`chronik_coordinators::group::Shard`]. Loading, writing and timers are in [`crate::coordinator`].
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use chronik_common::logging::LineLimit;
 use chronik_common::metrics::GroupMetrics;
-use chronik_coordinators::coordinator::{RecordError, Subject};
+use chronik_coordinators::coordinator::{Limits, RecordError, Subject};
 use chronik_coordinators::group::{
-    Answer, AssignorKind, Call, GroupConfig, MigrationPolicy, Shard, Step, Ticket,
+    Answer, AssignorKind, Call, Event, GroupConfig, MigrationPolicy, Shard, Step, Ticket,
 };
 use chronik_core::clock::Now;
 use chronik_core::internal_topics::OFFSETS_TOPIC;
@@ -22,7 +22,7 @@ use chronik_quorum::MetadataStore;
 use chronik_storage::handle::Logs;
 use kafka_protocol::error::ResponseError;
 
-use crate::coordinator::{self, Machine, Origin, Outcome, Record, Setup, Transactional};
+use crate::coordinator::{self, Machine, Origin, Outcome, Record, Setup, Transactional, Work};
 
 /// The coordinator of the groups in `__consumer_offsets`.
 pub type Coordinator = coordinator::Coordinator<Shard>;
@@ -37,8 +37,22 @@ pub fn start(
     metrics: &GroupMetrics,
 ) -> Arc<Coordinator> {
     let config = config_of(&metadata.image());
-    let effects = Arc::new(|_, effect: Infallible| match effect {});
+    let counted = metrics.clone();
+    let effects = Arc::new(move |_, event: Event| report(&event, &counted));
     Coordinator::start(Setup { broker_id, metadata, logs, config, metrics: metrics.load.clone(), effects })
+}
+
+fn report(event: &Event, metrics: &GroupMetrics) {
+    // Apart, so that the joins of a large deployment do not hide the member that has failed.
+    static EXPIRIES: LineLimit = LineLimit::new();
+    static OTHERS: LineLimit = LineLimit::new();
+
+    metrics.rebalances.inc_by(u64::from(event.next_epoch.is_some()));
+    metrics.members_expired.inc_by(event.cause.expired_members as u64);
+    let limit = if event.cause.expired_members > 0 { &EXPIRIES } else { &OTHERS };
+    if let Some(line) = limit.admit(|| event.to_string()) {
+        tracing::info!("{line}");
+    }
 }
 
 impl Machine for Shard {
@@ -48,10 +62,31 @@ impl Machine for Shard {
     type Config = GroupConfig;
     type Call = Call;
     type Answer = Answer;
-    type Effect = Infallible;
+    type Effect = Event;
 
-    fn new(config: &GroupConfig, batch_bytes_max: usize) -> Shard {
-        Shard::new(GroupConfig { max_batch_bytes: batch_bytes_max, ..config.clone() })
+    fn new(config: &GroupConfig) -> Shard {
+        Shard::new(config.clone())
+    }
+
+    fn set_limits(&mut self, limits: Limits) {
+        Shard::set_limits(self, limits);
+    }
+
+    fn memory_bytes(&self) -> usize {
+        Shard::memory_bytes(self)
+    }
+
+    fn memory_limit(image: &MetadataImage) -> usize {
+        settings::GROUP_MEMORY_BYTES.get(image)
+    }
+
+    fn is_slow(&self, work: &Work<Shard>) -> bool {
+        match work {
+            Work::Call(call, _) => call.may_be_slow(),
+            Work::Metadata(image) => self.has_deleted_topics(image),
+            // Most shards of a small cluster are empty.
+            Work::Loaded | Work::Tick | Work::Inspect(_) => self.memory_bytes() > 0,
+        }
     }
 
     fn replay(
@@ -151,7 +186,8 @@ fn outcome(step: Step) -> Outcome<Shard> {
         marker: step.marker,
         answers: answers.collect(),
         expired: step.expired,
-        effects: Vec::new(),
+        refusals: step.refusals,
+        effects: step.events,
     }
 }
 

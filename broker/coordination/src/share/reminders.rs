@@ -27,7 +27,7 @@ pub(super) async fn run(shares: Weak<Shares>) {
 
         let image = shares.metadata.image();
         let mut by_leader: BTreeMap<BrokerId, Vec<ShareKey>> = BTreeMap::new();
-        for key in shares.store.coordinator.inspect(Shard::with_dead_letters).concat() {
+        for key in shares.store.coordinator.inspect(Shard::with_dead_letters).await.concat() {
             if let Some(p) = image
                 .topic_by_id(key.partition.topic_id)
                 .and_then(|topic| topic.partition(key.partition.partition))

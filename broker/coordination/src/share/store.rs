@@ -204,8 +204,8 @@ impl Machine for Shard {
     type Answer = Vec<StateResponse>;
     type Effect = Infallible;
 
-    /// Windows limit the size of snapshots.
-    fn new((): &(), _batch_bytes_max: usize) -> Shard {
+    /// It needs no limit for batches: windows limit the size of snapshots.
+    fn new((): &()) -> Shard {
         Shard::default()
     }
 

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use answers::Sessions;
 use batches::Batches;
 use chronik_common::metrics::TxnMetrics;
-use chronik_coordinators::coordinator::{RecordError, Subject};
+use chronik_coordinators::coordinator::{Limits, RecordError, Subject};
 use chronik_coordinators::txn::{
     Answer, Call, Markers, Producer, Shard, Step, Ticket, TransactionVersion, TxnConfig,
 };
@@ -389,8 +389,20 @@ impl Machine for Shard {
     type Answer = Answer;
     type Effect = Markers;
 
-    fn new(config: &TxnConfig, batch_bytes_max: usize) -> Shard {
-        Shard::new(TxnConfig { max_batch_bytes: batch_bytes_max, ..config.clone() })
+    fn new(config: &TxnConfig) -> Shard {
+        Shard::new(config.clone())
+    }
+
+    fn set_limits(&mut self, limits: Limits) {
+        Shard::set_limits(self, limits);
+    }
+
+    fn memory_bytes(&self) -> usize {
+        Shard::memory_bytes(self)
+    }
+
+    fn memory_limit(image: &MetadataImage) -> usize {
+        settings::TRANSACTION_MEMORY_BYTES.get(image)
     }
 
     fn replay(
@@ -454,6 +466,7 @@ fn outcome(step: Step) -> Outcome<Shard> {
         changed,
         answers: answers.collect(),
         expired: step.expired,
+        refusals: step.refusals,
         effects: step.markers,
         ..Outcome::default()
     }

@@ -62,7 +62,11 @@ pub(crate) fn join_group(
         Some(Group::Share(_)) => {
             return waiting.reject(ctx, Default::default(), ResponseError::InconsistentGroupProtocol);
         }
-        None => {}
+        None => {
+            if let Err(refusal) = ctx.admit_new(&request.group_id) {
+                return waiting.reject(ctx, Default::default(), refusal.error);
+            }
+        }
     }
 
     let id = own(&request.group_id);

@@ -35,6 +35,8 @@ pub struct GroupConfig {
     /// `message.max.bytes` of `__consumer_offsets`. Requests that would lead to a larger batch are rejected, so that
     /// no client can make an append fail.
     pub max_batch_bytes: usize,
+    /// See [`Limits::has_room`](crate::coordinator::Limits::has_room).
+    pub has_room: bool,
 }
 
 impl Default for GroupConfig {
@@ -55,6 +57,7 @@ impl Default for GroupConfig {
             offsets_retention_ms: 7 * 24 * 3_600_000,
             offsets_retention_check_interval_ms: 600_000,
             max_batch_bytes: 1_048_576,
+            has_room: true,
         }
     }
 }

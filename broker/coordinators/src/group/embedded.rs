@@ -19,7 +19,6 @@ const VERSION_MAX: i16 = 3;
 /// The subscription of a consumer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Subscription {
-    pub version: i16,
     pub topics: Vec<StrBytes>,
     /// The partitions that the consumer owns. Since version 1.
     pub owned: Vec<(StrBytes, Vec<i32>)>,
@@ -27,14 +26,24 @@ pub(super) struct Subscription {
     pub rack_id: Option<StrBytes>,
 }
 
+// Some clients claim a version whose later fields they do not write. So nobody decodes more than it needs.
 impl Subscription {
+    /// The version in which to answer it.
+    pub fn version(metadata: &[u8]) -> Result<i16, RecordError> {
+        decode_version(&mut Reader::new(metadata))
+    }
+
+    pub fn topics(metadata: &[u8]) -> Result<Vec<StrBytes>, RecordError> {
+        let mut reader = Reader::new(metadata);
+        decode_version(&mut reader)?;
+        decode_topics(&mut reader)
+    }
+
     pub fn decode(metadata: &[u8]) -> Result<Subscription, RecordError> {
         let mut reader = Reader::new(metadata);
-        let version = reader.version("ConsumerProtocolSubscription", 0..=i16::MAX, i16::MAX)?;
-        let mut topics = Vec::new();
-        for _ in 0..reader.array()? {
-            topics.push(reader.string()?);
-        }
+        let version = decode_version(&mut reader)?;
+        let topics = decode_topics(&mut reader)?;
+        // The user data.
         reader.bytes_or_null()?;
         let owned = if version >= 1 { decode_partitions(&mut reader)? } else { Vec::new() };
         if version >= 2 {
@@ -42,8 +51,16 @@ impl Subscription {
             reader.i32()?;
         }
         let rack_id = if version >= 3 { reader.string_or_null()? } else { None };
-        Ok(Subscription { version: version.min(VERSION_MAX), topics, owned, rack_id })
+        Ok(Subscription { topics, owned, rack_id })
     }
+}
+
+fn decode_version(reader: &mut Reader<'_>) -> Result<i16, RecordError> {
+    Ok(reader.version("a message of the consumer protocol", 0..=i16::MAX, i16::MAX)?.min(VERSION_MAX))
+}
+
+fn decode_topics(reader: &mut Reader<'_>) -> Result<Vec<StrBytes>, RecordError> {
+    (0..reader.array()?).map(|_| reader.string()).collect()
 }
 
 fn decode_partitions(reader: &mut Reader<'_>) -> Result<Vec<(StrBytes, Vec<i32>)>, RecordError> {
@@ -68,9 +85,15 @@ pub(super) struct Assignment {
 }
 
 impl Assignment {
+    pub fn partitions(assignment: &[u8]) -> Result<Vec<(StrBytes, Vec<i32>)>, RecordError> {
+        let mut reader = Reader::new(assignment);
+        decode_version(&mut reader)?;
+        decode_partitions(&mut reader)
+    }
+
     pub fn decode(assignment: &[u8]) -> Result<Assignment, RecordError> {
         let mut reader = Reader::new(assignment);
-        reader.version("ConsumerProtocolAssignment", 0..=i16::MAX, i16::MAX)?;
+        decode_version(&mut reader)?;
         let partitions = decode_partitions(&mut reader)?;
         let has_user_data = reader.bytes_or_null()?.is_some_and(|data| !data.is_empty());
         Ok(Assignment { partitions, has_user_data })

@@ -18,6 +18,8 @@ use crate::share::state::Progress;
 /// A group has one series of metrics, and at most this many for each topic and each partition. A partition without a committed
 /// offset has one less, which makes up for the additional one of its topic.
 const SERIES: usize = 2;
+/// For [`Activity::RecentCommit`]. An alert on a group that has stopped should have time to fire.
+const RECENT_MS: i64 = 3_600_000;
 
 /// A group with its partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -210,15 +212,43 @@ impl SeriesBudget {
     }
 }
 
+/// How a group shows that it is in use. The more active ones get their series first, so that abandoned groups displace none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Activity {
+    Members,
+    /// Of consumers that assign partitions themselves, or have just stopped.
+    RecentCommit,
+    Idle,
+}
+
+impl Activity {
+    pub const DESCENDING: [Activity; 3] = [Activity::Members, Activity::RecentCommit, Activity::Idle];
+}
+
 impl Shard {
-    /// The groups that fit into the budget, with their partitions. A group is complete or left out, since a part of it would
-    /// give wrong sums.
-    pub fn lags(&self, budget: &mut SeriesBudget, known: &FirstEnds) -> Vec<GroupLag> {
-        let mut lags = Vec::new();
-        for (id, group) in &self.groups {
-            lags.extend(self.lag_of(id, group, budget, known));
+    /// The groups with this activity that fit into the budget, with their partitions. A group is complete or left out, since a
+    /// part of it would give wrong sums.
+    pub fn lags(
+        &self,
+        (activity, now_ms): (Activity, i64),
+        budget: &mut SeriesBudget,
+        known: &FirstEnds,
+    ) -> Vec<GroupLag> {
+        let chosen = self.groups.iter().filter(|(id, group)| self.activity_of(id, group, now_ms) == activity);
+        chosen.filter_map(|(id, group)| self.lag_of(id, group, budget, known)).collect()
+    }
+
+    fn activity_of(&self, id: &StrBytes, group: &Group, now_ms: i64) -> Activity {
+        if !group.is_empty() {
+            return Activity::Members;
         }
-        lags
+        let mut commits =
+            self.offsets.of(id).into_iter().flat_map(BTreeMap::values).flat_map(BTreeMap::values);
+        if commits.any(|commit| now_ms.saturating_sub(commit.value.commit_timestamp_ms) < RECENT_MS) {
+            Activity::RecentCommit
+        } else {
+            Activity::Idle
+        }
     }
 
     /// The group with its partitions and committed offsets, before the leaders have measured anything. Its series of metrics are

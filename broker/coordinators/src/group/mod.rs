@@ -12,8 +12,10 @@ mod consumer;
 mod context;
 mod describe;
 mod embedded;
+mod events;
 mod expiry;
 pub mod lag;
+mod last_rebalances;
 mod offsets;
 mod overrides;
 mod record;
@@ -24,12 +26,12 @@ mod tests;
 mod timers;
 mod uncommitted;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chronik_core::clock::Now;
 use chronik_core::controller::ControllerError;
 use chronik_core::expired::Expired;
+use chronik_core::last_rebalance::LastRebalance;
 use chronik_core::metadata::{LocalConfig, MetadataImage};
 use chronik_core::security::acl::Subject;
 use chronik_protocol::ids::{ProducerEpoch, ProducerId, TopicId};
@@ -38,6 +40,8 @@ use classic::ClassicGroup;
 pub use config::{AssignorKind, GroupConfig, MigrationPolicy};
 use consumer::ConsumerGroup;
 use context::Context;
+use events::Timeout;
+pub use events::{Cause, Event};
 use kafka_protocol::messages::consumer_group_describe_response::DescribedGroup as DescribedConsumerGroup;
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::describe_groups_response::DescribedGroup;
@@ -53,6 +57,7 @@ use kafka_protocol::messages::{
     TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
 use kafka_protocol::protocol::StrBytes;
+use last_rebalances::LastRebalances;
 pub use offsets::GroupPartitions;
 use offsets::Offsets;
 use record::{ConsumerRecord, GroupValue, Key, OffsetValue};
@@ -61,6 +66,7 @@ use share::ShareGroup;
 use timers::{Timer, Timers};
 use uuid::Uuid;
 
+use crate::coordinator::{ById, Limits};
 pub use crate::coordinator::{Record as GroupRecord, RecordError, Ticket};
 
 /// The client that sent a JoinGroup or ConsumerGroupHeartbeat.
@@ -97,6 +103,7 @@ pub enum Call {
     OffsetDelete(OffsetDeleteRequest),
     DescribeGroup(GroupId, i16),
     ConsumerGroupDescribe(GroupId, i16),
+    LastRebalance(GroupId),
     /// Empty filters match everything.
     ListGroups {
         states: Vec<String>,
@@ -130,6 +137,8 @@ pub enum Answer {
     DescribeGroup(DescribedGroup),
     /// The description, without the authorized operations.
     ConsumerGroupDescribe(DescribedConsumerGroup),
+    /// `None` if the group has not rebalanced since it was loaded.
+    LastRebalance(Option<LastRebalance>),
     ListGroups(Vec<ListedGroup>),
     DeleteGroup(DeletableGroupResult),
     /// The response, and the topics that the member is assigned.
@@ -150,6 +159,9 @@ pub struct Step {
     pub answers: Vec<(Ticket, Answer)>,
     /// The offsets and groups that have expired, for the caller to log.
     pub expired: Vec<Expired>,
+    pub events: Vec<Event>,
+    /// Why requests were refused whose error codes do not say it, for the caller to log.
+    pub refusals: Vec<String>,
 }
 
 /// The content of a shard: classic groups by state, groups of the consumer protocol, and committed offsets.
@@ -184,7 +196,7 @@ enum Group {
 }
 
 /// All groups, by id.
-type Groups = BTreeMap<StrBytes, Group>;
+type Groups = ById<Group>;
 
 /// All groups of one partition of `__consumer_offsets`.
 #[derive(Debug)]
@@ -194,6 +206,7 @@ pub struct Shard {
     groups: Groups,
     offsets: Offsets,
     timers: Timers,
+    last_rebalances: LastRebalances,
 }
 
 impl Shard {
@@ -201,10 +214,26 @@ impl Shard {
         Shard {
             config,
             image: Arc::new(MetadataImage::empty(Arc::new(LocalConfig::default()))),
-            groups: Groups::new(),
+            groups: Groups::default(),
             offsets: Offsets::default(),
             timers: Timers::default(),
+            last_rebalances: LastRebalances::default(),
         }
+    }
+
+    pub fn set_limits(&mut self, limits: Limits) {
+        self.config.max_batch_bytes = limits.batch_bytes_max;
+        self.config.has_room = limits.has_room;
+    }
+
+    /// About how much memory the groups and their offsets take. Members do not count: they end with their sessions.
+    pub fn memory_bytes(&self) -> usize {
+        self.groups.memory_bytes() + self.offsets.memory_bytes() + self.last_rebalances.memory_bytes()
+    }
+
+    /// Whether [`Shard::metadata`] would have to visit all offsets.
+    pub fn has_deleted_topics(&self, image: &MetadataImage) -> bool {
+        self.offsets.has_deleted_topics(image)
     }
 
     /// Sets the current metadata: topics and group settings. Must be called before anything is replayed, and after each
@@ -331,25 +360,25 @@ impl Shard {
         self.offsets.delete_topics(&mut ctx);
         self.offsets.store_amended(&mut ctx);
         schedule_expiry(&mut ctx);
-        ctx.step
+        self.last_rebalances.keep(ctx)
     }
 
     /// Handles a call. Its answer carries the `ticket`, and is in the returned step unless it waits for other members. `random`
     /// becomes part of a new member's id.
     #[expect(clippy::too_many_lines, reason = "a flat table from each call to its handler")]
     pub fn handle(&mut self, now: impl Into<Now>, ticket: Ticket, call: Call, random: Uuid) -> Step {
-        let Shard { config, image, groups, offsets, timers } = self;
+        let Shard { config, image, groups, offsets, timers, last_rebalances } = self;
         let mut ctx = Context::new(now.into(), config, image, timers);
 
         let answer = match call {
             // These two answer by themselves, since they may have to wait for other members.
             Call::JoinGroup(request, version, caller) => {
                 classic_requests::join_group(&mut ctx, groups, (ticket, version), &request, caller, random);
-                return ctx.step;
+                return last_rebalances.keep(ctx);
             }
             Call::SyncGroup(request, version) => {
                 classic_requests::sync_group(&mut ctx, groups, ticket, &request, version);
-                return ctx.step;
+                return last_rebalances.keep(ctx);
             }
 
             Call::Heartbeat(request, _) => {
@@ -392,8 +421,15 @@ impl Shard {
             Call::ConsumerGroupDescribe(id, version) => {
                 Answer::ConsumerGroupDescribe(consumer::describe(&ctx, groups, id, version))
             }
+            Call::LastRebalance(id) => Answer::LastRebalance(last_rebalances.of(&ctx, &id)),
             Call::ListGroups { states, types } => Answer::ListGroups(describe::list(groups, &states, &types)),
-            Call::DeleteGroup(id) => Answer::DeleteGroup(expiry::delete_group(&mut ctx, groups, offsets, id)),
+            Call::DeleteGroup(id) => {
+                let result = expiry::delete_group(&mut ctx, groups, offsets, id);
+                if result.error_code == 0 {
+                    last_rebalances.remove(&result.group_id);
+                }
+                Answer::DeleteGroup(result)
+            }
 
             Call::ShareGroupHeartbeat(request, caller) => {
                 let (response, topics) = share::heartbeat(&mut ctx, groups, &request, caller);
@@ -407,12 +443,12 @@ impl Shard {
         };
 
         ctx.answer(ticket, answer);
-        ctx.step
+        last_rebalances.keep(ctx)
     }
 
     /// Handles all timers that are due: sessions, joins, syncs, and the expiry of offsets.
     pub fn tick(&mut self, now: impl Into<Now>) -> Step {
-        let Shard { config, image, groups, offsets, timers } = self;
+        let Shard { config, image, groups, offsets, timers, last_rebalances } = self;
         let mut ctx = Context::new(now.into(), config, image, timers);
 
         // The group may be gone, or of another kind, since its timer was set. Nothing happens then.
@@ -431,34 +467,32 @@ impl Shard {
 
                 Timer::Session(id, member_id) => match groups.get_mut(&id) {
                     Some(Group::Classic(group)) => group.session_expired(&mut ctx, &member_id),
-                    Some(Group::Consumer(_)) => consumer::fence(&mut ctx, groups, &id, &[member_id]),
-                    Some(Group::Share(group)) => group.remove_member(&mut ctx, &member_id),
+                    Some(Group::Consumer(_)) => {
+                        consumer::expel(&mut ctx, groups, &id, member_id, Timeout::Session)
+                    }
+                    Some(Group::Share(group)) => group.session_expired(&mut ctx, &member_id),
                     None => {}
                 },
 
-                // A member of a consumer group that is late would hold up the others, so `fence` removes it.
+                // A member of a consumer group that is late would hold up the others.
                 Timer::Revocation(id, member_id) => {
-                    if let Some(Group::Consumer(group)) = groups.get(&id)
-                        && group.revocation_is_overdue(&member_id)
-                    {
-                        consumer::fence(&mut ctx, groups, &id, &[member_id]);
-                    }
+                    consumer::expel(&mut ctx, groups, &id, member_id, Timeout::Revocation);
                 }
-                Timer::MemberJoin(id, member_id) | Timer::MemberSync(id, member_id) => {
-                    if let Some(Group::Consumer(group)) = groups.get(&id)
-                        && group.is_of_classic_protocol(&member_id)
-                    {
-                        consumer::fence(&mut ctx, groups, &id, &[member_id]);
-                    }
+                Timer::MemberJoin(id, member_id) => {
+                    consumer::expel(&mut ctx, groups, &id, member_id, Timeout::Join)
+                }
+                Timer::MemberSync(id, member_id) => {
+                    consumer::expel(&mut ctx, groups, &id, member_id, Timeout::Sync)
                 }
 
                 Timer::OffsetExpiry => {
                     expiry::expire(&mut ctx, groups, offsets);
+                    last_rebalances.remove_others(groups);
                     schedule_expiry(&mut ctx);
                 }
             }
         }
-        ctx.step
+        last_rebalances.keep(ctx)
     }
 
     /// The numbers for the metrics. Takes time in proportion to the number of groups and members.

@@ -1,4 +1,4 @@
-//! What the calls of a shard show and change.
+//! What the calls of a shard show, change and cost.
 
 use super::record::Key;
 use super::{Call, Shard, Step};
@@ -15,9 +15,24 @@ impl Call {
             }
             Call::DescribeGroup(id, _)
             | Call::ConsumerGroupDescribe(id, _)
+            | Call::LastRebalance(id)
             | Call::ShareGroupDescribe(id) => Some(vec![Subject::State(id.0.clone())]),
             Call::ListGroups { .. } => Some(vec![Subject::List]),
             _ => None,
+        }
+    }
+
+    /// Whether the time for this call can grow with its group, or with the number of groups, and not only with its own size.
+    pub fn may_be_slow(&self) -> bool {
+        match self {
+            Call::OffsetFetch(request, ..) => request.topics.is_none(),
+            Call::Heartbeat(..)
+            | Call::OffsetCommit(..)
+            | Call::CopyOffsets(_)
+            | Call::TxnOffsetCommit(..)
+            | Call::Marker(_)
+            | Call::LastRebalance(_) => false,
+            _ => true,
         }
     }
 }

@@ -50,8 +50,9 @@ impl Group {
         match self {
             Group::Classic(group) if group.has_consumer_type() => {
                 let members = group.members().values();
-                let assignments = members.filter_map(|member| Assignment::decode(&member.assignment).ok());
-                let topics = assignments.flat_map(|assignment| by_id(&assignment.partitions, image));
+                let assignments =
+                    members.filter_map(|member| Assignment::partitions(&member.assignment).ok());
+                let topics = assignments.flat_map(|partitions| by_id(&partitions, image));
                 let partitions = topics.flat_map(|(topic_id, partitions)| {
                     partitions.into_iter().map(move |partition| TopicIdPartition { topic_id, partition })
                 });

@@ -10,7 +10,7 @@ use kafka_protocol::protocol::StrBytes;
 use super::expiry::Timer;
 use super::transaction::{State, Transaction};
 use super::{Markers, Record, Step, Timers, Transactions, TxnConfig, record};
-use crate::coordinator::own;
+use crate::coordinator::{for_log, own};
 
 /// How much the record may still grow until the transaction is complete: by a next producer id.
 const GROWTH_BYTES: usize = 32;
@@ -42,6 +42,12 @@ impl Context<'_> {
         let record = Record { key: record::key(id), value: Some(transaction.encode()) };
         let may_grow = matches!(transaction.state, State::Empty | State::Ongoing);
         if may_grow && record.size() + GROWTH_BYTES > self.config.max_batch_bytes {
+            self.step.refusals.push(format!(
+                "a transaction of {} is refused with UNKNOWN_SERVER_ERROR: the list of its partitions exceeds {} bytes; raise \
+                 max.message.bytes of __transaction_state",
+                for_log(id),
+                self.config.max_batch_bytes
+            ));
             return Err(ResponseError::UnknownServerError);
         }
         self.step.records.push(record);
@@ -50,6 +56,16 @@ impl Context<'_> {
         self.add_markers(&id, &transaction);
         transactions.insert(id, transaction);
         Ok(())
+    }
+
+    /// The error for a new transactional id for which there is no memory.
+    pub fn refuse_new(&mut self, id: &StrBytes) -> ResponseError {
+        self.step.refusals.push(format!(
+            "the new transactional id {} is refused with POLICY_VIOLATION: the ids of this broker have used up \
+             chronik.transaction.memory.bytes; raise it, or lower transactional.id.expiration.ms",
+            for_log(id)
+        ));
+        ResponseError::PolicyViolation
     }
 
     pub fn add_markers(&mut self, id: &StrBytes, transaction: &Transaction) {

@@ -41,7 +41,7 @@ pub(super) fn list(
     now: &Now,
 ) -> Vec<Listed> {
     let mut listed = Vec::new();
-    for (id, transaction) in transactions {
+    for (id, transaction) in transactions.iter() {
         let name = transaction.state.name();
         let producer_id = transaction.producer.id.0;
         let running_ms = transaction.started_ms.map_or(i64::MAX, |started_ms| now.age_ms(started_ms));

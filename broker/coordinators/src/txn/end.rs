@@ -78,6 +78,10 @@ fn check_v2(known: &Transaction, request: Request) -> Result<EndAction, Response
         return Err(ResponseError::ConcurrentTransactions);
     }
 
+    if known.owes_new_id_to(request.producer) {
+        return if request.commit { Err(ResponseError::InvalidTxnState) } else { Ok(EndAction::Decide) };
+    }
+
     // When its epochs were used up, the last EndTxn gave the producer a new id. A retry still has the old one.
     let current = known.producer;
     let requested = request.producer;
@@ -88,7 +92,7 @@ fn check_v2(known: &Transaction, request: Request) -> Result<EndAction, Response
     }
 
     let is_over = matches!(known.state, State::CompleteCommit | State::CompleteAbort);
-    // A producer with the second highest epoch never retries successfully: the highest epoch only ever fences it.
+    // The highest epoch is never given to a client.
     let raised = current.epoch.0 <= LAST_EPOCH && requested.epoch.0.checked_add(1) == Some(current.epoch.0);
     let is_retry = is_over && (rotated || raised);
     if !is_retry && requested.epoch != current.epoch {
@@ -107,13 +111,13 @@ fn check_v2(known: &Transaction, request: Request) -> Result<EndAction, Response
     }
 }
 
-/// The transaction has timed out: it is aborted, and its producer is fenced.
+/// The transaction has timed out, and is aborted. Its producer cannot commit it any more, but may begin the next one.
 pub(super) fn abort_timed_out(ctx: &mut Context<'_>, transactions: &mut Transactions, id: &StrBytes) {
     let Some(mut transaction) = transactions.get(id).filter(|t| t.state == State::Ongoing).cloned() else {
         return;
     };
     ctx.expired("transactions aborted that exceeded their timeout", id);
-    transaction.fence(ctx.now_ms);
+    transaction.abort_for_producer(ctx.now_ms);
     // Cannot fail: the size limit does not apply to prepared transactions.
     let _ = ctx.put(transactions, id, transaction);
 }

@@ -38,6 +38,7 @@ pub(super) fn init_producer_id(
 
     let mut transaction = match transactions.get(id) {
         Some(known) => known.clone(),
+        None if !ctx.config.has_room => return Some(Err(ctx.refuse_new(id))),
         None => Transaction::new(fresh?, timeout_ms, ctx.now_ms),
     };
     // The markers of a commit or an abort are still being written. The client retries.
@@ -48,22 +49,27 @@ pub(super) fn init_producer_id(
         return Some(Err(ResponseError::ProducerFenced));
     }
 
-    // The previous producer's open transaction is aborted first.
+    // An open transaction is aborted first, and the client retries. A producer that was fenced must not end its successor's.
     if transaction.state == State::Ongoing {
-        // The client retries, and gets a higher epoch then.
-        transaction.fence(ctx.now_ms);
+        match expected {
+            None => transaction.fence(ctx.now_ms),
+            Some(expected) if expected == transaction.producer => transaction.abort_for_producer(ctx.now_ms),
+            Some(_) => return Some(Err(ResponseError::ProducerFenced)),
+        }
         let put = ctx.put(transactions, id, transaction);
         return Some(put.and(Err(ResponseError::ConcurrentTransactions)));
     }
 
     // The producer gets the next epoch, or a new id if that is not possible. A retry gets the same answer again.
-    let needs_next_epoch = expected.is_none_or(|expected| expected.epoch == transaction.producer.epoch);
+    let needs_next_epoch = expected.is_none_or(|expected| {
+        expected.epoch == transaction.producer.epoch || transaction.owes_new_id_to(expected)
+    });
     // A producer id from before a recovery of the metadata quorum is replaced when a new producer starts: its next epoch could
     // be one that partitions reject, or whose batches they take for retries.
     let is_unreliable = expected.is_none() && transaction.producer.id < first_reliable_id;
     let next = if transaction.epochs_exhausted() && needs_next_epoch || is_unreliable {
         // If the producer has asked for the change itself, its old epoch is kept in `last_epoch` to recognize a retry.
-        let last = expected.map(|_| transaction.producer.epoch);
+        let last = expected.map(|expected| expected.epoch);
         Ok((Producer { id: fresh?, epoch: ProducerEpoch(0) }, last))
     } else {
         next_producer(&transaction, expected.map(|expected| expected.epoch))
@@ -107,7 +113,7 @@ fn next_producer(
         None => Ok((next, None)),
         Some(_) if current.epoch.0 == -1 => Ok((next, None)),
         Some(epoch) if epoch == current.epoch => Ok((next, Some(current.epoch))),
-        // A retry: the answer to the first request was lost.
+        // The answer to its last request was lost, or its transaction was aborted for it.
         Some(epoch) if Some(epoch) == transaction.last_epoch => Ok((current, transaction.last_epoch)),
         Some(_) => Err(ResponseError::ProducerFenced),
     }

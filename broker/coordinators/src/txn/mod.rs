@@ -18,8 +18,6 @@ mod subjects;
 mod tests;
 mod transaction;
 
-use std::collections::BTreeMap;
-
 use chronik_core::clock::Now;
 use chronik_core::expired::Expired;
 use chronik_protocol::ids::{ProducerEpoch, ProducerId};
@@ -34,6 +32,7 @@ use serde::{Deserialize, Serialize};
 pub use transaction::State;
 use transaction::Transaction;
 
+use crate::coordinator::{ById, Limits};
 pub use crate::coordinator::{Record, RecordError, Ticket};
 
 /// The settings of the coordinator. The comments give Kafka's names.
@@ -50,6 +49,8 @@ pub struct TxnConfig {
     /// `max.message.bytes` of `__transaction_state`. Requests that would lead to a larger record are rejected, so
     /// that no client can make an append fail.
     pub max_batch_bytes: usize,
+    /// See [`Limits::has_room`].
+    pub has_room: bool,
 }
 
 impl Default for TxnConfig {
@@ -60,6 +61,7 @@ impl Default for TxnConfig {
             abort_timed_out_interval_ms: 10_000,
             remove_expired_interval_ms: 3_600_000,
             max_batch_bytes: 1_048_576,
+            has_room: true,
         }
     }
 }
@@ -177,6 +179,8 @@ pub struct Step {
     pub markers: Vec<Markers>,
     /// The transactions and transactional ids that have expired, for the caller to log.
     pub expired: Vec<Expired>,
+    /// Why requests were refused whose error codes do not say it, for the caller to log.
+    pub refusals: Vec<String>,
 }
 
 /// The number of transactional ids in each state.
@@ -191,7 +195,7 @@ pub struct Counts {
 }
 
 /// By transactional id.
-type Transactions = BTreeMap<StrBytes, Transaction>;
+type Transactions = ById<Transaction>;
 type Timers = crate::coordinator::Timers<Timer>;
 
 /// All transactional ids of one partition of `__transaction_state`.
@@ -206,7 +210,17 @@ pub struct Shard {
 
 impl Shard {
     pub fn new(config: TxnConfig) -> Shard {
-        Shard { config, transactions: Transactions::new(), timers: Timers::default(), loaded_ms: 0 }
+        Shard { config, transactions: Transactions::default(), timers: Timers::default(), loaded_ms: 0 }
+    }
+
+    pub fn set_limits(&mut self, limits: Limits) {
+        self.config.max_batch_bytes = limits.batch_bytes_max;
+        self.config.has_room = limits.has_room;
+    }
+
+    /// About how much memory the transactional ids take, without the partitions of open transactions.
+    pub fn memory_bytes(&self) -> usize {
+        self.transactions.memory_bytes()
     }
 
     /// Applies a record of this broker while loading. Records must come in offset order.

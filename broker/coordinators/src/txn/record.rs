@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use chronik_protocol::ids::ProducerId;
+use chronik_protocol::ids::{ProducerEpoch, ProducerId};
 use kafka_protocol::protocol::StrBytes;
 
 use super::transaction::{Partitions, State, Transaction};
@@ -21,6 +21,8 @@ const VALUE_VERSION: i16 = 1;
 const PREVIOUS_PRODUCER_ID: u32 = 0;
 const NEXT_PRODUCER_ID: u32 = 1;
 const CLIENT_TRANSACTION_VERSION: u32 = 2;
+/// Chronik's own. Kafka and older versions skip it, and then take a producer with this epoch for a fenced one.
+const LAST_PRODUCER_EPOCH: u32 = 10_000;
 
 /// The value for missing ids and times.
 const NONE: i64 = -1;
@@ -67,12 +69,16 @@ impl Transaction {
         let previous = self.previous_id.0.to_be_bytes();
         let next = self.next_id.map_or(NONE, |id| id.0).to_be_bytes();
         let version = self.version.0.to_be_bytes();
+        let last_epoch = self.last_epoch.map(|epoch| epoch.0.to_be_bytes());
         let mut tagged: Vec<(u32, &[u8])> = vec![(PREVIOUS_PRODUCER_ID, &previous)];
         if self.next_id.is_some() {
             tagged.push((NEXT_PRODUCER_ID, &next));
         }
         if self.version != TransactionVersion::V0 {
             tagged.push((CLIENT_TRANSACTION_VERSION, &version));
+        }
+        if let Some(last_epoch) = &last_epoch {
+            tagged.push((LAST_PRODUCER_EPOCH, last_epoch));
         }
         writer.tagged(&tagged);
         writer.finish()
@@ -94,11 +100,13 @@ impl Transaction {
         let mut previous = NONE;
         let mut next = NONE;
         let mut version = 0;
+        let mut last_epoch = None;
         reader.tagged(|tag, field| {
             match tag {
                 PREVIOUS_PRODUCER_ID => previous = field.i64()?,
                 NEXT_PRODUCER_ID => next = field.i64()?,
                 CLIENT_TRANSACTION_VERSION => version = field.i16()?,
+                LAST_PRODUCER_EPOCH => last_epoch = Some(ProducerEpoch(field.i16()?)),
                 _ => {}
             }
             Ok(())
@@ -108,7 +116,7 @@ impl Transaction {
             producer,
             previous_id: ProducerId(previous),
             next_id: (next != NONE).then_some(ProducerId(next)),
-            last_epoch: None,
+            last_epoch,
             timeout_ms,
             state,
             partitions,

@@ -121,7 +121,7 @@ pub(super) struct Transaction {
     /// The producer's next id. Set while its epochs are exhausted and markers with the old id are still being
     /// written.
     pub next_id: Option<ProducerId>,
-    /// The epoch before the producer itself last raised it. Lost on a restart, as in Kafka.
+    /// The epoch that the producer may still have: the one before the last change, unless a successor has made that change.
     pub last_epoch: Option<ProducerEpoch>,
     pub timeout_ms: i32,
     pub state: State,
@@ -162,7 +162,7 @@ impl Transaction {
         now_ms: i64,
     ) {
         if version.bumps_epoch() {
-            self.last_epoch = Some(self.producer.epoch);
+            self.last_epoch = Some(self.producer.epoch.min(ProducerEpoch(LAST_EPOCH)));
             self.producer.epoch = next_epoch(self.producer.epoch);
         }
         if self.state != State::Ongoing {
@@ -179,11 +179,23 @@ impl Transaction {
         }
     }
 
-    /// Like [`Transaction::prepare`], but aborts the transaction and fences its producer. The new epoch is never
-    /// assigned to a client.
+    /// Aborts the transaction for its producer, which may continue. It learns the next epoch by aborting, too, or by InitProducerId.
+    pub fn abort_for_producer(&mut self, now_ms: i64) {
+        self.prepare(false, TransactionVersion::V2, None, now_ms);
+    }
+
+    /// Aborts the transaction for a successor. An epoch is skipped, so that no request of the old producer looks like a retry.
     pub fn fence(&mut self, now_ms: i64) {
         self.producer.epoch = next_epoch(self.producer.epoch);
-        self.prepare(false, TransactionVersion::V2, None, now_ms);
+        self.abort_for_producer(now_ms);
+        self.last_epoch = None;
+    }
+
+    /// Whether the transaction of the producer's last epoch was aborted for it, so that it needs a new id to continue.
+    pub fn owes_new_id_to(&self, producer: Producer) -> bool {
+        self.producer.epoch.0 > LAST_EPOCH
+            && self.producer.id == producer.id
+            && self.last_epoch == Some(producer.epoch)
     }
 
     /// All markers have been written.

@@ -330,6 +330,11 @@ impl ProducerStateMap {
         self.check_since(0, header, marker, verified)
     }
 
+    /// Whether a producer has written from `start` on, so that the sequences of its batches are checked.
+    pub(super) fn knows_since(&self, start: Offset, id: ProducerId) -> bool {
+        self.producers.get(&id).and_then(|known| known.since(start)).is_some()
+    }
+
     /// Like [`ProducerStateMap::check`], without regard to the batches below `start`, which are from another cluster.
     pub(super) fn check_since(
         &self,

@@ -182,6 +182,7 @@ async fn metrics(State(admin): State<Arc<Admin>>, headers: HeaderMap) -> Respons
             measured.register_collector(Box::new(LinkSeries(links)));
         }
         update_gauges(&admin.metrics, broker, &image);
+        update_coordinator_gauges(broker).await;
     }
 
     match admin.metrics.encode_with(&measured) {
@@ -206,11 +207,16 @@ fn update_gauges(metrics: &Metrics, broker: &Broker, image: &MetadataImage) {
     metrics.replica_lag.set(broker.logs.replica_lag());
     metrics.partitions_fenced.set(broker.logs.partitions_fenced() as i64);
     metrics.active_controller.set(i64::from(broker.metadata.leads()));
-
-    broker.metrics.groups.set(&broker.groups.inspect(group::Shard::counts));
     broker.metrics.shares.sessions.set(broker.shares.sessions().count() as i64);
-    let transactions = broker.txn.coordinator().inspect(txn::Shard::counts);
-    broker.metrics.transactions.set(&transactions);
+}
+
+async fn update_coordinator_gauges(broker: &Broker) {
+    let (groups, transactions) = (&broker.groups, broker.txn.coordinator());
+    let metrics = &broker.metrics;
+    metrics.groups.set(&groups.inspect(group::Shard::counts).await);
+    metrics.groups.memory.set(groups.memory().used(), groups.memory().limit());
+    metrics.transactions.set(&transactions.inspect(txn::Shard::counts).await);
+    metrics.transactions.memory.set(transactions.memory().used(), transactions.memory().limit());
 }
 
 async fn identity(State(admin): State<Arc<Admin>>) -> Result<Json<Identity>, Failure> {

@@ -642,6 +642,10 @@ impl PartitionHandle for FakePartition {
         checked.map(drop).map_err(|e| AppendError::Producer(e).into())
     }
 
+    fn knows_producer(&self, _: ProducerId) -> bool {
+        false
+    }
+
     fn batch_bytes_max(&self) -> usize {
         1 << 20
     }

@@ -5,6 +5,7 @@ pub(crate) mod fetch_memory;
 pub(crate) mod fetch_sessions;
 pub mod pace;
 pub(crate) mod recent;
+mod refused_batches;
 pub(crate) mod throttler;
 
 use std::sync::Arc;
@@ -40,6 +41,7 @@ pub use self::connection::ConnectionInfo;
 use self::fetch_memory::FetchMemory;
 use self::fetch_sessions::FetchSessions;
 use self::recent::Recent;
+use self::refused_batches::RefusedBatches;
 use self::throttler::Throttler;
 
 /// How many metadata changes of clients may wait for the controller. They outlive their requests, so the request budget
@@ -90,6 +92,7 @@ pub struct Broker {
     pub verifier: Arc<dyn TransactionVerifier>,
     /// The memory of the Produce requests that may wait long for a transaction coordinator.
     pub(crate) unverified_bytes: MemoryBudget,
+    pub(crate) refused_batches: RefusedBatches,
     pub(crate) change_slots: Arc<Semaphore>,
     /// Held during each metadata change of a client, so that fencing and changes of the ISR wait for at most one such change.
     pub(crate) change_turn: Mutex<()>,
@@ -135,6 +138,7 @@ impl Broker {
             balance,
             fetch_memory,
             unverified_bytes,
+            refused_batches: RefusedBatches::default(),
             config,
             identity,
             metadata,

@@ -1,13 +1,13 @@
 //! Measures the lag of groups: their coordinator sends each leader one request, which it answers from its logs.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_common::metrics::Lags;
+use chronik_coordinators::group::Shard;
 use chronik_coordinators::group::lag::{
-    FirstEnds, GroupLag, Oldest, PartitionLag, SeriesBudget, Unread, first_ends,
+    Activity, FirstEnds, GroupLag, Oldest, PartitionLag, SeriesBudget, Unread, first_ends,
 };
 use chronik_core::log::FirstBatch;
 use chronik_core::metadata::MetadataImage;
@@ -40,7 +40,7 @@ type RequestsByLeader = BTreeMap<BrokerId, Vec<UnreadRequest>>;
 pub(super) async fn measure(broker: Arc<Broker>, last: Option<Arc<Lags>>) -> Lags {
     let image = broker.metadata.image();
     let ends = last.as_ref().map(|last| first_ends(&last.groups, &last.image)).unwrap_or_default();
-    let (mut groups, omitted) = loaded_groups(&broker, &image, &ends).await;
+    let (mut groups, omitted) = loaded_groups(&broker, &image, ends).await;
 
     let known = last.as_ref().map(|last| last_answers(last, &image)).unwrap_or_default();
     let by_leader = requests_by_leader(&image, &groups, &known);
@@ -107,25 +107,46 @@ async fn ask_all(broker: &Broker, by_leader: &RequestsByLeader) -> Vec<(Position
     all.filter_map(|(request, unread)| Some((request.position, unread?))).collect()
 }
 
-/// The groups of all partitions that have been loaded, and the number of those beyond the limit.
-async fn loaded_groups(broker: &Broker, image: &MetadataImage, ends: &FirstEnds) -> (Vec<GroupLag>, usize) {
-    let left = settings::METRICS_LAG_SERIES_MAX.get(image);
-    let (mut groups, mut budget) = {
-        let budget = RefCell::new(SeriesBudget { left, omitted: 0 });
-        let by_shard = broker.groups.inspect(|shard| shard.lags(&mut budget.borrow_mut(), ends));
-        let groups: Vec<GroupLag> = by_shard.into_iter().flatten().collect();
-        (groups, budget.into_inner())
-    };
+/// The groups that have been found so far, and what the shards need to find more.
+struct Collected {
+    groups: Vec<GroupLag>,
+    budget: SeriesBudget,
+    ends: FirstEnds,
+    activity: Activity,
+    now_ms: i64,
+}
 
-    // The offsets of share groups are with the share coordinator.
+/// The groups of all partitions that have been loaded, and the number of those beyond the limit.
+async fn loaded_groups(broker: &Broker, image: &MetadataImage, ends: FirstEnds) -> (Vec<GroupLag>, usize) {
+    let budget = SeriesBudget { left: settings::METRICS_LAG_SERIES_MAX.get(image), omitted: 0 };
+    let now_ms = broker.logs.clock().now().clock_ms;
+    let mut collected = Collected { groups: Vec::new(), budget, ends, activity: Activity::Members, now_ms };
+
+    for activity in Activity::DESCENDING {
+        let earlier = collected.groups.len();
+        let add_groups = |shard: &Shard, all: &mut Collected| {
+            all.groups.extend(shard.lags((all.activity, all.now_ms), &mut all.budget, &all.ends));
+        };
+        collected = broker.groups.fold(Collected { activity, ..collected }, add_groups).await;
+        add_share_progress(broker, image, &mut collected.groups[earlier..], &mut collected.budget).await;
+    }
+    (collected.groups, collected.budget.omitted)
+}
+
+/// The offsets of share groups are with the share coordinator.
+async fn add_share_progress(
+    broker: &Broker,
+    image: &MetadataImage,
+    groups: &mut [GroupLag],
+    budget: &mut SeriesBudget,
+) {
     let share_groups = groups.iter().filter(|group| group.is_share_group);
     let lists: Vec<_> =
         share_groups.map(|group| timeout(PROGRESS_LIMIT, broker.shares.store.list(&group.id))).collect();
     let progress = join_all(lists).await;
     for (group, progress) in groups.iter_mut().filter(|group| group.is_share_group).zip(progress) {
-        group.add_progress(image, progress.ok().and_then(Result::ok).unwrap_or_default(), &mut budget);
+        group.add_progress(image, progress.ok().and_then(Result::ok).unwrap_or_default(), budget);
     }
-    (groups, budget.omitted)
 }
 
 /// The high watermarks of those partitions whose leaders answer.

@@ -139,16 +139,18 @@ async fn a_query_waits_only_for_the_records_that_it_would_show() {
     log(&fixture).hold_flushes(true);
     let (committing, ending) = (groups.call("g", commit("g", 4)), groups.write_marker(0, marker(5, true)));
 
-    let is_answered = |call: Call| groups.call("g", call).try_recv().is_ok();
-    assert!(is_answered(fetch("other")));
-    assert!(is_answered(Call::DescribeGroup(GroupId(StrBytes::from_static_str("g")), 5)));
-    assert!(is_answered(Call::ListGroups { states: Vec::new(), types: Vec::new() }));
-    assert!(!is_answered(fetch("g")) && !is_answered(fetch("decided")));
+    let [mut uncommitted, mut undecided] = ["g", "decided"].map(|group| groups.call("g", fetch(group)));
+    let describe = Call::DescribeGroup(GroupId(StrBytes::from_static_str("g")), 5);
+    for call in [fetch("other"), describe, Call::ListGroups { states: Vec::new(), types: Vec::new() }] {
+        tokio::time::timeout(TIMEOUT, groups.call("g", call)).await.unwrap().unwrap().unwrap();
+    }
+    assert!(uncommitted.try_recv().is_err() && undecided.try_recv().is_err());
 
     log(&fixture).flush();
-    committing.await.unwrap().unwrap();
     ending.await.unwrap();
-    assert!(is_answered(fetch("g")) && is_answered(fetch("decided")));
+    for waiting in [committing, uncommitted, undecided] {
+        waiting.await.unwrap().unwrap();
+    }
 }
 
 /// The records stay in the log, where they may be committed later.

@@ -39,6 +39,10 @@ impl PartitionHandle for Partition {
         self.appender().verification(id, epoch, first_sequence)
     }
 
+    fn knows_producer(&self, id: ProducerId) -> bool {
+        self.appender().knows_producer(id)
+    }
+
     fn batch_bytes_max(&self) -> usize {
         usize::try_from(self.disk.wal.max_entry_bytes()).unwrap_or(usize::MAX)
     }

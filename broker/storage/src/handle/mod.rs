@@ -109,6 +109,9 @@ pub trait PartitionHandle: Send + Sync {
         first_sequence: FirstSequence,
     ) -> Option<Verified>;
 
+    /// See [`chronik_core::log::PartitionLog::knows_producer`].
+    fn knows_producer(&self, id: ProducerId) -> bool;
+
     /// The size of the largest batch for which no file of the write-ahead log has to be extended.
     fn batch_bytes_max(&self) -> usize;
 

@@ -13,11 +13,12 @@ use crate::crd::ChronikClusterSpec;
 use crate::crd::cluster::{Ack, Balance, Engine, Listener, ListenerType, Policy, Pool, WalProfile};
 
 /// Broker settings that can be changed without a restart. A test compares this list with the broker's own table.
-pub const LIVE_SETTINGS: [&str; 63] = [
+pub const LIVE_SETTINGS: [&str; 65] = [
     "chronik.balance",
     "chronik.balance.interval.ms",
     "chronik.balance.traffic.min.bytes.per.second",
     "chronik.compaction.replica.wait.ms",
+    "chronik.group.memory.bytes",
     "chronik.metrics.lag.series.max",
     "chronik.partitions.per.broker.max",
     "chronik.reassignment.bytes.per.second",
@@ -27,6 +28,7 @@ pub const LIVE_SETTINGS: [&str; 63] = [
     "chronik.tier.all.topics",
     "chronik.tier.grace.period.ms",
     "chronik.tier.upload.interval.ms",
+    "chronik.transaction.memory.bytes",
     "chronik.wal.profile",
     "compression.gzip.level",
     "compression.lz4.level",

@@ -6,6 +6,7 @@ use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
 use super::super::context::{Context, own, own_bytes};
+use super::super::events::{Cause, JOINED};
 use super::super::{Caller, GroupConfig, record};
 use super::answers::PendingJoin;
 use super::{ClassicGroup, Member, State};
@@ -26,6 +27,7 @@ pub(crate) struct Joining {
     session_timeout_ms: i32,
     caller: Caller,
     random: Uuid,
+    reason: Option<StrBytes>,
 }
 
 /// The protocols of the request, without duplicate names.
@@ -57,6 +59,7 @@ impl Joining {
             session_timeout_ms: request.session_timeout_ms,
             caller,
             random,
+            reason: request.reason.clone(),
         }
     }
 
@@ -136,7 +139,11 @@ impl ClassicGroup {
         if self.pending_join.contains(&member_id) {
             // Only dynamic members have pending ids. Kafka returns the same error.
             return match joining.instance_id {
-                Some(_) => joining.reject(ctx, ResponseError::UnknownServerError),
+                Some(_) => {
+                    let error = ctx
+                        .unknown_error(&self.id, "a static member has joined with the id of a dynamic one");
+                    joining.reject(ctx, error);
+                }
                 None => self.add(ctx, joining, member_id),
             };
         }
@@ -159,8 +166,12 @@ impl ClassicGroup {
                 joining.waiting.answer(ctx, self.joined(member_id));
             }
             _ => {
+                let action =
+                    if unchanged { "has rejoined as the leader" } else { "has rejoined with other metadata" };
+                let cause =
+                    Cause::of_member(self.name_of(&member_id), action).with_reason(joining.reason.as_ref());
                 self.update(ctx, &member_id, joining);
-                self.rebalance_or_complete(ctx);
+                self.rebalance_or_complete(ctx, cause);
             }
         }
     }
@@ -185,8 +196,8 @@ impl ClassicGroup {
             awaiting_sync: None,
         };
         ctx.schedule(self.session(&member_id), NEW_MEMBER_JOIN_TIMEOUT_MS);
-        self.insert(member_id, member);
-        self.rebalance_or_complete(ctx);
+        self.insert(member_id.clone(), member);
+        self.rebalance_or_complete(ctx, Cause::of_member(self.name_of(&member_id), JOINED));
     }
 
     /// Updates a member that waits for the next generation. A previous JoinGroup of the same member is rejected,
@@ -232,7 +243,7 @@ impl ClassicGroup {
             }
         } else {
             // The leader may be computing assignments that still use the old member id, which would be lost.
-            self.rebalance_or_complete(ctx);
+            self.rebalance_or_complete(ctx, Cause::of_member(self.name_of(&new_id), "has restarted"));
         }
     }
 

@@ -7,6 +7,7 @@ use kafka_protocol::messages::{HeartbeatRequest, LeaveGroupResponse};
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::context::Context;
+use super::super::events::{Cause, LEFT, Timeout};
 use super::{ClassicGroup, State};
 
 impl ClassicGroup {
@@ -73,26 +74,33 @@ impl ClassicGroup {
         if !pending && !expired {
             return;
         }
-        self.remove(ctx, member_id);
+
+        // A pending member has never been part of the group.
+        let cause = self.expel(ctx, std::slice::from_ref(member_id), Timeout::Session).filter(|_| expired);
         if self.is_preparing() {
+            if let Some(cause) = cause {
+                ctx.rebalance(&self.id, None, cause);
+            }
             // As in Kafka, this can also end an initial rebalance.
             if self.all_have_joined() {
                 self.complete_join(ctx);
             }
-        } else if expired {
-            self.prepare_rebalance(ctx);
+        } else if let Some(cause) = cause {
+            self.prepare_rebalance(ctx, cause);
         }
     }
 
     pub(crate) fn leave(&mut self, ctx: &mut Context<'_>, leaving: &[MemberIdentity]) -> LeaveGroupResponse {
-        let mut any_left = false;
+        let mut causes = Vec::new();
         let mut members = Vec::with_capacity(leaving.len());
         for identity in leaving {
             let left = self.leaving_member(identity);
             let error = left.as_ref().err().map_or(0, ResponseError::code);
             if let Ok(member_id) = left {
+                causes.push(
+                    Cause::of_member(self.name_of(&member_id), LEFT).with_reason(identity.reason.as_ref()),
+                );
                 self.remove(ctx, &member_id);
-                any_left = true;
             }
             members.push(
                 MemberResponse::default()
@@ -101,8 +109,8 @@ impl ClassicGroup {
                     .with_error_code(error),
             );
         }
-        if any_left && !self.is_empty() {
-            self.rebalance_or_complete(ctx);
+        if let Some(cause) = Cause::of_all(causes).filter(|_| !self.is_empty()) {
+            self.rebalance_or_complete(ctx, cause);
         }
         LeaveGroupResponse::default().with_members(members)
     }

@@ -27,6 +27,7 @@ use kafka_protocol::protocol::StrBytes;
 pub(super) use member::Member;
 
 use super::context::Context;
+use super::events::{Cause, MemberName, Timeout};
 use super::record::{self, GroupValue, MemberValue};
 use super::timers::Timer;
 use super::{GroupRecord, RecordError};
@@ -167,6 +168,26 @@ impl ClassicGroup {
             }
         }
         if self.members.contains_key(member_id) { Ok(()) } else { Err(ResponseError::UnknownMemberId) }
+    }
+
+    /// A pending member has only its id.
+    fn name_of<'a>(&'a self, id: &'a StrBytes) -> MemberName<'a> {
+        let member = self.members.get(id);
+        MemberName {
+            id,
+            instance_id: member.and_then(|member| member.instance_id.as_ref()),
+            client_id: member.map_or("unknown", |member| member.client_id.as_str()),
+            client_host: member.map_or("unknown", |member| member.client_host.as_str()),
+        }
+    }
+
+    /// Removes members that are late. Returns the cause, unless there are none.
+    fn expel(&mut self, ctx: &mut Context<'_>, late: &[StrBytes], timeout: Timeout) -> Option<Cause> {
+        let cause = Cause::of_all(late.iter().map(|id| Cause::timed_out(self.name_of(id), timeout)));
+        for member_id in late {
+            self.remove(ctx, member_id);
+        }
+        cause
     }
 
     /// Adds a new member.

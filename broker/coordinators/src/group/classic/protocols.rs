@@ -80,7 +80,7 @@ impl ClassicGroup {
         let protocol = self.protocol_name.as_ref()?;
         let mut topics = BTreeSet::new();
         for member in self.members.values() {
-            topics.extend(Subscription::decode(&member.metadata(protocol)).ok()?.topics);
+            topics.extend(Subscription::topics(&member.metadata(protocol)).ok()?);
         }
         Some(topics)
     }

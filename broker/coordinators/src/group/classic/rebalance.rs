@@ -4,6 +4,7 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::context::Context;
+use super::super::events::{Cause, Timeout};
 use super::super::timers::Timer;
 use super::{ClassicGroup, InitialRebalance, Member, State};
 
@@ -22,8 +23,8 @@ impl ClassicGroup {
     }
 
     /// Something has changed: start a rebalance, or end the current one if all members have joined.
-    pub(super) fn rebalance_or_complete(&mut self, ctx: &mut Context<'_>) {
-        if self.is_preparing() { self.maybe_complete_join(ctx) } else { self.prepare_rebalance(ctx) }
+    pub(super) fn rebalance_or_complete(&mut self, ctx: &mut Context<'_>, cause: Cause) {
+        if self.is_preparing() { self.maybe_complete_join(ctx) } else { self.prepare_rebalance(ctx, cause) }
     }
 
     /// Ends the join phase if all members have joined. An initial rebalance waits for its timer instead.
@@ -33,7 +34,8 @@ impl ClassicGroup {
         }
     }
 
-    pub fn prepare_rebalance(&mut self, ctx: &mut Context<'_>) {
+    pub fn prepare_rebalance(&mut self, ctx: &mut Context<'_>, cause: Cause) {
+        ctx.rebalance(&self.id, Some(self.generation.saturating_add(1)), cause);
         if self.state == State::CompletingRebalance {
             self.reset_assignments(ctx, ResponseError::RebalanceInProgress);
         }
@@ -74,9 +76,11 @@ impl ClassicGroup {
     pub(super) fn complete_join(&mut self, ctx: &mut Context<'_>) {
         ctx.timers.cancel(Timer::Join(self.id.clone()));
         let absent = self.members.iter().filter(|(_, member)| !member.has_joined() && !member.is_static());
-        for member_id in absent.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
-            self.remove(ctx, &member_id);
+        let absent: Vec<StrBytes> = absent.map(|(id, _)| id.clone()).collect();
+        if let Some(cause) = self.expel(ctx, &absent, Timeout::Join) {
+            ctx.rebalance(&self.id, None, cause);
         }
+
         if !self.elect_joined_leader() && !self.members.is_empty() {
             // Only static members are left, and none has joined. The group waits until they return or their sessions
             // expire.
@@ -129,13 +133,13 @@ impl ClassicGroup {
     /// Handles [`Timer::Sync`]: removes members that have not requested their assignment.
     pub fn sync_timed_out(&mut self, ctx: &mut Context<'_>) {
         let expected = matches!(self.state, State::CompletingRebalance | State::Stable);
-        if !expected || self.pending_sync.is_empty() {
+        if !expected {
             return;
         }
-        for member_id in std::mem::take(&mut self.pending_sync) {
-            self.remove(ctx, &member_id);
+        let late: Vec<StrBytes> = self.pending_sync.iter().cloned().collect();
+        if let Some(cause) = self.expel(ctx, &late, Timeout::Sync) {
+            self.prepare_rebalance(ctx, cause);
         }
-        self.prepare_rebalance(ctx);
     }
 
     /// Called after loading: starts the sessions, and a rebalance if the group exceeds the current size limit.
@@ -144,7 +148,7 @@ impl ClassicGroup {
             ctx.schedule(self.session(member_id), member.session_timeout_ms);
         }
         if self.members.len() > ctx.config.max_size {
-            self.prepare_rebalance(ctx);
+            self.prepare_rebalance(ctx, Cause::of_group("it has more members than group.max.size"));
         }
     }
 

@@ -9,6 +9,7 @@ use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::context::{Context, own_bytes};
+use super::super::events::Cause;
 use super::super::timers::Timer;
 use super::super::{Answer, Ticket};
 use super::answers::sync_error;
@@ -66,8 +67,9 @@ impl ClassicGroup {
         }
         self.transition(ctx, State::Stable);
         let Some(record) = self.record_within_limit(ctx) else {
-            self.reset_assignments(ctx, ResponseError::UnknownServerError);
-            return self.prepare_rebalance(ctx);
+            let refusal = ctx.too_large(&self.id);
+            self.reset_assignments(ctx, refusal.error);
+            return self.prepare_rebalance(ctx, Cause::of_group(refusal.message));
         };
         ctx.step.records.push(record);
         for (member_id, ticket) in self.take_pending_syncs() {

@@ -8,7 +8,7 @@
 //! A *static* member has an instance id, by which a restarted client replaces its earlier self; a *dynamic* one has none.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use chronik_protocol::ids::TopicIdPartition;
 use kafka_protocol::error::ResponseError;
@@ -24,9 +24,11 @@ use uuid::Uuid;
 use super::super::classic::{CONSUMER, protocols_of};
 use super::super::context::{Context, own};
 use super::super::embedded::{self, Subscription};
+use super::super::events::{Cause, LEFT};
 use super::super::record::{ClassicValue, ConsumerMemberValue, ConsumerRecord, MemberState};
 use super::super::timers::Timer;
 use super::super::{Caller, Group, Groups, MigrationPolicy, overrides};
+use super::member::name_of;
 use super::update::{GroupUpdate, MemberUpdate, TargetMode, commit_update};
 use super::{ConsumerGroup, Member, Refusal, STATIC_LEAVE_EPOCH, leave, migrate};
 
@@ -34,6 +36,7 @@ type Result<T> = std::result::Result<T, ResponseError>;
 
 /// From this version of JoinGroup on, new members must join again with their member id (KIP-394).
 const WITH_MEMBER_ID: i16 = 4;
+const MALFORMED: &str = "the subscription of a classic member cannot be decoded";
 
 /// Handles a JoinGroup for a consumer group that has members. It adds or updates the member, moves it towards its target
 /// assignment, and answers at once, without waiting for other members. `random` is the id for a new member.
@@ -72,7 +75,7 @@ pub(in super::super) fn join(
     let protocol = request.protocols.first().ok_or(ResponseError::InconsistentGroupProtocol)?;
     // Kafka, too, answers a subscription that it cannot decode with `UnknownServerError`.
     let subscription =
-        Subscription::decode(&protocol.metadata).map_err(|_| ResponseError::UnknownServerError)?;
+        Subscription::decode(&protocol.metadata).map_err(|_| ctx.unknown_error(id, MALFORMED))?;
     // Version 0 of JoinGroup has no rebalance timeout, so the session timeout serves as one.
     let timeout_ms = if version == 0 { request.session_timeout_ms } else { request.rebalance_timeout_ms };
     let metadata = updated_metadata(&member.metadata, request, (&subscription, timeout_ms), caller);
@@ -202,7 +205,7 @@ impl ConsumerGroup {
         let id = &request.member_id;
         let (member, classic) =
             self.classic_member(id, request.group_instance_id.as_ref(), request.generation_id)?;
-        let protocol = classic.protocols.first().ok_or(ResponseError::UnknownServerError)?;
+        let protocol = classic.protocols.first().ok_or_else(|| ctx.unknown_error(&self.id, MALFORMED))?;
         let differs = |requested: &Option<StrBytes>, known: &str| {
             requested.as_ref().is_some_and(|requested| **requested != *known)
         };
@@ -219,7 +222,7 @@ impl ConsumerGroup {
         }
 
         let version =
-            Subscription::decode(&protocol.metadata).map_err(|_| ResponseError::UnknownServerError)?.version;
+            Subscription::version(&protocol.metadata).map_err(|_| ctx.unknown_error(&self.id, MALFORMED))?;
         ctx.timers.cancel(Timer::MemberSync(self.id.clone(), own(id)));
         self.renew_session(ctx, &own(id), member);
         Ok(SyncGroupResponse::default()
@@ -308,11 +311,15 @@ pub(in super::super) fn leave_group(
     id: &StrBytes,
     leaving: &[MemberIdentity],
 ) -> LeaveGroupResponse {
-    let mut removed = BTreeSet::new();
+    let mut removed = BTreeMap::new();
     let mut members = Vec::with_capacity(leaving.len());
     for identity in leaving {
         let left = match groups.get(id) {
-            Some(Group::Consumer(group)) => group.leaving_member(identity),
+            Some(Group::Consumer(group)) => group.leaving_member(identity).and_then(|member_id| {
+                let name = name_of(&member_id, &group.member(&member_id).map_err(error_of)?.metadata);
+                let cause = Cause::of_member(name, LEFT).with_reason(identity.reason.as_ref());
+                Ok((member_id, cause))
+            }),
             _ => Err(ResponseError::UnknownMemberId),
         };
         let error = left.as_ref().err().map_or(0, ResponseError::code);
@@ -324,6 +331,10 @@ pub(in super::super) fn leave_group(
                 .with_error_code(error),
         );
     }
-    leave::fence(ctx, groups, id, &removed.into_iter().collect::<Vec<_>>());
+
+    let (removed, causes): (Vec<StrBytes>, Vec<Cause>) = removed.into_iter().unzip();
+    if let Some(cause) = Cause::of_all(causes) {
+        leave::fence(ctx, groups, id, &removed, cause);
+    }
     LeaveGroupResponse::default().with_members(members)
 }

@@ -79,7 +79,7 @@ fn owned(topics: &[TopicPartitions]) -> Partitions {
 /// The group to create if a member joins and there is none. An empty classic group is replaced; one with members is
 /// migrated, if possible.
 fn create_if_joining(
-    ctx: &Context<'_>,
+    ctx: &mut Context<'_>,
     groups: &Groups,
     request: &ConsumerGroupHeartbeatRequest,
 ) -> Result<Option<NewGroup>, Refusal> {
@@ -92,7 +92,7 @@ fn create_if_joining(
         }
         Some(Group::Classic(_)) if joins => vec![GroupRecord { key: record::group_key(id), value: None }],
         Some(_) => return Err(not_consumer(id)),
-        None if joins => Vec::new(),
+        None if joins => ctx.admit_new(id).map(|()| Vec::new())?,
         None => return Err(not_found(id)),
     };
     Ok(Some(NewGroup { group: ConsumerGroup::new(own(id)), before }))
@@ -121,6 +121,10 @@ fn requesting_member<'a>(
         Some(instance_id) if !joins => Some(group.known_static_member(instance_id, member_id)?.1),
         Some(instance_id) => match group.static_member(instance_id) {
             None => group.members.get(member_id),
+            // The response to its last join was lost, or has told it to try again.
+            Some((old_id, old)) if old_id == member_id && old.current.epoch != STATIC_LEAVE_EPOCH => {
+                Some(old)
+            }
             Some((old_id, old))
                 if old.metadata.classic.is_none() && old.current.epoch != STATIC_LEAVE_EPOCH =>
             {

@@ -7,10 +7,12 @@ use kafka_protocol::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeart
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::context::{Context, own};
+use super::super::events::{Cause, LEFT, Timeout};
 use super::super::record::{ConsumerRecord, CurrentValue, MemberState, PartitionEpochs, TargetEpochValue};
 use super::super::timers::Timer;
 use super::super::{Group, Groups};
 use super::heartbeat::not_consumer;
+use super::member::name_of;
 use super::updated_group::UpdatedGroup;
 use super::{ConsumerGroup, Refusal, STATIC_LEAVE_EPOCH, migrate, next_epoch};
 
@@ -45,7 +47,8 @@ pub(super) fn leave(
         group.commit(ctx, vec![ConsumerRecord::Current(member_id.clone(), Some(current))]);
         ctx.timers.cancel(Timer::Revocation(group.id.clone(), member_id));
     } else {
-        fence(ctx, groups, id, &[member_id]);
+        let cause = Cause::of_member(name_of(&member_id, &member.metadata), LEFT);
+        fence(ctx, groups, id, &[member_id], cause);
     }
 
     Ok(ConsumerGroupHeartbeatResponse::default()
@@ -53,23 +56,44 @@ pub(super) fn leave(
         .with_member_epoch(request.member_epoch))
 }
 
-/// Removes members from the group.
-pub(in super::super) fn fence(
+/// Removes a member whose timer has run out, unless that no longer concerns it.
+pub(in super::super) fn expel(
+    ctx: &mut Context<'_>,
+    groups: &mut Groups,
+    id: &StrBytes,
+    member_id: StrBytes,
+    timeout: Timeout,
+) {
+    let Some(Group::Consumer(group)) = groups.get(id) else { return };
+    let Some(member) = group.members.get(&member_id) else { return };
+    let is_late = match timeout {
+        Timeout::Session => true,
+        Timeout::Revocation => member.current.state == MemberState::UnrevokedPartitions,
+        Timeout::Join | Timeout::Sync => member.metadata.classic.is_some(),
+    };
+    if is_late {
+        let cause = Cause::timed_out(name_of(&member_id, &member.metadata), timeout);
+        fence(ctx, groups, id, &[member_id], cause);
+    }
+}
+
+/// Removes members that are in the group.
+pub(super) fn fence(
     ctx: &mut Context<'_>,
     groups: &mut Groups,
     id: &StrBytes,
     members: &[StrBytes],
+    cause: Cause,
 ) {
     let Some(Group::Consumer(group)) = groups.get(id) else { return };
-    let members: Vec<_> = members.iter().filter(|id| group.members.contains_key(*id)).cloned().collect();
-    if members.is_empty()
-        || migrate::can_downgrade(ctx, group, &members, 0)
-            && migrate::downgrade(ctx, groups, id, migrate::Departure::Leaving(&members))
+    if migrate::can_downgrade(ctx, group, members, 0)
+        && migrate::downgrade(ctx, groups, id, migrate::Departure::Leaving(members, &cause))
     {
         return;
     }
     if let Some(Group::Consumer(group)) = groups.get_mut(id) {
-        group.remove(ctx, &members);
+        group.remove(ctx, members);
+        ctx.rebalance(id, Some(group.epoch), cause);
     }
 }
 
@@ -91,18 +115,12 @@ impl ConsumerGroup {
             }
         }
         let updated = UpdatedGroup { group: self, without: members, member: None, regexes };
-        let (epoch, record) = next_epoch(self.epoch, updated.metadata_hash(ctx.image));
+        let (epoch, record) = next_epoch(self.epoch, updated.metadata_hash(ctx));
         records.push(record);
         // An empty group counts as assigned, so that the next member need not wait for the assignment interval.
         if members.len() == self.members.len() {
             records.push(ConsumerRecord::TargetEpoch(Some(TargetEpochValue { epoch, timestamp_ms: 0 })));
         }
         self.commit(ctx, records);
-    }
-
-    /// Handles [`Timer::Revocation`]: whether the member has still not revoked its partitions.
-    pub fn revocation_is_overdue(&self, member_id: &StrBytes) -> bool {
-        let member = self.members.get(member_id);
-        member.is_some_and(|member| member.current.state == MemberState::UnrevokedPartitions)
     }
 }

@@ -2,9 +2,11 @@
 
 use chronik_protocol::ids::TopicIdPartition;
 use kafka_protocol::messages::ConsumerGroupHeartbeatRequest;
+use kafka_protocol::protocol::StrBytes;
 
 use super::super::Caller;
 use super::super::context::own;
+use super::super::events::MemberName;
 use super::super::record::{ConsumerMemberValue, CurrentValue, MemberState};
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -26,6 +28,11 @@ impl Member {
             partitions.keys().map(|partition| TopicIdPartition { topic_id: *topic, partition: *partition })
         })
     }
+}
+
+pub(super) fn name_of<'a>(id: &'a StrBytes, metadata: &'a ConsumerMemberValue) -> MemberName<'a> {
+    let ConsumerMemberValue { instance_id, client_id, client_host, .. } = metadata;
+    MemberName { id, instance_id: instance_id.as_ref(), client_id, client_host }
 }
 
 /// The member's metadata after a heartbeat; `None` if it is unchanged. Fields that the request omits keep their

@@ -12,6 +12,7 @@ use kafka_protocol::protocol::StrBytes;
 use super::super::classic::{self, ClassicGroup};
 use super::super::context::Context;
 use super::super::embedded::{self, Assignment, Subscription};
+use super::super::events::Cause;
 use super::super::record::{
     self, ClassicValue, ConsumerMemberValue, ConsumerRecord, CurrentValue, EpochValue, MemberState,
     PartitionEpochs, TargetEpochValue,
@@ -45,7 +46,7 @@ pub(super) fn upgrade(ctx: &Context<'_>, classic: &ClassicGroup) -> Result<NewGr
     let updated = UpdatedGroup { group: &group, without: &[], member: None, regexes: Default::default() };
     let is_settled = classic.state() == classic::State::Stable
         && updated.subscribed_partitions(ctx.image).all(|partition| taken.contains(&partition));
-    let metadata_hash = if is_settled { updated.metadata_hash(ctx.image) } else { 0 };
+    let metadata_hash = if is_settled { updated.metadata_hash(ctx) } else { 0 };
 
     let assignment_records = stable_assignment(members, EpochValue { epoch, metadata_hash });
     for record in &assignment_records {
@@ -184,7 +185,7 @@ pub(super) fn can_downgrade(
 #[derive(Clone, Copy)]
 pub(super) enum Departure<'a> {
     /// These members leave, and are still in the group.
-    Leaving(&'a [StrBytes]),
+    Leaving(&'a [StrBytes], &'a Cause),
     /// A classic member has replaced the last one, which is removed already.
     Replaced { resubscribed: bool },
 }
@@ -197,7 +198,7 @@ pub(super) fn downgrade(
     departure: Departure<'_>,
 ) -> bool {
     let without = match departure {
-        Departure::Leaving(members) => members,
+        Departure::Leaving(members, _) => members,
         Departure::Replaced { .. } => &[],
     };
     let resubscribed = matches!(departure, Departure::Replaced { resubscribed: true });
@@ -218,7 +219,13 @@ pub(super) fn downgrade(
     ctx.step.records.extend(records);
     classic.loaded(ctx);
     if rebalances {
-        classic.prepare_rebalance(ctx);
+        let cause = match departure {
+            Departure::Leaving(_, cause) => cause.clone(),
+            Departure::Replaced { .. } => {
+                Cause::of_group("its last member of the consumer protocol was replaced")
+            }
+        };
+        classic.prepare_rebalance(ctx, cause);
     }
     groups.insert(classic.id().clone(), Group::Classic(classic));
     true
@@ -229,7 +236,7 @@ impl ConsumerGroup {
         let members =
             self.members.iter().filter(|(id, _)| !without.contains(id)).filter_map(|(id, member)| {
                 let ClassicValue { session_timeout_ms, protocols } = member.metadata.classic.clone()?;
-                let version = protocols.first().and_then(|p| Subscription::decode(&p.metadata).ok())?.version;
+                let version = protocols.first().and_then(|p| Subscription::version(&p.metadata).ok())?;
                 let classic = classic::Member {
                     instance_id: member.metadata.instance_id.clone(),
                     client_id: member.metadata.client_id.clone(),

@@ -35,11 +35,12 @@ pub(super) use describe::describe;
 pub(super) use heartbeat::heartbeat;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
-pub(super) use leave::fence;
+pub(super) use leave::expel;
 pub(super) use member::Member;
 pub(super) use offsets::CommitCheck;
 
 use super::context::Context;
+use super::context::Refusal;
 use super::record::{ConsumerRecord, EpochValue, MemberState, PartitionEpochs, Partitions, RegexValue};
 use super::timers::Timer;
 use super::{GroupRecord, overrides};
@@ -72,19 +73,6 @@ impl State {
     }
 }
 
-/// A rejected request: the error code and the message for the client.
-#[derive(Debug)]
-pub(super) struct Refusal {
-    pub error: ResponseError,
-    pub message: String,
-}
-
-impl Refusal {
-    pub fn new(error: ResponseError, message: impl Into<String>) -> Refusal {
-        Refusal { error, message: message.into() }
-    }
-}
-
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct ConsumerGroup {
     id: StrBytes,
@@ -100,6 +88,8 @@ pub(super) struct ConsumerGroup {
     target: BTreeMap<StrBytes, Partitions>,
     /// The member that owns each partition, or has not revoked it yet.
     owners: BTreeMap<TopicIdPartition, StrBytes>,
+    /// The number of members subscribed to each topic by its name.
+    topic_subscribers: BTreeMap<StrBytes, usize>,
     regexes: Regexes,
     /// The number of members subscribed to each regular expression, resolved or not.
     regex_subscribers: BTreeMap<StrBytes, usize>,
@@ -130,6 +120,7 @@ impl ConsumerGroup {
             static_members: BTreeMap::new(),
             target: BTreeMap::new(),
             owners: BTreeMap::new(),
+            topic_subscribers: BTreeMap::new(),
             regexes: Regexes::new(),
             regex_subscribers: BTreeMap::new(),
             has_partition_metadata: false,
@@ -171,7 +162,7 @@ impl ConsumerGroup {
 
     /// Whether any member is subscribed to the topic, by name or by regular expression.
     pub fn is_subscribed_to(&self, topic: &StrBytes) -> bool {
-        self.members.values().any(|member| member.metadata.subscribed_topics.contains(topic))
+        self.topic_subscribers.contains_key(topic)
             || self.regexes.values().any(|regex| regex.topics.contains(topic))
     }
 
@@ -186,7 +177,7 @@ impl ConsumerGroup {
             ConsumerRecord::Epoch(None) => {}
             ConsumerRecord::PartitionMetadata(exists) => self.has_partition_metadata = exists,
 
-            // A member's metadata. `static_members` and `regex_subscribers` follow it: `unregister` takes the old one out.
+            // A member's metadata. `static_members` and the numbers of subscribers follow it: `unregister` takes the old one out.
             ConsumerRecord::Member(id, Some(value)) => {
                 self.unregister(&id);
                 if let Some(instance_id) = &value.instance_id {
@@ -194,6 +185,9 @@ impl ConsumerGroup {
                 }
                 if !value.subscribed_regex.is_empty() {
                     *self.regex_subscribers.entry(value.subscribed_regex.clone()).or_default() += 1;
+                }
+                for topic in &value.subscribed_topics {
+                    *self.topic_subscribers.entry(topic.clone()).or_default() += 1;
                 }
                 self.members.entry(id).or_default().metadata = value;
             }
@@ -253,12 +247,9 @@ impl ConsumerGroup {
         {
             self.static_members.remove(instance_id);
         }
-        let regex = &member.metadata.subscribed_regex;
-        if let Some(count) = self.regex_subscribers.get_mut(regex) {
-            *count -= 1;
-            if *count == 0 {
-                self.regex_subscribers.remove(regex);
-            }
+        remove_subscriber(&mut self.regex_subscribers, &member.metadata.subscribed_regex);
+        for topic in &member.metadata.subscribed_topics {
+            remove_subscriber(&mut self.topic_subscribers, topic);
         }
     }
 
@@ -374,6 +365,15 @@ impl ConsumerGroup {
             known.0
         );
         Err(Refusal::new(ResponseError::FencedInstanceId, message))
+    }
+}
+
+fn remove_subscriber(subscribers: &mut BTreeMap<StrBytes, usize>, name: &StrBytes) {
+    if let Some(count) = subscribers.get_mut(name) {
+        *count -= 1;
+        if *count == 0 {
+            subscribers.remove(name);
+        }
     }
 }
 

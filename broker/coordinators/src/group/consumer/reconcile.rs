@@ -16,19 +16,19 @@ use super::super::record::{CurrentValue, MemberState, PartitionEpochs, Partition
 use super::Refusal;
 
 /// A member's current and target assignment, and what restricts the next step.
-pub(super) struct Reconciling<'a, F> {
+pub(super) struct Reconciling<'a> {
     pub current: &'a CurrentValue,
     pub target_epoch: i32,
     pub target: &'a Partitions,
-    pub subscribed_topics: BTreeSet<TopicId>,
+    pub is_subscribed: &'a dyn Fn(TopicId) -> bool,
     pub subscription_changed: bool,
     /// The partitions that the member reports as owned; `None` if it did not send them.
     pub owned: Option<&'a Partitions>,
     /// Whether another member owns a partition.
-    pub is_owned_by_others: F,
+    pub is_owned_by_others: &'a dyn Fn(TopicIdPartition) -> bool,
 }
 
-impl<F: Fn(TopicIdPartition) -> bool> Reconciling<'_, F> {
+impl Reconciling<'_> {
     /// The member's new assignment, or `None` if it does not change.
     pub fn step(&self) -> Result<Option<CurrentValue>, Refusal> {
         let current = self.current;
@@ -66,7 +66,7 @@ impl<F: Fn(TopicIdPartition) -> bool> Reconciling<'_, F> {
         let mut next = self.current.clone();
         let (kept, unsubscribed): (PartitionEpochs, PartitionEpochs) = std::mem::take(&mut next.assigned)
             .into_iter()
-            .partition(|(topic, _)| self.subscribed_topics.contains(topic));
+            .partition(|(topic, _)| (self.is_subscribed)(*topic));
         next.assigned = kept;
         if unsubscribed.is_empty() {
             return None;
@@ -140,11 +140,11 @@ impl<F: Fn(TopicIdPartition) -> bool> Reconciling<'_, F> {
     /// Topics that the member is no longer subscribed to are ignored, since the target may be older than the
     /// subscription.
     fn target_of(&self, topic: &TopicId) -> Option<&BTreeSet<i32>> {
-        self.target.get(topic).filter(|_| self.subscribed_topics.contains(topic))
+        self.target.get(topic).filter(|_| (self.is_subscribed)(*topic))
     }
 
     fn target_partitions(&self) -> impl Iterator<Item = (TopicId, i32)> {
-        let topics = self.target.iter().filter(|(topic, _)| self.subscribed_topics.contains(topic));
+        let topics = self.target.iter().filter(|(topic, _)| (self.is_subscribed)(**topic));
         topics.flat_map(|(topic, partitions)| partitions.iter().map(|partition| (*topic, *partition)))
     }
 }

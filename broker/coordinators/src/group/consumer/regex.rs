@@ -1,4 +1,4 @@
-//! Subscriptions by regular expression. Supports RE2's syntax as far as it is relevant for topic names.
+//! Subscriptions by regular expression. They have the syntax of RE2, as in Kafka.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ pub(super) fn matching(
     image: &MetadataImage,
     subject: Option<&Subject>,
 ) -> BTreeSet<StrBytes> {
-    let Ok(regex) = pattern::compile(expression) else { return BTreeSet::new() };
+    let Ok(regex) = pattern::compile_re2(expression) else { return BTreeSet::new() };
     let names = image.topics().map(|topic| &topic.name).filter(|name| regex.is_match(name));
     let is_visible = |name: &str| {
         subject.is_none_or(|s| image.acls().allows(s, Operation::Describe, Resource::Topic(name)))

@@ -1,7 +1,8 @@
 //! A group's target assignment (Kafka's `TargetAssignmentBuilder`).
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use chronik_core::metadata::MetadataImage;
 use chronik_protocol::ids::TopicId;
@@ -53,19 +54,20 @@ pub(super) fn assign(
 ) -> Target<'static> {
     let group = updated.group;
     let mut topics: BTreeMap<TopicId, i32> = BTreeMap::new();
+    // Most members have the same subscription, which is resolved once.
+    let mut resolved: BTreeMap<_, Rc<BTreeSet<TopicId>>> = BTreeMap::new();
     let mut subscribers = Vec::new();
     for (id, member) in updated.members() {
-        let subscribed = topic_ids_of(member, &updated.regexes, image);
-        for topic in &subscribed {
-            if !topics.contains_key(topic)
-                && let Some(known) = image.topic_by_id(*topic)
-            {
-                topics.insert(*topic, known.partitions.len() as i32);
-            }
-        }
+        let subscribed =
+            resolved.entry((&member.subscribed_regex, &member.subscribed_topics)).or_insert_with(|| {
+                let ids = topic_ids_of(member, &updated.regexes, image);
+                let known = ids.iter().filter_map(|id| image.topic_by_id(*id));
+                topics.extend(known.map(|topic| (topic.id, topic.partitions.len() as i32)));
+                Rc::new(ids)
+            });
         let instance_id = member.instance_id.as_ref();
         let current = group.target_partitions(id, instance_id);
-        subscribers.push(Subscriber { id, instance_id, topics: subscribed, current });
+        subscribers.push(Subscriber { id, instance_id, topics: subscribed.clone(), current });
     }
 
     let problem = Problem { subscribers, topics };

@@ -10,12 +10,14 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::context::{Context, own};
+use super::super::events::{Cause, JOINED, RESUBSCRIBED, TOPICS_CHANGED};
 use super::super::record::{ConsumerMemberValue, ConsumerRecord, CurrentValue, Partitions, RegexValue};
 use super::super::{Caller, Group, GroupConfig, GroupRecord, Groups, overrides};
 use super::heartbeat::not_found;
+use super::member::name_of;
 use super::reconcile::Reconciling;
 use super::target::{self, Target};
-use super::updated_group::{UpdatedGroup, topic_ids_of};
+use super::updated_group::{UpdatedGroup, is_subscribed};
 use super::{ConsumerGroup, Matched, Member, Refusal, Regexes, next_epoch, regex};
 
 /// The minimum time between two evaluations of regular expressions, however often topics change.
@@ -70,6 +72,8 @@ pub(super) struct UpdateResult {
     matched: Option<Matched>,
     /// The hash of the subscribed topics was computed for the current image.
     refreshed: bool,
+    /// The new epoch of the group, if it gets one, and why.
+    rebalance: Option<(i32, Cause)>,
 }
 
 impl<'a> GroupUpdate<'a, '_> {
@@ -82,16 +86,26 @@ impl<'a> GroupUpdate<'a, '_> {
             self.records.push(ConsumerRecord::Member(self.member_id.clone(), Some(metadata.clone())));
         }
 
-        // The group gets a new epoch if the topics that it reads have changed.
+        // The group gets a new epoch if any input of the assignor has changed.
         let MatchedRegexes { regexes, matched, rematched } =
             self.match_regexes(&member.metadata, metadata, replaced.is_some())?;
-        let resubscribed = metadata.subscribed_topics != member.metadata.subscribed_topics
-            || metadata.subscribed_regex != member.metadata.subscribed_regex;
+        let resubscribed =
+            changed.as_ref().is_some_and(|changed| has_other_topics(&member.metadata, changed));
         let without: Vec<_> = replaced.into_iter().collect();
         let updated_member = Some((self.member_id, metadata));
         let updated = UpdatedGroup { group: self.group, without: &without, member: updated_member, regexes };
-        let refreshed = self.refresh_epoch(&updated, resubscribed || rematched);
-        let epoch = refreshed.unwrap_or(self.group.epoch);
+        let action = changed.as_ref().and_then(|changed| change_of(&member.metadata, changed, is_new));
+        // The range assignor orders the members by their instance ids.
+        let has_other_instance = !is_new && metadata.instance_id != member.metadata.instance_id;
+        let must_raise = resubscribed || rematched || has_other_instance;
+        let is_hash_current = action.is_none() && self.group.hashed == Some(self.ctx.image.offset());
+        let refreshed = must_raise || !is_hash_current;
+        let epoch = if refreshed { self.refresh_epoch(&updated, must_raise) } else { self.group.epoch };
+
+        let cause = || match action {
+            Some(action) => Cause::of_member(name_of(self.member_id, metadata), action),
+            None => Cause::of_group(TOPICS_CHANGED),
+        };
 
         let mut result = UpdateResult {
             records: Vec::new(),
@@ -99,7 +113,8 @@ impl<'a> GroupUpdate<'a, '_> {
             reassigned: false,
             resubscribed,
             matched,
-            refreshed: refreshed.is_some(),
+            refreshed,
+            rebalance: (epoch != self.group.epoch).then(|| (epoch, cause())),
         };
 
         // Then the member takes its next step towards the target assignment.
@@ -132,10 +147,13 @@ impl<'a> GroupUpdate<'a, '_> {
             current: &member.current,
             target_epoch: target.epoch,
             target: &target.partitions,
-            subscribed_topics: topic_ids_of(metadata, &updated.regexes, self.ctx.image),
+            is_subscribed: &|id| {
+                let topic = self.ctx.image.topic_by_id(id);
+                topic.is_some_and(|topic| is_subscribed(metadata, &updated.regexes, &topic.name))
+            },
             subscription_changed: resubscribed,
             owned: self.owned,
-            is_owned_by_others: |partition| {
+            is_owned_by_others: &|partition| {
                 let owner = self.group.owners.get(&partition);
                 owner.is_some_and(|owner| owner != self.member_id && !updated.without.contains(owner))
             },
@@ -169,7 +187,7 @@ impl<'a> GroupUpdate<'a, '_> {
             }
         }
         if !new.is_empty() && !subscribers.contains_key(new) {
-            pattern::compile(new).map_err(|why| invalid_regex(new, &why))?;
+            pattern::compile_re2(new).map_err(|why| invalid_regex(new, &why))?;
             subscribers.to_mut().insert(new.clone(), 1);
         }
         if subscribers.is_empty() {
@@ -206,16 +224,12 @@ impl<'a> GroupUpdate<'a, '_> {
         Ok(MatchedRegexes { regexes, matched, rematched })
     }
 
-    /// Gives the group a new epoch if `reason` is set or the topics have changed. `None` if neither had to be
-    /// checked.
-    fn refresh_epoch(&mut self, updated: &UpdatedGroup<'_>, reason: bool) -> Option<i32> {
+    /// Gives the group a new epoch if it must, or its hash has changed. Returns its epoch.
+    fn refresh_epoch(&mut self, updated: &UpdatedGroup<'_>, must_raise: bool) -> i32 {
         let group = self.group;
-        if !reason && group.hashed == Some(self.ctx.image.offset()) {
-            return None;
-        }
-        let hash = updated.metadata_hash(self.ctx.image);
+        let hash = updated.metadata_hash(self.ctx);
         let mut epoch = group.epoch;
-        if reason || hash != group.metadata_hash {
+        if must_raise || hash != group.metadata_hash {
             let (next, record) = next_epoch(group.epoch, hash);
             epoch = next;
             self.records.push(record);
@@ -223,7 +237,7 @@ impl<'a> GroupUpdate<'a, '_> {
         if group.has_partition_metadata {
             self.records.push(ConsumerRecord::PartitionMetadata(false));
         }
-        Some(epoch)
+        epoch
     }
 
     /// The member's target assignment: a new one, if the group's epoch is newer than the existing target and the
@@ -253,6 +267,29 @@ impl<'a> GroupUpdate<'a, '_> {
     }
 }
 
+fn has_other_topics(before: &ConsumerMemberValue, after: &ConsumerMemberValue) -> bool {
+    after.subscribed_topics != before.subscribed_topics || after.subscribed_regex != before.subscribed_regex
+}
+
+/// What a member has done that matters to the assignor, if anything.
+fn change_of(
+    before: &ConsumerMemberValue,
+    after: &ConsumerMemberValue,
+    is_new: bool,
+) -> Option<&'static str> {
+    if is_new {
+        Some(JOINED)
+    } else if has_other_topics(before, after) {
+        Some(RESUBSCRIBED)
+    } else if after.server_assignor != before.server_assignor {
+        Some("has asked for another assignor")
+    } else if after.instance_id != before.instance_id {
+        Some("has become a static member")
+    } else {
+        None
+    }
+}
+
 /// The regular expressions of a group after an update.
 struct MatchedRegexes<'a> {
     /// All expressions, with their topics.
@@ -275,8 +312,7 @@ pub(super) fn commit_update<'g>(
     let records: Vec<_> = result.records.iter().map(|record| record.encode(id)).collect();
     let before = new_group.as_ref().map(|new_group| new_group.before.as_slice()).unwrap_or_default();
     if !ctx.fits(before.iter().chain(&records)) {
-        let message = "The group's records exceed the maximum size of a record batch.";
-        return Err(Refusal::new(ResponseError::UnknownServerError, message));
+        return Err(ctx.too_large(id));
     }
 
     // A new consumer group takes the place of a classic one with its id.
@@ -299,6 +335,9 @@ pub(super) fn commit_update<'g>(
     }
     ctx.step.records.extend(records);
     group.apply_all(ctx, result.records);
+    if let Some((epoch, cause)) = result.rebalance {
+        ctx.rebalance(id, Some(epoch), cause);
+    }
 
     let member = group.member(member_id)?;
     group.renew_session(ctx, member_id, member);

@@ -8,6 +8,7 @@ use chronik_protocol::ids::TopicId;
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::config::AssignorKind;
+use super::super::context::Context;
 use super::super::record::ConsumerMemberValue;
 use super::{ConsumerGroup, Regexes};
 
@@ -30,13 +31,26 @@ impl<'a> UpdatedGroup<'a> {
         stay.map(|(id, member)| (id, &member.metadata)).chain(changed)
     }
 
-    /// The names of all topics that any member is subscribed to.
+    /// The names of all topics that any member is subscribed to. It visits the topics of only those members that change.
     fn subscribed_topics(&self) -> BTreeSet<&StrBytes> {
-        let mut topics = BTreeSet::new();
-        for (_, member) in self.members() {
-            topics.extend(self.topics_of(member));
+        let changing: BTreeSet<&StrBytes> =
+            self.without.iter().chain(self.member.map(|(id, _)| id)).collect();
+        let mut leaving: BTreeMap<&StrBytes, usize> = BTreeMap::new();
+        for member in changing.into_iter().filter_map(|id| self.group.members.get(id)) {
+            for topic in &member.metadata.subscribed_topics {
+                *leaving.entry(topic).or_default() += 1;
+            }
         }
-        topics
+
+        let subscribers = self.group.topic_subscribers.iter();
+        let staying =
+            subscribers.filter(|(topic, count)| leaving.get(topic) != Some(count)).map(|(topic, _)| topic);
+        let joining = self.member.into_iter().flat_map(|(_, member)| &member.subscribed_topics);
+        let regexes: BTreeSet<&StrBytes> =
+            self.members().map(|(_, member)| &member.subscribed_regex).collect();
+        let matching =
+            regexes.into_iter().filter_map(|regex| self.regexes.get(regex)).flat_map(|regex| &regex.topics);
+        staying.chain(joining).chain(matching).collect()
     }
 
     /// The partitions of all subscribed topics.
@@ -45,20 +59,21 @@ impl<'a> UpdatedGroup<'a> {
         topics.flat_map(|topic| (0..topic.partitions.len() as i32).map(|partition| (topic.id, partition)))
     }
 
-    /// The member's topics, by name and by regular expression. An unresolved expression matches nothing.
-    pub fn topics_of<'b>(&'b self, member: &'b ConsumerMemberValue) -> impl Iterator<Item = &'b StrBytes> {
-        topics_of(member, &self.regexes)
-    }
-
-    /// A hash of the metadata of all subscribed topics. When it changes, a new assignment is needed. The algorithm
-    /// differs from Kafka's, except that 0 also means no topics.
-    pub fn metadata_hash(&self, image: &MetadataImage) -> i64 {
+    /// A hash of the assignor and of the metadata of all subscribed topics. When it changes, a new assignment is needed. The
+    /// algorithm differs from Kafka's, except that 0 also means no topics.
+    pub fn metadata_hash(&self, ctx: &Context<'_>) -> i64 {
         let mut hash = Fnv::default();
-        let topics = self.subscribed_topics().into_iter().filter_map(|name| image.topic(name));
+        let topics = self.subscribed_topics().into_iter().filter_map(|name| ctx.image.topic(name));
         let mut any = false;
         for topic in topics {
             any = true;
-            hash_topic(&mut hash, topic, image);
+            hash_topic(&mut hash, topic, ctx.image);
+        }
+
+        // Older versions have stored hashes without the assignor. Most groups keep theirs, and so need not rebalance.
+        let assignor = self.preferred_assignor(&ctx.config.consumer_assignors);
+        if assignor != AssignorKind::Uniform {
+            hash.add(assignor.name().as_bytes());
         }
         if any { hash.0 as i64 } else { 0 }
     }
@@ -77,13 +92,10 @@ impl<'a> UpdatedGroup<'a> {
     }
 }
 
-/// The member's topics, by name and by regular expression.
-pub(super) fn topics_of<'b>(
-    member: &'b ConsumerMemberValue,
-    regexes: &'b Regexes,
-) -> impl Iterator<Item = &'b StrBytes> {
-    let regex = regexes.get(&member.subscribed_regex);
-    member.subscribed_topics.iter().chain(regex.into_iter().flat_map(|regex| &regex.topics))
+/// Whether the member is subscribed to a topic, by name or by regular expression. An unresolved expression matches nothing.
+pub(super) fn is_subscribed(member: &ConsumerMemberValue, regexes: &Regexes, topic: &str) -> bool {
+    member.subscribed_topics.contains(topic.as_bytes())
+        || regexes.get(&member.subscribed_regex).is_some_and(|regex| regex.topics.contains(topic.as_bytes()))
 }
 
 /// The ids of the member's topics that exist.
@@ -92,7 +104,9 @@ pub(super) fn topic_ids_of(
     regexes: &Regexes,
     image: &MetadataImage,
 ) -> BTreeSet<TopicId> {
-    topics_of(member, regexes).filter_map(|name| image.topic(name)).map(|topic| topic.id).collect()
+    let matching = regexes.get(&member.subscribed_regex).into_iter().flat_map(|regex| &regex.topics);
+    let names = member.subscribed_topics.iter().chain(matching);
+    names.filter_map(|name| image.topic(name)).map(|topic| topic.id).collect()
 }
 
 fn hash_topic(hash: &mut Fnv, topic: &TopicImage, image: &MetadataImage) {

@@ -9,68 +9,110 @@ use super::super::context::own;
 /// The values of one group, by topic and partition.
 pub(in super::super) type OfGroup<T> = BTreeMap<StrBytes, BTreeMap<i32, T>>;
 
-/// No inner map is empty.
+/// A tree allocates room for this many entries at once, and its nodes may be only half full.
+const NODE_ENTRIES: usize = 11;
+const GROUP_BYTES: usize = (NODE_ENTRIES + 2) * size_of::<(StrBytes, OfGroup<()>)>();
+
+/// A value that knows about how much memory it has allocated. That must not change while it is in the map.
+pub(super) trait Allocated {
+    fn allocated_bytes(&self) -> usize;
+}
+
 #[derive(Debug)]
-pub(super) struct ByPartition<T>(BTreeMap<StrBytes, OfGroup<T>>);
+pub(super) struct ByPartition<T> {
+    /// No inner map is empty.
+    groups: BTreeMap<StrBytes, OfGroup<T>>,
+    /// About how much memory they take.
+    bytes: usize,
+}
 
 impl<T> Default for ByPartition<T> {
     fn default() -> Self {
-        ByPartition(BTreeMap::new())
+        ByPartition { groups: BTreeMap::new(), bytes: 0 }
     }
 }
 
-impl<T> ByPartition<T> {
+impl<T: Allocated> ByPartition<T> {
+    const TOPIC_BYTES: usize = NODE_ENTRIES * size_of::<(i32, T)>();
+    const VALUE_BYTES: usize = 2 * size_of::<(i32, T)>();
+
+    pub fn memory_bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub fn of(&self, group: &StrBytes) -> Option<&OfGroup<T>> {
-        self.0.get(group)
+        self.groups.get(group)
     }
 
     #[cfg(test)]
     pub fn groups(&self) -> impl Iterator<Item = (&StrBytes, &OfGroup<T>)> {
-        self.0.iter()
+        self.groups.iter()
     }
 
     pub fn count(&self) -> usize {
-        self.0.values().flat_map(BTreeMap::values).map(BTreeMap::len).sum()
+        self.groups.values().flat_map(BTreeMap::values).map(BTreeMap::len).sum()
     }
 
     /// All values, with the numbers of their partitions.
     pub fn values_mut(&mut self) -> impl Iterator<Item = (i32, &mut T)> {
-        self.0.values_mut().flat_map(BTreeMap::values_mut).flatten().map(|(number, value)| (*number, value))
+        self.groups
+            .values_mut()
+            .flat_map(BTreeMap::values_mut)
+            .flatten()
+            .map(|(number, value)| (*number, value))
     }
 
     pub fn get(&self, group: &StrBytes, topic: &StrBytes, partition: i32) -> Option<&T> {
-        self.0.get(group)?.get(topic)?.get(&partition)
+        self.groups.get(group)?.get(topic)?.get(&partition)
     }
 
     pub fn get_mut(&mut self, group: &StrBytes, topic: &StrBytes, partition: i32) -> Option<&mut T> {
-        self.0.get_mut(group)?.get_mut(topic)?.get_mut(&partition)
+        self.groups.get_mut(group)?.get_mut(topic)?.get_mut(&partition)
     }
 
     pub fn put(&mut self, group: &StrBytes, topic: &StrBytes, partition: i32, value: T) {
+        self.bytes += value.allocated_bytes();
         // Most commits replace an existing value, so names are only copied for new ones.
         if let Some(slot) = self.get_mut(group, topic, partition) {
-            *slot = value;
+            let replaced = std::mem::replace(slot, value);
+            self.bytes -= replaced.allocated_bytes();
             return;
         }
-        self.0.entry(own(group)).or_default().entry(own(topic)).or_default().insert(partition, value);
+
+        let ByPartition { groups, bytes } = self;
+        let topics = groups.entry(own(group)).or_insert_with(|| {
+            *bytes += GROUP_BYTES + group.len();
+            BTreeMap::new()
+        });
+        let partitions = topics.entry(own(topic)).or_insert_with(|| {
+            *bytes += Self::TOPIC_BYTES + topic.len();
+            BTreeMap::new()
+        });
+        partitions.insert(partition, value);
+        *bytes += Self::VALUE_BYTES;
     }
 
     pub fn remove(&mut self, group: &StrBytes, topic: &StrBytes, partition: i32) -> Option<T> {
-        let topics = self.0.get_mut(group)?;
+        let ByPartition { groups, bytes } = self;
+        let topics = groups.get_mut(group)?;
         let partitions = topics.get_mut(topic)?;
-        let removed = partitions.remove(&partition);
+        let removed = partitions.remove(&partition)?;
+        *bytes -= Self::VALUE_BYTES + removed.allocated_bytes();
+
         if partitions.is_empty() {
             topics.remove(topic);
+            *bytes -= Self::TOPIC_BYTES + topic.len();
         }
         if topics.is_empty() {
-            self.0.remove(group);
+            groups.remove(group);
+            *bytes -= GROUP_BYTES + group.len();
         }
-        removed
+        Some(removed)
     }
 
     /// The partitions of a group.
     pub fn partitions(&self, group: &StrBytes) -> impl Iterator<Item = (StrBytes, i32)> {
-        let topics = self.0.get(group).into_iter().flatten();
+        let topics = self.groups.get(group).into_iter().flatten();
         topics.flat_map(|(topic, partitions)| {
             partitions.keys().map(move |partition| (topic.clone(), *partition))
         })
@@ -78,7 +120,7 @@ impl<T> ByPartition<T> {
 
     /// All values, with their group, topic and partition.
     pub fn iter(&self) -> impl Iterator<Item = (&StrBytes, &StrBytes, i32, &T)> {
-        self.0.iter().flat_map(|(group, topics)| {
+        self.groups.iter().flat_map(|(group, topics)| {
             topics.iter().flat_map(move |(topic, partitions)| {
                 partitions.iter().map(move |(partition, value)| (group, topic, *partition, value))
             })

@@ -183,13 +183,15 @@ impl Commit<'_> {
             }
         }
         if !ctx.fits(&records) {
-            return Err(ResponseError::UnknownServerError);
+            return Err(ctx.too_large(self.group).error);
         }
-        ctx.step.records.append(&mut records);
+
         if !values.is_empty() && !groups.contains_key(self.group) {
+            ctx.admit_new(self.group).map_err(|refusal| refusal.error)?;
             let id = own(self.group);
             groups.insert(id.clone(), Group::Classic(ClassicGroup::new(id, ctx.now_ms)));
         }
+        ctx.step.records.append(&mut records);
         for (topic, partition, value) in values {
             offsets.put(self.producer, self.group, topic, partition, value);
         }

@@ -12,7 +12,7 @@ use chronik_core::simulated_bug;
 use chronik_protocol::ids::{ProducerId, TopicId, TopicIdPartition};
 use kafka_protocol::protocol::StrBytes;
 
-use self::by_partition::{ByPartition, OfGroup};
+use self::by_partition::{Allocated, ByPartition, OfGroup};
 pub(super) use self::commit::{commit, commit_in_transaction};
 pub(super) use self::copy::{copied, copy};
 pub(super) use self::requests::{delete, fetch};
@@ -27,6 +27,19 @@ pub(super) struct Committed {
     /// The sequence number of the commit, in the order of the records. Of two commits, the one with the higher number
     /// applies.
     order: u64,
+}
+
+impl Allocated for Committed {
+    fn allocated_bytes(&self) -> usize {
+        self.value.metadata.len()
+    }
+}
+
+impl Allocated for BTreeMap<ProducerId, Committed> {
+    /// One node of the tree.
+    fn allocated_bytes(&self) -> usize {
+        11 * size_of::<Committed>()
+    }
 }
 
 /// The offsets of one group, by topic and partition. No inner map is empty.
@@ -64,6 +77,10 @@ impl Offsets {
 
     pub fn count(&self) -> usize {
         self.committed.count()
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.committed.memory_bytes() + self.pending.memory_bytes()
     }
 
     /// Whether an undecided transaction has committed an offset for this partition.

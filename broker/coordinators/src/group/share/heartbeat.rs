@@ -8,8 +8,9 @@ use kafka_protocol::messages::share_group_heartbeat_response::{Assignment, Topic
 use kafka_protocol::messages::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use super::super::consumer::Refusal;
+use super::super::context::Refusal;
 use super::super::context::{Context, own};
+use super::super::events::{Cause, JOINED, LEFT, RESUBSCRIBED, TOPICS_CHANGED};
 use super::super::record::{ShareMemberValue, share_key, writable};
 use super::super::{Caller, Group, GroupRecord, Groups};
 use super::{Member, ShareGroup, assignor, find, is_free};
@@ -29,6 +30,7 @@ pub(in super::super) fn heartbeat(
         if request.member_epoch != JOIN || !is_free(groups, id) {
             return find(groups, id)?.heartbeat(ctx, request, caller);
         }
+        ctx.admit_new(id)?;
         let mut group = ShareGroup::new(id);
         let answer = group.heartbeat(ctx, request, caller)?;
         groups.insert(own(id), Group::Share(group));
@@ -70,19 +72,21 @@ impl ShareGroup {
         self.admit(ctx, request)?;
         let response = ShareGroupHeartbeatResponse::default().with_member_id(Some(member_id.clone()));
         if request.member_epoch == LEAVE {
-            self.remove_member(ctx, &member_id);
+            self.remove_member(ctx, &member_id, |name| Cause::of_member(name, LEFT));
             return Ok((response.with_member_epoch(LEAVE), Vec::new()));
         }
 
+        let action = if self.members.contains_key(&member_id) { RESUBSCRIBED } else { JOINED };
         let is_changed = self.update_member(ctx, request, caller)?;
         // The group gets a new epoch if the member or the subscribed topics have changed. The topics are hashed again only
         // after a change of the metadata: `checked_at` keeps the metadata offset of this check for the next heartbeat.
         let may_have_other_topics = self.checked_at.replace(ctx.image.offset()) != Some(ctx.image.offset());
-        if is_changed
-            || may_have_other_topics
-                && assignor::topics_hash(ctx.image, &self.members) != self.stored.topics_hash
+        if let Some(name) = self.name_of(&member_id).filter(|_| is_changed) {
+            self.raise_epoch(ctx, Cause::of_member(name, action));
+        } else if may_have_other_topics
+            && assignor::topics_hash(ctx.image, &self.members) != self.stored.topics_hash
         {
-            self.raise_epoch(ctx);
+            self.raise_epoch(ctx, Cause::of_group(TOPICS_CHANGED));
         }
 
         // A new epoch needs a new assignment, but two assignments are at least `pause_ms` apart.

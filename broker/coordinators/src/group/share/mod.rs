@@ -15,8 +15,9 @@ use kafka_protocol::messages::share_group_describe_response::{
 use kafka_protocol::messages::{GroupId, TopicName};
 use kafka_protocol::protocol::StrBytes;
 
-use super::consumer::Refusal;
+use super::context::Refusal;
 use super::context::{Context, own};
+use super::events::{Cause, MemberName, Timeout};
 use super::record::{Partitions, ShareGroupValue, ShareMemberValue, share_key, writable};
 use super::timers::Timer;
 use super::{Group, Groups, RecordError};
@@ -95,18 +96,33 @@ impl ShareGroup {
         ctx.schedule(Timer::Session(self.id.clone(), own(member)), timeout_ms);
     }
 
-    pub fn remove_member(&mut self, ctx: &mut Context<'_>, member: &StrBytes) {
-        if self.members.remove(member).is_some() {
-            ctx.timers.cancel(Timer::Session(self.id.clone(), member.clone()));
-            ctx.record(share_key(&self.id, Some(member)), None);
-            self.raise_epoch(ctx);
-        }
+    fn name_of<'a>(&'a self, id: &'a StrBytes) -> Option<MemberName<'a>> {
+        let ShareMemberValue { client_id, client_host, .. } = &self.members.get(id)?.metadata;
+        Some(MemberName { id, instance_id: None, client_id, client_host })
     }
 
-    fn raise_epoch(&mut self, ctx: &mut Context<'_>) {
+    pub fn session_expired(&mut self, ctx: &mut Context<'_>, member: &StrBytes) {
+        self.remove_member(ctx, member, |name| Cause::timed_out(name, Timeout::Session));
+    }
+
+    fn remove_member(
+        &mut self,
+        ctx: &mut Context<'_>,
+        member: &StrBytes,
+        cause: fn(MemberName<'_>) -> Cause,
+    ) {
+        let Some(cause) = self.name_of(member).map(cause) else { return };
+        self.members.remove(member);
+        ctx.timers.cancel(Timer::Session(self.id.clone(), member.clone()));
+        ctx.record(share_key(&self.id, Some(member)), None);
+        self.raise_epoch(ctx, cause);
+    }
+
+    fn raise_epoch(&mut self, ctx: &mut Context<'_>, cause: Cause) {
         let topics_hash = assignor::topics_hash(ctx.image, &self.members);
         self.stored = ShareGroupValue { epoch: self.stored.epoch.saturating_add(1), topics_hash };
         ctx.record(share_key(&self.id, None), Some(self.stored.encode()));
+        ctx.rebalance(&self.id, Some(self.stored.epoch), cause);
     }
 
     fn assign(&mut self, ctx: &Context<'_>) {
@@ -169,6 +185,7 @@ pub(super) fn check_empty(
     change: ShareChange,
 ) -> Result<(), Refusal> {
     if change == ShareChange::AlterOffsets && is_free(groups, id) {
+        ctx.admit_new(id)?;
         let group = ShareGroup::new(id);
         ctx.record(share_key(id, None), Some(group.stored.encode()));
         groups.insert(own(id), Group::Share(group));

@@ -104,6 +104,8 @@ pub struct Fixture {
     pub producers: BTreeMap<usize, ProducerId>,
     /// Which transactions ended, and before which record.
     pub ends: Vec<(usize, EndMarker)>,
+    /// The lines for the log.
+    pub lines: Vec<String>,
     answers: BTreeMap<Ticket, Answer>,
     tickets: u64,
 }
@@ -121,6 +123,7 @@ impl Fixture {
             records: Vec::new(),
             producers: BTreeMap::new(),
             ends: Vec::new(),
+            lines: Vec::new(),
             answers: BTreeMap::new(),
             tickets: 0,
         };
@@ -136,6 +139,7 @@ impl Fixture {
         }
         self.ends.extend(step.marker.map(|marker| (self.records.len(), marker)));
         self.records.extend(step.records);
+        self.lines.extend(step.events.iter().map(ToString::to_string).chain(step.refusals));
         for (ticket, answer) in step.answers {
             assert!(ticket.0 <= self.tickets, "{ticket:?} was never issued");
             assert!(self.answers.insert(ticket, answer).is_none(), "{ticket:?} is answered twice");
@@ -191,6 +195,12 @@ impl Fixture {
             shard.replay_end(marker.producer_id, marker.commit);
         }
         shard
+    }
+
+    pub fn lags(&self, budget: &mut lag::SeriesBudget, known: &lag::FirstEnds) -> Vec<lag::GroupLag> {
+        lag::Activity::DESCENDING
+            .map(|activity| self.shard.lags((activity, self.now_ms), budget, known))
+            .concat()
     }
 
     pub fn is_waiting(&self, ticket: Ticket) -> bool {

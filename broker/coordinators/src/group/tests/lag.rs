@@ -7,7 +7,7 @@ use super::fixture::*;
 
 fn lags(fixture: &Fixture, left: usize) -> (Vec<GroupLag>, SeriesBudget) {
     let mut budget = SeriesBudget { left, omitted: 0 };
-    (fixture.shard.lags(&mut budget, &FirstEnds::new()), budget)
+    (fixture.lags(&mut budget, &FirstEnds::new()), budget)
 }
 
 fn partition(committed: i64, unread: Option<(i64, Oldest)>) -> PartitionLag {
@@ -94,4 +94,21 @@ fn markers_and_aborted_records_have_no_age() {
     assert_eq!(oldest(of_transaction(5)), Some(Oldest::Decided { last_offset: 5, timestamp_ms: 100 }));
     assert_eq!(oldest(of_transaction(6)), Some(Oldest::Undecided { timestamp_ms: 100 }));
     assert_eq!(oldest(BatchHeader { max_timestamp: -1, ..plain }), Some(Oldest::Unknown));
+}
+
+#[test]
+fn abandoned_groups_do_not_displace_those_in_use() {
+    let mut fixture = Fixture::new();
+    let commit = |fixture: &mut Fixture, id| {
+        fixture.commit(Fixture::commit_request("t", &[(0, 1)]).with_group_id(group_id(id)), 9);
+    };
+    commit(&mut fixture, "abandoned");
+    fixture.advance(2 * 3_600_000);
+    commit(&mut fixture, "by hand");
+    commit(&mut fixture, GROUP);
+    fixture.stable(vec![Join::old()]);
+    for (limit, ids) in [(5, &[GROUP][..]), (10, &[GROUP, "by hand"]), (15, &[GROUP, "by hand", "abandoned"])]
+    {
+        assert_eq!(Vec::from_iter(lags(&fixture, limit).0.into_iter().map(|group| group.id)), ids);
+    }
 }

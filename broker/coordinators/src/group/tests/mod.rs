@@ -2,10 +2,12 @@
 
 mod consumer;
 mod describe;
+mod events;
 mod expiry;
 mod fixture;
 mod join;
 mod lag;
+mod limits;
 mod liveness;
 mod loading;
 mod model;

@@ -450,7 +450,7 @@ impl Model {
     fn check_log(&self) {
         let live = &self.fixture.shard;
         for loaded in [self.fixture.replayed(), self.compacted()] {
-            for (id, group) in &live.groups {
+            for (id, group) in live.groups.iter() {
                 let Group::Classic(group) = group else { panic!("{group:?}") };
                 let Some(Group::Classic(copy)) = loaded.groups.get(id) else {
                     // A group that had only commits, which were deleted, and no generation yet.

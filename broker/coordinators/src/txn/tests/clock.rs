@@ -1,5 +1,6 @@
 use chronik_core::clock::testing::{DAY, Machine, YEAR};
 
+use super::super::transaction::LAST_EPOCH;
 use super::super::*;
 use super::fixture::*;
 
@@ -16,13 +17,49 @@ fn a_transaction_that_times_out_is_aborted_at_the_next_check() {
     assert_eq!(fixture.state(), "Ongoing");
     fixture.advance(1);
     assert_eq!(fixture.state(), "PrepareAbort");
-    let fenced = Producer { epoch: ProducerEpoch(2), ..producer };
-    assert_eq!((fixture.markers[0].producer, fixture.markers[0].commit), (fenced, false));
+    let next = Producer { epoch: ProducerEpoch(1), ..producer };
+    assert_eq!((fixture.markers[0].producer, fixture.markers[0].commit), (next, false));
     assert_eq!(fixture.end(producer, true), Err(Error::ConcurrentTransactions));
     fixture.write_markers();
-    assert_eq!(fixture.end(producer, true), Err(Error::ProducerFenced));
-    assert_eq!(fixture.try_init(ID, Some(producer)), Err(Error::ProducerFenced));
-    assert_eq!(fixture.init().epoch.0, 3);
+    assert_eq!(fixture.end(producer, true), Err(Error::InvalidTxnState));
+}
+
+/// A producer with this epoch, whose transaction has timed out. The coordinator has changed since.
+fn timed_out(epoch: i16) -> (Fixture, Producer) {
+    let mut fixture = Fixture::new();
+    let producer = fixture.with_epoch(ID, epoch);
+    fixture.add(producer, &[("t", 0)]).unwrap();
+    fixture.advance(70_000);
+    fixture.write_markers();
+    fixture.restart();
+    (fixture, producer)
+}
+
+#[test]
+fn a_producer_continues_after_a_timeout_by_aborting_or_by_asking_for_an_epoch() {
+    for (epoch, aborts) in [(0, true), (0, false), (LAST_EPOCH, true), (LAST_EPOCH, false)] {
+        let (mut fixture, producer) = timed_out(epoch);
+        assert_eq!(fixture.end(producer, true), Err(Error::InvalidTxnState), "a late commit");
+        let mut resume = || match aborts {
+            true => fixture.end(producer, false).unwrap(),
+            false => fixture.try_init(ID, Some(producer)).unwrap(),
+        };
+        let next = resume();
+        assert!(next > producer && next.epoch.0 <= LAST_EPOCH, "{next:?}");
+        assert_eq!(resume(), next, "the answer was lost");
+        fixture.transact(next, true);
+    }
+}
+
+#[test]
+fn a_successor_fences_a_producer_whose_transaction_has_timed_out() {
+    for epoch in [0, LAST_EPOCH] {
+        let (mut fixture, producer) = timed_out(epoch);
+        let successor = fixture.init();
+        assert!(fixture.end(producer, false).is_err());
+        assert_eq!(fixture.try_init(ID, Some(producer)), Err(Error::ProducerFenced));
+        fixture.transact(successor, true);
+    }
 }
 
 #[test]

@@ -133,7 +133,7 @@ fn a_producer_whose_last_epoch_was_fenced_stays_so() {
     let mut fixture = Fixture::new();
     let last = fixture.with_last_epoch();
     fixture.add(last, &[("t", 0)]).unwrap();
-    fixture.advance(70_000);
+    assert_eq!(fixture.try_init(ID, None), Err(Error::ConcurrentTransactions));
     fixture.write_markers();
     assert_eq!(fixture.state(), "CompleteAbort");
     assert_eq!(fixture.end(last, false), Err(Error::ProducerFenced));

@@ -1,5 +1,6 @@
 use super::super::*;
 use super::fixture::*;
+use crate::coordinator::Limits;
 
 #[test]
 fn each_incarnation_gets_a_higher_epoch_of_one_id() {
@@ -83,8 +84,36 @@ fn a_fenced_producer_cannot_abort_a_transaction() {
     let new = fixture.init();
     fixture.add(new, &[("t", 0)]).unwrap();
     let stranger = Producer { id: ProducerId(1), ..old };
-    assert_eq!(fixture.try_init(ID, Some(stranger)), Err(Error::ProducerFenced));
+    for fenced in [stranger, old] {
+        assert_eq!(fixture.try_init(ID, Some(fenced)), Err(Error::ProducerFenced));
+    }
     assert_eq!(fixture.state(), "Ongoing");
+}
+
+#[test]
+fn a_producer_that_asks_for_an_epoch_during_its_transaction_does_not_fence_itself() {
+    let mut fixture = Fixture::new();
+    let producer = fixture.init();
+    fixture.add(producer, &[("t", 0)]).unwrap();
+    assert_eq!(fixture.try_init(ID, Some(producer)), Err(Error::ConcurrentTransactions));
+    fixture.write_markers();
+    assert_eq!(fixture.try_init(ID, Some(producer)), Ok(Producer { epoch: ProducerEpoch(1), ..producer }));
+}
+
+#[test]
+fn without_memory_only_new_transactional_ids_are_refused() {
+    let mut fixture = Fixture::new();
+    let producer = fixture.init();
+    let one_id = fixture.shard.memory_bytes();
+    fixture.shard.set_limits(Limits { batch_bytes_max: 1 << 20, has_room: false });
+    assert_eq!(fixture.try_init("other", None), Err(Error::PolicyViolation));
+    fixture.transact(producer, true);
+    fixture.init();
+
+    fixture.restart();
+    assert!(one_id > 0 && fixture.shard.memory_bytes() == one_id);
+    fixture.advance(8 * 24 * 3_600_000);
+    assert_eq!(fixture.shard.memory_bytes(), 0);
 }
 
 #[test]

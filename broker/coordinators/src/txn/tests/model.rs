@@ -74,6 +74,18 @@ struct Expected {
     /// are pending.
     decided: Option<(Producer, bool, BTreeSet<i32>)>,
     last: Option<bool>,
+    /// The producer whose transaction was aborted for it, until it or a successor has got an epoch.
+    aborted_for: Option<Producer>,
+}
+
+/// Who can have decided on a transaction.
+#[derive(Clone, Copy, PartialEq)]
+enum Decider {
+    /// With this outcome.
+    EndTxn(bool),
+    /// A timeout, or an InitProducerId of the producer itself.
+    ForProducer,
+    Successor,
 }
 
 struct Model {
@@ -105,7 +117,7 @@ impl Model {
             Op::Mark(at) => self.mark(*at),
             Op::Pass(ms) => {
                 self.fixture.advance(*ms);
-                self.check_markers(None);
+                self.check_markers(Decider::ForProducer);
             }
             Op::Restart => self.restart(),
         }
@@ -113,7 +125,7 @@ impl Model {
 
     fn restart(&mut self) {
         self.fixture.restart();
-        self.check_markers(None);
+        self.check_markers(Decider::ForProducer);
     }
 
     fn ask(&mut self, index: usize, ask: &Request, fate: Fate) {
@@ -161,7 +173,7 @@ impl Model {
 
     fn init(&mut self, id: &str, expected: Option<Producer>, before: &Expected) -> Result<Producer, Error> {
         let result = self.fixture.try_init(id, expected);
-        self.check_markers(None);
+        self.check_markers(if expected.is_some() { Decider::ForProducer } else { Decider::Successor });
         match result {
             Ok(producer) => {
                 assert!(before.open.is_empty() && before.decided.is_none(), "{before:?} is not complete");
@@ -171,11 +183,14 @@ impl Model {
                 expected.current = Some(producer);
                 expected.highest = expected.highest.max(Some(producer));
                 expected.last = None;
+                expected.aborted_for = None;
             }
             Err(Error::ConcurrentTransactions) => {
                 assert!(!before.open.is_empty() || before.decided.is_some())
             }
-            Err(Error::ProducerFenced) => assert!(expected.is_some() && expected != before.current),
+            Err(Error::ProducerFenced) => {
+                assert!(expected.is_some() && expected != before.current && expected != before.aborted_for)
+            }
             Err(other) => panic!("{other:?}"),
         }
         result
@@ -190,7 +205,7 @@ impl Model {
         before: &Expected,
     ) -> Result<Producer, Error> {
         let result = self.fixture.end_as(id, producer, commit, version);
-        self.check_markers(Some(commit));
+        self.check_markers(Decider::EndTxn(commit));
         let decided = self.expected(id).decided.clone();
         match result {
             Ok(next) => {
@@ -198,6 +213,9 @@ impl Model {
                 if before.current == Some(producer) && !before.open.is_empty() {
                     let partitions = decided.map(|(_, commit, partitions)| (commit, partitions));
                     assert_eq!(partitions, Some((commit, before.open.clone())));
+                } else if before.aborted_for == Some(producer) {
+                    assert!(!commit && Some(next) > before.highest, "{producer:?} continues as {next:?}");
+                    self.expected(id).last = Some(false);
                 } else if before.current == Some(producer) && next != producer {
                     assert!(!commit, "an abort of nothing");
                     self.expected(id).last = Some(false);
@@ -212,18 +230,22 @@ impl Model {
                 let expected = self.expected(id);
                 expected.current = Some(next);
                 expected.highest = expected.highest.max(Some(next));
+                expected.aborted_for = None;
             }
             Err(error) => {
                 let ongoing = before.current == Some(producer) && !before.open.is_empty();
                 assert!(!ongoing, "{producer:?} ends {before:?}: {error:?}");
+                let may_abort =
+                    version == V2 && before.aborted_for == Some(producer) && before.decided.is_none();
+                assert!(commit || !may_abort, "{producer:?} aborts {before:?}: {error:?}");
             }
         }
         result
     }
 
     /// Checks the pending markers. They must belong to a decision that is already known, or to one that was just
-    /// made: by an EndTxn with this outcome, or by the coordinator itself, which then fences the producer.
-    fn check_markers(&mut self, by_client: Option<bool>) {
+    /// made by `decider`.
+    fn check_markers(&mut self, decider: Decider) {
         for markers in self.fixture.markers.clone() {
             let Markers { transactional_id, producer, commit, partitions, .. } = markers;
             let expected = self.expected.entry(transactional_id).or_default();
@@ -232,14 +254,15 @@ impl Model {
                 Some(decided) => assert_eq!(*decided, (producer, commit, partitions), "decided twice"),
                 None => {
                     assert_eq!(expected.open, partitions);
-                    assert_eq!(by_client.unwrap_or(false), commit);
+                    assert_eq!(decider == Decider::EndTxn(true), commit);
                     assert!(Some(producer) >= expected.current);
-                    if by_client.is_none() {
+                    if !matches!(decider, Decider::EndTxn(_)) {
                         assert!(
                             Some(producer) > expected.current,
                             "{producer:?} does not fence {expected:?}"
                         );
-                        expected.current = None;
+                        expected.aborted_for =
+                            expected.current.take().filter(|_| decider == Decider::ForProducer);
                     }
                     expected.open.clear();
                     expected.decided = Some((producer, commit, partitions));
@@ -264,12 +287,7 @@ impl Model {
     /// Loading the log must restore all relevant state.
     fn check_log(&self) {
         let loaded = self.fixture.replayed();
-        let forgotten = |transactions: &Transactions| {
-            let all = transactions.iter();
-            let forget = |t: &Transaction| Transaction { last_epoch: None, ..t.clone() };
-            all.map(|(id, transaction)| (id.clone(), forget(transaction))).collect::<Transactions>()
-        };
-        assert_eq!(forgotten(&loaded.transactions), forgotten(&self.fixture.shard.transactions));
+        assert_eq!(*loaded.transactions, *self.fixture.shard.transactions);
         for (id, expected) in &self.expected {
             let decided =
                 loaded.transactions.get(id).and_then(|transaction| transaction.state.pending_outcome());

@@ -495,6 +495,11 @@ impl PartitionLog {
         epochs.get(first_own).map_or(self.log_end, |entry| entry.start_offset)
     }
 
+    /// Whether the sequences of this producer's batches are checked. An unknown one may begin with any.
+    pub fn knows_producer(&self, id: ProducerId) -> bool {
+        self.producers.knows_since(self.own_start(), id)
+    }
+
     fn check_producer(&self, batch: &BatchSummary) -> Result<Checked, ProducerError> {
         let mut start = self.own_start();
         simulated_bug!(CopiedProducersCount => start = 0);

@@ -13,6 +13,7 @@ pub const BALANCE_INTERVAL_MS: Setting<i64> = Setting::new("chronik.balance.inte
 pub const BALANCE_TRAFFIC_MIN_BYTES_PER_SECOND: Setting<u64> =
     Setting::new("chronik.balance.traffic.min.bytes.per.second");
 pub const COMPACTION_REPLICA_WAIT_MS: Setting<i64> = Setting::new("chronik.compaction.replica.wait.ms");
+pub const GROUP_MEMORY_BYTES: Setting<usize> = Setting::new("chronik.group.memory.bytes");
 pub const METRICS_LAG_SERIES_MAX: Setting<usize> = Setting::new("chronik.metrics.lag.series.max");
 pub const PARTITIONS_PER_BROKER_MAX: Setting<usize> = Setting::new("chronik.partitions.per.broker.max");
 pub const REASSIGNMENT_BYTES_PER_SECOND: Setting<u64> = Setting::new("chronik.reassignment.bytes.per.second");
@@ -21,6 +22,7 @@ pub const SCRUB_INTERVAL_MS: Setting<i64> = Setting::new("chronik.scrub.interval
 pub const TIER_ADOPTED: Setting<str> = Setting::text(super::tier::ADOPTED);
 pub const TIER_GRACE_PERIOD_MS: Setting<i64> = Setting::new("chronik.tier.grace.period.ms");
 pub const TIER_UPLOAD_INTERVAL_MS: Setting<i64> = Setting::new("chronik.tier.upload.interval.ms");
+pub const TRANSACTION_MEMORY_BYTES: Setting<usize> = Setting::new("chronik.transaction.memory.bytes");
 pub const WAL_PROFILE: Setting<str> = Setting::text("chronik.wal.profile");
 pub const DEFAULT_REPLICATION_FACTOR: Setting<i16> = Setting::new("default.replication.factor");
 pub const ERRORS_DEADLETTERQUEUE_AUTO_CREATE_TOPICS_ENABLE: Setting<bool> =

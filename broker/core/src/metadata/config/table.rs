@@ -411,7 +411,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
 ];
 
 /// Every broker setting that is resolved from the metadata, by name.
-pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
+pub const BROKER_SETTINGS: [BrokerSetting; 125] = [
     BrokerSetting {
         name: "auto.create.topics.enable",
         kind: ConfigKind::Boolean,
@@ -467,13 +467,23 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
               replica has it, the replica copies the partition from the leader again.",
     },
     BrokerSetting {
+        name: "chronik.group.memory.bytes",
+        kind: ConfigKind::Long,
+        default: "2147483648",
+        update: Update::Dynamic,
+        check: Check::Number { min: 1 << 20, max: 1 << 40 },
+        doc: "The memory for the groups that a broker coordinates and for their committed offsets, in bytes. While it \
+              is used up, new groups are refused with POLICY_VIOLATION. Existing groups are not affected.",
+    },
+    BrokerSetting {
         name: "chronik.metrics.lag.series.max",
         kind: ConfigKind::Int,
         default: "20000",
         update: Update::Dynamic,
         check: Check::Number { min: 0, max: 500_000 },
         doc: "The maximum number of time series that a broker exports for the lag of the groups that it coordinates. \
-              Groups that would exceed the limit are left out. 0 turns these metrics off.",
+              Groups that would exceed the limit are left out, first those without members and recent commits. 0 turns \
+              these metrics off.",
     },
     BrokerSetting {
         name: "chronik.partitions.per.broker.max",
@@ -548,6 +558,15 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         check: Check::Number { min: 100, max: i64::MAX },
         doc: "The longest time that records wait before they are uploaded to tiered storage, in milliseconds. With a \
               shorter interval, a restore lacks fewer of the newest records, but the object store gets more requests.",
+    },
+    BrokerSetting {
+        name: "chronik.transaction.memory.bytes",
+        kind: ConfigKind::Long,
+        default: "536870912",
+        update: Update::Dynamic,
+        check: Check::Number { min: 1 << 20, max: 1 << 40 },
+        doc: "The memory for the transactional ids that a broker coordinates, in bytes. While it is used up, new ids \
+              are refused with POLICY_VIOLATION. Existing ids are not affected.",
     },
     BrokerSetting {
         name: "chronik.wal.profile",
@@ -771,7 +790,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         kind: ConfigKind::Int,
         default: "1800000",
         update: Update::ReadOnly,
-        check: POSITIVE_INT,
+        check: NOT_NEGATIVE_INT,
         doc: "The longest session timeout that a member of a classic group may request, in milliseconds.",
     },
     BrokerSetting {
@@ -787,7 +806,7 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         kind: ConfigKind::Int,
         default: "6000",
         update: Update::ReadOnly,
-        check: POSITIVE_INT,
+        check: NOT_NEGATIVE_INT,
         doc: "The shortest session timeout that a member of a classic group may request, in milliseconds.",
     },
     BrokerSetting {
@@ -1302,8 +1321,8 @@ pub const BROKER_SETTINGS: [BrokerSetting; 123] = [
         default: "10080",
         update: Update::ReadOnly,
         check: POSITIVE_INT,
-        doc: "How long committed offsets are kept, in minutes: counted from when the group became empty, or from the \
-              commit if the group never had members.",
+        doc: "How long committed offsets are kept, in minutes. They never expire while a member subscribes to their \
+              topic. The time counts from the commit, or in an empty classic group from when the last member left.",
     },
     BrokerSetting {
         name: "offsets.topic.num.partitions",

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use check::{Checked, check_batch, check_transactional_id, writable_topic};
+use chronik_storage::clock::steady_ms;
 use chronik_storage::handle::{Acks, Produced};
 use chronik_storage::metrics::ProfileMetrics;
 use chronik_storage::partition::{Accepted, Acknowledge};
@@ -130,6 +131,9 @@ async fn append_all(request: &ParsedRequest<'_>, verifications: &Verifications, 
                     }
                 }
                 Err(rejected) => appended.outcomes.push(Err(rejected)),
+            }
+            if matches!(appended.outcomes.last(), Some(Err(rejected)) if rejected.is_sent_again()) {
+                request.broker.refused_batches.add(batch, steady_ms());
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
+use chronik_core::last_rebalance::LAST_REBALANCE_TAG;
 use kafka_protocol::messages::describe_groups_response::DescribedGroup;
 use kafka_protocol::messages::{ApiKey, DescribeGroupsRequest, DescribeGroupsResponse};
 
@@ -14,22 +15,25 @@ pub const API: Api =
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<DescribeGroupsRequest>()?;
     let version = request.head.version;
+    let with_rebalances = body.unknown_tagged_fields.contains_key(&LAST_REBALANCE_TAG);
 
     // All calls are made before the first answer is waited for.
     let mut calls = Vec::with_capacity(body.groups.len());
     for id in body.groups {
-        let pending = match access.check(Operation::Describe, Resource::Group(&id)) {
-            Ok(()) => request.broker.groups.call(&id, Call::DescribeGroup(id.clone(), version)),
+        let call = |call| match access.check(Operation::Describe, Resource::Group(&id)) {
+            Ok(()) => request.broker.groups.call(&id, call),
             Err(e) => coordinator::refused(e),
         };
-        calls.push((id, pending));
+        let pending = call(Call::DescribeGroup(id.clone(), version));
+        let last_rebalance = with_rebalances.then(|| call(Call::LastRebalance(id.clone())));
+        calls.push((id, pending, last_rebalance));
     }
 
     let broker = request.broker.clone();
     let with_operations = body.include_authorized_operations;
     request.later(async move {
         let mut groups = Vec::with_capacity(calls.len());
-        for (id, pending) in calls {
+        for (id, pending, last_rebalance) in calls {
             let answered = coordinator::answer(pending, |answer| match answer {
                 Answer::DescribeGroup(group) => Some(group),
                 _ => None,
@@ -37,6 +41,11 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
             let mut group = answered.await.unwrap_or_else(|e| {
                 DescribedGroup::default().with_group_id(id).with_error_code(e.code()).with_error_message(None)
             });
+            if let Some(pending) = last_rebalance
+                && let Ok(Ok(Answer::LastRebalance(Some(last)))) = pending.await
+            {
+                group.unknown_tagged_fields.insert(LAST_REBALANCE_TAG, last.encode());
+            }
 
             broker.metrics.error(API.key as i16, group.error_code);
             let include = with_operations && group.error_code == 0;

@@ -17,7 +17,7 @@ pub const API: Api =
 fn serve(mut request: Request) -> Result<Reply, Close> {
     let (body, access) = request.open::<ListTransactionsRequest>()?;
     let pattern = body.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
-    let Ok(pattern) = pattern.map(|pattern| chronik_core::pattern::compile(&pattern)).transpose() else {
+    let Ok(pattern) = pattern.map(|pattern| chronik_core::pattern::compile_re2(&pattern)).transpose() else {
         let code = ResponseError::InvalidRegularExpression.code();
         request.broker.metrics.error(API.key as i16, code);
         return request.reply(&ListTransactionsResponse::default().with_error_code(code));

@@ -328,7 +328,8 @@ async fn transactions_are_aborted_after_their_timeout() {
     let producer = (response.producer_id.0, response.producer_epoch);
     add(&fixture, 3, "tx", producer, &[("t", &[3])]).await;
     wait_for_state(&fixture, "tx", "CompleteAbort").await;
-    assert_eq!(end(&fixture, 5, "tx", producer, true).await.0, FENCED);
+    assert_eq!(end(&fixture, 5, "tx", producer, true).await.0, INVALID_TXN_STATE);
+    assert_eq!(end(&fixture, 5, "tx", producer, false).await.0, 0);
     let [marker] = markers(&fixture.log("t", 3)).await[..] else { panic!("one marker") };
     assert!(!marker.commit);
 }

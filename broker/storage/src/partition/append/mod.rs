@@ -196,6 +196,10 @@ impl Appender<'_> {
         self.partition.state().log.verification(id, epoch, first_sequence)
     }
 
+    pub(crate) fn knows_producer(self, id: ProducerId) -> bool {
+        self.partition.state().log.knows_producer(id)
+    }
+
     /// [`chronik_core::log::PartitionLog::acknowledges_early`], without the lock.
     pub(crate) fn acknowledges_early(self) -> bool {
         self.partition.gate.acknowledges_early()

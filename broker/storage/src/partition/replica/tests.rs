@@ -144,7 +144,10 @@ fn records_for_other_brokers_do_not_wait_behind_producers() {
     let epoch = follow(&partition).leader_epoch;
     partition.disk.queue.force(u64::MAX / 2, u64::MAX / 2);
     assert!(
-        partition.appender().try_reserve(&partition.settings().profile, Size { records: 1, bytes: 1 }).is_none(),
+        partition
+            .appender()
+            .try_reserve(&partition.settings().profile, Size { records: 1, bytes: 1 })
+            .is_none(),
         "producers have to wait"
     );
     let to = partition.follower().next_fetch(LEADER, FetchedBy::CatchingUp).unwrap();

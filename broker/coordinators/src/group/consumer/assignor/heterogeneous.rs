@@ -25,7 +25,7 @@ pub(super) fn assign(problem: &Problem<'_>) -> Vec<Partitions> {
     let (kept, taken) = problem.kept();
     let mut subscribers: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
     for (place, subscriber) in problem.subscribers.iter().enumerate() {
-        for topic in &subscriber.topics {
+        for topic in subscriber.topics.iter() {
             subscribers.entry(*topic).or_default().push(place);
         }
     }

@@ -10,6 +10,7 @@ mod range;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use chronik_protocol::ids::TopicId;
 use kafka_protocol::protocol::StrBytes;
@@ -25,7 +26,7 @@ pub(super) struct Subscriber<'a> {
     pub id: &'a StrBytes,
     pub instance_id: Option<&'a StrBytes>,
     /// Subscribed topics that exist.
-    pub topics: BTreeSet<TopicId>,
+    pub topics: Rc<BTreeSet<TopicId>>,
     /// Its current target assignment.
     pub current: &'a Partitions,
 }

@@ -19,7 +19,7 @@ struct Remaining {
 
 pub(super) fn assign(problem: &Problem<'_>) -> Vec<Partitions> {
     let mut counts: BTreeMap<TopicId, i32> = BTreeMap::new();
-    for topic in problem.subscribers.iter().flat_map(|subscriber| &subscriber.topics) {
+    for topic in problem.subscribers.iter().flat_map(|subscriber| subscriber.topics.iter()) {
         *counts.entry(*topic).or_default() += 1;
     }
     let remaining = counts.into_iter().map(|(topic, subscribers)| {
@@ -37,7 +37,7 @@ pub(super) fn assign(problem: &Problem<'_>) -> Vec<Partitions> {
 
     let mut assignments = vec![Partitions::new(); problem.subscribers.len()];
     for place in order {
-        for topic in &problem.subscribers[place].topics {
+        for topic in problem.subscribers[place].topics.iter() {
             let Some(topic_remaining) = remaining.get_mut(topic) else { continue };
             let range = topic_remaining.take();
             if !range.is_empty() {

@@ -31,7 +31,7 @@ impl Case {
         let subscribers = self.members.iter().map(|(id, instance_id, subscribed, current)| Subscriber {
             id,
             instance_id: instance_id.as_ref(),
-            topics: subscribed.iter().filter(|topic| topics.contains_key(topic)).copied().collect(),
+            topics: Rc::new(subscribed.iter().filter(|topic| topics.contains_key(topic)).copied().collect()),
             current,
         });
         Problem { subscribers: subscribers.collect(), topics: topics.clone() }.solve(assignor)

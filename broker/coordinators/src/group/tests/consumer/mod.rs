@@ -3,7 +3,7 @@
 mod classic_client;
 mod describe;
 mod errors;
-mod fixture;
+pub(super) mod fixture;
 mod heartbeat;
 mod liveness;
 mod migration;

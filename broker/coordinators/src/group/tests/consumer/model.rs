@@ -227,7 +227,7 @@ impl Model {
     fn check_log(&self) {
         let live = &self.fixture.shard.groups;
         for loaded in [self.fixture.replayed(), self.compacted()] {
-            for (id, group) in live {
+            for (id, group) in live.iter() {
                 match (group, loaded.groups.get(id)) {
                     (Group::Consumer(group), Some(Group::Consumer(copy))) => {
                         assert_eq!(copy.as_loaded(), group.as_loaded());

@@ -109,3 +109,33 @@ fn a_replaced_client_cannot_commit_for_its_successor() {
     assert_eq!(fixture.commit(commit("a", 2, 0), 9), [Error::StaleMemberEpoch.code()]);
     assert_eq!(fixture.commit(commit("a", other, 0), 9), [0]);
 }
+
+#[test]
+fn a_static_member_is_not_fenced_by_its_own_retry() {
+    let mut fixture = Fixture::with_topics(&[("t", 2)]);
+    for id in ["a", "b"] {
+        let first = joined(&mut fixture, id);
+        assert_eq!((first.error_code, joined(&mut fixture, id)), (0, first));
+        fixture.beat(Beat::of(id, -2).instance("i"));
+    }
+}
+
+#[test]
+fn static_members_that_return_with_another_assignor_get_its_assignment() {
+    let mut fixture = Fixture::with_topics(&[("t", 2), ("u", 2)]);
+    let client =
+        |id, instance, assignor| Client::new(id).instance(instance).topics(&["t", "u"]).assignor(assignor);
+    let mut clients = [client("a", "0", "uniform"), client("b", "1", "uniform")];
+    fixture.settle_consumers(&mut clients);
+    assert_eq!(clients[0].has, owned(&[("t", 0), ("t", 1)]));
+
+    for (number, id, instance) in [(0, "c", "0"), (1, "d", "1")] {
+        fixture.beat(Beat::of(&clients[number].id, -2).instance(instance));
+        clients[number] = client(id, instance, "range");
+        fixture.settle_consumers(&mut clients);
+    }
+    assert_eq!(
+        clients.map(|client| client.has),
+        [owned(&[("t", 0), ("u", 0)]), owned(&[("t", 1), ("u", 1)])]
+    );
+}

@@ -6,7 +6,7 @@ use crate::group::lag::{FirstEnds, Oldest, SeriesBudget, Unread, first_ends};
 
 /// Measures while all logs end at `end`. Returns each partition with its committed offset and its lag.
 fn measure(fixture: &Fixture, known: &mut FirstEnds, end: i64) -> Vec<(i32, Option<i64>, i64)> {
-    let mut groups = fixture.shard.lags(&mut SeriesBudget { left: 100, omitted: 0 }, known);
+    let mut groups = fixture.lags(&mut SeriesBudget { left: 100, omitted: 0 }, known);
     for p in groups.iter_mut().flat_map(|group| &mut group.topics).flat_map(|topic| &mut topic.partitions) {
         p.answered(Unread { high_watermark: end, oldest: Oldest::Unknown, bounds: Some((0, end)) });
     }
@@ -70,6 +70,6 @@ fn members_that_are_no_consumers_have_no_partitions() {
 fn partitions_without_a_commit_count_for_the_limit_of_series() {
     let mut fixture = Fixture::with_topics(&[("t", 2)]);
     join_classic(&mut fixture, Join::old(), &[0, 1]);
-    let fits = |left| fixture.shard.lags(&mut SeriesBudget { left, omitted: 0 }, &FirstEnds::new()).len();
+    let fits = |left| fixture.lags(&mut SeriesBudget { left, omitted: 0 }, &FirstEnds::new()).len();
     assert_eq!([fits(7), fits(6)], [1, 0]);
 }

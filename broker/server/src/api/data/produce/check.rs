@@ -10,6 +10,7 @@ use chronik_protocol::record_batch::{
     TimestampType as BatchTimestampType, Verified, check_produced,
 };
 use chronik_protocol::wire::guard::{ProducedBatch, TopicRef};
+use chronik_storage::clock::steady_ms;
 use chronik_storage::handle::PartitionHandle;
 use kafka_protocol::error::ResponseError;
 use tokio::sync::SemaphorePermit;
@@ -93,6 +94,13 @@ pub fn check_batch(
 
     if summary.header.is_transactional() {
         summary.verified = verification()?;
+    }
+
+    let refused_batches = &request.broker.refused_batches;
+    if !refused_batches.is_empty() {
+        refused_batches
+            .check(batch, steady_ms(), || partition.knows_producer(summary.header.producer_id))
+            .map_err(|e| Rejection::of_log(&*partition, e.response_error(), e.to_string()))?;
     }
     Ok(Checked { partition, summary, limits, body, memory: None })
 }

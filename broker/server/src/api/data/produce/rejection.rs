@@ -66,6 +66,11 @@ impl Rejection {
         Rejection { records, ..Rejection::of_log(partition, error, why) }
     }
 
+    /// Whether clients send the batch again with its sequences. Java splits one that is too large.
+    pub fn is_sent_again(&self) -> bool {
+        self.error.is_retriable() || self.error == ResponseError::MessageTooLarge
+    }
+
     /// Fills in the response. Older versions have no fields for the records and the message, which are then
     /// omitted.
     pub fn fill(self, response: PartitionProduceResponse) -> PartitionProduceResponse {

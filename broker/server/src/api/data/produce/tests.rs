@@ -185,6 +185,28 @@ fn flush_settings_hold_with_any_profile() {
     });
 }
 
+#[test]
+fn a_refused_first_batch_is_not_overtaken() {
+    let mut storage = TestStorage::new();
+    let id = storage.create_topic("t");
+    storage.runtime.block_on(async {
+        let fixture = Fixture::new().await;
+        let produce = async |sequence| -> (i16, i64) {
+            let topics = vec![produced("t", &[(0, compressed(Compression::None, sequence))])];
+            let request = ProduceRequest::default().with_acks(1).with_topic_data(topics);
+            let response: ProduceResponse = fixture.call(9, &request).await;
+            let partition = &response.responses[0].partition_responses[0];
+            (partition.error_code, partition.base_offset)
+        };
+        assert_eq!(produce(0).await, (ResponseError::UnknownTopicOrPartition.code(), -1));
+
+        fixture.create_topic("t", 1).await;
+        fixture.store_in("t", storage.partition(id).unwrap());
+        assert_eq!(produce(4).await, (ResponseError::OutOfOrderSequenceNumber.code(), -1));
+        assert_eq!([produce(0).await, produce(4).await], [(0, 0), (0, 4)]);
+    });
+}
+
 /// `acks=1` is answered when the records are durable here, `acks=all` when other replicas have them as well.
 #[test]
 fn acks_say_how_many_replicas_must_have_the_records() {

@@ -2,6 +2,7 @@
 //! settings, and errors without a coordinator.
 
 use chronik_protocol::ids::TopicId;
+use futures::FutureExt;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::consumer_group_describe_response::DescribedGroup;
 use kafka_protocol::messages::offset_commit_request::{
@@ -237,4 +238,48 @@ async fn the_consumer_protocol_can_be_disabled() {
     assert_eq!((rejected.error_code, rejected.error_message), (e, None));
     let rejected = described(&fixture, 1, "g", true).await;
     assert_eq!((rejected.error_code, rejected.group_id, rejected.error_message), (e, group("g"), None));
+}
+
+/// On a runtime with one thread, which would never release the step if it ran or awaited it.
+#[tokio::test]
+async fn requests_wait_in_order_behind_a_slow_step_without_blocking_their_thread() {
+    static GATE: std::sync::Barrier = std::sync::Barrier::new(2);
+    let fixture = Fixture::with(&[("offsets.topic.num.partitions", "1")]).await;
+    let t = fixture.create_topic("t", 4).await;
+    fixture.broker.groups.ensure_topic().await.unwrap();
+    heartbeat(&fixture, 1, &join("other", "a", &["t"])).await;
+
+    let mut slow = std::pin::pin!(fixture.broker.groups.inspect(|_| GATE.wait()));
+    assert!(slow.as_mut().now_or_never().is_none());
+    let (joining, leaving) = (join("g", "a", &["t"]), beat("g", &text("a"), -1));
+    let mut joined = std::pin::pin!(fixture.call(1, &joining));
+    let mut left = std::pin::pin!(fixture.call(1, &leaving));
+    assert!(joined.as_mut().now_or_never().is_none() && left.as_mut().now_or_never().is_none());
+
+    tokio::task::spawn_blocking(|| GATE.wait());
+    assert_eq!(assigned(&joined.await), Some(partitions(t, 0..4)));
+    assert_eq!(left.await.error_code, 0);
+}
+
+#[tokio::test]
+async fn a_raised_budget_admits_new_groups_at_once() {
+    const BROKER_RESOURCE: i8 = 4;
+    const BUDGET: &str = "chronik.group.memory.bytes";
+    let fixture = fixture().await;
+    fixture.alter_config(BROKER_RESOURCE, "", BUDGET, Some("1048576")).await;
+    heartbeat(&fixture, 1, &join("running", "a", &["t"])).await;
+
+    let mut stored = 0;
+    while commit(&fixture, &format!("{stored:01000}"), &text(""), -1).await
+        != ResponseError::PolicyViolation.code()
+    {
+        stored += 1;
+        assert!(stored < 1_000, "their names alone take the budget");
+    }
+    assert_eq!(heartbeat(&fixture, 1, &join("running", "b", &["t"])).await.error_code, 0);
+    let new = join("new", "a", &["t"]);
+    assert_eq!(heartbeat(&fixture, 1, &new).await.error_code, ResponseError::PolicyViolation.code());
+
+    fixture.alter_config(BROKER_RESOURCE, "", BUDGET, None).await;
+    assert_eq!(heartbeat(&fixture, 1, &new).await.error_code, 0);
 }
