@@ -1,6 +1,7 @@
 //! Links between real brokers, and their bad days. `cargo xtask link` has Kafka as the source.
 
 mod changes;
+mod groups;
 mod promotion;
 mod released;
 mod standby;

@@ -32,15 +32,15 @@ async fn write(cluster: &Cluster, values: &str) -> Result<()> {
     eventually(async || produce(&mut cluster.client().await?, "t", &records).await).await.map(drop)
 }
 
-struct Worker(Client, ShareMember);
+pub struct Worker(Client, ShareMember);
 
 impl Worker {
-    async fn new(cluster: &Cluster) -> Result<Worker> {
+    pub async fn new(cluster: &Cluster) -> Result<Worker> {
         Ok(Worker(cluster.client().await?, ShareMember::new("g", "t")))
     }
 
     /// Waits for records, which must be these, each with its delivery count.
-    async fn take(&mut self, expected: &str) -> Result<Acquired> {
+    pub async fn take(&mut self, expected: &str) -> Result<Acquired> {
         let Worker(client, member) = self;
         let acquired = eventually(async || {
             member.fetch(client, 100, Duration::from_millis(200)).await?.pop().context("no records")
@@ -55,7 +55,7 @@ impl Worker {
         Ok(acquired)
     }
 
-    async fn say(&mut self, acquired: &Acquired, verdict: impl Fn(i64) -> Verdict) -> Result<()> {
+    pub async fn say(&mut self, acquired: &Acquired, verdict: impl Fn(i64) -> Verdict) -> Result<()> {
         Ok(self.1.acknowledge(&mut self.0, acquired, verdict).await?)
     }
 }

@@ -14,16 +14,16 @@ use kafka_protocol::messages::{
     CreateTopicsRequest, DeleteGroupsRequest, DeleteTopicsRequest, DescribeClusterRequest,
     DescribeConfigsRequest, DescribeGroupsRequest, DescribeLogDirsRequest, DescribeQuorumRequest,
     DescribeTransactionsRequest, DescribeUserScramCredentialsRequest, ElectLeadersRequest, FetchRequest,
-    FindCoordinatorRequest, IncrementalAlterConfigsRequest, InitProducerIdRequest, ListGroupsRequest,
-    ListOffsetsRequest, ListPartitionReassignmentsRequest, ListTransactionsRequest, MetadataRequest,
-    OffsetCommitRequest, OffsetFetchRequest, OffsetForLeaderEpochRequest, ProduceRequest,
-    RemoveRaftVoterRequest, RequestHeader, SaslAuthenticateRequest, SaslHandshakeRequest,
-    UnregisterBrokerRequest, UpdateFeaturesRequest,
+    FindCoordinatorRequest, IncrementalAlterConfigsRequest, InitProducerIdRequest,
+    ListConfigResourcesRequest, ListGroupsRequest, ListOffsetsRequest, ListPartitionReassignmentsRequest,
+    ListTransactionsRequest, MetadataRequest, OffsetCommitRequest, OffsetFetchRequest,
+    OffsetForLeaderEpochRequest, ProduceRequest, RemoveRaftVoterRequest, RequestHeader,
+    SaslAuthenticateRequest, SaslHandshakeRequest, UnregisterBrokerRequest, UpdateFeaturesRequest,
 };
 use kafka_protocol::messages::{AlterClientQuotasRequest, DescribeClientQuotasRequest};
 use kafka_protocol::messages::{
-    AlterShareGroupOffsetsRequest, ShareAcknowledgeRequest, ShareGroupDescribeRequest,
-    ShareGroupHeartbeatRequest,
+    AlterShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequest, ShareAcknowledgeRequest,
+    ShareGroupDescribeRequest, ShareGroupHeartbeatRequest,
 };
 use kafka_protocol::messages::{CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes, VersionRange};
@@ -84,12 +84,14 @@ supported! {
     DeleteRecordsRequest => 2..=2,
     FindCoordinatorRequest => 4..=4,
     ListGroupsRequest => 0..=5,
+    ListConfigResourcesRequest => 1..=1,
     DescribeGroupsRequest => 5..=5,
     ConsumerGroupHeartbeatRequest => 1..=1,
     ConsumerGroupDescribeRequest => 1..=1,
     ShareGroupHeartbeatRequest => 1..=1,
     ShareGroupDescribeRequest => 1..=1,
     ShareAcknowledgeRequest => 1..=1,
+    DescribeShareGroupOffsetsRequest => 0..=0,
     AlterShareGroupOffsetsRequest => 0..=0,
     OffsetFetchRequest => 8..=9,
     OffsetCommitRequest => 8..=9,

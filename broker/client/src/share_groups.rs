@@ -6,8 +6,8 @@ use kafka_protocol::messages::alter_share_group_offsets_request::{
 };
 use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
 use kafka_protocol::messages::{
-    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, DescribeShareGroupOffsetsRequest,
-    ShareGroupDescribeRequest, ShareGroupDescribeResponse,
+    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, ApiKey, DescribeShareGroupOffsetsRequest,
+    DescribeShareGroupOffsetsResponse, ShareGroupDescribeRequest, ShareGroupDescribeResponse,
 };
 
 use super::admin::first;
@@ -68,30 +68,37 @@ impl Client {
     /// [`ClientError`], with Kafka's error name if the server rejects the request.
     pub async fn share_offsets(&mut self, id: &str) -> Result<Vec<ShareOffset>, ClientError> {
         let mut retry = self.coordinator_retry();
-        loop {
-            match self.share_offsets_once(id).await {
+        let mut offsets = loop {
+            match self.share_partitions(id).await {
                 Err(error) if retry.after(&error).await => {}
-                result => return result,
+                result => break result?,
             }
-        }
+        };
+        offsets.retain(|offset| offset.start.offset >= 0);
+        Ok(offsets)
     }
 
-    async fn share_offsets_once(&mut self, id: &str) -> Result<Vec<ShareOffset>, ClientError> {
+    /// Like [`Client::share_offsets`], but without retries, and with the offset -1 for the partitions that are assigned and have no
+    /// start offset yet.
+    ///
+    /// # Errors
+    /// [`ClientError`], with Kafka's error name if the server rejects the request.
+    pub async fn share_partitions(&mut self, id: &str) -> Result<Vec<ShareOffset>, ClientError> {
         let group =
             DescribeShareGroupOffsetsRequestGroup::default().with_group_id(group_id(id)).with_topics(None);
         let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![group]);
-        let (mut offsets, code) = self
-            .connection(Target::Group(id))
-            .await?
-            .call_newer::<DescribeShareGroupOffsetsRequest, _>(
-                1,
-                |frame| encode(&request, frame, 0),
-                decode_offsets,
-            )
-            .await?;
+
+        let coordinator = self.connection(Target::Group(id)).await?;
+        let newest =
+            coordinator.offered(ApiKey::DescribeShareGroupOffsets).map_or(0, |versions| versions.max);
+        let (mut offsets, code) = if newest >= 1 {
+            let write = |frame: &mut _| encode(&request, frame, 0);
+            coordinator.call_newer::<DescribeShareGroupOffsetsRequest, _>(1, write, decode_offsets).await?
+        } else {
+            offsets_without_lag(coordinator.call(&request).await?)
+        };
         check(code, None, || format!("fetch the offsets of group {id}"))?;
 
-        offsets.retain(|offset| offset.start.offset >= 0);
         offsets.sort();
         Ok(offsets)
     }
@@ -137,6 +144,23 @@ impl Client {
         }
         Ok(())
     }
+}
+
+/// The offsets in version 0, the only one of Kafka 4.1, and the first error code.
+fn offsets_without_lag(response: DescribeShareGroupOffsetsResponse) -> (Vec<ShareOffset>, i16) {
+    let (mut offsets, mut codes) = (Vec::new(), Vec::new());
+    for group in response.groups {
+        codes.push(group.error_code);
+        for topic in group.topics {
+            for p in topic.partitions {
+                let (topic, partition) = (topic.topic_name.to_string(), p.partition_index);
+                let start = CommittedOffset { topic, partition, offset: p.start_offset };
+                offsets.push(ShareOffset { start, lag: None });
+                codes.push(p.error_code);
+            }
+        }
+    }
+    (offsets, codes.into_iter().find(|code| *code != 0).unwrap_or(0))
 }
 
 /// The first group of a DescribeShareGroupOffsets response in version 1, which the codec lacks, and its first error code.
@@ -198,4 +222,26 @@ fn skip_tags(body: &mut Bytes) -> Option<()> {
 
 fn take(body: &mut Bytes, length: usize) -> Option<Bytes> {
     (length <= body.len()).then(|| body.split_to(length))
+}
+
+#[cfg(test)]
+mod tests {
+    use kafka_protocol::messages::describe_share_group_offsets_response::{
+        DescribeShareGroupOffsetsResponseGroup as Group,
+        DescribeShareGroupOffsetsResponsePartition as Partition,
+        DescribeShareGroupOffsetsResponseTopic as Topic,
+    };
+
+    use super::*;
+
+    #[test]
+    fn version_0_has_start_offsets_and_errors() {
+        let partitions = [0, 15].map(|code| Partition::default().with_start_offset(7).with_error_code(code));
+        let topic = Topic::default().with_topic_name(topic_name("t")).with_partitions(partitions.into());
+        let groups = vec![Group::default().with_topics(vec![topic])];
+        let (offsets, code) =
+            offsets_without_lag(DescribeShareGroupOffsetsResponse::default().with_groups(groups));
+        let start = CommittedOffset { topic: "t".into(), partition: 0, offset: 7 };
+        assert_eq!((&offsets[0], code), (&ShareOffset { start, lag: None }, 15));
+    }
 }

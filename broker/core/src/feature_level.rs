@@ -83,3 +83,6 @@ pub const MANUAL_MARKS_LEVEL: u16 = 12;
 
 /// From this feature level on, a WAL profile may set its `weight`.
 pub const WEIGHTS_LEVEL: u16 = 13;
+
+/// From this feature level on, links copy the settings of groups, and the progress of share groups.
+pub const LINKED_GROUPS_LEVEL: u16 = 13;

@@ -155,6 +155,8 @@ bugs! {
     RecoveredProducerIdsKept,
     /// After a promotion, a new producer is mistaken for the copied one with the same id.
     CopiedProducersCount,
+    /// A link stores the offset of a share group although it is beyond the copy.
+    ShareOffsetsUnclamped,
     /// After a promotion by force, the copied transactions stay open.
     CopiedTransactionsStayOpen,
     /// A share group's acknowledgement is confirmed before it is stored.

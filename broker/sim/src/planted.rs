@@ -102,6 +102,7 @@ pub fn mix_for(bug: Bug) -> Mix {
         Bug::SpanningAbortsForgotten => (&[Tier, Transactions, Moves, TinyLogs], &[WipedDisk]),
         Bug::RecoveredProducerIdsKept => (&[Tier, Transactions, QuorumRecovery, OldDisks], &[Kill]),
         Bug::CopiedProducersCount | Bug::CopiedTransactionsStayOpen => (&[SingleBroker, Links], &[Kill]),
+        Bug::ShareOffsetsUnclamped => (&[SingleBroker, Links, ShareGroup], &[Kill]),
         Bug::ShareAckBeforeCommit => (&[SingleBroker, ShareGroup], &[PowerLoss, HungDisk]),
         Bug::DeposedShareWriteAccepted => (&[ShareGroup], &[CutLinks, Pause]),
         Bug::ShareHoleSkipped => (&[SingleBroker, ShareGroup], &[Kill]),

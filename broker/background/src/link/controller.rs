@@ -1,10 +1,12 @@
 //! What the active controller does for a link, in rounds: it follows the source's topics, settings, ACLs, quotas and offsets.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use chronik_controller::{expire_promotions, follow_source};
+use chronik_core::feature_level::LINKED_GROUPS_LEVEL;
 use chronik_core::link::status::State;
 use chronik_core::link::{Filters, Findings, Source};
 use chronik_core::metadata::MetadataImage;
@@ -15,9 +17,12 @@ use chronik_storage::clock::now_ms;
 use chronik_storage::lock;
 use tokio::time::{Instant, timeout};
 
-use super::preview::{Purpose, share_groups_note};
+use super::deleted_offsets::missing_share_offsets;
+use super::preview::Purpose;
 use super::promotion::Promotion;
-use super::source::{Position, SourceClient, SourceOffsets, Topology};
+use super::schemas::{self, VoidSchemas};
+use super::share_groups::{level_note, progress_notes, unread_settings, with_copied_settings};
+use super::source::{Groups, Position, SourceClient, SourceOffsets, Topology};
 use super::status::Progress;
 use super::{LinkService, METADATA_UNAVAILABLE};
 
@@ -38,6 +43,7 @@ struct Rounds {
     name: String,
     source: SourceClient,
     promotion: Promotion,
+    void_schemas: VoidSchemas,
     /// When a problem is logged next, if it lasts.
     log_at: Option<Instant>,
 }
@@ -56,6 +62,7 @@ pub(super) async fn run(service: Arc<LinkService>, name: String) {
         name: name.clone(),
         source: client_for(&link),
         promotion: Promotion::default(),
+        void_schemas: VoidSchemas::default(),
         log_at: None,
     };
 
@@ -146,7 +153,7 @@ impl Rounds {
         }
     }
 
-    /// Follows the source's topics, settings, ACLs and quotas, then copies the offsets of its groups, and at last
+    /// Follows the source's topics, ACLs, quotas and all settings, then copies the offsets of its groups, and at last
     /// advances a promotion.
     ///
     /// # Errors
@@ -154,7 +161,10 @@ impl Rounds {
     async fn run_round(&mut self, is_promoting: bool, report: &mut ControllerReport) -> Result<()> {
         let filters = self.source.spec.check().map_err(anyhow::Error::msg)?;
         let topology = self.source.topology(None).await?;
-        let source = self.read_source(&topology, &filters).await?;
+        let mut source = self.read_source(&topology, &filters).await?;
+
+        // The topics are followed even if the groups cannot be read.
+        let groups = self.read_groups(&topology, &filters, &mut source).await;
 
         let Some(findings) = self.follow(&filters, &source).await else {
             report.problems.push(METADATA_UNAVAILABLE.to_owned());
@@ -165,9 +175,19 @@ impl Rounds {
         report.notes = findings.notes;
         report.notes.extend(self.service.access_notes(&mut self.source, &source, Purpose::Round).await);
 
+        let (groups, unread) = groups?;
+        report.problems.extend(unread_settings(unread.intersection(&groups.share_groups)));
+        report.notes.extend(unread_settings(unread.difference(&groups.share_groups)));
+        report.notes.extend(groups.streams_note());
+        if source.topics.contains_key(schemas::TOPIC) {
+            self.void_schemas.catch_up(&mut self.source, &topology).await?;
+            report.notes.extend(self.void_schemas.notes());
+        }
+
         let progress_requested = Instant::now();
         let progress = self.service.progress(&self.name).await;
-        let mut offsets = self.source.group_offsets(&topology, &filters, is_promoting).await?;
+        let mut offsets = self.source.group_offsets(&groups, is_promoting).await?;
+        self.read_share_offsets(&topology, &filters, &groups, &mut offsets, report).await?;
         self.follow_offsets(&topology, &filters, &mut offsets, &progress, report).await;
 
         if is_promoting {
@@ -203,6 +223,63 @@ impl Rounds {
         Ok(source)
     }
 
+    /// Lists the selected groups, and adds their settings to `source`. Also returns the groups whose settings cannot be read.
+    async fn read_groups(
+        &mut self,
+        topology: &Topology,
+        filters: &Filters,
+        source: &mut Source,
+    ) -> Result<(Groups, BTreeSet<String>)> {
+        let groups = self.source.groups(topology, filters).await?;
+        let image = self.service.metadata.image();
+        if image.feature_level() < LINKED_GROUPS_LEVEL {
+            return Ok((groups, BTreeSet::new()));
+        }
+
+        let settings =
+            self.source.group_settings(&groups, filters, with_copied_settings(&image, &self.name)).await?;
+        source.groups = settings.found;
+        Ok((groups, settings.unread))
+    }
+
+    /// Adds the progress of share groups in the link's topics to `offsets`.
+    async fn read_share_offsets(
+        &mut self,
+        topology: &Topology,
+        filters: &Filters,
+        groups: &Groups,
+        offsets: &mut SourceOffsets,
+        report: &mut ControllerReport,
+    ) -> Result<()> {
+        let image = self.service.metadata.image();
+        if image.feature_level() < LINKED_GROUPS_LEVEL {
+            report.notes.extend(level_note(groups));
+            return Ok(());
+        }
+
+        let mut topics: Vec<&str> = image.topics_of_link(&self.name).map(|(topic, _)| &*topic.name).collect();
+        topics.sort_unstable();
+        let mut copied = self.service.copied_share_groups(&self.name, report).await;
+        copied.retain(|group, _| filters.has_group(group));
+
+        // A copied group that the source does not list may only be hidden by missing rights. So it is asked for, too.
+        let asked = groups.share_groups.iter().chain(copied.keys()).collect();
+        self.source.read_share_offsets(topology, &asked, &topics, offsets).await?;
+        report.notes.extend(progress_notes(&image, offsets));
+
+        for starts in offsets.shared.values_mut() {
+            // In a promoted topic, a group's progress is its own.
+            starts
+                .retain(|start| image.topic(&start.topic).is_some_and(|topic| topic.active_link().is_some()));
+            // Kafka has no offset until the first acknowledgement, even while workers hold records.
+            for start in starts {
+                start.offset = start.offset.max(0);
+            }
+        }
+        offsets.deleted_shared = missing_share_offsets(copied, offsets);
+        Ok(())
+    }
+
     /// Commits the source's offsets here, and deletes the copied ones that it no longer has.
     async fn follow_offsets(
         &mut self,
@@ -217,12 +294,12 @@ impl Rounds {
         // The other offsets are copied nevertheless.
         let search_problem = searched.unwrap_or_else(|e| {
             offsets.deleted.clear();
+            offsets.deleted_shared.clear();
             Some(self.source.failed(&e))
         });
 
         self.service.copy_offsets(offsets, progress, report).await;
         report.problems.extend(search_problem);
-        report.notes.extend(share_groups_note(&offsets.share_groups));
     }
 
     /// Changes the metadata until it matches the source. `None` if that fails.

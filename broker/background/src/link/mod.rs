@@ -15,6 +15,8 @@ mod partition;
 mod preview;
 mod promotion;
 mod rebuilt;
+mod schemas;
+mod share_groups;
 mod source;
 mod status;
 mod supervisor;
@@ -26,6 +28,7 @@ use std::time::Duration;
 use chronik_common::metrics::Metrics;
 use chronik_config::Config;
 use chronik_coordination::group;
+use chronik_coordination::share::StateStore;
 use chronik_core::link::LinkSpec;
 use chronik_core::metadata::Changes;
 use chronik_core::security::acl::Policy;
@@ -68,6 +71,7 @@ pub struct LinkService {
     metadata: Arc<MetadataStore>,
     logs: Arc<LogManager>,
     groups: Arc<group::Coordinator>,
+    share_states: Arc<StateStore>,
     memory: Arc<LinkMemory>,
     /// Signals a change of a link, or of the state of one of its topics.
     changed: watch::Sender<()>,
@@ -93,6 +97,7 @@ impl LinkService {
         metadata: Arc<MetadataStore>,
         logs: Arc<LogManager>,
         groups: Arc<group::Coordinator>,
+        share_states: Arc<StateStore>,
         metrics: &Metrics,
     ) -> Arc<LinkService> {
         let memory = LinkMemory::new(config.request_memory_bytes / 8, metrics.network.memory_waits("links"));
@@ -104,6 +109,7 @@ impl LinkService {
             metadata,
             logs,
             groups,
+            share_states,
             memory: Arc::new(memory),
             changed: changed.clone(),
             copiers: Mutex::default(),
@@ -151,7 +157,13 @@ impl LinkService {
             }
             LinkRequest::CopiedEnds(link) => LinkResponse::CopiedEnds(self.copied_ends(&link)),
             LinkRequest::ListCopied(link) => LinkResponse::Listed(self.list_copied(link).await),
+            LinkRequest::ListCopiedShares(link) => {
+                LinkResponse::Listed(Some(self.list_copied_shares(&link).await))
+            }
             LinkRequest::CopyOffsets(groups) => LinkResponse::Copied(self.commit_offsets(groups).await),
+            LinkRequest::CopyShareOffsets(groups) => {
+                LinkResponse::Copied(self.store_share_offsets(groups).await)
+            }
         }
     }
 

@@ -8,6 +8,7 @@ use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
 use chronik_core::link::status::some_of;
 use chronik_core::metadata::MetadataImage;
+use chronik_core::simulated_bug;
 use chronik_peer::message::link::{ControllerReport, GroupOffset, GroupOffsets, LinkRequest, LinkResponse};
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use futures::future::join_all;
@@ -27,11 +28,32 @@ const OFFSETS_MAX: usize = 500;
 const BATCHES_MAX: usize = 200;
 const COMMIT_LIMIT: Duration = Duration::from_secs(5);
 
+/// Makes the request for batches of one type of groups.
+type NewRequest = fn(Vec<GroupOffsets>) -> LinkRequest;
+
 /// The offset as it may be committed here: never beyond the copy, or a consumer would skip the records that get these offsets.
 fn clamped(image: &MetadataImage, progress: &Progress, offset: &GroupOffset) -> Option<GroupOffset> {
     let id = TopicIdPartition { topic_id: image.topic(&offset.topic)?.id, partition: offset.partition };
     let copy = progress.partitions.get(&id).filter(|copy| copy.is_verified)?;
     Some(GroupOffset { offset: offset.offset.min(copy.high_watermark), ..offset.clone() })
+}
+
+/// The [`clamped`] offsets of these groups.
+fn batches<'a>(
+    image: &MetadataImage,
+    progress: &Progress,
+    groups: impl Iterator<Item = (&'a String, &'a Vec<GroupOffset>)>,
+) -> Vec<GroupOffsets> {
+    let mut batches = Vec::new();
+    for (group, offsets) in groups {
+        let offsets: Vec<_> = offsets.iter().filter_map(|offset| clamped(image, progress, offset)).collect();
+        batches.extend(
+            offsets
+                .chunks(OFFSETS_MAX)
+                .map(|some| GroupOffsets { group: group.clone(), offsets: some.to_vec() }),
+        );
+    }
+    batches
 }
 
 impl LinkService {
@@ -52,11 +74,18 @@ impl LinkService {
         }
         for (code, groups) in &source.refused {
             let groups = some_of(groups.iter().map(String::as_str));
-            let error = error_name(*code);
-            report.problems.push(format!(
-                "The source answers {error} for the offsets of {groups}. The link's user needs Describe \
-                 on the groups that it selects."
-            ));
+            let refused = format!("The source answers {} for the offsets of {groups}.", error_name(*code));
+            match ResponseError::try_from_code(*code) {
+                Some(ResponseError::UnsupportedVersion) => {
+                    report.notes.push(format!("{refused} Set them by hand."))
+                }
+                Some(ResponseError::GroupAuthorizationFailed | ResponseError::TopicAuthorizationFailed) => {
+                    report.problems.push(format!(
+                        "{refused} The link's user needs Describe on the groups that it selects."
+                    ))
+                }
+                _ => report.problems.push(format!("{refused} The link tries again.")),
+            }
         }
 
         for (code, groups) in self.send_to_coordinators(source, progress).await {
@@ -64,7 +93,13 @@ impl LinkService {
             if code == ResponseError::NonEmptyGroup.code() {
                 report.notes.push(format!(
                     "The offsets of {groups} are not copied: consumers here use these groups. To copy \
-                     them again, delete the groups here."
+                     them again, delete the groups here, unless they read promoted topics, too: they would lose their \
+                     offsets in those."
+                ));
+            } else if code == ResponseError::GroupIdNotFound.code() {
+                report.problems.push(format!(
+                    "The offsets of {groups} are not copied: these are share groups on one cluster, and consumer groups on the \
+                     other. Delete them here, or do not select them."
                 ));
             } else {
                 report.problems.push(format!(
@@ -81,39 +116,31 @@ impl LinkService {
         source: &SourceOffsets,
         progress: &Progress,
     ) -> BTreeMap<i16, BTreeSet<String>> {
+        let image = self.metadata.image();
+        let committed = batches(&image, progress, source.committed.iter().chain(&source.deleted));
+        let mut shared = batches(&image, progress, source.shared.iter().chain(&source.deleted_shared));
+        simulated_bug!(ShareOffsetsUnclamped => shared = source.shared.clone().into_iter().map(|(group, offsets)| GroupOffsets { group, offsets }).collect());
+
         let mut failed: BTreeMap<i16, BTreeSet<String>> = BTreeMap::new();
-        for (broker, batches) in self.by_coordinator(source, progress).await {
-            for batches in batches.chunks(BATCHES_MAX) {
-                let request = LinkRequest::CopyOffsets(batches.to_vec());
-                let codes = match self.ask(broker, request, COMMIT_LIMIT).await {
-                    Some(LinkResponse::Copied(codes)) => codes,
-                    _ => vec![ResponseError::CoordinatorNotAvailable.code(); batches.len()],
-                };
-                for (batch, code) in batches.iter().zip(codes).filter(|(_, code)| *code != 0) {
-                    failed.entry(code).or_default().insert(batch.group.clone());
+        let kinds: [(_, NewRequest); 2] =
+            [(committed, LinkRequest::CopyOffsets), (shared, LinkRequest::CopyShareOffsets)];
+        for (batches, request) in kinds {
+            for (broker, batches) in self.by_coordinator(batches).await {
+                for batches in batches.chunks(BATCHES_MAX) {
+                    let codes = match self.ask(broker, request(batches.to_vec()), COMMIT_LIMIT).await {
+                        Some(LinkResponse::Copied(codes)) => codes,
+                        _ => vec![ResponseError::CoordinatorNotAvailable.code(); batches.len()],
+                    };
+                    for (batch, code) in batches.iter().zip(codes).filter(|(_, code)| *code != 0) {
+                        failed.entry(code).or_default().insert(batch.group.clone());
+                    }
                 }
             }
         }
         failed
     }
 
-    async fn by_coordinator(
-        &self,
-        source: &SourceOffsets,
-        progress: &Progress,
-    ) -> BTreeMap<BrokerId, Vec<GroupOffsets>> {
-        let image = self.metadata.image();
-        let mut batches = Vec::new();
-        for (group, offsets) in source.committed.iter().chain(&source.deleted) {
-            let offsets: Vec<_> =
-                offsets.iter().filter_map(|offset| clamped(&image, progress, offset)).collect();
-            batches.extend(
-                offsets
-                    .chunks(OFFSETS_MAX)
-                    .map(|some| GroupOffsets { group: group.clone(), offsets: some.to_vec() }),
-            );
-        }
-
+    async fn by_coordinator(&self, batches: Vec<GroupOffsets>) -> BTreeMap<BrokerId, Vec<GroupOffsets>> {
         // The topic of the offsets is created only when there are some.
         let topic = if batches.is_empty() { None } else { self.groups.ensure_topic().await.ok() };
         let mut by_coordinator: BTreeMap<BrokerId, Vec<GroupOffsets>> = BTreeMap::new();

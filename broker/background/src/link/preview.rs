@@ -5,12 +5,15 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use chronik_client::Sizes;
 use chronik_controller::{LinkChange, preview_link};
+use chronik_core::feature_level::LINKED_GROUPS_LEVEL;
 use chronik_core::link::status::{Preview, TopicPreview, some_of};
 use chronik_core::link::{Filters, LinkSpec, Source, SourceTopic};
 use chronik_core::security::acl::Policy;
 use chronik_protocol::ids::{TopicId, Uuid};
 
 use super::LinkService;
+use super::schemas::{self, VoidSchemas};
+use super::share_groups::{level_note, unread_settings, with_copied_settings};
 use super::source::{Groups, Offsets, Position, SourceClient, Topology};
 
 /// Why a source is read.
@@ -87,11 +90,6 @@ fn vendor_topics_note(topology: &Topology, filters: &Filters) -> Option<String> 
         .then(|| format!("The vendor's own topics are copied only if --topics names them: {names}."))
 }
 
-pub(super) fn share_groups_note(groups: &[String]) -> Option<String> {
-    let groups = some_of(groups.iter().map(String::as_str));
-    (!groups.is_empty()).then(|| format!("The progress of share groups is not copied: {groups}."))
-}
-
 fn tier_note(source: &Source) -> Option<String> {
     const TIERED: [&str; 3] = ["remote.storage.enable", "confluent.tier.enable", "redpanda.remote.write"];
     let is_tiered = |topic: &SourceTopic| {
@@ -153,6 +151,9 @@ impl LinkService {
         let topology = client.topology(None).await?;
         let mut source = client.survey(&topology, |topic| filters.has_topic(topic)).await?;
         client.read_starts(&topology, &mut source, Position::Start, |_| true).await?;
+        let groups = client.groups(&topology, &filters).await?;
+        let group_note =
+            self.read_group_settings(&mut client, (name, &filters), &groups, &mut source).await?;
 
         // The controller's rules find the problems, as if the link were created now.
         let put =
@@ -170,18 +171,22 @@ impl LinkService {
             topics.push(topic_preview(name, topic, &volumes, findings.problems.remove(name)));
         }
 
-        let groups = client.groups(&topology, &filters).await?;
         findings.notes.extend(tier_note(&source));
         findings.notes.extend(vendor_topics_note(&topology, &filters));
         findings.notes.extend(self.access_notes(&mut client, &source, Purpose::Preview).await);
         findings.notes.extend(source.problems.iter().cloned());
         findings.notes.extend(groups.may_be_incomplete.then(|| Groups::HIDDEN.to_owned()));
-        findings.notes.extend(share_groups_note(&groups.share_groups));
+        findings.notes.extend(group_note.into_iter().chain(groups.streams_note()));
+        if source.topics.contains_key(schemas::TOPIC) {
+            let mut void_schemas = VoidSchemas::default();
+            void_schemas.catch_up(&mut client, &topology).await?;
+            findings.notes.extend(void_schemas.notes());
+        }
 
         Ok(Preview {
             source_cluster_id,
             topics,
-            groups: groups.of_consumers.values().map(Vec::len).sum(),
+            groups: groups.of_consumers.values().map(Vec::len).sum::<usize>() + groups.share_groups.len(),
             acls: source.acls.iter().flatten().filter(|acl| filters.has_acl(acl)).count(),
             quotas: source
                 .quotas
@@ -191,6 +196,23 @@ impl LinkService {
                 .count(),
             notes: findings.notes,
         })
+    }
+
+    /// Adds the settings of groups to `source`. Returns a note if some cannot be copied.
+    async fn read_group_settings(
+        &self,
+        client: &mut SourceClient,
+        (name, filters): (&str, &Filters),
+        groups: &Groups,
+        source: &mut Source,
+    ) -> Result<Option<String>> {
+        let image = self.metadata.image();
+        if image.feature_level() < LINKED_GROUPS_LEVEL {
+            return Ok(level_note(groups));
+        }
+        let settings = client.group_settings(groups, filters, with_copied_settings(&image, name)).await?;
+        source.groups = settings.found;
+        Ok(unread_settings(settings.unread.iter()))
     }
 
     /// Notes on what is left out of the source's ACLs, quotas and users. Only a preview asks the source for ACLs or quotas

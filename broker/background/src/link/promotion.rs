@@ -106,7 +106,7 @@ impl Snapshot {
     /// Adds the groups' offsets in the topics with these sorted names.
     fn add_offsets(&mut self, source: &SourceOffsets, names: &[&str]) {
         let is_promoted = |offset: &&GroupOffset| names.binary_search(&offset.topic.as_str()).is_ok();
-        for (group, offsets) in &source.committed {
+        for (group, offsets) in source.committed.iter().chain(&source.shared) {
             let offsets: Vec<_> = offsets.iter().filter(is_promoted).cloned().collect();
             if !offsets.is_empty() {
                 self.offsets.insert(group.clone(), offsets);

@@ -1,7 +1,8 @@
-//! Cluster links: their creation, and the states of links and linked topics. `source` and `access` make topics,
+//! Cluster links: their creation, and the states of links and linked topics. `source`, `access` and `groups` make topics,
 //! settings, ACLs and quotas follow the source, and `promotion` makes linked topics writable.
 
 mod access;
+mod groups;
 mod promotion;
 pub(crate) mod source;
 

@@ -17,6 +17,7 @@ use chronik_protocol::ids::TopicId;
 
 use super::access::{follow_access, principals, unprotected};
 use super::fail;
+use super::groups::follow_groups;
 use crate::placement::MAX_PARTITIONS_PER_REQUEST;
 use crate::topics::capacity::Capacity;
 use crate::topics::{added_partitions, check_new_name, configs};
@@ -78,6 +79,7 @@ pub fn follow_source(
         if !plan.records.is_empty() {
             return (plan.records, plan.findings);
         }
+        plan.records = follow_groups(image, name, source, &mut plan.findings.notes);
     }
 
     for (topic, linked) in image.topics_of_link(name).filter(|(_, linked)| linked.state.is_active()) {

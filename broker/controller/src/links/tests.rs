@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core::controller::acls::create_acls;
-use chronik_core::link::{Findings, Source, SourceSetting, SourceTopic};
+use chronik_core::link::{Findings, Source, SourceGroup, SourceSetting, SourceTopic};
 use chronik_core::log::{LINKED_PRODUCER_IDS, Writers};
 use chronik_core::metadata::ConfigResource;
 use chronik_core::security::acl::{Acl, Operation, PatternType, Permission, ResourceType};
@@ -435,4 +435,66 @@ fn a_restored_link_is_paused() {
     let restored = apply(&brokers(3), &steps.concat());
     assert_eq!(states(&restored), "paused: a promoted, b paused");
     assert_eq!(restored.topic("a").unwrap().writers(0), image.topic("a").unwrap().writers(0));
+}
+
+/// A source with the share group `g`. Settings are `NAME=VALUE`, or `NAME:VALUE` if they are inherited.
+fn with_group(settings: &str) -> Source {
+    let settings = settings.split_whitespace().map(|setting| {
+        let (name, value) = setting.split_once(['=', ':']).unwrap();
+        SourceSetting { name: name.into(), value: value.into(), is_own: setting.contains('=') }
+    });
+    let group = SourceGroup { is_share_group: true, settings: settings.collect() };
+    Source { groups: [("g".into(), group)].into(), ..source(&["a", "b"]) }
+}
+
+fn group_settings(image: &MetadataImage) -> String {
+    let settings = image.config(&ConfigResource::Group("g".into())).into_iter().flatten();
+    Vec::from_iter(settings.map(|(name, value)| format!("{name}={value}"))).join(" ")
+}
+
+#[test]
+fn the_settings_of_a_group_follow_the_source_unless_they_are_changed_here() {
+    let mut image = linked();
+    for settings in ["share.isolation.level=read_committed", "share.delivery.count.limit=3", ""] {
+        image = followed(&image, &with_group(settings)).0;
+        assert_eq!(group_settings(&image), settings);
+    }
+    assert_eq!(image.links().copied_by("l").count(), 0);
+
+    let theirs = with_group("share.delivery.count.limit=3");
+    let copied = followed(&image, &theirs).0;
+    assert_eq!(
+        group_settings(&followed(&copied, &source(&["a", "b"])).0),
+        "share.delivery.count.limit=3",
+        "unread"
+    );
+    for value in [Some("7".to_owned()), None] {
+        let (resource, name) = (ConfigResource::Group("g".into()), "share.delivery.count.limit".into());
+        let here = apply(&copied, &[MetadataRecord::Config { resource, name, value }]);
+        let (image, findings) = followed(&here, &theirs);
+        assert_eq!(group_settings(&image), group_settings(&here));
+        assert!(findings.notes.concat().contains("limit of g was changed here"), "{findings:?}");
+        assert_eq!(group_settings(&followed(&image, &with_group("")).0), group_settings(&here));
+    }
+}
+
+#[test]
+fn refused_and_inherited_settings_of_a_group_are_named_and_the_others_are_copied() {
+    let source = with_group(
+        "share.delivery.count.limit=99 share.renew.acknowledge.enable=FALSE streams.num.standby.replicas=1 \
+         share.record.lock.duration.ms:45000 share.isolation.level:read_uncommitted consumer.session.timeout.ms:50000",
+    );
+    let (image, findings) = followed(&linked(), &source);
+    assert_eq!(group_settings(&image), "share.renew.acknowledge.enable=false");
+
+    let notes = Vec::from_iter(findings.notes.iter().filter(|note| note.contains(" of g ")));
+    let expected = [
+        "limit of g is not copied",
+        "replicas of g is not copied",
+        "is 45000 by the source's default, but 30000",
+    ];
+    assert!(
+        notes.len() == 3 && notes.iter().zip(expected).all(|(note, words)| note.contains(words)),
+        "{notes:?}"
+    );
 }

@@ -350,13 +350,13 @@ fn check_not_followed(image: &MetadataImage, records: &[MetadataRecord]) -> Resu
     Ok(())
 }
 
-/// The records by which a link gives a topic the settings of its source.
+/// The records by which a link gives a topic or a group the settings of its source.
 pub(crate) fn copy_settings(
     image: &MetadataImage,
-    topic: &ConfigResource,
+    resource: &ConfigResource,
     edits: &Edits<'_>,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
-    alter(image, topic, edits).map(|(records, _)| records).map_err(|refusal| refusal.on(topic))
+    alter(image, resource, edits).map(|(records, _)| records).map_err(|refusal| refusal.on(resource))
 }
 
 /// The records for the changes of one resource, and the image they lead to.

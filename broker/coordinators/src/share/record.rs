@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use chronik_protocol::ids::{LeaderEpoch, Offset, TopicId, TopicIdPartition};
 
-use super::state::Stored;
+use super::state::{Origin, Stored};
 use super::{ShareKey, Snapshot, StoredRange, StoredState};
 use crate::coordinator::{Reader, RecordError, Writer};
 
@@ -12,6 +12,8 @@ const DONE_TAG: u32 = 0;
 /// Tags that only Chronik uses.
 const EPOCH_START_TAG: u32 = 10_000;
 const EARLIER_EPOCHS_TAG: u32 = 10_001;
+/// Empty. It marks a state of [`Origin::Link`].
+const COPIED_TAG: u32 = 10_002;
 
 pub(super) fn key(ShareKey { group, partition }: &ShareKey) -> Bytes {
     let mut writer = Writer::new(0);
@@ -31,7 +33,7 @@ pub(super) fn decode_key(bytes: &[u8]) -> Result<ShareKey, RecordError> {
     })
 }
 
-pub(super) fn value(stored: &Stored, now_ms: i64) -> Bytes {
+pub(super) fn value(stored: &Stored, origin: Origin, now_ms: i64) -> Bytes {
     let Snapshot { start, ranges } = &stored.snapshot;
     let mut writer = Writer::new(0);
     writer.i32(stored.sequence);
@@ -56,15 +58,17 @@ pub(super) fn value(stored: &Stored, now_ms: i64) -> Bytes {
     for (epoch, end) in &stored.earlier_epochs {
         epochs.extend(epoch.0.to_be_bytes().into_iter().chain(end.to_be_bytes()));
     }
-    writer.tagged(&[
-        (DONE_TAG, &done.to_be_bytes()),
-        (EPOCH_START_TAG, &stored.epoch_start.to_be_bytes()),
-        (EARLIER_EPOCHS_TAG, &epochs),
-    ]);
+    let (done, epoch_start) = (done.to_be_bytes(), stored.epoch_start.to_be_bytes());
+    let mut tagged: Vec<(u32, &[u8])> =
+        vec![(DONE_TAG, &done), (EPOCH_START_TAG, &epoch_start), (EARLIER_EPOCHS_TAG, &epochs)];
+    if origin == Origin::Link {
+        tagged.push((COPIED_TAG, &[]));
+    }
+    writer.tagged(&tagged);
     writer.finish()
 }
 
-pub(super) fn decode_value(bytes: &[u8]) -> Result<Stored, RecordError> {
+pub(super) fn decode_value(bytes: &[u8]) -> Result<(Stored, Origin), RecordError> {
     let mut reader = Reader::new(bytes);
     reader.version("a snapshot", 0..=0, 0)?;
     let sequence = reader.i32()?;
@@ -91,8 +95,11 @@ pub(super) fn decode_value(bytes: &[u8]) -> Result<Stored, RecordError> {
 
     let mut epoch_start = Offset::MAX;
     let mut earlier_epochs = Vec::new();
+    let mut origin = Origin::Here;
     reader.tagged(|tag, field| {
-        if tag == EPOCH_START_TAG {
+        if tag == COPIED_TAG {
+            origin = Origin::Link;
+        } else if tag == EPOCH_START_TAG {
             epoch_start = field.i64()?;
         } else if tag == EARLIER_EPOCHS_TAG {
             for _ in 0..field.i16()? {
@@ -101,5 +108,5 @@ pub(super) fn decode_value(bytes: &[u8]) -> Result<Stored, RecordError> {
         }
         Ok(())
     })?;
-    Ok(Stored { state_epoch, sequence, leader_epoch, epoch_start, earlier_epochs, snapshot })
+    Ok((Stored { state_epoch, sequence, leader_epoch, epoch_start, earlier_epochs, snapshot }, origin))
 }

@@ -66,6 +66,14 @@ impl Stored {
     }
 }
 
+/// Who has last written a state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// A member or a tool of this cluster.
+    Here,
+    Link,
+}
+
 /// A request to the share coordinator.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum StateRequest {
@@ -97,6 +105,12 @@ pub enum StateRequest {
         group: String,
         topics: Option<Vec<TopicId>>,
     },
+    /// Like `Alter`, for the start offsets of the same group on the source of a link. It replaces only copied states, and fails
+    /// with NON_EMPTY_GROUP if it has met others. The offset -1 removes the copied states of its topic.
+    Copy {
+        group: String,
+        starts: Vec<(TopicIdPartition, Offset)>,
+    },
 }
 
 impl StateRequest {
@@ -104,7 +118,11 @@ impl StateRequest {
         use StateRequest::*;
         match self {
             Load { key, .. } | Write { key, .. } => &key.group,
-            Initialize { group, .. } | List { group } | Alter { group, .. } | Delete { group, .. } => group,
+            Initialize { group, .. }
+            | List { group }
+            | Alter { group, .. }
+            | Delete { group, .. }
+            | Copy { group, .. } => group,
         }
     }
 }
@@ -139,6 +157,8 @@ pub struct Shard {
     /// The topics that have a state, with the number of their states. After a change of the metadata only these are looked at.
     topics: BTreeMap<TopicId, usize>,
     with_dead_letters: BTreeSet<ShareKey>,
+    /// The states of [`Origin::Link`].
+    copied: BTreeSet<ShareKey>,
     records: Vec<Record>,
 }
 
@@ -150,6 +170,7 @@ impl Default for Shard {
             states: BTreeMap::new(),
             topics: BTreeMap::new(),
             with_dead_letters: BTreeSet::new(),
+            copied: BTreeSet::new(),
             records: Vec::new(),
         }
     }
@@ -161,7 +182,8 @@ impl Shard {
     /// # Errors
     /// When the record cannot be decoded. The state is unchanged then.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), RecordError> {
-        self.apply(record::decode_key(key)?, value.map(record::decode_value).transpose()?);
+        let (stored, origin) = value.map(record::decode_value).transpose()?.unzip();
+        self.apply(record::decode_key(key)?, stored, origin.unwrap_or(Origin::Here));
         Ok(())
     }
 
@@ -195,6 +217,11 @@ impl Shard {
         self.with_dead_letters.iter().cloned().collect()
     }
 
+    /// The share-partitions whose state is a link's copy.
+    pub fn copied(&self) -> Vec<ShareKey> {
+        self.copied.iter().cloned().collect()
+    }
+
     /// The records of the changes since the last call.
     pub fn take_records(&mut self) -> Vec<Record> {
         std::mem::take(&mut self.records)
@@ -225,6 +252,9 @@ impl Shard {
             StateRequest::List { group } => Ok(StateResponse::Listed(self.progress_of(&group))),
             StateRequest::Alter { group, starts } => {
                 self.alter(&group, starts, now_ms).map(|()| StateResponse::Done)
+            }
+            StateRequest::Copy { group, starts } => {
+                self.copy(&group, &starts, now_ms).map(|()| StateResponse::Done)
             }
             StateRequest::Delete { group, topics } => {
                 Ok(StateResponse::Deleted(self.delete(&group, topics, now_ms)))
@@ -301,6 +331,51 @@ impl Shard {
         Ok(())
     }
 
+    /// See [`StateRequest::Copy`]. Topics that have been promoted are left alone.
+    fn copy(
+        &mut self,
+        group: &str,
+        starts: &[(TopicIdPartition, Offset)],
+        now_ms: i64,
+    ) -> Result<(), ResponseError> {
+        let key = |partition: TopicIdPartition| ShareKey { group: group.to_owned(), partition };
+        let mut has_own_state = false;
+        for of_topic in starts.chunk_by(|one, next| one.0.topic_id == next.0.topic_id) {
+            let topic_id = of_topic[0].0.topic_id;
+            // This broker may not know the topic yet.
+            let topic = self.image.topic_by_id(topic_id).ok_or(ResponseError::CoordinatorNotAvailable)?;
+            if topic.active_link().is_none() {
+                continue;
+            }
+
+            let all =
+                (0..).take(topic.partitions.len()).map(|partition| TopicIdPartition { topic_id, partition });
+            if of_topic.iter().any(|(_, start)| *start < 0) {
+                let copied: Vec<ShareKey> = all.map(key).filter(|key| self.copied.contains(key)).collect();
+                for key in copied {
+                    self.store(key, None, now_ms);
+                }
+                continue;
+            }
+
+            // Partitions whose offsets are not known yet are read from their start, so that no record is skipped.
+            let missing = all.filter(|partition| !self.states.contains_key(&key(*partition)));
+            let mut wanted: BTreeMap<TopicIdPartition, Offset> =
+                missing.map(|partition| (partition, 0)).collect();
+            wanted.extend(of_topic.iter().copied());
+
+            for (partition, start) in wanted {
+                let (key, stored) = (key(partition), Stored::at(start));
+                match self.states.get(&key) {
+                    Some(_) if !self.copied.contains(&key) => has_own_state = true,
+                    Some(known) if *known == stored => {}
+                    _ => self.store_from(Origin::Link, key, Some(stored), now_ms),
+                }
+            }
+        }
+        if has_own_state { Err(ResponseError::NonEmptyGroup) } else { Ok(()) }
+    }
+
     /// Removes a group's states of these topics, or with `None` of all. Returns the topics that had any.
     fn delete(&mut self, group: &str, mut topics: Option<Vec<TopicId>>, now_ms: i64) -> Vec<TopicId> {
         if let Some(topics) = &mut topics {
@@ -344,12 +419,21 @@ impl Shard {
     }
 
     fn store(&mut self, key: ShareKey, stored: Option<Stored>, now_ms: i64) {
-        let value = stored.as_ref().map(|stored| record::value(stored, now_ms));
-        self.records.push(Record { key: record::key(&key), value });
-        self.apply(key, stored);
+        self.store_from(Origin::Here, key, stored, now_ms);
     }
 
-    fn apply(&mut self, key: ShareKey, stored: Option<Stored>) {
+    fn store_from(&mut self, origin: Origin, key: ShareKey, stored: Option<Stored>, now_ms: i64) {
+        let value = stored.as_ref().map(|stored| record::value(stored, origin, now_ms));
+        self.records.push(Record { key: record::key(&key), value });
+        self.apply(key, stored, origin);
+    }
+
+    fn apply(&mut self, key: ShareKey, stored: Option<Stored>, origin: Origin) {
+        match origin {
+            Origin::Link => self.copied.insert(key.clone()),
+            Origin::Here => self.copied.remove(&key),
+        };
+
         let mut ranges = stored.iter().flat_map(|stored| &stored.snapshot.ranges);
         if ranges.any(|range| range.state == StoredState::Archiving) {
             self.with_dead_letters.insert(key.clone());

@@ -14,7 +14,7 @@ pub mod status;
 pub use batches::{Mismatch, NewBatches, new_batches, with_epoch};
 pub use compaction::{SourceCompaction, TombstoneRetention};
 pub use markers::{producers_with_gap, with_aborts};
-pub use source::{Findings, Source, SourceSetting, SourceTopic};
+pub use source::{Findings, Source, SourceGroup, SourceSetting, SourceTopic};
 pub use spec::{Filters, LinkSpec, check_name, is_cluster_specific, topic_filter};
 
 /// The key of client properties that names the only directory from which they may take tokens and keys. It is for whoever

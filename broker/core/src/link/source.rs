@@ -19,6 +19,14 @@ pub struct Source {
     /// All ACLs of the source, including those that the link does not select. `None` if they were not read.
     pub acls: Option<BTreeSet<Acl>>,
     pub quotas: Option<BTreeMap<(Entity, Kind), Rate>>,
+    /// The groups whose settings were read.
+    pub groups: BTreeMap<String, SourceGroup>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct SourceGroup {
+    pub is_share_group: bool,
+    pub settings: Vec<SourceSetting>,
 }
 
 #[derive(Clone, Debug)]
@@ -37,7 +45,7 @@ pub struct SourceTopic {
 pub struct SourceSetting {
     pub name: String,
     pub value: String,
-    /// Whether it is set on the topic itself, and not inherited from the brokers.
+    /// Whether it is set on the topic or group itself, and not inherited from the brokers.
     pub is_own: bool,
 }
 

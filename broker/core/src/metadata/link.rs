@@ -78,6 +78,12 @@ pub enum Copied {
     /// An ACL or quota that was created and then removed on this cluster. The source may have it from a link in the
     /// other direction.
     Removed(Box<Copied>),
+    /// With the value that was copied. If the group has another one now, that was set here.
+    GroupSetting {
+        group: String,
+        name: String,
+        value: String,
+    },
 }
 
 /// The links' part of an image.

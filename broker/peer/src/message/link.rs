@@ -21,6 +21,10 @@ pub enum LinkRequest {
     ListCopied(String),
     /// Where the records from this link end in promoted partitions. From feature level 11 on.
     CopiedEnds(String),
+    /// Like `CopyOffsets`, for the start offsets of share groups. From feature level 13 on.
+    CopyShareOffsets(Vec<GroupOffsets>),
+    /// Like `ListCopied`, for share groups. From feature level 13 on.
+    ListCopiedShares(String),
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]

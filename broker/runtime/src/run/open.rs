@@ -238,6 +238,7 @@ fn complete_broker(
         broker.metadata.clone(),
         logs.clone(),
         broker.groups.clone(),
+        broker.shares.store.clone(),
         &broker.metrics,
     ));
     broker.controller = peers.is_some().then(|| controller.clone());

@@ -18,6 +18,7 @@ use serde_json::json;
 use uuid::Uuid;
 
 use self::admin::LinkAdmin;
+use self::session::Session;
 use self::writer::{ABORTED, Writer, batch, is_tombstone, key_of};
 use super::admin::delete_topic;
 use super::consumer::{fetch, list_offset, visible};
@@ -36,6 +37,7 @@ use crate::source;
 
 const TOPIC: &str = "linked";
 const GROUP: &str = "on-the-source";
+const QUEUE: &str = "queue-on-the-source";
 /// Ids from here on are written after the promotion.
 const OWN: RecordId = ABORTED / 2;
 const EARLIEST: i64 = -2;
@@ -44,7 +46,8 @@ const LATEST: i64 = -1;
 type Records = BTreeMap<i64, RecordId>;
 
 pub async fn copy_and_promote(run: &Run) {
-    let (mut source, mut route, admin) = (Writer::new(), Route::new(run), LinkAdmin(Operator::new(run)));
+    let mut source = Writer::new(run.mix.has(Feature::ShareGroup));
+    let (mut route, admin) = (Route::new(run), LinkAdmin(Operator::new(run)));
     route.fetch_wait_ms = 1000;
     source.create_topic(run.mix.has(Feature::Compaction)).await;
     for _ in 0..number(0..=10) {
@@ -106,6 +109,7 @@ pub async fn copy_and_promote(run: &Run) {
         "copied offsets",
         "{GROUP} has {copied} instead of {committed}; the copy ends at {end}"
     );
+    check_queue(run, &source, end, is_forced).await;
     if !is_forced {
         metadata::check(run, &mut source.session).await;
     }
@@ -117,6 +121,19 @@ pub async fn copy_and_promote(run: &Run) {
         "no false alarm",
         "{:?}",
         admin.status().await
+    );
+}
+
+/// A copied share group skips no record: it continues where it was on the source, but at most at the `end` of the copy.
+async fn check_queue(run: &Run, source: &Writer, end: i64, is_forced: bool) {
+    let Some(on_source) = source.queue_start else { return };
+    let mut session = Session::new(&run.cluster.addresses());
+    let offsets = session.retry(async |client| client.share_offsets(QUEUE).await).await;
+    let copied = offsets.first().map_or(-1, |offset| offset.start.offset);
+    ensure!(
+        copied <= end && (is_forced || copied == on_source.min(end)),
+        "copied offsets",
+        "{QUEUE} has {copied} instead of {on_source}; the copy ends at {end}"
     );
 }
 

@@ -1,5 +1,6 @@
 package chronik.clients;
 
+import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.HashMap;
@@ -37,6 +38,8 @@ final class LinkMain {
         start(() -> {
             switch (args[0]) {
                 case "load" -> Load.run(args[1]);
+                case "queue" -> Queue.run(args[1]);
+                case "finish" -> Queue.finish(args[1], Path.of(args[2]));
                 case "compare" -> Comparison.run(args[1], args[2]);
                 case "application" ->
                     Application.run(args[1], Integer.parseInt(args[2]), Integer.parseInt(args[3]), args[4]);

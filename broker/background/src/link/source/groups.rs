@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result, ensure};
 use chronik_client::{Connection, error_name};
 use chronik_core::link::Filters;
+use chronik_core::link::status::some_of;
 use chronik_peer::message::link::GroupOffset;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopic};
@@ -26,8 +27,10 @@ const BATCHED_FROM: i16 = 8;
 pub struct Groups {
     /// The consumer groups, by the id of their coordinator.
     pub of_consumers: BTreeMap<i32, Vec<GroupId>>,
-    /// Share groups have no offsets to copy.
-    pub share_groups: Vec<String>,
+    pub share_groups: BTreeSet<String>,
+    /// Those of the consumer groups that use KIP-848, and those that use KIP-1071.
+    pub of_new_protocol: Vec<String>,
+    pub of_streams: Vec<String>,
     /// The groups that have members, or may have: Kafka reports their state only from 2.6 on.
     in_use: BTreeSet<String>,
     /// The source shows only the groups that the link's user may describe.
@@ -37,6 +40,13 @@ pub struct Groups {
 impl Groups {
     pub const HIDDEN: &str = "The source shows only the groups that the link's user may describe. Allow \
                               it Describe on the cluster to see all, or select no groups.";
+
+    pub fn streams_note(&self) -> Option<String> {
+        let groups = some_of(self.of_streams.iter().map(String::as_str));
+        (!groups.is_empty()).then(|| {
+            format!("The applications of {groups} use group.protocol=streams. Their offsets are copied, but here they need group.protocol=classic.")
+        })
+    }
 }
 
 #[derive(Default)]
@@ -50,7 +60,10 @@ pub struct SourceOffsets {
     pub unstable: Vec<(String, String)>,
     /// The groups that the source refuses, by its error code.
     pub refused: BTreeMap<i16, BTreeSet<String>>,
-    pub share_groups: Vec<String>,
+    /// The start offsets of share groups.
+    pub shared: BTreeMap<String, Vec<GroupOffset>>,
+    /// The topics in which the source no longer has the copied progress of a share group, each as -1 for partition 0.
+    pub deleted_shared: BTreeMap<String, Vec<GroupOffset>>,
 }
 
 impl SourceOffsets {
@@ -76,7 +89,7 @@ impl SourceOffsets {
         }
     }
 
-    fn check(&mut self, group: &str, code: i16) {
+    pub(super) fn check(&mut self, group: &str, code: i16) {
         // A group that is not found was deleted after it was listed.
         if code != 0 && code != ResponseError::GroupIdNotFound.code() {
             self.refused.entry(code).or_default().insert(group.to_owned());
@@ -175,8 +188,14 @@ impl SourceClient {
                 if !["Empty", "Dead"].contains(&&*group.group_state) {
                     groups.in_use.insert(group.group_id.to_string());
                 }
+                if &*group.protocol_type == "streams" {
+                    groups.of_streams.push(group.group_id.to_string());
+                } else if group.group_type.eq_ignore_ascii_case("consumer") {
+                    groups.of_new_protocol.push(group.group_id.to_string());
+                }
+
                 if &*group.protocol_type == "share" {
-                    groups.share_groups.push(group.group_id.to_string());
+                    groups.share_groups.insert(group.group_id.to_string());
                 } else {
                     groups.of_consumers.entry(*id).or_default().push(group.group_id);
                 }
@@ -226,27 +245,23 @@ impl SourceClient {
         Ok(())
     }
 
-    /// The offsets of the selected groups. With `stable`, offsets that an open transaction may change are listed as
+    /// The committed offsets of the consumer groups. With `stable`, offsets that an open transaction may change are listed as
     /// unstable instead.
-    pub async fn group_offsets(
-        &mut self,
-        topology: &Topology,
-        filters: &Filters,
-        stable: bool,
-    ) -> Result<SourceOffsets> {
-        let Groups { of_consumers, share_groups, in_use, may_be_incomplete } =
-            self.groups(topology, filters).await?;
-        let mut offsets =
-            SourceOffsets { share_groups, in_use, may_be_incomplete, ..SourceOffsets::default() };
+    pub async fn group_offsets(&mut self, groups: &Groups, stable: bool) -> Result<SourceOffsets> {
+        let mut offsets = SourceOffsets {
+            in_use: groups.in_use.clone(),
+            may_be_incomplete: groups.may_be_incomplete,
+            ..SourceOffsets::default()
+        };
 
-        for (id, groups) in of_consumers {
+        for (&id, groups) in &groups.of_consumers {
             let coordinator = self.broker(id).await?;
             let newest = coordinator.offered(ApiKey::OffsetFetch).map_or(0, |versions| versions.max);
             let request = OffsetFetchRequest::default().with_require_stable(stable && newest >= STABLE_FROM);
             if newest < BATCHED_FROM {
-                fetch_one_by_one(coordinator, &request, &groups, &mut offsets).await?;
+                fetch_one_by_one(coordinator, &request, groups, &mut offsets).await?;
             } else {
-                fetch_batched(coordinator, &request, &groups, &mut offsets).await?;
+                fetch_batched(coordinator, &request, groups, &mut offsets).await?;
             }
         }
 

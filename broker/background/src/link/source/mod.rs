@@ -1,9 +1,11 @@
 //! Reads the source of a link over Kafka's protocol, in versions from Kafka 2.0 on.
 
+mod group_settings;
 mod groups;
+mod share_offsets;
 mod survey;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -248,6 +250,10 @@ pub(super) struct SourceClient {
     /// The last result of [`SourceClient::may_hide_groups`], and its time.
     hides_groups: Option<(bool, tokio::time::Instant)>,
     settings_refused: Option<tokio::time::Instant>,
+    /// The groups whose settings the source has refused, and since when.
+    refused_groups: Option<(BTreeSet<String>, tokio::time::Instant)>,
+    /// When it has last refused to list the groups that have settings.
+    listing_refused: Option<tokio::time::Instant>,
 }
 
 impl SourceClient {
@@ -261,6 +267,8 @@ impl SourceClient {
             client: None,
             hides_groups: None,
             settings_refused: None,
+            refused_groups: None,
+            listing_refused: None,
         }
     }
 
@@ -383,14 +391,25 @@ impl SourceClient {
         places: &[(&str, i32, Offset)],
         wait: Duration,
     ) -> Result<BTreeMap<String, PartitionData>> {
+        self.fetch(leader, places, PEEK_BYTES, wait).await
+    }
+
+    /// Like [`SourceClient::peek`], for about `bytes_max`.
+    pub async fn fetch(
+        &mut self,
+        leader: i32,
+        places: &[(&str, i32, Offset)],
+        bytes_max: i32,
+        wait: Duration,
+    ) -> Result<BTreeMap<String, PartitionData>> {
         let topics = places.iter().map(|(topic, index, offset)| {
             let partition = FetchPartition::default()
                 .with_partition(*index)
                 .with_fetch_offset(*offset)
-                .with_partition_max_bytes(PEEK_BYTES);
+                .with_partition_max_bytes(bytes_max);
             FetchTopic::default().with_topic(topic_name(topic)).with_partitions(vec![partition])
         });
-        let request = fetch_request(topics.collect(), PEEK_BYTES, wait);
+        let request = fetch_request(topics.collect(), bytes_max, wait);
         let response = self.broker(leader).await?.call_in(fetch_versions(false), &request).await?;
         Ok(response
             .responses

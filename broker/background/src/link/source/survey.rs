@@ -17,10 +17,10 @@ use tokio::time::Instant;
 
 use super::{Offsets, Position, SourceClient, Topology, refusal};
 
-/// The maximum number of topics in one DescribeConfigs request.
-const TOPICS_MAX: usize = 500;
+/// The maximum number of resources in one DescribeConfigs request.
+const RESOURCES_MAX: usize = 500;
 /// How often a refused request is repeated. The source may log each refusal.
-const ASK_FOR_RIGHTS_EVERY: Duration = Duration::from_secs(30);
+pub(super) const ASK_FOR_RIGHTS_EVERY: Duration = Duration::from_secs(30);
 const SETTINGS_MISSING: &str = "The source does not return its settings. Use --settings '' to copy no \
                                 settings, and set the topic's retention here.";
 
@@ -142,22 +142,37 @@ impl SourceClient {
         &mut self,
         topics: &[&str],
     ) -> Result<BTreeMap<String, Result<Vec<SourceSetting>, String>>> {
+        let found = self.describe_configs(resource_type::TOPIC, topics).await?.into_iter();
+        Ok(found
+            .map(|(name, settings)| {
+                (name, settings.map_err(|error| refusal(error, "DescribeConfigs").to_string()))
+            })
+            .collect())
+    }
+
+    /// The settings of topics or of groups, by name.
+    pub(super) async fn describe_configs(
+        &mut self,
+        resource_type: i8,
+        names: &[&str],
+    ) -> Result<BTreeMap<String, Result<Vec<SourceSetting>, ResponseError>>> {
         let resource = DescribeConfigsResource::default()
-            .with_resource_type(resource_type::TOPIC)
+            .with_resource_type(resource_type)
             .with_configuration_keys(None);
         let mut found = BTreeMap::new();
         if self.client().await?.offered(ApiKey::DescribeConfigs).await?.is_none() {
             return Ok(found);
         }
 
-        for names in topics.chunks(TOPICS_MAX) {
+        for names in names.chunks(RESOURCES_MAX) {
             let resources =
                 names.iter().map(|name| resource.clone().with_resource_name(name.to_string().into()));
             let request = DescribeConfigsRequest::default().with_resources(resources.collect());
 
             for result in self.client().await?.call_any(&request).await?.results {
                 let settings = result.configs.iter().filter_map(|config| {
-                    let is_own = config.config_source == ConfigSource::DynamicTopic as i8;
+                    let is_own = [ConfigSource::DynamicTopic as i8, ConfigSource::Group as i8]
+                        .contains(&config.config_source);
                     Some(SourceSetting {
                         name: config.name.to_string(),
                         value: config.value.as_ref()?.to_string(),
@@ -166,7 +181,7 @@ impl SourceClient {
                 });
                 let settings = match ResponseError::try_from_code(result.error_code) {
                     None => Ok(settings.collect()),
-                    Some(error) => Err(refusal(error, "DescribeConfigs").to_string()),
+                    Some(error) => Err(error),
                 };
                 found.insert(result.resource_name.to_string(), settings);
             }

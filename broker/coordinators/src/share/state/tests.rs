@@ -1,5 +1,6 @@
-use chronik_controller::testing::{apply, cluster, ids};
-use chronik_controller::{Intent, NewTopic, create_topics};
+use chronik_controller::testing::{apply, brokers, cluster, ids};
+use chronik_controller::{Intent, LinkChange, NewTopic, change_link, create_topics, follow_source};
+use chronik_core::link::{LinkSpec, Source, SourceTopic};
 use chronik_core::metadata::MetadataRecord;
 
 use super::*;
@@ -65,6 +66,46 @@ fn only_the_newest_write_of_the_last_loader_counts() {
     shard.handle(0, StateRequest::Alter { group: "g".into(), starts: vec![(key.partition, 1)] });
     assert_eq!(shard.handle(0, write(&key, 1, 6, 2)), fenced);
     assert_eq!(starts(&mut shard), [(1, 0), (-1, 0)]);
+}
+
+/// Metadata with the linked topic `t` of two partitions.
+fn linked() -> Arc<MetadataImage> {
+    let spec = LinkSpec { source: "old:9092".into(), topics: "t".into(), ..LinkSpec::default() };
+    let filters = spec.check().unwrap();
+    let put = LinkChange::Put { spec: Box::new(spec), source_cluster_id: "old".into() };
+    let image = apply(&brokers(1), &change_link(&brokers(1), "l", &put).unwrap());
+
+    let topic = SourceTopic { id: None, partitions: 2, starts: vec![0, 0], settings: Ok(Vec::new()) };
+    let source = Source { topics: [("t".to_owned(), topic)].into(), ..Source::default() };
+    Arc::new(apply(&image, &follow_source(&image, ("l", &filters), &source, 0, &mut ids(100)).0))
+}
+
+#[test]
+fn a_link_replaces_only_the_states_that_it_has_copied() {
+    let image = linked();
+    let partition = TopicIdPartition { topic_id: image.topic("t").unwrap().id, partition: 0 };
+    let key = ShareKey { group: "g".into(), partition };
+    let copy = |start| StateRequest::Copy { group: "g".into(), starts: vec![(partition, start)] };
+    let alter = StateRequest::Alter { group: "g".into(), starts: vec![(partition, 3)] };
+
+    for own in [load(&key, 0, 1), alter] {
+        let (mut first, mut reloaded) = (Shard::default(), Shard::default());
+        first.metadata(image.clone());
+        assert_eq!(first.handle(0, copy(5)), StateResponse::Done);
+        assert_eq!(starts(&mut first), [(5, 0), (0, 0)], "the other partition skips nothing");
+        reloaded.metadata(image.clone());
+        first.take_records().iter().for_each(|it| reloaded.replay(&it.key, it.value.as_deref()).unwrap());
+
+        assert_eq!(reloaded.handle(0, copy(5)), StateResponse::Done);
+        assert!(reloaded.take_records().is_empty());
+        assert_eq!(reloaded.handle(0, copy(3)), StateResponse::Done, "a reset on the source");
+        reloaded.handle(0, own);
+        assert_eq!(reloaded.handle(0, copy(9)), StateResponse::Failed(ResponseError::NonEmptyGroup.code()));
+        assert_eq!(starts(&mut reloaded)[0], (3, 0));
+
+        assert_eq!(reloaded.handle(0, copy(-1)), StateResponse::Done, "deleted on the source");
+        assert_eq!(starts(&mut reloaded), [(3, 0)]);
+    }
 }
 
 #[test]

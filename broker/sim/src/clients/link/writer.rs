@@ -9,7 +9,7 @@ use chronik_storage::clock::now_ms;
 use kafka_protocol::error::ResponseError;
 
 use super::session::Session;
-use super::{GROUP, OWN, TOPIC};
+use super::{GROUP, OWN, QUEUE, TOPIC};
 use crate::oracle::RecordId;
 use crate::os::world;
 use crate::random::{number, one_in, pause};
@@ -50,6 +50,8 @@ pub struct Writer {
     pub producers: [Option<Producer>; 2],
     /// The group's offset, or -1.
     pub committed: i64,
+    /// The share group's start offset, or -1. `None` in a run without share groups.
+    pub queue_start: Option<i64>,
     /// Whether a copy may have records that the source has lost.
     pub was_truncated: bool,
     /// Whether retention may have deleted records before they were copied.
@@ -59,12 +61,13 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub fn new() -> Writer {
+    pub fn new(has_queue: bool) -> Writer {
         Writer {
             session: Session::new(&source::address()),
             written: 0,
             producers: [None; 2],
             committed: -1,
+            queue_start: has_queue.then_some(-1),
             was_truncated: false,
             had_retention: false,
             removes_tombstones: false,
@@ -124,12 +127,20 @@ impl Writer {
         self.session.retry(async |client| client.list_offset(TOPIC, 0, position).await).await
     }
 
-    /// Commits the end of the topic for the group.
+    /// Commits the end of the topic for the group, and moves the share group to about there.
     pub async fn commit(&mut self) {
         let offset = self.offset(Position::Latest).await;
         let offsets = [CommittedOffset { topic: TOPIC.to_owned(), partition: 0, offset }];
         self.session.retry(async |client| client.commit(GROUP, &offsets).await).await;
         self.committed = offset;
+
+        if self.queue_start.is_some() {
+            // Beyond the end, it is as far ahead of the copy as that of a group that is quicker than the link.
+            let offset = (offset + number(0..=20) as i64 - 5).max(0);
+            let offsets = [CommittedOffset { offset, ..offsets[0].clone() }];
+            self.session.retry(async |client| client.set_share_offsets(QUEUE, &offsets).await).await;
+            self.queue_start = Some(offset);
+        }
     }
 
     pub async fn delete_group(&mut self) {

@@ -13,10 +13,11 @@ use super::{POLL, WITHIN};
 const BROKERS: usize = 3;
 
 /// Members join at once, there are few partitions of coordinators, and compaction and failovers take seconds.
-const BOTH: [&str; 7] = [
+const BOTH: [&str; 8] = [
     "group.initial.rebalance.delay.ms=0",
     "offsets.topic.num.partitions=2",
     "transaction.state.log.num.partitions=2",
+    "share.coordinator.state.topic.num.partitions=2",
     "default.replication.factor=3",
     "log.cleaner.backoff.ms=500",
     "log.cleaner.dedupe.buffer.size=4194304",

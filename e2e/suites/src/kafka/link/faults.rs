@@ -1,4 +1,4 @@
-//! A copy is exact, although brokers on both sides are killed and the source is compacted.
+//! A copy is exact, although brokers on both sides are killed and the source is compacted. A queue moves with it.
 
 use std::path::Path;
 use std::time::Instant;
@@ -13,6 +13,8 @@ use super::commands::{Link, topics};
 const PROGRESS: [&str; 4] = ["round written", "round written", "pair ended", "pair ended"];
 /// The same when the source has removed one of the records that follow.
 const COMPACTION: [&str; 2] = ["record removed", "record removed"];
+/// What `Queue.java` prints for more jobs than one poll returns, so that it has acknowledged some.
+const JOBS: [&str; 30] = ["done job"; 30];
 /// How many brokers of each cluster are killed, one after the other. The restart of Kafka takes most of the test's time.
 const KILLS: usize = 2;
 
@@ -20,7 +22,9 @@ pub fn run(program: &Path, clients: &Clients, kafka: &mut Cluster, chronik: &mut
     let began = Instant::now();
     let link = Link { program, bootstrap: chronik.bootstrap.clone(), name: "load" };
     let mut load = clients.start("load", &["load", &kafka.bootstrap])?;
+    let mut queue = clients.start("queue", &["queue", &kafka.bootstrap])?;
     await_next(&mut load, &["pair ended", "record removed"])?;
+    await_next(&mut queue, &JOBS)?;
     link.create(&kafka.bootstrap).output()?;
     link.await_caught_up()?;
 
@@ -49,10 +53,15 @@ pub fn run(program: &Path, clients: &Clients, kafka: &mut Cluster, chronik: &mut
         cluster.await_in_sync()?;
     }
     load.stop()?;
+    queue.stop()?;
     let status = link.await_caught_up()?;
     ensure!(topics(&status).all(|topic| topic["warning"].is_null()), "the link warns: {status:#}");
     let compared = clients.program(&["compare", &kafka.bootstrap, &chronik.bootstrap]).output()?;
     link.command("promote").output()?;
     println!("{} ({:.0?})", compared.last_line(), began.elapsed());
+
+    let log = clients.dir.join("queue.log");
+    let finished = clients.program(&["finish", &chronik.bootstrap]).args([log]).output()?;
+    println!("{} ({:.0?})", finished.last_line(), began.elapsed());
     Ok(())
 }
