@@ -21,6 +21,8 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 
+use crate::cases::Part;
+
 /// Compares the responses of two brokers. Both should be new: leftovers of an earlier run would count as differences.
 #[derive(Parser)]
 #[command(name = "chronik-differential")]
@@ -40,6 +42,9 @@ struct Args {
     /// Compare authorization instead, with the SASL listeners of Kafka and of Chronik
     #[arg(long, value_name = "HOST:PORT", num_args = 2)]
     acls: Option<Vec<String>>,
+    /// Compare the states that timers reach instead. Both brokers need short timers
+    #[arg(long, conflicts_with_all = ["only", "acls"])]
+    timers: bool,
     /// Print every request with both responses
     #[arg(long)]
     verbose: bool,
@@ -53,11 +58,12 @@ fn main() -> Result<()> {
     }
     let mut pair = pair::Pair::open(&schemas, &args.reference, &args.bootstrap)?;
     pair.results.verbose = args.verbose;
-    let ran = match &args.acls {
-        Some(addresses) => cases::acls::run(&mut pair, addresses, args.only.as_deref()),
-        None => cases::run(&mut pair, args.only.as_deref()),
+    let (part, ran) = match &args.acls {
+        Some(addresses) => (Part::Acls, cases::acls::run(&mut pair, addresses, args.only.as_deref())),
+        None if args.timers => (Part::Timers, cases::timers::run(&mut pair)),
+        None => (Part::Requests, cases::run(&mut pair, args.only.as_deref())),
     };
-    let wrong = report::print(&pair, args.only.is_none(), args.acls.is_some());
+    let wrong = report::print(&pair, args.only.is_none(), part);
     ran.with_context(|| format!("in {}", pair.case))?;
     ensure!(wrong == 0, "{wrong} problems, see above");
     Ok(())

@@ -23,7 +23,7 @@ const TRANSIENT: [i64; 4] = [6, 14, 15, 51];
 const RETRIES: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(25);
 /// How long both servers may take to reach an expected state.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A request that was sent to both servers, whose responses were not read yet.
 pub struct Pending {

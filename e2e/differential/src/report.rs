@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use crate::cases::Part;
 use crate::pair::Pair;
 use crate::results::{Count, Results};
 use crate::rules::RULES;
@@ -14,10 +15,10 @@ const SHOWN_CHARS: usize = 300;
 
 /// Prints the results. Returns the number of problems: differences that no rule allows and, if `complete` (all cases
 /// were run), rules that were not needed, and so on.
-pub fn print(pair: &Pair<'_>, complete: bool, with_acls: bool) -> usize {
+pub fn print(pair: &Pair<'_>, complete: bool, part: Part) -> usize {
     let results = &pair.results;
     table(pair, results);
-    let unused = rules(results, complete, with_acls);
+    let unused = rules(results, complete, part);
     let only_kafka = only_kafka(pair);
     if !only_kafka.is_empty() {
         println!("\nSupported by Kafka only: {}", only_kafka.join(", "));
@@ -36,7 +37,7 @@ pub fn print(pair: &Pair<'_>, complete: bool, with_acls: bool) -> usize {
     }
     let total = results.counts.values().fold(Count::default(), add);
     let only_chronik = only_chronik(pair);
-    let untested = if complete { untested(pair) } else { Vec::new() };
+    let untested = if complete && part != Part::Timers { untested(pair) } else { Vec::new() };
     if !untested.is_empty() {
         println!("\nSupported by both, but not tested: {}", untested.join(", "));
     }
@@ -88,12 +89,12 @@ fn table(pair: &Pair<'_>, results: &Results) {
 }
 
 /// Prints the rules, and how often each was applied. Returns the number of those that were not.
-fn rules(results: &Results, complete: bool, with_acls: bool) -> usize {
+fn rules(results: &Results, complete: bool, part: Part) -> usize {
     let mut unused = 0;
     println!("\nAllowed:");
     for (n, rule) in RULES.iter().enumerate() {
         let rule_uses = results.rule_uses.get(&n).copied().unwrap_or_default();
-        let is_for_this_run = rule.case.starts_with("authorized") == with_acls;
+        let is_for_this_run = Part::of_case(rule.case) == part;
         if rule_uses == 0 && !(complete && is_for_this_run) {
             continue;
         }

@@ -18,7 +18,7 @@ use super::steps::CLIENT_FOR_PUSH;
 
 const NODE_JS: [Program; 2] = [("node", "nodejs"), ("npm", "npm")];
 /// The steps that start Apache Kafka, and those that start the programs of `e2e/clients`.
-const WITH_KAFKA: [&str; 5] = ["differential", "acls", "compare", "mirror", "link"];
+const WITH_KAFKA: [&str; 6] = ["differential", "acls", "timers", "compare", "mirror", "link"];
 const WITH_CLIENTS: [&str; 3] = ["clients", "tier", "share"];
 
 /// Why a step cannot run on this machine, whatever is installed.

@@ -17,7 +17,7 @@ use crate::{cargo, programs};
 /// In the order in which they start. Kubernetes and Kafka's clients come last: their sessions and retries go by the clock, and by
 /// then the side lane is nearly done.
 #[rustfmt::skip]
-pub static STEPS: [Step; 30] = [
+pub static STEPS: [Step; 31] = [
     step("format", "rustfmt finds nothing to change", Push, Main, &[], format),
     step("build", "builds the programs without optimisation", Push, Main, &[], build),
     step("broker", "builds the optimised broker, simulator and crash tests", Full, Side, &[], broker),
@@ -26,6 +26,7 @@ pub static STEPS: [Step; 30] = [
     // These need no optimised broker, and run while it is built.
     step("differential", "every request is answered as Kafka answers it", Push, Main, &["build"], differential),
     step("acls", "users with different rights are answered as Kafka answers them", Nightly, Main, &["build"], acls),
+    step("timers", "what has expired is answered as Kafka answers it", Full, Main, &["build"], timers),
     step("compare", "compaction keeps what Kafka's own cleaner keeps", Full, Main, &["build"], compare),
     step("mirror", "MirrorMaker copies topics from Kafka and back", Full, Main, &["build"], mirror),
     step("harness", "unit tests of the programs that test", Full, Main, &["build"], harness),
@@ -271,6 +272,10 @@ fn differential(shell: &Shell<'_>) -> Result<()> {
 
 fn acls(shell: &Shell<'_>) -> Result<()> {
     compare_answers(shell, &["--acls"])
+}
+
+fn timers(shell: &Shell<'_>) -> Result<()> {
+    compare_answers(shell, &["--timers"])
 }
 
 fn compare_answers(shell: &Shell<'_>, options: &[&str]) -> Result<()> {

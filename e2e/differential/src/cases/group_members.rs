@@ -25,11 +25,11 @@ fn join_new(pair: &mut Pair<'_>, v: i16, name: &str, group: &str) -> Result<()> 
     Ok(())
 }
 
-fn member(group: &str, generation: i32, member: &str) -> Value {
+pub fn member(group: &str, generation: i32, member: &str) -> Value {
     json!({"GroupId": group, "GenerationId": generation, "MemberId": member})
 }
 
-fn sync(group: &str, generation: i32, who: &str, assigned: &[&str]) -> Value {
+pub fn sync(group: &str, generation: i32, who: &str, assigned: &[&str]) -> Value {
     let assignments: Vec<Value> =
         assigned.iter().map(|m| json!({"MemberId": m, "Assignment": "000102"})).collect();
     json_with(member(group, generation, who), &json!({"Assignments": assignments}))

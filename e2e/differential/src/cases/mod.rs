@@ -13,6 +13,7 @@ mod groups;
 mod other_apis;
 mod quotas;
 mod share_groups;
+pub mod timers;
 mod transactions;
 
 use anyhow::Result;
@@ -21,6 +22,27 @@ use serde_json::{Value, json};
 use crate::mutations::mutations;
 use crate::pair::Pair;
 use crate::wire;
+
+/// The parts of the comparison. Each needs servers with other settings.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Part {
+    Requests,
+    Acls,
+    Timers,
+}
+
+impl Part {
+    /// The part that has cases with such a name.
+    pub fn of_case(name: &str) -> Part {
+        if name.starts_with("authorized") {
+            Part::Acls
+        } else if name.starts_with(timers::PREFIX) {
+            Part::Timers
+        } else {
+            Part::Requests
+        }
+    }
+}
 
 pub struct Case {
     pub api: &'static str,

@@ -16,7 +16,7 @@ pub const SCENARIOS: &[Scenario] = &[
 ];
 
 /// The newest version of EndTxn with transactions version 1; the next one bumps epochs.
-const CLASSIC_END: i16 = 4;
+pub const CLASSIC_END: i16 = 4;
 
 fn producer(id: &str) -> Value {
     json!({"TransactionalId": id, "ProducerId": 900_000_100_i64, "ProducerEpoch": 0})
@@ -81,7 +81,7 @@ pub fn cases() -> Vec<Case> {
     ]
 }
 
-fn txn_offsets(who: &Value, group: &str) -> Value {
+pub fn txn_offsets(who: &Value, group: &str) -> Value {
     let offsets = json!({"GroupId": group, "Topics": [{"Name": "plain", "TopicId": "$plain", "Partitions": [
         {"PartitionIndex": 0, "CommittedOffset": 4, "CommittedLeaderEpoch": 0, "CommittedMetadata": "m"},
     ]}]});
@@ -101,7 +101,7 @@ pub fn initialized(id: &str) -> Value {
     json!({"TransactionalId": id, "ProducerId": "$pid", "ProducerEpoch": "$epoch"})
 }
 
-fn add(
+pub fn add(
     pair: &mut Pair<'_>,
     v: i16,
     id: &str,
@@ -120,7 +120,7 @@ fn add(
     Ok(())
 }
 
-fn send(pair: &mut Pair<'_>, v: i16, id: &str, topic: &str, epoch: &Value, sequence: i32) -> Result<()> {
+pub fn send(pair: &mut Pair<'_>, v: i16, id: &str, topic: &str, epoch: &Value, sequence: i32) -> Result<()> {
     let records =
         json!({"producer": "$pid", "epoch": epoch, "sequence": sequence, "attributes": 0x10, "count": 2});
     pair.ask("Produce", v, json_with(produce_request(topic, 0, &records), &json!({"TransactionalId": id})))?;
@@ -145,7 +145,7 @@ fn compare_views(pair: &mut Pair<'_>, id: &str, topic: &str) -> Result<()> {
 }
 
 /// Waits until a transaction is in this state: markers are written after the response.
-fn wait_for_state(pair: &mut Pair<'_>, id: &str, state: &str) -> Result<()> {
+pub fn wait_for_state(pair: &mut Pair<'_>, id: &str, state: &str) -> Result<()> {
     let body = json!({"TransactionalIds": [id]});
     pair.wait_until("DescribeTransactions", &body, |answer| {
         answer.pointer("/TransactionStates/0/TransactionState") == Some(&json!(state))

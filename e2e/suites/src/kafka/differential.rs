@@ -21,6 +21,9 @@ pub struct Args {
     /// Compare authorization: both servers get the same users and ACLs
     #[arg(long)]
     acls: bool,
+    /// Compare the states that timers reach: both servers get short ones
+    #[arg(long, conflicts_with_all = ["only", "acls"])]
+    timers: bool,
     /// Print every request with both answers
     #[arg(long)]
     verbose: bool,
@@ -49,6 +52,19 @@ const BOTH: [&str; 12] = [
     "replica.lag.time.max.ms=30000",
 ];
 
+/// For `--timers`. Ids must outlast the probes of their transactions, and a consumer's session that of its revocation.
+const SHORT_TIMERS: [&str; 9] = [
+    "transaction.abort.timed.out.transaction.cleanup.interval.ms=500",
+    "transaction.remove.expired.transaction.cleanup.interval.ms=500",
+    "transactional.id.expiration.ms=20000",
+    "producer.id.expiration.check.interval.ms=500",
+    "producer.id.expiration.ms=20000",
+    "offsets.retention.check.interval.ms=500",
+    "group.min.session.timeout.ms=0",
+    "group.consumer.min.session.timeout.ms=15000",
+    "group.consumer.session.timeout.ms=15000",
+];
+
 /// Runs both servers and the comparison.
 ///
 /// # Errors
@@ -64,13 +80,17 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     compile_receiver(root, &jars)?;
     let schemas = kafka::fetch_schemas(root)?;
     let dir = args.place.run_dir(&target.join("differential"))?;
-    let both = BOTH.map(str::to_owned);
+    let timers = SHORT_TIMERS.into_iter().filter(|_| args.timers);
+    let both: Vec<String> = BOTH.into_iter().chain(timers).map(str::to_owned).collect();
     let of_chronik = [&both[..], &args.place.set].concat();
     let of_kafka = [&both[..], &[format!("metric.reporters={RECEIVER}")]].concat();
     let mut judge = Command::new(&differential);
     judge.arg("--schemas").arg(schemas);
     if let Some(only) = &args.only {
         judge.args(["--only", only]);
+    }
+    if args.timers {
+        judge.arg("--timers");
     }
     if args.verbose {
         judge.arg("--verbose");
