@@ -128,6 +128,9 @@ pub struct Args {
     /// Measure a fast consumer and a fast producer beside slow ones; about two minutes.
     #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "large", "modelled", "rows"])]
     slow_clients: bool,
+    /// Measure a group of 500 members with 1,000 topics, and a producer beside it; about four minutes.
+    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "large", "modelled", "rows", "slow_clients"])]
+    large_group: bool,
     /// With --neighbours: only beside this work.
     #[arg(long, requires = "neighbours", value_delimiter = ',')]
     beside: Vec<disk::neighbours::Neighbour>,
@@ -190,13 +193,14 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let chosen = chosen(args);
     // Kafka's jars contain its test tools, too.
     let needs_tools = chosen.iter().any(|row| matches!(row.load, Load::Batches | Load::Read)) && !args.disk;
-    let jars = match args.no_kafka && !needs_tools && !args.neighbours && !args.slow_clients {
+    let has_java_clients = args.neighbours || args.slow_clients || args.large_group;
+    let jars = match args.no_kafka && !needs_tools && !has_java_clients {
         true => None,
         false => Some(kafka::fetch_jars(root)?),
     };
     let settings = &args.place.set;
     let bed = Testbed { program: &program, jars: jars.as_deref(), dir: &dir, disk: &disk, settings };
-    if args.disk || args.neighbours || args.slow_clients {
+    if args.disk || has_java_clients {
         println!("{}", machine(&disk));
         let seconds = args.duration.or(args.quick.then_some(3.0));
         let selection = disk::Selection {
@@ -209,6 +213,8 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
             disk::run(&bed, &selection, &args.cases)?;
         } else if args.neighbours {
             disk::neighbours::run(&bed, root, &selection, &args.beside)?;
+        } else if args.large_group {
+            disk::large_group::run(&bed, root, &selection)?;
         } else {
             disk::slow_clients::run(&bed, root, &selection)?;
         }

@@ -2,6 +2,7 @@
 
 mod brokers;
 mod cases;
+pub mod large_group;
 pub mod neighbours;
 mod run;
 pub mod slow_clients;
