@@ -33,6 +33,10 @@ pub const LOST_WITH: &str = "chronik.io/lost-with";
 /// On the pod template: the hash of what the user has chosen, and the version of what the operator adds. See `template`.
 pub const SPEC_HASH: &str = "chronik.io/spec-hash";
 pub const TEMPLATE_VERSION: &str = "chronik.io/template-version";
+/// On the pod template: the broker's image as the operator has asked for it. A webhook may rewrite the one in the container.
+pub const IMAGE: &str = "chronik.io/image";
+/// On the pod template: the container that `kubectl logs` and `kubectl exec` choose. A webhook may put another one first.
+pub const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 /// On the pod template: the hash of the annotations that the spec gives the ServiceAccount.
 pub const ACCOUNT_HASH: &str = "chronik.io/service-account-hash";
 /// On pods. The container sees them as files of the same name, without the prefix.

@@ -370,7 +370,8 @@ impl Reconciler<'_> {
         self.check_objects(&objects).await?;
         let sets = &objects.stateful_sets;
         // Pods of older operators lack some hash annotations, which must be written before the StatefulSets change.
-        self.annotate_pods(template::missing_hashes(&self.cluster, &self.names, &self.facts, sets)).await?;
+        self.annotate_pods(template::missing_annotations(&self.cluster, &self.names, &self.facts, sets))
+            .await?;
 
         let (brokers, lease) = self.observe_brokers(&objects.config_hash).await;
         // `wanted`, what a pod should run, is unknown until the StatefulSet controller has processed the latest template.

@@ -35,9 +35,11 @@
       metadata:
         annotations:
           chronik.io/config-hash: 558e047fb505813c
+          chronik.io/image: registry.example.org/chronik:1
           chronik.io/service-account-hash: 08f44b07b5901a25
           chronik.io/spec-hash: a3f61e8b5051961f
-          chronik.io/template-version: '5'
+          chronik.io/template-version: '6'
+          kubectl.kubernetes.io/default-container: broker
           note: x
         labels:
           app.kubernetes.io/component: broker

@@ -35,9 +35,11 @@
       metadata:
         annotations:
           chronik.io/config-hash: be831afcc8a56aea
+          chronik.io/image: localhost/chronik-broker:dev
           chronik.io/service-account-hash: 6106fbdf455521b2
           chronik.io/spec-hash: 77a36c1ac3ad4006
-          chronik.io/template-version: '5'
+          chronik.io/template-version: '6'
+          kubectl.kubernetes.io/default-container: broker
         labels:
           app.kubernetes.io/component: broker
           app.kubernetes.io/instance: demo
@@ -244,9 +246,11 @@
       metadata:
         annotations:
           chronik.io/config-hash: be831afcc8a56aea
+          chronik.io/image: localhost/chronik-broker:dev
           chronik.io/service-account-hash: 6106fbdf455521b2
           chronik.io/spec-hash: 4caa0b5dcd2b3954
-          chronik.io/template-version: '5'
+          chronik.io/template-version: '6'
+          kubectl.kubernetes.io/default-container: broker
         labels:
           app.kubernetes.io/component: broker
           app.kubernetes.io/instance: demo

@@ -35,10 +35,12 @@
       metadata:
         annotations:
           chronik.io/config-hash: 5784cc91521b23fd
+          chronik.io/image: localhost/chronik-broker:dev
           chronik.io/peer-tls: required
           chronik.io/service-account-hash: 08f44b07b5901a25
           chronik.io/spec-hash: da29f3d70bd9d384
-          chronik.io/template-version: '5'
+          chronik.io/template-version: '6'
+          kubectl.kubernetes.io/default-container: broker
         labels:
           app.kubernetes.io/component: broker
           app.kubernetes.io/instance: demo

@@ -35,9 +35,11 @@
       metadata:
         annotations:
           chronik.io/config-hash: ec30c3084b8335d1
+          chronik.io/image: localhost/chronik-broker:dev
           chronik.io/service-account-hash: 08f44b07b5901a25
           chronik.io/spec-hash: 53911365ffea29ec
-          chronik.io/template-version: '5'
+          chronik.io/template-version: '6'
+          kubectl.kubernetes.io/default-container: broker
         labels:
           app.kubernetes.io/component: broker
           app.kubernetes.io/instance: demo

@@ -21,15 +21,13 @@ use crate::certificates::brokers_secret;
 use crate::cluster::desired::{settings, template, tier};
 use crate::cluster::names::{
     ACCOUNT_HASH, ADMIN_PORT_NAME, ADVERTISED, BOOTSTRAP, CONFIG_DIR, CONFIG_FILE, CONFIG_HASH, CONTAINER,
-    DATA, EXPECTED_BROKERS, ISSUER_TOKEN_DIR, LINKS_DIR, LINKS_VOLUME, PEER_PORT, PEER_TLS, RACK, SPEC_HASH,
-    TEMPLATE_VERSION, TLS_DIR, TOKEN_KEY, WAL, has_peer_port,
+    DATA, DEFAULT_CONTAINER, EXPECTED_BROKERS, IMAGE, ISSUER_TOKEN_DIR, LINKS_DIR, LINKS_VOLUME, PEER_PORT,
+    PEER_TLS, RACK, SPEC_HASH, TEMPLATE_VERSION, TLS_DIR, TOKEN_KEY, WAL, has_peer_port,
 };
 use crate::crd::cluster::{PodTemplate, Pool, ProbeTiming, Role, SeccompType};
 
 /// The user and group of the broker's image.
 const USER: i64 = 10001;
-/// The container that `kubectl logs` and `kubectl exec` choose.
-const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 const TLS_VOLUME: &str = "chronik-certificates";
 const ISSUER_TOKEN_VOLUME: &str = "chronik-issuer-token";
 // The admin server already responds during log recovery, however long that takes.
@@ -53,7 +51,7 @@ pub fn template(input: &Input<'_>, pool: &Pool, config_hash: &str) -> PodTemplat
     let selector = &pool.node_selector;
 
     PodTemplateSpec {
-        metadata: Some(metadata(input, pool, &custom, config_hash)),
+        metadata: Some(metadata(input, pool, config_hash)),
         spec: Some(PodSpec {
             service_account_name: Some(input.names.brokers()),
             automount_service_account_token: Some(false),
@@ -74,7 +72,7 @@ pub fn template(input: &Input<'_>, pool: &Pool, config_hash: &str) -> PodTemplat
     }
 }
 
-fn metadata(input: &Input<'_>, pool: &Pool, custom: &PodTemplate, config_hash: &str) -> ObjectMeta {
+fn metadata(input: &Input<'_>, pool: &Pool, config_hash: &str) -> ObjectMeta {
     // Users cannot set the operator's own labels and annotations: the operator finds its pods by them, and the brokers
     // trust them.
     let unless_reserved = |(name, value): (&String, &String)| {
@@ -86,6 +84,7 @@ fn metadata(input: &Input<'_>, pool: &Pool, custom: &PodTemplate, config_hash: &
     // By these, the operator tells which pods are outdated, and why.
     let mut annotations: BTreeMap<String, String> =
         pool.pod_annotations.iter().filter_map(unless_reserved).collect();
+    annotations.insert(IMAGE.to_string(), input.image.to_string());
     annotations.insert(CONFIG_HASH.to_string(), config_hash.to_string());
     annotations
         .insert(SPEC_HASH.to_string(), template::spec_hash(input.cluster, pool, input.image, config_hash));
@@ -98,9 +97,7 @@ fn metadata(input: &Input<'_>, pool: &Pool, custom: &PodTemplate, config_hash: &
         annotations.insert(PEER_TLS.to_string(), input.peer_tls.name().to_string());
     }
 
-    if !custom.sidecars.is_empty() {
-        annotations.entry(DEFAULT_CONTAINER.to_string()).or_insert_with(|| CONTAINER.to_string());
-    }
+    annotations.entry(DEFAULT_CONTAINER.to_string()).or_insert_with(|| CONTAINER.to_string());
     ObjectMeta { labels: Some(labels), annotations: Some(annotations), ..ObjectMeta::default() }
 }
 

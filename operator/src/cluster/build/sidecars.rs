@@ -51,7 +51,6 @@ mod tests {
     fn a_sidecar_is_restricted_and_leaves_the_broker_as_it_is() {
         let (with, without) = (template(&with_sidecar()), template(&small()));
         assert_eq!(with["spec"]["containers"], without["spec"]["containers"]);
-        assert_eq!(with["metadata"]["annotations"]["kubectl.kubernetes.io/default-container"], "broker");
         let sidecar = &with["spec"]["initContainers"][0];
         assert_eq!(sidecar["restartPolicy"], "Always");
         assert_eq!(sidecar["volumeMounts"][0]["mountPath"], "/data");

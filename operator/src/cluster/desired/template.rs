@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use super::placement::Change;
 use crate::cluster::names;
 use crate::cluster::names::{
-    ACCOUNT_HASH, CONTAINER, Names, PEER_PORT, PEER_TLS, SPEC_HASH, TEMPLATE_VERSION,
+    ACCOUNT_HASH, CONTAINER, DEFAULT_CONTAINER, IMAGE, Names, PEER_PORT, PEER_TLS, SPEC_HASH,
+    TEMPLATE_VERSION,
 };
 use crate::cluster::observed::facts::{Facts, PodFacts, update_revision};
 use crate::cluster::quantity::same_quantities;
@@ -19,7 +20,7 @@ use crate::crd::ChronikCluster;
 use crate::crd::cluster::Pool;
 
 /// To be raised whenever the same spec leads to another pod template.
-pub const VERSION: &str = "5";
+pub const VERSION: &str = "6";
 /// Set by `kubectl rollout restart`.
 const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 
@@ -69,14 +70,28 @@ pub fn is_kept(cluster: &ChronikCluster, set: &StatefulSet, pod: &Pod) -> bool {
         && (accepts_peers || names::brokers(cluster).len() == 1)
 }
 
-/// The hashes that pods of older operators lack. They must be written before the StatefulSets and the ServiceAccount change.
-pub fn missing_hashes(
+/// The annotations that pods of older operators lack. They must be written before the StatefulSets and the ServiceAccount change.
+pub fn missing_annotations(
     cluster: &ChronikCluster,
     names: &Names,
     facts: &Facts,
     sets: &[StatefulSet],
 ) -> Vec<Change> {
-    [missing_spec_hashes(cluster, names, facts, sets), missing_account_hashes(cluster, facts)].concat()
+    let spec_hashes = missing_spec_hashes(cluster, names, facts, sets);
+    [spec_hashes, missing_account_hashes(cluster, facts), missing_names(facts, sets)].concat()
+}
+
+/// Pods that match the spec get the names of the image and of the default container from their template.
+fn missing_names(facts: &Facts, sets: &[StatefulSet]) -> Vec<Change> {
+    let changes = facts.pods.values().filter_map(|pod| {
+        let hash = pod.annotations().get(SPEC_HASH)?;
+        let set = sets.iter().find(|set| annotation(set, SPEC_HASH) == Some(hash))?;
+        let missing =
+            [IMAGE, DEFAULT_CONTAINER].into_iter().filter(|name| !pod.annotations().contains_key(*name));
+        let annotations = missing.filter_map(|name| Some((name, annotation(set, name)?.clone()))).collect();
+        Some(Change { pod: pod.name_any(), uid: pod.uid().unwrap_or_default(), annotations })
+    });
+    changes.filter(|change| !change.annotations.is_empty()).collect()
 }
 
 /// Pods are taken to have the annotations that the ServiceAccount has now. Those that others have set do not count.
@@ -138,7 +153,8 @@ fn has_same_choices(live: &StatefulSet, wanted: &StatefulSet) -> bool {
         let mut template = set.spec.clone().unwrap_or_default().template;
         let annotations = template.metadata.get_or_insert_default().annotations.get_or_insert_default();
         annotations.retain(|name, _| {
-            ![SPEC_HASH, ACCOUNT_HASH, TEMPLATE_VERSION, RESTARTED_AT].contains(&name.as_str())
+            ![SPEC_HASH, ACCOUNT_HASH, TEMPLATE_VERSION, RESTARTED_AT, IMAGE, DEFAULT_CONTAINER]
+                .contains(&name.as_str())
         });
         json!(template)
     });
@@ -179,7 +195,7 @@ mod tests {
         let mut cluster = large();
         change(&mut cluster);
         let sets = objects_of(&cluster).stateful_sets;
-        for change in missing_hashes(&cluster, &Names::of(&cluster, "cluster.local"), &facts, &sets) {
+        for change in missing_annotations(&cluster, &Names::of(&cluster, "cluster.local"), &facts, &sets) {
             annotate(&mut pod, change);
         }
         is_kept(&cluster, &sets[0], &pod)
@@ -187,6 +203,25 @@ mod tests {
 
     fn annotate(pod: &mut Pod, change: Change) {
         pod.annotations_mut().extend(change.annotations.into_iter().map(|(name, is)| (name.to_string(), is)));
+    }
+
+    #[test]
+    fn the_image_of_a_pod_is_the_one_that_the_operator_has_asked_for() {
+        let set = objects_of(&small()).stateful_sets.remove(0);
+        let template = set.spec.clone().unwrap().template;
+        let mut pod = Pod { metadata: template.metadata.unwrap(), spec: template.spec, status: None };
+        let asked = pod.spec.as_mut().unwrap().containers[0].image.replace("mirror.example/rewritten".into());
+        assert_eq!(PodFacts::of(&pod).image, asked);
+
+        // As an older operator has made it.
+        let complete = pod.clone();
+        pod.annotations_mut().retain(|name, _| name != IMAGE && name != DEFAULT_CONTAINER);
+        let facts = Facts { pods: [(pod.name_any(), pod.clone())].into(), ..Facts::default() };
+        for change in missing_names(&facts, &[set]) {
+            annotate(&mut pod, change);
+        }
+        assert_eq!(pod, complete);
+        assert_eq!(pod.annotations()[DEFAULT_CONTAINER], CONTAINER);
     }
 
     fn with_role(role: Option<&str>) -> ChronikCluster {

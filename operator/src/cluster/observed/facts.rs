@@ -18,7 +18,7 @@ use crate::broker::kafka::OPERATOR_LISTENER;
 use crate::broker::tls::OperatorTls;
 use crate::cluster::gateway::TlsRoutes;
 use crate::cluster::names::{
-    ADMIN_PORT_NAME, ADVERTISED, CONFIG_FILE, CONFIG_HASH, CONTAINER, without_config_file,
+    ADMIN_PORT_NAME, ADVERTISED, CONFIG_FILE, CONFIG_HASH, CONTAINER, IMAGE, without_config_file,
 };
 
 /// Everything that one reconciliation decides on.
@@ -160,6 +160,7 @@ pub struct PodFacts {
     pub created: Option<Timestamp>,
     pub node: Option<String>,
     pub revision: Option<String>,
+    /// The one that the operator has asked for.
     pub image: Option<String>,
     /// Names and ports of its listeners for clients.
     pub listeners: Vec<(String, i32)>,
@@ -186,7 +187,7 @@ impl PodFacts {
             created: pod.creation_timestamp().map(|time| time.0),
             node: spec.and_then(|s| s.node_name.clone()).filter(|node| !node.is_empty()),
             revision: pod.labels().get("controller-revision-hash").cloned(),
-            image: container.and_then(|c| c.image.clone()),
+            image: pod.annotations().get(IMAGE).or(container.and_then(|c| c.image.as_ref())).cloned(),
             listeners: container
                 .and_then(|c| c.ports.as_ref())
                 .into_iter()
