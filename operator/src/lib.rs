@@ -10,6 +10,7 @@ pub mod certificates;
 pub mod cluster;
 pub mod context;
 pub mod crd;
+pub mod decode;
 pub mod dependent;
 pub mod http;
 pub mod leader;

@@ -32,6 +32,7 @@ pub struct Metrics {
     links: Family<Labels, Gauge>,
     broker_calls: Family<Labels, Counter>,
     pods_deleted: Family<Labels, Counter>,
+    watch_failures: Family<[(&'static str, String); 1], Counter>,
 }
 
 impl Default for Metrics {
@@ -48,6 +49,7 @@ impl Default for Metrics {
             links: Family::default(),
             broker_calls: Family::default(),
             pods_deleted: Family::default(),
+            watch_failures: Family::default(),
         };
         metrics.register();
         metrics
@@ -74,6 +76,11 @@ impl Metrics {
         registry.register("links", "ChronikLink objects by state", self.links.clone());
         registry.register("broker_calls", "Calls to brokers by result", self.broker_calls.clone());
         registry.register("pods_deleted", "Brokers' pods deleted, by reason", self.pods_deleted.clone());
+        registry.register(
+            "watch_failures",
+            "Failed watches of objects, by kind",
+            self.watch_failures.clone(),
+        );
     }
 
     pub fn set_leader(&self, is_leader: bool) {
@@ -143,6 +150,11 @@ impl Metrics {
         self.pods_deleted.get_or_create(&vec![("reason", reason)]).inc();
     }
 
+    /// `kind` is that of Kubernetes, such as `ChronikTopic`.
+    pub fn watch_failed(&self, kind: &str) {
+        self.watch_failures.get_or_create(&[("kind", kind.to_string())]).inc();
+    }
+
     /// All metrics in the OpenMetrics text format.
     pub fn encode(&self) -> Result<String, std::fmt::Error> {
         let mut text = String::new();
@@ -178,6 +190,7 @@ mod tests {
         metrics.topics(5, 0);
         metrics.broker_call("identity", "ok");
         metrics.pod_deleted("config");
+        metrics.watch_failed("ChronikTopic");
         let text = metrics.encode().unwrap();
         for line in [
             "chronik_operator_leader 1",
@@ -190,6 +203,7 @@ mod tests {
             "chronik_operator_topics{state=\"ready\"} 5",
             "chronik_operator_broker_calls_total{call=\"identity\",result=\"ok\"} 1",
             "chronik_operator_pods_deleted_total{reason=\"config\"} 1",
+            "chronik_operator_watch_failures_total{kind=\"ChronikTopic\"} 1",
             "chronik_operator_build_info{version=",
         ] {
             assert!(text.contains(line), "{line} is not in\n{text}");

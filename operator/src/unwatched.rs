@@ -3,21 +3,18 @@
 //! Another operator may watch that namespace. So this one waits for a while, writes only where there is no status at all,
 //! and never again.
 
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
-use kube::api::{Api, ListParams, Patch};
-use kube::core::NamespaceResourceScope;
+use kube::api::{ListParams, Patch};
 use kube::{Error, Resource, ResourceExt};
-use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use crate::context::{Context, merge_params};
 use crate::crd::{ChronikCluster, ChronikLink, ChronikTopic, ChronikUser, conditions};
-use crate::dependent::Dependent;
+use crate::decode::{Kind, conditions_of, undecoded};
 
 /// How long another operator has time to write a status.
 const GRACE: SignedDuration = SignedDuration::from_secs(20);
@@ -29,13 +26,10 @@ pub async fn run(ctx: Arc<Context>) {
         return std::future::pending().await;
     }
     loop {
-        let has_conditions = |cluster: &ChronikCluster| {
-            cluster.status.as_ref().is_some_and(|status| !status.conditions.is_empty())
-        };
-        let clusters = report(&ctx, has_conditions).await;
-        let topics = report(&ctx, |topic: &ChronikTopic| !topic.conditions().is_empty()).await;
-        let users = report(&ctx, |user: &ChronikUser| !user.conditions().is_empty()).await;
-        let links = report(&ctx, |link: &ChronikLink| !link.conditions().is_empty()).await;
+        let clusters = report::<ChronikCluster>(&ctx).await;
+        let topics = report::<ChronikTopic>(&ctx).await;
+        let users = report::<ChronikUser>(&ctx).await;
+        let links = report::<ChronikLink>(&ctx).await;
         // An installation with its own RBAC rules may not allow this. Watched namespaces do not depend on it.
         if let Err(e) = clusters.and(topics).and(users).and(links) {
             tracing::debug!("cannot report objects outside of the watched namespaces: {e}");
@@ -44,21 +38,18 @@ pub async fn run(ctx: Arc<Context>) {
     }
 }
 
-async fn report<K>(ctx: &Context, has_conditions: impl Fn(&K) -> bool) -> Result<(), Error>
-where
-    K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + DeserializeOwned,
-{
+async fn report<K: Kind>(ctx: &Context) -> Result<(), Error> {
     let now = Timestamp::now();
-    for object in Api::<K>::all(ctx.client.clone()).list(&ListParams::default()).await? {
+    for object in undecoded::<K>(&ctx.client, None).list(&ListParams::default()).await? {
         let namespace = object.namespace().unwrap_or_default();
         let is_new = object.creation_timestamp().is_none_or(|at| now.duration_since(at.0) < GRACE);
-        if is_new || has_conditions(&object) || ctx.options.namespaces.contains(&namespace) {
+        if is_new || !conditions_of(&object).is_empty() || ctx.options.namespaces.contains(&namespace) {
             continue;
         }
         let conditions =
             not_watched(&ctx.options.namespaces, &namespace, object.meta().generation, Time(now));
         let patch = json!({"metadata": {"uid": object.uid()}, "status": {"conditions": conditions}});
-        let api = Api::<K>::namespaced(ctx.client.clone(), &namespace);
+        let api = undecoded::<K>(&ctx.client, Some(&namespace));
         api.patch_status(&object.name_any(), &merge_params(), &Patch::Merge(&patch)).await?;
     }
     Ok(())

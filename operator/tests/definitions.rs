@@ -3,7 +3,9 @@
 use std::path::Path;
 
 use chronik_operator::crd;
-use serde_json::Value;
+use chronik_operator::decode::decode;
+use proptest::prelude::*;
+use serde_json::{Value, json};
 
 fn schema(of: usize) -> Value {
     let (_, text) = &crd::definitions().unwrap()[of];
@@ -67,7 +69,6 @@ fn the_definitions_are_small_enough_for_kubectl_apply() {
     }
 }
 
-/// One object that cannot be read would keep the operator from listing the others.
 #[test]
 fn the_ports_of_a_sidecars_probes_fit_their_type() {
     let pool = &schema(0)["properties"]["spec"]["properties"]["pools"]["items"]["properties"];
@@ -112,5 +113,73 @@ fn every_schema_has_a_type() {
     for kind in 0..3 {
         walk("spec", &schema(kind)["properties"]["spec"]);
         walk("status", &schema(kind)["properties"]["status"]);
+    }
+}
+
+/// Values that fit a schema, with its numbers at their bounds. Patterns and CEL rules, which allow fewer, are ignored.
+fn values_of(schema: &Value) -> BoxedStrategy<Value> {
+    let one_of = |values: Vec<Value>| prop::sample::select(values).boxed();
+    let bound =
+        |name: &str, otherwise: i64| json!(schema[name].as_f64().map_or(otherwise, |bound| bound as i64));
+    let bounds = vec![bound("minimum", i64::MIN), bound("maximum", i64::MAX)];
+    if let Some(values) = schema["enum"].as_array() {
+        return one_of(values.clone());
+    }
+
+    match schema["type"].as_str() {
+        Some("integer" | "number") => one_of(bounds),
+        Some("boolean") => one_of(vec![json!(true), json!(false)]),
+        Some("string") if schema["format"] == "date-time" => one_of(vec![json!("2026-01-01T00:00:00Z")]),
+        Some("string") => one_of(vec![json!("1"), json!("text")]),
+        Some("array") => {
+            prop::collection::vec(values_of(&schema["items"]), 0..3).prop_map(Value::Array).boxed()
+        }
+        None if schema["x-kubernetes-int-or-string"] == true => one_of([bounds, vec![json!("1")]].concat()),
+        None if schema["properties"].is_null() => {
+            one_of([bounds, vec![json!(0.5), json!(true), json!("1")]].concat())
+        }
+        _ => objects_of(schema),
+    }
+}
+
+fn objects_of(schema: &Value) -> BoxedStrategy<Value> {
+    let named =
+        schema["properties"].as_object().into_iter().flatten().map(|(name, field)| (name.as_str(), field));
+    let others = schema.get("additionalProperties").map(|field| ("any", field));
+    let fields = named.chain(others).map(|(name, field)| {
+        // The API server fills in defaults.
+        let is_required = schema["required"].as_array().is_some_and(|names| names.contains(&json!(name)));
+        let value = if is_required || field.get("default").is_some() {
+            values_of(field).prop_map(Some).boxed()
+        } else {
+            prop::option::of(values_of(field)).boxed()
+        };
+        (Just(name.to_owned()), value)
+    });
+    let present = |fields: Vec<(String, Option<Value>)>| {
+        fields.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+    };
+    fields.collect::<Vec<_>>().prop_map(present).boxed()
+}
+
+fn objects_of_kind(kind: usize) -> impl Strategy<Value = kube::api::DynamicObject> {
+    let object = |spec| serde_json::from_value(json!({"metadata": {"name": "a"}, "spec": spec})).unwrap();
+    values_of(&schema(kind)["properties"]["spec"]).prop_map(object)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, max_shrink_iters: 0, ..ProptestConfig::default() })]
+
+    #[test]
+    fn what_a_schema_accepts_can_be_decoded(
+        cluster in objects_of_kind(0),
+        link in objects_of_kind(1),
+        topic in objects_of_kind(2),
+        user in objects_of_kind(3),
+    ) {
+        prop_assert_eq!(decode::<crd::ChronikCluster>(&cluster).err(), None);
+        prop_assert_eq!(decode::<crd::ChronikLink>(&link).err(), None);
+        prop_assert_eq!(decode::<crd::ChronikTopic>(&topic).err(), None);
+        prop_assert_eq!(decode::<crd::ChronikUser>(&user).err(), None);
     }
 }

@@ -5,12 +5,13 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
 use super::Figures;
-use crate::stage::api::{condition, number};
+use crate::stage::api::{condition, number, text};
 use crate::stage::wait::{s, until};
-use crate::stage::{Stage, kafka, manifest};
+use crate::stage::{SYSTEM, Stage, kafka, manifest};
 
 const NAMESPACE: &str = "e2e-mending";
 const CLUSTER: &str = "fine";
+const UNREADABLE: &str = "unreadable";
 const SYNC_OPTIONS: &str = "argocd.argoproj.io/sync-options";
 
 pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
@@ -24,7 +25,10 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     let ready = stage.wait_ready(NAMESPACE, CLUSTER, s(90)).await?;
     kafka::create_topic(&stage.bootstrap(&ready, "outside")?, "served", 1).await?;
     test.unknown_profile().await?;
+    // The next check shows that an unreadable object does not stop the others.
+    test.unreadable_object().await?;
     test.bad_configuration().await?;
+    stage.delete(NAMESPACE, "chronikcluster", UNREADABLE, s(30)).await?;
     test.bad_live_configuration().await?;
     test.taken_node_port().await?;
     test.another_port().await?;
@@ -59,6 +63,33 @@ impl Test<'_> {
         // Delete it before its profile is removed.
         self.stage.delete(NAMESPACE, "chroniktopic", "profiled", s(30)).await?;
         Ok(())
+    }
+
+    /// Older definitions have accepted numbers that the operator cannot decode.
+    async fn unreadable_object(&self) -> Result<()> {
+        const BOUND: &str = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/certificates/properties/\
+                             keyOverlapSeconds/maximum";
+        let patch_definition = async |change: Value| {
+            let patch = json!([change]).to_string();
+            self.stage
+                .kubectl(&["patch", "crd", "chronikclusters.chronik.io", "--type=json", "-p", &patch])
+                .await
+        };
+        let mut bad = manifest::cluster(NAMESPACE, UNREADABLE);
+        bad["spec"]["certificates"] = json!({"keyOverlapSeconds": 2_592_000_000_i64});
+        self.stage.apply_rejected(&bad, "keyOverlapSeconds").await?;
+
+        patch_definition(json!({"op": "remove", "path": BOUND})).await?;
+        until("the object is accepted", s(30), || self.stage.apply(&bad)).await?;
+        patch_definition(json!({"op": "add", "path": BOUND, "value": i32::MAX})).await?;
+
+        self.stage.wait_condition(NAMESPACE, UNREADABLE, "Degraded", "True", "Unreadable", s(30)).await?;
+
+        // A new operator lists all objects.
+        for pod in self.stage.operator_pods().await? {
+            self.stage.kubectl(&["-n", SYSTEM, "delete", "pod", text(&pod, "/metadata/name")]).await?;
+        }
+        self.stage.wait_operator_ready(s(90)).await
     }
 
     /// A static setting with which the broker would not start is never applied to it.

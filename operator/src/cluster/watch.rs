@@ -12,16 +12,16 @@ use futures::stream::select_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Service};
 use kube::runtime::controller::{self, Action, Config, Controller};
-use kube::runtime::reflector::{ObjectRef, Store};
+use kube::runtime::reflector::{self, ObjectRef, Store};
 use kube::runtime::utils::Backoff;
-use kube::runtime::watcher;
-use kube::{Client, Resource, ResourceExt};
+use kube::runtime::{WatchStreamExt, watcher};
+use kube::{Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 
 use crate::context::{Context, scoped};
 use crate::crd::ChronikCluster;
-use crate::lock;
+use crate::{decode, lock};
 
 use super::names::CLUSTER_LABEL;
 use super::probe::Probe;
@@ -54,7 +54,7 @@ pub async fn run(ctx: Arc<Context>) {
     for scope in scopes {
         let (changed, changes) = mpsc::unbounded();
         let state = State { ctx: ctx.clone(), failures: Mutex::default(), probes: Mutex::default(), changed };
-        let controller = controller_of(&ctx.client, scope).reconcile_on(changes);
+        let controller = controller_of(&ctx, scope).reconcile_on(changes);
         stores.push(controller.store());
         streams.push(controller.run(reconcile_object, on_error, Arc::new(state)).boxed());
     }
@@ -89,9 +89,13 @@ impl Backoff for WatchBackoff {
     }
 }
 
-fn controller_of(client: &Client, namespace: Option<&str>) -> Controller<ChronikCluster> {
+fn controller_of(ctx: &Arc<Context>, namespace: Option<&str>) -> Controller<ChronikCluster> {
+    let client = &ctx.client;
+    let (store, writer) = reflector::store();
+    let clusters = decode::watch_own(ctx, namespace, store.clone()).reflect(writer).applied_objects();
+
     let labelled = watcher::Config::default().labels(CLUSTER_LABEL);
-    Controller::new(scoped::<ChronikCluster>(client, namespace), watcher::Config::default())
+    Controller::for_stream(clusters, store)
         .with_config(Config::default().debounce(DEBOUNCE))
         .trigger_backoff(WatchBackoff(0))
         .watches(scoped::<StatefulSet>(client, namespace), labelled.clone(), of_cluster)

@@ -48,7 +48,7 @@ pub async fn run<K: Dependent>(ctx: Arc<Context>) {
 async fn run_in<K: Dependent>(ctx: Arc<Context>, namespace: Option<String>, writer: Writer<K>) {
     wait_until_served::<K>(scoped(&ctx.client, namespace.as_deref())).await;
     let store = writer.as_reader();
-    let queue = triggers::queue(&ctx.client, namespace.as_deref(), writer);
+    let queue = triggers::queue(&ctx, namespace.as_deref(), writer);
     let scope = Arc::new(Scope { ctx, store: store.clone() });
     let config = runtime::Config::default().concurrency(CONCURRENCY);
     let permits = Permits::default();

@@ -13,7 +13,6 @@ use std::time::Duration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::core::NamespaceResourceScope;
 use kube::{CustomResourceExt, Resource};
-use serde::de::DeserializeOwned;
 use thiserror::Error;
 
 pub use self::controller::run;
@@ -23,6 +22,7 @@ pub use self::facts::{
 };
 pub use self::scope::Scope;
 pub use self::verdict::{Reason, Verdict, plural};
+use crate::decode::Kind;
 use crate::metrics::Metrics;
 
 /// Each new value of this annotation asks for new credentials. The Secret records the last value that was handled.
@@ -30,14 +30,7 @@ pub const RENEW: &str = "chronik.io/renew";
 
 /// A kind of object that depends on a ChronikCluster.
 pub trait Dependent:
-    Resource<Scope = NamespaceResourceScope, DynamicType = ()>
-    + CustomResourceExt
-    + Clone
-    + Debug
-    + DeserializeOwned
-    + Send
-    + Sync
-    + 'static
+    Resource<Scope = NamespaceResourceScope, DynamicType = ()> + CustomResourceExt + Kind + Debug
 {
     /// What the object declares, such as `topic`, for logs and metrics.
     const NOUN: &'static str;
@@ -75,4 +68,6 @@ pub enum ReconcileError {
     Kube(#[from] kube::Error),
     #[error("reconciling took longer than {} s", .0.as_secs())]
     Timeout(Duration),
+    #[error("{name} may declare the same, but cannot be read: {why}")]
+    UnreadableRival { name: String, why: String },
 }

@@ -15,6 +15,7 @@ use tracing::debug;
 use super::{Dependent, ParentDeletion, ReconcileError, conflicting_object};
 use crate::context::{Context, merge_params};
 use crate::crd::{ChronikCluster, FIELD_MANAGER};
+use crate::decode::{decode, undecoded};
 
 /// The objects of one namespace, or of all.
 pub struct Scope<K: Dependent> {
@@ -47,10 +48,20 @@ impl<K: Dependent> Scope<K> {
     /// See [`conflicting_object`]. The cache may be outdated, which is not acceptable if the object `deletes` something.
     pub async fn conflict(&self, object: &K, deletes: bool) -> Result<Option<String>, ReconcileError> {
         if deletes {
-            Ok(conflicting_object(object, &self.api(object).list(&Default::default()).await?.items))
+            Ok(conflicting_object(object, &self.of_same_cluster(object).await?))
         } else {
             Ok(conflicting_object(object, self.store.state().iter().map(|other| &**other)))
         }
+    }
+
+    async fn of_same_cluster(&self, object: &K) -> Result<Vec<K>, ReconcileError> {
+        let api = undecoded::<K>(&self.ctx.client, object.namespace().as_deref());
+        let all = api.list(&Default::default()).await?;
+        let others = all.iter().filter(|other| other.data["spec"]["clusterRef"]["name"] == object.cluster());
+        let decoded = others.map(|other| {
+            decode(other).map_err(|why| ReconcileError::UnreadableRival { name: other.name_any(), why })
+        });
+        decoded.collect()
     }
 
     /// Whether the namespace or the CRD of the object is being deleted. If that cannot be read, assume that they are not:

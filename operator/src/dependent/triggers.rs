@@ -8,6 +8,7 @@
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::hash::Hash;
+use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
@@ -17,27 +18,27 @@ use kube::runtime::reflector::store::Writer;
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::runtime::{WatchStreamExt, reflector};
-use kube::{Client, Resource, ResourceExt};
+use kube::{Resource, ResourceExt};
 use tracing::warn;
 
 use super::facts::declare_same;
 use super::{ClusterFacts, ClusterView, Dependent, RENEW};
 use crate::cluster::names::CLUSTER_LABEL;
-use crate::context::scoped;
+use crate::context::{Context, scoped};
 use crate::crd::ChronikCluster;
+use crate::decode;
 
 /// The queue of objects to reconcile, merged from three watches: of the objects of kind `K` themselves, of the clusters,
 /// and of Secrets. Polling it also fills the store behind `writer`, the cache of all objects of kind `K`. Without a
 /// `namespace`, all namespaces are watched.
 pub fn queue<K: Dependent>(
-    client: &Client,
+    ctx: &Arc<Context>,
     namespace: Option<&str>,
     writer: Writer<K>,
 ) -> BoxStream<'static, Result<ObjectRef<K>, Infallible>> {
-    let config = watcher::Config::default;
     let store = writer.as_reader();
-    let own = reflector(writer, watcher(scoped(client, namespace), config())).default_backoff();
-    let clusters = watcher(scoped(client, namespace), config()).default_backoff();
+    let own = reflector(writer, decode::watch_own(ctx, namespace, store.clone())).default_backoff();
+    let clusters = decode::watch(ctx, namespace).default_backoff();
 
     // When an object is deleted, another one for the same topic or user may take over.
     let mut known = Fingerprints::default();
@@ -60,8 +61,8 @@ pub fn queue<K: Dependent>(
     // Secrets are only watched for a kind whose objects have one, which is made from the Secrets of their cluster. The
     // watch transfers only the metadata of Secrets with the cluster label, and caches nothing.
     let secrets = K::HAS_SECRET.then(|| {
-        let api = scoped::<PartialObjectMeta<Secret>>(client, namespace);
-        watcher(api, config().labels(CLUSTER_LABEL)).default_backoff().touched_objects()
+        let api = scoped::<PartialObjectMeta<Secret>>(&ctx.client, namespace);
+        watcher(api, watcher::Config::default().labels(CLUSTER_LABEL)).default_backoff().touched_objects()
     });
     let secrets = stream::iter(secrets).flatten().map(move |secret| match secret {
         Ok(secret) => objects_where(&store, |object| depends_on(object, &secret)),

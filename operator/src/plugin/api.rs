@@ -17,6 +17,7 @@ use serde_json::Value;
 use super::output::{list, print_to_stderr};
 use super::show;
 use crate::crd::{ChronikCluster, ChronikTopic};
+use crate::decode::{decode, undecoded};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -91,7 +92,8 @@ impl Target {
             server_time(&client).await.map_err(|error| anyhow!("{unreachable}: {}", error.root_cause()))?;
 
         // If the name is missing or wrong, `choose` takes the only cluster, or says which ones there are.
-        let clusters = Api::default_namespaced(client.clone());
+        let namespace = client.default_namespace();
+        let clusters = undecoded::<ChronikCluster>(&client, Some(namespace));
         let named = match &self.cluster {
             Some(name) => clusters.get(name).await.map(Some).or_else(|error| match error {
                 kube::Error::Api(status) if status.code == 404 => Ok(None),
@@ -99,13 +101,15 @@ impl Target {
             })?,
             None => None,
         };
-        let cluster = match named {
-            Some(cluster) => cluster,
+        let found = match named {
+            Some(found) => found,
             None => {
                 let all = clusters.list(&ListParams::default()).await.map_err(explain)?;
-                choose(all.items, self.cluster.as_deref(), client.default_namespace())?
+                choose(all.items, self.cluster.as_deref(), namespace)?
             }
         };
+        let cluster =
+            decode(&found).map_err(|why| anyhow!("cannot read cluster {}: {why}", found.name_any()))?;
 
         if let Some(why) = show::outdated(&cluster) {
             print_to_stderr(&format!("Warning: {why}"));
@@ -120,8 +124,8 @@ async fn server_time(client: &Client) -> Result<Timestamp> {
     Ok(date.and_then(|date| DateTimeParser::new().parse_timestamp(date).ok()).unwrap_or_else(Timestamp::now))
 }
 
-pub fn choose(mut all: Vec<ChronikCluster>, name: Option<&str>, namespace: &str) -> Result<ChronikCluster> {
-    let names = list(all.iter().map(ChronikCluster::name_any));
+pub fn choose<K: Resource>(mut all: Vec<K>, name: Option<&str>, namespace: &str) -> Result<K> {
+    let names = list(all.iter().map(K::name_any));
     all.retain(|cluster| name.is_none_or(|name| cluster.name_any() == name));
     match (all.pop(), name) {
         (Some(cluster), _) if all.is_empty() => Ok(cluster),

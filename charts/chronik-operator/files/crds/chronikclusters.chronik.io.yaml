@@ -89,6 +89,7 @@ spec:
                       While the keys of the certificate authorities are replaced: how long clients have to reload their Secrets, after each
                       of two steps.
                     format: int32
+                    maximum: 2147483647.0
                     minimum: 5.0
                     type: integer
                   validityDays:
@@ -673,6 +674,8 @@ spec:
                                     type: object
                                   weight:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                 required:
                                 - preference
@@ -794,6 +797,8 @@ spec:
                                     type: object
                                   weight:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                 required:
                                 - podAffinityTerm
@@ -940,6 +945,8 @@ spec:
                                     type: object
                                   weight:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                 required:
                                 - podAffinityTerm
@@ -1219,21 +1226,25 @@ spec:
                           properties:
                             failureThreshold:
                               format: int32
+                              maximum: 2147483647.0
                               minimum: 1.0
                               nullable: true
                               type: integer
                             initialDelaySeconds:
                               format: int32
+                              maximum: 2147483647.0
                               minimum: 0.0
                               nullable: true
                               type: integer
                             periodSeconds:
                               format: int32
+                              maximum: 2147483647.0
                               minimum: 1.0
                               nullable: true
                               type: integer
                             timeoutSeconds:
                               format: int32
+                              maximum: 2147483647.0
                               minimum: 1.0
                               nullable: true
                               type: integer
@@ -1244,21 +1255,25 @@ spec:
                           properties:
                             failureThreshold:
                               format: int32
+                              maximum: 2147483647.0
                               minimum: 1.0
                               nullable: true
                               type: integer
                             initialDelaySeconds:
                               format: int32
+                              maximum: 2147483647.0
                               minimum: 0.0
                               nullable: true
                               type: integer
                             periodSeconds:
                               format: int32
+                              maximum: 2147483647.0
                               minimum: 1.0
                               nullable: true
                               type: integer
                             timeoutSeconds:
                               format: int32
+                              maximum: 2147483647.0
                               minimum: 1.0
                               nullable: true
                               type: integer
@@ -1586,6 +1601,8 @@ spec:
                                     type: object
                                   failureThreshold:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                   grpc:
                                     properties:
@@ -1628,12 +1645,18 @@ spec:
                                     type: object
                                   initialDelaySeconds:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                   periodSeconds:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                   successThreshold:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                   tcpSocket:
                                     properties:
@@ -1651,6 +1674,8 @@ spec:
                                     type: integer
                                   timeoutSeconds:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                 type: object
                               name:
@@ -1660,11 +1685,15 @@ spec:
                                   properties:
                                     containerPort:
                                       format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
                                       type: integer
                                     hostIP:
                                       type: string
                                     hostPort:
                                       format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
                                       type: integer
                                     name:
                                       type: string
@@ -1685,6 +1714,8 @@ spec:
                                     type: object
                                   failureThreshold:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                   grpc:
                                     properties:
@@ -1727,12 +1758,18 @@ spec:
                                     type: object
                                   initialDelaySeconds:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                   periodSeconds:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                   successThreshold:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                   tcpSocket:
                                     properties:
@@ -1750,6 +1787,8 @@ spec:
                                     type: integer
                                   timeoutSeconds:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                 type: object
                               resizePolicy:
@@ -1800,6 +1839,8 @@ spec:
                                         values:
                                           items:
                                             format: int32
+                                            maximum: 2147483647.0
+                                            minimum: -2147483648.0
                                             type: integer
                                           type: array
                                       required:
@@ -1890,6 +1931,8 @@ spec:
                                     type: object
                                   failureThreshold:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                   grpc:
                                     properties:
@@ -1932,12 +1975,18 @@ spec:
                                     type: object
                                   initialDelaySeconds:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                   periodSeconds:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                   successThreshold:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                   tcpSocket:
                                     properties:
@@ -1955,6 +2004,8 @@ spec:
                                     type: integer
                                   timeoutSeconds:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                 type: object
                               stdin:
@@ -2045,6 +2096,8 @@ spec:
                                     type: string
                                   partition:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                   readOnly:
                                     type: boolean
@@ -2129,6 +2182,8 @@ spec:
                                 properties:
                                   defaultMode:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                   items:
                                     items:
@@ -2137,6 +2192,8 @@ spec:
                                           type: string
                                         mode:
                                           format: int32
+                                          maximum: 2147483647.0
+                                          minimum: -2147483648.0
                                           type: integer
                                         path:
                                           type: string
@@ -2178,6 +2235,8 @@ spec:
                                 properties:
                                   defaultMode:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                   items:
                                     items:
@@ -2193,6 +2252,8 @@ spec:
                                           type: object
                                         mode:
                                           format: int32
+                                          maximum: 2147483647.0
+                                          minimum: -2147483648.0
                                           type: integer
                                         path:
                                           type: string
@@ -2391,6 +2452,8 @@ spec:
                                     type: string
                                   lun:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                   readOnly:
                                     type: boolean
@@ -2438,6 +2501,8 @@ spec:
                                     type: string
                                   partition:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                   pdName:
                                     type: string
@@ -2501,6 +2566,8 @@ spec:
                                     type: string
                                   lun:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                   portals:
                                     items:
@@ -2569,6 +2636,8 @@ spec:
                                 properties:
                                   defaultMode:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                   sources:
                                     items:
@@ -2618,6 +2687,8 @@ spec:
                                                     type: string
                                                   mode:
                                                     format: int32
+                                                    maximum: 2147483647.0
+                                                    minimum: -2147483648.0
                                                     type: integer
                                                   path:
                                                     type: string
@@ -2649,6 +2720,8 @@ spec:
                                                     type: object
                                                   mode:
                                                     format: int32
+                                                    maximum: 2147483647.0
+                                                    minimum: -2147483648.0
                                                     type: integer
                                                   path:
                                                     type: string
@@ -2681,6 +2754,8 @@ spec:
                                               type: string
                                             maxExpirationSeconds:
                                               format: int32
+                                              maximum: 2147483647.0
+                                              minimum: -2147483648.0
                                               type: integer
                                             signerName:
                                               type: string
@@ -2701,6 +2776,8 @@ spec:
                                                     type: string
                                                   mode:
                                                     format: int32
+                                                    maximum: 2147483647.0
+                                                    minimum: -2147483648.0
                                                     type: integer
                                                   path:
                                                     type: string
@@ -2814,6 +2891,8 @@ spec:
                                 properties:
                                   defaultMode:
                                     format: int32
+                                    maximum: 2147483647.0
+                                    minimum: -2147483648.0
                                     type: integer
                                   items:
                                     items:
@@ -2822,6 +2901,8 @@ spec:
                                           type: string
                                         mode:
                                           format: int32
+                                          maximum: 2147483647.0
+                                          minimum: -2147483648.0
                                           type: integer
                                         path:
                                           type: string
@@ -3132,9 +3213,13 @@ spec:
                             type: array
                           maxSkew:
                             format: int32
+                            maximum: 2147483647.0
+                            minimum: -2147483648.0
                             type: integer
                           minDomains:
                             format: int32
+                            maximum: 2147483647.0
+                            minimum: -2147483648.0
                             type: integer
                           nodeAffinityPolicy:
                             type: string
@@ -3199,6 +3284,8 @@ spec:
                     description: 'Brokers to restart. Default: all.'
                     items:
                       format: int32
+                      maximum: 2147483647.0
+                      minimum: -2147483648.0
                       type: integer
                     maxItems: 64
                     type: array
@@ -3525,6 +3612,8 @@ spec:
                       type: string
                     id:
                       format: int32
+                      maximum: 2147483647.0
+                      minimum: -2147483648.0
                       type: integer
                     message:
                       description: Why the broker is not Ready.
@@ -3638,6 +3727,8 @@ spec:
               firstBrokerId:
                 description: The broker that bootstrapped the cluster. Set once.
                 format: int32
+                maximum: 2147483647.0
+                minimum: -2147483648.0
                 nullable: true
                 type: integer
               lease:
@@ -3718,6 +3809,8 @@ spec:
                   brokerId:
                     description: The broker that the operation is working on.
                     format: int32
+                    maximum: 2147483647.0
+                    minimum: -2147483648.0
                     type: integer
                   startedAt:
                     description: When the operation was first observed.
@@ -3747,6 +3840,8 @@ spec:
               replicas:
                 description: Number of brokers.
                 format: int32
+                maximum: 2147483647.0
+                minimum: -2147483648.0
                 nullable: true
                 type: integer
               security:

@@ -236,6 +236,8 @@ spec:
               partitions:
                 description: Actual number of partitions.
                 format: int32
+                maximum: 2147483647.0
+                minimum: -2147483648.0
                 nullable: true
                 type: integer
               reassignment:
@@ -250,6 +252,8 @@ spec:
                   partitionsLeft:
                     description: Number of partitions that are still being reassigned.
                     format: int32
+                    maximum: 2147483647.0
+                    minimum: -2147483648.0
                     type: integer
                 required:
                 - partitionsLeft
@@ -257,6 +261,8 @@ spec:
               replicas:
                 description: Actual number of replicas, without those that are being added. The smallest, if partitions differ.
                 format: int32
+                maximum: 2147483647.0
+                minimum: -2147483648.0
                 nullable: true
                 type: integer
               topicId:
