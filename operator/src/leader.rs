@@ -3,7 +3,7 @@
 //! Clocks of different machines are never compared. A lease counts as expired when this process has seen it unchanged for
 //! its whole duration. The leader steps down earlier than that, so that there are never two.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -11,13 +11,14 @@ use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, ObjectMeta, PostParams};
 use kube::{Client, Error};
 use thiserror::Error;
+use tokio::time::Instant;
 
 /// The duration of the lease: others may take it if it has not been renewed for this long.
 const LEASE_DURATION: Duration = Duration::from_secs(15);
 /// The leader steps down if it could not renew the lease for this long.
 const RENEW_DEADLINE: Duration = Duration::from_secs(10);
 const RENEW_INTERVAL: Duration = Duration::from_secs(2);
-/// Timeout of one request, so that a hanging request does not outlast the lease.
+/// Timeout of one request, so that there is time for another one if it hangs.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Why this process is no longer the leader.
@@ -85,20 +86,45 @@ fn next_step(lease: Option<&Lease>, identity: &str, unchanged_for: Duration) -> 
     }
 }
 
+/// Calls `renew` at intervals, until the deadline after the last success. That counts from when the attempt began, since others may
+/// have seen the renewal from then on.
+async fn renew_until_lost(
+    mut renewed: Instant,
+    mut renew: impl AsyncFnMut() -> Result<(), AttemptError>,
+) -> Lost {
+    let mut last_error = "the operator itself was too slow".to_string();
+    loop {
+        let attempt = async {
+            tokio::time::sleep(RENEW_INTERVAL).await;
+            (Instant::now(), renew().await)
+        };
+        match tokio::time::timeout_at(renewed + RENEW_DEADLINE, attempt).await {
+            Ok((began, Ok(()))) => renewed = began,
+            Ok((_, Err(AttemptError::Held(by)))) => return Lost::Taken(by),
+            Ok((_, Err(e))) => {
+                tracing::warn!("cannot renew the lease, retrying: {e}");
+                last_error = e.to_string();
+            }
+            Err(_) => return Lost::NotRenewed(last_error),
+        }
+    }
+}
+
 impl Leader {
     pub fn new(client: Client, namespace: &str, name: &str, identity: &str) -> Leader {
         let api = Api::namespaced(client, namespace);
         Leader { api, name: name.to_string(), identity: identity.to_string(), observed: None }
     }
 
-    /// Waits until this process holds the lease.
-    pub async fn acquire(&mut self) {
+    /// Waits until this process holds the lease. Returns since when, for [`Leader::keep`].
+    pub async fn acquire(&mut self) -> Instant {
         let mut logged = None;
         loop {
+            let began = Instant::now();
             match self.attempt().await {
                 Ok(()) => {
                     tracing::info!(lease = self.name, "this process is the leader now");
-                    return;
+                    return began;
                 }
                 Err(e) => {
                     let why = e.to_string();
@@ -113,19 +139,8 @@ impl Leader {
     }
 
     /// Renews the lease until it is lost, and returns why.
-    pub async fn keep(&mut self) -> Lost {
-        let mut renewed = Instant::now();
-        loop {
-            tokio::time::sleep(RENEW_INTERVAL).await;
-            match self.attempt().await {
-                Ok(()) => renewed = Instant::now(),
-                Err(AttemptError::Held(by)) => return Lost::Taken(by),
-                Err(e) if renewed.elapsed() > RENEW_DEADLINE - REQUEST_TIMEOUT => {
-                    return Lost::NotRenewed(e.to_string());
-                }
-                Err(e) => tracing::warn!(lease = self.name, "cannot renew the lease: {e}"),
-            }
-        }
+    pub async fn keep(&mut self, acquired: Instant) -> Lost {
+        renew_until_lost(acquired, async || self.attempt().await).await
     }
 
     /// Releases the lease, so that another process can take it at once.
@@ -223,9 +238,33 @@ mod tests {
         assert_eq!(next_step(Some(&held_by("b", -5)), "a", s(14)), Step::Wait("b".to_string()));
     }
 
-    #[test]
-    fn the_leader_gives_up_before_others_can_take_the_lease() {
-        // The longest time from the last renewal until the leader gives up.
-        assert!(RENEW_DEADLINE - REQUEST_TIMEOUT + RENEW_INTERVAL + REQUEST_TIMEOUT < LEASE_DURATION);
+    /// When the lease is lost if the API server does not respond in this part of the first minute.
+    async fn lost_after(paused: std::ops::Range<Duration>) -> Option<Duration> {
+        let began = Instant::now();
+        let renew = async || {
+            let responds = async {
+                if paused.contains(&began.elapsed()) {
+                    tokio::time::sleep_until(began + paused.end).await;
+                }
+            };
+            tokio::time::timeout(REQUEST_TIMEOUT, responds).await.map_err(|_| AttemptError::Timeout)
+        };
+        let lost = tokio::time::timeout(Duration::from_secs(60), renew_until_lost(began, renew)).await;
+        lost.ok().map(|_| began.elapsed())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_short_pause_of_the_api_server_does_not_cost_the_lease() {
+        for start_ms in (0..4_000).step_by(250) {
+            let [start, end] = [start_ms, start_ms + 6_500].map(Duration::from_millis);
+            assert_eq!(lost_after(start..end).await, None, "from {start:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_leader_gives_up_before_others_can_take_the_lease() {
+        let lost = lost_after(RENEW_INTERVAL + Duration::from_secs(1)..Duration::from_secs(59)).await;
+        assert_eq!(lost, Some(RENEW_INTERVAL + RENEW_DEADLINE));
+        assert!(RENEW_DEADLINE < LEASE_DURATION);
     }
 }

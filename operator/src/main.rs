@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use chronik_operator::context::{Context, Options};
 use chronik_operator::crd::{ChronikLink, ChronikTopic, ChronikUser};
 use chronik_operator::http::{self, Server};
@@ -23,6 +23,7 @@ use chronik_operator::metrics::Metrics;
 use chronik_operator::{cluster, dependent, plugin, seccomp, unwatched};
 use chronik_service::panic;
 use clap::{Args, Parser, Subcommand};
+use futures::FutureExt;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tracing_subscriber::EnvFilter;
@@ -139,8 +140,8 @@ async fn run(args: RunArgs) -> Result<()> {
     lead_and_reconcile(args, metrics, &server, stopped).await
 }
 
-/// Waits for the Lease that elects one replica of the operator as the leader, then runs the controllers. Returns `Ok`
-/// when `stopped` completes, and an error if the Lease is lost or a controller ends.
+/// Runs the controllers whenever this replica of the operator holds the Lease. Returns `Ok` when `stopped` completes, and an
+/// error if a controller ends.
 async fn lead_and_reconcile(
     args: RunArgs,
     metrics: Arc<Metrics>,
@@ -161,18 +162,6 @@ async fn lead_and_reconcile(
 
     let mut leader = (!args.no_leader_election)
         .then(|| Leader::new(client.clone(), &lease_namespace, &args.lease_name, &identity));
-    if let Some(leader) = &mut leader {
-        tokio::select! {
-            () = leader.acquire() => (),
-            () = &mut stopped => {
-                // The lease may have been acquired just as the signal to stop arrived.
-                leader.release().await;
-                return Ok(());
-            }
-        }
-    }
-    metrics.set_leader(true);
-
     let options = Options {
         namespaces: trimmed(&args.namespaces),
         broker_image: args.broker_image,
@@ -182,29 +171,47 @@ async fn lead_and_reconcile(
         operator_namespace: namespace,
         pods_use_ipv6: args.pod_ip.is_some_and(|address| address.is_ipv6()),
     };
-    let mut controllers = start_controllers(Arc::new(Context::new(client, options, metrics.clone())));
+    let ctx = Arc::new(Context::new(client, options, metrics));
 
-    // Renews the lease, and completes only when it is lost. Without leader election, it never completes.
-    let lost = async {
-        match &mut leader {
-            Some(leader) => leader.keep().await,
-            None => std::future::pending().await,
-        }
-    };
+    let mut controllers = JoinSet::new();
     let outcome = tokio::select! {
         () = &mut stopped => Ok(()),
-        // Another process may become the leader now, so this one exits at once.
-        reason = lost => bail!("lost the leadership: {reason}"),
-        ended = controllers.join_next() => Err(anyhow!("a controller ended unexpectedly: {ended:?}")),
+        error = reconcile_while_leading(&ctx, leader.as_mut(), &mut controllers) => Err(error),
     };
 
     // The lease is only released when nothing is reconciled any more.
     controllers.shutdown().await;
-    metrics.set_leader(false);
+    ctx.metrics.set_leader(false);
     if let Some(leader) = &mut leader {
         leader.release().await;
     }
     outcome
+}
+
+/// Starts the controllers when the lease is acquired, and stops them when it is lost. Returns only if one ends by itself.
+async fn reconcile_while_leading(
+    ctx: &Arc<Context>,
+    mut leader: Option<&mut Leader>,
+    controllers: &mut JoinSet<()>,
+) -> anyhow::Error {
+    loop {
+        let lost = match &mut leader {
+            Some(leader) => {
+                let acquired = leader.acquire().await;
+                leader.keep(acquired).left_future()
+            }
+            None => std::future::pending().right_future(),
+        };
+        ctx.metrics.set_leader(true);
+        start_controllers(ctx, controllers);
+
+        tokio::select! {
+            reason = lost => tracing::warn!("this process is no longer the leader: {reason}"),
+            ended = controllers.join_next() => return anyhow!("a controller ended unexpectedly: {ended:?}"),
+        }
+        controllers.shutdown().await;
+        ctx.metrics.set_leader(false);
+    }
 }
 
 /// The names without surrounding spaces, and without the empty ones.
@@ -212,14 +219,12 @@ fn trimmed(names: &[String]) -> Vec<String> {
     names.iter().map(|name| name.trim().to_string()).filter(|name| !name.is_empty()).collect()
 }
 
-fn start_controllers(ctx: Arc<Context>) -> JoinSet<()> {
-    let mut controllers = JoinSet::new();
+fn start_controllers(ctx: &Arc<Context>, controllers: &mut JoinSet<()>) {
     controllers.spawn(cluster::run(ctx.clone()));
     controllers.spawn(dependent::run::<ChronikTopic>(ctx.clone()));
     controllers.spawn(dependent::run::<ChronikUser>(ctx.clone()));
     controllers.spawn(dependent::run::<ChronikLink>(ctx.clone()));
-    controllers.spawn(unwatched::run(ctx));
-    controllers
+    controllers.spawn(unwatched::run(ctx.clone()));
 }
 
 /// Waits until the Kubernetes API responds.

@@ -83,8 +83,15 @@ impl Metrics {
         );
     }
 
+    /// Only the leader knows the state of objects, so the others report none.
     pub fn set_leader(&self, is_leader: bool) {
         self.leader.set(i64::from(is_leader));
+        if !is_leader {
+            self.cluster_conditions.clear();
+            for objects in [&self.clusters, &self.topics, &self.users, &self.links] {
+                objects.clear();
+            }
+        }
     }
 
     /// Counts a reconcile. `kind` is `cluster`, `topic`, `user` or `link`; `result` is `ok`, `waiting` or `error`.
@@ -209,5 +216,9 @@ mod tests {
             assert!(text.contains(line), "{line} is not in\n{text}");
         }
         assert!(!text.contains("broker_cluster=\"deleted\""), "{text}");
+
+        metrics.set_leader(false);
+        let text = metrics.encode().unwrap();
+        assert!(!text.contains("broker_cluster=") && !text.contains("state="), "{text}");
     }
 }
