@@ -43,6 +43,26 @@ for build in "$builds"/*/; do
 done
 charts=("$out"/*.tgz)
 [ ${#charts[@]} -gt 0 ] || fail "no directory in $builds has the charts"
+
+# Each layout has the blobs of all architectures. It gets one entry: an index of their manifests.
+index_type=application/vnd.oci.image.index.v1+json
+for layout in "$work"/images/*; do
+  image=$(basename "$layout")
+  jq --slurp --arg type $index_type '{schemaVersion: 2, mediaType: $type, manifests: .}' "$work/$image.manifests" > "$work/index"
+  digest=$(sha256sum "$work/index" | cut -d ' ' -f 1)
+  cp "$work/index" "$layout/blobs/sha256/$digest"
+  jq --null-input --arg type $index_type --arg digest "sha256:$digest" --argjson size "$(stat --format %s "$work/index")" \
+    '{schemaVersion: 2, manifests: [{mediaType: $type, digest: $digest, size: $size}]}' > "$layout/index.json"
+  jq --raw-output --arg index "sha256:$digest" '"s/\(.digest)/\($index)/"' "$work/$image.manifests" >> "$work/digests.sed"
+done
+
+# The charts name the images of one architecture by their digests, and get those of the indexes instead.
+mkdir "$work/charts"
+for chart in "${charts[@]}"; do
+  tar --extract --file "$chart" --directory "$work/charts"
+done
+sed --in-place --file "$work/digests.sed" "$work"/charts/*/{values.yaml,README.md}
+helm package --destination "$out" "$work"/charts/*
 (cd "$out" && sha256sum -- *) > "$work/SHA256SUMS"
 cp "$work/SHA256SUMS" "$out"
 
@@ -50,17 +70,9 @@ tags=("$version")
 if [ "${LATEST:-}" = true ]; then
   tags+=(latest)
 fi
-index_type=application/vnd.oci.image.index.v1+json
 for layout in "$work"/images/*; do
-  image=$(basename "$layout")
-  # The layout has the blobs of all architectures. It gets one entry: an index of their manifests.
-  jq --slurp --arg type $index_type '{schemaVersion: 2, mediaType: $type, manifests: .}' "$work/$image.manifests" > "$work/index"
-  digest=$(sha256sum "$work/index" | cut -d ' ' -f 1)
-  cp "$work/index" "$layout/blobs/sha256/$digest"
-  jq --null-input --arg type $index_type --arg digest "sha256:$digest" --argjson size "$(stat --format %s "$work/index")" \
-    '{schemaVersion: 2, manifests: [{mediaType: $type, digest: $digest, size: $size}]}' > "$layout/index.json"
   for tag in "${tags[@]}"; do
-    skopeo copy --all --retry-times 3 "oci:$layout" "docker://$registry/$image:$tag"
+    skopeo copy --all --preserve-digests --retry-times 3 "oci:$layout" "docker://$registry/$(basename "$layout"):$tag"
   done
 done
 # Below a path of their own, since the operator's chart has the name of its image.

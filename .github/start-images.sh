@@ -8,7 +8,7 @@ containers=()
 trap '[ ${#containers[@]} = 0 ] || docker rm --force --volumes "${containers[@]}" > /dev/null' EXIT
 
 load() {
-  docker load --quiet --input "$dir/chronik-$1.tar" | sed -n 's/^Loaded image: //p'
+  docker load --quiet --input "$dir/chronik-$1.tar" | sed -n '1s/^Loaded image: //p'
 }
 
 docker run --rm "$(load operator)" --help > /dev/null

@@ -32,13 +32,14 @@ use chronik_broker::cli::transactions::{self, TransactionsArgs};
 use chronik_broker::cli::users::{self, UsersArgs};
 use chronik_broker::cli::wal::{self, WalArgs};
 use chronik_broker::cli::{install, is_closed_pipe, kafka_tools, note};
+use chronik_common::version;
 use chronik_config::{BrokerArgs, Config, ProcessContext};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
 /// A Kafka-protocol broker that flushes records to disk before it acknowledges them.
 #[derive(Parser)]
-#[command(name = "chronik", version, about, args_conflicts_with_subcommands = true)]
+#[command(name = "chronik", version = &*version::with_commit().leak(), about, args_conflicts_with_subcommands = true)]
 struct Cli {
     #[command(subcommand)]
     command: Option<Command>,
@@ -129,6 +130,7 @@ enum ConfigCommand {
 
 fn main() {
     chronik_service::panic::exit_on_panic("chronik");
+    version::set_commit(env!("BUILT_FROM_COMMIT"));
 
     // If the program was started under the name of one of Kafka's tools, it acts as that tool, and exits.
     if let Some(tool) = kafka_tools::Tool::called() {

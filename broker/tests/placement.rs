@@ -137,7 +137,10 @@ fn an_unexpected_empty_disk_is_rejected_with_one_line() -> Result<()> {
     let (status, log) = (broker.wait_exit()?, broker.output());
     let last = log.lines().last().unwrap_or_default();
     ensure!(status.code() == Some(1), "{status}: {log}");
-    ensure!(last.starts_with("chronik: the data directory ") && last.contains("holds no data"), "{log}");
+    ensure!(
+        last.starts_with("chronik: the volumes are empty (mounts: ") && last.contains("holds no data"),
+        "{log}"
+    );
     ensure!(!dir.path().join("data").exists(), "the disk was written to");
     Ok(())
 }

@@ -9,7 +9,7 @@ use chronik_rig::system::skip;
 use chronik_rig::workspace::succeed;
 
 use crate::programs;
-use crate::versions::{BROKER, OPERATOR, RELEASED, extract, programs_of};
+use crate::versions::{BROKER, FIRST, OPERATOR, PREVIOUS, extract, programs_of};
 
 /// The status by which the tests say that this machine cannot run them.
 const UNABLE: i32 = 3;
@@ -34,6 +34,13 @@ pub struct Args {
     old_bin_dir: Option<PathBuf>,
 }
 
+impl Args {
+    /// For a scenario that is not in the short run.
+    fn runs(&self, scenario: &str) -> bool {
+        self.scenarios.iter().any(|name| name == scenario) || (self.full && self.scenarios.is_empty())
+    }
+}
+
 pub fn run(root: &Path, args: &Args) -> Result<()> {
     let target = std::path::absolute(crate::target_dir(root))?;
     let binaries = match &args.bin_dir {
@@ -54,12 +61,16 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     run.current_dir(root).env("CHRONIK_XTASK", this).arg("run").args(&args.scenarios);
     run.arg("--root").arg(root).arg("--dir").arg(&dir).arg("--images").arg(images);
     run.arg("--out").arg(dir.join("out"));
-    if args.scenarios.iter().any(|name| name == "upgrade") || (args.full && args.scenarios.is_empty()) {
-        let old = dir.join("old");
-        prepare_old(root, args, &old)?;
-        run.arg("--old").arg(old);
+    let old = dir.join("old");
+    run.arg("--old").arg(&old);
+    if args.runs("upgrade") {
+        prepare_old(root, FIRST, args.old_bin_dir.as_deref(), &old.join("first"))?;
     }
-    if args.scenarios.iter().any(|name| name == "restore") || (args.full && args.scenarios.is_empty()) {
+    if args.runs("release") {
+        prepare_old(root, PREVIOUS, None, &old.join("previous"))?;
+        prepare_release(root, &binaries, &old.join("dist"))?;
+    }
+    if args.runs("restore") {
         // The tests have no network.
         SEAWEEDFS.install(root)?;
     }
@@ -71,15 +82,22 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     succeed(&mut run)
 }
 
-/// Writes the charts and images that the scenario `upgrade` begins with.
-fn prepare_old(root: &Path, args: &Args, to: &Path) -> Result<()> {
-    extract(root, RELEASED, "charts", to)
-        .with_context(|| format!("cannot read commit {RELEASED}; fetch it"))?;
-    let binaries = match &args.old_bin_dir {
+/// Writes the release that the scenario `release` upgrades to.
+fn prepare_release(root: &Path, binaries: &Path, to: &Path) -> Result<()> {
+    if to.exists() {
+        std::fs::remove_dir_all(to)?;
+    }
+    let mut release = Command::new(std::env::current_exe()?);
+    succeed(release.current_dir(root).arg("release").arg(to).arg("--bin-dir").arg(binaries))
+}
+
+/// Writes the charts and images of an older commit. Its programs are built unless they are in `bin_dir`.
+fn prepare_old(root: &Path, commit: &str, bin_dir: Option<&Path>, to: &Path) -> Result<()> {
+    extract(root, commit, "charts", to).with_context(|| format!("cannot read commit {commit}; fetch it"))?;
+    let binaries = match bin_dir {
         Some(dir) => std::path::absolute(dir)?,
-        None => programs_of(root, RELEASED, &[BROKER, OPERATOR]).with_context(|| {
-            format!("cannot build commit {RELEASED}; name its programs with --old-bin-dir")
-        })?,
+        None => programs_of(root, commit, &[BROKER, OPERATOR])
+            .with_context(|| format!("cannot build commit {commit}"))?,
     };
     let mut images = Command::new(std::env::current_exe()?);
     images.current_dir(root).arg("images").arg(to.join("images")).arg("--bin-dir").arg(binaries);

@@ -14,7 +14,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use chronik_rig::workspace::{profile_dir, succeed};
-pub use oci::sha256_of_file;
+pub use oci::{Destination, Names, architecture, sha256_of_file};
 use rootfs::{RootFs, USER};
 use serde_json::json;
 
@@ -82,11 +82,6 @@ pub const IMAGES: [Image; 4] = [
 ];
 
 impl Image {
-    /// The image reference for pods.
-    pub fn reference(&self) -> String {
-        format!("localhost/chronik-{}:dev", self.name)
-    }
-
     /// The name of the tar file.
     pub fn file_name(&self) -> String {
         format!("chronik-{}.tar", self.name)
@@ -133,9 +128,9 @@ pub fn write(root: &Path, out: &Path, programs: &Programs, only: &[&str]) -> Res
     let mut written = Vec::new();
     for image in chosen {
         let file = out.join(image.file_name());
-        pack(image, &image.reference(), &directory, &file)
+        let (names, _) = pack(image, Destination::Any, &directory, &file)
             .with_context(|| format!("image {}", image.name))?;
-        written.push(Written { reference: image.reference(), file });
+        written.push(Written { reference: names.reference(), file });
     }
     Ok(written)
 }
@@ -161,8 +156,13 @@ fn build(root: &Path, profile: &str, images: &[&Image]) -> Result<PathBuf> {
     Ok(std::path::absolute(profile_dir(root, profile))?)
 }
 
-/// Writes one image with the name `reference`, and returns the shared libraries and other programs of this machine in it.
-pub fn pack(image: &Image, reference: &str, programs: &Path, file: &Path) -> Result<Vec<PathBuf>> {
+/// Writes one image. Returns its names, and the shared libraries and other programs of this machine in it.
+pub fn pack(
+    image: &Image,
+    destination: Destination<'_>,
+    programs: &Path,
+    file: &Path,
+) -> Result<(Names, Vec<PathBuf>)> {
     let scratch = tempfile::tempdir()?;
     let mut rootfs = RootFs::with_basics();
     rootfs.add_authorities()?;
@@ -187,8 +187,8 @@ pub fn pack(image: &Image, reference: &str, programs: &Path, file: &Path) -> Res
     }
     let layer = scratch.path().join("layer.tar");
     rootfs.write(&layer)?;
-    oci::write(file, reference, &config, &layer)?;
-    Ok([rootfs.libraries(), tools].concat())
+    let names = oci::write(file, image.name, destination, &config, &layer)?;
+    Ok((names, [rootfs.libraries(), tools].concat()))
 }
 
 /// Removes the debug information, if the build profile has any. Function names are kept for backtraces. Returns

@@ -5,11 +5,11 @@ use std::path::Path;
 use anyhow::{Context, Result};
 
 use crate::failover::Args;
-use crate::versions::{BROKER, PREVIOUS, RELEASED, programs_of};
+use crate::versions::{BROKER, FIRST, PREVIOUS, programs_of};
 
 /// The part of the test that needs an older version, the option for its program, and its commit.
 const OLDER: [(&str, &str, &str); 2] =
-    [("upgrade", "--previous", PREVIOUS), ("upgrade-single", "--single", RELEASED)];
+    [("upgrade", "--previous", PREVIOUS), ("upgrade-single", "--single", FIRST)];
 
 /// Runs the test.
 ///

@@ -4,6 +4,7 @@ mod charts;
 mod programs;
 mod sbom;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -12,9 +13,9 @@ use chronik_rig::conda::HELM;
 use chronik_rig::system::on_path;
 use sbom::Sbom;
 
-use crate::images::{self, IMAGES, Image, sha256_of_file};
+use crate::images::{self, Destination, IMAGES, Image, sha256_of_file};
 
-const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The programs that are also files of their own: package, program, file. The operator is the kubectl plugin, too.
 const PROGRAMS: [(&str, &str, &str); 2] =
     [("chronik-broker", "chronik", "chronik"), ("chronik-operator", "chronik-operator", "kubectl-chronik")];
@@ -51,11 +52,14 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
         std::fs::rename(unfinished.path().join(name), &file)?;
         println!("{:>8} KiB  {}", file.metadata()?.len().div_ceil(1024), file.display());
     }
-    if args.registry.is_some() {
+    if let Some(registry) = &args.registry {
         println!("\nTo push the images:");
         for image in released() {
-            let file = out.join(image.file_name());
-            println!("  skopeo copy oci-archive:{} docker://{}", file.display(), reference(image, args));
+            let (file, name) = (out.join(image.file_name()), image.name);
+            println!(
+                "  skopeo copy oci-archive:{} docker://{registry}/chronik-{name}:{VERSION}",
+                file.display()
+            );
         }
     }
     Ok(())
@@ -63,17 +67,16 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
 
 fn write(root: &Path, args: &Args, out: &Path) -> Result<()> {
     // First, so that a missing Helm is noticed before the long build.
-    if !args.no_charts {
-        let helm = args.helm.clone().or_else(|| on_path("helm")).map_or_else(|| HELM.program(root), Ok);
-        let helm = helm.context("install Helm, or name it with --helm")?;
-        charts::package(root, &helm, args.registry.as_deref(), out)?;
-    }
+    let helm = (!args.no_charts).then(|| helm(root, args.helm.clone())).transpose()?;
     let programs = args.bin_dir.clone().map_or_else(|| programs::build(root), Ok)?;
     let mut sbom = Sbom::new(&crate::charts::text_of(&root.join("Cargo.lock"))?);
+
+    let mut packed = BTreeMap::new();
     for image in released() {
-        let (file, reference) = (out.join(image.file_name()), reference(image, args));
-        let libraries = images::pack(image, &reference, &programs, &file)?;
-        programs::warn_of_other_builds(&file)?;
+        let file = out.join(image.file_name());
+        let (names, libraries) = images::pack(image, destination(image, args), &programs, &file)?;
+        let reference = names.reference();
+        packed.insert(image.name, names);
         sbom.add_file("container", &reference, &file)?;
         for (package, _) in image.programs {
             sbom.add_crates(&reference, &sbom::linked_crates(root, package)?)?;
@@ -82,8 +85,13 @@ fn write(root: &Path, args: &Args, out: &Path) -> Result<()> {
             sbom.add_library(&reference, &library)?;
         }
     }
+    if let Some(helm) = helm {
+        charts::package(root, &helm, &packed, out)?;
+    }
+
     for (package, program, name) in PROGRAMS {
         let (program, file) = (programs.join(program), out.join(name));
+        programs::warn_of_other_builds(&program)?;
         if !images::strip(&program, &file) {
             std::fs::copy(&program, &file)?;
         }
@@ -103,15 +111,19 @@ fn released() -> impl Iterator<Item = &'static Image> {
     IMAGES.iter().filter(|image| matches!(image.name, "broker" | "dev" | "operator"))
 }
 
-fn repository(registry: &str, image: &str) -> String {
-    format!("{registry}/chronik-{image}")
+/// The Helm that is given or in PATH, or else a download.
+pub fn helm(root: &Path, given: Option<PathBuf>) -> Result<PathBuf> {
+    let helm = given.or_else(|| on_path("helm")).map_or_else(|| HELM.program(root), Ok);
+    let working = helm.and_then(|helm| stdout_of(Command::new(&helm).arg("version")).map(|_| helm));
+    working.context("install Helm, or name it with --helm")
 }
 
-/// The name under which the packaged charts look for an image.
-fn reference(image: &Image, args: &Args) -> String {
+fn destination<'a>(image: &Image, args: &'a Args) -> Destination<'a> {
     match &args.registry {
-        Some(registry) => format!("{}:{VERSION}", repository(registry, image.name)),
-        None => image.reference(),
+        Some(registry) => Destination::Registry(registry),
+        // No chart names it.
+        None if image.name == "dev" => Destination::Any,
+        None => Destination::Nodes,
     }
 }
 
@@ -144,7 +156,7 @@ fn file_names(directory: &Path) -> Result<Vec<String>> {
 }
 
 /// Runs a program, and returns what it prints.
-fn stdout_of(command: &mut Command) -> Result<String> {
+pub fn stdout_of(command: &mut Command) -> Result<String> {
     let program = command.get_program().display().to_string();
     let output = command.output().with_context(|| format!("cannot run {program}"))?;
     ensure!(output.status.success(), "{program} failed: {}", String::from_utf8_lossy(&output.stderr).trim());

@@ -7,9 +7,9 @@ use anyhow::{Context, Result};
 use chronik_rig::workspace::succeed;
 
 /// The last version whose clusters have a single broker.
-pub const RELEASED: &str = "512d7ad";
-/// The version with feature level 4.
-pub const PREVIOUS: &str = "84998d5";
+pub const FIRST: &str = "512d7ad";
+/// The last build of version 0.1.0, with feature level 12.
+pub const PREVIOUS: &str = "5e788457";
 
 /// The package and the name of a program.
 pub type Program = (&'static str, &'static str);
@@ -18,8 +18,8 @@ pub const OPERATOR: Program = ("chronik-operator", "chronik-operator");
 
 /// Builds what the tests would otherwise build when they begin.
 pub fn build_all(root: &Path) -> Result<()> {
-    for (commit, programs) in [(RELEASED, &[BROKER, OPERATOR][..]), (PREVIOUS, &[BROKER])] {
-        programs_of(root, commit, programs)
+    for commit in [FIRST, PREVIOUS] {
+        programs_of(root, commit, &[BROKER, OPERATOR])
             .with_context(|| format!("cannot build commit {commit}; fetch it"))?;
     }
     Ok(())

@@ -25,6 +25,7 @@ mod groups;
 mod plan;
 mod quorum;
 mod quotas;
+mod read_back;
 mod reassignments;
 mod records;
 mod replicas;
@@ -63,6 +64,7 @@ pub use groups::{CommittedOffset, Group, GroupEpochs, GroupMember, ListedGroup, 
 pub use kafka_protocol::error::ResponseError;
 pub use plan::{Placed, Placement, Plan, Shortage};
 pub use quorum::{Members, Quorum, QuorumReplica};
+pub use read_back::fetch_until_records;
 pub use reassignments::{Move, Reassignment};
 pub use records::{Acks, Fetched, Position, ReplicaFetched};
 pub use share_groups::ShareOffset;

@@ -25,6 +25,11 @@ impl Sizes {
         self.replicas.get(&(topic.to_owned(), partition))?.values().copied().max()
     }
 
+    /// The size of one replica, if its broker has reported it.
+    pub fn of_replica(&self, topic: &str, partition: i32, broker: i32) -> Option<u64> {
+        self.replicas.get(&(topic.to_owned(), partition))?.get(&broker).copied()
+    }
+
     /// The bytes that the replicas on the brokers `adding` lack, compared with the largest replica.
     pub fn to_copy(&self, topic: &str, partition: i32, adding: &[i32]) -> u64 {
         let Some(replicas) = self.replicas.get(&(topic.to_owned(), partition)) else { return 0 };

@@ -15,3 +15,4 @@ pub mod logging;
 pub mod memory_budget;
 pub mod metrics;
 pub mod vectored;
+pub mod version;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use chronik_storage::directory::identity;
+use chronik_storage::directory::{identity, mounts};
 
 use super::ProcessContext;
 
@@ -36,8 +36,7 @@ fn choose(process: &ProcessContext, has_data: impl Fn(&Path) -> bool) -> Option<
 
 /// Whether a volume is mounted on [`SYSTEM_DIR`].
 pub(super) fn has_volume() -> bool {
-    let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    mounts.lines().any(|mount| mount.split(' ').nth(4) == Some(SYSTEM_DIR))
+    mounts::is_mount_point(Path::new(SYSTEM_DIR))
 }
 
 #[cfg(test)]

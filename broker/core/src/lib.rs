@@ -12,6 +12,7 @@ pub mod clock;
 pub mod compaction;
 pub mod controller;
 mod controller_error;
+pub mod empty_volumes;
 pub mod expired;
 pub mod feature_level;
 pub mod internal_topics;

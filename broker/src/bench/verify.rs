@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::ledger::Ledger;
 use super::plan::Plan;
-use super::read_back::fetch_until_records;
+use chronik_client::fetch_until_records;
 
 const FETCH_BYTES: i32 = 8 << 20;
 const FAULTS_MAX: usize = 10;

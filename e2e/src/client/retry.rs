@@ -3,8 +3,8 @@
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use chronik_broker::cli::ClientConfig;
 use chronik_client::{Client, ClientError, error_name};
+use chronik_config::ClientConfig;
 
 /// How long a call is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use chronik_broker::bench::fetch_until_records;
+use chronik_client::fetch_until_records;
 use chronik_client::{Acks, BatchBuilder, ClientError, NewRecord, NewTopic, batches};
 
 use super::record::Generator;

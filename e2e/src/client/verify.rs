@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use chronik_broker::bench::fetch_until_records;
+use chronik_client::fetch_until_records;
 use chronik_client::{Client, Position, batches};
 use chronik_workload::{Delivery, Fault, Id};
 use serde::{Deserialize, Serialize};

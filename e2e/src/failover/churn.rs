@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
-use chronik_broker::clock::now_ms;
 use chronik_client::{
     Acks, BatchBuilder, Client, ClientError, NewRecord, NewTopic, Position, Producer, batches,
 };
+use chronik_storage::clock::now_ms;
 use chronik_workload::random::next;
 use tokio::task::JoinSet;
 
@@ -54,7 +54,6 @@ pub struct Churn {
     transactions: JoinSet<Result<Possible>>,
     deletions: JoinSet<Result<()>>,
     stop: Arc<AtomicBool>,
-    deletions_may_be_undone: Arc<AtomicBool>,
 }
 
 impl Churn {
@@ -84,24 +83,11 @@ impl Churn {
         };
         cluster.until("the topics are made", PATIENCE, create).await?;
         cluster.topics.extend([COMPACTED, TRIMMED, EXPIRING, "__transaction_state"]);
-        let mut churn = Churn {
-            transactions: JoinSet::new(),
-            deletions: JoinSet::new(),
-            stop: Arc::default(),
-            deletions_may_be_undone: Arc::default(),
-        };
+        let mut churn =
+            Churn { transactions: JoinSet::new(), deletions: JoinSet::new(), stop: Arc::default() };
         churn.transactions.spawn(transact(cluster.connect().await?, seed, churn.stop.clone()));
-        churn.deletions.spawn(delete(
-            cluster.connect().await?,
-            churn.stop.clone(),
-            churn.deletions_may_be_undone.clone(),
-        ));
+        churn.deletions.spawn(delete(cluster.connect().await?, churn.stop.clone()));
         Ok(churn)
-    }
-
-    /// Leaders of older versions acknowledge a deletion before their followers have it.
-    pub fn set_old_leaders(&self, may_lead: bool) {
-        self.deletions_may_be_undone.store(may_lead, Ordering::Relaxed);
     }
 
     /// Compares the replicas of all topics while the clients go on. Then stops these, and checks what is left.
@@ -191,7 +177,7 @@ async fn transact(mut client: Client, mut random: u64, stop: Arc<AtomicBool>) ->
 }
 
 /// Writes to the topics that lose their oldest records, and checks that an acknowledged deletion is never undone.
-async fn delete(mut client: Client, stop: Arc<AtomicBool>, may_be_undone: Arc<AtomicBool>) -> Result<()> {
+async fn delete(mut client: Client, stop: Arc<AtomicBool>) -> Result<()> {
     let mut deleted_to = 0;
     for number in (0_u64..).take_while(|_| !stop.load(Ordering::Relaxed)) {
         let batch =
@@ -203,9 +189,7 @@ async fn delete(mut client: Client, stop: Arc<AtomicBool>, may_be_undone: Arc<At
             let start = client.list_offset(TRIMMED, 0, Position::Earliest).await?;
             if start >= deleted_to {
                 // Before, inside and at the end of the last batch.
-                let counts = !may_be_undone.load(Ordering::Relaxed);
-                let start = client.delete_records(TRIMMED, 0, offset + (number % 4) as i64).await?;
-                deleted_to = if counts { start } else { 0 };
+                deleted_to = client.delete_records(TRIMMED, 0, offset + (number % 4) as i64).await?;
                 return Ok(None);
             }
             Ok::<_, ClientError>(Some(start))

@@ -4,6 +4,7 @@
 
 mod balance;
 mod disks;
+mod features;
 mod growth;
 mod repair;
 mod restart;

@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 use chronik_client::Acks;
 
 use super::Options;
+use super::features::{self, Features};
 use super::table::{Step, Table};
 use super::watch::{Watch, check_refusals};
 use crate::failover::broker::Peers;
@@ -26,19 +27,15 @@ pub struct Run {
     clients: Arc<Clients>,
     work: Work,
     churn: Option<Churn>,
+    features: Option<Features>,
     /// From the first step on in which the partitions have all their replicas.
     watch: Option<Watch>,
     steps: Vec<Step>,
 }
 
 impl Run {
-    /// As [`Churn::set_old_leaders`].
-    pub fn set_old_leaders(&self, may_lead: bool) {
-        self.churn.iter().for_each(|churn| churn.set_old_leaders(may_lead));
-    }
-
     /// Starts `brokers` brokers of the version `first`, and the clients. Returns when the topic is filled. `with_churn`
-    /// adds compaction, transactions, deletion and retention.
+    /// adds compaction, transactions, deletion, retention, a link, the tier and a share group.
     pub async fn start(
         options: &Options,
         dir: &Path,
@@ -52,10 +49,14 @@ impl Run {
             format!("min.insync.replicas={}", MIN_IN_SYNC.min(brokers)),
             "log.segment.bytes=1048576".to_owned(),
         ];
-        settings.extend(churn::SETTINGS.map(str::to_owned).into_iter().filter(|_| with_churn));
+        if with_churn {
+            settings.extend(churn::SETTINGS.map(str::to_owned));
+            settings.extend(features::settings(dir)?);
+        }
         let mut cluster = Cluster::new(&options.program, dir, &[&settings[..], &options.set].concat())?;
         cluster.found(first, brokers, founder).await?;
         let churn = if with_churn { Some(Churn::start(&mut cluster, 1).await?) } else { None };
+        let features = if with_churn { Some(Features::start(&mut cluster, first, dir).await?) } else { None };
 
         // The load begins in the past. What is overdue fills the topic, and is checked like all other records.
         let overdue = (options.data_mib << 20) / VALUE_BYTES as u64;
@@ -69,7 +70,7 @@ impl Run {
         };
         cluster.until("the clients keep up with --rate", PATIENCE, caught_up).await?;
 
-        let mut run = Run { cluster, clients, work, churn, watch: None, steps: Vec::new() };
+        let mut run = Run { cluster, clients, work, churn, features, watch: None, steps: Vec::new() };
         let nothing = async |_: &mut Cluster| {
             tokio::time::sleep(UNDISTURBED).await;
             Ok(())
@@ -112,6 +113,9 @@ impl Run {
         judge(&history, &[], self.clients.begun_at())?;
         if let Some(churn) = self.churn {
             churn.finish(&mut self.cluster).await?;
+        }
+        if let Some(features) = self.features {
+            features.finish(&mut self.cluster).await?;
         }
         watched.and(check_refusals(&ledgers))
     }

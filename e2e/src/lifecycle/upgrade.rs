@@ -12,13 +12,11 @@ use crate::failover::cluster::Cluster;
 use crate::failover::{PATIENCE, admin};
 
 pub async fn three_brokers(run: &mut Run, old: &Path, new: &Path) -> Result<()> {
-    run.set_old_leaders(true);
     run.step("to the new version, the controller last", async |cluster| replace_all(cluster, new).await)
         .await?;
     run.step("back to the old version", async |cluster| replace_all(cluster, old).await).await?;
     run.step("forward again; no new level meanwhile", async |cluster| forward_again(cluster, new).await)
         .await?;
-    run.set_old_leaders(false);
     run.step("the feature level raised", raise_level).await?;
     run.step("the old version refused", async |cluster| {
         stop_when_safe(cluster, 1).await?;

@@ -44,18 +44,18 @@ pub fn build(root: &Path) -> Result<PathBuf> {
 }
 
 /// Programs that [`build`] has not built usually name the directory of their crates, and may have the test switches.
-pub fn warn_of_other_builds(image: &Path) -> Result<()> {
+pub fn warn_of_other_builds(program: &Path) -> Result<()> {
     let (sources, name) =
-        (crate_sources()?.display().to_string(), image.file_name().unwrap_or_default().display());
-    let content = String::from_utf8_lossy(&std::fs::read(image)?).into_owned();
+        (crate_sources()?.display().to_string(), program.file_name().unwrap_or_default().display());
+    let content = String::from_utf8_lossy(&std::fs::read(program)?).into_owned();
     if content.contains("CHRONIK_TEST_NO_FLUSH") {
         eprintln!(
-            "Warning: the program in {name} has test switches; to publish a release, build it without --bin-dir"
+            "Warning: the program {name} has test switches; to publish a release, build it without --bin-dir"
         );
     }
     if content.contains(&sources) {
         eprintln!(
-            "Warning: the program in {name} contains the path {sources}; to publish a release, build it without --bin-dir"
+            "Warning: the program {name} contains the path {sources}; to publish a release, build it without --bin-dir"
         );
     }
     Ok(())

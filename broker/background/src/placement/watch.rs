@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 use chronik_common::health::Health;
 use chronik_config::Config;
 use chronik_controller::{BrokerRequest, ControllerError};
+use chronik_core::empty_volumes;
 use chronik_core::metadata::Listener as AdvertisedListener;
 use chronik_protocol::ids::BrokerEpoch;
 use chronik_quorum::{CurrentSeeds, MetadataStore};
-use chronik_storage::directory::identity;
 use chronik_storage::directory::identity::IdentityError;
+use chronik_storage::directory::{identity, mounts};
 use thiserror::Error;
 
 use super::{BOOTSTRAP, EXPECTED_BROKERS, Files, LISTENERS, NotPlaced, Placement, RACK, advertised, last};
@@ -87,6 +88,9 @@ pub async fn wait(dir: &Path, config: &Config, health: &Health) -> anyhow::Resul
                 health.met(CONDITION);
                 return Ok(placed);
             }
+            Err(why @ NotPlaced::DiskLost { .. }) => {
+                anyhow::bail!("{}{why}", report_if_empty(config).unwrap_or_default())
+            }
             Err(why) if !why.is_temporary() => return Err(why.into()),
             Err(why) => {
                 if logged.as_ref() != Some(&why) {
@@ -101,6 +105,16 @@ pub async fn wait(dir: &Path, config: &Config, health: &Health) -> anyhow::Resul
         }
         tokio::time::sleep(STARTUP_INTERVAL).await;
     }
+}
+
+/// What the operator needs to tell a new disk from one that is not mounted. `None` if the directories have any files.
+fn report_if_empty(config: &Config) -> Option<String> {
+    let dirs = [config.data_dir.as_path(), &config.wal_dir];
+    let is_empty = |dir: &&Path| match std::fs::read_dir(dir) {
+        Ok(mut entries) => entries.next().is_none(),
+        Err(e) => e.kind() == io::ErrorKind::NotFound,
+    };
+    dirs.iter().all(is_empty).then(|| empty_volumes::report(&mounts::describe(&dirs)))
 }
 
 /// Reads the files, and whether the data directory holds data, on a thread for blocking I/O. If the files do not provide a
@@ -253,6 +267,21 @@ mod tests {
             ("chronik.data.dir", &data.display().to_string()),
         ])
         .unwrap()
+    }
+
+    #[tokio::test]
+    async fn only_directories_without_any_file_are_reported_as_empty() {
+        let (placement, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let config = config(placement.path(), &volume.path().join("data"));
+        write(placement.path(), "INTERNAL://a:1", "", "forbidden");
+        let refusal = async || wait(placement.path(), &config, &Health::new()).await.unwrap_err().to_string();
+
+        let mounts = mounts::describe(&[volume.path()]);
+        assert!(mounts.contains(":/"), "{mounts}");
+        assert_eq!(empty_volumes::mounts_in(&refusal().await), Some(&*mounts));
+
+        std::fs::create_dir_all(config.data_dir.join("orders-0")).unwrap();
+        assert!(refusal().await.starts_with("the data directory"));
     }
 
     #[test]

@@ -72,7 +72,7 @@ impl AuditLog {
             state: Mutex::default(),
             changed: Condvar::new(),
         });
-        let start = json!({ "event": "start", "version": env!("CARGO_PKG_VERSION") });
+        let start = json!({ "event": "start", "version": crate::version::VERSION });
         shared.push(&mut shared.state(), &event::encode(&start), QUEUE_BYTES);
         let writer = shared.clone();
         std::thread::Builder::new().name("audit".into()).spawn(move || writer.write_until_closed(write))?;

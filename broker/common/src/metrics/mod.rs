@@ -44,6 +44,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
+
+use crate::version;
 pub use quotas::QuotaMetrics;
 pub use share::ShareMetrics;
 pub use tier::{TierMetrics, TierReport};
@@ -155,8 +157,8 @@ impl Metrics {
     /// Creates and registers the metrics of a broker. `apis` are the keys and the names of the Kafka APIs that it serves.
     pub fn new(apis: impl IntoIterator<Item = (i16, &'static str)>) -> Metrics {
         let mut registry = Registry::with_prefix("chronik");
-        let build = Info::new(vec![("version", env!("CARGO_PKG_VERSION"))]);
-        registry.register("build", "The version of this broker", build);
+        let build = Info::new(vec![("version", version::VERSION), ("commit", version::commit())]);
+        registry.register("build", "The version and the commit of this broker", build);
 
         let metrics = Metrics {
             apis: register_apis(&mut registry, apis),

@@ -47,6 +47,9 @@ pub struct UnreadRequest {
 pub struct BrokerReport {
     pub broker_id: i32,
     pub version: String,
+    /// The commit that the broker was built from; empty if it is not known.
+    #[serde(default)]
+    pub commit: String,
     /// Whether the broker was compiled without optimisation.
     #[serde(default)]
     pub is_unoptimised: bool,

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use chronik_common::metrics::TierReport;
+use chronik_common::version;
 use chronik_core::feature_level::FEATURE_LEVEL;
 use chronik_core::metadata::config::settings;
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::metadata::{Impairment, MetadataImage, PartitionImage};
 use chronik_server::broker::Broker;
+use chronik_storage::directory::mounts;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +21,11 @@ pub struct Identity {
     pub cluster_id: String,
     pub disk_uuid: String,
     pub wal_disk_uuid: String,
+    /// The file systems of the data directory and the WAL directory, and which of their directories are mounted.
+    pub mounts: String,
     pub version: &'static str,
+    /// The commit that the broker was built from; empty if it is not known.
+    pub commit: &'static str,
     /// The newest feature level that this version supports.
     pub supported_feature_level: u16,
     pub wal_engine: String,
@@ -129,7 +135,9 @@ impl Identity {
             cluster_id: image.cluster_id().to_string(),
             disk_uuid: identity.disk_uuid.to_string(),
             wal_disk_uuid: identity.wal_disk_uuid.to_string(),
-            version: env!("CARGO_PKG_VERSION"),
+            mounts: mounts::describe(&[&broker.config.data_dir, &broker.config.wal_dir]),
+            version: version::VERSION,
+            commit: version::commit(),
             supported_feature_level: FEATURE_LEVEL,
             wal_engine: identity.wal_engine.clone(),
             wal_engine_reason: identity.wal_engine_reason.clone(),

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Instant;
 
+use chronik_common::version;
 use chronik_config::Config;
 use chronik_core::feature_level::FEATURE_LEVEL;
 use chronik_core::metadata::MetadataImage;
@@ -31,7 +32,7 @@ pub(super) fn log_ready(open: &Open, addresses: &[String], admin: Option<SocketA
     let image = open.broker.metadata.image();
     tracing::info!(
         "Chronik {} is ready after {} ms: broker {} of cluster {}",
-        env!("CARGO_PKG_VERSION"),
+        version::with_commit(),
         started.elapsed().as_millis(),
         config.broker_id,
         image.cluster_id(),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chronik_common::metrics::Space;
+use chronik_common::version;
 use chronik_coordinators::group::lag::{GroupLag, age_ms, records, uncommitted_records};
 use chronik_core::metadata::MetadataImage;
 use chronik_peer::message::monitoring::{BrokerReport, GroupReport, ProfileReport, TopicReport, WalReport};
@@ -44,7 +45,8 @@ pub async fn own(broker: &Arc<Broker>) -> BrokerReport {
 
     BrokerReport {
         broker_id: broker.config.broker_id.0,
-        version: env!("CARGO_PKG_VERSION").to_string(),
+        version: version::VERSION.to_string(),
+        commit: version::commit().to_string(),
         is_unoptimised: build_info::IS_UNOPTIMISED,
         is_disk_saturated: broker.logs.is_disk_saturated(),
         topics: topics(broker, &image, space.as_deref()),

@@ -13,8 +13,8 @@ use chronik_storage::clock::now_ms;
 
 use super::workload::{Batch, Case, acknowledged_at};
 use crate::bench::endurance::create;
-use crate::bench::fetch_until_records;
 use crate::cli::Server;
+use chronik_client::fetch_until_records;
 
 const FETCH_BYTES: i32 = 4 << 20;
 /// How long a fetch within a log waits, in milliseconds.

@@ -175,7 +175,7 @@ function showBrokers({ cluster, caughtUpVoters, reports }) {
     ["Quorum", role],
     ["Rack", (broker) => broker.rack ?? UNKNOWN],
     ["Listeners", (broker) => broker.listeners.filter((address) => !address.startsWith("PEER:")).join(", ")],
-    ["Version", (broker) => report(broker)?.version ?? UNKNOWN],
+    ["Version", (broker) => [report(broker)?.version ?? UNKNOWN, report(broker)?.commit].filter(Boolean).join("+")],
     ["Disk", disk],
     ["Replicas", (broker) => count(broker.replicas), "number"],
   ]);

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use chronik_client::{ClientError, Fetched};
 use tokio::time::Instant;
+
+use crate::{ClientError, Fetched};
 
 /// How long a broker may take to provide records that it has.
 const TIMEOUT: Duration = Duration::from_secs(30);
