@@ -507,12 +507,37 @@ spec:
                           required:
                           - extraNames
                           - secretName
+                        - maxProperties: 2
+                          required:
+                          - enabled
+                          - secretName
+                        - maxProperties: 2
+                          required:
+                          - enabled
+                          - extraNames
+                        - allOf:
+                          - properties:
+                              secretName:
+                                maxLength: 0
+                          maxProperties: 3
+                          required:
+                          - enabled
+                          - extraNames
+                          - secretName
                         - maxProperties: 0
+                        - maxProperties: 1
+                          required:
+                          - enabled
                       description: |-
                         Encrypts the connections. With `true` or `{}`, the operator issues the certificate. Otherwise set either `secretName` or
                         `extraNames`.
                       nullable: true
                       properties:
+                        enabled:
+                          description: 'May only be true, which is implied. To turn encryption off, write `tls: false`.'
+                          enum:
+                          - true
+                          type: boolean
                         extraNames:
                           description: Host names and IP addresses for the certificate, besides the advertised and bootstrap addresses.
                           items:
@@ -608,7 +633,7 @@ spec:
                 properties:
                   after:
                     default: 10m
-                    description: How long the node must have been lost, such as `90s`, `10m` or `1h30m`.
+                    description: How long the node must have been lost, such as `90s`, `10m` or `1h30m`. Pools with `storage.disposable` do not wait.
                     minLength: 2
                     pattern: ^([0-9]{1,4}h)?([0-9]{1,4}m)?([0-9]{1,5}s)?$
                     type: string
@@ -1804,6 +1829,7 @@ spec:
                                   type: object
                                 type: array
                               resources:
+                                nullable: true
                                 properties:
                                   claims:
                                     items:
@@ -1817,13 +1843,51 @@ spec:
                                       type: object
                                     type: array
                                   limits:
-                                    additionalProperties:
-                                      x-kubernetes-int-or-string: true
+                                    properties:
+                                      cpu:
+                                        description: Such as 2, 0.5 or 500m.
+                                        x-kubernetes-preserve-unknown-fields: true
+                                      ephemeral-storage:
+                                        maxLength: 64
+                                        nullable: true
+                                        x-kubernetes-int-or-string: true
+                                        x-kubernetes-validations:
+                                        - message: 'must be a size such as 512Mi or 2Gi: the unit has no B'
+                                          optionalOldSelf: true
+                                          rule: type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)
+                                      memory:
+                                        maxLength: 64
+                                        nullable: true
+                                        x-kubernetes-int-or-string: true
+                                        x-kubernetes-validations:
+                                        - message: 'must be a size such as 512Mi or 2Gi: the unit has no B'
+                                          optionalOldSelf: true
+                                          rule: type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                   requests:
-                                    additionalProperties:
-                                      x-kubernetes-int-or-string: true
+                                    properties:
+                                      cpu:
+                                        description: Such as 2, 0.5 or 500m.
+                                        x-kubernetes-preserve-unknown-fields: true
+                                      ephemeral-storage:
+                                        maxLength: 64
+                                        nullable: true
+                                        x-kubernetes-int-or-string: true
+                                        x-kubernetes-validations:
+                                        - message: 'must be a size such as 512Mi or 2Gi: the unit has no B'
+                                          optionalOldSelf: true
+                                          rule: type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)
+                                      memory:
+                                        maxLength: 64
+                                        nullable: true
+                                        x-kubernetes-int-or-string: true
+                                        x-kubernetes-validations:
+                                        - message: 'must be a size such as 512Mi or 2Gi: the unit has no B'
+                                          optionalOldSelf: true
+                                          rule: type(self) == int || isQuantity(self) || (oldSelf.hasValue() && oldSelf.value() == self)
                                     type: object
+                                    x-kubernetes-preserve-unknown-fields: true
                                 type: object
                               restartPolicy:
                                 type: string
@@ -3076,6 +3140,11 @@ spec:
                               - message: keys that begin with chronik.io/ are reserved for the operator
                                 rule: self.all(k, !k.startsWith('chronik.io/'))
                           type: object
+                        disposable:
+                          description: |-
+                            The disks end with their nodes, as local NVMe disks do in a cloud. A broker then gets new volumes as soon as its node
+                            is drained or deleted, or returns with an empty disk, if the other brokers have its records. Each drain costs a copy.
+                          type: boolean
                         size:
                           description: |-
                             Size of the volume. Can be increased if the StorageClass allows volume expansion. Can be lowered only to
@@ -3602,6 +3671,10 @@ spec:
                 description: State of each broker.
                 items:
                   properties:
+                    commit:
+                      description: The commit that the broker was built from.
+                      nullable: true
+                      type: string
                     configHash:
                       description: Hash of the static configuration that the broker runs with.
                       nullable: true
@@ -3723,6 +3796,48 @@ spec:
                     additionalProperties:
                       x-kubernetes-int-or-string: true
                     type: object
+                type: object
+              diskCopy:
+                description: The latest copy of a broker's partitions to a new disk, running or finished.
+                nullable: true
+                properties:
+                  brokerId:
+                    format: int32
+                    maximum: 2147483647.0
+                    minimum: -2147483648.0
+                    type: integer
+                  bytes:
+                    description: What the broker lacked at `startedAt`.
+                    format: int64
+                    type: integer
+                  bytesLeft:
+                    description: The least that it has lacked since.
+                    format: int64
+                    type: integer
+                  checkedAt:
+                    description: When the operator last asked for that.
+                    format: date-time
+                    type: string
+                  finishedAt:
+                    description: Time is a wrapper around time.Time which supports correct marshaling to YAML and JSON.  Wrappers are provided for many of the factory methods that the time package offers.
+                    format: date-time
+                    nullable: true
+                    type: string
+                  secondsLeft:
+                    description: How long the rest takes, at the rate so far.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  startedAt:
+                    description: Time is a wrapper around time.Time which supports correct marshaling to YAML and JSON.  Wrappers are provided for many of the factory methods that the time package offers.
+                    format: date-time
+                    type: string
+                required:
+                - brokerId
+                - bytes
+                - bytesLeft
+                - checkedAt
+                - startedAt
                 type: object
               firstBrokerId:
                 description: The broker that bootstrapped the cluster. Set once.
@@ -3870,6 +3985,11 @@ spec:
                     description: Whether the operator connects to its own listener, and not to a plaintext one.
                     type: boolean
                 type: object
+              waitingSince:
+                description: Since when a cluster that is on its way to being ready has been waiting for the same thing.
+                format: date-time
+                nullable: true
+                type: string
               walEngine:
                 description: 'WAL engine in use: io_uring or pwrite; both if brokers differ.'
                 nullable: true

@@ -66,6 +66,8 @@ storage:
   size: 10Gi
   # -- `labels` and `annotations` of the PersistentVolumeClaims.
   claimMetadata: {}
+  # -- The disks end with their nodes, as local NVMe disks do in a cloud: replace them when a node is drained or deleted.
+  disposable: false
   walVolume:
     # -- Put the write-ahead log on a separate volume. Immutable.
     enabled: false

@@ -30,8 +30,8 @@ brokerImage:
 # own CRDs and ChronikClusters, to updating the status of ChronikClusters, and to updating ChronikTopics, ChronikUsers and
 # ChronikLinks, so that it can remove their finalizers when a namespace is deleted.
 watchNamespaces: []
-# -- DNS domain of the Kubernetes cluster.
-clusterDomain: cluster.local
+# -- DNS domain of the Kubernetes cluster. Default: the operator detects it.
+clusterDomain: ""
 # -- Number of operator replicas. One is the leader, the others are on standby.
 replicaCount: 1
 # -- Name of the Lease used for leader election.

@@ -86,7 +86,7 @@ struct Scenarios {
     /// Path of chronik-e2e-client [default: in the directory of this program]
     #[arg(long)]
     client: Option<PathBuf>,
-    /// Directory with `charts` and `images` of the version that the scenario `upgrade` begins with
+    /// Directory with the charts and images of the versions that the scenarios `upgrade` and `release` need
     #[arg(long, default_value = "target/e2e/old")]
     old: PathBuf,
     /// Root directory of the repository

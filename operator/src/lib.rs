@@ -8,6 +8,7 @@
 pub mod broker;
 pub mod certificates;
 pub mod cluster;
+pub mod cluster_domain;
 pub mod context;
 pub mod crd;
 pub mod decode;
@@ -25,6 +26,17 @@ pub mod unwatched;
 pub mod user;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// The first digits of the commit that this program was built from. Empty if it was built without git.
+const COMMIT: &str = env!("BUILT_FROM_COMMIT");
+
+/// The version with the commit, as one word.
+pub fn version() -> &'static str {
+    match COMMIT {
+        "" => env!("CARGO_PKG_VERSION"),
+        _ => concat!(env!("CARGO_PKG_VERSION"), "+", env!("BUILT_FROM_COMMIT")),
+    }
+}
 
 /// Locks a mutex, even if a thread has panicked while holding it.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -20,7 +20,7 @@ use chronik_operator::crd::{ChronikLink, ChronikTopic, ChronikUser};
 use chronik_operator::http::{self, Server};
 use chronik_operator::leader::Leader;
 use chronik_operator::metrics::Metrics;
-use chronik_operator::{cluster, dependent, plugin, seccomp, unwatched};
+use chronik_operator::{cluster, cluster_domain, dependent, plugin, seccomp, unwatched, version};
 use chronik_service::panic;
 use clap::{Args, Parser, Subcommand};
 use futures::FutureExt;
@@ -30,7 +30,7 @@ use tracing_subscriber::EnvFilter;
 
 /// Kubernetes operator for Chronik clusters, topics, users and links.
 #[derive(Parser)]
-#[command(name = "chronik-operator", version, about, args_conflicts_with_subcommands = true)]
+#[command(name = "chronik-operator", version = version(), about, args_conflicts_with_subcommands = true)]
 struct Cli {
     #[command(subcommand)]
     command: Option<Command>,
@@ -56,9 +56,9 @@ struct RunArgs {
     /// Broker image of clusters that do not set spec.image
     #[arg(long, env = "CHRONIK_BROKER_IMAGE", default_value = "localhost/chronik-broker:dev")]
     broker_image: String,
-    /// DNS domain of the Kubernetes cluster
-    #[arg(long, env = "CHRONIK_OPERATOR_CLUSTER_DOMAIN", default_value = "cluster.local")]
-    cluster_domain: String,
+    /// DNS domain of the Kubernetes cluster [default: that of the operator's pod, or cluster.local]
+    #[arg(long, env = "CHRONIK_OPERATOR_CLUSTER_DOMAIN")]
+    cluster_domain: Option<String>,
     /// Address of the HTTP server with /livez, /readyz and /metrics [default: port 8080 on IPv4 and IPv6]
     #[arg(long, env = "CHRONIK_OPERATOR_LISTEN")]
     listen: Option<SocketAddr>,
@@ -149,6 +149,8 @@ async fn lead_and_reconcile(
     stopped: impl Future<Output = ()>,
 ) -> Result<()> {
     let mut stopped = pin!(stopped);
+    let cluster_domain = cluster_domain::choose(args.cluster_domain.as_deref()).await?;
+    tracing::info!("Chronik operator {}, for the DNS domain {cluster_domain}", version());
     let config = kube::Config::infer().await.context("no usable Kubernetes configuration")?;
     let namespace = args.namespace.unwrap_or_else(|| config.default_namespace.clone());
     let lease_namespace = args.lease_namespace.unwrap_or_else(|| namespace.clone());
@@ -165,7 +167,7 @@ async fn lead_and_reconcile(
     let options = Options {
         namespaces: trimmed(&args.namespaces),
         broker_image: args.broker_image,
-        cluster_domain: args.cluster_domain,
+        cluster_domain,
         resync: Duration::from_secs(args.resync_seconds),
         identity,
         operator_namespace: namespace,

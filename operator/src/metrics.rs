@@ -63,7 +63,7 @@ impl Metrics {
         for cause in Cause::ALL {
             drop(self.pods_deleted.get_or_create(&vec![("reason", cause.label())]));
         }
-        let build = Info::new(vec![("version", env!("CARGO_PKG_VERSION"))]);
+        let build = Info::new(vec![("version", env!("CARGO_PKG_VERSION")), ("commit", crate::COMMIT)]);
         registry.register("build", "The version of this operator", build);
         registry.register("leader", "Whether this process is the leader", self.leader.clone());
         registry.register("reconciles", "Reconciles by kind and result", self.reconciles.clone());

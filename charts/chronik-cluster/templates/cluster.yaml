@@ -37,6 +37,9 @@ spec:
         claimMetadata:
           {{- toYaml . | nindent 10 }}
         {{- end }}
+        {{- if .Values.storage.disposable }}
+        disposable: true
+        {{- end }}
         {{- if .Values.storage.walVolume.enabled }}
         walVolume:
           {{- with .Values.storage.walVolume.storageClassName }}

@@ -22,7 +22,7 @@
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, watch, create, patch, delete]
-# `delete` is for the claims of brokers that have left the cluster, and for those of lost nodes. If a cluster's
+# `delete` is for the claims of brokers that have left the cluster, and for those of lost disks. If a cluster's
 # `deletionPolicy` is Delete, the StatefulSet controller deletes its claims.
 - apiGroups: [""]
   resources: [persistentvolumeclaims]
@@ -52,6 +52,10 @@
 - apiGroups: ["", events.k8s.io]
   resources: [events]
   verbs: [create, patch]
+# To quote the last warning about a pod that does not start, and to check that the next pod fits into all quotas.
+- apiGroups: [""]
+  resources: [events, resourcequotas]
+  verbs: [list]
 # To detect that the namespace of a topic, user or link is being deleted.
 - apiGroups: [""]
   resources: [namespaces]

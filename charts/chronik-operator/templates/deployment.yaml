@@ -41,7 +41,9 @@ spec:
           command: [chronik-operator]
           args:
             - --broker-image={{ include "chronik-operator.image" .Values.brokerImage }}
-            - --cluster-domain={{ .Values.clusterDomain }}
+            {{- with .Values.clusterDomain }}
+            - --cluster-domain={{ . }}
+            {{- end }}
             - --lease-name={{ .Values.leaseName }}
             - --resync-seconds={{ .Values.resyncSeconds }}
             {{- with .Values.watchNamespaces }}

@@ -320,11 +320,11 @@ spec:
             summary: "{{ "{{ $labels.pod }}" }} rejects new connections because a connection limit is reached."
             description: Clients leak connections, or max.connections or max.connections.per.ip is too low.
         - alert: ChronikWithoutIoUring
-          expr: max by (namespace, broker_cluster, pod, reason) (chronik_wal_engine_info{engine="pwrite"}) == 1
+          expr: max by (namespace, broker_cluster, pod, reason) (chronik_wal_engine_info{engine="pwrite"}) == 1 and on (namespace, broker_cluster) max_over_time(chronik_wal_engine_info{engine="io_uring"}[1d])
           for: 10m
           labels:
             severity: info
           annotations:
             summary: "{{ "{{ $labels.pod }}" }} writes its write-ahead log without io_uring: {{ "{{ $labels.reason }}" }}."
-            description: Durability is the same; throughput may be lower. To enable io_uring, see io.seccompProfile of the ChronikCluster and seccompInstaller of the operator chart.
+            description: Brokers of this cluster have used io_uring within the last day. Durability is the same; throughput may be lower. See io.seccompProfile of the ChronikCluster and seccompInstaller of the operator chart.
 {{- end }}

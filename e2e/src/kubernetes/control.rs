@@ -57,6 +57,7 @@ impl Kubernetes {
             "--service-account-issuer", "https://kubernetes.default.svc.cluster.local",
             "--service-account-key-file", &file("sa.pub"), "--service-account-signing-key-file", &file("sa.key"),
             "--kubelet-preferred-address-types", "InternalIP",
+            "--feature-gates", "MutatingAdmissionPolicy=true", "--runtime-config", "admissionregistration.k8s.io/v1beta1",
             "--default-not-ready-toleration-seconds", "10", "--default-unreachable-toleration-seconds", "10",
         ])?;
         wait("the API server", Duration::from_secs(60), Duration::from_millis(200), || {

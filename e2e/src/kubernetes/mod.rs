@@ -31,7 +31,7 @@ use process::{output, run};
 /// Where the control plane and the test programs are.
 pub const CONTROL_ADDRESS: &str = "10.89.0.1";
 /// The network is made for this many nodes. Idle ones cost processor time, so they start when they are needed.
-const NODES_MAX: u32 = 5;
+const NODES_MAX: u32 = 7;
 /// Held by whoever has a Kubernetes cluster up.
 const LOCK: &str = "/run/chronik-e2e.lock";
 /// Names the directory of the Kubernetes cluster that is up, or was when its program was killed.
@@ -193,9 +193,30 @@ impl Kubernetes {
     pub fn load_version(&self, archive: &Path, name: &str, other: &str) -> Result<()> {
         let current = format!("{name}-current");
         self.tag_image(name, &current)?;
-        let loaded = self.nodes().into_iter().try_for_each(|node| self.load_image(node, archive));
-        let tagged = loaded.and_then(|()| self.tag_image(name, other));
+        let tagged = self.load_everywhere(archive).and_then(|()| self.tag_image(name, other));
         self.tag_image(&current, name).and(tagged)
+    }
+
+    /// Imports an archive into every node.
+    pub fn load_everywhere(&self, archive: &Path) -> Result<()> {
+        self.nodes().into_iter().try_for_each(|node| self.load_image(node, archive))
+    }
+
+    /// A shell command that does the same with the archive that `argument` names.
+    pub fn load_script(&self, argument: &str) -> String {
+        let containerds = self.nodes().into_iter().filter_map(|node| self.pid(&format!("containerd-{node}")));
+        let imports =
+            containerds.map(|pid| format!("nsenter -t {pid} -m -n ctr -n k8s.io images import {argument}"));
+        imports.collect::<Vec<_>>().join(" && ")
+    }
+
+    /// Mounts a directory as the disk at `path` of one node.
+    pub fn mount(&self, node: u32, disk: &Path, path: &Path) -> Result<()> {
+        output(self.in_node(node)?.args(["mount", "--bind"]).args([disk, path])).map(drop)
+    }
+
+    pub fn unmount(&self, node: u32, path: &Path) -> Result<()> {
+        output(self.in_node(node)?.args(["umount", "--lazy"]).arg(path)).map(drop)
     }
 
     /// Whether every node has an image.

@@ -1,5 +1,6 @@
 //! The scenarios, one file each, and the table of what they came to.
 
+mod admission;
 mod adoption;
 mod conditions;
 mod deletion;
@@ -10,12 +11,15 @@ mod hygiene;
 mod install;
 mod lockdown;
 mod mending;
+mod node_pools;
 mod operations;
 mod passthrough;
 mod pools;
 mod profiles;
+mod quickstart;
 mod recovery;
 mod refusals;
+mod release;
 mod restore;
 mod seccomp;
 mod securing;
@@ -79,7 +83,7 @@ macro_rules! scenario {
 const SHORT: usize = 11;
 
 /// All scenarios, in the order in which they run. Those that start further nodes come late.
-pub const ALL: [Scenario; 24] = [
+pub const ALL: [Scenario; 28] = [
     scenario!(install, "both charts by helm; clients inside and outside; helm test"),
     scenario!(profiles, "WAL profiles of topics and clusters change live; another cluster notices nothing"),
     scenario!(disturbances, "restarts, a killed pod, a killed node, a killed operator, under load"),
@@ -106,6 +110,16 @@ pub const ALL: [Scenario; 24] = [
     scenario!(passthrough, "listeners of the types ingress, route and tlsroute"),
     scenario!(securing, "a running cluster is secured under load, and goes back"),
     scenario!(lockdown, "a cluster from the chart gives up its plaintext listeners"),
+    scenario!(
+        admission,
+        "rewritten images, injected containers, several quotas, and a volume that cannot be mounted"
+    ),
+    scenario!(node_pools, "all nodes are replaced under load, in three ways; no last copy is deleted"),
+    scenario!(quickstart, "the one command, with a stand-in for kind; a client through forwarded ports"),
+    scenario!(
+        release,
+        "helm upgrade from the previous release by the manual, under load; a wrong DNS domain heals"
+    ),
     scenario!(upgrade, "from older charts, operator and broker; nothing restarts unasked"),
 ];
 

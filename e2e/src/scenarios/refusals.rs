@@ -42,6 +42,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
         ("/spec/config", "use authorization", json!({"chronik.peer.tls": false})),
         ("/spec/listeners/0/tls", "listeners[0].tls", json!("yes")),
         ("/spec/listeners/0/tls", "listeners[0].tls", json!({"secretname": "a"})),
+        ("/spec/listeners/0/tls", "tls.enabled: Unsupported value: false", json!({"enabled": false})),
         (
             "/spec/listeners/2",
             "needs encryption",
@@ -136,6 +137,10 @@ async fn as_people_type_it(stage: &Stage, good: &Value, topic: &Value) -> Result
     spec["listeners"][0]["tls"] = json!(false);
     spec["listeners"][1]["tls"] = json!(true);
     spec["listeners"][1]["portTemplate"] = json!(443);
+    let more = json!({"name": "more", "port": 9000, "tls": {"enabled": true, "extraNames": ["a"]}});
+    spec["listeners"].as_array_mut().into_iter().for_each(|listeners| listeners.push(more.clone()));
+    let sidecar = json!({"name": "a", "image": "a", "resources": {"requests": {"cpu": 0.5}}});
+    spec["pools"][0]["podTemplate"] = json!({"sidecars": [sidecar]});
     let created = stage.kubectl_with_input(&["create", "-o", "json", "-f", "-"], typed.to_string()).await?;
     let status = serde_json::from_str::<Value>(&created)?["status"].take();
     ensure!(status == json!({"observedGeneration": -1}), "the status of a new object is {status}");

@@ -2,6 +2,7 @@
 //! what the producers noticed of each step.
 
 use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -69,7 +70,10 @@ impl<'a> Traffic<'a> {
         };
         let inside =
             cluster.stage.start_pod_load(cluster.namespace, "load", &spec("internal").await?).await?;
-        let spec = spec("outside").await?;
+        let mut spec = spec("outside").await?;
+        // The bootstrap Service has its port on every node, and no test takes the first one away.
+        let port = spec.bootstrap.rsplit(':').next().unwrap_or_default();
+        spec.bootstrap = format!("{}:{port}", cluster.stage.kubernetes.address(1));
         let outside = cluster.stage.start_external_load(cluster.namespace, &spec).await?;
         let clients =
             Arc::new(Clients { servers: spec.bootstrap, begun: Instant::now(), generators: Vec::new() });
@@ -77,6 +81,11 @@ impl<'a> Traffic<'a> {
         let traffic = Traffic { cluster, inside, outside, clients, watch, steps: Vec::new() };
         traffic.wait_for_records().await?;
         Ok(traffic)
+    }
+
+    /// The ledger of the load from outside.
+    pub fn ledger(&self) -> PathBuf {
+        self.outside.ledger.clone()
     }
 
     /// Runs a step, which becomes a row of the table.

@@ -7,7 +7,7 @@ use super::traffic::Traffic;
 use super::{Figures, growth, install};
 use crate::stage::cluster::{Cluster, LIMIT};
 use crate::stage::wait::until;
-use crate::stage::{BROKER_IMAGE, OPERATOR, OPERATOR_IMAGE, SYSTEM, Stage, manifest};
+use crate::stage::{BROKER_IMAGE, OPERATOR_IMAGE, SYSTEM, Stage, manifest};
 
 const NAMESPACE: &str = "e2e-upgrade";
 
@@ -16,7 +16,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     let cluster = Cluster { stage, namespace: NAMESPACE, name: "aged" };
     stage.namespace(NAMESPACE).await?;
     stage.volume(2).await?;
-    cluster.install(&stage.old, &install::values()).await?;
+    cluster.install(&stage.old.join("first"), &install::values()).await?;
     cluster.wait_ready().await?;
     // Unlike the chart's cluster, this one sets no resources, for which newer operators have a default.
     let bare = Cluster { name: "bare", ..cluster };
@@ -58,22 +58,16 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
 
 /// Removes the current operator and its CRDs first.
 async fn install_old_operator(stage: &Stage) -> Result<()> {
-    ensure!(
-        stage.old.is_dir(),
-        "{} is missing: run `cargo xtask e2e upgrade`, which builds it",
-        stage.old.display()
-    );
+    let old = stage.old.join("first");
+    ensure!(old.is_dir(), "{} is missing: run `cargo xtask e2e upgrade`, which builds it", old.display());
     stage.ensure_nodes(&[1, 2, 3]).await?;
     for (program, image) in [("broker", BROKER_IMAGE), ("operator", OPERATOR_IMAGE)] {
-        let archive = stage.old.join(format!("images/chronik-{program}.tar"));
+        let archive = old.join(format!("images/chronik-{program}.tar"));
         stage.kubernetes.load_version(&archive, image, &image.replace(":dev", ":old"))?;
     }
-    if stage.api.find("deployment", SYSTEM, OPERATOR).await?.is_some() {
-        stage.delete_crds().await?;
-        stage.helm(&["uninstall", OPERATOR, "-n", SYSTEM, "--wait"]).await?;
-    }
+    stage.uninstall_operator().await?;
     stage.namespace(SYSTEM).await?;
-    stage.install_operator_from(&stage.old, &["--set", "image.tag=old,brokerImage.tag=old"]).await
+    stage.install_operator_from(&old, &["--set", "image.tag=old,brokerImage.tag=old"]).await
 }
 
 /// Waits until the new operator, which alone writes `activePools`, finds the cluster ready and has nothing to do.

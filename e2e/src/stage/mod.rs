@@ -59,7 +59,7 @@ pub struct Stage {
     pub root: PathBuf,
     /// Directory for ledgers and for diagnostics after a failure.
     pub out: PathBuf,
-    /// Directory with `charts` and `images` of an older version.
+    /// Directory with `charts` and `images` of two older versions, in `first` and `previous`, and the current release in `dist`.
     pub old: PathBuf,
     /// Path of `chronik-e2e-client`, for load from outside Kubernetes.
     pub client: PathBuf,
@@ -214,6 +214,15 @@ impl Stage {
         let args = ["upgrade", "--install", OPERATOR, &chart, "-n", SYSTEM, "--wait"];
         let args = [args.as_slice(), &["--set", node, "--set", "resyncSeconds=10"], more].concat();
         self.helm(&args).await.map(|_| ())
+    }
+
+    /// Removes the operator and its CRDs, if they are installed.
+    pub async fn uninstall_operator(&self) -> Result<()> {
+        if self.api.find("deployment", SYSTEM, OPERATOR).await?.is_some() {
+            self.delete_crds().await?;
+            self.helm(&["uninstall", OPERATOR, "-n", SYSTEM, "--wait"]).await?;
+        }
+        Ok(())
     }
 
     /// Deletes the CRDs, with all clusters, topics and users.

@@ -15,12 +15,17 @@ use super::wait::{s, until};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Stage {
-    /// Starts those of these nodes that do not run, and waits until all are ready.
-    pub async fn ensure_nodes(&self, nodes: &[u32]) -> Result<()> {
+    /// Starts those of these nodes that do not run.
+    pub fn start_nodes(&self, nodes: &[u32]) -> Result<()> {
         let running = self.kubernetes.nodes();
         let missing: Vec<u32> = nodes.iter().copied().filter(|node| !running.contains(node)).collect();
         missing.iter().for_each(|node| self.nodes.expect(&format!("n{node}")));
-        tokio::task::block_in_place(|| self.kubernetes.start_nodes(&missing))?;
+        tokio::task::block_in_place(|| self.kubernetes.start_nodes(&missing))
+    }
+
+    /// The same, and waits until all are ready.
+    pub async fn ensure_nodes(&self, nodes: &[u32]) -> Result<()> {
+        self.start_nodes(nodes)?;
         for name in nodes.iter().map(|node| format!("n{node}")) {
             until(format!("{name} ready"), s(120), || async {
                 let node = self.api.get("node", "", &name).await?;

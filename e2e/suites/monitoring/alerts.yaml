@@ -312,3 +312,21 @@ tests:
             exp_annotations:
               summary: 4 partition(s) of shop/main would not survive the loss of one broker.
               description: These partitions have only one replica, or no more replicas than min.insync.replicas. `chronik cluster status` names the topics, and `chronik cluster replicate` adds replicas.
+
+  - name: a cluster that has never had io_uring, and one that loses it
+    interval: 1m
+    input_series:
+      - series: chronik_wal_engine_info{namespace="shop",broker_cluster="trial",pod="trial-0",engine="pwrite",reason="seccomp"}
+        values: 1+0x1600
+      - series: chronik_wal_engine_info{namespace="shop",broker_cluster="main",pod="main-1",engine="io_uring",reason="offered"}
+        values: 1+0x10 stale
+      - series: chronik_wal_engine_info{namespace="shop",broker_cluster="main",pod="main-1",engine="pwrite",reason="seccomp"}
+        values: _x11 1+0x1600
+    alert_rule_test:
+      - { eval_time: 25h, alertname: ChronikWithoutIoUring }
+    promql_expr_test:
+      - eval_time: 30m
+        expr: ALERTS{alertname="ChronikWithoutIoUring"}
+        exp_samples:
+          - labels: ALERTS{alertname="ChronikWithoutIoUring",alertstate="firing",severity="info",namespace="shop",broker_cluster="main",pod="main-1",reason="seccomp"}
+            value: 1

@@ -14,12 +14,14 @@
 //! | `build` | builds the Kubernetes objects |
 //! | `observe`, `plan` | collect the planner's input, and decide on the next step of an operation |
 //! | `apply` | writes to Kubernetes and to the brokers |
+//! | `copy` | estimates how long a broker with a new disk takes to catch up |
 //! | `status` | computes the status and its conditions |
 //! | `names`, `quantity`, `blocker` | names, labels and small types that the others share |
 
 mod apply;
 mod blocker;
 mod build;
+pub(crate) mod copy;
 pub mod desired;
 pub(crate) mod gateway;
 pub(crate) mod names;

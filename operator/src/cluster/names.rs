@@ -23,6 +23,8 @@ pub const ADOPTED_BY: &str = "chronik.io/adopted-by";
 /// On the PersistentVolumeClaims of data volumes: the id of the disk that the broker first reported. If it reports
 /// another one later, the volume was replaced or wiped.
 pub const DISK_UUID: &str = "chronik.io/disk-uuid";
+/// Beside it: what is mounted at the broker's directories while it has that disk.
+pub const MOUNTS: &str = "chronik.io/mounts";
 /// On the claim of a data volume: its broker has joined, and waits for its share of the partitions. A number counts the
 /// plans that are used up.
 pub const NEEDS_SHARE: &str = "chronik.io/needs-share";
@@ -71,6 +73,8 @@ pub const CONTAINER: &str = "broker";
 pub const ADMIN_PORT_NAME: &str = "admin";
 /// The port on which brokers accept connections from their peers.
 pub const PEER_PORT: i32 = 9645;
+/// The variable with the address that a broker advertises to its peers.
+pub const PEER_ADDRESS: &str = "CHRONIK_PEER_ADVERTISED";
 /// The file in the ConfigMap, and its directory in the container.
 pub const CONFIG_FILE: &str = "broker.yaml";
 pub const CONFIG_DIR: &str = "/etc/chronik/config";

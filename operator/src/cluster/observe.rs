@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use chronik_core::balance::BalancePlan;
 use chronik_core::feature_level::{BALANCE_LEVEL, MAINTENANCE_LEVEL};
@@ -15,20 +16,23 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 
 use super::apply::live;
+use super::copy;
 use super::desired::{address, storage, template};
 use super::names::{self, DISK_UUID, LOST_WITH, NEEDS_SHARE, Names};
 use super::observed::facts::{Answer, Facts, PodFacts, update_revision};
 use super::observed::members::Members;
-use super::observed::{fetch, nodes};
-use super::plan::{Broker, Claim, Lease, LostNode, Space, Spread, Wanted};
+use super::observed::{disposable, fetch, nodes};
+use super::plan::{Broker, Claim, Lease, Loss, LostDisk, Space, Spread, Wanted};
 use crate::broker::admin::{Admin, Maintenance, TierStatus};
 use crate::broker::kafka::{Kafka, KafkaError};
 use crate::context::REPORTER;
 use crate::crd::ChronikCluster;
-use crate::crd::cluster::{Pool, Role};
+use crate::crd::cluster::{DiskCopy, OperationKind, Pool, Role};
 use crate::metrics::Metrics;
 
 const NO_BROKER: &str = "no broker responds to the operator";
+/// An estimate must not hold up the steps, which need fresh facts.
+const COPY_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The internal topics, and the settings with their replication factors.
 const INTERNAL_TOPICS: [(&str, &str); 3] = [
@@ -121,14 +125,6 @@ impl Observed<'_> {
         let plans_used =
             data.and_then(|claim| claim.annotations().get(NEEDS_SHARE)?.parse().ok()).unwrap_or(0);
 
-        // The node of a local volume is lost if it is deleted or declared shut down. If the status has no time for that
-        // loss yet, it was noticed just now.
-        let lost = nodes::lost(names, facts, pool, id).map(|name| LostNode {
-            name,
-            since: nodes::lost_since(self.cluster, id).map_or_else(Timestamp::now, |time| time.0),
-            why_no_other_node: nodes::why_no_other_node(names, facts, pool, id),
-        });
-
         let pod = facts.pods.get(&pod_name).map(PodFacts::of);
         let node = pod.as_ref().and_then(|pod| facts.nodes.get(pod.node.as_ref()?));
         let listeners = &self.cluster.spec.listeners;
@@ -145,6 +141,7 @@ impl Observed<'_> {
         Broker {
             id,
             no_address: why_no_address,
+            is_node_cordoned: node.is_some_and(|node| nodes::is_cordoned(facts, &node.name_any())),
             is_node_down: node.is_some_and(|node| !nodes::is_ready(node)),
             displaced_by: nodes::displaced_by(self.cluster, names, facts, pool, id),
             will_share_node,
@@ -167,9 +164,47 @@ impl Observed<'_> {
             may_vote: pool.has_role(Role::Controller),
             holds_partitions: pool.has_role(Role::Broker),
             claims,
-            lost,
+            is_disposable: pool.storage.disposable,
+            lost: self.lost_disk(pool, id),
             ..Broker::default()
         }
+    }
+
+    fn lost_disk(&self, pool: &Pool, id: i32) -> Option<LostDisk> {
+        let Observed { names, facts, .. } = *self;
+        let (loss, node) = (nodes::lost(names, facts, pool, id).map(|node| (Loss::NodeLost, node)))
+            .or_else(|| Some((Loss::Drained, disposable::drained_node(names, facts, pool, id)?)))
+            .or_else(|| Some((Loss::Emptied, disposable::emptied_node(names, facts, pool, id)?)))?;
+        Some(LostDisk {
+            node,
+            loss,
+            // If the status has no time for the loss yet, it was noticed just now.
+            since: nodes::lost_since(self.cluster, id).map_or_else(Timestamp::now, |time| time.0),
+            gets_new_volumes: disposable::gets_new_volumes(names, facts, pool, id),
+            why_no_other_node: nodes::why_no_other_node(names, facts, pool, id),
+        })
+    }
+
+    /// The copy to a new disk, as far as it has come. Only queried while a broker catches up after a replacement.
+    pub async fn disk_copy(&self, brokers: &[Broker]) -> Option<DiskCopy> {
+        let status = self.cluster.status.as_ref()?;
+        let operation = status.operation.as_ref().filter(|last| last.kind == OperationKind::ReplaceDisk)?;
+        let broker =
+            brokers.iter().find(|b| b.id == operation.broker_id && b.is_ready() && b.lost.is_none())?;
+        let running = copy::running(status.disk_copy.as_ref(), operation);
+        if broker.has_caught_up() {
+            return Some(copy::finished(running?, Timestamp::now()));
+        }
+        if running.is_some_and(|running| !copy::is_check_due(running, Timestamp::now())) {
+            return running.cloned();
+        }
+
+        let ask = async { self.kafka().await.ok()?.left_to_catch_up(broker.id).await.ok() };
+        let bytes_left = tokio::time::timeout(COPY_CHECK_TIMEOUT, ask).await.ok().flatten();
+        Some(match running {
+            Some(running) => copy::advanced(running, bytes_left, Timestamp::now()),
+            None => copy::begun(broker.id, bytes_left?, Timestamp::now()),
+        })
     }
 
     pub async fn lease(&self) -> Lease {
@@ -288,7 +323,7 @@ async fn fetch_progress_and_safety(admin: &Admin, broker: &mut Broker) {
     if let Some(what) = decommission.or(broker.is_draining().then_some(Maintenance::Drain)) {
         broker.progress = Some(admin.progress(broker.id, what).await.map_err(|e| e.to_string()));
     }
-    if broker.lost.is_some() && broker.member.is_some() {
+    if (broker.lost.is_some() || broker.is_disposable) && broker.member.is_some() {
         broker.disk_loss = Some(admin.disk_loss_safe(broker.id).await.map_err(|e| e.to_string()));
     }
 }

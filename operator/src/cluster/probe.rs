@@ -21,6 +21,7 @@ pub struct Probe {
 struct Health {
     fenced: Vec<i32>,
     is_in_sync: bool,
+    topics_at_risk: Option<Vec<String>>,
 }
 
 impl Health {
@@ -28,6 +29,7 @@ impl Health {
         Health {
             fenced: cluster.brokers.iter().filter(|broker| broker.fenced).map(|broker| broker.id).collect(),
             is_in_sync: cluster.partitions.under_replicated == 0,
+            topics_at_risk: cluster.topics_at_risk.clone(),
         }
     }
 }

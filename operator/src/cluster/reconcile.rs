@@ -25,12 +25,12 @@ use super::observed::facts::{Facts, PodFacts};
 use super::observed::foreign_claims::VOLUME_CONFLICT;
 use super::observed::members::Members;
 use super::observed::peer_tls::PeerTls;
-use super::observed::{fetch, members, replacement, shared_nodes};
+use super::observed::{disposable, fetch, members, replacement, shared_nodes, warnings};
 use super::plan::{self, ConfigVerdict, Decision, Lease};
 use super::probe::Probe;
-use super::{security, status, validate};
+use super::{copy, security, status, validate};
 use crate::context::{Context, merge_params};
-use crate::crd::cluster::{LeaseStatus, Operation};
+use crate::crd::cluster::{DiskCopy, LeaseStatus, Operation};
 use crate::crd::{ChronikCluster, ChronikClusterStatus, FIELD_MANAGER, conditions};
 
 /// How soon to reconcile again while an operation is in progress.
@@ -95,6 +95,11 @@ struct Outcome {
     unplaced: BTreeMap<i32, String>,
     /// The pods that the disruption budget leaves out.
     released_pods: Vec<String>,
+    /// Whether the disk of a broker that is not ready may be needed.
+    protects_unready: bool,
+    /// Why the rules for disposable disks allow no eviction.
+    disks_stay: Option<String>,
+    disk_copy: Option<DiskCopy>,
 }
 
 pub async fn reconcile(ctx: &Context, namespace: &str, name: &str) -> Result<Requeue, ReconcileError> {
@@ -139,6 +144,7 @@ async fn reconcile_cluster(
     reconciler.update_placement().await?;
     reconciler.label_existing().await;
     reconciler.ask_brokers().await?;
+    reconciler.record_mounts().await?;
     reconciler.record_store().await?;
     reconciler.apply().retain_volumes().await?;
     reconciler.outcome.blocker = reconciler.check_preconditions().await?;
@@ -149,6 +155,8 @@ async fn reconcile_cluster(
     if reconciler.outcome.blocker.is_some() || reconciler.cluster.spec.paused {
         reconciler.update_budget().await;
     }
+    reconciler.facts.last_warning =
+        warnings::last(&ctx.client, &reconciler.cluster, &reconciler.names, &reconciler.facts).await?;
     reconciler.write_status(clusters).await
 }
 
@@ -235,6 +243,16 @@ impl Reconciler<'_> {
                 .claims
                 .entry(disk.claim)
                 .and_modify(|claim| claim.annotations_mut().extend(annotations));
+        }
+        Ok(())
+    }
+
+    /// Records on the claims what their brokers have mounted, by which a new disk is later told from a missing one.
+    async fn record_mounts(&self) -> Result<(), ReconcileError> {
+        let claims: Api<PersistentVolumeClaim> = fetch::api(&self.ctx.client, &self.names);
+        for (claim, mounts) in disposable::unrecorded_mounts(&self.cluster, &self.names, &self.facts) {
+            let uid = claim.uid().unwrap_or_default();
+            apply::annotate(&claims, &claim.name_any(), &uid, json!({names::MOUNTS: mounts})).await?;
         }
         Ok(())
     }
@@ -373,7 +391,9 @@ impl Reconciler<'_> {
         self.annotate_pods(template::missing_annotations(&self.cluster, &self.names, &self.facts, sets))
             .await?;
 
-        let (brokers, lease) = self.observe_brokers(&objects.config_hash).await;
+        let (mut brokers, lease) = self.observe_brokers(&objects.config_hash).await;
+        self.observe_copy(&mut brokers).await;
+        self.note_needed_disks(&mut brokers);
         // `wanted`, what a pod should run, is unknown until the StatefulSet controller has processed the latest template.
         self.outcome.revision_unknown = brokers.iter().any(|b| b.wanted.is_none() && !b.retired);
         let decision = self.decide(&brokers, lease.clone()).await;
@@ -445,6 +465,31 @@ impl Reconciler<'_> {
         (brokers, lease)
     }
 
+    async fn observe_copy(&mut self, brokers: &mut [plan::Broker]) {
+        self.outcome.disk_copy = self.observed().disk_copy(brokers).await;
+        if let Some(disk_copy) = &self.outcome.disk_copy
+            && let Some(broker) = brokers.iter_mut().find(|broker| broker.id == disk_copy.broker_id)
+        {
+            broker.copy_progress = Some(copy::describe(disk_copy));
+        }
+    }
+
+    /// An eviction must not destroy a disposable disk that nobody would replace.
+    fn note_needed_disks(&mut self, brokers: &mut [plan::Broker]) {
+        let spec = &self.cluster.spec;
+        let obstacle = match &self.outcome.blocker {
+            _ if spec.paused => Some("the cluster is paused".to_string()),
+            _ if !spec.on_node_lost.replace => Some("onNodeLost.replace is false".to_string()),
+            blocker => blocker.as_ref().map(|blocker| format!("the cluster reports {}", blocker.reason)),
+        };
+        for broker in brokers.iter_mut() {
+            broker.no_replacement =
+                obstacle.as_ref().map(|why| format!("it would not be replaced while {why}"));
+        }
+        self.outcome.protects_unready = plan::protects_unready(brokers);
+        self.outcome.disks_stay = plan::why_disks_stay(brokers);
+    }
+
     /// Updates only the PodDisruptionBudget. Node drains continue while the spec is not applied, and an outdated budget
     /// would let them stop a broker that is needed.
     async fn update_budget(&mut self) {
@@ -453,7 +498,8 @@ impl Reconciler<'_> {
         }
         let image = self.image();
         let mut applied = apply::Outcome::default();
-        let brokers = self.observed().brokers(&image, "", &self.outcome.refused).await;
+        let mut brokers = self.observed().brokers(&image, "", &self.outcome.refused).await;
+        self.note_needed_disks(&mut brokers);
         self.outcome.released_pods = self.released_pods(&brokers, &Decision::Nothing);
         let budget =
             build::disruption_budget(&self.input(&image, self.is_disruptable(&brokers, &Decision::Nothing)));
@@ -500,6 +546,7 @@ impl Reconciler<'_> {
             lease,
             feature_level: self.facts.view().map(|view| view.feature_level),
             has_quorum: self.facts.has_quorum(),
+            under_min_isr: self.facts.view().map_or(0, |view| view.partitions.under_min_isr),
         };
         if !spec.paused && input.needs_space_check() {
             input.space = Some(observed.space(brokers).await);
@@ -518,8 +565,10 @@ impl Reconciler<'_> {
 
     fn input<'b>(&'b self, image: &'b str, disruptable: bool) -> build::Input<'b> {
         let mut pods = self.facts.pods.values().map(PodFacts::of);
+        // Kubernetes cannot tell a pod whose broker is not ready from one whose sidecar is not.
+        let has_unready_sidecar = pods.any(|pod| pod.ready && pod.unready_sidecar.is_some());
         build::Input {
-            has_unready_sidecar: pods.any(|pod| pod.ready && pod.unready_sidecar.is_some()),
+            protects_unready_pods: has_unready_sidecar || self.outcome.protects_unready,
             listens_on_ipv6: ip_families::listens_on_ipv6(&self.cluster.spec, &self.ctx.options, &self.facts),
             cluster: &self.cluster,
             names: &self.names,
@@ -666,6 +715,8 @@ impl Reconciler<'_> {
             revision_unknown: outcome.revision_unknown,
             live: &outcome.live,
             unplaced: &outcome.unplaced,
+            disks_stay: outcome.disks_stay.as_deref(),
+            disk_copy: outcome.disk_copy.as_ref(),
         });
 
         if self.cluster.status.as_ref() != Some(&status) {

@@ -25,7 +25,7 @@ pub use security::{
     Authentication, AuthenticationType, Authorization, Certificates, ListenerTls, OAuth, SecurityStatus,
 };
 use serde::{Deserialize, Serialize};
-pub use status::{BrokerStatus, ChronikClusterStatus, LeaseStatus, ListenerStatus, MinimumSize};
+pub use status::{BrokerStatus, ChronikClusterStatus, DiskCopy, LeaseStatus, ListenerStatus, MinimumSize};
 pub use tier::{RestoreChoice, Tier, TierIdentity};
 
 use super::{ExtraMetadata, settings};

@@ -169,6 +169,11 @@ impl ClusterHandle {
         Api::default_namespaced(self.client.clone())
     }
 
+    /// The objects of a kind without namespaces.
+    pub fn cluster_wide<K: Resource<DynamicType = ()>>(&self) -> Api<K> {
+        Api::all(self.client.clone())
+    }
+
     pub async fn read_again(&self) -> kube::Result<ChronikCluster> {
         self.api().get(&self.cluster.name_any()).await
     }

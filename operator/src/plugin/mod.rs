@@ -2,6 +2,7 @@
 
 mod api;
 mod disk_pod;
+mod forward;
 mod output;
 mod rebalance;
 mod recover;
@@ -10,6 +11,7 @@ mod scale;
 mod show;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -21,7 +23,7 @@ use output::{print, print_to_stderr};
 
 /// Show and operate Chronik clusters.
 #[derive(Parser)]
-#[command(name = "kubectl-chronik", bin_name = "kubectl chronik", version)]
+#[command(name = "kubectl-chronik", bin_name = "kubectl chronik", version = crate::version())]
 struct Cli {
     #[command(flatten)]
     connection: api::Connection,
@@ -37,6 +39,8 @@ pub enum Command {
     Why(Target),
     /// Show who holds the disruption lease, which allows one operation at a time
     Lease(Target),
+    /// Make the brokers reachable for Kafka clients on this machine, until Ctrl-C
+    Forward(forward::Args),
     /// Restart brokers, one at a time
     Restart(restart::Args),
     /// Show the plan for changing the number of brokers, and apply it with --execute
@@ -65,8 +69,8 @@ pub async fn run(command: Command) -> ExitCode {
 async fn execute(command: Command) -> Result<()> {
     match command {
         Command::Status(target) => {
-            let ClusterHandle { cluster, now, .. } = target.find().await?;
-            print(&show::status(&cluster, now))
+            let found = target.find().await?;
+            print(&show::status(&found.cluster, &volumes::kinds(&found).await?, found.now))
         }
         Command::Why(target) => {
             let found = target.find().await?;
@@ -77,6 +81,7 @@ async fn execute(command: Command) -> Result<()> {
             let ClusterHandle { cluster, now, .. } = target.find().await?;
             print(&show::lease(&cluster, now))
         }
+        Command::Forward(args) => forward::run(&args).await,
         Command::Restart(args) => restart::run(&args).await,
         Command::Scale(args) => scale::run(&args).await,
         Command::Rebalance(args) => rebalance::run(&args).await,

@@ -1,12 +1,16 @@
 //! The texts of `status`, `why` and `lease`.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
 
 use super::output::{age, or_dash, table};
-use crate::crd::cluster::Operation;
+use crate::cluster::copy;
+use crate::cluster::observed::warnings::last_seen;
+use crate::crd::cluster::{BrokerStatus, Operation};
 use crate::crd::{ChronikCluster, ChronikClusterStatus};
 
 const EVENTS_MAX: usize = 10;
@@ -31,7 +35,7 @@ pub fn outdated(cluster: &ChronikCluster) -> Option<String> {
 }
 
 /// A summary, the listeners, a table of the brokers, and what the cluster waits for.
-pub fn status(cluster: &ChronikCluster, now: Timestamp) -> String {
+pub fn status(cluster: &ChronikCluster, volumes: &BTreeMap<i32, String>, now: Timestamp) -> String {
     let Some(status) = reported(cluster) else { return NO_STATUS.to_string() };
 
     let mut text =
@@ -48,6 +52,12 @@ pub fn status(cluster: &ChronikCluster, now: Timestamp) -> String {
             listener.bootstrap.as_deref().unwrap_or("no address yet")
         );
     }
+    if let Some(disk_copy) = &status.disk_copy
+        && let Some(end) = &disk_copy.finished_at
+    {
+        let (id, ago) = (disk_copy.broker_id, age(end.0, now));
+        text += &format!("\nLast new disk: broker {id}, {ago} ago, {}", copy::describe(disk_copy));
+    }
 
     let rows = status.brokers.iter().map(|broker| {
         [
@@ -59,11 +69,18 @@ pub fn status(cluster: &ChronikCluster, now: Timestamp) -> String {
             or_dash(broker.node.as_ref()),
             or_dash(broker.rack.as_ref()),
             or_dash(broker.wal_engine.as_ref()),
-            or_dash(broker.version.as_ref()),
+            or_dash(version(broker)),
+            or_dash(volumes.get(&broker.id)),
         ]
     });
-    let head = ["BROKER", "POD", "PHASE", "QUORUM", "PARTITIONS", "NODE", "RACK", "WAL", "VERSION"];
+    let head =
+        ["BROKER", "POD", "PHASE", "QUORUM", "PARTITIONS", "NODE", "RACK", "WAL", "VERSION", "VOLUMES"];
     format!("{text}\n\n{}\n{}", table(head, rows), why(cluster, now))
+}
+
+fn version(broker: &BrokerStatus) -> Option<String> {
+    let commit = broker.commit.as_ref().map(|commit| format!("+{commit}")).unwrap_or_default();
+    Some(format!("{}{commit}", broker.version.as_ref()?))
 }
 
 pub fn why(cluster: &ChronikCluster, now: Timestamp) -> String {
@@ -153,9 +170,4 @@ pub fn events(mut events: Vec<Event>, now: Timestamp) -> String {
         ]
     });
     format!("\n{}", table(["AGE", "TYPE", "REASON", "MESSAGE"], rows))
-}
-
-fn last_seen(event: &Event) -> Option<Timestamp> {
-    let repeated = event.series.as_ref().and_then(|series| series.last_observed_time.as_ref());
-    repeated.or(event.event_time.as_ref()).map(|at| at.0).or(event.last_timestamp.as_ref().map(|at| at.0))
 }

@@ -74,14 +74,18 @@ fn a_healthy_cluster_shows_no_conditions() {
     let expected = "\
 Cluster c: 3/3 brokers ready, 0 partitions under-replicated
 
-BROKER  POD        PHASE  QUORUM      PARTITIONS  NODE  RACK  WAL  VERSION
-10      c-main-10  Ready  controller  7           -     -     -    -
-11      c-main-11  Ready  voter       7           -     -     -    -
-12      c-main-12  Ready  voter       7           -     -     -    -
+BROKER  POD        PHASE  QUORUM      PARTITIONS  NODE  RACK  WAL  VERSION         VOLUMES
+10      c-main-10  Ready  controller  7           -     -     -    0.2.0+1a2b3c4d  local,network
+11      c-main-11  Ready  voter       7           -     -     -    0.1.0           -
+12      c-main-12  Ready  voter       7           -     -     -    -               -
 
 The cluster is ready, and waits for nothing.
 ";
-    assert_eq!(show::status(&cluster(), at(0)), expected);
+    let mut cluster = cluster();
+    let brokers = &mut status_of(&mut cluster).brokers;
+    (brokers[0].version, brokers[0].commit) = (Some("0.2.0".into()), Some("1a2b3c4d".into()));
+    brokers[1].version = Some("0.1.0".into());
+    assert_eq!(show::status(&cluster, &[(10, "local,network".into())].into(), at(0)), expected);
 }
 
 #[test]
@@ -108,7 +112,7 @@ fn the_default_status_is_no_report() {
     let mut cluster = blocked();
     cluster.status = serde_json::from_value(json!({"observedGeneration": -1})).unwrap();
     assert!(show::outdated(&cluster).unwrap().starts_with("the operator has not reported"));
-    assert_eq!(show::status(&cluster, at(0)), "The cluster has no status yet.\n");
+    assert_eq!(show::status(&cluster, &Default::default(), at(0)), "The cluster has no status yet.\n");
 }
 
 #[test]
@@ -286,7 +290,7 @@ fn without_a_quorum_the_state_of_the_partitions_is_unknown() {
     let mut cluster = cluster();
     status_of(&mut cluster).brokers.iter_mut().for_each(|broker| broker.under_replicated = None);
     assert!(
-        show::status(&cluster, at(0))
+        show::status(&cluster, &Default::default(), at(0))
             .starts_with("Cluster c: 3/3 brokers ready, state of the partitions unknown")
     );
     assert!(show::lease(&cluster, at(0)).contains("not known"));
@@ -319,4 +323,22 @@ fn a_recovery_begins_only_without_a_quorum_and_with_nodes_that_are_given_up() {
         status_of(&mut cluster).conditions = vec![from(ready)];
         assert!(inspected(&cluster, &[]).ends_with("correct this first: why"), "{reason}");
     }
+}
+
+#[test]
+fn the_listener_for_this_machine_is_as_secure_as_the_internal_one() {
+    let mut cluster = cluster();
+    let secured = json!({"name": "internal", "port": 9094, "tls": {"secretName": "own"}, "authentication": {"type": "tls"}});
+    cluster.spec.listeners = from(json!([secured]));
+    assert_eq!(forward::existing_listener(&cluster), None);
+
+    let listener = forward::new_listener(&cluster).unwrap();
+    assert_eq!((listener.port, &listener.tls), (9095, &Some(Default::default())));
+    assert_eq!(listener.authentication, cluster.spec.listeners[0].authentication);
+    let forwards = forward::forwards(&cluster, &listener).unwrap();
+    let ports: Vec<_> = forwards.iter().map(|forward| (&*forward.pod, forward.local_port)).collect();
+    assert_eq!(ports, [("c-main-10", 19092), ("c-main-11", 19093), ("c-main-12", 19094)]);
+
+    cluster.spec.listeners.push(listener.clone());
+    assert_eq!(forward::existing_listener(&cluster), Some(&listener));
 }

@@ -12,7 +12,12 @@ pub struct Identity {
     pub disk_uuid: String,
     #[serde(default)]
     pub wal_disk_uuid: Option<String>,
+    /// What is mounted at its directories. Older versions report neither this nor `commit`.
+    #[serde(default)]
+    pub mounts: String,
     pub version: String,
+    #[serde(default)]
+    pub commit: String,
     /// 0 if this version does not report it.
     #[serde(default)]
     pub supported_feature_level: u16,

@@ -67,6 +67,29 @@ impl Kafka {
         Ok((moving.len(), moving.iter().map(|(_, bytes)| bytes).sum()))
     }
 
+    /// The bytes that a broker lacks in the replicas that are not in sync.
+    pub async fn left_to_catch_up(&mut self, broker: i32) -> Result<u64, KafkaError> {
+        let cluster = call(&self.metrics, "metadata", READ_TIMEOUT, self.client.cluster(None)).await?;
+        let sizes = call(&self.metrics, "sizes", SURVEY_TIMEOUT, self.client.sizes()).await?;
+
+        let mut bytes = 0;
+        for topic in &cluster.topics {
+            for p in
+                topic.partitions.iter().filter(|p| p.replicas.contains(&broker) && !p.isr.contains(&broker))
+            {
+                let size_on = |id: i32| sizes.of_replica(&topic.name, p.index, id);
+                let unknown =
+                    || KafkaError::Unreachable(format!("the size of {}-{} is unknown", topic.name, p.index));
+                bytes += p
+                    .leader
+                    .and_then(size_on)
+                    .ok_or_else(unknown)?
+                    .saturating_sub(size_on(broker).unwrap_or(0));
+            }
+        }
+        Ok(bytes)
+    }
+
     /// The topic with the most replicas once the moves in progress are complete; a user's topic if several have as many.
     pub async fn widest_topic(&mut self) -> Result<Option<(String, usize)>, KafkaError> {
         let partitions = call(&self.metrics, "metadata", READ_TIMEOUT, self.client.placed(None)).await?;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::broker::admin::{Admin, AdminError, LeaseHolder, Maintenance};
 use crate::cluster::apply;
-use crate::cluster::names::{LOST_WITH, NEEDS_SHARE, RETIRED};
+use crate::cluster::names::{DISK_UUID, LOST_WITH, NEEDS_SHARE, RETIRED};
 use crate::cluster::observe::Observed;
 use crate::cluster::observed::fetch;
 use crate::cluster::plan::{Action, Claim, Decision, Delete, Lease};
@@ -79,7 +79,7 @@ impl<'a> Actor<'a> {
             Decision::Act(action, operation) => {
                 self.act(action, operation.broker_id).await?;
                 let (reason, note) = action.describe(operation.broker_id);
-                let is_loss = matches!(action, Action::ReplaceDisk { .. });
+                let is_loss = matches!(action, Action::ReplaceDisk { .. } | Action::AcceptEmptyDisk { .. });
                 let kind = if is_loss { EventType::Warning } else { EventType::Normal };
                 self.event(kind, reason, format!("{}: {note}", operation.kind)).await;
             }
@@ -105,7 +105,11 @@ impl<'a> Actor<'a> {
             }
             Action::FinishJoining { claims, .. } => self.annotate(claims, json!({NEEDS_SHARE: null})).await?,
             Action::DeleteClaims(claims) => self.delete_claims(claims).await?,
-            Action::ReplaceDisk { claims, pod } => self.replace_disk(claims, pod.as_ref()).await?,
+            Action::ReplaceDisk { claims, pod, .. } => self.replace_disk(claims, pod.as_ref()).await?,
+            Action::AcceptEmptyDisk { claim, pod, .. } => {
+                self.annotate(std::slice::from_ref(claim), json!({DISK_UUID: null})).await?;
+                self.delete_pod(pod.as_ref()).await?;
+            }
             Action::Unregister => self.observed.kafka().await?.unregister(broker).await?,
             Action::RaiseFeatureLevel(level) => {
                 self.observed.kafka().await?.raise_feature_level(*level).await?
@@ -120,7 +124,7 @@ impl<'a> Actor<'a> {
         Ok(())
     }
 
-    /// Deletes the claims of a lost node, and then the pod that waits for them, given by name and UID.
+    /// Deletes the claims of a lost disk, and then the pod that waits for them, given by name and UID.
     async fn replace_disk(&self, claims: &[Claim], pod: Option<&(String, String)>) -> Result<()> {
         // If the operator stops between two deletions, this tells it that the remaining claims have to go, too.
         if claims.len() > 1 {
@@ -128,7 +132,10 @@ impl<'a> Actor<'a> {
             self.annotate(claims, json!({LOST_WITH: uids.join(",")})).await?;
         }
         self.delete_claims(claims).await?;
+        self.delete_pod(pod).await
+    }
 
+    async fn delete_pod(&self, pod: Option<&(String, String)>) -> Result<()> {
         if let Some((name, uid)) = pod {
             apply::delete(&self.pods(), name, uid).await?;
         }

@@ -7,12 +7,11 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use super::Input;
 
 /// Allows the eviction of one broker while the brokers report that this is safe, and of none otherwise. Brokers that
-/// are not ready may always be evicted: they serve no clients, and their nodes can be drained.
+/// are not ready may usually be evicted: they serve no clients, and their nodes can be drained.
 ///
 /// A higher number would also apply to the brokers of other nodes. So the rest of a node is let go by leaving its pods out.
 pub fn build(input: &Input<'_>) -> Option<PodDisruptionBudget> {
-    // Kubernetes cannot tell a pod whose broker is not ready from one whose sidecar is not.
-    let unready = if input.has_unready_sidecar { "IfHealthyBudget" } else { "AlwaysAllow" };
+    let unready = if input.protects_unready_pods { "IfHealthyBudget" } else { "AlwaysAllow" };
     let left_out = (!input.released_pods.is_empty()).then(|| LabelSelectorRequirement {
         key: "statefulset.kubernetes.io/pod-name".to_string(),
         operator: "NotIn".to_string(),

@@ -43,8 +43,8 @@ pub struct Input<'a> {
     pub disruptable: bool,
     /// The pods of a node that may all be evicted, since one of its brokers is down already.
     pub released_pods: &'a [String],
-    /// Whether a broker serves clients in a pod that is not ready because of a sidecar.
-    pub has_unready_sidecar: bool,
+    /// Whether the disruption budget also applies to pods that are not ready.
+    pub protects_unready_pods: bool,
     /// Whether the brokers listen on IPv6 as well as IPv4.
     pub listens_on_ipv6: bool,
     pub peer_tls: PeerTls,

@@ -21,8 +21,9 @@ use crate::certificates::brokers_secret;
 use crate::cluster::desired::{settings, template, tier};
 use crate::cluster::names::{
     ACCOUNT_HASH, ADMIN_PORT_NAME, ADVERTISED, BOOTSTRAP, CONFIG_DIR, CONFIG_FILE, CONFIG_HASH, CONTAINER,
-    DATA, DEFAULT_CONTAINER, EXPECTED_BROKERS, IMAGE, ISSUER_TOKEN_DIR, LINKS_DIR, LINKS_VOLUME, PEER_PORT,
-    PEER_TLS, RACK, SPEC_HASH, TEMPLATE_VERSION, TLS_DIR, TOKEN_KEY, WAL, has_peer_port,
+    DATA, DEFAULT_CONTAINER, EXPECTED_BROKERS, IMAGE, ISSUER_TOKEN_DIR, LINKS_DIR, LINKS_VOLUME,
+    PEER_ADDRESS, PEER_PORT, PEER_TLS, RACK, SPEC_HASH, TEMPLATE_VERSION, TLS_DIR, TOKEN_KEY, WAL,
+    has_peer_port,
 };
 use crate::crd::cluster::{PodTemplate, Pool, ProbeTiming, Role, SeccompType};
 
@@ -246,7 +247,7 @@ fn environment(input: &Input<'_>, pool: &Pool) -> Vec<EnvVar> {
         let host = input.names.pod_host(&pool.name, "$(CHRONIK_BROKER_ID)");
         let any_host = if input.listens_on_ipv6 { "" } else { "0.0.0.0" };
         set("CHRONIK_PEER_LISTENER", format!("{any_host}:{PEER_PORT}"));
-        set("CHRONIK_PEER_ADVERTISED", format!("{host}:{PEER_PORT}"));
+        set(PEER_ADDRESS, format!("{host}:{PEER_PORT}"));
     }
 
     // In the ConfigMap, these would change for a container that restarts in an old pod.

@@ -80,7 +80,11 @@ pub fn large() -> ChronikCluster {
         first_broker_id: 10,
         replicas: 1,
         resources: Some(resources),
-        storage: Storage { volume: volume("local", "100Gi"), wal_volume: Some(volume("local-wal", "20Gi")) },
+        storage: Storage {
+            volume: volume("local", "100Gi"),
+            wal_volume: Some(volume("local-wal", "20Gi")),
+            disposable: false,
+        },
         node_selector: map(&[("disk", "nvme")]),
         tolerations: vec![toleration],
         priority_class_name: Some("high".into()),
@@ -145,7 +149,7 @@ fn built_with(cluster: &ChronikCluster, change: impl FnOnce(&mut Input<'_>)) -> 
         image: &image,
         disruptable: true,
         released_pods: &[],
-        has_unready_sidecar: false,
+        protects_unready_pods: false,
         listens_on_ipv6: listens_on_ipv6(&cluster.spec, &options, &Default::default()),
         options: &options,
     };
@@ -299,7 +303,7 @@ fn disruptable_only_affects_the_disruption_budget() {
 
 #[test]
 fn a_broker_with_an_unready_sidecar_is_not_evicted_regardless_of_the_budget() {
-    let (_, objects) = built_with(&small(), |input| input.has_unready_sidecar = true);
+    let (_, objects) = built_with(&small(), |input| input.protects_unready_pods = true);
     assert_eq!(json!(objects.disruption_budget)["spec"]["unhealthyPodEvictionPolicy"], "IfHealthyBudget");
 }
 

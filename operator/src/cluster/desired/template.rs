@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::placement::Change;
 use crate::cluster::names;
 use crate::cluster::names::{
-    ACCOUNT_HASH, CONTAINER, DEFAULT_CONTAINER, IMAGE, Names, PEER_PORT, PEER_TLS, SPEC_HASH,
+    ACCOUNT_HASH, CONTAINER, DEFAULT_CONTAINER, IMAGE, Names, PEER_ADDRESS, PEER_PORT, PEER_TLS, SPEC_HASH,
     TEMPLATE_VERSION,
 };
 use crate::cluster::observed::facts::{Facts, PodFacts, update_revision};
@@ -66,8 +66,19 @@ pub fn is_kept(cluster: &ChronikCluster, set: &StatefulSet, pod: &Pod) -> bool {
         && accounts.is_none_or(|(has, wanted)| has == wanted)
         && is_same(RESTARTED_AT)
         && is_same(PEER_TLS)
+        && !has_other_peer_address(set, pod)
         && PodFacts::of(pod).not_running.is_none()
         && (accepts_peers || names::brokers(cluster).len() == 1)
+}
+
+/// The address has the DNS domain of Kubernetes, which is no part of the spec.
+fn has_other_peer_address(set: &StatefulSet, pod: &Pod) -> bool {
+    let address = |spec: Option<&PodSpec>| {
+        let broker = spec?.containers.iter().find(|container| container.name == CONTAINER)?;
+        broker.env.iter().flatten().find(|variable| variable.name == PEER_ADDRESS)?.value.clone()
+    };
+    let wanted = address(set.spec.as_ref().and_then(|spec| spec.template.spec.as_ref()));
+    address(pod.spec.as_ref()).zip(wanted).is_some_and(|(has, wanted)| has != wanted)
 }
 
 /// The annotations that pods of older operators lack. They must be written before the StatefulSets and the ServiceAccount change.

@@ -53,6 +53,8 @@ pub struct Facts {
     pub shared_nodes: Vec<SharedNode>,
     /// The users' topics that have records in the tier. Only queried if the brokers would lose their store, or have lost it.
     pub topics_in_tier: Answer<Vec<String>>,
+    /// Kubernetes' last warning about an object that the cluster waits for. Only read once that has lasted a while.
+    pub last_warning: Option<String>,
 }
 
 /// The responses of one broker's admin API. An error means: do not act.

@@ -20,6 +20,14 @@ use crate::crd::cluster::Pool;
 /// With this taint, an administrator declares that a node is shut down permanently.
 pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
+/// Autoscalers and some versions of EKS set these instead of cordoning a node.
+const DRAIN_TAINTS: [&str; 4] = [
+    "karpenter.sh/disrupted",
+    "karpenter.sh/disruption",
+    "ToBeDeletedByClusterAutoscaler",
+    "eks.amazonaws.com/nodegroup",
+];
+
 /// What a user can do about a node that is not ready.
 pub fn unready_node_advice(node: &str) -> String {
     format!(
@@ -47,7 +55,10 @@ pub fn is_shut_down(node: &Node) -> bool {
 }
 
 pub fn is_cordoned(facts: &Facts, node: &str) -> bool {
-    facts.nodes.get(node).and_then(|node| node.spec.as_ref()?.unschedulable) == Some(true)
+    facts.nodes.get(node).is_some_and(|node| {
+        node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true))
+            || taints(node).any(|taint| DRAIN_TAINTS.contains(&taint.key.as_str()))
+    })
 }
 
 /// The node of a broker. Without a pod on one: that of its local volume, or else where it last ran.
@@ -69,9 +80,20 @@ pub fn lost_since(cluster: &ChronikCluster, broker: i32) -> Option<Time> {
     cluster.status.as_ref()?.brokers.iter().find(|known| known.id == broker)?.node_lost_at.clone()
 }
 
-/// The node that the local volume of a claim is tied to. A volume that is tied to a zone survives all nodes there, and has none.
+/// Whether a volume exists on only one node.
+pub fn is_local(volume: &PersistentVolume) -> bool {
+    let is_directory =
+        volume.spec.as_ref().is_some_and(|spec| spec.local.is_some() || spec.host_path.is_some());
+    is_directory || node_of(volume).is_some()
+}
+
 fn pinned<'a>(facts: &'a Facts, claim: &str) -> Option<(&'a NodeSelector, &'a String)> {
-    let selector = affinity(facts.volumes.get(volume_name(facts.claims.get(claim)?)?)?)?;
+    node_of(facts.volumes.get(volume_name(facts.claims.get(claim)?)?)?)
+}
+
+/// The node that a local volume is tied to. A volume that is tied to a zone survives all nodes there, and has none.
+fn node_of(volume: &PersistentVolume) -> Option<(&NodeSelector, &String)> {
+    let selector = affinity(volume)?;
     let [term] = &selector.node_selector_terms[..] else { return None };
     term.match_expressions.iter().chain(&term.match_fields).flatten().find_map(|rule| {
         // Provisioners have labels of their own, such as `topology.topolvm.io/node` and `openebs.io/nodename`.
@@ -200,11 +222,7 @@ fn has_volumes(facts: &Facts, node: &Node, claims: &[&PersistentVolumeClaim]) ->
     let mut needed = claims.iter().filter_map(|claim| {
         let spec = claim.spec.as_ref()?;
         let class = spec.storage_class_name.as_ref()?;
-        let is_static = facts
-            .storage_classes
-            .as_ref()?
-            .get(class)
-            .is_none_or(|class| class.provisioner == "kubernetes.io/no-provisioner");
+        let is_static = !is_provisioned(facts, class)?;
         is_static.then_some((millis(spec.resources.as_ref()?.requests.as_ref()?.get("storage")?)?, class))
     });
 
@@ -213,6 +231,12 @@ fn has_volumes(facts: &Facts, node: &Node, claims: &[&PersistentVolumeClaim]) ->
         let smallest = free.iter().position(|(capacity, of)| *capacity >= size && *of == class);
         smallest.map(|index| free.remove(index)).is_some()
     })
+}
+
+/// Whether a StorageClass creates volumes on demand. `None` if the operator may not read the classes.
+pub fn is_provisioned(facts: &Facts, class: &str) -> Option<bool> {
+    let class = facts.storage_classes.as_ref()?.get(class);
+    Some(class.is_some_and(|class| class.provisioner != "kubernetes.io/no-provisioner"))
 }
 
 fn accepts(node: &Node, pool: &Pool) -> bool {

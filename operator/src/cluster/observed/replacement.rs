@@ -10,7 +10,6 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodSpec, Volume,
 };
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{Api, ObjectMeta, PostParams};
 use kube::core::NamespaceResourceScope;
@@ -19,9 +18,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::facts::Facts;
+use super::quotas;
 use crate::cluster::names;
 use crate::cluster::names::Names;
-use crate::cluster::quantity::millis;
 use crate::crd::{ChronikCluster, FIELD_MANAGER};
 
 /// Asks whether Kubernetes would create the pods of these StatefulSets, one for each pool. Returns the reasons for the
@@ -39,10 +38,16 @@ pub async fn refusals(
         let Some(live) = facts.stateful_sets.get(&set.name_any()) else { continue };
         for broker in names::broker_ids(pool) {
             let name = names.pod(&pool.name, broker);
-            let mut why = try_create(client, names, &pod(set, live, &name), facts.pods.get(&name)).await?;
+            let next = pod(set, live, &name);
+            let mut why = try_create(client, names, &next).await?;
+            if let (Some(message), Some(current)) = (&why, facts.pods.get(&name))
+                && quotas::is_exceeded(message)
+            {
+                why = quotas::why_no_room(client, names, message, current, &next).await?;
+            }
             for claim in missing_claims(set, &name, facts) {
                 if why.is_none() {
-                    why = try_create(client, names, &claim, None).await?;
+                    why = try_create(client, names, &claim).await?;
                 }
             }
             refused.extend(why.map(|why| (broker, why)));
@@ -114,13 +119,8 @@ fn missing_claims(set: &StatefulSet, pod: &str, facts: &Facts) -> Vec<Persistent
     missing.map(claim).collect()
 }
 
-/// Creates an object by a dry run. Returns why that is refused, if it is. `replaced` is the pod that it would replace.
-async fn try_create<K>(
-    client: &Client,
-    names: &Names,
-    object: &K,
-    replaced: Option<&Pod>,
-) -> Result<Option<String>, Error>
+/// Creates an object by a dry run. Returns why that is refused, if it is.
+async fn try_create<K>(client: &Client, names: &Names, object: &K) -> Result<Option<String>, Error>
 where
     K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
         + Clone
@@ -132,7 +132,7 @@ where
     let dry_run = PostParams { dry_run: true, field_manager: Some(FIELD_MANAGER.to_string()) };
     match api.create(&dry_run, object).await {
         Ok(_) => Ok(None),
-        Err(Error::Api(status)) => match refusal(status.code, &status.message, replaced) {
+        Err(Error::Api(status)) => match refusal(status.code, &status.message) {
             DryRun::Accepted => Ok(None),
             DryRun::Refused => Ok(Some(status.message.clone())),
             DryRun::Inconclusive => Err(Error::Api(status)),
@@ -151,7 +151,7 @@ enum DryRun {
     Inconclusive,
 }
 
-fn refusal(code: u16, message: &str, replaced: Option<&Pod>) -> DryRun {
+fn refusal(code: u16, message: &str) -> DryRun {
     // An installation with its own RBAC rules may not allow dry runs, and some admission webhooks do not support them.
     let cannot_ask =
         message.contains("cannot create resource") || message.contains("does not support dry run");
@@ -159,51 +159,10 @@ fn refusal(code: u16, message: &str, replaced: Option<&Pod>) -> DryRun {
         // The object that is to be replaced still exists. This is checked last.
         409 => DryRun::Accepted,
         400 | 403 | 422 if cannot_ask => DryRun::Accepted,
-        403 if replaced.is_some_and(|pod| fits_without(message, pod)) => DryRun::Accepted,
         // 500 is the response if an admission webhook fails.
         400 | 403 | 422 | 500 => DryRun::Refused,
         _ => DryRun::Inconclusive,
     }
-}
-
-/// Whether a new pod fits into an exceeded ResourceQuota once `gone` is deleted, by the numbers in Kubernetes' message:
-/// `exceeded quota: NAME, requested: pods=1, used: pods=1, limited: pods=1`.
-fn fits_without(message: &str, gone: &Pod) -> bool {
-    let numbers = || {
-        let (requested, rest) = message.split_once(", requested: ")?.1.split_once(", used: ")?;
-        let (used, limited) = rest.split_once(", limited: ")?;
-        Some([requested, used, limited].map(amounts))
-    };
-    let Some([requested, used, limited]) = numbers() else { return false };
-    let fits = |(resource, amount_requested): (&&str, &i128)| {
-        let used = used.get(resource).copied().unwrap_or(0) - counted(gone, resource);
-        limited.get(resource).is_some_and(|limit| used + amount_requested <= *limit)
-    };
-    !requested.is_empty() && requested.iter().all(fits)
-}
-
-/// Parses `NAME=QUANTITY,…`, into thousandths.
-fn amounts(text: &str) -> BTreeMap<&str, i128> {
-    let pairs = text.split(',').filter_map(|pair| pair.trim().split_once('='));
-    pairs.filter_map(|(name, amount)| Some((name, millis(&Quantity(amount.to_string()))?))).collect()
-}
-
-/// How much of a resource a ResourceQuota counts for a pod, in thousandths.
-fn counted(pod: &Pod, resource: &str) -> i128 {
-    if matches!(resource, "pods" | "count/pods") {
-        return 1000;
-    }
-    let of_container = |container: &k8s_openapi::api::core::v1::Container| {
-        let resources = container.resources.as_ref()?;
-        let (amounts, name) = match resource.strip_prefix("limits.") {
-            Some(name) => (&resources.limits, name),
-            None => (&resources.requests, resource.strip_prefix("requests.").unwrap_or(resource)),
-        };
-        millis(amounts.as_ref()?.get(name)?)
-    };
-    let Some(spec) = &pod.spec else { return 0 };
-    let sidecars = spec.init_containers.iter().flatten().filter(|one| one.restart_policy.is_some());
-    spec.containers.iter().chain(sidecars).filter_map(of_container).sum()
 }
 
 /// What a user can do so that Kubernetes creates the pod.
@@ -221,17 +180,8 @@ pub fn next_step(why: &str) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
     use crate::cluster::build::tests::{large, objects_of};
-
-    /// A running pod with these requests of processors and memory.
-    fn running(cpu: &str, memory: &str) -> Pod {
-        let resources = json!({"requests": {"cpu": cpu, "memory": memory}, "limits": {"memory": memory}});
-        serde_json::from_value(json!({"spec": {"containers": [{"name": "broker", "resources": resources}]}}))
-            .unwrap()
-    }
 
     #[test]
     fn the_pod_is_that_of_the_statefulset_controller() {
@@ -256,7 +206,7 @@ mod tests {
 
     #[test]
     fn only_an_answer_about_the_pod_counts() {
-        let forbidden = |why: &str| refusal(403, &format!("pods \"demo-main-0\" is forbidden: {why}"), None);
+        let forbidden = |why: &str| refusal(403, &format!("pods \"demo-main-0\" is forbidden: {why}"));
         for why in [
             "no PriorityClass with name high was found",
             "failed quota: team: must specify limits.memory for: broker",
@@ -265,37 +215,12 @@ mod tests {
         ] {
             assert_eq!(forbidden(why), DryRun::Refused, "{why}");
         }
-        assert_eq!(refusal(500, "failed calling webhook \"policy\"", None), DryRun::Refused);
+        assert_eq!(refusal(500, "failed calling webhook \"policy\""), DryRun::Refused);
         // The pod itself exists, or the operator may not ask.
-        assert_eq!(refusal(409, "pods \"demo-main-0\" already exists", None), DryRun::Accepted);
+        assert_eq!(refusal(409, "pods \"demo-main-0\" already exists"), DryRun::Accepted);
         assert_eq!(forbidden("User \"op\" cannot create resource \"pods\""), DryRun::Accepted);
         let webhook = "admission webhook \"old\" does not support dry run";
-        assert_eq!(refusal(400, webhook, None), DryRun::Accepted);
-        assert_eq!(refusal(503, "try again", None), DryRun::Inconclusive);
-    }
-
-    /// A quota still counts the pod that is to be replaced.
-    #[test]
-    fn a_full_quota_does_not_matter_if_the_old_pod_makes_room() {
-        let exceeded = |requested: &str, used: &str, limited: &str| {
-            format!("exceeded quota: team, requested: {requested}, used: {used}, limited: {limited}")
-        };
-        let old = running("500m", "6Gi");
-        let same =
-            exceeded("limits.memory=6Gi,pods=1", "limits.memory=6Gi,pods=1", "limits.memory=8Gi,pods=1");
-        assert!(fits_without(&same, &old));
-        assert_eq!(refusal(403, &same, Some(&old)), DryRun::Accepted);
-        assert_eq!(refusal(403, &same, None), DryRun::Refused);
-        assert!(fits_without(&exceeded("requests.cpu=1", "requests.cpu=3500m", "requests.cpu=4"), &old));
-        assert!(!fits_without(&exceeded("requests.cpu=2", "requests.cpu=3500m", "requests.cpu=4"), &old));
-        let more = exceeded("requests.memory=9Gi", "requests.memory=6Gi", "requests.memory=8Gi");
-        assert!(!fits_without(&more, &old));
-        assert!(!fits_without("exceeded quota: team", &old));
-        let mut with_sidecar = running("500m", "6Gi");
-        let sidecar = json!({"name": "a", "restartPolicy": "Always", "resources": {"requests": {"cpu": 1}}});
-        let spec = with_sidecar.spec.as_mut().unwrap();
-        spec.init_containers = serde_json::from_value(json!([sidecar])).unwrap();
-        let full = exceeded("requests.cpu=1500m", "requests.cpu=4", "requests.cpu=4");
-        assert!(fits_without(&full, &with_sidecar));
+        assert_eq!(refusal(400, webhook), DryRun::Accepted);
+        assert_eq!(refusal(503, "try again"), DryRun::Inconclusive);
     }
 }

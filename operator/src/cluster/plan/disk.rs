@@ -1,26 +1,33 @@
-//! Gives a broker new volumes if the node of its old ones is lost. This is the only step that deletes records, so whatever is
-//! unknown is a reason to wait.
+//! Gives a broker new volumes if its old ones are lost. This is the only step that deletes records, so whatever is unknown is
+//! a reason to wait.
+//!
+//! The lost node of an ordinary pool may return, and gets time for that. With disposable disks, the brokers' proof that the
+//! records are elsewhere replaces that wait.
 
 use k8s_openapi::jiff::SignedDuration;
 
 use super::waiting::{objections, unsettled};
-use super::{Action, Broker, Claim, Decision, Input, LostNode};
+use super::{Action, Broker, Claim, Decision, Input, Loss, LostDisk};
 use crate::crd::cluster::{OperationKind, Step};
-
-const NO_MAJORITY: &str =
-    "the metadata quorum has no majority: bring nodes or brokers back, or run `kubectl chronik recover`";
 
 pub fn decide(input: &Input<'_>) -> Decision {
     // A broker that leaves needs no new disk.
     let staying = input.brokers.iter().filter(|b| !b.leaving);
     let decisions = staying.filter_map(|broker| {
         if let Some(claims) = interrupted(broker) {
-            return Some(replace(input, broker, claims));
+            let why = format!("the other volumes of broker {} are deleted", broker.id);
+            return Some(act(input, broker, Action::ReplaceDisk { claims, pod: pod_of(broker), why }));
         }
         let lost = broker.lost.as_ref()?;
         let claims: Vec<Claim> = broker.claims.iter().filter(|claim| !claim.deleting).cloned().collect();
-        (!claims.is_empty()).then(|| match check(input, broker, lost) {
-            Ok(()) => replace(input, broker, claims),
+        let first = claims.first()?.clone();
+        let (pod, why) = (pod_of(broker), lost.loss.describe(&lost.node));
+        Some(match check(input, broker, lost) {
+            // A provisioner has to prepare the new disk. Without one, new claims would get no volumes.
+            Ok(()) if lost.loss == Loss::Emptied && !lost.gets_new_volumes => {
+                act(input, broker, Action::AcceptEmptyDisk { claim: first, pod, why })
+            }
+            Ok(()) => act(input, broker, Action::ReplaceDisk { claims, pod, why }),
             Err(Obstacle { step, waits_for }) => {
                 input.wait(OperationKind::ReplaceDisk, broker.id, step, waits_for)
             }
@@ -39,9 +46,12 @@ fn interrupted(broker: &Broker) -> Option<Vec<Claim>> {
     (!left.is_empty() && is_down).then_some(left)
 }
 
-fn replace(input: &Input<'_>, broker: &Broker, claims: Vec<Claim>) -> Decision {
-    let pod = broker.pod.as_ref().map(|pod| (pod.name.clone(), pod.uid.clone()));
-    input.act(OperationKind::ReplaceDisk, broker.id, Step::Starting, Action::ReplaceDisk { claims, pod })
+fn pod_of(broker: &Broker) -> Option<(String, String)> {
+    broker.pod.as_ref().map(|pod| (pod.name.clone(), pod.uid.clone()))
+}
+
+fn act(input: &Input<'_>, broker: &Broker, action: Action) -> Decision {
+    input.act(OperationKind::ReplaceDisk, broker.id, Step::Starting, action)
 }
 
 /// Why the volumes cannot be replaced now.
@@ -50,7 +60,7 @@ struct Obstacle {
     waits_for: Vec<String>,
 }
 
-impl LostNode {
+impl LostDisk {
     /// Fails with an obstacle that goes away by itself.
     fn pending(&self, why: &str) -> Result<(), Obstacle> {
         Err(self.obstacle(Step::Pending, why))
@@ -62,54 +72,58 @@ impl LostNode {
     }
 
     fn obstacle(&self, step: Step, why: &str) -> Obstacle {
-        Obstacle { step, waits_for: vec![format!("node {} is lost; {why}", self.name)] }
+        Obstacle { step, waits_for: vec![format!("{}; {why}", self.loss.describe(&self.node))] }
+    }
+
+    fn no_majority(&self) -> Result<(), Obstacle> {
+        let first =
+            if self.loss == Loss::Drained { "uncordon the nodes" } else { "bring nodes or brokers back" };
+        self.blocked(&format!(
+            "the metadata quorum has no majority: {first} or, if their disks are gone, run `kubectl chronik recover`"
+        ))
+    }
+
+    /// How a user gets the old disk back.
+    fn remedy(&self) -> &'static str {
+        match self.loss {
+            Loss::NodeLost => "bring the node back",
+            Loss::Drained => "uncordon the node before it is deleted",
+            Loss::Emptied => "mount the old disk",
+        }
     }
 }
 
 /// Checks that the volumes of `broker` can be replaced now. The error is the first obstacle: `pending` if it goes away by
 /// itself, `blocked` if a user has to act.
-fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), Obstacle> {
+fn check(input: &Input<'_>, broker: &Broker, lost: &LostDisk) -> Result<(), Obstacle> {
     let policy = input.on_node_lost;
     if !policy.replace {
-        return lost.blocked("bring it back, or set onNodeLost.replace to true");
+        return lost.blocked(&format!("{}, or set onNodeLost.replace to true", lost.remedy()));
     }
     // Brokers that are `joining` have never been part of the cluster, so they have no copies of its records.
     let is_alone = input.brokers.iter().all(|other| other.id == broker.id || other.joining);
+    if is_alone && lost.loss == Loss::Drained {
+        return lost.blocked(&format!("no other broker has its records: {}", lost.remedy()));
+    }
     if is_alone && !policy.allow_unreplicated_loss {
-        return lost.blocked(
-            "no other broker has its records: bring the node back, or accept their loss with \
-             onNodeLost.allowUnreplicatedLoss",
-        );
+        return lost.blocked(&format!(
+            "no other broker has its records: {}, or accept their loss with onNodeLost.allowUnreplicatedLoss",
+            lost.remedy()
+        ));
     }
     // If the broker is alone, the user has accepted the loss of everything, so no majority of the voters has to survive.
     if !is_alone && has_lost_majority(input) {
-        return lost.blocked(NO_MAJORITY);
+        return lost.no_majority();
     }
 
     // A broker that has run (`has_disk`) but is not registered was removed by a recovery or a person. The cluster never
     // accepts its old disk again, so waiting for the node is of no use. Without a quorum, the list of registered brokers
     // may be out of date.
     let is_unregistered = input.has_quorum && broker.has_disk && broker.member.is_none();
-    match policy.after.parse::<SignedDuration>().and_then(|after| lost.since.checked_add(after)) {
-        Ok(due) if due <= input.now || is_unregistered => (),
-        Ok(due) => {
-            let why = format!(
-                "it has until {due:.0} to come back, before the broker's volumes are replaced \
-                 (onNodeLost.after)"
-            );
-            return lost.pending(&why);
-        }
-        Err(e) => return lost.blocked(&format!("onNodeLost.after is invalid: {e}")),
+    if !is_unregistered && !broker.is_disposable {
+        check_time(input, lost)?;
     }
-
-    // The broker must be able to start elsewhere.
-    if let Some(pod) = broker.pod.as_ref().filter(|pod| pod.node.is_some()) {
-        return lost.pending(&format!("Kubernetes has not removed pod {} from it yet", pod.name));
-    }
-    // `refused` says why Kubernetes would not create a new pod for the broker.
-    if let Some(why) = lost.why_no_other_node.as_ref().or(broker.refused.as_ref()) {
-        return lost.blocked(why);
-    }
+    check_new_pod(broker, lost)?;
     check_other_brokers(input, lost)?;
 
     // The others need not be asked if there are none, or if the broker is not a member of their cluster. `joining` is
@@ -117,10 +131,55 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), Obst
     if is_alone || is_unregistered || (broker.joining && input.feature_level.is_some()) {
         return Ok(());
     }
-    check_records_survive(input, broker, lost)
+    check_records_survive(input, broker, lost)?;
+    if lost.loss == Loss::Drained {
+        check_min_isr(input, broker, lost)?;
+    }
+    Ok(())
 }
 
-/// Whether at least half of the voters are on lost nodes.
+/// A lost node gets the time `onNodeLost.after` to return.
+fn check_time(input: &Input<'_>, lost: &LostDisk) -> Result<(), Obstacle> {
+    match input.on_node_lost.after.parse::<SignedDuration>().and_then(|after| lost.since.checked_add(after)) {
+        Ok(due) if due <= input.now => Ok(()),
+        Ok(due) => lost.pending(&format!(
+            "it has until {due:.0} to come back, before the broker's volumes are replaced (onNodeLost.after)"
+        )),
+        Err(e) => lost.blocked(&format!("onNodeLost.after is invalid: {e}")),
+    }
+}
+
+/// The broker must be able to start again.
+fn check_new_pod(broker: &Broker, lost: &LostDisk) -> Result<(), Obstacle> {
+    if let Some(pod) = broker.pod.as_ref().filter(|pod| pod.node.is_some() && lost.loss != Loss::Emptied) {
+        return lost.pending(&format!("Kubernetes has not removed pod {} from it yet", pod.name));
+    }
+    // An autoscaler adds a node only for a pod that is not tied to the old volumes.
+    let no_node = lost.why_no_other_node.as_ref().filter(|_| !broker.is_disposable);
+    // `refused` says why Kubernetes would not create a new pod for the broker.
+    no_node.or(broker.refused.as_ref()).map_or(Ok(()), |why| lost.blocked(why))
+}
+
+/// The disk of a drained node still exists, and is the quickest way back to accepting `acks=all`.
+fn check_min_isr(input: &Input<'_>, broker: &Broker, lost: &LostDisk) -> Result<(), Obstacle> {
+    if !broker.is_fenced() {
+        return lost.pending(&format!("the other brokers still count broker {} as running", broker.id));
+    }
+    let is_stopping =
+        |other: &&Broker| other.pod.as_ref().is_some_and(|pod| pod.terminating) && !other.is_fenced();
+    if let Some(other) = input.brokers.iter().find(is_stopping) {
+        return lost.pending(&format!("broker {} is stopping, too", other.id));
+    }
+    match input.under_min_isr {
+        0 => Ok(()),
+        count => lost.blocked(&format!(
+            "{count} partitions have fewer than min.insync.replicas in sync on the other brokers: {}",
+            lost.remedy()
+        )),
+    }
+}
+
+/// Whether at least half of the voters have lost their disks.
 fn has_lost_majority(input: &Input<'_>) -> bool {
     // A survivor that has restarted without a majority cannot say who votes.
     let votes =
@@ -131,7 +190,7 @@ fn has_lost_majority(input: &Input<'_>) -> bool {
 }
 
 /// Disks are replaced one at a time, and not while another broker is starting or catching up.
-fn check_other_brokers(input: &Input<'_>, lost: &LostNode) -> Result<(), Obstacle> {
+fn check_other_brokers(input: &Input<'_>, lost: &LostDisk) -> Result<(), Obstacle> {
     // Until the replaced broker has started, the room that it will take on another node still looks free.
     let is_replaced = |other: &&Broker| {
         let are_deleted = !other.claims.is_empty() && other.claims.iter().all(|claim| claim.deleting);
@@ -154,18 +213,19 @@ fn check_other_brokers(input: &Input<'_>, lost: &LostNode) -> Result<(), Obstacl
 }
 
 /// The other brokers must confirm that no records are lost with this disk.
-fn check_records_survive(input: &Input<'_>, broker: &Broker, lost: &LostNode) -> Result<(), Obstacle> {
+fn check_records_survive(input: &Input<'_>, broker: &Broker, lost: &LostDisk) -> Result<(), Obstacle> {
     if input.feature_level.is_none() {
-        return lost.blocked(NO_MAJORITY);
+        return lost.no_majority();
     }
 
     match &broker.disk_loss {
         Some(Ok(answer)) => match objections(answer) {
             None => Ok(()),
             Some(reasons) => lost.blocked(&format!(
-                "the broker's disk cannot be replaced safely ({}): bring the node back, start the other \
-                 brokers, or see which records would be lost with `chronik cluster give-up --broker {}`",
+                "the broker's disk cannot be replaced safely ({}): {}, start the other brokers, or see \
+                 which records would be lost with `chronik cluster give-up --broker {}`",
                 reasons.join("; "),
+                lost.remedy(),
                 broker.id
             )),
         },

@@ -1,4 +1,7 @@
 //! Which brokers Kubernetes may evict: any single one, or the rest of a node on which one is down.
+//!
+//! A disposable disk is destroyed soon after its broker's eviction. So that eviction also waits until all replicas are in
+//! sync, and is never allowed if the cluster needs the disk, or the broker would get no new one.
 
 use super::waiting::{list_partitions, objections};
 use super::{Broker, Decision};
@@ -14,6 +17,42 @@ pub fn disruptable(brokers: &[Broker], decision: &Decision, unavoidable: Unavoid
     };
     decision.operation().is_none_or(|operation| operation.is_scheduled() || operation.is_blocked())
         && brokers.iter().all(is_safe)
+        && why_disks_stay(brokers).is_none()
+}
+
+/// Whether a broker that is not ready must not be evicted either, because its disk may be needed.
+pub fn protects_unready(brokers: &[Broker]) -> bool {
+    brokers.iter().any(|broker| !broker.is_ready() && why_disk_needed(broker).is_some())
+}
+
+/// Why the cluster may not be able to do without the disposable disk of a broker.
+pub fn why_disk_needed(broker: &Broker) -> Option<String> {
+    if !broker.is_disposable || !broker.has_disk {
+        return None;
+    }
+    // A partition without a spare replica would refuse `acks=all` until the node is deleted and the copy is done.
+    let partitions = match (&broker.disk_loss, &broker.pre_restart) {
+        (Some(Ok(loss)), _) if !loss.blocking.is_empty() => {
+            list_partitions(&loss.blocking, loss.blocking_count)
+        }
+        (_, Some(Ok(stop))) => list_partitions(&stop.unavoidable, stop.unavoidable_count),
+        _ => Vec::new(),
+    };
+    let why = if partitions.is_empty() {
+        let objections = why_not_stop(&broker.disk_loss, Unavoidable::Proceed);
+        objections.map(|reasons| reasons.join("; ")).or_else(|| broker.no_replacement.clone())?
+    } else {
+        format!("{}; these need more replicas in sync than min.insync.replicas", partitions.join("; "))
+    };
+    Some(format!("the disposable disk of broker {} is needed ({why})", broker.id))
+}
+
+/// Why the rules for disposable disks allow no eviction.
+pub fn why_disks_stay(brokers: &[Broker]) -> Option<String> {
+    brokers.iter().find(|broker| broker.is_disposable)?;
+    let behind = brokers.iter().find(|broker| !broker.has_caught_up());
+    let behind = behind.map(|broker| format!("not all replicas of broker {} are in sync", broker.id));
+    behind.or_else(|| brokers.iter().find_map(why_disk_needed))
 }
 
 /// The pods that may follow a broker that is down: those of its node, if the brokers of all other nodes are in service and can do
@@ -34,7 +73,8 @@ pub fn released_pods(
     };
     let (own, others): (Vec<&Broker>, Vec<&Broker>) =
         brokers.iter().partition(|broker| node.brokers.contains(&broker.id));
-    let is_safe = others.into_iter().all(serves)
+    let is_disposable = own.iter().any(|broker| broker.is_disposable);
+    let is_safe = others.into_iter().all(|other| serves(other) && (other.has_caught_up() || !is_disposable))
         && own.iter().copied().all(comes_back)
         && why_not_stop(&node.pre_restart, unavoidable).is_none();
     own.into_iter().filter(|_| is_safe).map(|broker| broker.pod_name.clone()).collect()
@@ -59,5 +99,5 @@ fn serves(broker: &Broker) -> bool {
 }
 
 fn comes_back(broker: &Broker) -> bool {
-    broker.refused.is_none() && broker.at_risk.is_none()
+    broker.refused.is_none() && broker.at_risk.is_none() && why_disk_needed(broker).is_none()
 }

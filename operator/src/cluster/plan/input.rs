@@ -30,6 +30,8 @@ pub struct Broker {
     pub no_address: Option<String>,
     /// Whether the node of its pod is not ready.
     pub is_node_down: bool,
+    /// Whether that node takes no new pods.
+    pub is_node_cordoned: bool,
     /// While its pod cannot be scheduled: the brokers that occupy the nodes where it could run.
     pub displaced_by: Vec<i32>,
     /// Whether its next pod shares its node with other brokers, unlike the current one.
@@ -56,8 +58,15 @@ pub struct Broker {
     pub claims: Vec<Claim>,
     /// Whether a broker has started on the data volume.
     pub has_disk: bool,
-    pub lost: Option<LostNode>,
+    /// Whether its pool declares that disks end with their nodes.
+    pub is_disposable: bool,
+    /// Why the operator would not give it a new disk now, whatever the state of the brokers.
+    pub no_replacement: Option<String>,
+    pub lost: Option<LostDisk>,
+    /// Whether the cluster can do without its disk. Only asked if that is lost or disposable.
     pub disk_loss: Answer<SafetyCheck>,
+    /// How far it has copied its partitions to a new disk.
+    pub copy_progress: Option<String>,
 }
 
 impl Broker {
@@ -73,6 +82,10 @@ impl Broker {
     /// The other brokers notice a dead node long before Kubernetes does.
     pub fn is_fenced(&self) -> bool {
         self.member.as_ref().is_some_and(|member| member.fenced)
+    }
+
+    pub fn has_caught_up(&self) -> bool {
+        matches!(&self.post_restart, Some(Ok(answer)) if answer.caught_up)
     }
 
     pub fn is_draining(&self) -> bool {
@@ -98,11 +111,36 @@ pub struct Claim {
     pub lost_with: Vec<String>,
 }
 
-/// The lost node that a volume of a broker was on.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LostNode {
-    pub name: String,
+/// Why a broker cannot use its volumes any more.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Loss {
+    /// Their node is deleted, or declared shut down.
+    #[default]
+    NodeLost,
+    /// They are disposable, and the broker was evicted from their cordoned node.
+    Drained,
+    /// They are disposable, and were found mounted and empty.
+    Emptied,
+}
+
+impl Loss {
+    pub fn describe(self, node: &str) -> String {
+        match self {
+            Loss::NodeLost => format!("node {node} is lost"),
+            Loss::Drained => format!("node {node} is drained"),
+            Loss::Emptied => format!("node {node} has an empty disk"),
+        }
+    }
+}
+
+/// The volumes that a broker cannot use any more.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LostDisk {
+    pub node: String,
+    pub loss: Loss,
     pub since: Timestamp,
+    /// Whether a provisioner creates volumes for new claims.
+    pub gets_new_volumes: bool,
     /// Why no other node can take the broker.
     pub why_no_other_node: Option<String>,
 }
@@ -176,6 +214,8 @@ pub struct Input<'a> {
     pub feature_level: Option<u16>,
     /// Whether a majority of the voters responds. Otherwise, what a broker says about the cluster may be out of date.
     pub has_quorum: bool,
+    /// How many partitions have fewer than `min.insync.replicas` in sync.
+    pub under_min_isr: i64,
     /// The topic with the highest replication factor.
     pub widest_topic: Answer<Option<(String, usize)>>,
     pub spread: Answer<Spread>,

@@ -18,8 +18,8 @@ mod window;
 pub(super) mod tests;
 
 use chronik_client::Move;
-pub use eviction::{disruptable, released_pods, why_not_stop};
-pub use input::{Broker, Claim, ConfigVerdict, Input, Lease, LostNode, Space, Spread, Wanted};
+pub use eviction::{disruptable, protects_unready, released_pods, why_disks_stay, why_not_stop};
+pub use input::{Broker, Claim, ConfigVerdict, Input, Lease, Loss, LostDisk, Space, Spread, Wanted};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 pub use roll::Delete;
 pub use waiting::list_partitions;
@@ -49,10 +49,18 @@ pub enum Action {
     Unregister,
     /// Delete the claims of a broker that has left.
     DeleteClaims(Vec<Claim>),
-    /// Delete claims of a lost node, and the pod that waits for them, given by name and UID.
+    /// Delete the claims of a lost disk, and the pod that waits for them, given by name and UID.
     ReplaceDisk {
         claims: Vec<Claim>,
         pod: Option<(String, String)>,
+        why: String,
+    },
+    /// Remove the record of the old disk from the data claim, so that the broker starts on the empty one. Its pod is deleted,
+    /// since it may have to wait for minutes until its next restart.
+    AcceptEmptyDisk {
+        claim: Claim,
+        pod: Option<(String, String)>,
+        why: String,
     },
     RaiseFeatureLevel(u16),
     Rebalance(Vec<Move>),
@@ -92,8 +100,11 @@ impl Action {
             Action::DeleteClaims(claims) => {
                 ("ClaimsDeleted", format!("deleting {}: broker {id} has left", names(claims)))
             }
-            Action::ReplaceDisk { claims, .. } => {
-                ("DiskLost", format!("deleting {}: the node of broker {id} is lost", names(claims)))
+            Action::ReplaceDisk { claims, why, .. } => {
+                ("DiskLost", format!("deleting {}: {why}", names(claims)))
+            }
+            Action::AcceptEmptyDisk { why, .. } => {
+                ("DiskLost", format!("starting broker {id} without its records: {why}"))
             }
             Action::RaiseFeatureLevel(level) => (
                 "FeatureLevelRaised",

@@ -11,6 +11,7 @@
 
 use k8s_openapi::jiff::Timestamp;
 
+use super::eviction::why_disk_needed;
 use super::waiting::{list_partitions, objections, pending, unsettled};
 use super::{Action, Broker, ConfigVerdict, Decision, Input, Lease, Wanted, window};
 use crate::broker::admin::Maintenance;
@@ -56,8 +57,11 @@ pub fn decide(input: &Input<'_>) -> Decision {
         return next.replace(input, Urgency::Forced, &[]);
     }
 
-    // A new broker without a node may be waiting for this very restart.
-    let is_new = |id: i32| input.brokers.iter().any(|b| b.id == id && b.joining && b.waits_for_node());
+    // A new broker may be waiting for this very restart: for its node, or for an address that it can reach.
+    let is_running = |b: &Broker| b.pod.as_ref().is_some_and(|pod| pod.not_running.is_none());
+    let is_new = |id: i32| {
+        input.brokers.iter().any(|b| b.id == id && b.joining && (b.waits_for_node() || is_running(b)))
+    };
     if let Some(restarted) = restarted
         && !restarted.operation().is_some_and(|operation| is_new(operation.broker_id))
     {
@@ -313,9 +317,12 @@ impl Candidate<'_> {
         let kind = self.cause.operation_type();
         let id = self.broker.id;
         let forced = urgency == Urgency::Forced;
-        let at_risk = self.broker.at_risk.as_ref().filter(|_| !forced);
-        if let Some(why) = self.broker.refused.as_ref().or(at_risk) {
-            return input.wait(kind, id, Step::PreRestart, vec![why.clone()]);
+        // The pod could not return to a cordoned node, so this would complete the drain that the budget holds back.
+        let needed = why_disk_needed(self.broker).filter(|_| self.broker.is_node_cordoned);
+        let needed = needed.map(|why| format!("its node is cordoned, and {why}"));
+        let at_risk = self.broker.at_risk.clone().or(needed).filter(|_| !forced);
+        if let Some(why) = self.broker.refused.clone().or(at_risk) {
+            return input.wait(kind, id, Step::PreRestart, vec![why]);
         }
 
         let stopping = vec![format!("pod {} is terminating", self.pod.name)];

@@ -111,7 +111,8 @@ pub fn unsettled(input: &Input<'_>, broker: &Broker) -> Option<Unsettled> {
     let waits_for = match &broker.post_restart {
         Some(Ok(answer)) if answer.caught_up => return None,
         Some(Ok(answer)) => {
-            let mut waits_for = vec![format!("broker {} is catching up: {:.1} %", broker.id, answer.percent)];
+            let progress = broker.copy_progress.clone().unwrap_or_else(|| format!("{:.1} %", answer.percent));
+            let mut waits_for = vec![format!("broker {} is catching up: {progress}", broker.id)];
             waits_for.extend(answer.waiting_for.iter().take(LISTED_MAX).cloned());
             waits_for
         }

@@ -1,9 +1,11 @@
 //! Computes the status of a cluster from the observed state and the results of the reconciliation. `problems` finds what the
-//! conditions Ready and Degraded report; `availability` and `redundancy` compute their conditions. Pure functions.
+//! conditions Ready and Degraded report, and `stalled` gives progress a deadline; `availability` and `redundancy` compute their
+//! conditions. Pure functions.
 
 mod availability;
 mod problems;
 mod redundancy;
+mod stalled;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +26,8 @@ use super::observed::members::Members;
 use super::observed::nodes;
 use super::plan::{ConfigVerdict, Decision};
 use crate::crd::cluster::{
-    BrokerStatus, ChronikClusterStatus, Engine, LeaseStatus, Listener, ListenerStatus, Pool, SecurityStatus,
+    BrokerStatus, ChronikClusterStatus, DiskCopy, Engine, LeaseStatus, Listener, ListenerStatus, Pool,
+    SecurityStatus,
 };
 use crate::crd::{ChronikCluster, conditions};
 
@@ -52,6 +55,10 @@ pub struct Input<'a> {
     pub live: &'a live::Outcome,
     /// Why some brokers have no address yet.
     pub unplaced: &'a BTreeMap<i32, String>,
+    /// Why the rules for disposable disks allow no eviction.
+    pub disks_stay: Option<&'a str>,
+    /// `None` if nothing new is known about it.
+    pub disk_copy: Option<&'a DiskCopy>,
 }
 
 /// The reason of the condition Ready while Kubernetes does not create the pods of the spec.
@@ -80,6 +87,8 @@ pub fn status(input: &Input<'_>) -> ChronikClusterStatus {
         wal_engine: Some(engines.into_iter().collect::<Vec<_>>().join(", ")).filter(|e| !e.is_empty()),
         listeners: input.cluster.spec.listeners.iter().map(|one| listener(input, one)).collect(),
         operation: input.decision.operation().cloned(),
+        disk_copy: input.disk_copy.cloned().or(old.disk_copy),
+        waiting_since: None,
         security: input.security.cloned(),
         lease: input.lease.cloned(),
         first_broker_id: old.first_broker_id.or(input.cluster_id.map(|_| names::first_broker(input.cluster))),
@@ -95,7 +104,8 @@ pub fn status(input: &Input<'_>) -> ChronikClusterStatus {
 /// Updates all conditions. `status` must already have the new state of the brokers, and still the old conditions.
 fn set_conditions(input: &Input<'_>, status: &mut ChronikClusterStatus) {
     let spec = &input.cluster.spec;
-    let problems = problems(input, &status.brokers);
+    let mut problems = problems(input, &status.brokers);
+    status.waiting_since = stalled::apply_deadline(input, &mut problems);
     let wal_engine = wal_engine(input, &status.brokers, &status.conditions);
     let mut set = |kind: &str, is: bool, (reason, message): (&str, String)| {
         let generation = input.cluster.metadata.generation;
@@ -190,6 +200,7 @@ fn broker(input: &Input<'_>, pool: &Pool, id: i32) -> BrokerStatus {
             .or_else(|| identity.map(|identity| identity.disk_uuid.clone())),
         wal_engine: identity.map(|identity| identity.wal_engine.clone()),
         version: identity.map(|identity| identity.version.clone()),
+        commit: identity.map(|identity| identity.commit.clone()).filter(|commit| !commit.is_empty()),
         phase: phase.to_string(),
         message,
         under_replicated: answers

@@ -13,9 +13,9 @@ use crate::cluster::desired::tier::{guard, restore};
 use crate::cluster::names;
 use crate::cluster::observed::facts::{NotRunning, PodFacts, SharedNode, sidecar_unready_since};
 use crate::cluster::observed::foreign_claims::VOLUME_CONFLICT;
-use crate::cluster::observed::{nodes, replacement};
+use crate::cluster::observed::{disposable, nodes, replacement};
 use crate::cluster::plan::{ConfigVerdict, why_not_stop};
-use crate::crd::cluster::{BrokerStatus, OperationKind, Pool};
+use crate::crd::cluster::{BrokerStatus, OperationKind, Pool, Step};
 
 /// How long a volume may grow until this counts as a problem.
 const GROWTH_MAX: SignedDuration = SignedDuration::from_mins(5);
@@ -54,10 +54,17 @@ impl Problem {
 pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
     let mut problems = spec_problems(input);
     if let Some(operation) = input.decision.operation().filter(|operation| operation.is_blocked()) {
-        let reason = if operation.is_scaling() { "ScaleDownBlocked" } else { "NodeLost" };
+        let reason = if operation.is_scaling() {
+            "ScaleDownBlocked"
+        } else if is_drained_or_emptied(input, operation.broker_id) {
+            "ReplacementBlocked"
+        } else {
+            "NodeLost"
+        };
         problems.push(Problem::severe(reason, describe(operation)));
     }
     problems.extend(input.facts.shared_nodes.iter().filter_map(|node| blocked_drain(input, node, brokers)));
+    problems.extend(held_drain(input, brokers));
     for (id, pool) in names::brokers(input.cluster) {
         problems.extend(pod_problems(input, pool, id));
     }
@@ -114,9 +121,15 @@ fn spec_problems(input: &Input<'_>) -> Vec<Problem> {
 /// Why the pod of a broker is missing, does not run or is not ready, or could not be replaced.
 fn pod_problems(input: &Input<'_>, pool: &Pool, id: i32) -> Vec<Problem> {
     let mut problems = Vec::new();
-    if nodes::lost(input.names, input.facts, pool, id).is_some() && input.decision.operation().is_some() {
-        // The operation's message is more useful than the scheduler's.
+    let is_lost =
+        nodes::lost(input.names, input.facts, pool, id).is_some() || is_drained_or_emptied(input, id);
+    if is_lost && input.decision.operation().is_some() {
+        // The operation's message is more useful than the scheduler's or the broker's.
         return problems;
+    }
+    if let Some(why) = disposable::why_not_mounted(input.names, input.facts, pool, id) {
+        // The broker's own message would advise to discard its records.
+        return vec![Problem::severe("DiskNotMounted", why)];
     }
 
     let name = input.names.pod(&pool.name, id);
@@ -135,6 +148,15 @@ fn pod_problems(input: &Input<'_>, pool: &Pool, id: i32) -> Vec<Problem> {
         problems.push(Problem { reason: POD_REFUSED, message, unready, needs_action: true });
     }
     problems
+}
+
+fn is_drained_or_emptied(input: &Input<'_>, id: i32) -> bool {
+    let Input { names, facts, .. } = *input;
+    names::brokers(input.cluster).remove(&id).is_some_and(|pool| {
+        let node = disposable::drained_node(names, facts, pool, id)
+            .or(disposable::emptied_node(names, facts, pool, id));
+        node.is_some() && nodes::lost(names, facts, pool, id).is_none()
+    })
 }
 
 /// What a user has to look at although the brokers may be ready.
@@ -174,6 +196,24 @@ fn blocked_drain(input: &Input<'_>, node: &SharedNode, brokers: &[BrokerStatus])
         node.name
     );
     Some(Problem::severe("DrainBlocked", why))
+}
+
+/// A drain that the rules for disposable disks hold back. While a broker is down or is replaced, it merely waits for that.
+fn held_drain(input: &Input<'_>, brokers: &[BrokerStatus]) -> Option<Problem> {
+    let is_settled = input.decision.operation().is_none_or(|operation| !operation.has_begun())
+        && brokers.iter().all(|broker| broker.phase == "Ready");
+    let why = input.disks_stay.filter(|_| is_settled && input.cluster.spec.disruption_budget.enabled)?;
+    let node =
+        brokers.iter().flat_map(|broker| &broker.node).find(|node| nodes::is_cordoned(input.facts, node))?;
+    Some(Problem::latent("DrainBlocked", format!("node {node} cannot be drained: {why}")))
+}
+
+/// The broker with new disposable volumes that has yet to start. It may take an autoscaler minutes to add its node.
+pub fn awaits_new_node(input: &Input<'_>) -> Option<i32> {
+    let operation = input.decision.operation()?;
+    let pool = names::brokers(input.cluster).remove(&operation.broker_id)?;
+    let is_starting = (operation.kind, operation.step) == (OperationKind::ReplaceDisk, Step::Starting);
+    (is_starting && pool.storage.disposable).then_some(operation.broker_id)
 }
 
 pub fn describe_node(node: &SharedNode) -> String {
@@ -315,6 +355,7 @@ fn why_not_running(input: &Input<'_>, id: i32, pod: &PodFacts) -> Option<Problem
         NotRunning::Image(why) => Some(Problem::severe("ImagePull", format!("{name}: {why}"))),
         NotRunning::Failing(why) => Some(Problem::severe("BrokerFailing", format!("{name}: {why}"))),
         NotRunning::Unschedulable(why) if awaits_new_claim(input, pod, why) => None,
+        NotRunning::Unschedulable(_) if awaits_new_node(input) == Some(id) => None,
         NotRunning::Unschedulable(why) => Some(volume().unwrap_or_else(|| {
             // The scheduler's words for volumes that are only bound once their pod has a node.
             let no_volume = ["persistent volumes to bind", "enough free storage"];

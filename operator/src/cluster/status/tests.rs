@@ -1,6 +1,7 @@
 //! Tests of the status for different observed states.
 
 mod oracle;
+mod waits;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -28,6 +29,7 @@ struct Scenario {
     revision_unknown: bool,
     live: live::Outcome,
     unplaced: BTreeMap<i32, String>,
+    disks_stay: Option<&'static str>,
     now: Time,
 }
 
@@ -76,6 +78,7 @@ fn healthy() -> Scenario {
         revision_unknown: false,
         live: live::Outcome::Applied { altered: vec![] },
         unplaced: BTreeMap::new(),
+        disks_stay: None,
         now: at("2026-01-01T12:00:00Z"),
     }
 }
@@ -106,6 +109,8 @@ impl Scenario {
             revision_unknown: self.revision_unknown,
             live: &self.live,
             unplaced: &self.unplaced,
+            disks_stay: self.disks_stay,
+            disk_copy: None,
         })
     }
 

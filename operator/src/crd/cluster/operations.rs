@@ -87,7 +87,7 @@ pub struct Restart {
 pub struct OnNodeLost {
     /// Delete its PersistentVolumeClaims, so that it starts on another node and replicates its partitions from the other brokers.
     pub replace: bool,
-    /// How long the node must have been lost, such as `90s`, `10m` or `1h30m`.
+    /// How long the node must have been lost, such as `90s`, `10m` or `1h30m`. Pools with `storage.disposable` do not wait.
     #[schemars(length(min = 2), regex(pattern = "^([0-9]{1,4}h)?([0-9]{1,4}m)?([0-9]{1,5}s)?$"))]
     pub after: String,
     /// Also replace the disk of a cluster's only broker. It starts without its topics and records.

@@ -150,7 +150,7 @@ pub struct PodTemplate {
     pub volume_mounts: Vec<VolumeMount>,
     /// Containers that start before the broker and stop after it. They may mount `volumes`, and `data` and `wal` read-only.
     /// Their `securityContext` overrides fields of the broker's default one.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, deserialize_with = "resources::read_containers", skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "sidecars_schema")]
     pub sidecars: Vec<Container>,
     /// Security context of the pod. It replaces the default user, group and fsGroup 10001; with `{}`, OpenShift assigns them.
@@ -180,6 +180,9 @@ fn sidecars_schema(generator: &mut SchemaGenerator) -> Schema {
         }
     };
     RecursiveTransform(limit_port).transform(&mut container);
+    if let Some(amounts) = container.pointer_mut("/properties/resources") {
+        *amounts = resources::schema(generator).into();
+    }
     json_schema!({
         "type": "array",
         "maxItems": 8,
@@ -217,6 +220,10 @@ pub struct Storage {
     /// Separate volume for the write-ahead log. Cannot be added or removed later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wal_volume: Option<Volume>,
+    /// The disks end with their nodes, as local NVMe disks do in a cloud. A broker then gets new volumes as soon as its node
+    /// is drained or deleted, or returns with an empty disk, if the other brokers have its records. Each drain costs a copy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disposable: bool,
 }
 
 /// One volume.

@@ -1,6 +1,6 @@
 //! Requests and limits of a container. `cpu: 0.5` is accepted as in a pod, and `memory: 2GB` is refused with a hint.
 
-use k8s_openapi::api::core::v1::ResourceRequirements;
+use k8s_openapi::api::core::v1::{Container, ResourceRequirements};
 use schemars::{Schema, SchemaGenerator};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer};
@@ -43,6 +43,20 @@ pub fn schema(generator: &mut SchemaGenerator) -> Schema {
 /// Accepts any value for an amount: one object that cannot be read would keep the operator from listing the others.
 pub fn read<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ResourceRequirements>, D::Error> {
     let mut resources = Value::deserialize(from)?;
+    amounts_to_text(&mut resources);
+    serde_json::from_value(resources).map_err(D::Error::custom)
+}
+
+/// Like [`read`], for the resources of containers.
+pub fn read_containers<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Container>, D::Error> {
+    let mut containers = Vec::<Value>::deserialize(from)?;
+    for resources in containers.iter_mut().filter_map(|container| container.get_mut("resources")) {
+        amounts_to_text(resources);
+    }
+    serde_json::from_value(containers.into()).map_err(D::Error::custom)
+}
+
+fn amounts_to_text(resources: &mut Value) {
     for name in AMOUNTS {
         if let Some(Value::Object(amounts)) = resources.get_mut(name) {
             amounts.retain(|_, amount| !amount.is_null());
@@ -51,5 +65,4 @@ pub fn read<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ResourceRequire
             }
         }
     }
-    serde_json::from_value(resources).map_err(D::Error::custom)
 }

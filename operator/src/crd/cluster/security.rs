@@ -28,14 +28,23 @@ impl ListenerTls {
         // Keywords for objects hold for all other values. So only an object can fail these limits, and every object does.
         let is_object = json!({"not": {"minProperties": 1, "maxProperties": 0}});
         let only = |keys: &[&str]| json!({"required": keys, "maxProperties": keys.len()});
-        let mut both = only(&["secretName", "extraNames"]);
-        // Only `secretName: null` passes.
-        both["allOf"] = json!([{"properties": {"secretName": {"maxLength": 0}}}]);
-        let shapes = json!([
-            {"anyOf": [{"enum": [true, false]}, is_object]},
-            {"anyOf": [only(&["secretName"]), only(&["extraNames"]), both, {"maxProperties": 0}]},
-        ]);
+        let mut objects = vec![json!({"maxProperties": 0}), only(&["enabled"])];
+        for more in [&["enabled"][..], &[]] {
+            let mut both = only(&[&["secretName", "extraNames"], more].concat());
+            // Only `secretName: null` passes.
+            both["allOf"] = json!([{"properties": {"secretName": {"maxLength": 0}}}]);
+            let single = ["secretName", "extraNames"].map(|key| only(&[&[key], more].concat()));
+            objects.splice(0..0, single.into_iter().chain([both]));
+        }
+        let shapes = json!([{"anyOf": [{"enum": [true, false]}, is_object]}, {"anyOf": objects}]);
+
         let mut schema = Self::json_schema(generator);
+        if let Some(Value::Object(properties)) = schema.get_mut("properties") {
+            let description =
+                "May only be true, which is implied. To turn encryption off, write `tls: false`.";
+            let enabled = json!({"type": "boolean", "enum": [true], "description": description});
+            properties.insert("enabled".to_string(), enabled);
+        }
         schema.remove("type");
         schema.insert("x-kubernetes-preserve-unknown-fields".to_string(), true.into());
         schema.insert("nullable".to_string(), true.into());

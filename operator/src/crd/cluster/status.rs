@@ -58,6 +58,12 @@ pub struct ChronikClusterStatus {
     /// The operation in progress, and what it is waiting for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operation: Option<Operation>,
+    /// The latest copy of a broker's partitions to a new disk, running or finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_copy: Option<DiskCopy>,
+    /// Since when a cluster that is on its way to being ready has been waiting for the same thing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waiting_since: Option<Time>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }
@@ -115,6 +121,9 @@ pub struct BrokerStatus {
     /// Version of the broker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
+    /// The commit that the broker was built from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
     /// Ready, Starting, Pending, Failing, Stopping, Missing or Unreachable.
     pub phase: String,
     /// Why the broker is not Ready.
@@ -126,6 +135,25 @@ pub struct BrokerStatus {
     /// Hash of the static configuration that the broker runs with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config_hash: Option<String>,
+}
+
+/// How far a broker with a new disk has copied its partitions from the other brokers.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct DiskCopy {
+    pub broker_id: i32,
+    pub started_at: Time,
+    /// What the broker lacked at `startedAt`.
+    pub bytes: i64,
+    /// The least that it has lacked since.
+    pub bytes_left: i64,
+    /// When the operator last asked for that.
+    pub checked_at: Time,
+    /// How long the rest takes, at the rate so far.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seconds_left: Option<i64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub finished_at: Option<Time>,
 }
 
 /// The disruption lease of the metadata quorum.

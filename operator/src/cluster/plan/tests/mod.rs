@@ -1,5 +1,6 @@
 //! Brokers for the tests of the planner.
 
+mod disposable;
 mod operations;
 mod properties;
 mod roll;
@@ -82,6 +83,7 @@ fn input<'a>(brokers: &'a [Broker], config_verdict: &'a ConfigVerdict) -> Input<
         lease: Lease::NotNeeded,
         feature_level: Some(3),
         has_quorum: true,
+        under_min_isr: 0,
         widest_topic: Some(Ok(Some(("orders".into(), 3)))),
         spread: None,
         space: None,

@@ -269,8 +269,10 @@ fn a_lost_disk_is_given_up_only_as_the_spec_allows() {
     let lost = |minutes: i64, why_no_other_node: Option<&str>| Broker {
         pod: None,
         claims: vec![Claim::default()],
-        lost: Some(LostNode {
-            name: "n7".into(),
+        lost: Some(LostDisk {
+            node: "n7".into(),
+            loss: Loss::NodeLost,
+            gets_new_volumes: false,
             since: now() - SignedDuration::from_mins(minutes),
             why_no_other_node: why_no_other_node.map(Into::into),
         }),

@@ -20,6 +20,11 @@ enum Event {
     Crash(usize),
     LoseNode(usize),
     NodeReturns(usize),
+    /// If the disruption budget allows it.
+    Evict(usize),
+    /// A drain that ignores the budget.
+    ForceEviction(usize),
+    EmptyDisk(usize),
     LeaseExpires,
     PersonTakesLease,
 }
@@ -36,6 +41,9 @@ fn event() -> impl Strategy<Value = Event> {
         4 => broker().prop_map(Event::Crash),
         3 => broker().prop_map(Event::LoseNode),
         2 => broker().prop_map(Event::NodeReturns),
+        10 => broker().prop_map(Event::Evict),
+        1 => broker().prop_map(Event::ForceEviction),
+        1 => broker().prop_map(Event::EmptyDisk),
         4 => Just(Event::LeaseExpires),
         1 => Just(Event::PersonTakesLease),
     ]
@@ -63,18 +71,37 @@ impl History {
             Event::Crash(id) => world.crash(id),
             Event::LoseNode(id) => world.set_lost(id, true),
             Event::NodeReturns(id) => world.set_lost(id, false),
+            Event::Evict(id) => return self.evict(id),
+            Event::ForceEviction(id) => world.take_disk(id, Loss::Drained),
+            Event::EmptyDisk(id) => world.take_disk(id, Loss::Emptied),
             Event::LeaseExpires => world.lease = Lease::Free,
             Event::PersonTakesLease => world.lease = Lease::Taken("person".into()),
         }
         Ok(())
     }
 
-    fn reconcile(&mut self, is_killed: bool) -> Result<(), String> {
-        self.world.now += SignedDuration::from_mins(3);
+    /// The brokers as the planner sees them, and its decision.
+    fn plan(&self) -> (Vec<Broker>, Decision) {
         let (mut brokers, mut lease) = (self.world.brokers(), self.world.lease.clone());
         brokers.iter_mut().for_each(|broker| (self.bug)(broker, &mut lease));
         let (now, last, spread) = (self.world.now, self.last.as_ref(), Some(Ok(self.world.spread())));
-        let decision = decide(&Input { now, last, lease, spread, ..input(&brokers, &ConfigVerdict::Valid) });
+        let under_min_isr = self.world.under_min_isr();
+        let usual = input(&brokers, &ConfigVerdict::Valid);
+        let decision = decide(&Input { now, last, lease, spread, under_min_isr, ..usual });
+        (brokers, decision)
+    }
+
+    fn evict(&mut self, id: usize) -> Result<(), String> {
+        if !self.world.is_disposable {
+            return Ok(());
+        }
+        let (brokers, decision) = self.plan();
+        if disruptable(&brokers, &decision, Unavoidable::Proceed) { self.world.evict(id) } else { Ok(()) }
+    }
+
+    fn reconcile(&mut self, is_killed: bool) -> Result<(), String> {
+        self.world.now += SignedDuration::from_mins(3);
+        let (_, decision) = self.plan();
         if !is_killed {
             self.last = decision.operation().cloned();
         }
@@ -102,8 +129,11 @@ impl History {
         if !self.settle()? && self.world.lacks_nodes() {
             self.world.replicas = 3;
         }
-        // Only records that are nowhere but on lost nodes are a reason to wait for good.
-        if !self.settle()? && self.last.is_some() && self.world.has_offline_partitions() {
+        // The only reasons for an endless wait: records that are nowhere but on lost nodes, and drained disks that are needed.
+        let needs_disks = |world: &World| {
+            world.has_offline_partitions() || (world.is_disposable && world.under_min_isr() > 0)
+        };
+        if !self.settle()? && self.last.is_some() && needs_disks(&self.world) {
             (0..BROKERS_MAX).for_each(|id| self.world.set_lost(id, false));
         }
         if self.settle()? { Ok(()) } else { Err(format!("never ends: {:?} in {:?}", self.last, self.world)) }
@@ -125,11 +155,13 @@ pub fn snapshots() -> impl Strategy<Value = Vec<Snapshot>> {
 }
 
 /// The first failure.
-fn search(bug: Bug, cases: u32, max_shrink_iters: u32) -> Option<String> {
+fn search(bug: Bug, is_disposable: bool, cases: u32, max_shrink_iters: u32) -> Option<String> {
     let config = Config { cases, max_shrink_iters, failure_persistence: None, ..Config::default() };
     let histories = (3..=BROKERS_MAX, proptest::collection::vec(event(), 0..300));
     let result = TestRunner::new(config).run(&histories, |(replicas, events)| {
-        History { world: World::new(replicas), last: None, bug }.run(events).map_err(TestCaseError::fail)
+        let mut world = World::new(replicas);
+        world.is_disposable = is_disposable;
+        History { world, last: None, bug }.run(events).map_err(TestCaseError::fail)
     });
     result.err().map(|failure| failure.to_string().split_whitespace().collect::<Vec<_>>().join(" "))
 }
@@ -138,7 +170,9 @@ fn search(bug: Bug, cases: u32, max_shrink_iters: u32) -> Option<String> {
 fn no_step_does_harm_and_every_operation_ends() {
     // Unlike the macro `proptest!`, a `TestRunner` does not read `PROPTEST_CASES`.
     let cases = contextualize_config(Config::with_cases(chronik_rig::level::cases(1000))).cases;
-    assert_eq!(search(|_, _| (), cases, 2000), None);
+    for is_disposable in [false, true] {
+        assert_eq!(search(|_, _| (), is_disposable, cases, 2000), None);
+    }
 }
 
 #[test]
@@ -180,7 +214,14 @@ fn planted_bugs_are_caught() {
     ];
     for (harm, bug) in bugs {
         // The search ends at the first failure, which for some bugs takes hundreds of histories.
-        let failure = search(bug, 20_000, 0).unwrap_or_default();
+        let failure = search(bug, false, 20_000, 0).unwrap_or_default();
         assert!(failure.contains(harm), "{harm}: {failure:.300}");
     }
+}
+
+#[test]
+fn a_drained_disk_that_counts_as_lost_is_caught() {
+    let bug: Bug = |b, _| b.lost.iter_mut().for_each(|lost| lost.loss = Loss::NodeLost);
+    let failure = search(bug, true, 20_000, 0).unwrap_or_default();
+    assert!(failure.contains("a drained disk given up below min ISR"), "{failure:.300}");
 }

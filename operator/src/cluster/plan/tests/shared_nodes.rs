@@ -108,7 +108,7 @@ fn with_a_lost_node() -> [Broker; 6] {
     for broker in &mut brokers[..2] {
         evict(broker);
         let since = now() - SignedDuration::from_hours(1);
-        broker.lost = Some(LostNode { name: "n0".into(), since, why_no_other_node: None });
+        broker.lost = Some(LostDisk { node: "n0".into(), since, ..LostDisk::default() });
         broker.claims = vec![Claim::default()];
         broker.disk_loss = Some(Ok(safe()));
     }

@@ -30,6 +30,7 @@ struct Slot {
     claims: [Option<(Claim, bool)>; 2],
     /// Since when the node of the data volume is lost.
     lost: Option<Timestamp>,
+    loss: Loss,
     member: Option<ClusterBroker>,
     needs_share: bool,
     retired: bool,
@@ -58,6 +59,7 @@ pub struct World {
     pub version: u32,
     /// How many nodes there are. Each takes one broker.
     pub nodes: usize,
+    pub is_disposable: bool,
     pub lease: Lease,
     pub now: Timestamp,
     slots: [Slot; BROKERS_MAX],
@@ -144,9 +146,34 @@ impl World {
             return;
         }
         self.slots[id].lost = (is_lost && self.slots[id].is_used(0)).then_some(self.now);
+        self.slots[id].loss = Loss::NodeLost;
         if is_lost {
             self.set_phase(id, Phase::Missing);
         }
+    }
+
+    /// A disposable disk is lost although its Node exists.
+    pub fn take_disk(&mut self, id: usize, loss: Loss) {
+        if self.is_disposable && self.slots[id].phase == Phase::Ready {
+            self.set_lost(id, true);
+            self.slots[id].loss = loss;
+        }
+    }
+
+    /// An eviction that the disruption budget allows.
+    pub fn evict(&mut self, id: usize) -> Result<(), String> {
+        self.take_disk(id, Loss::Drained);
+        let is_evicted = self.slots[id].loss == Loss::Drained && self.slots[id].lost.is_some();
+        let are_others_in_sync =
+            |p: &Partition| p.replicas.iter().all(|other| *other == id || p.in_sync.contains(other));
+        check(
+            !is_evicted || self.partitions.iter().all(are_others_in_sync),
+            "evicted while a replica is behind",
+        )
+    }
+
+    pub fn under_min_isr(&self) -> i64 {
+        self.partitions.iter().filter(|p| p.in_sync.len() < MIN_IN_SYNC).count() as i64
     }
 
     /// The next step of Kubernetes or of a starting broker.
@@ -269,6 +296,7 @@ impl World {
             member: slot.member.clone(),
             joining: slot.member.is_none() && !slot.is_used(0),
             has_disk: slot.is_used(0),
+            is_disposable: self.is_disposable,
             needs_share: slot.needs_share,
             leaving: retired || id >= self.replicas,
             retired,
@@ -279,8 +307,10 @@ impl World {
                 .filter(|_| is_known)
                 .map(|(claim, _)| claim.clone())
                 .collect(),
-            lost: slot.lost.filter(|_| slot.phase == Phase::Unscheduled).map(|since| LostNode {
-                name: "n".into(),
+            lost: slot.lost.filter(|_| slot.phase == Phase::Unscheduled).map(|since| LostDisk {
+                node: "n".into(),
+                loss: slot.loss,
+                gets_new_volumes: false,
                 since,
                 why_no_other_node: None,
             }),
@@ -379,7 +409,14 @@ impl World {
                 for (claim, _) in slot.claims.iter_mut().flatten().filter(|_| claims.len() > 1) {
                     claim.lost_with = claims.iter().map(|claim| claim.uid.clone()).collect();
                 }
+                let is_drained = slot.lost.is_some() && slot.loss == Loss::Drained;
+                check(!is_drained || self.under_min_isr() == 0, "a drained disk given up below min ISR")?;
                 self.delete_claims(id, &part(claims))?;
+            }
+            Action::AcceptEmptyDisk { .. } => {
+                let claims: Vec<Claim> =
+                    slot.claims.iter().flatten().map(|(claim, _)| claim.clone()).collect();
+                self.delete_claims(id, &claims)?;
             }
             Action::Rebalance(_) | Action::FollowPlan { .. } => {
                 for (n, p) in self.partitions.iter_mut().enumerate() {

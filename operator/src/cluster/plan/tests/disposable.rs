@@ -1,0 +1,106 @@
+//! Pools whose disks end with their nodes.
+
+use super::*;
+
+fn disposable(id: i32) -> Broker {
+    Broker { is_disposable: true, disk_loss: Some(Ok(safe())), claims: vec![Claim::default()], ..broker(id) }
+}
+
+/// Broker 0, which has just lost its disk while no other node is free, and two others.
+fn after(loss: Loss) -> [Broker; 3] {
+    let pod = PodFacts {
+        node: (loss == Loss::Emptied).then(|| "n7".into()),
+        ready: false,
+        not_running: Some(NotRunning::Failing("down".into())),
+        ..pod(0, "new")
+    };
+    let why_no_other_node = Some("no node".into());
+    let lost = LostDisk { node: "n7".into(), loss, since: now(), gets_new_volumes: false, why_no_other_node };
+    let member = Some(ClusterBroker { fenced: true, ..ClusterBroker::default() });
+    [Broker { pod: Some(pod), lost: Some(lost), member, ..disposable(0) }, disposable(1), disposable(2)]
+}
+
+fn only_copy() -> Option<Result<SafetyCheck, String>> {
+    let partition = PartitionReason { topic: "scratch".into(), partition: 0, reason: "one replica".into() };
+    Some(Ok(SafetyCheck { blocking: vec![partition], ..SafetyCheck::default() }))
+}
+
+fn no_spare_replica() -> Option<Result<SafetyCheck, String>> {
+    Some(Ok(SafetyCheck { unavoidable: vec![PartitionReason::default()], ..safe() }))
+}
+
+fn blocked_by(input: &Input<'_>) -> String {
+    waited(&decide(input)).blocked_by.join("; ")
+}
+
+#[test]
+fn proof_replaces_the_wait_and_the_free_node() {
+    for loss in [Loss::NodeLost, Loss::Drained, Loss::Emptied] {
+        let mut brokers = after(loss);
+        match decide(&input(&brokers, &ConfigVerdict::Valid)) {
+            Decision::Act(Action::AcceptEmptyDisk { .. }, _) => assert_eq!(loss, Loss::Emptied),
+            Decision::Act(Action::ReplaceDisk { .. }, _) => assert_ne!(loss, Loss::Emptied),
+            other => panic!("{other:?}"),
+        }
+
+        brokers[0].lost.as_mut().unwrap().gets_new_volumes = true;
+        let provisioned = decide(&input(&brokers, &ConfigVerdict::Valid));
+        assert!(matches!(provisioned, Decision::Act(Action::ReplaceDisk { .. }, _)), "{provisioned:?}");
+
+        brokers[0].disk_loss = only_copy();
+        assert!(blocked_by(&input(&brokers, &ConfigVerdict::Valid)).contains("scratch-0: one replica"));
+        brokers[0].disk_loss = None;
+        assert!(!decide(&input(&brokers, &ConfigVerdict::Valid)).is_step());
+    }
+}
+
+#[test]
+fn a_drained_disk_is_kept_while_it_could_restore_min_isr() {
+    let [mut drained, lost] = [Loss::Drained, Loss::NodeLost].map(after);
+    let below = |brokers| Input { under_min_isr: 4, ..input(brokers, &ConfigVerdict::Valid) };
+    assert!(blocked_by(&below(&drained)).contains("4 partitions have fewer than min.insync.replicas"));
+    assert!(decide(&below(&lost)).is_step());
+
+    let accepted = OnNodeLost { allow_unreplicated_loss: true, ..OnNodeLost::default() };
+    let alone = Input { on_node_lost: &accepted, ..input(&drained[..1], &ConfigVerdict::Valid) };
+    assert!(blocked_by(&alone).contains("uncordon"));
+
+    drained[1].pod.as_mut().unwrap().terminating = true;
+    assert!(blocked_by(&input(&drained, &ConfigVerdict::Valid)).contains("broker 1 is stopping, too"));
+    drained[0].member = Some(ClusterBroker::default());
+    assert!(blocked_by(&input(&drained, &ConfigVerdict::Valid)).contains("still count broker 0 as running"));
+}
+
+#[test]
+fn an_eviction_waits_until_all_is_in_sync_and_never_takes_the_only_copy() {
+    let may_evict = |change: fn(&mut Broker)| {
+        let mut brokers = [0, 1, 2].map(disposable);
+        change(&mut brokers[1]);
+        (disruptable(&brokers, &Decision::Nothing, Unavoidable::Proceed), !protects_unready(&brokers))
+    };
+    assert_eq!(may_evict(|_| ()), (true, true));
+    assert_eq!(may_evict(|b| b.post_restart = Some(Ok(PostRestart::default()))), (false, true));
+    assert_eq!(may_evict(|b| b.disk_loss = only_copy()), (false, true));
+    assert_eq!(may_evict(|b| b.pre_restart = no_spare_replica()), (false, true));
+    assert_eq!(may_evict(|b| b.no_replacement = Some("paused".into())), (false, true));
+    assert_eq!(may_evict(|b| b.pod = None), (false, true));
+    assert_eq!(may_evict(|b| (b.pod, b.disk_loss) = (None, only_copy())), (false, false));
+    assert_eq!(may_evict(|b| (b.pod, b.disk_loss) = (None, None)), (false, false));
+}
+
+#[test]
+fn a_restart_does_not_complete_the_drain_that_the_budget_holds_back() {
+    let mut brokers = [0, 1, 2].map(disposable);
+    (brokers[0].pod, brokers[0].disk_loss) = (Some(pod(0, "old")), only_copy());
+    assert!(decide(&input(&brokers, &ConfigVerdict::Valid)).is_step());
+    brokers[0].is_node_cordoned = true;
+    assert!(blocked_by(&input(&brokers, &ConfigVerdict::Valid)).starts_with("its node is cordoned"));
+}
+
+#[test]
+fn drained_voters_are_uncordoned_before_anything_is_recovered() {
+    let mut brokers = after(Loss::Drained);
+    brokers[1] = Broker { id: 1, ..brokers[0].clone() };
+    brokers.iter_mut().flat_map(|broker| &mut broker.member).for_each(|member| member.voter = true);
+    assert!(blocked_by(&input(&brokers, &ConfigVerdict::Valid)).contains("no majority: uncordon the nodes"));
+}
