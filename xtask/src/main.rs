@@ -12,6 +12,7 @@ mod lifecycle;
 #[cfg(test)]
 mod module_tests;
 mod programs;
+mod quickstart;
 mod release;
 mod seeds;
 mod shapes;
@@ -35,6 +36,8 @@ use clap::Parser;
 enum Task {
     /// Run the checks and tests: those of a push, the full run, or the nightly one.
     Test(test::Args),
+    /// Install the operator and three brokers in a Kubernetes on this machine: kind, k3d, minikube or k3s.
+    Quickstart(quickstart::Args),
     /// Benchmark Chronik, Apache Kafka and a minimal reference server (the floor), and print a table.
     Bench(bench::Args),
     /// Measure all figures that the manual publishes, and write its tables and its plot.
@@ -113,6 +116,7 @@ fn run(task: &Task) -> Result<()> {
     let root = root()?;
     match task {
         Task::Test(args) => test::run(&root, args),
+        Task::Quickstart(args) => quickstart::run(&root, args),
         Task::Bench(args) => bench::run(&root, args),
         Task::Figures(args) => figures::run(&root, args),
         Task::Clients(args) => clients::run(&root, args),
