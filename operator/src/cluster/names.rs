@@ -45,6 +45,7 @@ pub const ACCOUNT_HASH: &str = "chronik.io/service-account-hash";
 pub const ADVERTISED: &str = "chronik.io/advertised-listeners";
 pub const RACK: &str = "chronik.io/rack";
 pub const BOOTSTRAP: &str = "chronik.io/bootstrap";
+pub const PEERS: &str = "chronik.io/peers";
 pub const EXPECTED_BROKERS: &str = "chronik.io/expected-brokers";
 /// On the pod template of a secured cluster: its stage of TLS between brokers.
 pub const PEER_TLS: &str = "chronik.io/peer-tls";

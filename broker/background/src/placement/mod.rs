@@ -15,12 +15,13 @@ use thiserror::Error;
 
 use chronik_config::{AddressError, Config, HostPort, Listener};
 
-pub use watch::{PlacementWatcher, read_expected_brokers, seeds_in, wait, watch};
+pub use watch::{PlacementWatcher, read_expected_brokers, read_peers, seeds_in, wait, watch};
 
 const LISTENERS: &str = "advertised-listeners";
 const RACK: &str = "rack";
 const BOOTSTRAP: &str = "bootstrap";
 const EXPECTED_BROKERS: &str = "expected-brokers";
+const PEERS: &str = "peers";
 
 /// The contents of the files, without surrounding white space. A missing file counts as empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

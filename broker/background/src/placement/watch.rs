@@ -17,7 +17,9 @@ use chronik_storage::directory::identity::IdentityError;
 use chronik_storage::directory::{identity, mounts};
 use thiserror::Error;
 
-use super::{BOOTSTRAP, EXPECTED_BROKERS, Files, LISTENERS, NotPlaced, Placement, RACK, advertised, last};
+use super::{
+    BOOTSTRAP, EXPECTED_BROKERS, Files, LISTENERS, NotPlaced, PEERS, Placement, RACK, advertised, last,
+};
 
 /// Larger files are rejected as mistakes.
 const FILE_BYTES_MAX: u64 = 64 << 10;
@@ -71,6 +73,12 @@ pub fn read_expected_brokers(dir: &Path) -> anyhow::Result<Option<u16>> {
         dir.join(EXPECTED_BROKERS).display()
     );
     Ok(count)
+}
+
+/// The addresses in the file `peers`, at which other brokers may be. None if it cannot be read.
+pub fn read_peers(dir: &Path) -> Vec<String> {
+    let text = read_file(dir, PEERS).unwrap_or_default();
+    text.split(',').map(str::trim).filter(|address| !address.is_empty()).map(str::to_string).collect()
 }
 
 /// Waits until the files in `dir` are complete and valid or, after a while, the [last placement](last) counts. What is

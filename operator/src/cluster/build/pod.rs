@@ -22,7 +22,7 @@ use crate::cluster::desired::{settings, template, tier};
 use crate::cluster::names::{
     ACCOUNT_HASH, ADMIN_PORT_NAME, ADVERTISED, BOOTSTRAP, CONFIG_DIR, CONFIG_FILE, CONFIG_HASH, CONTAINER,
     DATA, DEFAULT_CONTAINER, EXPECTED_BROKERS, IMAGE, ISSUER_TOKEN_DIR, LINKS_DIR, LINKS_VOLUME,
-    PEER_ADDRESS, PEER_PORT, PEER_TLS, RACK, SPEC_HASH, TEMPLATE_VERSION, TLS_DIR, TOKEN_KEY, WAL,
+    PEER_ADDRESS, PEER_PORT, PEER_TLS, PEERS, RACK, SPEC_HASH, TEMPLATE_VERSION, TLS_DIR, TOKEN_KEY, WAL,
     has_peer_port,
 };
 use crate::crd::cluster::{PodTemplate, Pool, ProbeTiming, Role, SeccompType};
@@ -351,11 +351,12 @@ fn config_volume(input: &Input<'_>) -> Volume {
 
 /// The annotations that the operator writes once the pod has a node, as files.
 fn placement_volume() -> Volume {
-    let placement = [ADVERTISED, RACK, BOOTSTRAP, EXPECTED_BROKERS].map(|annotation| DownwardAPIVolumeFile {
-        path: annotation.trim_start_matches("chronik.io/").to_string(),
-        field_ref: Some(field(&format!("metadata.annotations['{annotation}']"))),
-        ..DownwardAPIVolumeFile::default()
-    });
+    let placement =
+        [ADVERTISED, RACK, BOOTSTRAP, EXPECTED_BROKERS, PEERS].map(|annotation| DownwardAPIVolumeFile {
+            path: annotation.trim_start_matches("chronik.io/").to_string(),
+            field_ref: Some(field(&format!("metadata.annotations['{annotation}']"))),
+            ..DownwardAPIVolumeFile::default()
+        });
     Volume {
         downward_api: Some(DownwardAPIVolumeSource {
             items: Some(placement.to_vec()),

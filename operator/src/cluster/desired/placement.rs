@@ -14,7 +14,7 @@ use super::address;
 use crate::broker::kafka::{OPERATOR_LISTENER, OPERATOR_PORT};
 use crate::cluster::names;
 use crate::cluster::names::{
-    ADVERTISED, BOOTSTRAP, CLUSTER_LABEL, DISK_UUID, EXPECTED_BROKERS, Names, PEER_PORT, RACK,
+    ADVERTISED, BOOTSTRAP, CLUSTER_LABEL, DISK_UUID, EXPECTED_BROKERS, Names, PEER_PORT, PEERS, RACK,
 };
 use crate::cluster::observed::facts::{Facts, PodFacts};
 use crate::crd::ChronikCluster;
@@ -155,7 +155,15 @@ fn annotations(
     let brokers = names::brokers(cluster).len();
     let expected = (bootstrap == "allowed" && brokers > 1).then(|| (EXPECTED_BROKERS, brokers.to_string()));
     let always = [(ADVERTISED, addresses.join(",")), (RACK, rack), (BOOTSTRAP, bootstrap)];
-    Ok(always.into_iter().chain(expected).collect())
+    Ok(always.into_iter().chain(expected).chain(peers(cluster, names, broker)).collect())
+}
+
+/// Where a broker looks for the others if the addresses in its metadata lead nowhere.
+fn peers(cluster: &ChronikCluster, names: &Names, broker: i32) -> Option<(&'static str, String)> {
+    let others = names::brokers(cluster).into_iter().filter(|(id, _)| *id != broker).take(SEEDS_MAX);
+    let addresses: Vec<String> =
+        others.map(|(id, pool)| format!("{}:{PEER_PORT}", names.pod_host(&pool.name, id))).collect();
+    (!addresses.is_empty()).then(|| (PEERS, addresses.join(",")))
 }
 
 /// What a broker does with an empty disk. One broker may bootstrap the cluster. The others wait until its disk is recorded,

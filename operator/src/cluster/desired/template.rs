@@ -20,7 +20,7 @@ use crate::crd::ChronikCluster;
 use crate::crd::cluster::Pool;
 
 /// To be raised whenever the same spec leads to another pod template.
-pub const VERSION: &str = "6";
+pub const VERSION: &str = "7";
 /// Set by `kubectl rollout restart`.
 const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 

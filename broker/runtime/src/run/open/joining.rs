@@ -1,6 +1,8 @@
 //! How a starting broker reaches the others, and becomes a member of their cluster.
 
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use chronik_background::placement;
@@ -20,6 +22,9 @@ use chronik_storage::directory::identity::DirIdentity;
 use super::Identities;
 use crate::run::restored;
 
+/// Most starts have found the quorum before the first greeting.
+const GREETING_INTERVAL: Duration = Duration::from_secs(3);
+
 /// The seeds, and how many brokers a new cluster is meant to have. For an unused disk, the placement files may override both.
 pub(super) async fn find_seeds(config: &Config, health: &Health) -> Result<(Seeds, u16)> {
     let mut seeds = Seeds {
@@ -38,6 +43,21 @@ pub(super) async fn find_seeds(config: &Config, health: &Health) -> Result<(Seed
         expected_brokers = placement::read_expected_brokers(dir)?.unwrap_or(expected_brokers);
     }
     Ok((seeds, expected_brokers))
+}
+
+/// Keeps contacting the brokers that the placement files name. If the addresses of all brokers have changed, as with the
+/// DNS domain of Kubernetes, those in the metadata lead nowhere.
+pub(super) async fn greet_placed_peers(config: &Config, peers: Option<&Arc<Peers>>) -> Infallible {
+    let Some((dir, peers)) = config.placement_dir.as_ref().zip(peers) else {
+        return std::future::pending().await;
+    };
+    loop {
+        tokio::time::sleep(GREETING_INTERVAL).await;
+        let dir = dir.clone();
+        let addresses =
+            tokio::task::spawn_blocking(move || placement::read_peers(&dir)).await.unwrap_or_default();
+        let _ = tokio::time::timeout(GREETING_INTERVAL, peers.clone().greet(Vec::new(), &addresses)).await;
+    }
 }
 
 /// Begins to accept other brokers, if the configuration has a listener for them. The quorum needs it before anything else.
