@@ -90,13 +90,14 @@ async fn replace_nodes(cluster: Cluster<'_>, traffic: &mut Traffic<'_>) -> Resul
 /// Starts a node with an empty disk, always at the same path, and makes a volume of it as a provisioner would.
 async fn add_node(stage: &Stage, node: u32) -> Result<()> {
     let path = stage.kubernetes.volume(&format!("nvme-{node}"))?;
-    stage.start_nodes(&[node])?;
-    stage.kubernetes.mount(node, &stage.kubernetes.volume(&format!("nvme-{node}.disk"))?, &path)?;
-    stage.ensure_nodes(&[node]).await?;
-
+    // The volume comes first. The scheduler sometimes misses one that appears after its node, and tries again only after 5 minutes.
     let name = format!("nvme-{node}-{}", k8s_openapi::jiff::Timestamp::now().as_millisecond());
     stage.apply(&manifest::storage_class(CLASS)).await?;
-    stage.apply(&manifest::local_volume(&name, CLASS, node, &path)).await
+    stage.apply(&manifest::local_volume(&name, CLASS, node, &path)).await?;
+
+    stage.start_nodes(&[node])?;
+    stage.kubernetes.mount(node, &stage.kubernetes.volume(&format!("nvme-{node}.disk"))?, &path)?;
+    stage.ensure_nodes(&[node]).await
 }
 
 async fn drain(stage: &Stage, node: u32) -> Result<()> {
