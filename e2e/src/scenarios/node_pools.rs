@@ -167,8 +167,11 @@ async fn unmounted_disk(cluster: Cluster<'_>) -> Result<()> {
     );
     ensure!(std::fs::read_dir(&path)?.next().is_none(), "the broker has written to the node's own disk");
 
+    // As the message says. A mount beside the pod would propagate into its volume, and end with it.
+    cluster.stage.kill_node(node)?;
+    cluster.stage.start_nodes(&[node])?;
     cluster.stage.kubernetes.mount(node, &disk, &path)?;
-    cluster.kubectl(&["delete", "pod", &pod]).await?;
+    cluster.stage.ensure_nodes(&[node]).await?;
     cluster.wait_settled_on(0..3).await?;
     ensure!(cluster.broker("pod", &pod).await?["diskUUID"] == uuid, "the disk was replaced");
     Ok(())

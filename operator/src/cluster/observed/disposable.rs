@@ -39,7 +39,7 @@ pub fn why_not_mounted(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -
     let recorded = recorded.filter(|recorded| **recorded != found)?;
     Some(format!(
         "the volumes of broker {broker} are empty, and its disk does not seem to be mounted on node {node}: it \
-         has the mounts {found} instead of {recorded}; mount the disk, and delete the pod"
+         has the mounts {found} instead of {recorded}; restart the node with the disk mounted"
     ))
 }
 
