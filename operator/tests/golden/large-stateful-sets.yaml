@@ -38,7 +38,7 @@
           chronik.io/image: registry.example.org/chronik:1
           chronik.io/service-account-hash: 08f44b07b5901a25
           chronik.io/spec-hash: a3f61e8b5051961f
-          chronik.io/template-version: '6'
+          chronik.io/template-version: '7'
           kubectl.kubernetes.io/default-container: broker
           note: x
         labels:
@@ -189,6 +189,9 @@
             - fieldRef:
                 fieldPath: metadata.annotations['chronik.io/expected-brokers']
               path: expected-brokers
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/peers']
+              path: peers
           name: placement
         - name: chronik-link-sources
           secret:

@@ -38,7 +38,7 @@
           chronik.io/image: localhost/chronik-broker:dev
           chronik.io/service-account-hash: 6106fbdf455521b2
           chronik.io/spec-hash: 77a36c1ac3ad4006
-          chronik.io/template-version: '6'
+          chronik.io/template-version: '7'
           kubectl.kubernetes.io/default-container: broker
         labels:
           app.kubernetes.io/component: broker
@@ -180,6 +180,9 @@
             - fieldRef:
                 fieldPath: metadata.annotations['chronik.io/expected-brokers']
               path: expected-brokers
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/peers']
+              path: peers
           name: placement
         - name: chronik-link-sources
           secret:
@@ -249,7 +252,7 @@
           chronik.io/image: localhost/chronik-broker:dev
           chronik.io/service-account-hash: 6106fbdf455521b2
           chronik.io/spec-hash: 4caa0b5dcd2b3954
-          chronik.io/template-version: '6'
+          chronik.io/template-version: '7'
           kubectl.kubernetes.io/default-container: broker
         labels:
           app.kubernetes.io/component: broker
@@ -405,6 +408,9 @@
             - fieldRef:
                 fieldPath: metadata.annotations['chronik.io/expected-brokers']
               path: expected-brokers
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/peers']
+              path: peers
           name: placement
         - name: chronik-link-sources
           secret:

@@ -39,7 +39,7 @@
           chronik.io/peer-tls: required
           chronik.io/service-account-hash: 08f44b07b5901a25
           chronik.io/spec-hash: da29f3d70bd9d384
-          chronik.io/template-version: '6'
+          chronik.io/template-version: '7'
           kubectl.kubernetes.io/default-container: broker
         labels:
           app.kubernetes.io/component: broker
@@ -186,6 +186,9 @@
             - fieldRef:
                 fieldPath: metadata.annotations['chronik.io/expected-brokers']
               path: expected-brokers
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/peers']
+              path: peers
           name: placement
         - name: chronik-link-sources
           secret:

@@ -38,7 +38,7 @@
           chronik.io/image: localhost/chronik-broker:dev
           chronik.io/service-account-hash: 08f44b07b5901a25
           chronik.io/spec-hash: 53911365ffea29ec
-          chronik.io/template-version: '6'
+          chronik.io/template-version: '7'
           kubectl.kubernetes.io/default-container: broker
         labels:
           app.kubernetes.io/component: broker
@@ -167,6 +167,9 @@
             - fieldRef:
                 fieldPath: metadata.annotations['chronik.io/expected-brokers']
               path: expected-brokers
+            - fieldRef:
+                fieldPath: metadata.annotations['chronik.io/peers']
+              path: peers
           name: placement
         - name: chronik-link-sources
           secret:
