@@ -154,24 +154,29 @@ pub fn snapshots() -> impl Strategy<Value = Vec<Snapshot>> {
     })
 }
 
-/// The first failure.
-fn search(bug: Bug, is_disposable: bool, cases: u32, max_shrink_iters: u32) -> Option<String> {
+/// The first failure that mentions `harm`.
+fn search(harm: &str, bug: Bug, is_disposable: bool, cases: u32, max_shrink_iters: u32) -> Option<String> {
     let config = Config { cases, max_shrink_iters, failure_persistence: None, ..Config::default() };
     let histories = (3..=BROKERS_MAX, proptest::collection::vec(event(), 0..300));
     let result = TestRunner::new(config).run(&histories, |(replicas, events)| {
         let mut world = World::new(replicas);
         world.is_disposable = is_disposable;
-        History { world, last: None, bug }.run(events).map_err(TestCaseError::fail)
+        match (History { world, last: None, bug }).run(events) {
+            // A planted bug may do other harm first.
+            Err(failure) if failure.contains(harm) => Err(TestCaseError::fail(failure)),
+            _ => Ok(()),
+        }
     });
     result.err().map(|failure| failure.to_string().split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
 #[test]
 fn no_step_does_harm_and_every_operation_ends() {
+    const ANY_HARM: &str = "";
     // Unlike the macro `proptest!`, a `TestRunner` does not read `PROPTEST_CASES`.
     let cases = contextualize_config(Config::with_cases(chronik_rig::level::cases(1000))).cases;
     for is_disposable in [false, true] {
-        assert_eq!(search(|_, _| (), is_disposable, cases, 2000), None);
+        assert_eq!(search(ANY_HARM, |_, _| (), is_disposable, cases, 2000), None);
     }
 }
 
@@ -214,14 +219,12 @@ fn planted_bugs_are_caught() {
     ];
     for (harm, bug) in bugs {
         // The search ends at the first failure, which for some bugs takes hundreds of histories.
-        let failure = search(bug, false, 20_000, 0).unwrap_or_default();
-        assert!(failure.contains(harm), "{harm}: {failure:.300}");
+        assert!(search(harm, bug, false, 20_000, 0).is_some(), "{harm}");
     }
 }
 
 #[test]
 fn a_drained_disk_that_counts_as_lost_is_caught() {
     let bug: Bug = |b, _| b.lost.iter_mut().for_each(|lost| lost.loss = Loss::NodeLost);
-    let failure = search(bug, true, 20_000, 0).unwrap_or_default();
-    assert!(failure.contains("a drained disk given up below min ISR"), "{failure:.300}");
+    assert!(search("a drained disk given up below min ISR", bug, true, 20_000, 0).is_some());
 }
