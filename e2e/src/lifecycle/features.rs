@@ -58,7 +58,8 @@ impl Features {
             name: TOPIC.to_owned(),
             partitions: Some(1),
             replication_factor: None,
-            configs: Vec::new(),
+            // The link copies it. Only closed segments leave the disk.
+            configs: vec![("segment.ms".to_owned(), "1000".to_owned())],
         };
         let connect = async |_: &Cluster| Ok(Client::connect(SOURCE, ANSWER).await?);
         let mut client = cluster.until("the source runs", PATIENCE, connect).await?;
@@ -76,7 +77,7 @@ impl Features {
         let exists = async |cluster: &Cluster| Ok(cluster.connect().await?.topic(TOPIC).await?);
         cluster.until("the link has made the copy", PATIENCE, exists).await?;
 
-        let tiered = "-c remote.storage.enable=true -c local.retention.ms=2000 -c segment.ms=1000";
+        let tiered = "-c remote.storage.enable=true -c local.retention.ms=2000";
         cluster.tools.run(&format!("configs alter --topic {TOPIC} {tiered}")).await?;
         cluster
             .tools
