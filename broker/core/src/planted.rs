@@ -35,6 +35,14 @@ bugs! {
     LostWalFileUnnoticed,
     /// WAL files are reused before the segments with their content are synced.
     RecycleBeforeSync,
+    /// The item of a run that bypasses the WAL is logged without a sync of its segment.
+    ItemBeforeSync,
+    /// A new segment counts without a sync of its directory.
+    SegmentNameUnsynced,
+    /// Bytes after the last item or checkpoint count as part of their segment.
+    TornTailServed,
+    /// A checkpoint lists the bytes of a run whose item is not durable.
+    CheckpointAheadOfItem,
     /// A duplicate is acknowledged while the original is still in flight.
     AnswerDuplicatesEarly,
     /// After a kill, data read back from the cache is served without being flushed.

@@ -77,13 +77,14 @@ fn run(data: &[u8]) {
     let wal = DiskUuid::default();
     let (base, durable) = (WalPosition(0), WalPosition(0));
     let header =
-        FileHeader { wal, generation: GENERATION, base, durable, file_bytes, previous: None }.encode();
+        FileHeader { version: 2, wal, generation: GENERATION, base, durable, file_bytes, previous: None }
+            .encode();
     let mut file = [header.as_slice(), header.as_slice(), &groups].concat();
     file.truncate(file_bytes as usize);
     let mut replay = Replay::new(Checkpoint::default(), 100);
     let recovered =
         recover(&mut Memory(file), wal, Some(WalPosition(0)), PlantedBugs::default(), &mut |e| match e {
-            Event::Group(group) => replay.group(&group, &mut |_| None),
+            Event::Group(group) => replay.group(&group, &mut |_| None, &mut |_, _, _| Ok(Vec::new())),
             Event::Hole(hole) => replay.hole(hole),
         })
         .expect("the header is valid");

@@ -93,6 +93,7 @@ impl DiskWal {
             id,
             file_bytes,
             max_files: MAX_FILES,
+            file_version: chronik_core::wal::format::VERSION,
             engine,
             // Metadata changes are few and small, and each depends on the one before.
             mode: ChosenMode::new(flush, 1, "fixed"),

@@ -3,13 +3,14 @@
 //! answer delays no other.
 //!
 //! Partitions that have too few replicas in sync come first, and at full speed, since producers wait for them. All others
-//! are written through the pacer, like the broker's background work, and keep to the [`Throttle`]s. Of several partitions,
+//! pause for the broker's other writers, like its background work, and keep to the [`Throttle`]s. Without other writers, the next records
+//! are fetched while the last ones are flushed. Of several partitions,
 //! the leader completes those first that lack the least.
 //!
 //! The queue `behind` has the partitions to fetch from one leader. A partition that is taken from it is not fetched again
 //! until it is added again: by this module, or by the partition itself when its fetched records are flushed.
 
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use chronik_storage::clock::steady_ms;
 use chronik_storage::partition::changed::ChangedPartitions;
 use chronik_storage::partition::replica::{Appended, FetchedBy};
+use chronik_storage::partition::waiting::Confirmation;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::error::ReplicationError;
@@ -32,6 +34,8 @@ const PARTITIONS_MIN: usize = 50;
 const PARTITIONS_MAX: usize = 2_000;
 /// How long to wait for the flush of what was fetched, which holds back everything else that is behind.
 const FLUSH_LIMIT: Duration = Duration::from_secs(10);
+/// Enough to gather a run of the largest size while another one is written.
+const UNFLUSHED_BYTES_MAX: usize = 8 << 20;
 /// With this pressure, the pacer's pause is as long as the work before it.
 const PRESSURE: Pressure = Pressure(1.0 / 3.0);
 /// How often a throttle that is used up is checked.
@@ -43,6 +47,29 @@ struct Limits {
     window: Window,
     /// The end of the pacer's pause. The next records are fetched during it, and written after it.
     write_after: Instant,
+    /// The records that may not be flushed yet, oldest first.
+    unflushed: VecDeque<Unflushed>,
+}
+
+/// The records of one partition in one answer.
+struct Unflushed {
+    bytes: usize,
+    flushed: Confirmation,
+}
+
+impl Limits {
+    /// Waits until at most this many bytes are not flushed.
+    async fn wait_for_flushes(&mut self, bytes_max: usize) {
+        let mut bytes: usize = self.unflushed.iter().map(|records| records.bytes).sum();
+        while bytes > bytes_max
+            && let Some(oldest) = self.unflushed.front_mut()
+        {
+            // After an error, there is nothing to wait for either.
+            let _ = (&mut oldest.flushed).await;
+            bytes -= oldest.bytes;
+            self.unflushed.pop_front();
+        }
+    }
 }
 
 /// The place of a partition in the order of fetching, the lowest first. A request has partitions of one rank only.
@@ -58,8 +85,12 @@ struct Rank {
 /// Fetches records for the replicas that are behind `leader`, whenever there are any. Runs until it is aborted.
 pub async fn catch_up(replication: Arc<Replication>, leader: BrokerId) {
     let behind = replication.logs.queues.behind(leader).queue(0).clone();
-    let mut limits =
-        Limits { partitions: PARTITIONS_MIN, window: Window::default(), write_after: Instant::now() };
+    let mut limits = Limits {
+        partitions: PARTITIONS_MIN,
+        window: Window::default(),
+        write_after: Instant::now(),
+        unflushed: VecDeque::new(),
+    };
     loop {
         behind.any().await;
         replication.fetch_behind(leader, &behind, &mut limits).await;
@@ -67,7 +98,7 @@ pub async fn catch_up(replication: Arc<Replication>, leader: BrokerId) {
 }
 
 impl Replication {
-    /// Makes one request for the queued partitions of the lowest [`Rank`], appends the records, and waits until they are
+    /// Makes one request for the queued partitions of the lowest [`Rank`], appends the records, and waits until enough is
     /// flushed, or for [`FLUSH_LIMIT`]. Adjusts `limits` for the next request.
     async fn fetch_behind(&self, leader: BrokerId, behind: &Arc<ChangedPartitions>, limits: &mut Limits) {
         let waiting = self.take_by_rank(leader, behind);
@@ -114,11 +145,11 @@ impl Replication {
         if rank.can_wait && limits.write_after > Instant::now() {
             sleep_until(limits.write_after).await;
         }
-        let bytes = answers.iter().map(|(_, _, answer)| answer.record_bytes() as u64).sum();
-        self.logs.disk.brake().admit_catching_up(bytes).await;
+        let braked_bytes = self.braked_bytes(&answers, FetchedBy::CatchingUp);
+        self.logs.disk.brake().admit_catching_up(braked_bytes as u64).await;
 
         let started = Instant::now();
-        let written = self.append_fetched(leader, answers, rank.throttle, behind);
+        let written = self.append_fetched(leader, answers, rank.throttle, behind, limits);
 
         limits.partitions =
             if unanswered.is_empty() { (limits.partitions * 2).min(PARTITIONS_MAX) } else { PARTITIONS_MIN };
@@ -132,15 +163,27 @@ impl Replication {
             }
         }
 
-        // A partition comes back into the queue when its records are flushed.
-        let flushed = behind.until(|changed| written.iter().all(|id| changed.contains(id)));
-        let _ = timeout(FLUSH_LIMIT, flushed).await;
-        if rank.can_wait && !written.is_empty() {
+        if !written.is_empty() {
+            self.make_room(rank, started, limits).await;
+        }
+        for id in written {
+            behind.add(id);
+        }
+    }
+
+    /// Waits until more may be fetched after a write that began at `started`, and sets the pause before the next one.
+    async fn make_room(&self, rank: Rank, started: Instant, limits: &mut Limits) {
+        let pacer = self.logs.disk.wal.pacer();
+        let has_other_writers = pacer.has_foreground();
+        let ahead_bytes =
+            if has_other_writers { 0 } else { UNFLUSHED_BYTES_MAX.min(2 * self.window_bytes_max()) };
+        let _ = timeout(FLUSH_LIMIT, limits.wait_for_flushes(ahead_bytes)).await;
+
+        if rank.can_wait && has_other_writers {
             let worked = started.elapsed();
             // The pacer's pause includes those of other background work. It is cut to the time of this work, since a replica
             // must catch up faster than its leader's log grows.
-            let pause = self.logs.disk.wal.pacer().pause_after(worked, PRESSURE).min(worked);
-            limits.write_after = Instant::now() + pause;
+            limits.write_after = Instant::now() + pacer.pause_after(worked, PRESSURE).min(worked);
         }
     }
 
@@ -175,13 +218,19 @@ impl Replication {
         answers: Vec<(TopicIdPartition, u64, Answer)>,
         throttle: Option<Throttle>,
         behind: &Arc<ChangedPartitions>,
+        limits: &mut Limits,
     ) -> Vec<TopicIdPartition> {
         let mut written = Vec::new();
         for (id, _, answer) in answers {
-            lock(&self.throttles).spend(throttle, answer.record_bytes());
+            let bytes = answer.record_bytes();
+            lock(&self.throttles).spend(throttle, bytes);
             let Some(partition) = self.logs.get(id) else { continue };
             match partition.follower().fetch_answered(answer) {
-                Ok(Appended::Records) => written.push(id),
+                Ok(Appended::Records) => {
+                    written.push(id);
+                    let flushed = partition.follower().until_flushed();
+                    limits.unflushed.extend(flushed.map(|flushed| Unflushed { bytes, flushed }));
+                }
                 Ok(Appended::NothingToWaitFor | Appended::Mismatch) => {}
                 Err(why) => {
                     tracing::warn!(

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chronik_core::feature_level::FETCHERS_LEVEL;
-use chronik_core::replication::{Credit, Window};
+use chronik_core::replication::{Answer, Credit, Window};
 use chronik_peer::message::replication::{ReplicateRequest, ReplicateResponse};
 use chronik_peer::{PeerError, PeerRequest, PeerResponse};
 use chronik_protocol::ids::{BrokerId, ByPartition, LeaderEpoch, Offset, TopicIdPartition, Uuid};
@@ -263,12 +263,20 @@ impl Replication {
         })
     }
 
+    /// The bytes of these answers that go through the write-ahead log.
+    pub(super) fn braked_bytes(&self, answers: &[(TopicIdPartition, u64, Answer)], task: FetchedBy) -> usize {
+        let with_records = answers.iter().filter(|(_, _, answer)| answer.record_bytes() > 0);
+        with_records
+            .filter_map(|(id, _, answer)| Some(self.logs.get(*id)?.follower().braked_bytes(answer, task)))
+            .sum()
+    }
+
     /// Appends the records of a response. A partition that cannot take its answer is requested again.
     fn append(&self, answers: ReplicateResponse, changed: &Arc<ChangedPartitions>, session: &mut Session) {
         session.last_answer_had_content = !answers.answers.is_empty();
-        let all_bytes = answers.record_bytes();
-        if let Some(debt) = self.logs.disk.brake().charge_followers(all_bytes as u64) {
-            session.credit.received(all_bytes, debt);
+        let braked_bytes = self.braked_bytes(&answers.answers, FetchedBy::Following);
+        if let Some(debt) = self.logs.disk.brake().charge_followers(braked_bytes as u64) {
+            session.credit.received(braked_bytes, debt);
         }
 
         for (id, number, answer) in answers.answers {

@@ -77,6 +77,7 @@ fn open_logs(dir: &std::path::Path, before: &MetadataImage) -> Arc<LogManager> {
         id: Default::default(),
         file_bytes: 1 << 20,
         max_files: 4,
+        file_version: chronik_core::wal::format::VERSION_WITH_BYPASS,
         engine: Engine::Pwrite,
         mode: ChosenMode::new(FlushMode::Fdatasync, 1, "test"),
         other_modes: Vec::new(),

@@ -129,6 +129,12 @@ impl Cluster {
         if mix.has(Feature::Links) {
             settings.extend(AUTHORIZER.map(|(name, value)| (name, value.to_string())));
         }
+        if mix.has(Feature::Bypass) {
+            settings.extend([
+                ("chronik.wal.bypass", one_of(&["always", "always", "always", "auto"])),
+                ("chronik.wal.bypass.bytes", one_of(&["1", "100", "150", "250", "600"])),
+            ]);
+        }
         let mut racks = None;
         if mix.has(Feature::Balancing) {
             racks = pick(RACKS);

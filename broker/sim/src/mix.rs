@@ -68,6 +68,8 @@ listed! {
         SingleBroker,
         /// The brokers' disks have so little bandwidth, and some producers send such floods, that producers and followers are braked.
         LimitedDisks,
+        /// Batches from a size that the seed draws bypass the write-ahead log, so that both ways mix within a partition.
+        Bypass,
     }
 }
 

@@ -46,6 +46,10 @@ pub fn mix_for(bug: Bug) -> Mix {
         | Bug::RecycleBeforeSync
         | Bug::AnswerDuplicatesEarly
         | Bug::SnapshotAheadOfLog => (&[SingleBroker, TinyLogs], &[PowerLoss, HungDisk]),
+        Bug::ItemBeforeSync | Bug::SegmentNameUnsynced | Bug::TornTailServed => {
+            (&[SingleBroker, Bypass], &[PowerLoss])
+        }
+        Bug::CheckpointAheadOfItem => (&[SingleBroker, Bypass, TinyLogs], &[PowerLoss, HungDisk]),
         Bug::ParseStaleGroups | Bug::ServeUnflushed => (&[SingleBroker], &[PowerLoss, Kill]),
         Bug::DropTombstonesEarly | Bug::SwapWithoutDirSync | Bug::DeleteBeforeLogged => {
             (&[SingleBroker, Compaction], &[PowerLoss])

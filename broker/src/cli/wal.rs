@@ -6,10 +6,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use chronik_core::feature_level::FEATURE_LEVEL;
-use chronik_core::wal::format::{BLOCK, FileHeader, Item};
-use chronik_core::wal::recovery::{Event, PlantedBugs, Recovered, recover};
+use chronik_core::store::bypass_item::BypassItem;
+use chronik_core::wal::format::{BLOCK, EntryKind, FileHeader, Item};
+use chronik_core::wal::recovery::{Event, FoundGroup, PlantedBugs, Recovered, recover};
 use chronik_protocol::ids::{DiskUuid, WalPosition};
 use chronik_storage::directory::{durable, identity};
+use chronik_storage::logs;
 use chronik_storage::upkeep::checkpoints;
 use chronik_storage::upkeep::checkpoints::CHECKPOINT_FILE;
 use chronik_storage::wal::{DirMedia, Engine, EngineChoice, choice, files, header_backups, probe};
@@ -161,7 +163,7 @@ fn inspect(dir: &Path, detail: Detail, out: &mut impl Write) -> Result<()> {
                     header.position, header.group_len, header.durable
                 );
                 for item in group.items.iter() {
-                    let _ = writeln!(out, "{:>14}  {}", "", line(item));
+                    let _ = writeln!(out, "{:>14}  {}", "", line_in(&group, item));
                 }
             }
         }
@@ -213,7 +215,7 @@ fn inspect_as_json(dir: &Path, detail: Detail, out: &mut impl Write) -> Result<(
         entry_count += group.items.len() as u64;
         if detail == Detail::Groups {
             let header = &group.header;
-            let entries: Value = group.items.iter().map(line).collect();
+            let entries: Value = group.items.iter().map(|item| line_in(&group, item)).collect();
             groups.push(
                 json!({ "position": header.position.0, "bytes": header.group_len, "entries": entries }),
             );
@@ -315,12 +317,25 @@ fn line(item: &Item) -> String {
     format!("{kind:?} {tp} offsets {first}..={last} ({records}, {body_len} bytes, epoch {leader_epoch})")
 }
 
+/// Like [`line`], with the place of a run that has bypassed the log.
+fn line_in(group: &FoundGroup<'_>, item: &Item) -> String {
+    let bypassed = (item.kind == EntryKind::SegmentAppend).then(|| BypassItem::decode(group.body(item)).ok());
+    let Some(run) = bypassed.flatten() else { return line(item) };
+    let BypassItem { segment, position, .. } = &run;
+    format!("{} for {} bytes at byte {position} of segment {}", line(item), run.bytes(), segment.base_offset)
+}
+
 /// Reads the log as a broker's recovery would, and fails if acknowledged records are damaged.
 fn verify(dir: &Path, data_dir: Option<&Path>, out: &mut impl Write) -> Result<()> {
     let data_dir = data_dir.or_else(|| dir.parent());
     let checkpoint =
         data_dir.map(checkpoints::read).transpose()?.flatten().map(|checkpoint| checkpoint.position);
-    let recovered = walk(dir, checkpoint, &mut |_| {})?;
+    let mut has_bypassed_runs = false;
+    let recovered = walk(dir, checkpoint, &mut |event| {
+        if let Event::Group(group) = event {
+            has_bypassed_runs |= group.items.iter().any(|item| item.kind == EntryKind::SegmentAppend);
+        }
+    })?;
 
     // Each row is a case of recovery's decision table, and is listed with how often it applied.
     let mut rows: BTreeMap<String, u64> = BTreeMap::new();
@@ -346,8 +361,17 @@ fn verify(dir: &Path, data_dir: Option<&Path>, out: &mut impl Write) -> Result<(
             writeln!(out, "  it is unknown which records it contained")?;
         }
     }
-    if !recovered.holes.is_empty() {
-        bail!("{} in the acknowledged part of the log", count(recovered.holes.len(), "damaged range"));
+
+    let damaged_runs = match data_dir.filter(|_| has_bypassed_runs) {
+        Some(data_dir) => logs::damaged_runs(data_dir, dir, wal_of(dir)?)?,
+        None => Vec::new(),
+    };
+    for (partition, why) in &damaged_runs {
+        writeln!(out, "damaged: {partition}: {why}")?;
+    }
+    let damaged = recovered.holes.len() + damaged_runs.len();
+    if damaged > 0 {
+        bail!("{} in the acknowledged part of the log", count(damaged, "damaged range"));
     }
     Ok(writeln!(out, "intact: no acknowledged records are damaged")?)
 }

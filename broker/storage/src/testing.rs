@@ -14,8 +14,10 @@ use chronik_controller::{
 };
 use chronik_core::feature_level::FEATURE_LEVEL;
 use chronik_core::log::{ProducerBudget, Until};
-use chronik_core::metadata::{LocalConfig, MetadataDelta, MetadataImage, MetadataRecord, TopicConfig};
-use chronik_core::wal::format::{BLOCK, EntryKind, FILE_HEADER_LEN, FileHeader};
+use chronik_core::metadata::{
+    ConfigResource, LocalConfig, MetadataDelta, MetadataImage, MetadataRecord, TopicConfig,
+};
+use chronik_core::wal::format::{BLOCK, EntryKind, FILE_HEADER_LEN, FileHeader, file_version_at};
 use chronik_protocol::ids::{
     BrokerId, DiskUuid, LeaderEpoch, Offset, PartitionEpoch, TopicId, TopicIdPartition, Uuid, WalPosition,
 };
@@ -75,6 +77,7 @@ struct Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
+        self.disk.bypass_threads.stop();
         self.disk.wal.stop();
         // Break the reference cycle between partitions and these lists.
         self.disk.work.lock().unwritten.clear();
@@ -120,6 +123,14 @@ impl TestStorage {
     }
 
     pub fn with_sizes(wal_file_bytes: u64, tail_bytes: usize) -> TestStorage {
+        TestStorage::found(FEATURE_LEVEL, wal_file_bytes, tail_bytes)
+    }
+
+    pub fn at_feature_level(level: u16) -> TestStorage {
+        TestStorage::found(level, WAL_FILE_BYTES, TAIL_BYTES)
+    }
+
+    fn found(level: u16, wal_file_bytes: u64, tail_bytes: usize) -> TestStorage {
         let local = LocalConfig { broker_id: BROKER, ..LocalConfig::default() };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         let mut storage = TestStorage {
@@ -134,10 +145,8 @@ impl TestStorage {
             running: None,
             runtime,
         };
-        let founding = [
-            MetadataRecord::Cluster { cluster_id: "c".to_string() },
-            MetadataRecord::FeatureLevel { level: FEATURE_LEVEL },
-        ];
+        let founding =
+            [MetadataRecord::Cluster { cluster_id: "c".to_string() }, MetadataRecord::FeatureLevel { level }];
         storage.change(&founding);
         let dir = storage.root.path().join("0");
         fs::create_dir_all(dir.join("data")).unwrap();
@@ -174,6 +183,21 @@ impl TestStorage {
         if let Some(running) = &self.running {
             running.logs.apply(&self.image, &changes);
         }
+    }
+
+    pub fn raise_feature_level(&mut self) {
+        self.change(&[MetadataRecord::FeatureLevel { level: FEATURE_LEVEL }]);
+    }
+
+    /// Lets all runs of at least this size bypass the write-ahead log.
+    pub fn bypass_from(&mut self, bytes: usize) {
+        let settings =
+            [("chronik.wal.bypass", "always".to_string()), ("chronik.wal.bypass.bytes", bytes.to_string())];
+        self.change(&settings.map(|(name, value)| MetadataRecord::Config {
+            resource: ConfigResource::BrokerDefault,
+            name: name.to_string(),
+            value: Some(value),
+        }));
     }
 
     pub fn create_topic(&mut self, name: &str) -> TopicIdPartition {
@@ -473,6 +497,8 @@ impl TestStorage {
     /// A start from a copy of the files as they are now. The old storage is stopped cleanly, which does not affect the copy.
     pub fn crash(&mut self, debris: Debris, durable: WalPosition) {
         let old = self.running.take().unwrap();
+        // Their runs reach the segments, and their items are cut off with the rest of the log.
+        old.disk.bypass_threads.stop();
         self.starts += 1;
         let dir = self.root.path().join(self.starts.to_string());
         // The log is still running, and a backup must not be newer than the copy of its file.
@@ -518,6 +544,7 @@ impl TestStorage {
             id: disk_uuid,
             file_bytes: self.wal_file_bytes,
             max_files: WAL_FILES,
+            file_version: file_version_at(self.image.feature_level()),
             engine: Engine::Pwrite,
             mode: ChosenMode::new(FlushMode::Fdatasync, 2, "test"),
             other_modes: Vec::new(),

@@ -61,7 +61,7 @@ struct Written<W> {
 
 /// See the module's documentation. `W` is a waiting request. Dropping it without a response makes it fail.
 ///
-/// Requests only wait while this broker leads, and only a broker that does not lead truncates its log. So none is
+/// Clients only wait while this broker leads, and only a broker that does not lead truncates its log. So none is
 /// answered for a record that somebody else has written at the same offset.
 #[derive(Debug)]
 pub struct Replica<W> {
@@ -279,6 +279,11 @@ impl<W> Replica<W> {
         self.deletions.back().map_or(self.log.log_start(), |last| self.log.log_start().max(*last))
     }
 
+    /// The number of appended batches and replicated entries that are not durable yet.
+    pub fn unflushed_entries(&self) -> usize {
+        self.written.len()
+    }
+
     /// Whether there are deletions that are not durable yet.
     pub fn is_deleting(&self) -> bool {
         !self.deletions.is_empty()
@@ -300,7 +305,8 @@ impl<W> Replica<W> {
         has_new_records && self.log.leading().is_some()
     }
 
-    /// An entry of this partition has become durable, as have all before it. `bytes` is its body as written.
+    /// An entry of this partition has become durable, as have all before it. `bytes` is its body as written, or, for
+    /// a run that has bypassed the WAL, that run.
     ///
     /// # Errors
     /// When it does not match the log. The partition is closed then, since nothing must be acknowledged any more.
@@ -313,6 +319,9 @@ impl<W> Replica<W> {
     ) -> Result<Effect, LogError> {
         let done = match item.kind {
             EntryKind::Append => self.records_durable(item, position, bytes, answer),
+            EntryKind::SegmentAppend => self
+                .records_durable(item, position, bytes, answer)
+                .and_then(|effect| self.copied(item.last + 1).map(|()| effect)),
             EntryKind::LogStart => self.log_start_durable(item.first, answer),
             // Otherwise another leader was elected meanwhile, and the log is compared with that leader's.
             EntryKind::Truncate if item.leader_epoch == self.log.epoch() && self.log.leading().is_none() => {
@@ -345,7 +354,7 @@ impl<W> Replica<W> {
         self.log.durable(Run {
             base_offset: item.first,
             last_offset: item.last,
-            span: WalSpan { position, len: item.body_len },
+            span: WalSpan { position, len: len as u32 },
             max_timestamp,
             bytes: Some(bytes),
         })?;

@@ -16,10 +16,18 @@ pub struct Retention {
 
 /// The sections of a log to which retention applies: its segments, oldest first, then what is only in the write-ahead
 /// log, up to the high watermark. The segments may reach further than the log knows, if the segment writer has failed
-/// halfway.
+/// halfway, or a run is bypassing the write-ahead log.
 pub fn stretches(segments: impl IntoIterator<Item = Stretch>, log: &PartitionLog) -> Vec<Stretch> {
     let limit = log.high_watermark();
-    let mut stretches: Vec<Stretch> = segments.into_iter().take_while(|s| s.end_offset <= limit).collect();
+    let mut stretches = Vec::new();
+    for segment in segments {
+        // Deleting anything after its start would delete its committed records, whose age no stretch has.
+        if segment.end_offset > limit {
+            return stretches;
+        }
+        stretches.push(segment);
+    }
+
     let copied = stretches.last().map_or(0, |last| last.end_offset);
     let tail = log.tail();
     // The log, and with it the part that is not in segments yet, may start within a run.

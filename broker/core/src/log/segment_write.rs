@@ -72,9 +72,17 @@ impl SegmentWriteProgress {
         self.next
     }
 
-    /// Adds the next run with its bytes, and appends to `batches` what is not in a segment yet. If records between the
-    /// last run and this one were deleted meanwhile, they never arrive here; `producers_at` then returns the log's
-    /// own state after them.
+    /// Continues at `offset`. If records between the last run and that offset were deleted meanwhile, they never arrive here;
+    /// `producers_at` then returns the log's own state after them.
+    pub fn skip_to(&mut self, offset: Offset, producers_at: impl FnOnce(Offset) -> ProducerStateMap) {
+        if offset > self.next {
+            self.producers = producers_at(offset);
+            self.next = offset;
+        }
+    }
+
+    /// Adds the next run with its bytes, and appends to `batches` what is not in a segment yet. [`Self::skip_to`] explains
+    /// `producers_at`.
     pub fn take(
         &mut self,
         run: &Run,
@@ -82,9 +90,7 @@ impl SegmentWriteProgress {
         batches: &mut SegmentBatches,
         producers_at: impl FnOnce(Offset) -> ProducerStateMap,
     ) {
-        if run.base_offset > self.next {
-            self.producers = producers_at(run.base_offset);
-        }
+        self.skip_to(run.base_offset, producers_at);
 
         let mut end = 0;
         for (header, range) in Batches::new(&bytes, Crc::Skip).flatten() {

@@ -17,7 +17,8 @@ pub struct WalSpan {
     pub len: u32,
 }
 
-/// Consecutive whole batches of one partition in one commit group.
+/// Consecutive whole batches of one partition in one commit group. If they have [bypassed](crate::wal::bypass) the WAL, the span
+/// has only their length: they are in segments from the beginning, so it is never read.
 #[derive(Clone, Debug)]
 pub struct Run {
     pub base_offset: Offset,
@@ -126,6 +127,11 @@ impl Tail {
         }
         self.memory_bytes -= freed;
         freed
+    }
+
+    /// The size of the runs in memory that end before `end`.
+    pub fn memory_bytes_below(&self, end: Offset) -> usize {
+        self.runs.range(self.evicted..).take_while(|run| run.last_offset < end).map(cached_bytes).sum()
     }
 
     /// Drops the oldest runs that will not be read from the WAL again: all below `deleted`, and evicted ones below

@@ -2,7 +2,7 @@
 //!
 //! Order of events (invariant 11): segments are synced, then the checkpoint that describes them is written and
 //! synced, and only then are WAL files recycled. A checkpoint never refers to bytes that might be lost: whatever a
-//! segment file holds beyond `bytes` is truncated at startup and replayed from the WAL.
+//! segment file holds beyond `bytes` is overwritten from the WAL, unless a later [item](super::bypass_item) vouches for it.
 //!
 //! A large checkpoint has only what differs from its *base*, a full checkpoint in a separate file, which is seldom replaced.
 

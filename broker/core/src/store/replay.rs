@@ -1,6 +1,7 @@
 //! Rebuilds the partitions from the checkpoint and the write-ahead log after a restart.
 //!
-//! Replay skips what is in segments already, so the WAL may overlap with them. A partition that has lost records, or
+//! Replay skips what is in segments already, so the WAL may overlap with them. It adopts the segments that the items of
+//! [bypassed](crate::wal::bypass) runs vouch for, and verifies those runs. A partition that has lost records, or
 //! may have, is fenced: it is not served until an operator, or its other replicas, have resolved that.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -9,12 +10,16 @@ use bytes::Bytes;
 use chronik_protocol::ids::{Offset, TopicIdPartition, WalPosition};
 use chronik_protocol::record_batch::{Batches, Crc, EndMarker, NO_TIMESTAMP};
 
+use super::bypass_item::BypassItem;
 use super::checkpoint::{Checkpoint, PartitionState, SegmentState};
 use crate::log::{
     EndedTransactions, LeaderEpochs, ProducerBudget, ProducerStateMap, Recovered, Run, UndoLog, WalSpan,
 };
 use crate::wal::format::{EntryKind, Item};
 use crate::wal::recovery::{FoundGroup, Hole, Row};
+
+/// Reads a partition's segment from a position up to its listed length, as far as the file reaches, or says why it cannot.
+pub type ReadSegment<'a> = &'a mut dyn FnMut(TopicIdPartition, &SegmentState, u64) -> Result<Vec<u8>, String>;
 
 /// A partition after replay.
 #[derive(Clone, Debug)]
@@ -24,6 +29,8 @@ pub struct Replayed {
     /// The offset below which records are certainly committed, if the partition has other replicas.
     committed: Offset,
     pub segments: Vec<SegmentState>,
+    /// The end of the segments in the checkpoint. Beyond it, only items of the WAL vouch for them.
+    pub checkpointed_end: Offset,
     /// Everything below has been compacted.
     pub cleaned_to: Offset,
     /// The producer state at the end of the segments, from which the segment writer continues.
@@ -35,6 +42,8 @@ pub struct Replayed {
     /// For a fenced partition: the runs found after its segments, possibly with gaps between them. They must be written
     /// to segments before the log is written again.
     pub salvaged: Vec<Run>,
+    /// The runs that have bypassed the WAL, and are missing or damaged in their segments.
+    pub damaged_runs: Vec<String>,
 }
 
 impl Replayed {
@@ -47,7 +56,9 @@ impl Replayed {
 }
 
 struct Partition {
+    /// As in the checkpoint, but with the segments that items vouch for.
     state: PartitionState,
+    checkpointed_end: Offset,
     segment_producers: ProducerStateMap,
     producers: ProducerStateMap,
     transactions: EndedTransactions,
@@ -60,6 +71,7 @@ struct Partition {
     fenced: Option<String>,
     /// A damaged part of the WAL may have held records of this partition, and no later entry has shown otherwise.
     possible_loss: Option<String>,
+    damaged_runs: Vec<String>,
 }
 
 /// See the module documentation.
@@ -119,7 +131,12 @@ impl Replay {
 
     /// Applies a complete group. `keep` is called with the bytes of each run, and returns them if they are to stay in
     /// memory, until [`Replay::evict`].
-    pub fn group(&mut self, group: &FoundGroup<'_>, keep: &mut dyn FnMut(&[u8]) -> Option<Bytes>) {
+    pub fn group(
+        &mut self,
+        group: &FoundGroup<'_>,
+        keep: &mut dyn FnMut(&[u8]) -> Option<Bytes>,
+        read: ReadSegment<'_>,
+    ) {
         for item in group.items {
             if self.deleted.contains(&item.tp) {
                 continue;
@@ -135,6 +152,10 @@ impl Replay {
                         self.cached.push_back((item.tp, index, body.len()));
                         self.cached_bytes += body.len();
                     }
+                }
+                EntryKind::SegmentAppend => {
+                    let position = group.body_position(item);
+                    self.partition(item.tp).append_in_segment(item, position, group.body(item), read);
                 }
                 EntryKind::LogStart => {
                     self.partition(item.tp).start_at(item.first, group.body_position(item))
@@ -207,7 +228,9 @@ impl Replay {
             let p = self.partition(item.tp);
             match item.kind {
                 // What is in segments already is not lost.
-                EntryKind::Append if item.last >= p.next && hole.start >= p.state.truncated_at => {
+                EntryKind::Append | EntryKind::SegmentAppend
+                    if item.last >= p.next && hole.start >= p.state.truncated_at =>
+                {
                     let why = lost(hole.row, place, item);
                     p.fenced.get_or_insert(why);
                     p.next = item.last + 1;
@@ -238,6 +261,7 @@ impl Partition {
         let mut epochs = state.leader_epochs.clone();
         epochs.truncate_from_end(state.segment_end);
         Partition {
+            checkpointed_end: state.segment_end,
             segment_producers: producers.clone(),
             producers,
             transactions: EndedTransactions::of(state.aborted.iter().copied())
@@ -249,6 +273,7 @@ impl Partition {
             next: state.segment_end,
             fenced: state.fenced.clone(),
             possible_loss: None,
+            damaged_runs: Vec::new(),
             state,
         }
     }
@@ -279,6 +304,98 @@ impl Partition {
             return;
         }
 
+        let max_timestamp = self.continue_with(item, body);
+        self.runs.push(Run {
+            base_offset: item.first,
+            last_offset: item.last,
+            span: WalSpan { position, len: item.body_len },
+            max_timestamp,
+            bytes: keep(body),
+        });
+    }
+
+    /// Replays a run that has bypassed the WAL. Its segments count from now on even if the run is damaged, so that nothing
+    /// overwrites them.
+    fn append_in_segment(&mut self, item: &Item, position: WalPosition, body: &[u8], read: ReadSegment<'_>) {
+        // The checkpoint has all that such an item says, and its files may have been replaced or deleted since.
+        if position < self.state.truncated_at || item.last < self.next {
+            return;
+        }
+        let described = match BypassItem::decode(body) {
+            Ok(described) => described,
+            Err(e) => return self.lose_run(item, &e.to_string()),
+        };
+
+        let newest_before = self.state.segments.last().cloned();
+        self.adopt(&described);
+        let run = read(item.tp, &described.segment, described.position)
+            .and_then(|run| described.verify(&run).map(|()| run).map_err(|e| e.to_string()));
+        match run {
+            Ok(run) => _ = self.continue_with(item, &run),
+            Err(cause) => self.lose_run(item, &cause),
+        }
+        if self.fenced.is_some() {
+            self.apply_from_segments(item.tp, newest_before, read);
+        }
+
+        // The earlier runs were written to the segments before this one.
+        self.state.segment_end = self.next;
+        self.segment_producers = self.producers.clone().reaching(self.next);
+    }
+
+    fn lose_run(&mut self, item: &Item, cause: &str) {
+        let Item { first, last, .. } = item;
+        let why = format!(
+            "offsets {first} to {last} were durable in a segment, and are missing or damaged: {cause}"
+        );
+        self.fenced.get_or_insert_with(|| why.clone());
+        self.damaged_runs.push(why);
+        self.continue_with(item, &[]);
+    }
+
+    /// Rebuilds the state of producers and transactions from the segments that were just adopted. They may have intact batches
+    /// that replay has missed, and these are served once the loss is accepted. `newest_before` was the last file until then.
+    fn apply_from_segments(
+        &mut self,
+        id: TopicIdPartition,
+        newest_before: Option<SegmentState>,
+        read: ReadSegment<'_>,
+    ) {
+        let start = self.state.segment_end;
+        self.producers = self.segment_producers.clone();
+        self.transactions.end_at(start);
+        self.undo = self.undo.below(start);
+
+        let applied = newest_before.filter(|file| file.end_offset <= start);
+        let grown: Vec<SegmentState> =
+            self.state.segments.iter().filter(|file| file.end_offset > start).cloned().collect();
+        for file in grown {
+            let known = applied.as_ref().filter(|known| known.base_offset == file.base_offset);
+            let bytes = read(id, &file, known.map_or(0, |known| known.bytes)).unwrap_or_default();
+            for (header, range) in Batches::new(&bytes, Crc::Skip).flatten() {
+                let batch = &bytes[range];
+                // No checksum covers the offset.
+                if header.last_offset() < self.next
+                    && Batches::new(batch, Crc::Check).all(|checked| checked.is_ok())
+                {
+                    self.apply(batch);
+                }
+            }
+        }
+    }
+
+    /// Takes over the files of an item, except those of which the checkpoint knows as much.
+    fn adopt(&mut self, item: &BypassItem) {
+        let PartitionState { segments, segment_end, .. } = &mut self.state;
+        let known_end = segments.last().map_or(0, |last| last.end_offset).max(*segment_end);
+        for grown in item.earlier.iter().chain([&item.segment]).filter(|file| file.end_offset > known_end) {
+            segments.pop_if(|last| last.base_offset == grown.base_offset);
+            segments.push(grown.clone());
+        }
+    }
+
+    /// Adds the batches of an item to the log, and returns a bound of their timestamps. A gap before them fences the partition.
+    fn continue_with(&mut self, item: &Item, batches: &[u8]) -> i64 {
         // `item.first` may be below `next`: the log start may lie within a run.
         if item.first > self.next {
             let why = self.possible_loss.take().unwrap_or_else(|| {
@@ -290,19 +407,12 @@ impl Partition {
         self.possible_loss = None;
 
         // What a follower has appended may begin after a part that was compacted.
-        let first_batch = Batches::new(body, Crc::Skip).flatten().next();
+        let first_batch = Batches::new(batches, Crc::Skip).flatten().next();
         let begins = first_batch.map_or(item.first, |(header, _)| header.base_offset);
         self.epochs.assign(item.leader_epoch, begins);
 
-        let max_timestamp = self.apply(body);
-        self.runs.push(Run {
-            base_offset: item.first,
-            last_offset: item.last,
-            span: WalSpan { position, len: item.body_len },
-            max_timestamp,
-            bytes: keep(body),
-        });
         self.next = item.last + 1;
+        self.apply(batches)
     }
 
     /// Applies the batches to the producer state and returns a bound of their timestamps.
@@ -321,7 +431,10 @@ impl Partition {
 
     /// The partition's state at the end of the WAL, as if it had no other replicas: all of its records count as committed.
     /// [`Replayed::with_other_replicas`] corrects that.
-    fn finish(self) -> Replayed {
+    fn finish(mut self) -> Replayed {
+        // These have reached the segments together with a later run that has bypassed the WAL.
+        self.runs.retain(|run| run.last_offset >= self.state.segment_end);
+
         // A fence from the checkpoint is not new damage: the checkpoint says itself whether the log is incomplete.
         let is_newly_fenced = self.fenced.is_some() && self.state.fenced.is_none();
         let is_damaged = self.possible_loss.is_some() || is_newly_fenced;
@@ -330,7 +443,7 @@ impl Partition {
 
         let log_start = self.log_start.min(self.next);
         // `committed` is the high watermark for `with_other_replicas`. Without other replicas, it is the end of the log.
-        let checkpointed = self.state.high_watermark.unwrap_or(self.state.segment_end);
+        let checkpointed = self.state.high_watermark.unwrap_or(self.checkpointed_end);
         let committed = checkpointed.min(self.next).max(log_start);
 
         // A log's tail has no gaps. So the runs of a fenced partition go to segments first, and its log continues after them.
@@ -357,11 +470,13 @@ impl Partition {
             },
             committed,
             segments: self.state.segments,
+            checkpointed_end: self.checkpointed_end,
             cleaned_to: self.state.cleaned_to,
             is_incomplete: is_damaged || ends_below_committed || self.state.incomplete,
             segment_producers: self.segment_producers,
             fenced,
             salvaged,
+            damaged_runs: self.damaged_runs,
         }
     }
 }

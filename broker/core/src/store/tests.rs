@@ -168,6 +168,10 @@ impl Feed {
     }
 
     fn items(&mut self, items: &[Item], bytes: &[u8]) {
+        self.items_with(items, bytes, &[]);
+    }
+
+    fn items_with(&mut self, items: &[Item], bytes: &[u8], segment: &[u8]) {
         let header = GroupHeader {
             generation: 1,
             position: WalPosition(8192),
@@ -178,7 +182,7 @@ impl Feed {
             payload_crc: 0,
         };
         let group = FoundGroup { header, items, bytes, slot: 0, file_offset: 8192 };
-        self.0.group(&group, &mut |_| None);
+        self.0.group(&group, &mut |_| None, &mut |_, _, from| Ok(segment[from as usize..].to_vec()));
     }
 
     fn hole(&mut self, named: Option<Vec<Item>>) {
@@ -343,4 +347,31 @@ fn a_checkpoint_of_a_newer_version_is_named_whatever_its_structure() {
     let file = format!("crc32c={:08x}\n{json}", crc32c::crc32c(json.as_bytes()));
     let error = Checkpoint::decode(file.as_bytes(), &mut |_| None).unwrap_err();
     assert!(error.to_string().contains("version 99, which is newer"), "{error}");
+}
+
+/// The item of offset 3 is lost, and that of offset 4 vouches for both.
+#[test]
+fn batches_that_a_later_item_vouches_for_count_for_their_producers() {
+    let batch = |offset: i64| {
+        let producer = ProducerId(100 + offset);
+        let builder = BatchBuilder::new().at(offset, LeaderEpoch(3)).producer(producer, ProducerEpoch(0), 0);
+        builder.record(10, None, Some(b"v")).build()
+    };
+    let in_segment = |offset, len| Item { kind: EntryKind::SegmentAppend, ..item(9, offset, offset, len) };
+    let file = [0, 1, 2, 3, 4].map(batch).concat();
+    let segment = SegmentState { bytes: file.len() as u64, end_offset: 5, ..SegmentState::empty(0) };
+    let body = super::bypass_item::BypassItem::new(Vec::new(), segment.clone(), &batch(4)).encode();
+
+    let mut feed = Feed(Replay::new(Checkpoint::default(), 10));
+    feed.hole(Some(vec![in_segment(3, 0)]));
+    feed.items_with(&[in_segment(4, body.len() as u32)], &body, &file);
+
+    let found = feed.0.finish().0.remove(&tp(9)).unwrap();
+    assert!(found.fenced.is_some() && found.damaged_runs.is_empty());
+    assert_eq!(
+        found.clone().with_other_replicas().log.high_watermark,
+        0,
+        "only a checkpoint says what is committed"
+    );
+    assert_eq!((found.segments, found.log.log_end, found.log.producers.len()), (vec![segment], 5, 5));
 }

@@ -17,8 +17,8 @@ use chronik_protocol::ids::WalPosition;
 
 use super::adaptive::{Adaptive, Delay, FURTHER_GROUP_BYTES, Flushed, Queued};
 use super::format::{
-    BLOCK, Entry, FILE_HEADER_LEN, FileHeader, GROUP_HEADER_LEN, GroupBuffer, ITEM_LEN, Item, Layout,
-    round_up,
+    BLOCK, Entry, EntryKind, FILE_HEADER_LEN, FileHeader, GROUP_HEADER_LEN, GroupBuffer, ITEM_LEN, Item,
+    Layout, round_up,
 };
 use super::policy::{GroupPolicy, Load, policy_of};
 use super::profile::{PolicyKind, WalProfile};
@@ -178,6 +178,8 @@ pub struct GroupCommit<C, B> {
     in_flight_bytes_max: u64,
     /// The entries at the front of the queue that only `group_bytes_max` has kept out of a group. They stay due.
     left_over: usize,
+    /// The waiting entries for runs that are in their segments already. They are due at once: gathering saves no bytes.
+    segment_appends: usize,
     file: ActiveFile,
     next: WalPosition,
     durable: WalPosition,
@@ -219,6 +221,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
             group_bytes_max: u64::MAX,
             in_flight_bytes_max: u64::MAX,
             left_over: 0,
+            segment_appends: 0,
             file,
             next: file.base,
             durable: file.base,
@@ -324,6 +327,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
         lane.load.waiting_bytes += entry.body.len() as u64;
         lane.oldest_us.get_or_insert(now_us);
         self.adaptive.arrived(now_us);
+        self.segment_appends += usize::from(entry.kind == EntryKind::SegmentAppend);
         self.queue.push(Waiting { entry, arrived_us: now_us });
     }
 
@@ -358,7 +362,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
             })
             .min()
             .unwrap_or(now_us);
-        if due_us > now_us && self.left_over == 0 && !stopping {
+        if due_us > now_us && self.left_over == 0 && self.segment_appends == 0 && !stopping {
             self.delay = open.map(|(_, delay)| delay);
             self.first_delay = self.first_delay.or(self.delay);
             return Step::Wait { until_us: Some(due_us) };
@@ -512,6 +516,7 @@ impl<C: Clone, B> GroupCommit<C, B> {
             bytes += len;
             self.left_over = self.left_over.saturating_sub(1);
             let Some(waiting) = self.queue.pop() else { break };
+            self.segment_appends -= usize::from(waiting.entry.kind == EntryKind::SegmentAppend);
             oldest_us = oldest_us.min(waiting.arrived_us);
             entries.push(waiting.entry);
         }

@@ -28,8 +28,16 @@ pub const ITEM_LEN: usize = 56;
 const FILE_MAGIC: u64 = u64::from_le_bytes(*b"CHRNKWAL");
 const HEAD_MAGIC: u32 = u32::from_le_bytes(*b"CKGH");
 const TAIL_MAGIC: u32 = u32::from_le_bytes(*b"CKGT");
-const VERSION: u16 = 1;
+/// The version of groups, and of files without [`EntryKind::SegmentAppend`].
+pub const VERSION: u16 = 1;
+/// The version of files that may have such items. Older programs would take them for damage, and refuse the file instead.
+pub const VERSION_WITH_BYPASS: u16 = 2;
 const FILE_HEADER_USED: usize = 76;
+
+/// The version of the files of a data log in a cluster with this feature level.
+pub fn file_version_at(feature_level: u16) -> u16 {
+    if feature_level >= crate::feature_level::BYPASS_LEVEL { VERSION_WITH_BYPASS } else { VERSION }
+}
 
 /// Rounds up to whole blocks.
 pub const fn round_up(n: usize) -> usize {
@@ -48,6 +56,8 @@ pub enum EntryKind {
     LogStart = 3,
     PartitionCreated = 4,
     PartitionDeleted = 5,
+    /// Like `Append`, but the batches are in a synced segment, and the body is a [`BypassItem`](crate::store::bypass_item::BypassItem).
+    SegmentAppend = 6,
     /// A log entry of the metadata quorum, with index `first`.
     QuorumEntry = 16,
     QuorumVote = 17,
@@ -58,17 +68,23 @@ pub enum EntryKind {
 }
 
 impl EntryKind {
-    pub const ALL: [EntryKind; 9] = [
+    pub const ALL: [EntryKind; 10] = [
         EntryKind::Append,
         EntryKind::Truncate,
         EntryKind::LogStart,
         EntryKind::PartitionCreated,
         EntryKind::PartitionDeleted,
+        EntryKind::SegmentAppend,
         EntryKind::QuorumEntry,
         EntryKind::QuorumVote,
         EntryKind::QuorumTruncate,
         EntryKind::QuorumPurge,
     ];
+
+    /// Whether it adds the records `first..=last` to its partition.
+    pub fn adds_records(self) -> bool {
+        matches!(self, EntryKind::Append | EntryKind::SegmentAppend)
+    }
 
     fn from_u8(n: u8) -> Option<EntryKind> {
         EntryKind::ALL.into_iter().find(|k| *k as u8 == n)
@@ -137,6 +153,8 @@ pub struct PreviousFile {
 /// The header of a WAL file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileHeader {
+    /// [`VERSION`] or [`VERSION_WITH_BYPASS`].
+    pub version: u16,
     /// The identity of the WAL directory. Files of other WALs are never read.
     pub wal: DiskUuid,
     /// Orders the files; grows by one with every file that is opened for writing.
@@ -193,7 +211,7 @@ impl FileHeader {
     pub fn encode(&self) -> [u8; BLOCK] {
         let mut b = [0; BLOCK];
         put(&mut b, 0, &FILE_MAGIC.to_le_bytes());
-        put(&mut b, 8, &VERSION.to_le_bytes());
+        put(&mut b, 8, &self.version.to_le_bytes());
         put(&mut b, 12, self.wal.0.as_bytes());
         put(&mut b, 28, &self.generation.to_le_bytes());
         put(&mut b, 36, &self.base.0.to_le_bytes());
@@ -221,12 +239,13 @@ impl FileHeader {
         }
 
         let version = u16::from_le_bytes(get(b, 8)?);
-        if version != VERSION {
+        if !(VERSION..=VERSION_WITH_BYPASS).contains(&version) {
             return Err(FormatError::Version(version));
         }
 
         let previous = PreviousFile { generation: u64_at(b, 60)?, base: WalPosition(u64_at(b, 68)?) };
         Ok(FileHeader {
+            version,
             wal: DiskUuid(Uuid::from_bytes(get(b, 12)?)),
             generation: u64_at(b, 28)?,
             base: WalPosition(u64_at(b, 36)?),
@@ -400,7 +419,8 @@ pub struct Entry<C> {
     pub body: Bytes,
     /// Index of the WAL profile that determines how long the entry may wait.
     pub profile: usize,
-    /// It comes from the partition's leader on another broker, and so takes no room in the queues of producers.
+    /// It comes from the partition's leader on another broker, and so takes no room in the queues of producers. Also set for
+    /// `SegmentAppend`, whose client releases the room of its run.
     pub is_from_leader: bool,
     /// Its topic is [quiet](super::quiet), so it may overtake the entries of other partitions.
     pub is_quiet: bool,

@@ -2,6 +2,7 @@
 
 pub mod adaptive;
 pub mod brake;
+pub mod bypass;
 pub mod commit;
 pub mod device_limit;
 pub mod fair_queue;

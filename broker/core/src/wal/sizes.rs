@@ -74,6 +74,15 @@ pub struct GroupWritten {
     pub at_us: u64,
     /// The [device limit](super::device_limit) in bytes, while a quiet topic is being written.
     pub device_limit: Option<u64>,
+    pub bypassed: Bypassed,
+}
+
+/// The runs that have [bypassed](super::bypass) the log since its last group. They show the device's rate when its groups are tiny.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Bypassed {
+    pub bytes: u64,
+    /// The longest time that one of them has taken.
+    pub write_us: u64,
 }
 
 /// Derives the [`Sizes`] from the log's own writes.
@@ -94,9 +103,10 @@ impl SizeEstimate {
     /// Returns the sizes if they have changed.
     pub fn written(&mut self, group: GroupWritten, max_in_flight: usize) -> Option<Sizes> {
         // Groups that were in flight together have shared the device's time.
-        let busy_us = group.flush_us.min(group.at_us.saturating_sub(self.last_written_us));
+        let since_last_us = group.at_us.saturating_sub(self.last_written_us);
+        let busy_us = (group.flush_us + group.bypassed.write_us).min(since_last_us);
         self.last_written_us = self.last_written_us.max(group.at_us);
-        self.rate.add(group.bytes, Duration::from_micros(busy_us));
+        self.rate.add(group.bytes + group.bypassed.bytes, Duration::from_micros(busy_us));
 
         // Large groups would raise the time of a flush, and the next groups with it. Any first guess is better than none.
         if group.bytes <= GROUP_BYTES_MIN / 2 || self.small_flush_us == 0 {
@@ -142,7 +152,10 @@ mod tests {
             let bytes = estimate.sizes.map_or(4096, |sizes| sizes.group_bytes);
             flush_us = latency_us + (bytes as f64 * 1e6 / bytes_per_second) as u64;
             let at_us = estimate.last_written_us + flush_us;
-            estimate.written(GroupWritten { bytes, flush_us, at_us, device_limit: None }, 1);
+            estimate.written(
+                GroupWritten { bytes, flush_us, at_us, device_limit: None, bypassed: Bypassed::default() },
+                1,
+            );
         }
         (estimate.sizes.unwrap(), flush_us)
     }
@@ -185,7 +198,16 @@ mod tests {
         let mut next = |device_limit| {
             let at_us = estimate.last_written_us + flush_us;
             estimate
-                .written(GroupWritten { bytes: usual.group_bytes, flush_us, at_us, device_limit }, 4)
+                .written(
+                    GroupWritten {
+                        bytes: usual.group_bytes,
+                        flush_us,
+                        at_us,
+                        device_limit,
+                        bypassed: Bypassed::default(),
+                    },
+                    4,
+                )
                 .unwrap()
         };
         let limited = next(Some(2 << 20));

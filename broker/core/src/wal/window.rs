@@ -134,6 +134,7 @@ impl<'a> Window<'a> {
             let group = peek_header(self.bytes(slot, place, BLOCK)?).ok()?;
             let base = WalPosition(group.position.0.checked_sub(place - FILE_HEADER_LEN)?);
             let header = FileHeader {
+                version: super::format::VERSION,
                 wal: DiskUuid::default(),
                 generation: group.generation,
                 base,

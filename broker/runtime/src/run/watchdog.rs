@@ -85,8 +85,9 @@ impl Watchdog {
     fn oldest_write(&mut self) -> (Duration, &'static str) {
         let data = (self.logs.disk.wal.write_age(), "write-ahead log");
         let metadata = (self.metadata_wal.write_age(), "metadata log");
+        let segments = (self.logs.disk.bypass_threads.write_age(), "segments");
         let probes = self.probes.iter_mut().map(|probe| (probe.write_age(), probe.name));
-        probes.fold(data.max(metadata), std::cmp::max)
+        probes.fold(data.max(metadata).max(segments), std::cmp::max)
     }
 
     fn report_outdated(&self) {

@@ -94,8 +94,11 @@ pub async fn start(run: &Rc<Run>) {
             Feature::TierChanges => run.start_client(name(0), tier::change),
             Feature::Links => run.start_client(name(0), link::copy_and_promote),
             Feature::LimitedDisks => {
-                run.start_client(name(0), watch_brakes);
+                run.start_client(name(0), async |run| watch(run, Feature::LimitedDisks, BRAKED).await);
                 run.start_client(name(1), profiles::change_weights);
+            }
+            Feature::Bypass => {
+                run.start_client(name(0), async |run| watch(run, Feature::Bypass, BYPASSED).await)
             }
             Feature::ShareGroup => {
                 // Each stays with one broker, and so also uses leaders that have been replaced.
@@ -143,15 +146,19 @@ pub async fn check_all(run: &Run) {
     }
 }
 
-/// Counts limited disks as met whenever a brake has held anybody back. A broker forgets that when it restarts, so this keeps asking.
-async fn watch_brakes(run: &Run) {
-    const WAITED: &str = "chronik_disk_wait_seconds_total{cause=\"segments\"}";
-    let has_braked = |page: &String| operator::metric(page, WAITED) > Some(0.0);
+/// The beginnings of the series that show that a brake has held anybody back, and that runs have bypassed the log.
+const BRAKED: &str = "chronik_disk_wait_seconds_total{cause=\"segments\"}";
+const BYPASSED: &str = "chronik_wal_bypassed_bytes_total{";
+
+/// Counts a feature as met once such a series is above zero. A broker forgets that when it restarts, so this keeps asking.
+async fn watch(run: &Run, feature: Feature, series: &str) {
+    let is_positive = |line: &str| line.rsplit(' ').next().and_then(|value| value.parse().ok()) > Some(0.0);
+    let has_met = |page: &String| page.lines().any(|line| line.starts_with(series) && is_positive(line));
 
     let operator = Operator::new(run);
     while !run.is_ending.get() {
-        if operator.metrics().await.iter().any(has_braked) {
-            return count_feature(Feature::LimitedDisks);
+        if operator.metrics().await.iter().any(has_met) {
+            return count_feature(feature);
         }
         pause(2000..=2000).await;
     }

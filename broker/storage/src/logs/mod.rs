@@ -23,7 +23,7 @@ use chronik_protocol::ids::{
     BrokerEpoch, BrokerId, ByPartition, LeaderEpoch, Offset, TopicId, TopicIdPartition,
 };
 
-pub use self::recovery::{OpenError, Opened, RecoveredPartitions, ReplayMemory, inspect, open};
+pub use self::recovery::{OpenError, Opened, RecoveredPartitions, ReplayMemory, damaged_runs, inspect, open};
 use crate::clock::{SystemClock, now_ms};
 use crate::handle::{Logs, PartitionHandle};
 use crate::lock;
@@ -33,6 +33,7 @@ use crate::partition::repair::source::Replicas;
 use crate::partition::replica::ReplicaQueues;
 use crate::partition::{OnDisk, Partition, PartitionMap, Settings};
 use crate::segments::{Chunk, Limits, ROOTS, Segments};
+use crate::upkeep::bypass;
 use crate::upkeep::cleaner::Cleaner;
 use crate::upkeep::scrub::Scrub;
 use crate::upkeep::segment_writer::SegmentWriter;
@@ -104,6 +105,7 @@ impl LogManager {
             upkeep: Mutex::default(),
         };
         manager.update_settings(image);
+        manager.disk.bypass_threads.start(bypass::write_run);
 
         let mut partitions = ByPartition::default();
         for topic in image.topics() {
@@ -171,12 +173,8 @@ impl LogManager {
 
     /// A new, empty partition.
     fn create(&self, id: TopicIdPartition, topic: &TopicImage, closed: Option<Closed>) -> Arc<Partition> {
-        let on_disk = OnDisk {
-            segments: Segments::of(&self.disk.data_dir, id, Vec::new()),
-            producers: ProducerStateMap::new(0, PRODUCERS_MAX),
-            cleaned_to: 0,
-            failing_since: None,
-        };
+        let segments = Segments::of(&self.disk.data_dir, id, Vec::new());
+        let on_disk = OnDisk::new(segments, ProducerStateMap::new(0, PRODUCERS_MAX), 0);
         let mut log = PartitionLog::empty(PRODUCERS_MAX);
         if closed.is_some() && self.has_others(topic, id) {
             log.set_commit_limit(0);
@@ -202,6 +200,7 @@ impl LogManager {
         let found = if has_others { found.with_other_replicas() } else { found };
         let mut is_incomplete = found.is_incomplete;
         let mut segments = Segments::of(&self.disk.data_dir, id, found.segments);
+        segments.adopted_from(found.checkpointed_end);
         let dir = segments.dir().to_path_buf();
         let io = |source| OpenError::Io { path: dir.clone(), source };
 
@@ -210,6 +209,9 @@ impl LogManager {
 
         // Damage in the write-ahead log or in a segment fences only this partition.
         let why_fenced = if let Some(why) = found.fenced {
+            if !found.damaged_runs.is_empty() {
+                segments.seal();
+            }
             self.save_salvaged(&found.salvaged, &mut segments, topic).map_err(io)?;
             // The segments now reach the end of the log, so the producer state at that end applies.
             segment_producers = found.log.producers.clone();
@@ -237,12 +239,7 @@ impl LogManager {
             log.set_incomplete();
         }
 
-        let on_disk = OnDisk {
-            segments,
-            producers: segment_producers,
-            cleaned_to: found.cleaned_to,
-            failing_since: None,
-        };
+        let on_disk = OnDisk::new(segments, segment_producers, found.cleaned_to);
         let settings = self.settings(topic);
         Ok(Partition::new(id, topic.name.clone(), self.disk.clone(), settings, log, closed, on_disk))
     }
@@ -363,7 +360,7 @@ impl LogManager {
         self.queues.feature_level.store(image.feature_level(), Ordering::Relaxed);
         let live = LiveSettings::of(image);
         if **self.disk.live.load() != live {
-            self.disk.live.store(Arc::new(live));
+            self.disk.set_live(live);
             self.disk.work.lock().partitions_changed = true;
         }
     }
@@ -460,6 +457,7 @@ impl LogManager {
         for thread in std::mem::take(&mut *lock(&self.upkeep)) {
             let _ = thread.join();
         }
+        self.disk.bypass_threads.stop();
         self.disk.wal.stop();
         self.disk.work.request(|tasks| tasks.stop = true);
         let writer = lock(&self.writer).take();

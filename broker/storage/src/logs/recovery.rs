@@ -1,12 +1,15 @@
 //! Reads the checkpoint at the start, and replays the write-ahead log from there.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use chronik_core::controller::LogEnd;
 use chronik_core::log::{LogError, ProducerBudget};
+use chronik_core::store::checkpoint::SegmentState;
 use chronik_core::store::replay::{Replay, Replayed};
 use chronik_core::wal::recovery::{Event, Recovered};
 use chronik_protocol::ids::{DiskUuid, TopicIdPartition, WalPosition};
@@ -68,13 +71,7 @@ pub fn inspect(
     wal_dir: &Path,
     wal_id: DiskUuid,
 ) -> Result<Vec<(TopicIdPartition, LogEnd)>, OpenError> {
-    let (_, partitions) = replay(
-        data_dir,
-        ReplayMemory { producers: ProducerBudget::UNLIMITED, cache_bytes: 0 },
-        |from, sink| wal::inspect(wal_dir, wal_id, from, sink),
-        |recovered| recovered,
-    )?;
-
+    let partitions = replay_stopped(data_dir, wal_dir, wal_id)?;
     let end_of = |(id, found): (TopicIdPartition, Replayed)| {
         let Replayed { log, segments, fenced, is_incomplete, .. } = found.with_other_replicas();
         let lacks_bytes = Segments::of(data_dir, id, segments).check_lengths().is_err();
@@ -83,6 +80,48 @@ pub fn inspect(
         (id, LogEnd { is_damaged, committed: log.high_watermark.max(log.log_start), epoch, end: log.log_end })
     };
     Ok(partitions.replayed.into_iter().map(end_of).collect())
+}
+
+/// The runs of a stopped broker that have bypassed the write-ahead log since the checkpoint, and are not intact in their segments.
+pub fn damaged_runs(
+    data_dir: &Path,
+    wal_dir: &Path,
+    wal_id: DiskUuid,
+) -> Result<Vec<(TopicIdPartition, String)>, OpenError> {
+    let partitions = replay_stopped(data_dir, wal_dir, wal_id)?.replayed.into_iter();
+    Ok(partitions.flat_map(|(id, found)| found.damaged_runs.into_iter().map(move |why| (id, why))).collect())
+}
+
+fn replay_stopped(
+    data_dir: &Path,
+    wal_dir: &Path,
+    wal_id: DiskUuid,
+) -> Result<RecoveredPartitions, OpenError> {
+    let memory = ReplayMemory { producers: ProducerBudget::UNLIMITED, cache_bytes: 0 };
+    let replayed = replay(
+        data_dir,
+        memory,
+        |from, sink| wal::inspect(wal_dir, wal_id, from, sink),
+        |recovered| recovered,
+    );
+    replayed.map(|(_, partitions)| partitions)
+}
+
+/// [`ReadSegment`](chronik_core::store::replay::ReadSegment)
+fn read_segment(
+    data_dir: &Path,
+    id: TopicIdPartition,
+    segment: &SegmentState,
+    from: u64,
+) -> Result<Vec<u8>, String> {
+    let path = Segments::of(data_dir, id, Vec::new()).path_of(segment);
+    let read = || {
+        let file = File::open(&path)?;
+        let end = segment.bytes.min(file.metadata()?.len());
+        let mut bytes = vec![0; end.saturating_sub(from) as usize];
+        file.read_exact_at(&mut bytes, from).map(|()| bytes)
+    };
+    read().map_err(|e: io::Error| format!("{}: {e}", path.display()))
 }
 
 /// Replays what `read` finds in the write-ahead log after the checkpoint.
@@ -106,8 +145,10 @@ fn replay<T>(
     let mut unchecked_bytes = 0;
     let result = read(position, &mut |event| match event {
         Event::Group(group) => {
-            replay.group(&group, &mut |run: &[u8]| {
-                (run.len() <= cache_bytes).then(|| Bytes::copy_from_slice(run))
+            let mut keep = |run: &[u8]| (run.len() <= cache_bytes).then(|| Bytes::copy_from_slice(run));
+            replay.group(&group, &mut keep, &mut |id, segment, from| {
+                unchecked_bytes += segment.bytes.saturating_sub(from);
+                read_segment(data_dir, id, segment, from)
             });
             replay.evict(cache_bytes);
             unchecked_bytes += group.items.iter().map(|item| group.body(item).len() as u64).sum::<u64>();

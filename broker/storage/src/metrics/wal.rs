@@ -42,6 +42,8 @@ pub struct ProfileMetrics {
     pub queue_bytes: Gauge,
     pub appended_records: Counter,
     pub appended_bytes: Counter,
+    /// The part of `appended_bytes` that was written only to segments.
+    pub bypassed_bytes: Counter,
     /// Acknowledgements sent before the flush (`ack: buffered`).
     pub buffered_acks: Counter,
     /// Batches that `ack: quorum` or `ack: replicated` was in effect for.
@@ -82,6 +84,7 @@ pub(super) struct Families {
     queue_bytes: Family<Labels, Gauge>,
     appended_records: Family<Labels, Counter>,
     appended_bytes: Family<Labels, Counter>,
+    bypassed_bytes: Family<Labels, Counter>,
     buffered_acks: Family<Labels, Counter>,
     early_acks: Family<Labels, Counter>,
 }
@@ -104,6 +107,7 @@ impl Families {
             queue_bytes: Family::default(),
             appended_records: Family::default(),
             appended_bytes: Family::default(),
+            bypassed_bytes: Family::default(),
             buffered_acks: Family::default(),
             early_acks: Family::default(),
         }
@@ -124,6 +128,11 @@ impl Families {
             ("wal_padding_bytes", "Bytes written to fill the last blocks of groups", &families.padding_bytes),
             ("wal_appended_records", "Records appended, by profile", &families.appended_records),
             ("wal_appended_bytes", "Bytes appended, by profile", &families.appended_bytes),
+            (
+                "wal_bypassed_bytes",
+                "Bytes appended that were written only to segments, by profile",
+                &families.bypassed_bytes,
+            ),
             (
                 "wal_buffered_acks",
                 "Acknowledgements sent before the flush, by profile",
@@ -203,6 +212,7 @@ impl Families {
             queue_bytes: self.queue_bytes.get_or_create_owned(&labels),
             appended_records: self.appended_records.get_or_create_owned(&labels),
             appended_bytes: self.appended_bytes.get_or_create_owned(&labels),
+            bypassed_bytes: self.bypassed_bytes.get_or_create_owned(&labels),
             buffered_acks: self.buffered_acks.get_or_create_owned(&labels),
             early_acks: self.early_acks.get_or_create_owned(&labels),
         }

@@ -52,7 +52,7 @@ impl Deleter<'_> {
         if !state.delete_before(offset).map_err(|_| DeleteRefused::OutOfRange)? {
             return Ok(false);
         }
-        self.partition.disk.wal.submit(Entry {
+        self.partition.bypass().submit(Entry {
             kind: EntryKind::LogStart,
             tp: self.partition.id,
             first: offset,

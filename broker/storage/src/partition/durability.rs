@@ -42,7 +42,7 @@ impl WalClient for Partition {
     /// Applies a flushed run to the log, answers the requests that waited for it, and wakes the tasks that it concerns.
     fn durable(self: Arc<Self>, run: LoggedRun) {
         if run.item.kind == EntryKind::Truncate {
-            // The segment writer applies the truncation, so that no segment is written at the same time.
+            // The segment writer applies the truncation, so that it writes no segment at the same time.
             return self.disk.work.request(|tasks| tasks.truncations.push((self.clone(), run)));
         }
 
@@ -57,7 +57,7 @@ impl WalClient for Partition {
             // A follower reports each flush to its leader. A leader has usually sent appended records already, and commits
             // them later: it has news only for another kind of entry, or if the flush has moved an offset that it passes on.
             let has_news = state.log.leading().is_none()
-                || item.kind != EntryKind::Append
+                || !item.kind.adds_records()
                 || SentToFollowers::of(state) != before;
             (effect, has_news && state.log.has_other_replicas())
         });
@@ -68,8 +68,13 @@ impl WalClient for Partition {
                 if concerns_other_replicas {
                     self.replication().notify_subscribers();
                 }
-                self.disk.cached(&self, item.last, len);
-                self.segment_writing().queue_for_writer();
+                if item.kind == EntryKind::SegmentAppend {
+                    self.disk.cached_bypassed(&self, item.last, len);
+                } else {
+                    self.disk.cached(&self, item.last, len);
+                    self.segment_writing().queue_for_writer();
+                    self.bypass().note_flushed();
+                }
             }
             Ok(Effect::LogStart) => {
                 self.listeners.wake();

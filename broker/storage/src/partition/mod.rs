@@ -7,6 +7,7 @@
 //! [`Partition::follower`], which `roles.rs` lists. The locks are private to this folder.
 
 mod append;
+pub(crate) mod bypass;
 pub mod changed;
 mod deletion;
 pub mod disk;
@@ -68,11 +69,14 @@ pub struct Partition {
     settings: ArcSwap<Settings>,
     pub(super) listeners: Listeners,
 
-    // The locks. `state` is always taken last.
+    // The locks. Only that of `bypass_queue` is taken after `state`.
     state: Mutex<State>,
     /// `None` if there is only one replica.
     assignment: Mutex<Option<Assignment>>,
     on_disk: OnDiskLock,
+    /// See [`upkeep::SegmentWriting::token`].
+    append_token: Mutex<()>,
+    bypass_queue: bypass::BypassQueue,
 
     // The state of single roles, which needs none of these locks.
     gate: Gate,
@@ -112,6 +116,8 @@ impl Partition {
             uses_tier: AtomicBool::new(false),
             compaction_holds: AtomicU32::new(0),
             on_disk: OnDiskLock::new(on_disk),
+            append_token: Mutex::default(),
+            bypass_queue: Default::default(),
             wal_bookmarks: Bookmarks::default(),
             scans: Default::default(),
             listeners: Listeners::default(),

@@ -36,18 +36,10 @@ impl ProducerStates<'_> {
         self.partition.state().log.producers_at(offset)
     }
 
-    /// The state of the producers at the end of the segments, or after it if an earlier attempt to write them got further. It
-    /// includes records that were deleted before they reached a segment.
-    pub fn segment_producers(self) -> ProducerStateMap {
-        self.segment_producers_and_end().0
-    }
-
-    /// The state of the producers at the end of the segments, and that end. Both are read under one lock, since a deletion
-    /// moves the end.
+    /// [`OnDisk::written`](super::OnDisk::written). Both are read under one lock, since a deletion moves the end.
     pub fn segment_producers_and_end(self) -> (ProducerStateMap, Offset) {
-        // Only the segment writer, which calls this, changes the original.
-        let written = self.partition.on_disk().producers.clone();
-        self.partition.state().log.producers_at_segment_end(written)
+        let mut on_disk = self.partition.on_disk();
+        on_disk.written(&self.partition.state().log)
     }
 
     /// Removes the producers that have expired from the state at the end of the segments, which has only the timestamps

@@ -4,6 +4,7 @@ use chronik_protocol::ids::LeaderEpoch;
 
 use super::Partition;
 use super::append::Appender;
+use super::bypass::Bypass;
 use super::deletion::Deleter;
 use super::producers::ProducerStates;
 use super::read::Reader;
@@ -17,6 +18,11 @@ impl Partition {
     /// Appends batches to a partition, and finds room for them in the queues of the write-ahead log.
     pub fn appender(&self) -> Appender<'_> {
         Appender { partition: self }
+    }
+
+    /// Keeps a partition's entries in order while large runs bypass the write-ahead log.
+    pub(crate) fn bypass(&self) -> Bypass<'_> {
+        Bypass { partition: self }
     }
 
     /// Advances a partition's log start offset.

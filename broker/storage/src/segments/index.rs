@@ -5,7 +5,7 @@
 //! stop, the [recent marks](super::recent) follow the entries, until the index is used again.
 //!
 //! The index can always be rebuilt from the batches. Each entry has a checksum; if entries are missing,
-//! damaged or belong to another file, they are rebuilt. So the index is never flushed, and errors while writing it are
+//! damaged or belong to another file, they are rebuilt. So new entries are never flushed, and errors while writing it are
 //! ignored.
 
 use std::fs::{File, OpenOptions};
@@ -183,14 +183,21 @@ pub fn complete(log: &Path, end: u64) -> io::Result<Indexed> {
     let first = indexed.entries;
     let mut entries = Vec::new();
     walk_headers(log, indexed.to, end, &mut |header, latest| entries.extend(indexed.note(header, latest)))?;
-    if let Ok(file) = OpenOptions::new().write(true).open(path_of(log)) {
-        // Remove entries left by a crash, whose batches may no longer exist.
-        let _ = file.set_len(first * ENTRY_LEN as u64);
-    }
+    // Without an index, there is nothing to remove.
+    let _ = remove_entries_from(log, first);
     if let Err(e) = write(log, first, &entries) {
         tracing::debug!(file = %log.display(), "cannot write the index of a segment: {e}");
     }
     Ok(indexed)
+}
+
+/// Removes entries left by a crash, whose batches may no longer exist. Other batches may take their place, so the entries
+/// must not return with the next power failure.
+fn remove_entries_from(log: &Path, first: u64) -> io::Result<()> {
+    let index = OpenOptions::new().read(true).write(true).open(path_of(log))?;
+    let had_entries = matches!(entry_at(&index, first), Ok(Some(_)));
+    index.set_len(first * ENTRY_LEN as u64)?;
+    if had_entries { index.sync_data() } else { Ok(()) }
 }
 
 /// The state after the last entry before `end` that is intact and matches this file.

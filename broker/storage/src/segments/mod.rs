@@ -115,6 +115,8 @@ pub struct Segments {
     released: Vec<PathBuf>,
     /// Files of which a truncation has left nothing, to be removed after the next checkpoint, too.
     cut: Vec<PathBuf>,
+    /// The files that have grown since the last checkpoint, as they were appended to.
+    unrecorded: Vec<SegmentState>,
     /// Whether a thread is writing new revisions of the files.
     pub(super) is_claimed: bool,
     /// The total size of all synced files.
@@ -122,11 +124,18 @@ pub struct Segments {
 }
 
 impl Segments {
-    /// Opens the segments listed in a checkpoint. Other files and bytes are not touched here.
+    /// Opens the segments that a checkpoint and the items after it list. Other files and bytes are not touched here.
     pub fn of(data_dir: &Path, id: TopicIdPartition, states: Vec<SegmentState>) -> Segments {
         let [dir, fallback_dir] = ROOTS
             .map(|root| data_dir.join(root).join(id.topic_id.to_string()).join(id.partition.to_string()));
-        Segments { fallback_dir, ..Segments::new(dir, states) }
+        let mut segments = Segments { fallback_dir, ..Segments::new(dir, states) };
+        simulated_bug!(TornTailServed => for Segment { state, .. } in segments.segments.values_mut() {
+            let file = std::fs::metadata(segments.dir.join(file_name(state.base_offset, state.revision)));
+            segments.bytes -= state.bytes;
+            state.bytes = file.map_or(state.bytes, |file| file.len());
+            segments.bytes += state.bytes;
+        });
+        segments
     }
 
     fn new(dir: PathBuf, states: Vec<SegmentState>) -> Segments {
@@ -142,6 +151,7 @@ impl Segments {
             sealed: false,
             released: Vec::new(),
             cut: Vec::new(),
+            unrecorded: Vec::new(),
             is_claimed: false,
         }
     }
@@ -177,7 +187,7 @@ impl Segments {
         self.sealed = true;
     }
 
-    /// Checks that the files are at least as long as listed in the checkpoint.
+    /// Checks that the files are at least as long as listed.
     pub fn check_lengths(&self) -> io::Result<()> {
         for segment in self.segments.values() {
             let path = self.path_of(&segment.state);
@@ -190,7 +200,7 @@ impl Segments {
         Ok(())
     }
 
-    /// Checks the lengths, and removes files that are not in the checkpoint.
+    /// Checks the lengths, and removes files that are not listed.
     pub fn check(&self) -> io::Result<()> {
         self.check_lengths()?;
         self.remove_unlisted()
@@ -319,6 +329,7 @@ impl Segments {
     /// before [`Segments::remove_cut`].
     pub fn cut(&mut self, end: Offset, bytes: Option<u64>) {
         self.abandon();
+        self.unrecorded.clear();
         if let (Some((_, segment)), Some(bytes)) = (self.segments.range_mut(..end).next_back(), bytes) {
             self.bytes -= segment.state.bytes - bytes;
             segment.state.bytes = bytes;
@@ -371,8 +382,9 @@ impl Segments {
             return false;
         }
 
-        // The newest file may be among them.
+        // The newest file may be among them. Its new revision must not grow: an item would name it before a checkpoint does.
         self.close();
+        self.sealed |= old.last().is_some_and(|last| last.end_offset == self.end());
         for state in old {
             self.segments.remove(&state.base_offset);
             self.bytes -= state.bytes;
@@ -383,6 +395,22 @@ impl Segments {
             self.segments.insert(state.base_offset, Segment::new(state.clone()));
         }
         true
+    }
+
+    /// The files that an item of the write-ahead log has to list, oldest first.
+    pub fn unrecorded(&self) -> &[SegmentState] {
+        &self.unrecorded
+    }
+
+    /// Notes at a start that the checkpoint has the segments only up to `end`.
+    pub fn adopted_from(&mut self, end: Offset) {
+        self.unrecorded = self.states();
+        self.checkpointed(end);
+    }
+
+    /// Notes that a durable checkpoint has the segments up to `end`.
+    pub fn checkpointed(&mut self, end: Offset) {
+        self.unrecorded.retain(|file| file.end_offset > end);
     }
 
     /// Takes the list of files that can be removed after the next checkpoint.
@@ -519,6 +547,7 @@ impl Segments {
         if let Some(file) = self.unflushed_file() {
             file.sync_data()?;
         }
+        simulated_bug!(SegmentNameUnsynced => self.dir_dirty = false);
         if self.dir_dirty {
             sync_dir(self.dir_of(&unsynced.state))?;
             self.dir_dirty = false;
@@ -539,6 +568,9 @@ impl Segments {
         segment.state = SegmentState { verified_ms, ..state };
         segment.indexed = indexed;
         self.sealed = std::mem::take(&mut segment.health.closes);
+
+        self.unrecorded.pop_if(|last| last.base_offset == segment.state.base_offset);
+        self.unrecorded.push(segment.state.clone());
         Ok(())
     }
 

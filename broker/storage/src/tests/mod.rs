@@ -107,6 +107,10 @@ enum Op {
         topic: usize,
         kind: Kind,
     },
+    /// From now on, runs of this size bypass the write-ahead log.
+    Bypass {
+        bytes: usize,
+    },
     /// Deletes a topic, and creates another one with the same name.
     Recreate {
         topic: usize,
@@ -182,6 +186,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
         4 => (meanwhile, rarely(0..4)).prop_map(|(meanwhile, fails_at)| Op::Compact { meanwhile, fails_at }),
         1 => (topic(), kind).prop_map(|(topic, kind)| Op::Configure { topic, kind }),
         1 => topic().prop_map(|topic| Op::Recreate { topic }),
+        2 => prop_oneof![1usize..400, 400usize..3000].prop_map(|bytes| Op::Bypass { bytes }),
         1 => Just(Op::Restart),
         3 => (proptest::collection::vec((topic(), batch()), 0..4), debris())
             .prop_map(|(under_way, debris)| Op::Crash { under_way, debris }),

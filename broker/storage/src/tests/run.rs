@@ -150,6 +150,7 @@ impl ModelRun {
                 self.topics[*topic].kind = *kind;
                 self.configure_all();
             }
+            Op::Bypass { bytes } => self.storage.bypass_from(*bytes),
             Op::Recreate { topic } => self.recreate(*topic),
             Op::Restart => {
                 self.storage.restart();

@@ -1,5 +1,6 @@
 //! Background work on the files of partitions: writing segments and checkpoints, compaction, verification and repair.
 
+pub(crate) mod bypass;
 pub mod checkpoints;
 pub(crate) mod cleaner;
 pub mod repair;

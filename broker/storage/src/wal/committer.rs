@@ -14,9 +14,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use chronik_core::wal::adaptive::{BUSY_WAIT_BYTES_MAX, Delay, FURTHER_GROUP_BYTES};
-use chronik_core::wal::commit::{ActiveFile, Done, DoneRun, GroupCommit, Step};
+use chronik_core::wal::bypass::LARGE_GROUP_BYTES;
+use chronik_core::wal::commit::{ActiveFile, Done, DoneRun, GroupCommit, Step, Tally};
 use chronik_core::wal::device_limit::DeviceLimit;
-use chronik_core::wal::format::FileHeader;
+use chronik_core::wal::format::{FileHeader, VERSION_WITH_BYPASS};
 use chronik_core::wal::pacing::Pressure;
 use chronik_core::wal::quiet::{Allowance, QuietWriter};
 use chronik_core::wal::sizes::{GroupWritten, SizeEstimate};
@@ -117,12 +118,14 @@ fn open_generation(
 
     let generation = shared.pool().next_generation();
     let previous = shared.pool().previous(base);
-    let header = FileHeader { wal: options.id, generation, base, durable, file_bytes, previous };
+    let version = options.file_version;
+    let header = FileHeader { version, wal: options.id, generation, base, durable, file_bytes, previous };
     files::write_header(&file, &header)?;
     header_backups::store(&options.dir, slot, &header)?;
 
     let opened = shared.pool().open(slot, base);
     assert_eq!(opened, generation, "a WAL file must have the generation in its header");
+    shared.allows_bypass.store(version >= VERSION_WITH_BYPASS, Ordering::Release);
     Ok((file, ActiveFile { slot, generation, base, file_bytes }))
 }
 
@@ -144,6 +147,8 @@ struct Committer {
     sizes: SizeEstimate,
     quiet: QuietWriter,
     device_limit: DeviceLimit,
+    /// The bytes of all runs that have bypassed the log since the start.
+    bypassed_bytes: u64,
     started: Instant,
     timer: Timer,
     parker: Parker,
@@ -181,6 +186,7 @@ impl Committer {
             sizes: SizeEstimate::default(),
             quiet: QuietWriter::default(),
             device_limit: DeviceLimit::default(),
+            bypassed_bytes: 0,
             timer: Timer::new()?,
             started: Instant::now(),
             parker: Parker::new(),
@@ -238,6 +244,7 @@ impl Committer {
         for control in self.inbox.take(entries) {
             match control {
                 Control::Profiles(profiles) => self.commit.set_profiles(&profiles),
+                Control::FileVersion(version) => self.options.file_version = version,
                 Control::FileFree => {
                     self.reported_full = false;
                     // Replaces a damaged file before others take its space.
@@ -282,6 +289,7 @@ impl Committer {
     /// Sends groups to the device until the log has to wait. Returns until when to wait.
     fn write_due_groups(&mut self) -> Option<u64> {
         self.use_mode(self.modes.mode());
+        self.use_file_version();
         let are_busy = self.options.workers.as_ref().is_some_and(|workers| workers.are_busy());
         self.commit.set_workers_busy(are_busy && !self.workers_were_idle);
         loop {
@@ -309,6 +317,16 @@ impl Committer {
             run.client.sealed(logged(run, &bytes));
         }
         self.workers_were_idle = false;
+    }
+
+    /// Continues in another file if that allows runs to bypass the log. Nothing waits for that: on a full disk, the rest of the
+    /// current file is needed for deletions.
+    fn use_file_version(&mut self) {
+        let is_outdated = self.options.file_version >= VERSION_WITH_BYPASS
+            && !self.shared.allows_bypass.load(Ordering::Relaxed);
+        if is_outdated && !self.commit.has_failed() && self.shared.pool().free_slot().is_some() {
+            self.roll(self.commit.next_position(), 0);
+        }
     }
 
     /// Writes the next groups in this mode.
@@ -489,8 +507,12 @@ impl Committer {
                 run.client.durable(logged);
             }
             self.shared.delivered.store(group.end.0, Ordering::Release);
-            self.shared.allowance.store(Allowance::at(group.end, group.written_us).0, Ordering::Relaxed);
+            let written = WalPosition(group.end.0 + self.bypassed_bytes);
+            self.shared.allowance.store(Allowance::at(written, group.written_us).0, Ordering::Relaxed);
 
+            if len as u64 >= LARGE_GROUP_BYTES {
+                self.count_large_group(&group.tallies, group.flush_us);
+            }
             self.resize(len as u64, group.flush_us, group.written_us);
             self.observer.group(&GroupStats {
                 end: group.end,
@@ -509,6 +531,13 @@ impl Committer {
         }
     }
 
+    fn count_large_group(&self, tallies: &[Tally], flush_us: u64) {
+        let entries: u64 = tallies.iter().map(|tally| tally.entries).sum();
+        if entries > 1 || self.commit.waiting() + self.commit.in_flight() > 0 {
+            self.shared.large_writes.count_contended(Duration::from_micros(flush_us));
+        }
+    }
+
     /// Adapts the device limit, the pieces of background work, and the sizes of groups and queues to what a group has shown.
     fn resize(&mut self, bytes: u64, flush_us: u64, at_us: u64) {
         let pacer = &self.shared.pacer;
@@ -521,7 +550,9 @@ impl Committer {
         pacer.flushed(flush_us, self.device_limit.bytes(), quiet_for_us);
 
         let device_limit = (quiet_for_us > 0).then(|| self.device_limit.bytes());
-        let group = GroupWritten { bytes, flush_us, at_us, device_limit };
+        let bypassed = self.shared.large_writes.take_bypassed();
+        self.bypassed_bytes += bypassed.bytes;
+        let group = GroupWritten { bytes, flush_us, at_us, device_limit, bypassed };
         if let Some(sizes) = self.sizes.written(group, max_in_flight) {
             self.commit.set_limits(sizes.group_bytes, sizes.in_flight_bytes());
             self.observer.resized(sizes);

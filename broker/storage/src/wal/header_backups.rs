@@ -118,6 +118,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (dir, start) = (dir.path(), WalPosition(0));
         let header = FileHeader {
+            version: 1,
             wal: DiskUuid::default(),
             generation: 1,
             base: start,

@@ -3,6 +3,7 @@
 use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 
+use chronik_core::wal::format::EntryKind;
 use chronik_core::wal::profile::WalProfile;
 use tokio::sync::Notify;
 
@@ -12,6 +13,8 @@ use crate::lock;
 /// Messages to the WAL thread other than entries.
 pub enum Control {
     Profiles(Vec<WalProfile>),
+    /// Further files get this format version, and the log continues in one of them soon.
+    FileVersion(u16),
     /// Files of the pool have been released or removed.
     FileFree,
     /// The disk has time to create a file that the log does not need yet.
@@ -25,7 +28,7 @@ pub enum Control {
 #[derive(Clone, Copy)]
 pub enum WakeFor {
     Any,
-    /// So many entries or bytes of this profile, or one entry of another.
+    /// So many entries or bytes of this profile, or one entry that is due at once.
     Enough {
         profile: usize,
         entries: u64,
@@ -37,7 +40,9 @@ impl WakeFor {
     /// Counts an entry, and returns whether the thread has to wake up.
     fn count(&mut self, entry: &Entry) -> bool {
         match self {
-            WakeFor::Enough { profile, entries, bytes } if *profile == entry.profile => {
+            WakeFor::Enough { profile, entries, bytes }
+                if *profile == entry.profile && entry.kind != EntryKind::SegmentAppend =>
+            {
                 *entries = entries.saturating_sub(1);
                 *bytes = bytes.saturating_sub(entry.body.len() as u64);
                 *entries == 0 || *bytes == 0

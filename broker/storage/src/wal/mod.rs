@@ -11,6 +11,7 @@ pub mod files;
 pub mod filesystem;
 pub mod header_backups;
 pub mod inbox;
+mod large_writes;
 mod media;
 mod mode;
 pub mod pacer;
@@ -18,8 +19,8 @@ mod parker;
 pub mod probe;
 pub mod progress;
 pub mod reader;
-mod reads;
 mod timer;
+mod transfers;
 mod workers;
 mod writer;
 
@@ -36,7 +37,7 @@ pub use choice::EngineChoice;
 use chronik_core::simulated_bug;
 use chronik_core::wal::adaptive::Delay;
 use chronik_core::wal::commit::Tally;
-use chronik_core::wal::format::{self, Item};
+use chronik_core::wal::format::{self, Item, VERSION_WITH_BYPASS};
 use chronik_core::wal::headers::FileState;
 use chronik_core::wal::pool::Pool;
 use chronik_core::wal::profile::WalProfile;
@@ -46,10 +47,11 @@ use chronik_core::wal::sizes::Sizes;
 use chronik_protocol::ids::{DiskUuid, WalPosition};
 pub use engine::Engine;
 pub use inbox::Inbox;
+pub use large_writes::LargeWrites;
 pub use media::DirMedia;
 pub use mode::{ChosenMode, FlushMode, WriteMode};
 pub use pacer::Pacer;
-pub use reads::Reading;
+pub use transfers::Transfer;
 pub use workers::Workers;
 
 use crate::lock;
@@ -112,6 +114,8 @@ pub struct WalOptions {
     pub id: DiskUuid,
     pub file_bytes: u64,
     pub max_files: usize,
+    /// The format version of the files, until [`Wal::allow_bypass`] raises it.
+    pub file_version: u16,
     pub engine: Engine,
     /// The mode to start with. The log replaces it when it changes to another one.
     pub mode: Arc<ArcSwap<ChosenMode>>,
@@ -216,6 +220,8 @@ impl Recovering {
             failed: AtomicBool::new(false),
             progress: Default::default(),
             pacer: Pacer::default(),
+            large_writes: LargeWrites::default(),
+            allows_bypass: AtomicBool::new(false),
             awaits_file: AtomicBool::new(false),
             open_for_reading: Mutex::default(),
         });
@@ -288,6 +294,9 @@ pub struct Shared {
     failed: AtomicBool,
     progress: progress::Progress,
     pacer: Pacer,
+    large_writes: LargeWrites,
+    /// Whether the file that is being written has [`VERSION_WITH_BYPASS`], as all later ones will.
+    allows_bypass: AtomicBool,
     /// Whether the log cannot continue before another file is ready.
     awaits_file: AtomicBool,
     /// The files that are open for reading, by slot. A slot keeps the same file unless that is damaged.
@@ -336,6 +345,27 @@ impl Wal {
     /// The size of the largest entry that fits into a file as it is. For a larger one, a file is extended.
     pub fn max_entry_bytes(&self) -> u64 {
         chronik_core::wal::commit::max_entry_bytes(self.file_bytes)
+    }
+
+    /// Makes the log continue in a file of [`VERSION_WITH_BYPASS`], as soon as it has a free one.
+    pub fn allow_bypass(&self) {
+        if !self.allows_bypass() {
+            self.inbox.control(inbox::Control::FileVersion(VERSION_WITH_BYPASS));
+        }
+    }
+
+    /// Whether `SegmentAppend` entries may be submitted.
+    pub fn allows_bypass(&self) -> bool {
+        self.shared.allows_bypass.load(Ordering::Acquire)
+    }
+
+    pub fn large_writes(&self) -> &LargeWrites {
+        &self.shared.large_writes
+    }
+
+    /// An empty buffer that counts in [`Wal::cached_bytes`], like that of a group.
+    pub fn buffer(&self, capacity: usize) -> buffer::AlignedBuf {
+        buffer::AlignedBuf::with_capacity(capacity, Some(self.shared.cached.clone()))
     }
 
     pub fn set_profiles(&self, profiles: Vec<WalProfile>) {

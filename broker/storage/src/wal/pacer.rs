@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use chronik_core::wal::pacing::{PAUSE_MAX, Pressure, Rate, usual_flush_us};
 
-use super::reads::{Reading, Reads};
+use super::transfers::{Transfer, Transfers};
 use crate::lock;
 
 /// A log that has written nothing for this long needs no pauses.
@@ -27,13 +27,18 @@ pub struct Pacer {
     quiet_until_us: AtomicU64,
     /// Whether the device limit has limited any work since the log last asked.
     has_held_back: AtomicBool,
-    reads: Reads,
+    reads: Transfers,
+    bypassing_writes: Transfers,
+    /// Whether records have come for which somebody waits, since [`Pacer::has_foreground`] last looked, and until when they count.
+    saw_foreground: AtomicBool,
+    foreground_until_us: AtomicU64,
 }
 
 impl Default for Pacer {
     fn default() -> Pacer {
         let origin = Instant::now();
-        let [flush_us, idle_at_us, device_limit, quiet_until_us] = [0; 4].map(AtomicU64::new);
+        let [flush_us, idle_at_us, device_limit, quiet_until_us, foreground_until_us] =
+            [0; 5].map(AtomicU64::new);
         Pacer {
             origin,
             flush_us,
@@ -42,7 +47,10 @@ impl Default for Pacer {
             device_limit,
             quiet_until_us,
             has_held_back: AtomicBool::new(false),
-            reads: Reads::default(),
+            reads: Transfers::default(),
+            bypassing_writes: Transfers::default(),
+            saw_foreground: AtomicBool::new(false),
+            foreground_until_us,
         }
     }
 }
@@ -89,12 +97,39 @@ impl Pacer {
     }
 
     /// Blocks until the device limit has room for a read of this size. The caller must hold no lock.
-    pub fn begin_read(&self, bytes: u64) -> Reading<'_> {
-        let (reading, has_waited) = self.reads.begin(bytes, || self.device_limit());
+    pub fn begin_read(&self, bytes: u64) -> Transfer<'_> {
+        self.begin(&self.reads, bytes)
+    }
+
+    /// Like [`Pacer::begin_read`], for a run that bypasses the log.
+    pub fn begin_bypassing_write(&self, bytes: u64) -> Transfer<'_> {
+        self.begin(&self.bypassing_writes, bytes)
+    }
+
+    fn begin<'a>(&self, transfers: &'a Transfers, bytes: u64) -> Transfer<'a> {
+        let (transfer, has_waited) = transfers.begin(bytes, || self.device_limit());
         if has_waited {
             self.has_held_back.store(true, Ordering::Relaxed);
         }
-        reading
+        transfer
+    }
+
+    /// Notes records for which somebody waits: all but those of replicas that catch up.
+    #[inline]
+    pub fn note_foreground(&self) {
+        // A store for each batch would move the flag between the processors' caches.
+        if !self.saw_foreground.load(Ordering::Relaxed) {
+            self.saw_foreground.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether such records are being written. To be called often, since it also keeps the time of the last ones.
+    pub fn has_foreground(&self) -> bool {
+        let now_us = self.now_us();
+        if self.saw_foreground.swap(false, Ordering::Relaxed) {
+            self.foreground_until_us.store(now_us + IDLE_AFTER_US, Ordering::Relaxed);
+        }
+        now_us < self.foreground_until_us.load(Ordering::Relaxed)
     }
 
     /// Pauses after a piece of work that began at `started`.

@@ -1,39 +1,39 @@
-//! Limits the reads that the device has at a time, so that a backlog that is being read does not delay the log's flushes.
+//! Limits the reads, or the writes past the log, that the device has at a time, so that they do not delay the log's flushes.
 
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use crate::lock;
 
-/// After this long without the start of a read, those under way are taken to hang. They must not stop the reads of other files.
+/// After this long without the start of a transfer, those under way are taken to hang. They must not stop those of other files.
 const HANG_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 struct Counts {
-    /// Of the reads under way from the number `counted_from` on.
+    /// Of the transfers under way from the number `counted_from` on.
     bytes: u64,
     counted_from: u64,
-    /// Readers begin in the order of their numbers.
+    /// Transfers begin in the order of their numbers.
     next_number: u64,
     begun: u64,
 }
 
 #[derive(Default)]
-pub(super) struct Reads {
+pub(super) struct Transfers {
     counts: Mutex<Counts>,
     changed: Condvar,
 }
 
-/// A read that is under way, until this is dropped.
-pub struct Reading<'a> {
-    reads: &'a Reads,
+/// A transfer that is under way, until this is dropped.
+pub struct Transfer<'a> {
+    transfers: &'a Transfers,
     number: u64,
     bytes: u64,
 }
 
-impl Reads {
-    /// Blocks until the reads under way have less than `limit()` bytes, which must be positive. Also returns whether it has waited.
-    pub fn begin(&self, bytes: u64, limit: impl Fn() -> u64) -> (Reading<'_>, bool) {
+impl Transfers {
+    /// Blocks until the transfers under way have less than `limit()` bytes, which must be positive. Also returns whether it has waited.
+    pub fn begin(&self, bytes: u64, limit: impl Fn() -> u64) -> (Transfer<'_>, bool) {
         let mut counts = lock(&self.counts);
         let number = counts.next_number;
         counts.next_number += 1;
@@ -52,7 +52,7 @@ impl Reads {
         counts.begun += 1;
         counts.bytes += bytes;
         self.wake_next(&counts);
-        (Reading { reads: self, number, bytes }, has_waited)
+        (Transfer { transfers: self, number, bytes }, has_waited)
     }
 
     fn wake_next(&self, counts: &Counts) {
@@ -62,13 +62,13 @@ impl Reads {
     }
 }
 
-impl Drop for Reading<'_> {
+impl Drop for Transfer<'_> {
     fn drop(&mut self) {
-        let mut counts = lock(&self.reads.counts);
+        let mut counts = lock(&self.transfers.counts);
         if self.number >= counts.counted_from {
             counts.bytes -= self.bytes;
         }
-        self.reads.wake_next(&counts);
+        self.transfers.wake_next(&counts);
     }
 }
 
@@ -77,20 +77,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_beyond_the_limit_waits_for_the_end_of_another() {
-        let reads = Reads::default();
-        let [first, second] = [(); 2].map(|()| reads.begin(60, || 100));
+    fn a_transfer_beyond_the_limit_waits_for_the_end_of_another() {
+        let transfers = Transfers::default();
+        let [first, second] = [(); 2].map(|()| transfers.begin(60, || 100));
         assert!(!first.1 && !second.1, "below the limit, any size fits");
 
         std::thread::scope(|scope| {
-            let third = scope.spawn(|| reads.begin(1, || 100).1);
-            while lock(&reads.counts).next_number < 3 {
+            let third = scope.spawn(|| transfers.begin(1, || 100).1);
+            while lock(&transfers.counts).next_number < 3 {
                 std::thread::yield_now();
             }
             drop(first);
             assert!(third.join().unwrap());
         });
-        assert!(reads.begin(1, || 50).1, "the second one hangs");
-        assert!(!reads.begin(1, || 50).1, "which delays only one other");
+        assert!(transfers.begin(1, || 50).1, "the second one hangs");
+        assert!(!transfers.begin(1, || 50).1, "which delays only one other");
     }
 }

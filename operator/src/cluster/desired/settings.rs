@@ -13,7 +13,7 @@ use crate::crd::ChronikClusterSpec;
 use crate::crd::cluster::{Ack, Balance, Engine, Listener, ListenerType, Policy, Pool, WalProfile};
 
 /// Broker settings that can be changed without a restart. A test compares this list with the broker's own table.
-pub const LIVE_SETTINGS: [&str; 65] = [
+pub const LIVE_SETTINGS: [&str; 67] = [
     "chronik.balance",
     "chronik.balance.interval.ms",
     "chronik.balance.traffic.min.bytes.per.second",
@@ -29,6 +29,8 @@ pub const LIVE_SETTINGS: [&str; 65] = [
     "chronik.tier.grace.period.ms",
     "chronik.tier.upload.interval.ms",
     "chronik.transaction.memory.bytes",
+    "chronik.wal.bypass",
+    "chronik.wal.bypass.bytes",
     "chronik.wal.profile",
     "compression.gzip.level",
     "compression.lz4.level",

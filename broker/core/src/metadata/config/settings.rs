@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use super::typed::{BalanceMode, Setting};
+use crate::wal::bypass::BypassMode;
 
 pub const AUTO_CREATE_TOPICS_ENABLE: Setting<bool> = Setting::new("auto.create.topics.enable");
 pub const AUTO_LEADER_REBALANCE_ENABLE: Setting<bool> = Setting::new("auto.leader.rebalance.enable");
@@ -23,6 +24,8 @@ pub const TIER_ADOPTED: Setting<str> = Setting::text(super::tier::ADOPTED);
 pub const TIER_GRACE_PERIOD_MS: Setting<i64> = Setting::new("chronik.tier.grace.period.ms");
 pub const TIER_UPLOAD_INTERVAL_MS: Setting<i64> = Setting::new("chronik.tier.upload.interval.ms");
 pub const TRANSACTION_MEMORY_BYTES: Setting<usize> = Setting::new("chronik.transaction.memory.bytes");
+pub const WAL_BYPASS: Setting<BypassMode> = Setting::new("chronik.wal.bypass");
+pub const WAL_BYPASS_BYTES: Setting<u64> = Setting::new("chronik.wal.bypass.bytes");
 pub const WAL_PROFILE: Setting<str> = Setting::text("chronik.wal.profile");
 pub const DEFAULT_REPLICATION_FACTOR: Setting<i16> = Setting::new("default.replication.factor");
 pub const ERRORS_DEADLETTERQUEUE_AUTO_CREATE_TOPICS_ENABLE: Setting<bool> =

@@ -411,7 +411,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
 ];
 
 /// Every broker setting that is resolved from the metadata, by name.
-pub const BROKER_SETTINGS: [BrokerSetting; 125] = [
+pub const BROKER_SETTINGS: [BrokerSetting; 127] = [
     BrokerSetting {
         name: "auto.create.topics.enable",
         kind: ConfigKind::Boolean,
@@ -567,6 +567,23 @@ pub const BROKER_SETTINGS: [BrokerSetting; 125] = [
         check: Check::Number { min: 1 << 20, max: 1 << 40 },
         doc: "The memory for the transactional ids that a broker coordinates, in bytes. While it is used up, new ids \
               are refused with POLICY_VIOLATION. Existing ids are not affected.",
+    },
+    BrokerSetting {
+        name: "chronik.wal.bypass",
+        kind: ConfigKind::String,
+        default: "auto",
+        update: Update::Dynamic,
+        check: Check::OneOf(&["auto", "always", "never"]),
+        doc: "Whether large batches are written only to their segment, instead of to the WAL first. That saves half of \
+              the disk's bandwidth, and costs a second flush. With auto, the topic's WAL profile and the load decide.",
+    },
+    BrokerSetting {
+        name: "chronik.wal.bypass.bytes",
+        kind: ConfigKind::Int,
+        default: "131072",
+        update: Update::Dynamic,
+        check: POSITIVE_INT,
+        doc: "The size from which a batch, or what a follower has fetched for a partition, may bypass the WAL.",
     },
     BrokerSetting {
         name: "chronik.wal.profile",

@@ -13,6 +13,7 @@ use super::table::{BrokerSetting, Check, broker_setting, topic_setting};
 use super::{ConfigSource, broker_value, broker_values, topic_fallbacks};
 use crate::metadata::image::{ConfigMap, MetadataImage};
 use crate::metadata::record::ConfigResource;
+use crate::wal::bypass::BypassMode;
 
 /// A row of the table, whose values have the type `T`. See [`settings`](super::settings).
 pub struct Setting<T: ?Sized> {
@@ -190,6 +191,24 @@ impl Value for BalanceMode {
 impl fmt::Display for BalanceMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
+    }
+}
+
+impl Value for BypassMode {
+    fn parse(text: &str) -> Option<Self> {
+        [BypassMode::Auto, BypassMode::Always, BypassMode::Never]
+            .into_iter()
+            .find(|mode| mode.to_string() == text)
+    }
+}
+
+impl fmt::Display for BypassMode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            BypassMode::Auto => "auto",
+            BypassMode::Always => "always",
+            BypassMode::Never => "never",
+        })
     }
 }
 

@@ -88,7 +88,11 @@ impl Disk {
                 payload_crc: 0,
             };
             let items = std::slice::from_ref(item);
-            replay.group(&FoundGroup { header, items, bytes, slot: 0, file_offset: 0 }, &mut |_| None);
+            replay.group(
+                &FoundGroup { header, items, bytes, slot: 0, file_offset: 0 },
+                &mut |_| None,
+                &mut |_, _, _| unreachable!(),
+            );
         }
         let found = replay.finish().0.remove(&TP).unwrap();
         assert_eq!(found.fenced, None);

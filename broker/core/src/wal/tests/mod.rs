@@ -52,7 +52,8 @@ impl Disk {
         let before = self.header(slot.wrapping_sub(1)).filter(|h| h.generation + 1 == generation);
         let previous = before.map(|h| PreviousFile { generation: h.generation, base: h.base });
         let file_bytes = FILE_BYTES;
-        let header = FileHeader { wal: WAL, generation, base, durable, file_bytes, previous }.encode();
+        let header =
+            FileHeader { version: 1, wal: WAL, generation, base, durable, file_bytes, previous }.encode();
         self.write(slot, 0, &header);
         self.write(slot, BLOCK as u64, &header);
         ActiveFile { slot, generation, base, file_bytes: FILE_BYTES }
@@ -390,7 +391,7 @@ fn of_two_header_copies_the_newer_counts() {
 fn one_header_copy_of_a_newer_format_stops_recovery() {
     let old = Log::new().disk.header(0).unwrap().encode();
     let mut newer = old;
-    newer[8] = 2;
+    newer[8] = 3;
     let crc = crc32c::crc32c(&newer[..76]);
     newer[76..80].copy_from_slice(&crc.to_le_bytes());
 
@@ -399,7 +400,7 @@ fn one_header_copy_of_a_newer_format_stops_recovery() {
             let mut disk = Disk::default();
             disk.write(0, 0, &copies.concat());
             let result = recover(&mut disk, WAL, None, PlantedBugs::default(), &mut |_| {});
-            assert!(matches!(result, Err(RecoveryError::Newer { slot: 0, version: 2 })));
+            assert!(matches!(result, Err(RecoveryError::Newer { slot: 0, version: 3 })));
         }
     }
 }

@@ -7,6 +7,7 @@ use chronik_config::Config;
 use chronik_core::log::ProducerBudget;
 use chronik_core::metadata::tier::Restore;
 use chronik_core::metadata::{Changes, MetadataImage};
+use chronik_core::wal::format::file_version_at;
 use chronik_protocol::ids::DiskUuid;
 use chronik_quorum::{DiskWal, MetadataStore, QuorumError, QuorumOptions, Replayed};
 use chronik_storage::clock::SystemClock;
@@ -106,6 +107,7 @@ impl Startup<'_> {
             id: wal_id.disk_uuid,
             file_bytes: config.wal_file_bytes,
             max_files: files.max(WAL_FILES_MIN),
+            file_version: file_version_at(metadata.image().feature_level()),
             engine: wal_setup.engine,
             mode: wal_setup.mode.clone(),
             other_modes: wal_setup.other_modes.clone(),

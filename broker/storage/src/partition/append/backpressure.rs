@@ -41,9 +41,10 @@ impl Appender<'_> {
         self.partition.traffic.recent().is_quiet(self.partition.disk.wal.allowance()) || self.is_internal()
     }
 
-    /// Counts bytes that are about to be submitted, and returns whether they are quiet.
+    /// Counts bytes that are about to be submitted, and for which somebody waits. Returns whether they are quiet.
     #[inline]
     pub(super) fn count_written(self, bytes: usize) -> bool {
+        self.partition.disk.wal.pacer().note_foreground();
         self.partition.traffic.recent().add(bytes as u64, self.partition.disk.wal.allowance())
             || self.is_internal()
     }

@@ -30,11 +30,17 @@ impl Appender<'_> {
     /// follower is limited by its window and its own account at the brake, and the others have waited like producers.
     pub(in crate::partition) fn submit_all(self, batches: &Bytes, entries: &[Replicated], source: Source) {
         let is_from_leader = source != Source::Outside;
-        let is_quiet = source != Source::CatchUp && self.count_written(batches.len());
+        // Most answers without records only move the high watermark, and must not count as traffic.
+        let is_quiet = source != Source::CatchUp && !entries.is_empty() && self.count_written(batches.len());
         for Replicated { first, last_offset, leader_epoch, records, bytes, .. } in entries {
             let body = batches.slice(bytes.clone());
             let entry = self.entry(EntryKind::Append, *first..*last_offset, *leader_epoch, *records, body);
-            self.submit_entry(Entry { is_from_leader, is_quiet, ..entry });
+            let entry = self.with_room(Entry { is_from_leader, is_quiet, ..entry });
+            if source == Source::CatchUp {
+                self.partition.bypass().submit_catching_up(entry);
+            } else {
+                self.partition.bypass().submit(entry);
+            }
         }
     }
 
@@ -47,7 +53,13 @@ impl Appender<'_> {
         records: u32,
         body: Bytes,
     ) {
-        self.submit_entry(self.entry(kind, offsets, leader_epoch, records, body));
+        self.partition.bypass().submit(self.with_room(self.entry(
+            kind,
+            offsets,
+            leader_epoch,
+            records,
+            body,
+        )));
     }
 
     fn entry(
@@ -74,14 +86,15 @@ impl Appender<'_> {
         }
     }
 
-    fn submit_entry(self, entry: Entry) {
+    /// Takes the room in the queues that an entry needs, without waiting for it.
+    fn with_room(self, entry: Entry) -> Entry {
         if !entry.is_from_leader {
             let disk = &self.partition.disk;
             let size = Size { records: u64::from(entry.records), bytes: entry.body.len() as u64 };
             disk.profiles
                 .with(entry.profile, |profile| disk.admitting().force_reserve(profile, size).submitted());
         }
-        self.partition.disk.wal.submit(entry);
+        entry
     }
 
     /// Ends transactions that no coordinator knows.

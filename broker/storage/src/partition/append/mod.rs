@@ -137,7 +137,7 @@ impl Appender<'_> {
                 }
 
                 // Submit while the lock is held, so that entries are in the order of their offsets.
-                self.partition.disk.wal.submit(Entry {
+                self.partition.bypass().submit(Entry {
                     kind: EntryKind::Append,
                     tp: self.partition.id,
                     first: base_offset,

@@ -101,6 +101,14 @@ impl Braking<'_> {
         })
     }
 
+    /// Charges a batch that has been admitted without that.
+    pub(crate) fn charge_producers(self, bytes: u64) {
+        self.with_accounts(|accounts| {
+            accounts.charge(Account::Producers, bytes);
+            Some(())
+        });
+    }
+
     /// Charges records that a follower has received. It pays for them by asking for the next ones later.
     pub fn charge_followers(self, bytes: u64) -> Option<Debt> {
         self.with_accounts(|accounts| {

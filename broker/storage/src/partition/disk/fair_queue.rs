@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use chronik_core::wal::bypass::Waiting;
 use chronik_core::wal::fair_queue::{FairQueue, Standing, Waiter};
 use chronik_protocol::ids::TopicId;
 use chronik_protocol::record_batch::BatchSummary;
@@ -179,7 +180,8 @@ impl Admitting<'_> {
         self.reservation(profile.index, size)
     }
 
-    fn reservation(self, profile: usize, size: Size) -> Reservation {
+    /// Stands for room that is taken already.
+    pub fn reservation(self, profile: usize, size: Size) -> Reservation {
         Reservation { disk: self.disk.clone(), profile, size: Some(size) }
     }
 
@@ -259,7 +261,10 @@ impl Admitting<'_> {
 
         // The brake comes last, since what it has charged cannot be given back.
         let obstacle = if disk.queue.try_admit(records, bytes) {
-            let Some(wait) = disk.brake().charge_or_wait(bytes, margin) else { return Ok(()) };
+            // A batch that bypasses the log adds nothing to the segment writer's backlog. It only waits for the debts of others.
+            let is_bypassed = disk.is_bypassed(bytes, || Waiting::Producers(profile.policy()));
+            let charged_bytes = if is_bypassed { 0 } else { bytes };
+            let Some(wait) = disk.brake().charge_or_wait(charged_bytes, margin) else { return Ok(()) };
             disk.queue.release(records, bytes);
             Obstacle::Brake(wait)
         } else {

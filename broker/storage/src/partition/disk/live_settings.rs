@@ -6,6 +6,7 @@ use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::settings;
 use chronik_core::metadata::tier::SparedRecords;
 use chronik_core::scrub;
+use chronik_core::wal::bypass::BypassMode;
 
 /// Broker settings that can change while the broker runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,6 +17,8 @@ pub struct LiveSettings {
     pub cleaner_bytes_per_second: u64,
     pub replica_wait_ms: i64,
     pub scrub: scrub::Policy,
+    pub bypass: BypassMode,
+    pub bypass_bytes_min: u64,
     pub feature_level: u16,
     pub has_had_link: bool,
     pub spared_records: Option<SparedRecords>,
@@ -33,6 +36,8 @@ impl LiveSettings {
             feature_level: image.feature_level(),
             has_had_link: image.next_producer_id() >= chronik_core::log::LINKED_PRODUCER_IDS,
             spared_records: image.tier().spared_records(),
+            bypass: settings::WAL_BYPASS.get(image),
+            bypass_bytes_min: settings::WAL_BYPASS_BYTES.get(image),
             retention_check_ms: settings::LOG_RETENTION_CHECK_INTERVAL_MS.get(image),
             cleaner_backoff_ms: settings::LOG_CLEANER_BACKOFF_MS.get(image),
             cleaner_key_bytes: settings::LOG_CLEANER_DEDUPE_BUFFER_SIZE.get(image),

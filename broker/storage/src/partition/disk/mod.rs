@@ -3,6 +3,7 @@
 
 pub mod admission;
 pub mod brake;
+pub mod bypass_threads;
 pub(crate) mod fair_queue;
 pub(crate) mod free_space;
 pub mod live_settings;
@@ -13,15 +14,20 @@ mod tail_cache;
 pub mod trash;
 pub(crate) mod work;
 
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::ArcSwap;
 use chronik_core::clock::Now;
+use chronik_core::feature_level::BYPASS_LEVEL;
+use chronik_core::wal::bypass::{Conditions, Waiting, bypasses};
 use chronik_protocol::ids::Offset;
 
 use self::admission::Admission;
 use self::brake::{BrakeState, Braking};
+use self::bypass_threads::BypassThreads;
 use self::fair_queue::{Admitting, Waiters};
 use self::free_space::FreeSpace;
 use self::live_settings::LiveSettings;
@@ -48,6 +54,12 @@ pub struct Disk {
     waiters: Arc<Waiters>,
     brake: BrakeState,
     pub saturation: Saturation,
+    pub bypass_threads: BypassThreads,
+    /// [`LiveSettings::bypass_bytes_min`], for the path of every batch.
+    bypass_bytes_min: AtomicU64,
+    /// The bytes of all runs that have bypassed the log since the start.
+    bypassed_bytes: AtomicU64,
+    has_wal_device: bool,
     pub data_dir: PathBuf,
     pub wal_dir: PathBuf,
     pub(crate) work: Arc<Work>,
@@ -85,6 +97,10 @@ impl Disk {
             waiters: observer.waiters.clone(),
             brake: BrakeState::default(),
             saturation: Saturation::new(observer.profiles.metrics.saturation.clone()),
+            bypass_threads: BypassThreads::default(),
+            bypass_bytes_min: AtomicU64::new(u64::MAX),
+            bypassed_bytes: AtomicU64::new(0),
+            has_wal_device: device_of(&wal_dir) != device_of(&data_dir),
             trash: Trash::new(&data_dir),
             data_dir,
             wal_dir,
@@ -109,6 +125,36 @@ impl Disk {
 
     pub fn brake(&self) -> Braking<'_> {
         Braking { disk: self }
+    }
+
+    pub(crate) fn set_live(&self, live: LiveSettings) {
+        if live.feature_level >= BYPASS_LEVEL {
+            self.wal.allow_bypass();
+        }
+        self.bypass_bytes_min.store(live.bypass_bytes_min, Ordering::Relaxed);
+        self.live.store(Arc::new(live));
+    }
+
+    /// Whether a run is large enough to bypass the write-ahead log.
+    #[inline]
+    pub(crate) fn may_bypass(&self, bytes: u64) -> bool {
+        bytes >= self.bypass_bytes_min.load(Ordering::Relaxed)
+    }
+
+    /// Whether a run should bypass the write-ahead log now. `waiting` is called only for a large one.
+    #[inline]
+    pub(crate) fn is_bypassed(&self, bytes: u64, waiting: impl FnOnce() -> Waiting) -> bool {
+        self.may_bypass(bytes) && self.is_large_run_bypassed(bytes, waiting())
+    }
+
+    fn is_large_run_bypassed(&self, bytes: u64, waiting: Waiting) -> bool {
+        let live = self.live.load();
+        let conditions = Conditions {
+            mode: live.bypass,
+            bytes_min: live.bypass_bytes_min,
+            lacks_bandwidth: !self.has_wal_device && self.wal.large_writes().is_load_high(),
+        };
+        self.wal.allows_bypass() && !self.bypass_threads.is_stopped() && bypasses(bytes, waiting, conditions)
     }
 
     /// To be called once, before clients are served.
@@ -154,6 +200,19 @@ impl Disk {
         self.tails.evict(self.tail_bytes_max, || self.wal.cached_bytes());
     }
 
+    /// Like [`Disk::cached`], for a run that has bypassed the write-ahead log.
+    pub(crate) fn cached_bypassed(&self, partition: &Arc<Partition>, last_offset: Offset, bytes: usize) {
+        self.tails.push_bypassed(partition, last_offset, bytes);
+        self.tails.evict(self.tail_bytes_max, || self.wal.cached_bytes());
+
+        // A start verifies all such runs since the last checkpoint. That should take no longer than the replay of the log.
+        let period = (self.wal.capacity() / 2).max(1);
+        let before = self.bypassed_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        if before % period + bytes as u64 >= period {
+            self.work.request(|tasks| tasks.checkpoint_soon = true);
+        }
+    }
+
     /// Registers the runs that replay has left in the memory of these partitions.
     pub(crate) fn cached_by_replay<'a>(&self, partitions: impl Iterator<Item = &'a Arc<Partition>>) {
         self.tails.push_replayed(partitions);
@@ -163,4 +222,8 @@ impl Disk {
     pub(crate) fn queue_for_writer(&self, partition: Arc<Partition>) {
         self.work.lock().unwritten.push(partition);
     }
+}
+
+fn device_of(dir: &Path) -> Option<u64> {
+    std::fs::metadata(dir).ok().map(|dir| dir.dev())
 }

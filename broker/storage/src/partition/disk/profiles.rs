@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 
-use chronik_core::wal::profile::WalProfile;
+use chronik_core::wal::profile::{PolicyKind, WalProfile};
 use chronik_core::wal::sizes::{MARGIN_BYTES_MIN, Sizes};
 
 use super::admission::Admission;
@@ -17,6 +17,7 @@ pub struct ProfileEntry {
     pub queue: Admission,
     pub metrics: Arc<ProfileMetrics>,
     weight: AtomicU32,
+    policy: Mutex<PolicyKind>,
     /// [`Sizes::slack_bytes`]
     slack_bytes: AtomicU64,
     /// With this much in its queue, the profile alone keeps the device busy.
@@ -26,6 +27,10 @@ pub struct ProfileEntry {
 impl ProfileEntry {
     pub fn weight(&self) -> u32 {
         self.weight.load(Ordering::Relaxed)
+    }
+
+    pub fn policy(&self) -> PolicyKind {
+        *lock(&self.policy)
     }
 
     /// The bytes in its queue beyond its slack. `None` while it has slack left.
@@ -95,6 +100,7 @@ impl ProfileTable {
             found.definition = definition.clone();
             found.entry.queue.set_limits(definition.max_queue_records, definition.max_queue_bytes);
             found.entry.weight.store(definition.weight_as(name), Ordering::Relaxed);
+            *lock(&found.entry.policy) = definition.policy;
             if let Some(sizes) = sizes {
                 found.resize_queue(sizes);
             }
@@ -107,6 +113,7 @@ impl ProfileTable {
             queue: Admission::new(definition.max_queue_records, definition.max_queue_bytes),
             metrics: self.metrics.profile(name),
             weight: AtomicU32::new(definition.weight_as(name)),
+            policy: Mutex::new(definition.policy),
             slack_bytes: AtomicU64::new(0),
             device_bytes: AtomicU64::new(u64::MAX),
         });

@@ -1,5 +1,7 @@
 //! Limits the memory for the newest records (tails) of all partitions. Memory is counted by group buffer, since a slice
 //! keeps its whole buffer alive. So the oldest records are evicted first, whichever partition they belong to.
+//!
+//! Runs that have bypassed the write-ahead log are in segments already. They never push out a run that is not.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -14,16 +16,57 @@ struct Written {
     partition: Weak<Partition>,
     last_offset: Offset,
     bytes: usize,
+    /// Orders the runs of both kinds.
+    number: u64,
+}
+
+impl Written {
+    fn is_only_in_wal(&self) -> bool {
+        self.partition
+            .upgrade()
+            .is_some_and(|partition| partition.state().log.segment_end() <= self.last_offset)
+    }
+}
+
+enum Evicted {
+    Logged(Written),
+    Bypassed(Written),
 }
 
 #[derive(Default)]
 struct List {
-    /// Oldest first.
+    /// Those that have gone through the log, and those that have bypassed it, oldest first.
     runs: VecDeque<Written>,
-    /// The total size of `runs`.
+    bypassed: VecDeque<Written>,
+    /// The total size of both.
     bytes: usize,
-    /// The size of the first runs, which replay has copied. They are in no group buffer.
+    /// The size of the first `runs`, which replay has copied. They are in no group buffer.
     replayed_bytes: usize,
+    next_number: u64,
+}
+
+impl List {
+    fn count(&mut self, partition: &Arc<Partition>, last_offset: Offset, bytes: usize) -> Written {
+        self.bytes += bytes;
+        self.next_number += 1;
+        Written { partition: Arc::downgrade(partition), last_offset, bytes, number: self.next_number }
+    }
+
+    fn take_next(&mut self) -> Option<Evicted> {
+        let logged = self.runs.front();
+        let goes_first = |bypassed: &mut Written| {
+            logged.is_none_or(|logged| bypassed.number < logged.number || logged.is_only_in_wal())
+        };
+        if let Some(run) = self.bypassed.pop_front_if(goes_first) {
+            self.bytes -= run.bytes;
+            return Some(Evicted::Bypassed(run));
+        }
+
+        let run = self.runs.pop_front()?;
+        self.bytes -= run.bytes;
+        self.replayed_bytes = self.replayed_bytes.saturating_sub(run.bytes);
+        Some(Evicted::Logged(run))
+    }
 }
 
 #[derive(Default)]
@@ -39,8 +82,15 @@ impl TailCache {
     /// Registers a run that was added to the tail of a partition.
     pub fn push(&self, partition: &Arc<Partition>, last_offset: Offset, bytes: usize) {
         let mut list = self.list();
-        list.runs.push_back(Written { partition: Arc::downgrade(partition), last_offset, bytes });
-        list.bytes += bytes;
+        let run = list.count(partition, last_offset, bytes);
+        list.runs.push_back(run);
+    }
+
+    /// Like [`TailCache::push`], for a run that has bypassed the log.
+    pub fn push_bypassed(&self, partition: &Arc<Partition>, last_offset: Offset, bytes: usize) {
+        let mut list = self.list();
+        let run = list.count(partition, last_offset, bytes);
+        list.bypassed.push_back(run);
     }
 
     /// Registers the runs that are in memory at the start, before any others.
@@ -63,22 +113,31 @@ impl TailCache {
     /// it still contains runs of deleted records, which would otherwise stay forever if nothing has to be evicted.
     pub fn evict(&self, bytes_max: usize, cached: impl Fn() -> usize) {
         loop {
-            let oldest = {
+            let next = {
                 let mut list = self.list();
                 if cached() + list.replayed_bytes <= bytes_max && list.bytes <= bytes_max {
                     return;
                 }
-                let Some(oldest) = list.runs.pop_front() else { return };
-                list.bytes -= oldest.bytes;
-                list.replayed_bytes = list.replayed_bytes.saturating_sub(oldest.bytes);
-                oldest
+                list.take_next()
             };
-            let Some(partition) = oldest.partition.upgrade() else { continue };
-            let mut state = partition.state();
-            if state.log.tail().start() <= oldest.last_offset {
-                state.log.evict(oldest.bytes);
-            }
+            let Some(next) = next else { return };
+            next.leave_memory();
         }
+    }
+}
+
+impl Evicted {
+    fn leave_memory(&self) {
+        let (Evicted::Logged(run) | Evicted::Bypassed(run)) = self;
+        let Some(partition) = run.partition.upgrade() else { return };
+        let log = &mut partition.state().log;
+        let bytes = match self {
+            Evicted::Logged(_) if log.tail().start() > run.last_offset => return,
+            Evicted::Logged(_) => run.bytes,
+            // It may go before older runs of its partition, which a tail evicts first. They are in segments, too.
+            Evicted::Bypassed(_) => log.tail().memory_bytes_below(log.segment_end().min(run.last_offset + 1)),
+        };
+        log.evict(bytes);
     }
 }
 

@@ -9,7 +9,7 @@ use chronik_protocol::ids::{LeaderEpoch, Offset, WalPosition};
 use super::{Check, MAX_ATTEMPTS, Source, plan};
 use crate::partition::{Partition, ReadBytes, ReadError, Rest};
 use crate::segments::{self, Cursor, KnownDamage, Selected, Selection};
-use crate::wal::Reading;
+use crate::wal::Transfer;
 
 /// Limits the time of one read. A run may be a single record, and each takes a request to the device.
 const PIECES_MAX: usize = 1024;
@@ -175,7 +175,7 @@ impl<'a> DiskRead<'a> {
         Ok(self.add(selected))
     }
 
-    fn begin_read(&self, bytes: u64) -> Reading<'a> {
+    fn begin_read(&self, bytes: u64) -> Transfer<'a> {
         let disk = &self.partition.disk;
         disk.profiles.metrics.read_bytes.inc_by(bytes);
         disk.wal.pacer().begin_read(bytes)

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use chronik_core::feature_level::SAFE_DEFAULTS_LEVEL;
 use chronik_core::internal_topics::INTERNAL_TOPICS;
-use chronik_core::log::Closed;
+use chronik_core::log::{Closed, Until};
 use chronik_core::replication::{
     Answer, Fetch, FetchResult, FollowError, Follower, RestartReason, Step, Window,
 };
@@ -19,11 +19,16 @@ use chronik_protocol::ids::{BrokerId, Offset};
 use chronik_protocol::record_batch::{Batches, Crc};
 
 use super::set_aside::may_have_lost_records;
-use super::{Assignment, ReplicaQueues, Role, answer, is_flushed, notify};
+use super::{Assignment, ReplicaQueues, Role, answer, notify};
 use crate::clock::now_ms;
 use crate::partition::append::Source;
 use crate::partition::disk::free_space;
+use crate::partition::waiting::Confirmation;
 use crate::partition::{Partition, State};
+use chronik_core::wal::bypass::Waiting;
+
+/// A replica that is behind fetches no more while so many of its entries are not flushed.
+const UNFLUSHED_ENTRIES_MAX: usize = 8;
 
 /// What a follower did with its leader's answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,7 +82,7 @@ pub enum FetchedBy {
 
 impl Following<'_> {
     /// The next fetch request, if this replica follows `leader`, and `task` is the one that fetches for it. `None` during a
-    /// truncation, or while a replica that is behind flushes: the partition is queued for its fetcher afterwards.
+    /// truncation, or while a replica that is behind has much to flush: the partition is queued for its fetcher afterwards.
     pub fn next_fetch(self, leader: BrokerId, task: FetchedBy) -> Option<Fetch> {
         let behind = task == FetchedBy::CatchingUp;
         let mut assignment = self.partition.assignment();
@@ -88,7 +93,9 @@ impl Following<'_> {
         let state = self.partition.state();
         let is_ready = (image.leader, *is_behind) == (leader, behind) && state.can_follow();
         // The flush of a log that is to be replaced may wait for the WAL files that this log holds.
-        if is_ready && (!behind || is_flushed(&state) || state.log.is_incomplete()) {
+        if is_ready
+            && (!behind || state.unflushed_entries() < UNFLUSHED_ENTRIES_MAX || state.log.is_incomplete())
+        {
             follower.next(&state.log)
         } else {
             None
@@ -99,6 +106,27 @@ impl Following<'_> {
     pub fn has_flushed(self, end: Offset) -> bool {
         let state = self.partition.state();
         state.closed().is_some() || state.log.durable_end() >= end.min(state.log.log_end())
+    }
+
+    /// Resolves when all records so far are flushed, or the replica has another role. `None` if they are flushed already.
+    pub fn until_flushed(self) -> Option<Confirmation> {
+        let mut state = self.partition.state();
+        let last_offset = state.log.log_end() - 1;
+        (!state.has_reached(last_offset, Until::Durable)).then(|| {
+            let (waiter, flushed) = Confirmation::begin(false);
+            state.wait(last_offset, Until::Durable, waiter);
+            flushed
+        })
+    }
+
+    /// What the brake has to count for an answer: its records, unless they are going to bypass the write-ahead log.
+    pub fn braked_bytes(self, answer: &Answer, task: FetchedBy) -> usize {
+        let waiting = match task {
+            FetchedBy::Following => self.partition.bypass().producers(),
+            FetchedBy::CatchingUp => Waiting::Nobody,
+        };
+        let bytes = answer.record_bytes();
+        if self.partition.disk.is_bypassed(bytes as u64, || waiting) { 0 } else { bytes }
     }
 
     /// How many bytes a follower takes beyond its window before it has flushed them, so that its disk delays no early

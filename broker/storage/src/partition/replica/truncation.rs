@@ -11,8 +11,8 @@ use super::answer;
 use crate::partition::{OnDisk, Partition};
 use crate::wal::LoggedRun;
 
-/// Applies a durable `Truncate` entry. The segment writer calls this, so that no segment is written at the same time. Returns
-/// whether log and segments were cut. If the place of the cut cannot be verified, the replica is resynchronized instead.
+/// Applies a durable `Truncate` entry. No segment is written at the same time: the segment writer calls this, and runs that
+/// bypass the log were before the entry. Returns whether log and segments were cut. If the place of the cut cannot be verified, the replica is resynchronized instead.
 pub(crate) fn truncate(partition: &Partition, run: LoggedRun) -> bool {
     let end = run.item.first;
     let is_cut = cut(partition, &mut partition.on_disk(), run);
@@ -51,6 +51,7 @@ fn cut(
     };
     let kept_end = if is_replaced { 0 } else { end };
     on_disk.segments.cut(kept_end, kept_bytes);
+    on_disk.unlogged.clear();
     if is_replaced || on_disk.producers.end_offset() > end {
         on_disk.producers = producers;
     }

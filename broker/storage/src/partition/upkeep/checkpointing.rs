@@ -38,12 +38,13 @@ impl Checkpointing<'_> {
     /// What the checkpoint stores about the partition.
     pub fn state_to_store(self) -> PartitionState {
         self.partition.producer_states().forget_expired_producers();
-        let producers = self.partition.producer_states().segment_producers();
 
         // Under both locks: a repair replaces segments together with their aborted transactions.
-        let (segments, cleaned_to, state) = {
-            let on_disk = self.partition.on_disk();
-            (on_disk.segments.states(), on_disk.cleaned_to, self.partition.state())
+        let (segments, producers, cleaned_to, state) = {
+            let mut on_disk = self.partition.on_disk();
+            let state = self.partition.state();
+            let (segments, producers) = on_disk.durable(&state.log);
+            (segments, producers, on_disk.cleaned_to, state)
         };
 
         let fenced = match state.closed() {
@@ -55,5 +56,10 @@ impl Checkpointing<'_> {
             PartitionState { fenced, ..PartitionState::of(&state.log, producers, segments, cleaned_to) };
         simulated_bug!(SnapshotAheadOfLog => stored.producers = Some(state.log.producers().clone()));
         stored
+    }
+
+    /// Notes that a checkpoint with this state is durable.
+    pub fn stored(self, state: &PartitionState) {
+        self.partition.on_disk().segments.checkpointed(state.segment_end);
     }
 }

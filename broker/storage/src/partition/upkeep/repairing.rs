@@ -63,6 +63,10 @@ impl Repairing<'_> {
 
         let repaired = old.iter().filter(|segment| on_disk.segments.is_damaged(segment.base_offset)).count();
         let is_cut = state.log.is_truncating() || state.log.truncated_at() != truncated_at;
+        // A checkpoint could not leave a run out of a rewritten file.
+        if old.last().is_some_and(|last| last.end_offset > state.log.durable_end()) {
+            return Err(io::Error::other("its newest records are not durable yet"));
+        }
         if is_cut || !on_disk.segments.replace(old, new) {
             return Err(io::Error::other("the log was truncated or deleted meanwhile"));
         }

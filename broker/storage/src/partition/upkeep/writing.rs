@@ -2,14 +2,18 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::MutexGuard;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use chronik_core::log::{LogError, ProducerStateMap, Run, WalSpan};
+use chronik_core::store::bypass_item::BypassItem;
 use chronik_core::wal::brake::Unwritten;
 use chronik_protocol::ids::{Offset, WalPosition};
 
+use crate::lock;
 use crate::partition::Partition;
+use crate::partition::on_disk::Unlogged;
 use crate::segments::{Chunk, Limits};
 
 /// Why records have not reached their segment.
@@ -35,7 +39,13 @@ pub(crate) struct SegmentWriting<'a> {
     pub(in crate::partition) partition: &'a Partition,
 }
 
-impl SegmentWriting<'_> {
+impl<'a> SegmentWriting<'a> {
+    /// Waits for the right to append to the segments. It is taken before all other locks, and nobody holds it while waiting for
+    /// the write-ahead log.
+    pub fn token(self) -> MutexGuard<'a, ()> {
+        lock(&self.partition.append_token)
+    }
+
     /// Queues the partition for the segment writer, unless it is queued already.
     pub fn queue_for_writer(self) {
         if !self.partition.is_queued_for_writer.swap(true, Ordering::SeqCst) {
@@ -119,9 +129,39 @@ impl SegmentWriting<'_> {
         Ok(())
     }
 
-    /// Notes that everything below `end` is in synced segments.
+    /// Like [`Self::sync_segments`], if the appended batches end with a `run` from the offset `first` on that bypasses the write-ahead
+    /// log. `producers` has the states before and after it. Returns its item, which must be logged.
+    pub fn sync_bypassing(
+        self,
+        first: Offset,
+        run: &[u8],
+        [producers_before, producers]: [ProducerStateMap; 2],
+    ) -> io::Result<BypassItem> {
+        let mut on_disk = self.partition.on_disk();
+        on_disk.segments.sync()?;
+        on_disk.segments.close();
+        on_disk.producers = producers;
+
+        let mut files = on_disk.segments.unrecorded().to_vec();
+        let newest = files.pop().expect("a file that was just synced is not recorded yet");
+        let item = BypassItem::new(files, newest, run);
+        on_disk.unlogged.push_back(Unlogged { first, position: item.position, producers_before });
+        Ok(item)
+    }
+
+    /// Notes that everything below `end` is in synced segments. Runs whose items are not durable yet do not count.
     pub fn in_segments(self, end: Offset) -> Result<(), LogError> {
-        self.partition.change(|state| state.copied(end))
+        self.partition.change(|state| state.copied(end.min(state.log.durable_end())))
+    }
+
+    /// Discards the batches that are not synced.
+    pub fn abandon(self) {
+        self.partition.on_disk().segments.abandon();
+    }
+
+    /// Only for a planted bug.
+    pub fn skip_flush(self) {
+        self.partition.on_disk().segments.mark_flushed();
     }
 
     pub fn write_succeeded(self) {

@@ -114,6 +114,9 @@ impl SegmentWriter {
         // Only now that it is durable may anything go that the previous checkpoint needed (invariant 11).
         self.released_to = position;
         self.obsolete.append(&mut self.released);
+        for (id, partition) in &all {
+            partition.checkpointing().stored(&checkpoint.partitions[id]);
+        }
         let completed = self.complete_truncations(&all, &checkpoint);
         self.retention_checked = false;
         self.disk.wal.recycle(position);

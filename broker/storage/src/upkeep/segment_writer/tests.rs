@@ -89,7 +89,7 @@ fn expired_producers_leave_the_checkpoint() {
     drop(partition);
     storage.checkpoint(false).unwrap();
     storage.restart();
-    assert_eq!(storage.partition(id).unwrap().producer_states().segment_producers().len(), 1);
+    assert_eq!(storage.partition(id).unwrap().producer_states().segment_producers_and_end().0.len(), 1);
     assert!(!append(&mut storage, 100), "a retry is still recognized");
 }
 
@@ -111,7 +111,7 @@ fn producers_beyond_the_budget_are_forgotten_in_every_copy_of_their_state() {
     assert_eq!(storage.limit_producers(budget), None);
     storage.checkpoint(true).unwrap();
     storage.restart();
-    assert_eq!(storage.partition(id).unwrap().producer_states().segment_producers().len(), 1000);
+    assert_eq!(storage.partition(id).unwrap().producer_states().segment_producers_and_end().0.len(), 1000);
     assert!((2000..3000).all(|producer| !append(&mut storage, producer)), "retries are recognized");
 }
 

@@ -36,10 +36,15 @@ impl Turn {
     /// Takes a partition's turn. Records that cannot be written keep the shared WAL files from being reused. So after
     /// [`WRITE_RETRY_PERIOD`] the partition gets a new segment, and [`free_wal_of`] is called if the WAL is nearly full.
     pub fn take(&self, partition: &Arc<Partition>) -> io::Result<Written> {
-        let written = self.write_pieces(partition);
-        let Err(e) = written else {
-            partition.segment_writing().write_succeeded();
-            return written;
+        let token = partition.segment_writing().token();
+        let e = match self.write_pieces(partition) {
+            Ok((written, last_piece_began)) => {
+                drop(token);
+                partition.segment_writing().write_succeeded();
+                partition.disk.wal.pacer().rest(last_piece_began, self.pressure);
+                return Ok(written);
+            }
+            Err(e) => e,
         };
 
         let failure = if is_disk_full(&e) {
@@ -50,7 +55,9 @@ impl Turn {
             WriteFailure::Other
         };
 
-        match partition.segment_writing().write_failed(failure, WRITE_RETRY_PERIOD) {
+        let remedy = partition.segment_writing().write_failed(failure, WRITE_RETRY_PERIOD);
+        drop(token);
+        match remedy {
             // Otherwise producers would be admitted by the last estimate until after the retry.
             Remedy::CheckSpace => partition.disk.space.check_now(),
             Remedy::Resynchronize => resynchronize(partition, &e),
@@ -60,25 +67,36 @@ impl Turn {
         Err(io::Error::new(e.kind(), format!("{}: {e}", partition.name())))
     }
 
-    fn write_pieces(&self, partition: &Arc<Partition>) -> io::Result<Written> {
+    /// Also returns when the last piece began, after which the caller has to pause.
+    fn write_pieces(&self, partition: &Arc<Partition>) -> io::Result<(Written, Instant)> {
         let mut written = Written::default();
         let mut started = Instant::now();
-        let mut write = (!partition.is_deleted())
-            .then(|| SegmentWrite::begin(partition).with_read_back(self.read_back.clone()));
-        while let Some(mut unfinished) = write.take() {
+        if partition.is_deleted() {
+            return Ok((written, started));
+        }
+
+        // A run that bypasses the log needs it, and producers wait for that run.
+        let is_token_awaited = || partition.bypass().is_active();
+        let mut write = SegmentWrite::begin(partition).with_read_back(self.read_back.clone());
+        loop {
             partition.disk.space.check_regularly();
-            written.bytes += unfinished.chunk(self.piece_bytes, partition.disk.now_ms())?;
-            if written.bytes < self.bytes && unfinished.has_more() {
-                partition.segment_writing().flush_segments()?;
-                write = Some(unfinished);
-            } else {
-                unfinished.finish()?;
+            written.bytes += write.chunk(self.piece_bytes, partition.disk.now_ms())?;
+            if written.bytes >= self.bytes || !write.has_more() || is_token_awaited() {
+                break;
             }
+
+            partition.segment_writing().flush_segments()?;
             written.worked += started.elapsed();
             partition.disk.wal.pacer().rest(started, self.pressure);
             started = Instant::now();
+            if is_token_awaited() {
+                break;
+            }
         }
-        Ok(written)
+
+        write.finish()?;
+        written.worked += started.elapsed();
+        Ok((written, started))
     }
 }
 

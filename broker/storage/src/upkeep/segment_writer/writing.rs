@@ -2,11 +2,15 @@
 //! appended and deleted between any two chunks.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chronik_core::log::{self, Run, SegmentBatches};
-use chronik_protocol::ids::Offset;
+use chronik_core::log::{self, Run, SegmentBatches, WalSpan};
+use chronik_core::simulated_bug;
+use chronik_core::store::bypass_item::BypassItem;
+use chronik_protocol::ids::{Offset, WalPosition};
+use chronik_protocol::record_batch::NO_TIMESTAMP;
 
 use super::read_back::ReadBack;
 use crate::partition::Partition;
@@ -28,6 +32,7 @@ pub struct SegmentWrite<'a> {
 }
 
 impl<'a> SegmentWrite<'a> {
+    /// The caller must hold the partition's [token](crate::partition::upkeep::SegmentWriting::token) until the write has ended.
     pub fn begin(partition: &'a Arc<Partition>) -> SegmentWrite<'a> {
         let limits = Limits::of(&partition.settings().topic);
         let (producers, next) = partition.producer_states().segment_producers_and_end();
@@ -120,6 +125,37 @@ impl<'a> SegmentWrite<'a> {
         self.partition.segment_writing().sync_segments(producers.with_limit(self.producers_max))?;
         self.partition.segment_writing().in_segments(end).map_err(io::Error::other)
     }
+
+    /// Appends a run with these offsets that bypasses the write-ahead log, after all earlier records, and syncs the segments.
+    /// Returns its item, which must be logged. After an error, the caller must abandon the unsynced part of the segments.
+    pub fn finish_with(
+        mut self,
+        offsets: Range<Offset>,
+        bytes: &Bytes,
+        now_ms: i64,
+    ) -> io::Result<BypassItem> {
+        let writing = self.partition.segment_writing();
+        let Range { start: first, end: next } = offsets;
+        if self.state.next().max(writing.synced_end()) > first {
+            return Err(io::Error::other(format!("the segments have records beyond offset {first} already")));
+        }
+
+        let producers_at = |offset| self.partition.producer_states().producers_at(offset);
+        self.state.skip_to(first, producers_at);
+        let (producers_before, _) = self.state.clone().finish();
+        let span = WalSpan { position: WalPosition(0), len: bytes.len() as u32 };
+        let run =
+            Run { base_offset: first, last_offset: next - 1, span, max_timestamp: NO_TIMESTAMP, bytes: None };
+        let mut batches = SegmentBatches::default();
+        self.state.take(&run, bytes.clone(), &mut batches, producers_at);
+        let (producers, _) = self.state.finish();
+
+        writing.append_chunk(&Chunk { pieces: &batches.into_pieces(), first, next, now_ms }, &self.limits)?;
+        simulated_bug!(ItemBeforeSync => writing.skip_flush());
+        writing.flush_segments()?;
+        let producers = [producers_before, producers].map(|state| state.with_limit(self.producers_max));
+        writing.sync_bypassing(first, bytes, producers)
+    }
 }
 
 #[cfg(test)]
@@ -183,7 +219,11 @@ mod tests {
                     if all {
                         let late = batch(&storage, PRODUCERS).len() as u64;
                         assert_eq!(partition.wal_only_bytes(), late, "{case}");
-                        assert_eq!(partition.producer_states().segment_producers(), copied, "{case}");
+                        assert_eq!(
+                            partition.producer_states().segment_producers_and_end().0,
+                            copied,
+                            "{case}"
+                        );
                     }
                     let known = partition.state_for_test().log.producers().clone();
                     storage.checkpoint(false).unwrap();

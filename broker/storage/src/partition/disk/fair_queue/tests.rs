@@ -24,7 +24,13 @@ impl Rig {
         storage.settle();
         let disk = storage.partition(id).unwrap().disk.clone();
         // Groups of 256 KiB, of which the device needs three.
-        let group = GroupWritten { bytes: 4096, flush_us: 2_000, at_us: 2_000, device_limit: None };
+        let group = GroupWritten {
+            bytes: 4096,
+            flush_us: 2_000,
+            at_us: 2_000,
+            device_limit: None,
+            bypassed: Default::default(),
+        };
         disk.profiles.resize_queues(SizeEstimate::default().written(group, 1).unwrap());
         Rig { storage, disk }
     }
