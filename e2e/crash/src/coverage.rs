@@ -19,6 +19,8 @@ const ROUNDS: u64 = 4;
 pub struct Coverage {
     /// Passes of the cleaner.
     cleaner_passes: u64,
+    /// Bytes that were written only to segments.
+    bypassed_bytes: u64,
     /// Segments that were seen, by their partition's directory and base offset.
     segments: BTreeSet<(PathBuf, String)>,
     starts_by_size: u64,
@@ -40,6 +42,7 @@ impl Coverage {
     pub fn observe(&mut self, running: &Broker) {
         // A broker that has exited by itself is reported elsewhere.
         self.cleaner_passes += running.metric("chronik_cleaner_passes_total").unwrap_or(0);
+        self.bypassed_bytes += running.bypassed_bytes();
         self.add_segments(&running.spec().data_dir.join("topics"));
     }
 
@@ -83,6 +86,7 @@ impl Coverage {
     pub fn check(&self, rounds: u64) -> Result<()> {
         let all = [
             self.cleaner_passes,
+            self.bypassed_bytes,
             self.rolls() as u64,
             self.starts_by_size,
             self.starts_by_request,
@@ -102,9 +106,10 @@ impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} passes of compaction, {} segments rolled, log starts moved {} times by size and {} times by \
+            "{} bytes have bypassed the WAL, {} passes of compaction, {} segments rolled, log starts moved {} times by size and {} times by \
              DeleteRecords, {} tombstones expired; {} transactions committed, {} aborted, {} in doubt, \
              {} fenced producers rejected, {} offset commits, {} of former members rejected",
+            self.bypassed_bytes,
             self.cleaner_passes,
             self.rolls(),
             self.starts_by_size,
@@ -130,6 +135,7 @@ mod tests {
         let segments = BTreeSet::from([segment("0"), segment("7")]);
         let all = Coverage {
             cleaner_passes: 1,
+            bypassed_bytes: 1,
             segments,
             starts_by_size: 1,
             starts_by_request: 1,
@@ -142,7 +148,7 @@ mod tests {
             stale_commits_rejected: 1,
         };
         all.check(ROUNDS).unwrap();
-        let mut without = [(); 9].map(|()| all.clone());
+        let mut without = [(); 10].map(|()| all.clone());
         without[0].cleaner_passes = 0;
         _ = without[1].segments.pop_first();
         without[2].starts_by_size = 0;
@@ -152,6 +158,7 @@ mod tests {
         without[6].zombies_rejected = 0;
         without[7].offset_commits = 0;
         without[8].stale_commits_rejected = 0;
+        without[9].bypassed_bytes = 0;
         for coverage in without {
             assert!(coverage.check(ROUNDS).is_err(), "{coverage}");
             coverage.check(1).unwrap();

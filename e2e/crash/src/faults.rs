@@ -18,8 +18,8 @@ use crate::kafka::Connection;
 use crate::load::{KINDS, Producer, Signals};
 use crate::process::{Broker, Spec};
 use crate::records::record_for;
-use crate::rounds::sync_dir;
-use crate::{early_acks, full_disk, random_requests, unreadable};
+use crate::rounds::{BYPASS, sync_dir};
+use crate::{bypass, early_acks, full_disk, random_requests, unreadable};
 
 /// How long a condition may take to come true.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -42,9 +42,9 @@ pub struct TestEnv {
 pub type Test = (&'static str, fn(&TestEnv) -> Result<String>);
 
 /// All of them.
-pub const TESTS: [Test; 19] = [
-    ("a disk below its reserve", |env| disk_fills_up(env, 64 * MIB)),
-    ("a disk without a free byte", |env| disk_fills_up(env, 0)),
+pub const TESTS: [Test; 22] = [
+    ("a disk below its reserve", |env| disk_fills_up(env, 64 * MIB, &[])),
+    ("a disk without a free byte", |env| disk_fills_up(env, 0, &[])),
     ("a full disk, and records are deleted", full_disk::deleting_frees_space),
     ("a full disk, and the broker is killed", full_disk::killed_while_full),
     ("a failing flush, io_uring", |env| failing_disks(env, "required", Failure::Flush)),
@@ -52,6 +52,9 @@ pub const TESTS: [Test; 19] = [
     ("short writes and a failing one, io_uring", |env| failing_disks(env, "required", Failure::Write)),
     ("short writes and a failing one, pwrite", |env| failing_disks(env, "disabled", Failure::Write)),
     ("a write that io_uring cancels", cancelled_write),
+    ("bypass: a failing flush of a segment", bypass::failing_flush),
+    ("bypass: a full disk", |env| disk_fills_up(env, 0, &BYPASS)),
+    ("bypass: a run is damaged after a kill", bypass::damaged_run),
     ("a segment with an unreadable block", unreadable::a_block_of_a_segment),
     ("ack=quorum: power lost everywhere", early_acks::quorum),
     ("ack=replicated: power lost on all but one", early_acks::replicated),
@@ -147,12 +150,14 @@ pub(super) fn fill_disk(mounted: &Mounted, left: u64, signals: &Signals) -> Resu
     })
 }
 
-fn disk_fills_up(env: &TestEnv, left: u64) -> Result<String> {
+fn disk_fills_up(env: &TestEnv, left: u64, settings: &[(&str, &str)]) -> Result<String> {
     let (mounted, spec) = env.on_mount()?;
+    let spec = spec.with_all(settings);
     let mut running = spec.start()?;
     running.create_topics()?;
     let mut load = Load::new(env);
     let refused = load.run(&spec, |signals| {
+        wait_until("batches bypass the log", || settings != BYPASS || running.bypassed_bytes() > 0)?;
         fill_disk(&mounted, left, signals)?;
         running.check_alive()?;
         if left > 0 {
@@ -183,13 +188,16 @@ enum Failure {
 }
 
 fn failing_disks(env: &TestEnv, engine: &str, failure: Failure) -> Result<String> {
-    failing_disk(env, engine, failure, "1").context("with one group in flight")?;
-    failing_disk(env, engine, failure, "4").context("with four groups in flight")
+    failing_disk(env, engine, failure, &BYPASS).context("with batches that bypass the log")?;
+    failing_disk(env, engine, failure, &[("chronik.wal.in.flight", "1")])
+        .context("with one group in flight")?;
+    failing_disk(env, engine, failure, &[("chronik.wal.in.flight", "4")])
+        .context("with four groups in flight")
 }
 
-fn failing_disk(env: &TestEnv, engine: &str, failure: Failure, in_flight: &str) -> Result<String> {
+fn failing_disk(env: &TestEnv, engine: &str, failure: Failure, settings: &[(&str, &str)]) -> Result<String> {
     let (mounted, spec) = env.on_mount()?;
-    let spec = Spec { engine: engine.into(), ..spec.with("chronik.wal.in.flight", in_flight) };
+    let spec = Spec { engine: engine.into(), ..spec.with_all(settings) };
     mounted.state().lock().faults_mut().short_writes = matches!(failure, Failure::Write);
     // The pool is preallocated, so that only the log itself is written during the load.
     let mut running = spec.start()?;
@@ -197,6 +205,7 @@ fn failing_disk(env: &TestEnv, engine: &str, failure: Failure, in_flight: &str) 
     let mut load = Load::new(env);
     let status = load.run(&spec, |_| {
         running.check_engine()?;
+        wait_until("batches bypass the log", || settings != BYPASS || running.bypassed_bytes() > 0)?;
         fail(mounted.state(), failure);
         running.wait_exit()
     })?;

@@ -2,6 +2,7 @@
 //! still there.
 
 pub mod batch;
+mod bypass;
 pub mod compacted;
 pub mod consumers;
 pub mod coordinators;

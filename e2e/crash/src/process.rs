@@ -66,6 +66,10 @@ impl Spec {
         self
     }
 
+    pub fn with_all(self, settings: &[(&str, &str)]) -> Self {
+        settings.iter().fold(self, |spec, (name, value)| spec.with(name, value))
+    }
+
     /// Where Kafka clients connect.
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
@@ -193,6 +197,12 @@ impl Broker {
             return Ok(0);
         }
         Ok(self.metrics()?.value(name, &[]).with_context(|| format!("no metric {name}"))? as u64)
+    }
+
+    /// The bytes that have bypassed the write-ahead log since the start; 0 if the broker does not respond.
+    pub fn bypassed_bytes(&self) -> u64 {
+        let bytes = self.metrics().map(|metrics| metrics.sum("chronik_wal_bypassed_bytes_total", &[]));
+        bytes.unwrap_or_default() as u64
     }
 
     /// Checks that the commit groups so far were written by the engine that is to be tested.

@@ -72,7 +72,7 @@ pub fn a_block_of_a_segment(env: &TestEnv) -> Result<String> {
 }
 
 /// The first file of the only topic.
-fn oldest_segment(data_dir: &Path) -> Result<PathBuf> {
+pub(crate) fn oldest_segment(data_dir: &Path) -> Result<PathBuf> {
     let mut dirs = vec![data_dir.join("topics")];
     let mut files = Vec::new();
     while let Some(dir) = dirs.pop() {

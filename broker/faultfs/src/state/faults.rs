@@ -7,6 +7,8 @@ use super::Ino;
 pub struct Faults {
     /// So many more flushes succeed, and then each fails with `EIO`.
     pub fail_flush_after: Option<u64>,
+    /// Each flush of this file fails with `EIO`.
+    pub fail_flush_of: Option<Ino>,
     /// So many more writes succeed, and then each fails with `EIO`.
     pub fail_write_after: Option<u64>,
     /// A mounted file system takes only half of the blocks of each write with `O_DIRECT`.

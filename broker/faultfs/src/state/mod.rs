@@ -383,7 +383,7 @@ impl FileSystem {
     pub fn flush(&mut self, ino: Ino, handle: Handle) -> Result<(), Refused> {
         self.check_handle(handle)?;
         self.stats.flushes += 1;
-        if Faults::should_fail(&mut self.faults.fail_flush_after) {
+        if Faults::should_fail(&mut self.faults.fail_flush_after) || self.faults.fail_flush_of == Some(ino) {
             self.stats.failed_flushes += 1;
             self.file_mut(ino)?.abandon();
             return Err(libc::EIO);
