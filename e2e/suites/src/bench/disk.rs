@@ -133,7 +133,7 @@ fn has_failed(measured: &Measured) -> bool {
     measured.errors > 0 || measured.silence_seconds() > SILENCE_SECONDS_MAX || has_changed_roles
 }
 
-const HEAD: [&str; 15] = [
+const HEAD: [&str; 16] = [
     "",
     "MB/s",
     "share",
@@ -146,6 +146,7 @@ const HEAD: [&str; 15] = [
     "written",
     "read",
     "operations",
+    "CPU ms/MB",
     "errors",
     "ISR removals",
     "elections",
@@ -168,12 +169,13 @@ fn line(run: &Run<'_>, measured: &Measured, kafka: Option<&Measured>) -> Vec<Str
         ratio(kafka.map(|kafka| measured.bytes_per_second / kafka.bytes_per_second)),
         ratio(measured.worst_second()),
         measured.silence_seconds().to_string(),
-        ms(measured.p50_us),
-        ms(measured.p99_us),
-        ratio(kafka.map(|kafka| measured.p99_us / kafka.p99_us)),
+        cell(Some(measured.p50_us).filter(|us| *us > 0.0), ms),
+        cell(Some(measured.p99_us).filter(|us| *us > 0.0), ms),
+        ratio(kafka.map(|kafka| measured.p99_us / kafka.p99_us).filter(|ratio| ratio.is_finite())),
         of_bandwidth(measured.disk.written_bytes),
         of_bandwidth(measured.disk.read_bytes),
         ratio(limits.map(|limits| measured.disk.operations / limits.operations_per_second)),
+        ratio(Some(measured.disk.processor_seconds * 1e9 / measured.bytes_per_second).filter(|ms| *ms > 0.0)),
         measured.errors.to_string(),
         count(measured.isr_removals),
         count(measured.elections),

@@ -14,7 +14,7 @@ use chronik_rig::server::{Server, chronik_cluster};
 use serde::Deserialize;
 
 use super::Model;
-use crate::bench::{CHRONIK, KAFKA, Testbed, write_back};
+use crate::bench::{CHRONIK, KAFKA, Testbed, host, write_back};
 
 /// A real machine gives Kafka more, and so better latencies. With more, its rate would take minutes to settle.
 const KAFKA_DIRTY_BYTES: u64 = 128 << 20;
@@ -46,12 +46,13 @@ impl Program<'_> {
     }
 }
 
-/// What the average disk has done in a second.
+/// What the average disk, and its broker, have done in a second.
 #[derive(Default)]
 pub struct DiskRates {
     pub written_bytes: f64,
     pub read_bytes: f64,
     pub operations: f64,
+    pub processor_seconds: f64,
 }
 
 /// The part of the output of `chronik bench` that is used here.
@@ -178,7 +179,8 @@ impl<'a> Brokers<'a> {
     /// Sleeps for `time`, and returns what the disks have done meanwhile.
     pub fn rates_during(&self, time: Duration) -> DiskRates {
         let usage = || self.disks.iter().map(LimitedDisk::usage).collect::<Vec<_>>();
-        let (before, began) = (usage(), Instant::now());
+        let processor_s = || self.servers.iter().map(|server| host::processor_s(server.pid())).sum::<f64>();
+        let (before, processor_before_s, began) = (usage(), processor_s(), Instant::now());
         std::thread::sleep(time);
         let (after, seconds) = (usage(), began.elapsed().as_secs_f64());
 
@@ -190,6 +192,7 @@ impl<'a> Brokers<'a> {
             written_bytes: rate(|usage| usage.written_bytes),
             read_bytes: rate(|usage| usage.read_bytes),
             operations: rate(|usage| usage.operations),
+            processor_seconds: (processor_s() - processor_before_s) / seconds / self.servers.len() as f64,
         }
     }
 }

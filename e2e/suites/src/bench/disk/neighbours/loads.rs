@@ -16,7 +16,7 @@ use crate::bench::Testbed;
 use crate::bench::files::evict;
 
 const TOPIC: &str = "bulk";
-/// Each is about 500 MB, which a disk like gp3 takes eight seconds to write twice.
+/// Each is about 500 MB, which a disk like gp3 writes in four seconds.
 const FILLS_TO_COPY: usize = 3;
 const SEGMENT_BYTES_MIN: u64 = 4 << 20;
 const DROP_CACHE_EVERY: Duration = Duration::from_secs(1);
