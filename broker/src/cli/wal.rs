@@ -12,6 +12,7 @@ use chronik_core::wal::recovery::{Event, FoundGroup, PlantedBugs, Recovered, rec
 use chronik_protocol::ids::{DiskUuid, WalPosition};
 use chronik_storage::directory::{durable, identity};
 use chronik_storage::logs;
+use chronik_storage::segments::ROOTS;
 use chronik_storage::upkeep::checkpoints;
 use chronik_storage::upkeep::checkpoints::CHECKPOINT_FILE;
 use chronik_storage::wal::{DirMedia, Engine, EngineChoice, choice, files, header_backups, probe};
@@ -327,6 +328,7 @@ fn line_in(group: &FoundGroup<'_>, item: &Item) -> String {
 
 /// Reads the log as a broker's recovery would, and fails if acknowledged records are damaged.
 fn verify(dir: &Path, data_dir: Option<&Path>, out: &mut impl Write) -> Result<()> {
+    let is_data_dir_given = data_dir.is_some();
     let data_dir = data_dir.or_else(|| dir.parent());
     let checkpoint =
         data_dir.map(checkpoints::read).transpose()?.flatten().map(|checkpoint| checkpoint.position);
@@ -363,6 +365,12 @@ fn verify(dir: &Path, data_dir: Option<&Path>, out: &mut impl Write) -> Result<(
     }
 
     let damaged_runs = match data_dir.filter(|_| has_bypassed_runs) {
+        Some(guessed) if !is_data_dir_given && !ROOTS.iter().any(|root| guessed.join(root).is_dir()) => {
+            bail!(
+                "some records of this log are only in segments, and {} has none: pass --data-dir",
+                guessed.display()
+            )
+        }
         Some(data_dir) => logs::damaged_runs(data_dir, dir, wal_of(dir)?)?,
         None => Vec::new(),
     };
