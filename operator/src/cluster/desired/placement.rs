@@ -16,7 +16,7 @@ use crate::cluster::names;
 use crate::cluster::names::{
     ADVERTISED, BOOTSTRAP, CLUSTER_LABEL, DISK_UUID, EXPECTED_BROKERS, Names, PEER_PORT, PEERS, RACK,
 };
-use crate::cluster::observed::facts::{Facts, PodFacts};
+use crate::cluster::observed::facts::{Facts, PodFacts, recorded_disk};
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::{Listener, Pool};
 
@@ -53,11 +53,6 @@ pub fn new_disks(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Vec<
         })
     });
     found.collect()
-}
-
-/// The id of the disk that is recorded for a broker.
-pub fn recorded_disk<'a>(names: &Names, facts: &'a Facts, pool: &Pool, broker: i32) -> Option<&'a String> {
-    facts.claims.get(&names.data_claim(&pool.name, broker))?.annotations().get(DISK_UUID)
 }
 
 /// The annotations that are missing or outdated on a pod.

@@ -7,9 +7,8 @@ pub mod testing;
 
 use chronik_core::metadata::config::tier::{ALL_TOPICS, RESTORE_FROM, URL};
 
-use super::placement::recorded_disk;
 use crate::cluster::names::{self, Names};
-use crate::cluster::observed::facts::Facts;
+use crate::cluster::observed::facts::{Facts, recorded_disk};
 use crate::crd::cluster::TierIdentity;
 use crate::crd::{ChronikCluster, ChronikClusterSpec};
 

@@ -4,9 +4,8 @@ use chronik_core::empty_volumes;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
-use super::facts::{Facts, NotRunning, PodFacts};
+use super::facts::{Facts, NotRunning, PodFacts, recorded_disk};
 use super::nodes;
-use crate::cluster::desired::placement::recorded_disk;
 use crate::cluster::names::{self, MOUNTS, Names};
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::Pool;

@@ -18,8 +18,10 @@ use crate::broker::kafka::OPERATOR_LISTENER;
 use crate::broker::tls::OperatorTls;
 use crate::cluster::gateway::TlsRoutes;
 use crate::cluster::names::{
-    ADMIN_PORT_NAME, ADVERTISED, CONFIG_FILE, CONFIG_HASH, CONTAINER, IMAGE, without_config_file,
+    ADMIN_PORT_NAME, ADVERTISED, CONFIG_FILE, CONFIG_HASH, CONTAINER, DISK_UUID, IMAGE, Names,
+    without_config_file,
 };
+use crate::crd::cluster::Pool;
 
 /// Everything that one reconciliation decides on.
 #[derive(Clone, Debug, Default)]
@@ -342,6 +344,11 @@ fn reason_and_message(reason: &str, message: &str) -> String {
         (false, false) => format!("{reason}: {message}"),
     };
     crate::context::truncate(text, 800)
+}
+
+/// The id of the disk that is recorded for a broker.
+pub fn recorded_disk<'a>(names: &Names, facts: &'a Facts, pool: &Pool, broker: i32) -> Option<&'a String> {
+    facts.claims.get(&names.data_claim(&pool.name, broker))?.annotations().get(DISK_UUID)
 }
 
 /// The revision that the pods of a StatefulSet should have. `None` until its controller has processed the latest

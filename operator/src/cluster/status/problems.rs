@@ -6,12 +6,13 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use super::{GROWING, Input, POD_REFUSED, Why};
 use crate::cluster::apply::live;
 use crate::cluster::blocker::Blocker;
-use crate::cluster::desired::placement::recorded_disk;
 use crate::cluster::desired::storage;
 use crate::cluster::desired::storage::is_default;
 use crate::cluster::desired::tier::{guard, restore};
 use crate::cluster::names;
-use crate::cluster::observed::facts::{NotRunning, PodFacts, SharedNode, sidecar_unready_since};
+use crate::cluster::observed::facts::{
+    NotRunning, PodFacts, SharedNode, recorded_disk, sidecar_unready_since,
+};
 use crate::cluster::observed::foreign_claims::VOLUME_CONFLICT;
 use crate::cluster::observed::{disposable, nodes, replacement};
 use crate::cluster::plan::{ConfigVerdict, why_not_stop};
