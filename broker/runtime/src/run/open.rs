@@ -115,10 +115,7 @@ pub(super) async fn open(
     };
 
     // The metadata goes before the records: it says which partitions exist, and how their records are written.
-    let (metadata, metadata_wal) = tokio::select! {
-        opened = startup.open_metadata(&mut ids.data, expected_brokers, restore) => opened?,
-        never = joining::greet_placed_peers(&config, peers.as_ref()) => match never {},
-    };
+    let (metadata, metadata_wal) = startup.open_metadata(&mut ids.data, expected_brokers, restore).await?;
     // After a recovery of the quorum, the backup in the tier may be newer than the recovered metadata.
     tier::finish_recovery(&store, &metadata).await;
     let controller = Controller::start(config.broker_id, metadata.clone(), config.session_timeout_ms);

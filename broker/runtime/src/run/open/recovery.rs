@@ -31,8 +31,21 @@ const QUEUE_RECORDS: u64 = 1_000_000;
 const WAL_FILES_MIN: usize = 2;
 
 impl Startup<'_> {
-    /// Recovers the metadata log, and catches up with the quorum. A disk that turns out to be a backup joins as a new member.
+    /// Recovers the metadata log, and catches up with the quorum, whose members may have other addresses by now.
     pub(super) async fn open_metadata(
+        &self,
+        data_id: &mut DirIdentity,
+        expected_brokers: u16,
+        restore: Option<Restore>,
+    ) -> Result<(Arc<MetadataStore>, Arc<DiskWal>)> {
+        tokio::select! {
+            opened = self.join_quorum(data_id, expected_brokers, restore) => opened,
+            never = super::joining::greet_placed_peers(self.config, self.peers) => match never {},
+        }
+    }
+
+    /// A disk that turns out to be a backup joins as a new member.
+    async fn join_quorum(
         &self,
         data_id: &mut DirIdentity,
         expected_brokers: u16,
