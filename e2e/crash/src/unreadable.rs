@@ -36,6 +36,7 @@ pub fn a_block_of_a_segment(env: &TestEnv) -> Result<String> {
     // The restart empties the caches: what was just written is served from memory.
     running.terminate()?;
     let oldest = oldest_segment(&spec.data_dir)?;
+    ensure!(std::fs::metadata(&oldest)?.len() <= 1 << 20, "the oldest segment was not closed");
     let bad = (std::fs::metadata(&oldest)?.ino(), RECORD_BYTES as u64 * UNREADABLE as u64 + 50_000);
     mounted.state().lock().faults_mut().unreadable = Some(bad);
 
@@ -85,6 +86,5 @@ pub(crate) fn oldest_segment(data_dir: &Path) -> Result<PathBuf> {
         }
     }
     files.sort();
-    ensure!(files.len() > 2, "too few segments: {files:?}");
     files.into_iter().next().context("no segment")
 }
