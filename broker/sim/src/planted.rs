@@ -5,7 +5,8 @@ use chronik_core::planted::Bug;
 use crate::mix::{Fault, Feature, Mix};
 
 /// Each of these needs so many things to happen at once that it takes dozens of seeds, or more than have been tried.
-const RARE: [Bug; 9] = [
+const RARE: [Bug; 10] = [
+    Bug::CheckpointAheadOfItem,
     Bug::DecidedOnOldMetadata,
     Bug::QuorumOfOne,
     Bug::MoveDeletesLostRecords,
