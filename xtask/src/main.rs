@@ -31,6 +31,8 @@ use chronik_suites::kafka::{compare, differential, link, mirror};
 use chronik_suites::{clients, monitoring};
 use clap::Parser;
 
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
 #[derive(Parser)]
 #[command(name = "cargo xtask")]
 enum Task {

@@ -13,9 +13,9 @@ use chronik_rig::conda::HELM;
 use chronik_rig::system::on_path;
 use sbom::Sbom;
 
+use crate::VERSION;
 use crate::images::{self, Destination, IMAGES, Image, sha256_of_file};
 
-pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The programs that are also files of their own: package, program, file. The operator is the kubectl plugin, too.
 const PROGRAMS: [(&str, &str, &str); 2] =
     [("chronik-broker", "chronik", "chronik"), ("chronik-operator", "chronik-operator", "kubectl-chronik")];
