@@ -86,8 +86,8 @@ pub fn send_random_requests(env: &TestEnv) -> Result<String> {
     }
     running.check_alive()?;
     ensure!(!running.output().contains("panicked"), "the broker panicked:\n{}", running.tail());
-    let resident = chronik_rig::process::resident_bytes(running.pid())?;
-    ensure!(resident < RESIDENT_MAX, "{} MiB resident", resident >> 20);
+    let resident = allocated_bytes(running.pid())?;
+    ensure!(resident < RESIDENT_MAX, "{} MiB resident without the program's code", resident >> 20);
     transact(&mut client, 1).context("after the random requests")?;
     drop(running);
     // What the random requests have left in the coordinators' logs is loaded again.
@@ -95,10 +95,17 @@ pub fn send_random_requests(env: &TestEnv) -> Result<String> {
     transact(&mut Connection::open(&spec.address())?, 2).context("after a kill")?;
     ensure!(restarted.is_alive() && !restarted.output().contains("panicked"), "{}", restarted.output());
     Ok(format!(
-        "{REQUESTS} requests, {} connections closed, {} MiB resident",
+        "{REQUESTS} requests, {} connections closed, {} MiB resident without the program's code",
         random_client.closed,
         resident >> 20
     ))
+}
+
+/// The resident memory without mapped files. An unoptimised program has 70 MiB of those, whatever its requests are.
+fn allocated_bytes(pid: u32) -> Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.strip_suffix("kB"));
+    Ok(kib.context("the process has no RssAnon")?.trim().parse::<u64>()? * 1024)
 }
 
 /// A normal transaction of one record and one offset.
