@@ -86,7 +86,8 @@ pub fn send_random_requests(env: &TestEnv) -> Result<String> {
     }
     running.check_alive()?;
     ensure!(!running.output().contains("panicked"), "the broker panicked:\n{}", running.tail());
-    let resident = allocated_bytes(running.pid())?;
+    // An unoptimised program maps 70 MiB of its own file, whatever its requests are.
+    let resident = chronik_rig::process::anonymous_bytes(running.pid())?;
     ensure!(resident < RESIDENT_MAX, "{} MiB resident without the program's code", resident >> 20);
     transact(&mut client, 1).context("after the random requests")?;
     drop(running);
@@ -99,13 +100,6 @@ pub fn send_random_requests(env: &TestEnv) -> Result<String> {
         random_client.closed,
         resident >> 20
     ))
-}
-
-/// The resident memory without mapped files. An unoptimised program has 70 MiB of those, whatever its requests are.
-fn allocated_bytes(pid: u32) -> Result<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.strip_suffix("kB"));
-    Ok(kib.context("the process has no RssAnon")?.trim().parse::<u64>()? * 1024)
 }
 
 /// A normal transaction of one record and one offset.

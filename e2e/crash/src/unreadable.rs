@@ -35,8 +35,9 @@ pub fn a_block_of_a_segment(env: &TestEnv) -> Result<String> {
     }
     // The restart empties the caches: what was just written is served from memory.
     running.terminate()?;
+    let files = segments(&spec.data_dir)?;
+    ensure!(files.len() > 2, "too few segments: {files:?}");
     let oldest = oldest_segment(&spec.data_dir)?;
-    ensure!(std::fs::metadata(&oldest)?.len() <= 1 << 20, "the oldest segment was not closed");
     let bad = (std::fs::metadata(&oldest)?.ino(), RECORD_BYTES as u64 * UNREADABLE as u64 + 50_000);
     mounted.state().lock().faults_mut().unreadable = Some(bad);
 
@@ -74,6 +75,11 @@ pub fn a_block_of_a_segment(env: &TestEnv) -> Result<String> {
 
 /// The first file of the only topic.
 pub(crate) fn oldest_segment(data_dir: &Path) -> Result<PathBuf> {
+    segments(data_dir)?.into_iter().next().context("no segment")
+}
+
+/// All segment files, in the order of their paths.
+fn segments(data_dir: &Path) -> Result<Vec<PathBuf>> {
     let mut dirs = vec![data_dir.join("topics")];
     let mut files = Vec::new();
     while let Some(dir) = dirs.pop() {
@@ -86,5 +92,5 @@ pub(crate) fn oldest_segment(data_dir: &Path) -> Result<PathBuf> {
         }
     }
     files.sort();
-    files.into_iter().next().context("no segment")
+    Ok(files)
 }
