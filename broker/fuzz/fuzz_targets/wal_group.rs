@@ -84,7 +84,7 @@ fn run(data: &[u8]) {
     let mut replay = Replay::new(Checkpoint::default(), 100);
     let recovered =
         recover(&mut Memory(file), wal, Some(WalPosition(0)), PlantedBugs::default(), &mut |e| match e {
-            Event::Group(group) => replay.group(&group, &mut |_| None, &mut |_, _, _| Ok(Vec::new())),
+            Event::Group(group) => replay.group(&group, &mut |_| None, &mut &[][..]),
             Event::Hole(hole) => replay.hole(hole),
         })
         .expect("the header is valid");

@@ -18,8 +18,39 @@ use crate::log::{
 use crate::wal::format::{EntryKind, Item};
 use crate::wal::recovery::{FoundGroup, Hole, Row};
 
-/// Reads a partition's segment from a position up to its listed length, as far as the file reaches, or says why it cannot.
-pub type ReadSegment<'a> = &'a mut dyn FnMut(TopicIdPartition, &SegmentState, u64) -> Result<Vec<u8>, String>;
+/// The files that hold the runs which have bypassed the WAL.
+pub trait SegmentFiles {
+    /// Reads a segment from a position up to its listed length, as far as the file reaches.
+    ///
+    /// # Errors
+    /// The reason why it cannot be read.
+    fn read(&mut self, id: TopicIdPartition, segment: &SegmentState, from: u64) -> Result<Vec<u8>, String>;
+
+    /// The batches of a segment that a reader would find in spite of damage, without those of its `earlier` state.
+    fn intact_batches(
+        &mut self,
+        id: TopicIdPartition,
+        segment: &SegmentState,
+        earlier: &SegmentState,
+    ) -> Vec<Bytes>;
+}
+
+/// One file in memory, for tests.
+impl SegmentFiles for &[u8] {
+    fn read(&mut self, _: TopicIdPartition, _: &SegmentState, from: u64) -> Result<Vec<u8>, String> {
+        Ok(self.get(from as usize..).unwrap_or_default().to_vec())
+    }
+
+    fn intact_batches(
+        &mut self,
+        _: TopicIdPartition,
+        _: &SegmentState,
+        earlier: &SegmentState,
+    ) -> Vec<Bytes> {
+        let added = self.get(earlier.bytes as usize..).unwrap_or_default();
+        Batches::new(added, Crc::Check).flatten().map(|(_, at)| Bytes::copy_from_slice(&added[at])).collect()
+    }
+}
 
 /// A partition after replay.
 #[derive(Clone, Debug)]
@@ -135,7 +166,7 @@ impl Replay {
         &mut self,
         group: &FoundGroup<'_>,
         keep: &mut dyn FnMut(&[u8]) -> Option<Bytes>,
-        read: ReadSegment<'_>,
+        files: &mut dyn SegmentFiles,
     ) {
         for item in group.items {
             if self.deleted.contains(&item.tp) {
@@ -155,7 +186,7 @@ impl Replay {
                 }
                 EntryKind::SegmentAppend => {
                     let position = group.body_position(item);
-                    self.partition(item.tp).append_in_segment(item, position, group.body(item), read);
+                    self.partition(item.tp).append_in_segment(item, position, group.body(item), files);
                 }
                 EntryKind::LogStart => {
                     self.partition(item.tp).start_at(item.first, group.body_position(item))
@@ -316,7 +347,13 @@ impl Partition {
 
     /// Replays a run that has bypassed the WAL. Its segments count from now on even if the run is damaged, so that nothing
     /// overwrites them.
-    fn append_in_segment(&mut self, item: &Item, position: WalPosition, body: &[u8], read: ReadSegment<'_>) {
+    fn append_in_segment(
+        &mut self,
+        item: &Item,
+        position: WalPosition,
+        body: &[u8],
+        files: &mut dyn SegmentFiles,
+    ) {
         // The checkpoint has all that such an item says, and its files may have been replaced or deleted since.
         if position < self.state.truncated_at || item.last < self.next {
             return;
@@ -328,14 +365,15 @@ impl Partition {
 
         let newest_before = self.state.segments.last().cloned();
         self.adopt(&described);
-        let run = read(item.tp, &described.segment, described.position)
+        let run = files
+            .read(item.tp, &described.segment, described.position)
             .and_then(|run| described.verify(&run).map(|()| run).map_err(|e| e.to_string()));
         match run {
             Ok(run) => _ = self.continue_with(item, &run),
             Err(cause) => self.lose_run(item, &cause),
         }
         if self.fenced.is_some() {
-            self.apply_from_segments(item.tp, newest_before, read);
+            self.apply_from_segments(item.tp, newest_before, files);
         }
 
         // The earlier runs were written to the segments before this one.
@@ -359,7 +397,7 @@ impl Partition {
         &mut self,
         id: TopicIdPartition,
         newest_before: Option<SegmentState>,
-        read: ReadSegment<'_>,
+        files: &mut dyn SegmentFiles,
     ) {
         let start = self.state.segment_end;
         self.producers = self.segment_producers.clone();
@@ -370,16 +408,10 @@ impl Partition {
         let grown: Vec<SegmentState> =
             self.state.segments.iter().filter(|file| file.end_offset > start).cloned().collect();
         for file in grown {
-            let known = applied.as_ref().filter(|known| known.base_offset == file.base_offset);
-            let bytes = read(id, &file, known.map_or(0, |known| known.bytes)).unwrap_or_default();
-            for (header, range) in Batches::new(&bytes, Crc::Skip).flatten() {
-                let batch = &bytes[range];
-                // No checksum covers the offset.
-                if header.last_offset() < self.next
-                    && Batches::new(batch, Crc::Check).all(|checked| checked.is_ok())
-                {
-                    self.apply(batch);
-                }
+            let earlier = applied.clone().filter(|earlier| earlier.base_offset == file.base_offset);
+            let earlier = earlier.unwrap_or_else(|| SegmentState::empty(file.base_offset));
+            for batch in files.intact_batches(id, &file, &earlier) {
+                self.apply(&batch);
             }
         }
     }

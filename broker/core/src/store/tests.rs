@@ -182,7 +182,7 @@ impl Feed {
             payload_crc: 0,
         };
         let group = FoundGroup { header, items, bytes, slot: 0, file_offset: 8192 };
-        self.0.group(&group, &mut |_| None, &mut |_, _, from| Ok(segment[from as usize..].to_vec()));
+        self.0.group(&group, &mut |_| None, &mut { segment });
     }
 
     fn hole(&mut self, named: Option<Vec<Item>>) {

@@ -10,13 +10,13 @@ use bytes::Bytes;
 use chronik_core::controller::LogEnd;
 use chronik_core::log::{LogError, ProducerBudget};
 use chronik_core::store::checkpoint::SegmentState;
-use chronik_core::store::replay::{Replay, Replayed};
+use chronik_core::store::replay::{Replay, Replayed, SegmentFiles};
 use chronik_core::wal::recovery::{Event, Recovered};
 use chronik_protocol::ids::{DiskUuid, TopicIdPartition, WalPosition};
 use thiserror::Error;
 
 use crate::logs::PRODUCERS_MAX;
-use crate::segments::Segments;
+use crate::segments::{Cursor, Segments, verify_part};
 use crate::upkeep::checkpoints;
 use crate::upkeep::checkpoints::{CHECKPOINT_FILE, ReadCheckpointError};
 use crate::wal::{self, Recovering, WalError, WalOptions};
@@ -107,21 +107,49 @@ fn replay_stopped(
     replayed.map(|(_, partitions)| partitions)
 }
 
-/// [`ReadSegment`](chronik_core::store::replay::ReadSegment)
-fn read_segment(
-    data_dir: &Path,
-    id: TopicIdPartition,
-    segment: &SegmentState,
-    from: u64,
-) -> Result<Vec<u8>, String> {
-    let path = Segments::of(data_dir, id, Vec::new()).path_of(segment);
-    let read = || {
-        let file = File::open(&path)?;
-        let end = segment.bytes.min(file.metadata()?.len());
-        let mut bytes = vec![0; end.saturating_sub(from) as usize];
-        file.read_exact_at(&mut bytes, from).map(|()| bytes)
-    };
-    read().map_err(|e: io::Error| format!("{}: {e}", path.display()))
+/// The segments in a data directory.
+struct DataFiles<'a> {
+    data_dir: &'a Path,
+    read_bytes: u64,
+}
+
+impl DataFiles<'_> {
+    fn path_of(&self, id: TopicIdPartition, segment: &SegmentState) -> PathBuf {
+        Segments::of(self.data_dir, id, Vec::new()).path_of(segment)
+    }
+}
+
+impl SegmentFiles for DataFiles<'_> {
+    fn read(&mut self, id: TopicIdPartition, segment: &SegmentState, from: u64) -> Result<Vec<u8>, String> {
+        self.read_bytes += segment.bytes.saturating_sub(from);
+        let path = self.path_of(id, segment);
+        let read = || {
+            let file = File::open(&path)?;
+            let end = segment.bytes.min(file.metadata()?.len());
+            let mut bytes = vec![0; end.saturating_sub(from) as usize];
+            file.read_exact_at(&mut bytes, from).map(|()| bytes)
+        };
+        read().map_err(|e: io::Error| format!("{}: {e}", path.display()))
+    }
+
+    fn intact_batches(
+        &mut self,
+        id: TopicIdPartition,
+        segment: &SegmentState,
+        earlier: &SegmentState,
+    ) -> Vec<Bytes> {
+        self.read_bytes += segment.bytes.saturating_sub(earlier.bytes);
+        let added = Cursor { at: earlier.bytes, next: earlier.end_offset, ..Cursor::of(segment) };
+        let mut batches = Vec::new();
+        let verified = verify_part(&self.path_of(id, segment), added, &mut |_, batch| {
+            batches.push(batch.clone());
+            io::Result::Ok(())
+        });
+        if let Err(e) = verified {
+            tracing::error!(partition = %id, "the state of its producers may be incomplete: {e}");
+        }
+        batches
+    }
 }
 
 /// Replays what `read` finds in the write-ahead log after the checkpoint.
@@ -146,11 +174,10 @@ fn replay<T>(
     let result = read(position, &mut |event| match event {
         Event::Group(group) => {
             let mut keep = |run: &[u8]| (run.len() <= cache_bytes).then(|| Bytes::copy_from_slice(run));
-            replay.group(&group, &mut keep, &mut |id, segment, from| {
-                unchecked_bytes += segment.bytes.saturating_sub(from);
-                read_segment(data_dir, id, segment, from)
-            });
+            let mut files = DataFiles { data_dir, read_bytes: 0 };
+            replay.group(&group, &mut keep, &mut files);
             replay.evict(cache_bytes);
+            unchecked_bytes += files.read_bytes;
             unchecked_bytes += group.items.iter().map(|item| group.body(item).len() as u64).sum::<u64>();
             if unchecked_bytes >= ProducerBudget::CHECK_EVERY_BYTES {
                 unchecked_bytes = 0;
@@ -189,5 +216,42 @@ pub struct RecoveredPartitions {
 impl Opened {
     pub fn split(self) -> (Recovering, RecoveredPartitions) {
         (self.wal, self.partitions)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_protocol::ids::{ProducerEpoch, ProducerId, Uuid};
+    use chronik_protocol::record_batch::BatchBuilder;
+
+    use super::*;
+    use crate::segments::index::INDEX_EVERY;
+    use crate::testing::TestStorage;
+
+    #[test]
+    fn batches_after_a_damaged_length_count_for_their_producers() {
+        const SMALL: usize = INDEX_EVERY as usize;
+        const LENGTH_AT: u64 = 8;
+        let mut storage = TestStorage::with_sizes(4 << 20, 8 << 20);
+        storage.bypass_from(2 * SMALL);
+        let id = storage.create_topic("t");
+        let partition = storage.partition(id).unwrap();
+        for (producer, bytes) in (0..).zip([SMALL, SMALL, 2 * SMALL]) {
+            let batch = BatchBuilder::new().producer(ProducerId(producer), ProducerEpoch(0), 0);
+            storage.append(&partition, &batch.record(0, None, Some(&vec![7; bytes])).build().into()).unwrap();
+            storage.settle();
+        }
+
+        // Only the batch in the middle stays intact, and only the index says where it begins.
+        let path = partition.on_disk_for_test().segments.path_of(&SegmentState::empty(0));
+        let segment = File::options().write(true).open(path).unwrap();
+        segment.write_all_at(&[0x7f], LENGTH_AT).unwrap();
+        segment.write_all_at(&[8], 3 * SMALL as u64).unwrap();
+
+        let data_dir = &partition.disk.data_dir;
+        let found = replay_stopped(data_dir, &data_dir.join("../wal"), DiskUuid(Uuid::from_u128(7))).unwrap();
+        let found = &found.replayed[&id];
+        assert!(found.fenced.is_some());
+        assert_eq!(found.log.producers.len(), 1);
     }
 }

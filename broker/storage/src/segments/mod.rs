@@ -35,7 +35,7 @@ pub use find::ReadPosition;
 pub use health::{Change, KnownDamage};
 pub use read::{read, records_of};
 pub use select::{Rest, Selected, Selection, select};
-pub use verify::{Damaged, Extent, UncachedFile, verify_file};
+pub use verify::{Damaged, Extent, UncachedFile, verify_file, verify_part};
 pub use walk::{Cursor, Damage, is_damage, walk, walk_from, walk_part};
 
 pub use self::chunk::Chunk;

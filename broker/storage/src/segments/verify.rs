@@ -62,6 +62,11 @@ impl Extent {
         let SegmentState { base_offset, bytes, end_offset, is_dense, .. } = *state;
         Extent { base_offset, bytes, end_offset, is_dense }
     }
+
+    fn cursor(&self) -> Cursor {
+        let Extent { base_offset: next, bytes: end, end_offset, is_dense } = *self;
+        Cursor { at: 0, next, end, end_offset, is_dense }
+    }
 }
 
 /// The result of a verification.
@@ -112,20 +117,19 @@ impl UncachedFile {
     }
 }
 
-/// Verifies a complete file: all checksums, the order of offsets, and the length. After damage, it continues at the next
+/// Verifies a file from `cursor` on: all checksums, the order of offsets, and the length. After damage, it continues at the next
 /// intact batch, which it finds by the length of the damaged one or by the index. `each` is called with every intact batch.
 ///
 /// # Errors
 /// When reading fails for another reason than damage, or `each` fails.
-pub fn verify<E: From<io::Error>>(
+fn verify<E: From<io::Error>>(
     read: ReadAt<'_>,
     known: &[Entry],
-    extent: &Extent,
+    mut cursor: Cursor,
     each: &mut dyn FnMut(&BatchHeader, &Bytes) -> Result<(), E>,
 ) -> Result<Verified, E> {
-    let Extent { base_offset, bytes: end, end_offset, is_dense } = *extent;
+    let Cursor { end, end_offset, .. } = cursor;
     let mut found = Verified::default();
-    let mut cursor = Cursor { at: 0, next: base_offset, end, end_offset, is_dense };
 
     loop {
         let damage = walk_from(read, cursor, &mut |_, header, batch| {
@@ -209,10 +213,22 @@ fn readable(read: io::Result<Bytes>) -> io::Result<Option<Bytes>> {
 /// Verifies the file at `path`.
 ///
 /// # Errors
-/// As [`verify`], and when the file cannot be opened.
+/// When the file cannot be opened or read for another reason than damage, or `each` fails.
 pub fn verify_file<E: From<io::Error>>(
     path: &Path,
     extent: &Extent,
+    each: &mut dyn FnMut(&BatchHeader, &Bytes) -> Result<(), E>,
+) -> Result<Verified, E> {
+    verify_part(path, extent.cursor(), each)
+}
+
+/// Like [`verify_file`], for a part of the file. Of the result, only the damage is valid unless the part begins at 0.
+///
+/// # Errors
+/// As [`verify_file`].
+pub fn verify_part<E: From<io::Error>>(
+    path: &Path,
+    part: Cursor,
     each: &mut dyn FnMut(&BatchHeader, &Bytes) -> Result<(), E>,
 ) -> Result<Verified, E> {
     let known = index::entries(path);
@@ -220,15 +236,15 @@ pub fn verify_file<E: From<io::Error>>(
         Ok(file) => file,
         Err(e) if is_damage(&e) || e.kind() == io::ErrorKind::NotFound => {
             let lost = Damaged {
-                at: 0,
-                to: extent.bytes,
-                from_offset: extent.base_offset,
-                to_offset: extent.end_offset,
+                at: part.at,
+                to: part.end,
+                from_offset: part.next,
+                to_offset: part.end_offset,
                 why: format!("the file cannot be opened: {e}"),
             };
             return Ok(Verified { damaged: vec![lost], ..Verified::default() });
         }
         Err(e) => return Err(named(path, e).into()),
     };
-    verify(&mut |at, len| file.read(at, len), &known, extent, each)
+    verify(&mut |at, len| file.read(at, len), &known, part, each)
 }

@@ -172,14 +172,15 @@ fn only_the_batch_with_an_unreadable_position_is_lost() {
         seen += 1;
         Ok::<_, io::Error>(())
     };
-    let damaged =
-        verify::verify(read, &index::entries(&segment.path()), &segment.extent(), each).unwrap().damaged;
+    let damaged = verify::verify(read, &index::entries(&segment.path()), segment.extent().cursor(), each)
+        .unwrap()
+        .damaged;
     let offsets: Vec<_> = damaged.iter().map(|d| (d.from_offset, d.to_offset)).collect();
     assert_eq!((offsets, seen), (vec![(40, 41)], END - 1));
     // An error such as too many open files does not mean that the file is damaged.
     let starved = &mut |_: u64, _: usize| Err(io::Error::from_raw_os_error(libc::EMFILE));
     let each = &mut |_: &BatchHeader, _: &Bytes| Ok::<_, io::Error>(());
-    assert!(verify::verify(starved, &[], &segment.extent(), each).is_err());
+    assert!(verify::verify(starved, &[], segment.extent().cursor(), each).is_err());
 }
 
 /// Reads from `from` on like a fetch, until the end or an error.
