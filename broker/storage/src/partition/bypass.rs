@@ -273,7 +273,7 @@ impl<'a> Bypass<'a> {
     }
 
     /// Ends a thread's work on the queue. Returns true if entries wait, so that it has to be scheduled again.
-    pub fn has_more(self) -> bool {
+    pub fn end_turn(self) -> bool {
         let entries = lock(&self.queue().entries);
         self.queue().is_active.store(!entries.is_empty(), Ordering::Release);
         !entries.is_empty()

@@ -74,8 +74,8 @@ pub struct Partition {
     /// `None` if there is only one replica.
     assignment: Mutex<Option<Assignment>>,
     on_disk: OnDiskLock,
-    /// See [`upkeep::SegmentWriting::token`].
-    append_token: Mutex<()>,
+    /// See [`upkeep::SegmentWriting::lock_appends`].
+    append_lock: Mutex<()>,
     bypass_queue: bypass::BypassQueue,
 
     // The state of single roles, which needs none of these locks.
@@ -116,7 +116,7 @@ impl Partition {
             uses_tier: AtomicBool::new(false),
             compaction_holds: AtomicU32::new(0),
             on_disk: OnDiskLock::new(on_disk),
-            append_token: Mutex::default(),
+            append_lock: Mutex::default(),
             bypass_queue: Default::default(),
             wal_bookmarks: Bookmarks::default(),
             scans: Default::default(),

@@ -1,6 +1,7 @@
 //! The lock around a partition's segments. It is held across disk I/O, so threads that serve connections never take it.
 
 use std::collections::VecDeque;
+use std::io;
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
@@ -39,6 +40,14 @@ pub(crate) struct Unlogged {
 impl OnDisk {
     pub fn new(segments: Segments, producers: ProducerStateMap, cleaned_to: Offset) -> OnDisk {
         OnDisk { segments, producers, cleaned_to, failing_since: None, unlogged: VecDeque::new() }
+    }
+
+    /// Makes the appended batches count. `producers` is the state after them.
+    pub fn sync(&mut self, producers: ProducerStateMap) -> io::Result<()> {
+        self.segments.sync()?;
+        self.segments.close();
+        self.producers = producers;
+        Ok(())
     }
 
     fn forget_logged(&mut self, log: &PartitionLog) {

@@ -26,23 +26,22 @@ const EARLIER_BYTES_MIN: usize = 1 << 20;
 /// Writes a partition's next run. Returns whether more entries wait.
 pub(crate) fn write_run(partition: &Arc<Partition>, progress: &Progress) -> bool {
     let bypass = partition.bypass();
-    let Some(run) = bypass.take_run() else { return bypass.has_more() };
+    let Some(run) = bypass.take_run() else { return bypass.end_turn() };
 
     let is_possible = !bypass.is_paused() && bypass.wait_for_records_before(run.entry.first);
     match is_possible.then(|| write_measured(partition, &run, progress)).flatten() {
         Some(item) => bypass.log_item(run.entry, &item),
         None => bypass.log_records(run.entry),
     }
-    bypass.has_more()
+    bypass.end_turn()
 }
 
-/// Writes a run within the device limit, and tells the log and the watchdog how long that takes.
+/// Writes a run, and tells the log and the watchdog how long that takes.
 fn write_measured(partition: &Arc<Partition>, run: &LargeRun, progress: &Progress) -> Option<BypassItem> {
     let disk = &partition.disk;
     let bytes = run.entry.body.len() as u64;
     partition.bypass().send_to_followers(&run.entry);
 
-    let _transfer = disk.wal.pacer().begin_bypassing_write(bytes);
     let began = Instant::now();
     progress.busy_since(Some(began));
     let item = write_or_abandon(partition, &run.entry);
@@ -57,7 +56,7 @@ fn write_measured(partition: &Arc<Partition>, run: &LargeRun, progress: &Progres
 
 fn write_or_abandon(partition: &Arc<Partition>, run: &Entry) -> Option<BypassItem> {
     let writing = partition.segment_writing();
-    let _token = writing.token();
+    let _appending = writing.lock_appends();
     write(partition, run).unwrap_or_else(|e| {
         writing.abandon();
         partition.bypass().pause();

@@ -543,14 +543,14 @@ impl Committer {
         let pacer = &self.shared.pacer;
         let max_in_flight = self.writer.file.max_in_flight();
         let quiet_for_us = self.quiet.left_us(at_us);
-        if quiet_for_us > 0 {
+        let bypassed = self.shared.large_writes.take_bypassed();
+        if quiet_for_us > 0 || bypassed.bytes > 0 {
             let has_backlog = self.sizes.is_held_back_by_limit(self.commit.waiting_bytes());
             self.device_limit.flushed(flush_us, max_in_flight, pacer.take_held_back() || has_backlog);
         }
         pacer.flushed(flush_us, self.device_limit.bytes(), quiet_for_us);
 
         let device_limit = (quiet_for_us > 0).then(|| self.device_limit.bytes());
-        let bypassed = self.shared.large_writes.take_bypassed();
         self.bypassed_bytes += bypassed.bytes;
         let group = GroupWritten { bytes, flush_us, at_us, device_limit, bypassed };
         if let Some(sizes) = self.sizes.written(group, max_in_flight) {

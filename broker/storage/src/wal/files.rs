@@ -2,6 +2,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -78,6 +79,21 @@ pub fn open_uncached(path: &Path) -> io::Result<File> {
 /// Whether the file was opened to bypass the page cache.
 pub fn is_uncached(file: &File) -> bool {
     rustix::fs::fcntl_getfl(file).is_ok_and(|flags| flags.contains(rustix::fs::OFlags::DIRECT))
+}
+
+/// Gives a file's dirty pages to the device, and waits for them. Unlike a flush, this makes nothing durable. A later flush does not
+/// report its errors again.
+pub fn write_back(file: &File) -> io::Result<()> {
+    let flags =
+        libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    // SAFETY: the call takes no pointer, and the descriptor is open.
+    #[allow(unsafe_code)]
+    let result = unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) };
+    match (result != 0).then(io::Error::last_os_error) {
+        // A sandbox may lack the call. The flush then writes the pages.
+        Some(e) if !matches!(e.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) => Err(e),
+        _ => Ok(()),
+    }
 }
 
 /// Opens a WAL file for reading, without the page cache if the file system supports it.

@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use chronik_core::wal::device_limit::DeviceLimit;
 use chronik_core::wal::pacing::{PAUSE_MAX, Pressure, Rate, usual_flush_us};
 
 use super::transfers::{Transfer, Transfers};
@@ -13,6 +14,9 @@ use crate::lock;
 
 /// A log that has written nothing for this long needs no pauses.
 const IDLE_AFTER_US: u64 = 1_000_000;
+/// A run's journal entries and its item queue behind the bytes of other runs. If the device had all of them at once, all would
+/// end together, and it would be idle until their producers have sent more.
+const BYPASSING_PARTS: u64 = 3;
 
 pub struct Pacer {
     origin: Instant,
@@ -37,14 +41,13 @@ pub struct Pacer {
 impl Default for Pacer {
     fn default() -> Pacer {
         let origin = Instant::now();
-        let [flush_us, idle_at_us, device_limit, quiet_until_us, foreground_until_us] =
-            [0; 5].map(AtomicU64::new);
+        let [flush_us, idle_at_us, quiet_until_us, foreground_until_us] = [0; 4].map(AtomicU64::new);
         Pacer {
             origin,
             flush_us,
             idle_at_us,
             rested_at: Mutex::new(origin),
-            device_limit,
+            device_limit: AtomicU64::new(DeviceLimit::default().bytes()),
             quiet_until_us,
             has_held_back: AtomicBool::new(false),
             reads: Transfers::default(),
@@ -98,16 +101,19 @@ impl Pacer {
 
     /// Blocks until the device limit has room for a read of this size. The caller must hold no lock.
     pub fn begin_read(&self, bytes: u64) -> Transfer<'_> {
-        self.begin(&self.reads, bytes)
+        self.begin(&self.reads, bytes, |_| self.device_limit())
     }
 
-    /// Like [`Pacer::begin_read`], for a run that bypasses the log.
+    /// Like [`Pacer::begin_read`], for a run that bypasses the log. Without a quiet topic, the device gets a part of all runs.
     pub fn begin_bypassing_write(&self, bytes: u64) -> Transfer<'_> {
-        self.begin(&self.bypassing_writes, bytes)
+        self.begin(&self.bypassing_writes, bytes, |all_bytes| {
+            let part = (all_bytes / BYPASSING_PARTS).max(self.device_limit.load(Ordering::Relaxed));
+            part.min(self.device_limit())
+        })
     }
 
-    fn begin<'a>(&self, transfers: &'a Transfers, bytes: u64) -> Transfer<'a> {
-        let (transfer, has_waited) = transfers.begin(bytes, || self.device_limit());
+    fn begin<'a>(&self, transfers: &'a Transfers, bytes: u64, limit: impl Fn(u64) -> u64) -> Transfer<'a> {
+        let (transfer, has_waited) = transfers.begin(bytes, limit);
         if has_waited {
             self.has_held_back.store(true, Ordering::Relaxed);
         }
@@ -232,6 +238,16 @@ mod tests {
             (pacer.piece_bytes(&Rate::default(), Pressure::FULL), pacer.take_held_back())
         };
         assert_eq!([piece(3_600_000_000), piece(0)], [(1 << 20, true), (4 << 20, false)]);
+    }
+
+    #[test]
+    fn bypassing_writes_keep_to_the_device_limit_without_a_quiet_topic() {
+        let pacer = Pacer::default();
+        pacer.flushed(1_000, 1 << 20, 0);
+        let _reads = [(); 2].map(|()| pacer.begin_read(1 << 20));
+        assert!(!pacer.take_held_back());
+        let _writes = [(); 2].map(|()| pacer.begin_bypassing_write(1 << 20));
+        assert!(pacer.take_held_back());
     }
 
     #[test]

@@ -13,6 +13,7 @@ struct Counts {
     /// Of the transfers under way from the number `counted_from` on.
     bytes: u64,
     counted_from: u64,
+    waiting_bytes: u64,
     /// Transfers begin in the order of their numbers.
     next_number: u64,
     begun: u64,
@@ -32,14 +33,16 @@ pub struct Transfer<'a> {
 }
 
 impl Transfers {
-    /// Blocks until the transfers under way have less than `limit()` bytes, which must be positive. Also returns whether it has waited.
-    pub fn begin(&self, bytes: u64, limit: impl Fn() -> u64) -> (Transfer<'_>, bool) {
+    /// Blocks until the transfers under way have fewer bytes than `limit` returns, which must be positive. It gets the bytes
+    /// of all transfers, waiting or under way. Also returns whether this one has waited.
+    pub fn begin(&self, bytes: u64, limit: impl Fn(u64) -> u64) -> (Transfer<'_>, bool) {
         let mut counts = lock(&self.counts);
         let number = counts.next_number;
         counts.next_number += 1;
+        counts.waiting_bytes += bytes;
 
         let mut has_waited = false;
-        while counts.begun < number || counts.bytes >= limit() {
+        while counts.begun < number || counts.bytes >= limit(counts.bytes + counts.waiting_bytes) {
             has_waited = true;
             let waited;
             (counts, waited) =
@@ -50,6 +53,7 @@ impl Transfers {
         }
 
         counts.begun += 1;
+        counts.waiting_bytes -= bytes;
         counts.bytes += bytes;
         self.wake_next(&counts);
         (Transfer { transfers: self, number, bytes }, has_waited)
@@ -79,18 +83,18 @@ mod tests {
     #[test]
     fn a_transfer_beyond_the_limit_waits_for_the_end_of_another() {
         let transfers = Transfers::default();
-        let [first, second] = [(); 2].map(|()| transfers.begin(60, || 100));
+        let [first, second] = [(); 2].map(|()| transfers.begin(60, |_| 100));
         assert!(!first.1 && !second.1, "below the limit, any size fits");
 
         std::thread::scope(|scope| {
-            let third = scope.spawn(|| transfers.begin(1, || 100).1);
+            let third = scope.spawn(|| transfers.begin(1, |_| 100).1);
             while lock(&transfers.counts).next_number < 3 {
                 std::thread::yield_now();
             }
             drop(first);
             assert!(third.join().unwrap());
         });
-        assert!(transfers.begin(1, || 50).1, "the second one hangs");
-        assert!(!transfers.begin(1, || 50).1, "which delays only one other");
+        assert!(transfers.begin(1, |_| 50).1, "the second one hangs");
+        assert!(!transfers.begin(1, |_| 50).1, "which delays only one other");
     }
 }

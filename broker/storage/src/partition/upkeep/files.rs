@@ -51,7 +51,7 @@ impl<'a> SegmentFiles<'a> {
 
     /// Removes the partition's directories.
     pub fn remove_all(self) -> io::Result<()> {
-        let _token = self.partition.segment_writing().token();
+        let _appending = self.partition.segment_writing().lock_appends();
         self.partition.on_disk().segments.remove(&|path| self.partition.disk.discard_file(path))
     }
 

@@ -15,6 +15,7 @@ use crate::lock;
 use crate::partition::Partition;
 use crate::partition::on_disk::Unlogged;
 use crate::segments::{Chunk, Limits};
+use crate::wal::files::write_back;
 
 /// Why records have not reached their segment.
 #[derive(Clone, Copy)]
@@ -42,8 +43,8 @@ pub(crate) struct SegmentWriting<'a> {
 impl<'a> SegmentWriting<'a> {
     /// Waits for the right to append to the segments. It is taken before all other locks, and nobody holds it while waiting for
     /// the write-ahead log.
-    pub fn token(self) -> MutexGuard<'a, ()> {
-        lock(&self.partition.append_token)
+    pub fn lock_appends(self) -> MutexGuard<'a, ()> {
+        lock(&self.partition.append_lock)
     }
 
     /// Queues the partition for the segment writer, unless it is queued already.
@@ -112,6 +113,14 @@ impl<'a> SegmentWriting<'a> {
         self.partition.on_disk().segments.append(chunk, limits)
     }
 
+    /// Gives about `bytes` of appended batches to the device, within the device limit, and waits for them. They still need a flush,
+    /// which then waits only for the file system's journal, while the device takes the next run.
+    pub fn write_back_segments(self, bytes: u64) -> io::Result<()> {
+        let Some(file) = self.partition.on_disk().segments.unflushed_file() else { return Ok(()) };
+        let _transfer = self.partition.disk.wal.pacer().begin_bypassing_write(bytes);
+        write_back(&file)
+    }
+
     /// Flushes the batches that the calling thread has appended to the segments. Reads continue meanwhile.
     pub fn flush_segments(self) -> io::Result<()> {
         let Some(file) = self.partition.on_disk().segments.unflushed_file() else { return Ok(()) };
@@ -122,11 +131,7 @@ impl<'a> SegmentWriting<'a> {
 
     /// Makes the appended batches count. `producers` is the state after them.
     pub fn sync_segments(self, producers: ProducerStateMap) -> io::Result<()> {
-        let mut on_disk = self.partition.on_disk();
-        on_disk.segments.sync()?;
-        on_disk.segments.close();
-        on_disk.producers = producers;
-        Ok(())
+        self.partition.on_disk().sync(producers)
     }
 
     /// Like [`Self::sync_segments`], if the appended batches end with a `run` from the offset `first` on that bypasses the write-ahead
@@ -138,9 +143,7 @@ impl<'a> SegmentWriting<'a> {
         [producers_before, producers]: [ProducerStateMap; 2],
     ) -> io::Result<BypassItem> {
         let mut on_disk = self.partition.on_disk();
-        on_disk.segments.sync()?;
-        on_disk.segments.close();
-        on_disk.producers = producers;
+        on_disk.sync(producers)?;
 
         let mut files = on_disk.segments.unrecorded().to_vec();
         let newest = files.pop().expect("a file that was just synced is not recorded yet");

@@ -36,10 +36,10 @@ impl Turn {
     /// Takes a partition's turn. Records that cannot be written keep the shared WAL files from being reused. So after
     /// [`WRITE_RETRY_PERIOD`] the partition gets a new segment, and [`free_wal_of`] is called if the WAL is nearly full.
     pub fn take(&self, partition: &Arc<Partition>) -> io::Result<Written> {
-        let token = partition.segment_writing().token();
+        let appending = partition.segment_writing().lock_appends();
         let e = match self.write_pieces(partition) {
             Ok((written, last_piece_began)) => {
-                drop(token);
+                drop(appending);
                 partition.segment_writing().write_succeeded();
                 partition.disk.wal.pacer().rest(last_piece_began, self.pressure);
                 return Ok(written);
@@ -56,7 +56,7 @@ impl Turn {
         };
 
         let remedy = partition.segment_writing().write_failed(failure, WRITE_RETRY_PERIOD);
-        drop(token);
+        drop(appending);
         match remedy {
             // Otherwise producers would be admitted by the last estimate until after the retry.
             Remedy::CheckSpace => partition.disk.space.check_now(),
@@ -76,12 +76,12 @@ impl Turn {
         }
 
         // A run that bypasses the log needs it, and producers wait for that run.
-        let is_token_awaited = || partition.bypass().is_active();
+        let is_lock_awaited = || partition.bypass().is_active();
         let mut write = SegmentWrite::begin(partition).with_read_back(self.read_back.clone());
         loop {
             partition.disk.space.check_regularly();
             written.bytes += write.chunk(self.piece_bytes, partition.disk.now_ms())?;
-            if written.bytes >= self.bytes || !write.has_more() || is_token_awaited() {
+            if written.bytes >= self.bytes || !write.has_more() || is_lock_awaited() {
                 break;
             }
 
@@ -89,7 +89,7 @@ impl Turn {
             written.worked += started.elapsed();
             partition.disk.wal.pacer().rest(started, self.pressure);
             started = Instant::now();
-            if is_token_awaited() {
+            if is_lock_awaited() {
                 break;
             }
         }

@@ -32,7 +32,7 @@ pub struct SegmentWrite<'a> {
 }
 
 impl<'a> SegmentWrite<'a> {
-    /// The caller must hold the partition's [token](crate::partition::upkeep::SegmentWriting::token) until the write has ended.
+    /// The caller must hold the partition's [lock for appends](crate::partition::upkeep::SegmentWriting::lock_appends) until the write has ended.
     pub fn begin(partition: &'a Arc<Partition>) -> SegmentWrite<'a> {
         let limits = Limits::of(&partition.settings().topic);
         let (producers, next) = partition.producer_states().segment_producers_and_end();
@@ -151,6 +151,7 @@ impl<'a> SegmentWrite<'a> {
         let (producers, _) = self.state.finish();
 
         writing.append_chunk(&Chunk { pieces: &batches.into_pieces(), first, next, now_ms }, &self.limits)?;
+        writing.write_back_segments(bytes.len() as u64)?;
         simulated_bug!(ItemBeforeSync => writing.skip_flush());
         writing.flush_segments()?;
         let producers = [producers_before, producers].map(|state| state.with_limit(self.producers_max));
