@@ -1,6 +1,6 @@
 //! A disk with a limited bandwidth and a limited number of operations, like a volume in a cloud.
 //!
-//! It is a real ext4 on a loop device, so the page cache and the file system's journal behave as usual. The device's file is in
+//! It is a real ext4 or XFS on a loop device, so the page cache and the file system's journal behave as usual. The device's file is in
 //! memory, behind FUSE, which delays its replies.
 
 mod device;
@@ -18,6 +18,24 @@ use self::queue::Queue;
 pub use self::queue::{Limits, Usage};
 use crate::mount::detach;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileSystem {
+    Ext4,
+    Xfs,
+}
+
+impl FileSystem {
+    fn mkfs(self, device: &str) -> Command {
+        let (program, options): (_, &[&str]) = match self {
+            FileSystem::Ext4 => ("mkfs.ext4", &["-E", "lazy_itable_init=0"]),
+            FileSystem::Xfs => ("mkfs.xfs", &[]),
+        };
+        let mut command = Command::new(program);
+        command.arg("-q").args(options).arg(device);
+        command
+    }
+}
+
 /// A mounted disk. Dropping it unmounts it, and frees its memory.
 pub struct LimitedDisk {
     path: PathBuf,
@@ -30,11 +48,11 @@ pub struct LimitedDisk {
 
 impl LimitedDisk {
     /// Mounts an empty disk at `path`, at first without limits. Needs what [`crate::mount::unavailable`] checks, loop devices,
-    /// `losetup` and `mkfs.ext4`.
+    /// `losetup` and the file system's `mkfs`.
     ///
     /// # Errors
     /// When one of these is missing.
-    pub fn new(path: &Path) -> io::Result<LimitedDisk> {
+    pub fn new(path: &Path, file_system: FileSystem) -> io::Result<LimitedDisk> {
         let device_dir = path.with_extension("device");
         for dir in [path, &device_dir] {
             // A run that was killed may have left its mount behind.
@@ -48,7 +66,7 @@ impl LimitedDisk {
 
         let file = disk.device_dir.join(device::FILE_NAME);
         let device = run(Command::new("losetup").args(["--find", "--show", "--direct-io=on"]).arg(file))?;
-        let mounted = run(Command::new("mkfs.ext4").args(["-q", "-E", "lazy_itable_init=0", &device]))
+        let mounted = run(&mut file_system.mkfs(&device))
             .and_then(|_| run(Command::new("mount").args(["-o", "noatime", &device]).arg(path)));
         // The kernel detaches a device that is in use as soon as it is unmounted.
         run(Command::new("losetup").args(["--detach", &device]))?;

@@ -192,7 +192,9 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     }
     let chosen = chosen(args);
     // Kafka's jars contain its test tools, too.
-    let needs_tools = chosen.iter().any(|row| matches!(row.load, Load::Batches | Load::Read)) && !args.disk;
+    let needs_tools = chosen.iter().any(|row| matches!(row.load, Load::Batches | Load::Read)) && !args.disk
+        || args.cases.contains(&disk::Case::Java)
+        || args.disk && args.cases.is_empty();
     let has_java_clients = args.neighbours || args.slow_clients || args.large_group;
     let jars = match args.no_kafka && !needs_tools && !has_java_clients {
         true => None,

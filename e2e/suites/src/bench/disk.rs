@@ -10,7 +10,7 @@ pub mod slow_clients;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use chronik_faultfs::limited::Limits;
+use chronik_faultfs::limited::{FileSystem, Limits};
 use clap::ValueEnum;
 
 use self::brokers::Program;
@@ -28,6 +28,8 @@ pub enum Model {
     Slow,
     /// The baseline of an EBS volume of the type gp3: 125 MB/s, 3,000 operations a second
     Gp3,
+    /// The same with XFS instead of ext4
+    Gp3Xfs,
     /// The machine's own disk, without a limit; only for the cases that saturate one broker
     Own,
 }
@@ -41,16 +43,20 @@ impl Model {
         };
         match self {
             Model::Slow => Some(gp3_times(0.2)),
-            Model::Gp3 => Some(gp3_times(1.0)),
+            Model::Gp3 | Model::Gp3Xfs => Some(gp3_times(1.0)),
             Model::Own => None,
         }
+    }
+
+    fn file_system(self) -> FileSystem {
+        if self == Model::Gp3Xfs { FileSystem::Xfs } else { FileSystem::Ext4 }
     }
 
     /// The length of a case on this disk, as a part of its length on the slow one. A modelled disk is in memory.
     fn time_factor(self) -> f64 {
         match self {
             Model::Slow => 1.0,
-            Model::Gp3 | Model::Own => 0.4,
+            Model::Gp3 | Model::Gp3Xfs | Model::Own => 0.4,
         }
     }
 }

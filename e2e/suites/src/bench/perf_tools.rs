@@ -55,6 +55,12 @@ impl PerfTools<'_> {
         parse_produced(&output).with_context(|| format!("unexpected output: {output}"))
     }
 
+    /// A producer of records of 1 KiB with one more property, which writes as fast as it can until it is ended.
+    pub fn saturate(&self, bootstrap: &str, topic: &str, property: &str) -> Run {
+        let tool = self.tool("ProducerPerformance", bootstrap, topic, 1_000_000_000);
+        tool.args(["--record-size", "1024", "--throughput", "-1", "--command-property", "acks=all", property])
+    }
+
     /// Writes random lines of a file as fast as possible, with `acks=all` and this `compression.type`.
     ///
     /// # Errors

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use chronik_faultfs::limited::{LimitedDisk, Usage};
+use chronik_faultfs::limited::{FileSystem, LimitedDisk, Usage};
 use chronik_faultfs::mount;
 use chronik_rig::kafka;
 use chronik_rig::process::{self, until};
@@ -96,7 +96,7 @@ impl<'a> Brokers<'a> {
         count: usize,
     ) -> Result<Brokers<'a>> {
         let modelled = (1..=count).filter(|_| model.limits().is_some());
-        let disks = modelled.map(|id| mount_disk(program, &dir, id)).collect::<Result<_>>()?;
+        let disks = modelled.map(|id| mount_disk(program, model.file_system(), &dir, id)).collect::<Result<_>>()?;
         let servers = match program {
             Program::Current(program) | Program::Previous(program) => {
                 chronik_cluster(program, &dir, bed.settings, count)?
@@ -198,14 +198,16 @@ impl<'a> Brokers<'a> {
 }
 
 /// Mounts a disk as the data directory of a broker.
-fn mount_disk(program: Program<'_>, dir: &Path, id: usize) -> Result<LimitedDisk> {
+fn mount_disk(program: Program<'_>, file_system: FileSystem, dir: &Path, id: usize) -> Result<LimitedDisk> {
     if let Some(why) = mount::unavailable() {
         bail!("limited disks cannot be modelled: {why}");
     }
     let path = data_dir(program, dir, id);
-    let disk = LimitedDisk::new(&path).context("cannot mount a limited disk")?;
-    // Kafka takes every directory for a partition.
-    fs::remove_dir(path.join("lost+found"))?;
+    let disk = LimitedDisk::new(&path, file_system).context("cannot mount a limited disk")?;
+    if file_system == FileSystem::Ext4 {
+        // Kafka takes every directory for a partition.
+        fs::remove_dir(path.join("lost+found"))?;
+    }
     if program.is_kafka() {
         disk.limit_dirty_bytes(KAFKA_DIRTY_BYTES)?;
     }

@@ -16,6 +16,10 @@ pub enum Case {
     Replicas,
     /// A replica catches up with 6 partitions on an idle broker
     Rebuild,
+    /// A Java producer with `batch.size=262144` saturates 6 partitions
+    Java,
+    /// kcat saturates 6 partitions, with the defaults of librdkafka
+    Librdkafka,
     /// One producer sends a batch of 256 KiB at a time
     Lone,
     /// As `large`, while batches of 16 KiB saturate the same partitions
@@ -38,7 +42,7 @@ impl Case {
     pub fn partitions(self) -> u32 {
         match self {
             Case::Partitions => 1000,
-            Case::Large | Case::Deep | Case::Replicas | Case::Rebuild | Case::Lone | Case::Mixed => 6,
+            Case::Large | Case::Deep | Case::Replicas | Case::Rebuild | Case::Lone | Case::Mixed | Case::Java | Case::Librdkafka => 6,
             Case::Wide | Case::Steady | Case::Crash | Case::Light => 100,
             Case::Cluster => 300,
         }
@@ -55,7 +59,7 @@ impl Case {
             Case::Partitions | Case::Large | Case::Deep | Case::Wide | Case::Replicas | Case::Mixed => 50.0,
             Case::Steady | Case::Crash => 130.0,
             Case::Cluster => 120.0,
-            Case::Rebuild | Case::Lone | Case::Light => 25.0,
+            Case::Rebuild | Case::Java | Case::Librdkafka | Case::Lone | Case::Light => 25.0,
         }
     }
 
@@ -75,7 +79,7 @@ impl Case {
             )
         };
         let load = match self {
-            Case::Rebuild => return Vec::new(),
+            Case::Rebuild | Case::Java | Case::Librdkafka => return Vec::new(),
             Case::Mixed => return vec![batches(1, 16, 256), batches(4, 16, 16)],
             Case::Partitions => batches(1000, 5, 16),
             Case::Large => batches(1, 16, 256),

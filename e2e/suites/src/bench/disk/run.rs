@@ -5,12 +5,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use chronik_rig::process::{Running, until};
+use chronik_rig::process::{self, Running, until};
 
 use super::brokers::{Brokers, DiskRates, FINISH_LIMIT, Program, Report};
 use super::{Case, Model};
 use crate::bench::Testbed;
 use crate::bench::files::each_file;
+use crate::bench::perf_tools::PerfTools;
 
 const TOPIC: &str = "limited";
 const BEFORE_CRASH: &str = "--producers 64 --in-flight 64 --rate 10000 --warmup 0 --duration 10";
@@ -77,10 +78,10 @@ impl Run<'_> {
             brokers.start_again(0)?;
         }
 
-        let measured = if self.case == Case::Rebuild {
-            self.rebuild(&mut brokers)
-        } else {
-            self.run_loads(&mut brokers)
+        let measured = match self.case {
+            Case::Rebuild => self.rebuild(&mut brokers),
+            Case::Java | Case::Librdkafka => self.run_client(&brokers),
+            _ => self.run_loads(&mut brokers),
         };
         let measured = measured.with_context(|| self.program.name())?;
         brokers.remove()?;
@@ -96,9 +97,33 @@ impl Run<'_> {
             Ok(segment_bytes(&dir) > before + (1 << 20))
         })?;
 
+        self.measure_growth(brokers)
+    }
+
+    /// Runs a real client, which tells nothing exact about a part of its run.
+    fn run_client(&self, brokers: &Brokers<'_>) -> Result<Measured> {
+        let client = if self.case == Case::Java {
+            PerfTools { jars: self.bed.jars()? }.saturate(brokers.bootstrap(), TOPIC, "batch.size=262144")
+        } else {
+            let script = r#"exec kcat -P -b "$1" -t "$2" < <(yes "$3")"#;
+            process::Run::new("bash").args(["-c", script, "bash", brokers.bootstrap(), TOPIC, &"x".repeat(1024)])
+        };
+        let mut client = client.start()?;
+        std::thread::sleep(Duration::from_secs_f64(self.case.warmup_seconds()));
+
+        let measured = self.measure_growth(brokers)?;
+        client.check_alive()?;
+        client.kill()?;
+        Ok(measured)
+    }
+
+    /// Measures how the segments of the last broker grow.
+    fn measure_growth(&self, brokers: &Brokers<'_>) -> Result<Measured> {
+        let dir = brokers.data_dirs().last().context("there is no broker")?;
+        let seconds = self.seconds as usize;
         let mut sizes = vec![segment_bytes(&dir)];
         let began = Instant::now();
-        for _ in 0..self.seconds as usize {
+        for _ in 0..seconds {
             std::thread::sleep(Duration::from_secs(1));
             sizes.push(segment_bytes(&dir));
         }
