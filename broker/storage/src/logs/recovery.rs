@@ -225,6 +225,7 @@ mod tests {
     use chronik_protocol::record_batch::BatchBuilder;
 
     use super::*;
+    use crate::partition::Acknowledge;
     use crate::segments::index::INDEX_EVERY;
     use crate::testing::TestStorage;
 
@@ -238,8 +239,10 @@ mod tests {
         let partition = storage.partition(id).unwrap();
         for (producer, bytes) in (0..).zip([SMALL, SMALL, 2 * SMALL]) {
             let batch = BatchBuilder::new().producer(ProducerId(producer), ProducerEpoch(0), 0);
-            storage.append(&partition, &batch.record(0, None, Some(&vec![7; bytes])).build().into()).unwrap();
-            storage.settle();
+            let batch = batch.record(0, None, Some(&vec![7; bytes])).build();
+            let (_, accepted) = storage.append(&partition, &batch.into()).unwrap();
+            let Acknowledge::When(durable) = accepted.acknowledge else { panic!("not durable yet") };
+            storage.wait(durable);
         }
 
         // Only the batch in the middle stays intact, and only the index says where it begins.

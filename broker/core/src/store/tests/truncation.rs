@@ -91,7 +91,7 @@ impl Disk {
             replay.group(
                 &FoundGroup { header, items, bytes, slot: 0, file_offset: 0 },
                 &mut |_| None,
-                &mut |_, _, _| unreachable!(),
+                &mut &[][..],
             );
         }
         let found = replay.finish().0.remove(&TP).unwrap();
