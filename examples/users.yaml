@@ -49,3 +49,25 @@ spec:
     - resource: {type: cluster}
       operations: [Describe, DescribeConfigs]
       host: 10.0.0.0/8
+---
+# A Kafka Streams application with the id `tally`, which reads `orders` and writes `totals`.
+apiVersion: chronik.io/v1alpha1
+kind: ChronikUser
+metadata:
+  name: tally
+spec:
+  clusterRef:
+    name: secured
+  authentication:
+    type: tls
+  acls:
+    - resource: {type: group, name: tally}
+      operations: [Read]
+    - resource: {type: topic, name: orders}
+      operations: [Read]
+    - resource: {type: topic, name: totals}
+      operations: [Write]
+    - resource: {type: topic, name: tally-, patternType: prefix}
+      operations: [Create, Read, Write, Delete]
+    - resource: {type: transactionalId, name: tally-, patternType: prefix}
+      operations: [Write]

@@ -72,7 +72,7 @@ enum Command {
     Segment(SegmentArgs),
     /// List, create, describe, alter and delete topics
     Topics(TopicsArgs),
-    /// List, describe and delete consumer groups and share groups, and reset their offsets
+    /// List, describe and delete consumer, share and streams groups, and reset their offsets
     Groups(GroupsArgs),
     /// List, add and remove access rules (ACLs)
     Acls(AclsArgs),

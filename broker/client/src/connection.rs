@@ -5,7 +5,7 @@ mod sasl;
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use chronik_protocol::wire::guard;
+use chronik_protocol::wire::{guard, streams};
 use kafka_protocol::messages::ResponseHeader;
 use kafka_protocol::messages::{AddPartitionsToTxnRequest, DeleteRecordsRequest, EndTxnRequest};
 use kafka_protocol::messages::{
@@ -91,6 +91,7 @@ supported! {
     ShareGroupHeartbeatRequest => 1..=1,
     ShareGroupDescribeRequest => 1..=1,
     ShareAcknowledgeRequest => 1..=1,
+    streams::DescribeRequest => 0..=1,
     DescribeShareGroupOffsetsRequest => 0..=0,
     AlterShareGroupOffsetsRequest => 0..=0,
     OffsetFetchRequest => 8..=9,
@@ -207,7 +208,11 @@ impl Connection {
 
     /// The versions of an API that the server supports.
     pub fn offered(&self, api: ApiKey) -> Option<VersionRange> {
-        self.offered.iter().find(|(key, _)| *key == api as i16).map(|(_, versions)| *versions)
+        self.offered_by_key(api as i16)
+    }
+
+    pub(super) fn offered_by_key(&self, api_key: i16) -> Option<VersionRange> {
+        self.offered.iter().find(|(key, _)| *key == api_key).map(|(_, versions)| *versions)
     }
 
     /// Sends `request` in the highest version that both sides support, and waits for the response.
@@ -275,7 +280,7 @@ impl Connection {
 
     async fn exchange_with<R: Request, T>(
         &mut self,
-        (api, frame, version): (ApiKey, Bytes, i16),
+        (api, frame, version): (&'static str, Bytes, i16),
         decode: impl FnOnce(&mut Bytes, i16) -> Result<T, String>,
     ) -> Result<T, ClientError> {
         let response = self.exchange(&frame, api).await?;
@@ -285,14 +290,14 @@ impl Connection {
     fn decode_with<R: Request, T>(
         &mut self,
         response: Bytes,
-        api: ApiKey,
+        api: &str,
         version: i16,
         decode: impl FnOnce(&mut Bytes, i16) -> Result<T, String>,
     ) -> Result<T, ClientError> {
         let mut body = self.without_header(response, R::Response::header_version(version))?;
         let malformed = |what: String| ClientError::Malformed {
             address: self.address.clone(),
-            what: format!("{api:?} {what}"),
+            what: format!("{api} {what}"),
         };
         // The codec would reserve memory for as many elements as the server claims.
         guard::check_response(R::KEY, version, &body).map_err(|error| malformed(error.to_string()))?;
@@ -316,12 +321,12 @@ impl Connection {
         &mut self,
         versions: VersionRange,
         write_body: impl FnOnce(&mut BytesMut, i16) -> Result<(), String>,
-    ) -> Result<(ApiKey, Bytes, i16), ClientError> {
+    ) -> Result<(&'static str, Bytes, i16), ClientError> {
         let bad = |what: String| ClientError::Request { api: format!("API {}", R::KEY), what };
-        let api = ApiKey::try_from(R::KEY).map_err(|()| bad("unknown API".into()))?;
-        let both = self.offered(api).map(|offered| versions.intersect(&offered));
+        let api = guard::request(R::KEY).map_err(|_| bad("unknown API".into()))?.name;
+        let both = self.offered_by_key(R::KEY).map(|offered| versions.intersect(&offered));
         let Some(versions) = both.filter(|both| !both.is_empty()) else {
-            return Err(ClientError::Unsupported { address: self.address.clone(), api: format!("{api:?}") });
+            return Err(ClientError::Unsupported { address: self.address.clone(), api: api.to_owned() });
         };
         let version = versions.max;
 
@@ -344,14 +349,14 @@ impl Connection {
     }
 
     /// Sends a frame and reads the response, including its correlation id.
-    async fn exchange(&mut self, frame: &[u8], api: ApiKey) -> Result<Bytes, ClientError> {
+    async fn exchange(&mut self, frame: &[u8], api: &str) -> Result<Bytes, ClientError> {
         let began = tokio::time::Instant::now();
         let length = self.begin_exchange(frame, api).await?;
         self.finish_exchange(length, api, self.timeout.saturating_sub(began.elapsed())).await
     }
 
     /// Sends a frame, and reads the length of the response.
-    async fn begin_exchange(&mut self, frame: &[u8], api: ApiKey) -> Result<usize, ClientError> {
+    async fn begin_exchange(&mut self, frame: &[u8], api: &str) -> Result<usize, ClientError> {
         // Until the response is complete, a timeout or dropping this future leaves the connection unusable.
         self.broken = true;
         let length = timeout(self.timeout, send_and_read_length(&mut self.stream, frame)).await;
@@ -361,7 +366,7 @@ impl Connection {
     async fn finish_exchange(
         &mut self,
         length: usize,
-        api: ApiKey,
+        api: &str,
         limit: Duration,
     ) -> Result<Bytes, ClientError> {
         let response = timeout(limit, read_response(&mut self.stream, length)).await;
@@ -372,16 +377,13 @@ impl Connection {
         Ok(response)
     }
 
-    fn timed_out(&self, api: ApiKey) -> ClientError {
-        ClientError::Timeout { address: self.address.clone(), api: format!("{api:?}"), after: self.timeout }
+    fn timed_out(&self, api: &str) -> ClientError {
+        ClientError::Timeout { address: self.address.clone(), api: api.to_owned(), after: self.timeout }
     }
 
-    fn exchange_failed(&mut self, api: ApiKey, e: std::io::Error) -> ClientError {
+    fn exchange_failed(&mut self, api: &str, e: std::io::Error) -> ClientError {
         // This is all that a listener with SASL tells a client without it, at the first request after ApiVersions.
-        if self.correlation == 2
-            && api != ApiKey::SaslHandshake
-            && e.kind() == std::io::ErrorKind::UnexpectedEof
-        {
+        if self.correlation == 2 && api != "SaslHandshake" && e.kind() == std::io::ErrorKind::UnexpectedEof {
             let hint = "the server has closed the connection; if it needs SASL, set security.protocol";
             return self.io(std::io::Error::new(e.kind(), hint));
         }
@@ -409,7 +411,7 @@ impl Connection {
         frame.put_i32(self.correlation);
         frame.put_i16(CLIENT_ID.len() as i16);
         frame.put_slice(CLIENT_ID.as_bytes());
-        let response = self.exchange(&frame, ApiKey::ApiVersions).await?;
+        let response = self.exchange(&frame, "ApiVersions").await?;
         let body = self.without_header(response, 0)?;
         let (code, offered) = api_versions(&body).ok_or_else(|| ClientError::Malformed {
             address: self.address.clone(),

@@ -36,7 +36,7 @@ pub struct ListedGroup {
     pub state: String,
     /// `consumer` for consumers; empty for a group that only has committed offsets.
     pub protocol_type: String,
-    /// The rebalance protocol: `classic`, `consumer` for the new one (KIP-848), or `share`. Empty if the server does not
+    /// The rebalance protocol: `classic`, `consumer` for the new one (KIP-848), `share` or `streams`. Empty if the server does not
     /// return it.
     pub kind: String,
 }
@@ -48,7 +48,7 @@ pub struct Group {
     pub id: String,
     /// `Dead` if the group does not exist.
     pub state: String,
-    /// `consumer` for consumers, `share` for a share group.
+    /// `consumer` for consumers, `share` for a share group, `streams` for a streams group.
     pub protocol_type: String,
     /// The assignor that is used.
     pub protocol: String,
@@ -143,6 +143,9 @@ impl Client {
         if self.offered(ApiKey::ShareGroupDescribe).await?.is_some_and(|offered| offered.max >= 1)
             && let Some(group) = self.describe_share_group(id).await?
         {
+            return Ok(group);
+        }
+        if let Some(group) = self.describe_streams_group(id).await? {
             return Ok(group);
         }
         self.describe_classic_group(id).await

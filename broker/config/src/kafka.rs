@@ -244,21 +244,13 @@ const TABLE: &[(&str, Meaning)] = &[
         ",
         NoEffect,
     ),
-    // There are no streams groups. Share groups are always on, and have neither plugins nor threads of their own.
+    // Share groups are always on. They and streams groups have neither plugins nor threads of their own, and no task warms up.
     (
         "
         group.share.assignor.offload.enable group.share.assignors group.share.dlq.manager.class.name
         group.share.enable group.share.initialize.retry.interval.ms group.share.max.groups
-        group.share.persister.class.name group.streams.acceptable.recovery.lag
-        group.streams.assignment.interval.ms group.streams.assignor.offload.enable group.streams.assignors
-        group.streams.heartbeat.interval.ms group.streams.initial.rebalance.delay.ms
-        group.streams.max.assignment.interval.ms group.streams.max.heartbeat.interval.ms
-        group.streams.max.session.timeout.ms group.streams.max.size group.streams.max.standby.replicas
-        group.streams.max.warmup.replicas group.streams.min.assignment.interval.ms
-        group.streams.min.heartbeat.interval.ms group.streams.min.session.timeout.ms
-        group.streams.min.task.offset.interval.ms group.streams.num.standby.replicas
-        group.streams.num.warmup.replicas group.streams.rack.aware.assignment.tags
-        group.streams.session.timeout.ms group.streams.task.offset.interval.ms
+        group.share.persister.class.name group.streams.assignor.offload.enable group.streams.assignors
+        group.streams.max.warmup.replicas group.streams.num.warmup.replicas group.streams.rack.aware.assignment.tags
         group.streams.topology.description.plugin.class share.coordinator.append.linger.ms
         share.coordinator.cached.buffer.max.bytes share.coordinator.cold.partition.snapshot.interval.ms
         share.coordinator.load.buffer.size share.coordinator.snapshot.update.records.per.snapshot

@@ -34,6 +34,12 @@ mod restore;
 mod sessions;
 mod topics;
 
+pub use self::placement::MAX_PARTITIONS_PER_REQUEST;
+pub use self::topics::{
+    Admit, CreatedTopic, DeletedTopic, NewPartitions, NewTopic, TopicRef, TopicResults, auto_create_topics,
+    check_topic_name, create_partitions, create_partitions_within, create_streams_topics, create_topics,
+    create_topics_within, dead_letter_topic, delete_topics, delete_topics_within,
+};
 pub use balance::{
     Balancer, ManualPartitions, balance_interval_ms, requested_plan, stalled_moves, start_moves,
 };
@@ -85,11 +91,6 @@ pub use topics::configs::{
 };
 pub use topics::internal::{create_internal_topic, internal_topic};
 pub use topics::reassignments::{Reassign, reassign};
-pub use topics::{
-    Admit, CreatedTopic, DeletedTopic, NewPartitions, NewTopic, TopicRef, TopicResults, auto_create_topics,
-    check_topic_name, create_partitions, create_partitions_within, create_topics, create_topics_within,
-    dead_letter_topic, delete_topics, delete_topics_within,
-};
 
 /// The image after these records, against which the next part of a request is checked.
 fn after(image: &MetadataImage, records: &[MetadataRecord]) -> Result<MetadataImage, ControllerError> {

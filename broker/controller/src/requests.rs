@@ -8,11 +8,12 @@ use chronik_protocol::ids::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AlterOp, Comparison, ConfigOp, ControllerError, Intent, IsrChange, IsrResults, Join, LeaseRequest,
-    LinkChange, MaintenanceRequest, ProducerIdBlock, Registration, TierChange, Withdrawal, acquire_lease,
-    allocate_producer_ids, auto_create_topics, change_isrs, change_link, change_registration, change_tiers,
-    create_internal_topic, elect_longest, give_up, incremental_alter_configs, join, maintain,
-    register_broker, release_lease, resume_cleanup, undelete_topic, withdraw,
+    AlterOp, Comparison, ConfigOp, ControllerError, CreatedTopic, Intent, IsrChange, IsrResults, Join,
+    LeaseRequest, LinkChange, MaintenanceRequest, NewTopic, ProducerIdBlock, Registration, TierChange,
+    TopicResults, Withdrawal, acquire_lease, allocate_producer_ids, auto_create_topics, change_isrs,
+    change_link, change_registration, change_tiers, create_internal_topic, create_streams_topics,
+    elect_longest, give_up, incremental_alter_configs, join, maintain, register_broker, release_lease,
+    resume_cleanup, undelete_topic, withdraw,
 };
 use crate::topics::dead_letter_topic;
 use crate::topics::reassignments::release_manual_assignments;
@@ -82,6 +83,8 @@ pub enum BrokerRequest {
     CreateMissingTopics {
         names: Vec<String>,
     },
+    /// Creates the internal topics of a streams group. From feature level 13 on.
+    CreateStreamsTopics(Vec<NewTopic>),
     /// Sets fields of WAL profiles, by the names of their settings.
     SetWalProfiles {
         fields: BTreeMap<String, String>,
@@ -114,6 +117,13 @@ pub enum BrokerAnswer {
     Lease(Lease),
     /// The topics that were not created, and why.
     NotCreated(Vec<(String, ControllerError)>),
+}
+
+fn not_created(
+    (records, topics): (Vec<MetadataRecord>, TopicResults<CreatedTopic>),
+) -> (Vec<MetadataRecord>, BrokerAnswer) {
+    let failed = topics.into_iter().filter_map(|(name, created)| Some((name, created.err()?)));
+    (records, BrokerAnswer::NotCreated(failed.collect()))
 }
 
 /// Decides on a request, on the newest committed image. Returns the records to write to the metadata log, and the answer for
@@ -189,9 +199,10 @@ pub fn decide(
             Ok((create_dead_letter_topic(image, name, fresh_id)?, BrokerAnswer::Done))
         }
         BrokerRequest::CreateMissingTopics { names } => {
-            let (records, topics) = auto_create_topics(image, names, fresh_id);
-            let failed = topics.into_iter().filter_map(|(name, created)| Some((name, created.err()?)));
-            Ok((records, BrokerAnswer::NotCreated(failed.collect())))
+            Ok(not_created(auto_create_topics(image, names, fresh_id)))
+        }
+        BrokerRequest::CreateStreamsTopics(topics) => {
+            Ok(not_created(create_streams_topics(image, topics, fresh_id)))
         }
 
         BrokerRequest::SetUsers(changes) => {

@@ -89,3 +89,6 @@ pub const BYPASS_LEVEL: u16 = 13;
 
 /// From this feature level on, links copy the settings of groups, and the progress of share groups.
 pub const LINKED_GROUPS_LEVEL: u16 = 13;
+
+/// From this feature level on, there are streams groups, with their settings and their records in `__consumer_offsets`.
+pub const STREAMS_GROUPS_LEVEL: u16 = 13;

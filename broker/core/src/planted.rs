@@ -75,6 +75,8 @@ bugs! {
     EpochsBeforeDurable,
     /// Partitions are treated as revoked before the member has confirmed it.
     RevocationAssumed,
+    /// A member of a streams group gets a task that another has not revoked yet.
+    TasksGrantedEarly,
     /// Offset commits are accepted with any member epoch.
     StaleEpochAccepted,
     /// After a restart, the members' assignments are ignored.

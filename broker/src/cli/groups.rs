@@ -1,4 +1,6 @@
-//! `chronik groups`: lists, describes and deletes consumer groups and share groups, and resets their offsets.
+//! `chronik groups`: lists, describes and deletes consumer, share and streams groups, and resets their offsets.
+
+mod tasks;
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -12,7 +14,7 @@ use super::cluster::progress::duration;
 use super::retry::{Optional, SHORT_RETRY_LIMIT};
 use super::{Server, Table, count, find_topic, note, offset_at_time, runtime, table, time};
 
-/// List, describe and delete consumer groups and share groups, and reset their offsets
+/// List, describe and delete consumer, share and streams groups, and reset their offsets
 #[derive(Debug, Args)]
 #[command(mut_arg("bootstrap", |arg| arg.global(true)))]
 pub struct GroupsArgs {
@@ -155,11 +157,18 @@ async fn describe(client: &mut Client, id: &str, json: bool, out: &mut impl Writ
     ensure!(group.state != "Dead", "there is no group {id}");
     let rows = progress(client, &group).await?;
     let last = client.last_rebalance(id).await?;
+    let threads = match kind(&group) {
+        "streams" => client.streams_members(id).await?.unwrap_or_default(),
+        _ => Vec::new(),
+    };
+
     if json {
-        Ok(writeln!(out, "{:#}", as_json(&group, &rows, last.as_ref()))?)
-    } else {
-        show(&group, &rows, last.as_ref(), out)
+        let mut described = as_json(&group, &rows, last.as_ref());
+        tasks::add_to_json(&mut described, &threads);
+        return Ok(writeln!(out, "{described:#}")?);
     }
+    show(&group, &rows, last.as_ref(), out)?;
+    tasks::show(&group, &threads, out)
 }
 
 /// How far a group has read, by topic and partition.

@@ -82,10 +82,20 @@ impl GroupMetrics {
             ("Stable", sum(|c| c.consumer.stable)),
         ];
         let share = [("Empty", sum(|c| c.empty_share)), ("Stable", sum(|c| c.stable_share))];
+        let streams = [
+            ("Empty", sum(|c| c.streams.empty)),
+            ("NotReady", sum(|c| c.not_ready_streams)),
+            ("Assigning", sum(|c| c.streams.assigning)),
+            ("Reconciling", sum(|c| c.streams.reconciling)),
+            ("Stable", sum(|c| c.streams.stable)),
+        ];
 
-        for (protocol, states) in
-            [("classic", &classic[..]), ("consumer", &consumer[..]), ("share", &share[..])]
-        {
+        for (protocol, states) in [
+            ("classic", &classic[..]),
+            ("consumer", &consumer[..]),
+            ("share", &share[..]),
+            ("streams", &streams[..]),
+        ] {
             for (state, count) in states {
                 let labels = vec![("protocol", protocol.to_string()), ("state", state.to_string())];
                 self.groups.get_or_create(&labels).set(*count);

@@ -91,6 +91,13 @@ fn clients_do_not_create_the_topics_that_a_link_selects() {
     let (records, _) = auto_create_topics(&linked(), &["c".into(), "d".into()], &mut ids(1));
     let image = apply(&linked(), &records);
     assert!(image.topic("c").is_none() && image.topic("d").is_some());
+
+    let internal = ["c", "d"].map(|name| crate::testing::topic(name, 1));
+    let (_, results) = crate::create_streams_topics(&linked(), &internal, &mut ids(1));
+    assert_eq!(
+        Vec::from_iter(results.iter().map(|(name, result)| (&**name, result.is_ok()))),
+        [("d", true), ("c", false)]
+    );
 }
 
 #[test]
@@ -481,7 +488,7 @@ fn the_settings_of_a_group_follow_the_source_unless_they_are_changed_here() {
 #[test]
 fn refused_and_inherited_settings_of_a_group_are_named_and_the_others_are_copied() {
     let source = with_group(
-        "share.delivery.count.limit=99 share.renew.acknowledge.enable=FALSE streams.num.standby.replicas=1 \
+        "share.delivery.count.limit=99 share.renew.acknowledge.enable=FALSE streams.num.warmup.replicas=1 \
          share.record.lock.duration.ms:45000 share.isolation.level:read_uncommitted consumer.session.timeout.ms:50000",
     );
     let (image, findings) = followed(&linked(), &source);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronik_core::balance::{self, LEADER_RACKS};
 use chronik_core::feature_level::{
     BALANCE_LEVEL, CLIENT_METRICS_LEVEL, EARLY_ACKS_LEVEL, MAINTENANCE_LEVEL, SAFE_DEFAULTS_LEVEL,
-    SHARE_GROUPS_LEVEL, WEIGHTS_LEVEL,
+    SHARE_GROUPS_LEVEL, STREAMS_GROUPS_LEVEL, WEIGHTS_LEVEL,
 };
 use chronik_core::metadata::config::client_metrics::{self, SubscriptionError};
 use chronik_core::metadata::config::tls::TlsKey;
@@ -509,7 +509,9 @@ fn check(
 
 fn check_group(image: &MetadataImage, name: &str, value: &str) -> Result<String, Refusal> {
     let value = groups::check(name, value)?;
-    if !name.starts_with("consumer.") {
+    if name.starts_with("streams.") {
+        require_level(image, STREAMS_GROUPS_LEVEL, "A setting of streams groups")?;
+    } else if !name.starts_with("consumer.") {
         require_level(image, SHARE_GROUPS_LEVEL, "A setting of share groups")?;
     }
     if name == "errors.deadletterqueue.topic.name"
@@ -553,6 +555,9 @@ fn check_broker(
     }
     let value = setting.check.check(name, value)?;
     wal_profiles::check_exists(image, name, &value)?;
+    if name.starts_with("group.streams.") {
+        require_level(image, STREAMS_GROUPS_LEVEL, "A setting of streams groups")?;
+    }
 
     // One setting is only for the whole cluster, and one only for single brokers.
     if name == balance::MODE && *resource != ConfigResource::BrokerDefault {
@@ -720,7 +725,7 @@ mod tests {
         let group = || ConfigResource::Group("g".into());
         let cases = [
             (group(), set("foo", "1"), InvalidConfig, "Unknown group config name: foo"),
-            (group(), set("streams.session.timeout.ms", "1"), InvalidConfig, "no effect here yet"),
+            (group(), set("streams.num.warmup.replicas", "1"), InvalidConfig, "no effect here yet"),
             (group(), set("consumer.session.timeout.ms", "x"), InvalidConfig, "Not a number"),
             (group(), set("consumer.session.timeout.ms", "44999"), InvalidConfig, "greater than or equal to"),
             (group(), op("consumer.session.timeout.ms", Set, None), InvalidRequest, "Null value"),

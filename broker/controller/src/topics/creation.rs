@@ -11,6 +11,7 @@ use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::metadata::{ConfigResource, MetadataImage, MetadataRecord};
 use chronik_protocol::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicId, TopicIdPartition};
 use kafka_protocol::error::ResponseError;
+use serde::{Deserialize, Serialize};
 
 use super::capacity::Capacity;
 use super::growth::wanted_at_creation;
@@ -22,7 +23,7 @@ use crate::replicas::{ChosenBy, manual_assignment};
 use crate::{ControllerError, Intent, after, is_active};
 
 /// A topic to create (CreateTopics).
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewTopic {
     pub name: String,
     /// -1 for the broker's `num.partitions`, or if `assignments` are given.
@@ -305,11 +306,9 @@ pub fn auto_create_topics(
     fresh_id: &mut dyn FnMut() -> TopicId,
 ) -> (Vec<MetadataRecord>, TopicResults<CreatedTopic>) {
     let is_enabled = settings::AUTO_CREATE_TOPICS_ENABLE.get(image);
-    // A link may be about to create the topic.
-    let links = image.links().links.values().filter(|link| link.state != State::Promoted);
-    let filters: Vec<_> = links.filter_map(|link| link.spec.check().ok()).collect();
+    let is_linked = selected_by_links(image);
     let (names, refused): (Vec<&String>, Vec<&String>) =
-        names.iter().partition(|name| is_enabled && !filters.iter().any(|filters| filters.has_topic(name)));
+        names.iter().partition(|name| is_enabled && !is_linked(name));
 
     let defaults = |name: &String| {
         internal_topic(image, name).unwrap_or_else(|| NewTopic {
@@ -327,6 +326,31 @@ pub fn auto_create_topics(
         results.push((name.clone(), reject(ResponseError::UnknownTopicOrPartition, message)));
     }
     (records, results)
+}
+
+/// Creates the repartition topics and changelogs of a streams group.
+pub fn create_streams_topics(
+    image: &MetadataImage,
+    topics: &[NewTopic],
+    fresh_id: &mut dyn FnMut() -> TopicId,
+) -> (Vec<MetadataRecord>, TopicResults<CreatedTopic>) {
+    let is_linked = selected_by_links(image);
+    let (refused, topics): (Vec<NewTopic>, Vec<NewTopic>) =
+        topics.iter().cloned().partition(|topic| is_linked(&topic.name));
+    let (records, mut results) = create_topics(image, &topics, Intent::Apply, fresh_id);
+
+    for topic in refused {
+        let message = "A link selects this name, and may yet copy the topic. Promote the link first.";
+        results.push((topic.name, reject(ResponseError::PolicyViolation, message)));
+    }
+    (records, results)
+}
+
+/// Tells for a name whether a link may be about to create the topic.
+fn selected_by_links(image: &MetadataImage) -> impl Fn(&str) -> bool {
+    let links = image.links().links.values().filter(|link| link.state != State::Promoted);
+    let filters: Vec<_> = links.filter_map(|link| link.spec.check().ok()).collect();
+    move |name| filters.iter().any(|filters| filters.has_topic(name))
 }
 
 #[cfg(test)]

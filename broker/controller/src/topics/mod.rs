@@ -17,7 +17,9 @@ use std::collections::BTreeSet;
 use kafka_protocol::error::ResponseError;
 
 pub(crate) use self::creation::NewPartition;
-pub use self::creation::{CreatedTopic, NewTopic, auto_create_topics, create_topics, create_topics_within};
+pub use self::creation::{
+    CreatedTopic, NewTopic, auto_create_topics, create_streams_topics, create_topics, create_topics_within,
+};
 pub use self::deletion::{DeletedTopic, TopicRef, delete_topics, delete_topics_within};
 pub(crate) use self::names::check_new_name;
 pub use self::names::check_topic_name;

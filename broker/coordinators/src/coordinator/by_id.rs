@@ -13,11 +13,14 @@ const ENTRY_BYTES: usize = 256;
 pub(crate) struct ById<T> {
     map: BTreeMap<StrBytes, T>,
     id_bytes: usize,
+    /// What some of the values have allocated, and its sum.
+    charges: BTreeMap<StrBytes, usize>,
+    charged_bytes: usize,
 }
 
 impl<T> Default for ById<T> {
     fn default() -> ById<T> {
-        ById { map: BTreeMap::new(), id_bytes: 0 }
+        ById { map: BTreeMap::new(), id_bytes: 0, charges: BTreeMap::new(), charged_bytes: 0 }
     }
 }
 
@@ -30,19 +33,27 @@ impl<T> Deref for ById<T> {
 }
 
 impl<T> ById<T> {
-    /// Without what the values have allocated.
+    /// Of what the values have allocated, only what was [charged](Self::charge) counts.
     pub fn memory_bytes(&self) -> usize {
-        self.map.len() * (2 * size_of::<T>() + ENTRY_BYTES) + self.id_bytes
+        self.map.len() * (2 * size_of::<T>() + ENTRY_BYTES) + self.id_bytes + self.charged_bytes
+    }
+
+    /// Sets what a value has allocated, until it is replaced or removed.
+    pub fn charge(&mut self, id: &StrBytes, bytes: usize) {
+        self.charged_bytes += bytes;
+        self.charged_bytes -= self.charges.insert(id.clone(), bytes).unwrap_or(0);
     }
 
     pub fn insert(&mut self, id: StrBytes, value: T) {
         let id_bytes = id.len();
+        self.charged_bytes -= self.charges.remove(&id).unwrap_or(0);
         if self.map.insert(id, value).is_none() {
             self.id_bytes += id_bytes;
         }
     }
 
     pub fn remove(&mut self, id: &StrBytes) -> Option<T> {
+        self.charged_bytes -= self.charges.remove(id).unwrap_or(0);
         self.map.remove(id).inspect(|_| self.id_bytes -= id.len())
     }
 

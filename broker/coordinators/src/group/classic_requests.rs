@@ -53,12 +53,16 @@ pub(crate) fn join_group(
             let failed = |e: ResponseError| JoinGroupResponse::default().with_error_code(e.code());
             return waiting.answer(ctx, response.unwrap_or_else(failed));
         }
+        Some(Group::Streams(group)) if !group.is_empty() => {
+            return waiting.reject(ctx, Default::default(), ResponseError::InconsistentGroupProtocol);
+        }
         // An empty group does not know this member. Kafka would have removed the group already.
-        Some(Group::Consumer(_)) if !request.member_id.is_empty() => {
+        Some(Group::Consumer(_) | Group::Streams(_)) if !request.member_id.is_empty() => {
             return waiting.reject(ctx, request.member_id.clone(), ResponseError::UnknownMemberId);
         }
-        // An empty consumer group is deleted, and a classic one takes its id below.
+        // An empty group is deleted, and a classic one takes its id below.
         Some(Group::Consumer(group)) => ctx.step.records.extend(group.tombstones()),
+        Some(Group::Streams(group)) => ctx.step.records.extend(group.tombstones()),
         Some(Group::Share(_)) => {
             return waiting.reject(ctx, Default::default(), ResponseError::InconsistentGroupProtocol);
         }
@@ -101,7 +105,7 @@ pub(crate) fn sync_group(
                 Ok(response) => return ctx.answer(ticket, Answer::SyncGroup(response)),
                 Err(error) => error,
             },
-            Some(Group::Share(_)) | None => ResponseError::UnknownMemberId,
+            Some(Group::Share(_) | Group::Streams(_)) | None => ResponseError::UnknownMemberId,
         }
     };
     ctx.answer(ticket, Answer::SyncGroup(sync_error(error)));
@@ -116,7 +120,7 @@ pub(crate) fn heartbeat(
         _ if request.group_id.is_empty() => Err(ResponseError::InvalidGroupId),
         Some(Group::Classic(group)) => group.heartbeat(ctx, request),
         Some(Group::Consumer(group)) => group.classic_heartbeat(ctx, request),
-        Some(Group::Share(_)) | None => Err(ResponseError::UnknownMemberId),
+        Some(Group::Share(_) | Group::Streams(_)) | None => Err(ResponseError::UnknownMemberId),
     };
     HeartbeatResponse::default().with_error_code(result.err().map_or(0, |error| error.code()))
 }
@@ -136,7 +140,7 @@ pub(crate) fn leave_group(
     let response = match groups.get_mut(&request.group_id.0) {
         Some(Group::Classic(group)) => group.leave(ctx, leaving),
         Some(Group::Consumer(_)) => consumer::leave_group(ctx, groups, &request.group_id, leaving),
-        Some(Group::Share(_)) | None => {
+        Some(Group::Share(_) | Group::Streams(_)) | None => {
             LeaveGroupResponse::default().with_members(leaving.iter().map(unknown).collect())
         }
     };

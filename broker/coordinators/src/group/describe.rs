@@ -15,6 +15,7 @@ const DEAD: &str = "Dead";
 const CLASSIC_TYPE: &str = "classic";
 const CONSUMER_TYPE: &str = "consumer";
 const SHARE_TYPE: &str = "share";
+const STREAMS_TYPE: &str = "streams";
 
 /// Describes one group for DescribeGroups, which only covers classic groups. Before version 6 a missing group is not
 /// an error.
@@ -68,6 +69,9 @@ pub(super) fn list(groups: &Groups, states: &[String], types: &[String]) -> Vec<
                 (CONSUMER_TYPE, group.state().name(), StrBytes::from_static_str(CONSUMER))
             }
             Group::Share(group) => (SHARE_TYPE, group.state(), StrBytes::from_static_str(SHARE_TYPE)),
+            Group::Streams(group) => {
+                (STREAMS_TYPE, group.state().name(), StrBytes::from_static_str(STREAMS_TYPE))
+            }
         };
         ListedGroup::default()
             .with_group_id(GroupId(id.clone()))

@@ -63,7 +63,7 @@ fn expired(
 fn retention(group: &Group) -> Option<impl Fn(&OffsetValue) -> i64> {
     let since_ms = match group {
         // Offsets of topics with subscribers are kept; the others expire after their commit.
-        Group::Consumer(_) | Group::Share(_) => None,
+        Group::Consumer(_) | Group::Share(_) | Group::Streams(_) => None,
         Group::Classic(group) => classic_retention(group)?,
     };
     Some(move |value: &OffsetValue| since_ms.unwrap_or(value.commit_timestamp_ms))
@@ -88,6 +88,7 @@ fn remove(ctx: &mut Context<'_>, groups: &mut Groups, id: &StrBytes) {
             ctx.record(record::group_key(id), None);
         }
         Some(Group::Consumer(group)) => ctx.step.records.extend(group.tombstones()),
+        Some(Group::Streams(group)) => ctx.step.records.extend(group.tombstones()),
         Some(Group::Share(_)) => ctx.record(record::share_key(id, None), None),
         None => {}
     }

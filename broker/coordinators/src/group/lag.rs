@@ -10,6 +10,7 @@ use chronik_protocol::record_batch::BatchHeader;
 use kafka_protocol::protocol::StrBytes;
 use serde::{Deserialize, Serialize};
 
+use super::epochs::Roster;
 pub use super::uncommitted::FirstEnds;
 use super::uncommitted::Uncommitted;
 use super::{Group, Shard};
@@ -298,6 +299,7 @@ impl Shard {
             Group::Classic(group) => (group.state().name(), group.members().len()),
             Group::Consumer(group) => (group.state().name(), group.members().len()),
             Group::Share(group) => (group.state(), group.member_count()),
+            Group::Streams(group) => (group.state().name(), group.members().len()),
         };
         let is_share_group = matches!(group, Group::Share(_));
         Some(GroupLag { id: id.to_string(), state, members, is_share_group, topics: topics.collect() })

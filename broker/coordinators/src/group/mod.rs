@@ -1,5 +1,5 @@
 //! The group coordinator's state for one partition of `__consumer_offsets`: classic groups, groups of the consumer
-//! protocol (KIP-848), share groups (KIP-932), and committed offsets. It behaves like Apache Kafka's.
+//! protocol (KIP-848), share groups (KIP-932), streams groups (KIP-1071), and committed offsets. It behaves like Apache Kafka's.
 //!
 //! Requests and time go in; records for the log and answers come out ([`Step`]). State changes immediately and is
 //! never rolled back: an answer is sent once the step's records, and those of all previous steps, are durable. If
@@ -12,14 +12,17 @@ mod consumer;
 mod context;
 mod describe;
 mod embedded;
+mod epochs;
 mod events;
 mod expiry;
+mod hash;
 pub mod lag;
 mod last_rebalances;
 mod offsets;
 mod overrides;
 mod record;
 mod share;
+mod streams;
 mod subjects;
 #[cfg(test)]
 mod tests;
@@ -36,6 +39,9 @@ use chronik_core::metadata::{LocalConfig, MetadataImage};
 use chronik_core::security::acl::Subject;
 use chronik_protocol::ids::{ProducerEpoch, ProducerId, TopicId};
 use chronik_protocol::record_batch::{EndMarker, Verified};
+use chronik_protocol::wire::streams::{
+    DescribedGroup as DescribedStreamsGroup, HeartbeatRequest as StreamsHeartbeatRequest,
+};
 use classic::ClassicGroup;
 pub use config::{AssignorKind, GroupConfig, MigrationPolicy};
 use consumer::ConsumerGroup;
@@ -60,9 +66,11 @@ use kafka_protocol::protocol::StrBytes;
 use last_rebalances::LastRebalances;
 pub use offsets::GroupPartitions;
 use offsets::Offsets;
-use record::{ConsumerRecord, GroupValue, Key, OffsetValue};
+use record::{ConsumerRecord, GroupValue, Key, OffsetValue, StreamsRecord};
 pub use share::ShareChange;
 use share::ShareGroup;
+pub use streams::StreamsAnswer;
+use streams::StreamsGroup;
 use timers::{Timer, Timers};
 use uuid::Uuid;
 
@@ -117,6 +125,10 @@ pub enum Call {
         id: GroupId,
         change: ShareChange,
     },
+    StreamsGroupHeartbeat(Box<StreamsHeartbeatRequest>, Caller),
+    StreamsGroupDescribe(StrBytes),
+    /// Ends an attempt to create the topics of this group, with the reason if it has failed.
+    StreamsTopicsCreated(StrBytes, Option<String>),
 }
 
 /// The answer to the [`Call`] of the same name.
@@ -145,6 +157,9 @@ pub enum Answer {
     ShareGroupHeartbeat(ShareGroupHeartbeatResponse, Vec<TopicId>),
     ShareGroupDescribe(DescribedShareGroup),
     EmptyShareGroup(Result<(), ControllerError>),
+    StreamsGroupHeartbeat(Box<StreamsAnswer>),
+    StreamsGroupDescribe(Box<DescribedStreamsGroup>),
+    StreamsTopicsCreated,
 }
 
 /// The result of a call or a tick. The records of a call form one batch. Those of a tick and tombstones may exceed
@@ -176,10 +191,12 @@ pub struct Counts {
     pub consumer: ConsumerCounts,
     pub empty_share: usize,
     pub stable_share: usize,
+    pub streams: ConsumerCounts,
+    pub not_ready_streams: usize,
     pub offsets: usize,
 }
 
-/// The number of groups of the consumer protocol in each state.
+/// The number of groups of the consumer protocol, or of streams groups, in each state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ConsumerCounts {
     pub empty: usize,
@@ -193,6 +210,7 @@ enum Group {
     Classic(ClassicGroup),
     Consumer(ConsumerGroup),
     Share(ShareGroup),
+    Streams(Box<StreamsGroup>),
 }
 
 /// All groups, by id.
@@ -316,6 +334,9 @@ impl Shard {
                 self.replay_consumer(id, ConsumerRecord::decode(key, value)?, is_tombstone);
             }
             (Key::Share(id, member), value) => share::replay(&mut self.groups, id, member, value)?,
+            (Key::Streams(id, key), value) => {
+                streams::replay(&mut self.groups, id, StreamsRecord::decode(key, value)?, value.is_none());
+            }
         }
         Ok(())
     }
@@ -355,6 +376,7 @@ impl Shard {
                 Group::Classic(group) => group.loaded(&mut ctx),
                 Group::Consumer(group) => group.loaded(&mut ctx),
                 Group::Share(group) => group.loaded(&mut ctx),
+                Group::Streams(group) => group.loaded(&mut ctx),
             }
         }
         self.offsets.delete_topics(&mut ctx);
@@ -440,6 +462,19 @@ impl Shard {
                 let checked = share::check_empty(&mut ctx, groups, &id, change);
                 Answer::EmptyShareGroup(checked.map_err(|e| ControllerError::new(e.error, e.message)))
             }
+
+            Call::StreamsGroupHeartbeat(request, caller) => Answer::StreamsGroupHeartbeat(Box::new(
+                streams::heartbeat(&mut ctx, groups, &request, &caller),
+            )),
+            Call::StreamsGroupDescribe(id) => {
+                Answer::StreamsGroupDescribe(Box::new(streams::describe(&ctx, groups, id)))
+            }
+            Call::StreamsTopicsCreated(id, failure) => {
+                if let Some(Group::Streams(group)) = groups.get_mut(&id) {
+                    group.creation_ended(failure);
+                }
+                Answer::StreamsTopicsCreated
+            }
         };
 
         ctx.answer(ticket, answer);
@@ -471,13 +506,15 @@ impl Shard {
                         consumer::expel(&mut ctx, groups, &id, member_id, Timeout::Session)
                     }
                     Some(Group::Share(group)) => group.session_expired(&mut ctx, &member_id),
+                    Some(Group::Streams(group)) => group.expel(&mut ctx, &member_id, Timeout::Session),
                     None => {}
                 },
 
-                // A member of a consumer group that is late would hold up the others.
-                Timer::Revocation(id, member_id) => {
-                    consumer::expel(&mut ctx, groups, &id, member_id, Timeout::Revocation);
-                }
+                // A member that is late would hold up the others.
+                Timer::Revocation(id, member_id) => match groups.get_mut(&id) {
+                    Some(Group::Streams(group)) => group.expel(&mut ctx, &member_id, Timeout::Revocation),
+                    _ => consumer::expel(&mut ctx, groups, &id, member_id, Timeout::Revocation),
+                },
                 Timer::MemberJoin(id, member_id) => {
                     consumer::expel(&mut ctx, groups, &id, member_id, Timeout::Join)
                 }
@@ -514,6 +551,13 @@ impl Shard {
                 },
                 Group::Share(group) if group.member_count() == 0 => &mut counts.empty_share,
                 Group::Share(_) => &mut counts.stable_share,
+                Group::Streams(group) => match group.state() {
+                    streams::State::Empty => &mut counts.streams.empty,
+                    streams::State::NotReady => &mut counts.not_ready_streams,
+                    streams::State::Assigning => &mut counts.streams.assigning,
+                    streams::State::Reconciling => &mut counts.streams.reconciling,
+                    streams::State::Stable => &mut counts.streams.stable,
+                },
             };
             *count += 1;
         }
@@ -539,6 +583,7 @@ impl Group {
             Group::Classic(group) => group.is_empty(),
             Group::Consumer(group) => group.is_empty(),
             Group::Share(group) => group.member_count() == 0,
+            Group::Streams(group) => group.is_empty(),
         }
     }
 
@@ -546,6 +591,7 @@ impl Group {
         match self {
             Group::Classic(group) => group.is_subscribed_to(topic),
             Group::Consumer(group) => group.is_subscribed_to(topic),
+            Group::Streams(group) => group.is_subscribed_to(topic),
             // This matters only for committed offsets, and a share group has none.
             Group::Share(_) => false,
         }

@@ -17,6 +17,7 @@ impl Call {
             | Call::ConsumerGroupDescribe(id, _)
             | Call::LastRebalance(id)
             | Call::ShareGroupDescribe(id) => Some(vec![Subject::State(id.0.clone())]),
+            Call::StreamsGroupDescribe(id) => Some(vec![Subject::State(id.clone())]),
             Call::ListGroups { .. } => Some(vec![Subject::List]),
             _ => None,
         }
@@ -31,6 +32,7 @@ impl Call {
             | Call::CopyOffsets(_)
             | Call::TxnOffsetCommit(..)
             | Call::Marker(_)
+            | Call::StreamsTopicsCreated(..)
             | Call::LastRebalance(_) => false,
             _ => true,
         }
@@ -45,7 +47,9 @@ impl Step {
         for key in keys {
             let subject = match key {
                 Key::Offset { group, .. } => Subject::Offsets(group),
-                Key::Group(id) | Key::Consumer(id, _) | Key::Share(id, _) => Subject::State(id),
+                Key::Group(id) | Key::Consumer(id, _) | Key::Share(id, _) | Key::Streams(id, _) => {
+                    Subject::State(id)
+                }
             };
             if subjects.last() != Some(&subject) {
                 subjects.push(subject);

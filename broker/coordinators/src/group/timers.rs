@@ -11,7 +11,7 @@ pub(super) enum Timer {
     Sync(StrBytes),
     /// The session of a member, or of a pending member id, expires.
     Session(StrBytes, StrBytes),
-    /// The time for a member of the consumer protocol to revoke partitions is over.
+    /// The time for a member of the consumer protocol to revoke partitions, or of a streams group to revoke tasks, is over.
     Revocation(StrBytes, StrBytes),
     /// The time for a member of the classic protocol in a group of the consumer protocol to rejoin is over.
     MemberJoin(StrBytes, StrBytes),

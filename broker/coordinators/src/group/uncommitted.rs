@@ -10,7 +10,7 @@ use chronik_protocol::ids::{Offset, TopicIdPartition};
 use kafka_protocol::protocol::StrBytes;
 
 use super::embedded::{Assignment, by_id};
-use super::{Group, Shard, classic, consumer};
+use super::{Group, Shard, classic, consumer, streams};
 
 /// By group, the partitions without a committed offset, and where each one ended when it was first measured.
 pub type FirstEnds = BTreeMap<String, BTreeMap<TopicIdPartition, Offset>>;
@@ -59,6 +59,7 @@ impl Group {
                 partitions.collect()
             }
             Group::Consumer(group) => group.owners().keys().copied().collect(),
+            Group::Streams(group) => group.active_partitions(image),
             Group::Classic(_) | Group::Share(_) => Vec::new(),
         }
     }
@@ -68,6 +69,7 @@ impl Group {
             Group::Classic(group) => group.state() == classic::State::Stable,
             Group::Consumer(group) => group.state() == consumer::State::Stable,
             Group::Share(group) => group.member_count() > 0,
+            Group::Streams(group) => group.state() == streams::State::Stable,
         }
     }
 }

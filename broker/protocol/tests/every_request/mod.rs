@@ -6,6 +6,7 @@ pub mod wire;
 
 use anyhow::Result;
 use bytes::{Bytes, BytesMut};
+use chronik_protocol::wire::streams;
 use kafka_protocol::messages::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, AddRaftVoterRequest, AlterClientQuotasRequest,
     AlterConfigsRequest, AlterPartitionReassignmentsRequest, AlterReplicaLogDirsRequest,
@@ -136,6 +137,8 @@ pub fn rows() -> Vec<Row> {
         row::<WriteShareGroupStateRequest>(),
         row::<DeleteShareGroupStateRequest>(),
         row::<ReadShareGroupStateSummaryRequest>(),
+        row::<streams::HeartbeatRequest>(),
+        row::<streams::DescribeRequest>(),
         row::<DescribeShareGroupOffsetsRequest>(),
         row::<AlterShareGroupOffsetsRequest>(),
         row::<DeleteShareGroupOffsetsRequest>(),

@@ -2,14 +2,16 @@
 //! receives the client's name and version (KIP-511).
 
 use chronik_controller::FEATURE_NAME;
-use chronik_core::feature_level::{CLIENT_METRICS_LEVEL, FEATURE_LEVEL, SHARE_GROUPS_LEVEL};
+use chronik_core::feature_level::{
+    CLIENT_METRICS_LEVEL, FEATURE_LEVEL, SHARE_GROUPS_LEVEL, STREAMS_GROUPS_LEVEL,
+};
 use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::ApiVersionsResponse;
 use kafka_protocol::messages::api_versions_response::{ApiVersion, FinalizedFeatureKey, SupportedFeatureKey};
-use kafka_protocol::messages::{ApiKey, ApiVersionsResponse};
 use kafka_protocol::protocol::StrBytes;
 
 use super::newer_versions::{Unchanged, VersionsQuery};
-use super::{Api, Close, Reply, Request, TABLE, text};
+use super::{Api, ApiKey, Close, Reply, Request, TABLE, text};
 
 pub const API: Api = Api { key: ApiKey::ApiVersions, min: 0, max: 5, serve: super::Serve::Call(serve) };
 
@@ -34,6 +36,8 @@ const TRANSACTION_VERSION: Feature = Feature { name: "transaction.version", min_
 const ELR_VERSION: Feature = Feature { name: "eligible.leader.replicas.version", min_level: 0, level: 1 };
 /// Level 1 enables share groups (KIP-932), level 2 their dead-letter topics (KIP-1191).
 const SHARE_VERSION: Feature = Feature { name: "share.version", min_level: 0, level: 2 };
+/// Level 1 enables streams groups (KIP-1071).
+const STREAMS_VERSION: Feature = Feature { name: "streams.version", min_level: 0, level: 1 };
 /// Clients below this version cannot decode a minimum level of 0. Their responses contain these features only
 /// as finalized ones.
 pub(super) const LEVEL_0_FROM: i16 = 4;
@@ -129,7 +133,9 @@ pub(super) fn with_features(
 fn features(feature_level: u16) -> impl Iterator<Item = Feature> {
     let own = Feature { name: FEATURE_NAME, min_level: 1, level: feature_level.cast_signed() };
     let always = [METADATA_VERSION, GROUP_VERSION, TRANSACTION_VERSION, ELR_VERSION, own];
-    always.into_iter().chain((feature_level >= SHARE_GROUPS_LEVEL).then_some(SHARE_VERSION))
+    let by_level = [(SHARE_GROUPS_LEVEL, SHARE_VERSION), (STREAMS_GROUPS_LEVEL, STREAMS_VERSION)];
+    let reached = by_level.into_iter().filter(move |(level, _)| feature_level >= *level);
+    always.into_iter().chain(reached.map(|(_, feature)| feature))
 }
 
 fn row(api: &Api) -> ApiVersion {
@@ -189,6 +195,7 @@ mod tests {
                 ("eligible.leader.replicas.version", 0, 1),
                 ("chronik.version", 1, 13),
                 ("share.version", 0, 2),
+                ("streams.version", 0, 1),
             ];
             assert_eq!(supported, if version >= LEVEL_0_FROM { all.to_vec() } else { vec![all[0], all[4]] });
             let finalized = response.finalized_features.iter();
@@ -201,6 +208,7 @@ mod tests {
                 ("eligible.leader.replicas.version", 1, 1),
                 ("chronik.version", 13, 13),
                 ("share.version", 2, 2),
+                ("streams.version", 1, 1),
             ];
             assert_eq!(finalized, levels);
             assert_eq!(response.finalized_features_epoch, 13);

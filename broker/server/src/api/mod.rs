@@ -10,6 +10,7 @@ mod audit;
 mod by_topic;
 mod data;
 mod groups;
+mod key;
 mod leader_hint;
 mod newer_versions;
 pub(crate) mod quota;
@@ -30,8 +31,9 @@ use chronik_protocol::ids::{TopicId, Uuid};
 use chronik_protocol::wire::guard::{self, GuardError};
 pub use data::fetch;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::{ApiKey, TopicName};
+use kafka_protocol::messages::TopicName;
 use kafka_protocol::protocol::StrBytes;
+pub use key::ApiKey;
 pub use newer_versions::Unchanged;
 pub use request::{Close, Frame, FrameError, Reply, Request, RequestHead, RequestPermit, Responder};
 
@@ -121,6 +123,8 @@ pub static TABLE: &[Api] = &[
     share::describe_offsets::API,
     share::alter_offsets::API,
     share::delete_offsets::API,
+    groups::streams_group_heartbeat::API,
+    groups::streams_group_describe::API,
 ];
 
 /// The table entry of an API key.
@@ -130,81 +134,7 @@ pub fn find(api_key: i16) -> Option<&'static Api> {
 
 /// The served APIs with their names, for the metrics.
 pub fn names() -> impl Iterator<Item = (i16, &'static str)> {
-    TABLE.iter().map(|api| (api.key as i16, name(api.key)))
-}
-
-/// The name of an API in Kafka's documentation.
-#[expect(clippy::too_many_lines, reason = "a flat table")]
-pub fn name(key: ApiKey) -> &'static str {
-    match key {
-        ApiKey::Produce => "Produce",
-        ApiKey::Fetch => "Fetch",
-        ApiKey::ListOffsets => "ListOffsets",
-        ApiKey::OffsetForLeaderEpoch => "OffsetForLeaderEpoch",
-        ApiKey::Metadata => "Metadata",
-        ApiKey::ApiVersions => "ApiVersions",
-        ApiKey::CreateTopics => "CreateTopics",
-        ApiKey::DeleteTopics => "DeleteTopics",
-        ApiKey::DeleteRecords => "DeleteRecords",
-        ApiKey::InitProducerId => "InitProducerId",
-        ApiKey::DescribeConfigs => "DescribeConfigs",
-        ApiKey::AlterConfigs => "AlterConfigs",
-        ApiKey::DescribeLogDirs => "DescribeLogDirs",
-        ApiKey::CreatePartitions => "CreatePartitions",
-        ApiKey::IncrementalAlterConfigs => "IncrementalAlterConfigs",
-        ApiKey::DescribeCluster => "DescribeCluster",
-        ApiKey::OffsetCommit => "OffsetCommit",
-        ApiKey::OffsetFetch => "OffsetFetch",
-        ApiKey::FindCoordinator => "FindCoordinator",
-        ApiKey::JoinGroup => "JoinGroup",
-        ApiKey::Heartbeat => "Heartbeat",
-        ApiKey::LeaveGroup => "LeaveGroup",
-        ApiKey::SyncGroup => "SyncGroup",
-        ApiKey::DescribeGroups => "DescribeGroups",
-        ApiKey::ListGroups => "ListGroups",
-        ApiKey::DeleteGroups => "DeleteGroups",
-        ApiKey::OffsetDelete => "OffsetDelete",
-        ApiKey::ConsumerGroupHeartbeat => "ConsumerGroupHeartbeat",
-        ApiKey::ConsumerGroupDescribe => "ConsumerGroupDescribe",
-        ApiKey::AddPartitionsToTxn => "AddPartitionsToTxn",
-        ApiKey::AddOffsetsToTxn => "AddOffsetsToTxn",
-        ApiKey::EndTxn => "EndTxn",
-        ApiKey::DescribeTransactions => "DescribeTransactions",
-        ApiKey::ListTransactions => "ListTransactions",
-        ApiKey::TxnOffsetCommit => "TxnOffsetCommit",
-        ApiKey::WriteTxnMarkers => "WriteTxnMarkers",
-        ApiKey::DescribeProducers => "DescribeProducers",
-        ApiKey::ListConfigResources => "ListConfigResources",
-        ApiKey::DescribeTopicPartitions => "DescribeTopicPartitions",
-        ApiKey::DescribeAcls => "DescribeAcls",
-        ApiKey::CreateAcls => "CreateAcls",
-        ApiKey::DeleteAcls => "DeleteAcls",
-        ApiKey::AlterReplicaLogDirs => "AlterReplicaLogDirs",
-        ApiKey::ElectLeaders => "ElectLeaders",
-        ApiKey::AlterPartitionReassignments => "AlterPartitionReassignments",
-        ApiKey::ListPartitionReassignments => "ListPartitionReassignments",
-        ApiKey::AlterClientQuotas => "AlterClientQuotas",
-        ApiKey::DescribeClientQuotas => "DescribeClientQuotas",
-        ApiKey::DescribeUserScramCredentials => "DescribeUserScramCredentials",
-        ApiKey::DescribeQuorum => "DescribeQuorum",
-        ApiKey::UpdateFeatures => "UpdateFeatures",
-        ApiKey::UnregisterBroker => "UnregisterBroker",
-        ApiKey::GetTelemetrySubscriptions => "GetTelemetrySubscriptions",
-        ApiKey::PushTelemetry => "PushTelemetry",
-        ApiKey::AddRaftVoter => "AddRaftVoter",
-        ApiKey::RemoveRaftVoter => "RemoveRaftVoter",
-        ApiKey::SaslHandshake => "SaslHandshake",
-        ApiKey::SaslAuthenticate => "SaslAuthenticate",
-        ApiKey::AlterUserScramCredentials => "AlterUserScramCredentials",
-        ApiKey::ShareGroupHeartbeat => "ShareGroupHeartbeat",
-        ApiKey::ShareGroupDescribe => "ShareGroupDescribe",
-        ApiKey::ShareFetch => "ShareFetch",
-        ApiKey::ShareAcknowledge => "ShareAcknowledge",
-        ApiKey::DescribeShareGroupOffsets => "DescribeShareGroupOffsets",
-        ApiKey::AlterShareGroupOffsets => "AlterShareGroupOffsets",
-        ApiKey::DeleteShareGroupOffsets => "DeleteShareGroupOffsets",
-        _ => "Other",
-    }
+    TABLE.iter().map(|api| (api.key as i16, api.key.name()))
 }
 
 /// Whether this version of the API is served. To be checked before the body is validated and decoded.

@@ -3,8 +3,10 @@
 
 use std::collections::HashMap;
 
-use anyhow::{Context, Result, bail};
-use bytes::BytesMut;
+use anyhow::{Context, Result};
+use chronik_protocol::wire::flexible::{
+    NO_TAGS, array, array_or_null, encoded_size, end, put_length, string, string_or_null,
+};
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -302,71 +304,4 @@ impl HeaderVersion for LogDir {
     fn header_version(version: i16) -> i16 {
         DescribeLogDirsResponse::header_version(version)
     }
-}
-
-/// The empty list of tagged fields that ends a struct.
-pub(super) const NO_TAGS: u8 = 0;
-
-pub(super) fn encoded_size(message: &impl Encodable, version: i16) -> Result<usize> {
-    let mut bytes = BytesMut::new();
-    message.encode(&mut bytes, version).map(|()| bytes.len())
-}
-
-/// Writes the length of a compact array or string.
-pub(super) fn put_length<B: ByteBufMut>(buf: &mut B, length: usize) {
-    let mut rest = length + 1;
-    while rest >= 0x80 {
-        buf.put_u8(rest as u8 | 0x80);
-        rest >>= 7;
-    }
-    buf.put_u8(rest as u8);
-}
-
-pub(super) fn put_string<B: ByteBufMut>(buf: &mut B, text: Option<&str>) {
-    let Some(text) = text else { return buf.put_u8(0) };
-    put_length(buf, text.len());
-    buf.put_slice(text.as_bytes());
-}
-
-/// Skips the tagged fields that end a struct, and returns `read`. These versions define no tags.
-pub(super) fn end<B: ByteBuf, T>(buf: &mut B, read: T) -> Result<T> {
-    for _ in 0..varint(buf)? {
-        let _tag = varint(buf)?;
-        let size = varint(buf)?;
-        buf.try_get_bytes(usize::try_from(size)?)?;
-    }
-    Ok(read)
-}
-
-pub(super) fn array<B: ByteBuf, T>(buf: &mut B, element: impl Fn(&mut B) -> Result<T>) -> Result<Vec<T>> {
-    array_or_null(buf, element)?.context("the array is null")
-}
-
-fn array_or_null<B: ByteBuf, T>(
-    buf: &mut B,
-    element: impl Fn(&mut B) -> Result<T>,
-) -> Result<Option<Vec<T>>> {
-    let Some(length) = varint(buf)?.checked_sub(1) else { return Ok(None) };
-    (0..length).map(|_| element(buf)).collect::<Result<_>>().map(Some)
-}
-
-fn string<B: ByteBuf>(buf: &mut B) -> Result<StrBytes> {
-    string_or_null(buf)?.context("the string is null")
-}
-
-pub(super) fn string_or_null<B: ByteBuf>(buf: &mut B) -> Result<Option<StrBytes>> {
-    let Some(length) = varint(buf)?.checked_sub(1) else { return Ok(None) };
-    Ok(Some(StrBytes::from_utf8(buf.try_get_bytes(usize::try_from(length)?)?)?))
-}
-
-fn varint<B: ByteBuf>(buf: &mut B) -> Result<u32> {
-    let mut value = 0;
-    for shift in (0..u32::BITS).step_by(7) {
-        let byte = buf.try_get_u8()?;
-        value |= u32::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Ok(value);
-        }
-    }
-    bail!("a varint is longer than 5 bytes")
 }

@@ -14,14 +14,14 @@ use chronik_protocol::wire::guard;
 use chronik_quorum::MetadataStore;
 use chronik_storage::Blob;
 use kafka_protocol::messages::{
-    ApiKey, CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, ElectLeadersRequest,
+    CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, ElectLeadersRequest,
 };
 use kafka_protocol::protocol::{Decodable, StrBytes};
 
 use super::access::standing;
 use super::admin::{incremental_alter_configs, listener_tls};
 use super::security::acls;
-use super::{Close, Frame, Reply, Request, RequestHead, RequestPermit, Serve, find, is_served};
+use super::{ApiKey, Close, Frame, Reply, Request, RequestHead, RequestPermit, Serve, find, is_served};
 use crate::broker::{Broker, ConnectionInfo};
 
 /// How long the active controller may take. Clients wait for half a minute by default.

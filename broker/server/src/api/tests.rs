@@ -403,12 +403,15 @@ fn the_table_is_what_can_be_decoded() {
         (ApiKey::DescribeShareGroupOffsets, 1),
     ];
     for api in super::TABLE {
-        let decodable = ApiKey::valid_versions(&api.key);
-        let added = ADDED.into_iter().find_map(|(key, max)| (key == api.key).then_some(max));
+        let Ok(key) = ApiKey::try_from(api.key as i16) else {
+            assert!(api.key.name().starts_with("StreamsGroup") && (api.min, api.max) == (0, 1));
+            continue;
+        };
+        let decodable = key.valid_versions();
+        let added = ADDED.into_iter().find_map(|(added, max)| (added == key).then_some(max));
         assert!(added.is_none_or(|max| max > decodable.max), "the crate has this version of {:?}", api.key);
         assert!(api.min <= api.max && api.max <= added.unwrap_or(decodable.max), "{:?}", api.key);
         // Produce advertises versions that it rejects, because librdkafka expects them.
-        assert!(api.min >= decodable.min || api.key == ApiKey::Produce, "{:?}", api.key);
-        assert_ne!(super::name(api.key), "Other");
+        assert!(api.min >= decodable.min || key == ApiKey::Produce, "{:?}", api.key);
     }
 }

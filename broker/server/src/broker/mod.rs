@@ -33,7 +33,6 @@ use chronik_storage::handle::Logs;
 use chronik_storage::handle::led::{LedPartition, LocalReplica};
 use chronik_storage::wal::ChosenMode;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::ApiKey;
 use kafka_protocol::protocol::StrBytes;
 use tokio::sync::{Mutex, Semaphore};
 
@@ -43,6 +42,7 @@ use self::fetch_sessions::FetchSessions;
 use self::recent::Recent;
 use self::refused_batches::RefusedBatches;
 use self::throttler::Throttler;
+use crate::api::ApiKey;
 
 /// How many metadata changes of clients may wait for the controller. They outlive their requests, so the request budget
 /// does not limit them.

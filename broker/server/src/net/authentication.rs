@@ -13,12 +13,12 @@ use chronik_config::sasl::{AuthError, AuthenticatedUser, Exchange, Mechanism, Sa
 use chronik_protocol::wire::guard;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{
-    ApiKey, ApiVersionsResponse, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
+    ApiVersionsResponse, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
     SaslHandshakeResponse,
 };
 use kafka_protocol::protocol::{Encodable, HeaderVersion, StrBytes};
 
-use crate::api::{self, Close, Frame, Reply, Request, RequestHead, RequestPermit};
+use crate::api::{self, ApiKey, Close, Frame, Reply, Request, RequestHead, RequestPermit};
 use crate::broker::{Broker, ConnectionInfo};
 
 /// The time limit of the first authentication. Re-authentication has none, because its responses may wait behind those
@@ -194,7 +194,7 @@ impl<'a> Session<'a> {
                 Err(why.into())
             }
             (key, _) => {
-                let name = key.map_or("Other", api::name);
+                let name = key.map_or("Other", ApiKey::name);
                 let why = format!(
                     "unexpected {name} request before authentication; check the client's security.protocol"
                 );

@@ -16,7 +16,6 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use chronik_common::logging::LineLimit;
 use chronik_protocol::wire::frame::{FrameError, FrameSplitter, READ_BUFFER_MIN, SIZE_LEN};
 use chronik_protocol::wire::guard;
-use kafka_protocol::messages::ApiKey;
 use kafka_protocol::protocol::StrBytes;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -27,7 +26,7 @@ use super::authentication::{self, Session};
 use super::budget::{Budget, Charge};
 use super::responses::{self, Pending, Responses, WriteError, WriteHalf, WriterGone};
 use crate::api::quota::Account;
-use crate::api::{self, Close, Reply, Request, RequestHead, RequestPermit};
+use crate::api::{self, ApiKey, Close, Reply, Request, RequestHead, RequestPermit};
 use crate::broker::pace::{SendPace, TELLING_BYTES};
 use crate::broker::{Broker, ConnectionInfo};
 
@@ -446,7 +445,7 @@ fn log_closed(broker: &Broker, conn: &ConnectionInfo, reason: &str) {
 }
 
 fn name_of(head: &RequestHead) -> String {
-    let name = ApiKey::try_from(head.api_key).map(api::name).unwrap_or("Other");
+    let name = ApiKey::try_from(head.api_key).map(ApiKey::name).unwrap_or("Other");
     format!("{name} v{}", head.version)
 }
 

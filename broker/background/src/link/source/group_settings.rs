@@ -32,7 +32,10 @@ impl SourceClient {
             return Ok(GroupSettings::default());
         }
         // Classic groups have no settings, and share groups inherit some that matter.
-        let listed = self.groups_with_settings().await?.unwrap_or_else(|| groups.of_new_protocol.clone());
+        let listed = self
+            .groups_with_settings()
+            .await?
+            .unwrap_or_else(|| [&groups.of_new_protocol[..], &groups.of_streams].concat());
         let all = listed.into_iter().chain(copied).chain(groups.share_groups.iter().cloned());
         let mut unread: BTreeSet<String> = all.filter(|id| filters.has_group(id)).collect();
 

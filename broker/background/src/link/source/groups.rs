@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, ensure};
 use chronik_client::{Connection, error_name};
+use chronik_core::feature_level::STREAMS_GROUPS_LEVEL;
 use chronik_core::link::Filters;
 use chronik_core::link::status::some_of;
 use chronik_peer::message::link::GroupOffset;
@@ -41,10 +42,10 @@ impl Groups {
     pub const HIDDEN: &str = "The source shows only the groups that the link's user may describe. Allow \
                               it Describe on the cluster to see all, or select no groups.";
 
-    pub fn streams_note(&self) -> Option<String> {
+    pub fn streams_note(&self, feature_level: u16) -> Option<String> {
         let groups = some_of(self.of_streams.iter().map(String::as_str));
-        (!groups.is_empty()).then(|| {
-            format!("The applications of {groups} use group.protocol=streams. Their offsets are copied, but here they need group.protocol=classic.")
+        (!groups.is_empty() && feature_level < STREAMS_GROUPS_LEVEL).then(|| {
+            format!("The applications of {groups} use group.protocol=streams, which needs feature level {STREAMS_GROUPS_LEVEL} here.")
         })
     }
 }

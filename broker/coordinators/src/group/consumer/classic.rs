@@ -24,8 +24,9 @@ use uuid::Uuid;
 use super::super::classic::{CONSUMER, protocols_of};
 use super::super::context::{Context, own};
 use super::super::embedded::{self, Subscription};
+use super::super::epochs::{MemberState, Roster, is_assignment_due};
 use super::super::events::{Cause, LEFT};
-use super::super::record::{ClassicValue, ConsumerMemberValue, ConsumerRecord, MemberState};
+use super::super::record::{ClassicValue, ConsumerMemberValue, ConsumerRecord};
 use super::super::timers::Timer;
 use super::super::{Caller, Group, Groups, MigrationPolicy, overrides};
 use super::member::name_of;
@@ -261,7 +262,8 @@ impl ConsumerGroup {
         let cannot_assign =
             |member: &Member| member.metadata.classic.is_some() || member.current.epoch == STATIC_LEAVE_EPOCH;
         self.epoch > self.assignment_epoch
-            && self.is_assignment_due(
+            && is_assignment_due(
+                self.assignment_ms,
                 ctx.now_ms,
                 overrides::assignment_interval_ms(ctx.image, ctx.config, &self.id),
             )

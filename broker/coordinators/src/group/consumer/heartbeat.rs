@@ -11,10 +11,11 @@ use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
 use super::super::context::{Context, own};
-use super::super::record::{ConsumerRecord, Partitions};
+use super::super::epochs::{LEAVE_EPOCH, Requester, Roster};
+use super::super::record::Partitions;
 use super::super::{Caller, Group, GroupRecord, Groups, overrides, record};
 use super::member::updated_metadata;
-use super::request::{self, LEAVE_EPOCH};
+use super::request;
 use super::update::{GroupUpdate, MemberUpdate, NewGroup, TargetMode, commit_update};
 use super::{ConsumerGroup, Member, Refusal, STATIC_LEAVE_EPOCH, leave, migrate};
 
@@ -51,11 +52,20 @@ fn update_member(
     let is_new = request.member_id.is_empty();
     let member_id = if is_new { StrBytes::from_string(random.to_string()) } else { own(&request.member_id) };
     let mut records = Vec::new();
-    let (member, replaced) = requesting_member(group, &member_id, request, &mut records)?;
+    let owned = request.topic_partitions.as_deref().map(owned);
+    let ids = (&member_id, request.instance_id.as_ref());
+    let (member, replaced) = match group.requester(ids, request.member_epoch, owned.as_ref())? {
+        Requester::New => (Cow::Owned(Member::default()), None),
+        Requester::Known(member) => (Cow::Borrowed(member), None),
+        Requester::Replacing(old_id, old) => {
+            let (member, replacement) = group.replacement_of(old_id, old, &member_id);
+            records.extend(replacement);
+            (Cow::Owned(member), Some(old_id.clone()))
+        }
+    };
 
     // The changes are computed as records first, so that a refusal leaves the group as it was.
     let metadata = updated_metadata(&member.metadata, request, caller);
-    let owned = request.topic_partitions.as_deref().map(owned);
     let update = GroupUpdate { ctx, caller, group, member_id: &member_id, owned: owned.as_ref(), records };
     let result = update.run(MemberUpdate { member, replaced, metadata }, TargetMode::Refresh)?;
     let sends_assignment = request.member_epoch == 0 || request::is_full(request) || result.reassigned;
@@ -104,71 +114,4 @@ pub(super) fn not_found(id: &StrBytes) -> Refusal {
 
 pub(super) fn not_consumer(id: &StrBytes) -> Refusal {
     Refusal::new(ResponseError::GroupIdNotFound, format!("Group {id} is not a consumer group."))
-}
-
-/// The member as it was before the request; a new one if it joins. A returning static member replaces the one that
-/// left, whose id is returned as well.
-fn requesting_member<'a>(
-    group: &'a ConsumerGroup,
-    member_id: &StrBytes,
-    request: &ConsumerGroupHeartbeatRequest,
-    records: &mut Vec<ConsumerRecord>,
-) -> Result<(Cow<'a, Member>, Option<StrBytes>), Refusal> {
-    let joins = request.member_epoch == 0;
-    let known = match &request.instance_id {
-        None if joins => group.members.get(member_id),
-        None => Some(group.member(member_id)?),
-        Some(instance_id) if !joins => Some(group.known_static_member(instance_id, member_id)?.1),
-        Some(instance_id) => match group.static_member(instance_id) {
-            None => group.members.get(member_id),
-            // The response to its last join was lost, or has told it to try again.
-            Some((old_id, old)) if old_id == member_id && old.current.epoch != STATIC_LEAVE_EPOCH => {
-                Some(old)
-            }
-            Some((old_id, old))
-                if old.metadata.classic.is_none() && old.current.epoch != STATIC_LEAVE_EPOCH =>
-            {
-                let message = format!(
-                    "Static member {member_id} with instance id {instance_id} cannot join the group because the instance \
-                     id is owned by {old_id} member."
-                );
-                return Err(Refusal::new(ResponseError::UnreleasedInstanceId, message));
-            }
-            Some((old_id, old)) => {
-                let (member, replacement) = group.replacement_of(old_id, old, member_id);
-                records.extend(replacement);
-                return Ok((Cow::Owned(member), Some(old_id.clone())));
-            }
-        },
-    };
-
-    let Some(member) = known else { return Ok((Cow::Owned(Member::default()), None)) };
-    check_epoch(member, request)?;
-    Ok((Cow::Borrowed(member), None))
-}
-
-/// Checks the member's epoch. The response with the current epoch may have been lost. Then the previous epoch is
-/// accepted, if the member only owns partitions that are still assigned to it.
-fn check_epoch(member: &Member, request: &ConsumerGroupHeartbeatRequest) -> Result<(), Refusal> {
-    let received = request.member_epoch;
-    let known = member.current.epoch;
-    if received == 0 || received == known {
-        return Ok(());
-    }
-    let is_assigned = |topic: &TopicPartitions| {
-        let assigned = member.current.assigned.get(&TopicId(topic.topic_id));
-        topic.partitions.iter().all(|p| assigned.is_some_and(|assigned| assigned.contains_key(p)))
-    };
-    let owned = request.topic_partitions.as_ref();
-    let answer_was_lost =
-        received == member.current.previous_epoch && owned.is_some_and(|owned| owned.iter().all(is_assigned));
-    if received < known && answer_was_lost {
-        return Ok(());
-    }
-    let than = if received > known { "greater" } else { "smaller" };
-    let message = format!(
-        "The consumer group member has a {than} member epoch ({received}) than the one known by the group coordinator \
-         ({known}). The member must abandon all its partitions and rejoin."
-    );
-    Err(Refusal::new(ResponseError::FencedMemberEpoch, message))
 }

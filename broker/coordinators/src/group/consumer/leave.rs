@@ -7,8 +7,9 @@ use kafka_protocol::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeart
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::context::{Context, own};
+use super::super::epochs::{MemberState, Roster};
 use super::super::events::{Cause, LEFT, Timeout};
-use super::super::record::{ConsumerRecord, CurrentValue, MemberState, PartitionEpochs, TargetEpochValue};
+use super::super::record::{ConsumerRecord, TargetEpochValue};
 use super::super::timers::Timer;
 use super::super::{Group, Groups};
 use super::heartbeat::not_consumer;
@@ -32,18 +33,11 @@ pub(super) fn leave(
         }
     };
 
-    let member_id = match &request.instance_id {
-        None => own(&request.member_id),
-        Some(instance_id) => group.known_static_member(instance_id, &request.member_id)?.0.clone(),
-    };
-    let member = group.member(&member_id)?;
+    let member_id = own(&request.member_id);
+    let member = group.known_member(&member_id, request.instance_id.as_ref())?;
 
     if request.member_epoch == STATIC_LEAVE_EPOCH {
-        let current = CurrentValue {
-            epoch: STATIC_LEAVE_EPOCH,
-            pending_revocation: PartitionEpochs::new(),
-            ..member.current.clone()
-        };
+        let current = member.current.left_temporarily();
         group.commit(ctx, vec![ConsumerRecord::Current(member_id.clone(), Some(current))]);
         ctx.timers.cancel(Timer::Revocation(group.id.clone(), member_id));
     } else {

@@ -1,32 +1,20 @@
 //! A member: its metadata, and its current assignment.
 
-use chronik_protocol::ids::TopicIdPartition;
+use chronik_protocol::ids::{TopicId, TopicIdPartition};
 use kafka_protocol::messages::ConsumerGroupHeartbeatRequest;
 use kafka_protocol::protocol::StrBytes;
 
-use super::super::Caller;
 use super::super::context::own;
 use super::super::events::MemberName;
-use super::super::record::{ConsumerMemberValue, CurrentValue, MemberState};
+use super::super::record::ConsumerMemberValue;
+use super::super::{Caller, epochs};
 
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(in super::super) struct Member {
-    pub metadata: ConsumerMemberValue,
-    pub current: CurrentValue,
-}
+pub(in super::super) type Member = epochs::Member<ConsumerMemberValue, TopicId>;
 
 impl Member {
-    /// Whether it has its complete target assignment of this epoch.
-    pub fn is_reconciled_to(&self, target_epoch: i32) -> bool {
-        self.current.state == MemberState::Stable && self.current.epoch == target_epoch
-    }
-
     /// The partitions that no other member may get: the assigned ones, and those that it has not revoked yet.
     pub fn partitions(&self) -> impl Iterator<Item = TopicIdPartition> {
-        let all = self.current.assigned.iter().chain(&self.current.pending_revocation);
-        all.flat_map(|(topic, partitions)| {
-            partitions.keys().map(|partition| TopicIdPartition { topic_id: *topic, partition: *partition })
-        })
+        self.current.held().map(|(topic_id, partition)| TopicIdPartition { topic_id: *topic_id, partition })
     }
 }
 

@@ -12,10 +12,11 @@ use kafka_protocol::protocol::StrBytes;
 use super::super::classic::{self, ClassicGroup};
 use super::super::context::Context;
 use super::super::embedded::{self, Assignment, Subscription};
+use super::super::epochs::MemberState;
 use super::super::events::Cause;
 use super::super::record::{
-    self, ClassicValue, ConsumerMemberValue, ConsumerRecord, CurrentValue, EpochValue, MemberState,
-    PartitionEpochs, TargetEpochValue,
+    self, ClassicValue, ConsumerMemberValue, ConsumerRecord, CurrentValue, EpochValue, PartitionEpochs,
+    TargetEpochValue,
 };
 use super::super::{Group, GroupRecord, Groups, RecordError};
 use super::update::NewGroup;

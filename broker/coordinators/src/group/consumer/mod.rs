@@ -19,8 +19,6 @@ mod heartbeat;
 mod leave;
 mod member;
 mod migrate;
-mod offsets;
-mod reconcile;
 mod regex;
 mod request;
 mod target;
@@ -29,24 +27,21 @@ mod updated_group;
 
 use std::collections::BTreeMap;
 
-use chronik_protocol::ids::TopicIdPartition;
+use chronik_core::metadata::MetadataImage;
+use chronik_protocol::ids::{TopicId, TopicIdPartition};
 pub(super) use classic::{join, leave_group};
 pub(super) use describe::describe;
 pub(super) use heartbeat::heartbeat;
-use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 pub(super) use leave::expel;
 pub(super) use member::Member;
-pub(super) use offsets::CommitCheck;
 
 use super::context::Context;
 use super::context::Refusal;
-use super::record::{ConsumerRecord, EpochValue, MemberState, PartitionEpochs, Partitions, RegexValue};
+use super::epochs::{MemberState, Roster, STATIC_LEAVE_EPOCH, plain};
+use super::record::{ConsumerMemberValue, ConsumerRecord, EpochValue, Partitions, RegexValue};
 use super::timers::Timer;
 use super::{GroupRecord, overrides};
-
-/// The epoch of a static member that has left temporarily.
-const STATIC_LEAVE_EPOCH: i32 = -2;
 
 /// Resolved regular expressions.
 type Regexes = BTreeMap<StrBytes, RegexValue>;
@@ -139,15 +134,11 @@ impl ConsumerGroup {
             State::Empty
         } else if self.epoch > self.assignment_epoch {
             State::Assigning
-        } else if self.members.values().all(|member| member.is_reconciled_to(self.assignment_epoch)) {
+        } else if self.members.values().all(|member| member.current.is_reconciled_to(self.assignment_epoch)) {
             State::Stable
         } else {
             State::Reconciling
         }
-    }
-
-    pub fn members(&self) -> &BTreeMap<StrBytes, Member> {
-        &self.members
     }
 
     pub fn owners(&self) -> &BTreeMap<TopicIdPartition, StrBytes> {
@@ -300,9 +291,7 @@ impl ConsumerGroup {
     pub fn loaded(&self, ctx: &mut Context<'_>) {
         for (id, member) in &self.members {
             self.renew_session(ctx, id, member);
-            if member.current.state == MemberState::UnrevokedPartitions
-                && member.current.epoch != STATIC_LEAVE_EPOCH
-            {
+            if member.current.is_revoking() {
                 self.watch_revocation(ctx, id, member);
             }
         }
@@ -333,38 +322,31 @@ impl ConsumerGroup {
             ctx.timers.cancel(timer(self.id.clone(), id.clone()));
         }
     }
+}
 
-    /// Kafka's `getOrMaybeCreateMember` for existing members.
-    fn member(&self, id: &StrBytes) -> Result<&Member, Refusal> {
-        self.members.get(id).ok_or_else(|| {
-            let message = format!("Member {id} is not a member of group {}.", self.id);
-            Refusal::new(ResponseError::UnknownMemberId, message)
-        })
+impl Roster for ConsumerGroup {
+    type Metadata = ConsumerMemberValue;
+    type Key = TopicId;
+    const KIND: &'static str = "consumer";
+
+    fn id(&self) -> &StrBytes {
+        &self.id
     }
 
-    /// The static member with this instance id.
-    fn static_member(&self, instance_id: &StrBytes) -> Option<(&StrBytes, &Member)> {
-        let id = self.static_members.get(instance_id)?;
-        self.members.get_key_value(id)
+    fn members(&self) -> &BTreeMap<StrBytes, Member> {
+        &self.members
     }
 
-    /// The static member that sent a request. Fails if another member has replaced it.
-    fn known_static_member(
-        &self,
-        instance_id: &StrBytes,
-        member_id: &StrBytes,
-    ) -> Result<(&StrBytes, &Member), Refusal> {
-        let known = self.static_member(instance_id).ok_or_else(|| {
-            Refusal::new(ResponseError::UnknownMemberId, format!("Instance id {instance_id} is unknown."))
-        })?;
-        if known.0 == member_id {
-            return Ok(known);
-        }
-        let message = format!(
-            "Static member {member_id} with instance id {instance_id} was fenced by member {}.",
-            known.0
-        );
-        Err(Refusal::new(ResponseError::FencedInstanceId, message))
+    fn static_members(&self) -> &BTreeMap<StrBytes, StrBytes> {
+        &self.static_members
+    }
+
+    fn key_for_commit(&self, image: &MetadataImage, topic: &StrBytes) -> Option<TopicId> {
+        image.topic(topic).map(|topic| topic.id)
+    }
+
+    fn is_classic(member: &ConsumerMemberValue) -> bool {
+        member.classic.is_some()
     }
 }
 
@@ -381,9 +363,4 @@ fn remove_subscriber(subscribers: &mut BTreeMap<StrBytes, usize>, name: &StrByte
 fn next_epoch(epoch: i32, metadata_hash: i64) -> (i32, ConsumerRecord) {
     let epoch = epoch.saturating_add(1);
     (epoch, ConsumerRecord::Epoch(Some(EpochValue { epoch, metadata_hash })))
-}
-
-/// The partitions without their epochs.
-fn plain(partitions: &PartitionEpochs) -> Partitions {
-    partitions.iter().map(|(topic, partitions)| (*topic, partitions.keys().copied().collect())).collect()
 }

@@ -6,11 +6,10 @@ use kafka_protocol::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeart
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::GroupConfig;
+use super::super::epochs::{LEAVE_EPOCH, check_not_blank, invalid};
 use super::super::record::{self, PartitionEpochs};
 use super::{Refusal, STATIC_LEAVE_EPOCH};
 
-/// The epoch of a member that leaves.
-pub(super) const LEAVE_EPOCH: i32 = -1;
 /// Members choose their own ids from this version on.
 const CLIENT_MEMBER_ID: i16 = 1;
 
@@ -58,17 +57,6 @@ fn check_fields_for_epoch(request: &ConsumerGroupHeartbeatRequest) -> Result<(),
         _ => return Ok(()),
     };
     Err(invalid(why))
-}
-
-fn invalid(message: &str) -> Refusal {
-    Refusal::new(ResponseError::InvalidRequest, message)
-}
-
-fn check_not_blank(text: Option<&StrBytes>, what: &str) -> Result<(), Refusal> {
-    match text {
-        Some(text) if text.trim().is_empty() => Err(invalid(&format!("{what} can't be empty."))),
-        _ => Ok(()),
-    }
 }
 
 fn is_writable(request: &ConsumerGroupHeartbeatRequest) -> bool {

@@ -36,11 +36,6 @@ impl ConsumerGroup {
         let partitions = Cow::Borrowed(self.target_partitions(id, instance_id));
         Target { epoch: self.assignment_epoch, partitions }
     }
-
-    /// Whether the minimum interval for a new target assignment has passed (KIP-1263).
-    pub(super) fn is_assignment_due(&self, now_ms: i64, interval_ms: i32) -> bool {
-        now_ms.saturating_sub(self.assignment_ms) >= i64::from(interval_ms) || now_ms < self.assignment_ms
-    }
 }
 
 /// Computes a new target assignment, and adds records for the members whose target changes. Returns the target of the

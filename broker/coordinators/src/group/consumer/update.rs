@@ -6,16 +6,17 @@
 use std::borrow::Cow;
 
 use chronik_core::pattern;
+use chronik_protocol::ids::TopicIdPartition;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::context::{Context, own};
+use super::super::epochs::{Reconciling, Roster, is_assignment_due};
 use super::super::events::{Cause, JOINED, RESUBSCRIBED, TOPICS_CHANGED};
 use super::super::record::{ConsumerMemberValue, ConsumerRecord, CurrentValue, Partitions, RegexValue};
 use super::super::{Caller, Group, GroupConfig, GroupRecord, Groups, overrides};
 use super::heartbeat::not_found;
 use super::member::name_of;
-use super::reconcile::Reconciling;
 use super::target::{self, Target};
 use super::updated_group::{UpdatedGroup, is_subscribed};
 use super::{ConsumerGroup, Matched, Member, Refusal, Regexes, next_epoch, regex};
@@ -140,7 +141,7 @@ impl<'a> GroupUpdate<'a, '_> {
         target: &Target<'_>,
         resubscribed: bool,
     ) -> Result<Option<CurrentValue>, Refusal> {
-        if !resubscribed && member.is_reconciled_to(target.epoch) {
+        if !resubscribed && member.current.is_reconciled_to(target.epoch) {
             return Ok(None);
         }
         let reconciling = Reconciling {
@@ -148,13 +149,13 @@ impl<'a> GroupUpdate<'a, '_> {
             target_epoch: target.epoch,
             target: &target.partitions,
             is_subscribed: &|id| {
-                let topic = self.ctx.image.topic_by_id(id);
+                let topic = self.ctx.image.topic_by_id(*id);
                 topic.is_some_and(|topic| is_subscribed(metadata, &updated.regexes, &topic.name))
             },
             subscription_changed: resubscribed,
             owned: self.owned,
-            is_owned_by_others: &|partition| {
-                let owner = self.group.owners.get(&partition);
+            is_owned_by_others: &|topic_id, partition| {
+                let owner = self.group.owners.get(&TopicIdPartition { topic_id: *topic_id, partition });
                 owner.is_some_and(|owner| owner != self.member_id && !updated.without.contains(owner))
             },
         };
@@ -252,8 +253,13 @@ impl<'a> GroupUpdate<'a, '_> {
         let Context { now_ms, config, image, .. } = self.ctx;
         let group = self.group;
         // Evaluated last, so that heartbeats without changes do not look up the setting.
-        let is_due =
-            || group.is_assignment_due(*now_ms, overrides::assignment_interval_ms(image, config, &group.id));
+        let is_due = || {
+            is_assignment_due(
+                group.assignment_ms,
+                *now_ms,
+                overrides::assignment_interval_ms(image, config, &group.id),
+            )
+        };
         if mode == TargetMode::Refresh && epoch > group.assignment_epoch && is_due() {
             return target::assign(
                 updated,
@@ -365,8 +371,7 @@ impl ConsumerGroup {
         old: &Member,
         new_id: &StrBytes,
     ) -> (Member, [ConsumerRecord; 6]) {
-        let current = CurrentValue { epoch: 0, previous_epoch: 0, ..old.current.clone() };
-        let member = Member { metadata: old.metadata.clone(), current };
+        let member = Member { metadata: old.metadata.clone(), current: old.current.inherited() };
         let target = self.target.get(old_id).cloned().unwrap_or_default();
         let records = [
             ConsumerRecord::Current(old_id.clone(), None),

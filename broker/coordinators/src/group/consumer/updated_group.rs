@@ -9,6 +9,7 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::super::config::AssignorKind;
 use super::super::context::Context;
+use super::super::hash::Fnv;
 use super::super::record::ConsumerMemberValue;
 use super::{ConsumerGroup, Regexes};
 
@@ -75,7 +76,7 @@ impl<'a> UpdatedGroup<'a> {
         if assignor != AssignorKind::Uniform {
             hash.add(assignor.name().as_bytes());
         }
-        if any { hash.0 as i64 } else { 0 }
+        if any { hash.finish() } else { 0 }
     }
 
     /// The assignor that most members prefer. Ties are resolved by name.
@@ -120,24 +121,5 @@ fn hash_topic(hash: &mut Fnv, topic: &TopicImage, image: &MetadataImage) {
             }
         }
         hash.add(&[]);
-    }
-}
-
-/// 64-bit FNV-1a, which gives the same result in every version and on every machine.
-struct Fnv(u64);
-
-impl Default for Fnv {
-    fn default() -> Fnv {
-        Fnv(0xcbf2_9ce4_8422_2325)
-    }
-}
-
-impl Fnv {
-    /// Adds a part, followed by its length as a delimiter.
-    fn add(&mut self, part: &[u8]) {
-        let length = (part.len() as u64).to_be_bytes();
-        for byte in part.iter().chain(&length) {
-            self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
-        }
     }
 }

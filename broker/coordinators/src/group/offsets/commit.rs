@@ -18,8 +18,8 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::classic::ClassicGroup;
-use super::super::consumer::CommitCheck;
 use super::super::context::{Context, own};
+use super::super::epochs::{self, Committer};
 use super::super::record::{self, OffsetValue};
 use super::super::{Group, GroupRecord, Groups};
 use super::{Offsets, is_missing};
@@ -65,25 +65,18 @@ fn check_commit(
 ) -> Result<()> {
     let generation = request.generation_id_or_member_epoch;
     let instance_id = request.group_instance_id.as_ref();
+    let committer =
+        Committer { member_id: &request.member_id, instance_id, epoch: generation, version: Some(version) };
     match groups.get(&request.group_id.0) {
         Some(Group::Classic(group)) => group.offset_commit(ctx, &request.member_id, instance_id, generation),
-        Some(Group::Consumer(group)) => {
-            let check = group.offset_commit(&request.member_id, instance_id, generation, Some(version))?;
-            check_all(ctx, &check, &request.topics)
-        }
+        Some(Group::Consumer(group)) => epochs::check_commit(group, ctx.image, committer, &request.topics),
+        Some(Group::Streams(group)) => epochs::check_commit(&**group, ctx.image, committer, &request.topics),
         Some(Group::Share(_)) => Err(ResponseError::GroupIdNotFound),
         None if !record::writable(&request.group_id) => Err(ResponseError::InvalidGroupId),
         None if generation < 0 => Ok(()),
         None if version >= 9 => Err(ResponseError::GroupIdNotFound),
         None => Err(ResponseError::IllegalGeneration),
     }
-}
-
-/// If any partition cannot be committed, the whole request is rejected.
-fn check_all(ctx: &Context<'_>, check: &CommitCheck<'_>, topics: &[OffsetCommitRequestTopic]) -> Result<()> {
-    let mut all =
-        topics.iter().flat_map(|topic| topic.partitions.iter().map(|p| (&topic.name, p.partition_index)));
-    all.try_for_each(|(topic, partition)| check.check(ctx.image, topic, partition))
 }
 
 /// Handles a TxnOffsetCommit. The offsets are pending until the transaction ends. The caller has checked that the
@@ -133,12 +126,12 @@ fn check_transactional_commit(
     }
     let generation = request.generation_id;
     let instance_id = request.group_instance_id.as_ref();
+    let committer =
+        Committer { member_id: &request.member_id, instance_id, epoch: generation, version: None };
     match groups.get(&request.group_id.0) {
         Some(Group::Classic(group)) => group.txn_offset_commit(&request.member_id, instance_id, generation),
-        Some(Group::Consumer(group)) => {
-            let check = group.offset_commit(&request.member_id, instance_id, generation, None)?;
-            check_all(ctx, &check, topics)
-        }
+        Some(Group::Consumer(group)) => epochs::check_commit(group, ctx.image, committer, topics),
+        Some(Group::Streams(group)) => epochs::check_commit(&**group, ctx.image, committer, topics),
         None if generation < 0 => Ok(()),
         Some(Group::Share(_)) | None => Err(ResponseError::GroupIdNotFound),
     }

@@ -12,6 +12,7 @@ use kafka_protocol::messages::{OffsetDeleteRequest, OffsetDeleteResponse, TopicN
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::context::Context;
+use super::super::epochs::check_fetch;
 use super::super::{Group, Groups};
 use super::{Committed, Offsets};
 
@@ -24,10 +25,15 @@ pub(in super::super) fn fetch(
     stable: bool,
 ) -> OffsetFetchResponseGroup {
     let id = &request.group_id.0;
-    // Only a consumer group (KIP-848) checks the member's id and epoch. A request that names neither passes.
-    if let Some(Group::Consumer(group)) = groups.get(id)
-        && let Err(error) = group.offset_fetch(request.member_id.as_ref(), request.member_epoch)
-    {
+    // Only groups whose members have epochs check them. A request that names no member passes.
+    let checked = match groups.get(id) {
+        Some(Group::Consumer(group)) => check_fetch(group, request.member_id.as_ref(), request.member_epoch),
+        Some(Group::Streams(group)) => {
+            check_fetch(&**group, request.member_id.as_ref(), request.member_epoch)
+        }
+        _ => Ok(()),
+    };
+    if let Err(error) = checked {
         let failed = OffsetFetchResponseGroup::default().with_group_id(request.group_id.clone());
         return failed.with_error_code(error.code());
     }

@@ -6,18 +6,23 @@ mod consumer;
 pub(super) mod group;
 mod offset;
 mod share;
+mod streams;
 #[cfg(test)]
 mod tests;
 
 use bytes::Bytes;
 pub(super) use consumer::{
-    ClassicValue, ConsumerKey, ConsumerRecord, CurrentValue, EpochValue, MemberState,
-    MemberValue as ConsumerMemberValue, PartitionEpochs, Partitions, RegexValue, TargetEpochValue,
+    ClassicValue, ConsumerKey, ConsumerRecord, CurrentValue, EpochValue, MemberValue as ConsumerMemberValue,
+    PartitionEpochs, Partitions, RegexValue, TargetEpochValue,
 };
 pub(super) use group::{GroupValue, MemberValue};
 use kafka_protocol::protocol::StrBytes;
 pub(super) use offset::OffsetValue;
 pub(super) use share::{ShareGroupValue, ShareMemberValue, share_key};
+pub(super) use streams::{
+    Role, StreamsEpochValue, StreamsKey, StreamsMemberValue, StreamsRecord, TaskKey, Tasks, task_lists,
+    tasks_of,
+};
 
 use super::RecordError;
 use crate::coordinator::Writer;
@@ -41,6 +46,7 @@ pub(super) enum Key {
     Consumer(StrBytes, ConsumerKey),
     /// A share group, or one of its members.
     Share(StrBytes, Option<StrBytes>),
+    Streams(StrBytes, StreamsKey),
 }
 
 impl Key {
@@ -53,6 +59,10 @@ impl Key {
             GROUP_KEY => Ok(Key::Group(reader.string()?)),
             share::MEMBER_KEY => Ok(Key::Share(reader.string()?, Some(reader.string()?))),
             share::GROUP_KEY => Ok(Key::Share(reader.string()?, None)),
+            kind if StreamsKey::is_kind(kind) => {
+                let (group, key) = StreamsKey::decode(kind, &mut reader)?;
+                Ok(Key::Streams(group, key))
+            }
             kind => {
                 let (group, key) = ConsumerKey::decode(kind, &mut reader)?;
                 Ok(Key::Consumer(group, key))

@@ -14,5 +14,6 @@ mod model;
 mod offsets;
 mod share;
 mod static_members;
+mod streams;
 mod sync;
 mod transactions;

@@ -1,10 +1,10 @@
-//! Settings of single groups (KIP-848, KIP-932), and the bounds that broker settings put on them.
+//! Settings of single groups (KIP-848, KIP-932, KIP-1071), and the bounds that broker settings put on them.
 
 use std::sync::LazyLock;
 
 use regex::Regex;
 
-use super::table::{self, Check, NOT_NEGATIVE_INT, POSITIVE_INT, broker_setting};
+use super::table::{self, Check, NOT_NEGATIVE_INT, NOT_NEGATIVE_LONG, POSITIVE_INT, broker_setting};
 use super::typed::{Value, parse_entry};
 use super::{ConfigError, ConfigKind, ConfigSource, broker_value_of, broker_values, settings, unsupported};
 use crate::metadata::image::{ConfigMap, MetadataImage};
@@ -26,22 +26,22 @@ pub enum GroupDefault {
     /// The value of the broker setting `name`. The broker settings `min` and `max` limit a group's own value.
     Broker {
         name: &'static str,
-        min: &'static str,
-        max: &'static str,
+        min: Option<&'static str>,
+        max: Option<&'static str>,
     },
     Value(&'static str),
 }
 
 /// Every supported group setting, by name.
-pub const GROUP_SETTINGS: [GroupSetting; 14] = [
+pub const GROUP_SETTINGS: [GroupSetting; 22] = [
     GroupSetting {
         name: "consumer.assignment.interval.ms",
         kind: ConfigKind::Int,
         check: NOT_NEGATIVE_INT,
         default: GroupDefault::Broker {
             name: "group.consumer.assignment.interval.ms",
-            min: "group.consumer.min.assignment.interval.ms",
-            max: "group.consumer.max.assignment.interval.ms",
+            min: Some("group.consumer.min.assignment.interval.ms"),
+            max: Some("group.consumer.max.assignment.interval.ms"),
         },
         doc: "The minimum time between two assignments of partitions in this group, in milliseconds.",
     },
@@ -51,8 +51,8 @@ pub const GROUP_SETTINGS: [GroupSetting; 14] = [
         check: POSITIVE_INT,
         default: GroupDefault::Broker {
             name: "group.consumer.heartbeat.interval.ms",
-            min: "group.consumer.min.heartbeat.interval.ms",
-            max: "group.consumer.max.heartbeat.interval.ms",
+            min: Some("group.consumer.min.heartbeat.interval.ms"),
+            max: Some("group.consumer.max.heartbeat.interval.ms"),
         },
         doc: "The interval at which members of this group are asked to send heartbeats, in milliseconds.",
     },
@@ -62,8 +62,8 @@ pub const GROUP_SETTINGS: [GroupSetting; 14] = [
         check: POSITIVE_INT,
         default: GroupDefault::Broker {
             name: "group.consumer.session.timeout.ms",
-            min: "group.consumer.min.session.timeout.ms",
-            max: "group.consumer.max.session.timeout.ms",
+            min: Some("group.consumer.min.session.timeout.ms"),
+            max: Some("group.consumer.max.session.timeout.ms"),
         },
         doc: "How long a member of this group may go without a heartbeat before it is removed from the group, in milliseconds.",
     },
@@ -88,8 +88,8 @@ pub const GROUP_SETTINGS: [GroupSetting; 14] = [
         check: NOT_NEGATIVE_INT,
         default: GroupDefault::Broker {
             name: "group.share.assignment.interval.ms",
-            min: "group.share.min.assignment.interval.ms",
-            max: "group.share.max.assignment.interval.ms",
+            min: Some("group.share.min.assignment.interval.ms"),
+            max: Some("group.share.max.assignment.interval.ms"),
         },
         doc: "The minimum time between two assignments of partitions in this group, in milliseconds.",
     },
@@ -106,8 +106,8 @@ pub const GROUP_SETTINGS: [GroupSetting; 14] = [
         check: POSITIVE_INT,
         default: GroupDefault::Broker {
             name: "group.share.delivery.count.limit",
-            min: "group.share.min.delivery.count.limit",
-            max: "group.share.max.delivery.count.limit",
+            min: Some("group.share.min.delivery.count.limit"),
+            max: Some("group.share.max.delivery.count.limit"),
         },
         doc: "How many times a record is delivered to this share group before it is archived.",
     },
@@ -117,8 +117,8 @@ pub const GROUP_SETTINGS: [GroupSetting; 14] = [
         check: POSITIVE_INT,
         default: GroupDefault::Broker {
             name: "group.share.heartbeat.interval.ms",
-            min: "group.share.min.heartbeat.interval.ms",
-            max: "group.share.max.heartbeat.interval.ms",
+            min: Some("group.share.min.heartbeat.interval.ms"),
+            max: Some("group.share.max.heartbeat.interval.ms"),
         },
         doc: "The interval at which members of this group are asked to send heartbeats, in milliseconds.",
     },
@@ -135,8 +135,8 @@ pub const GROUP_SETTINGS: [GroupSetting; 14] = [
         check: POSITIVE_INT,
         default: GroupDefault::Broker {
             name: "group.share.partition.max.record.locks",
-            min: "group.share.min.partition.max.record.locks",
-            max: "group.share.max.partition.max.record.locks",
+            min: Some("group.share.min.partition.max.record.locks"),
+            max: Some("group.share.max.partition.max.record.locks"),
         },
         doc: "How many offsets of a partition this share group may have in flight, counted from the oldest unfinished record.",
     },
@@ -146,8 +146,8 @@ pub const GROUP_SETTINGS: [GroupSetting; 14] = [
         check: POSITIVE_INT,
         default: GroupDefault::Broker {
             name: "group.share.record.lock.duration.ms",
-            min: "group.share.min.record.lock.duration.ms",
-            max: "group.share.max.record.lock.duration.ms",
+            min: Some("group.share.min.record.lock.duration.ms"),
+            max: Some("group.share.max.record.lock.duration.ms"),
         },
         doc: "How long a member of this share group may hold a record before it is released, in milliseconds.",
     },
@@ -164,10 +164,90 @@ pub const GROUP_SETTINGS: [GroupSetting; 14] = [
         check: POSITIVE_INT,
         default: GroupDefault::Broker {
             name: "group.share.session.timeout.ms",
-            min: "group.share.min.session.timeout.ms",
-            max: "group.share.max.session.timeout.ms",
+            min: Some("group.share.min.session.timeout.ms"),
+            max: Some("group.share.max.session.timeout.ms"),
         },
         doc: "How long a member of this group may go without a heartbeat before it is removed from the group, in milliseconds.",
+    },
+    GroupSetting {
+        name: "streams.acceptable.recovery.lag",
+        kind: ConfigKind::Long,
+        check: NOT_NEGATIVE_LONG,
+        default: GroupDefault::Broker { name: "group.streams.acceptable.recovery.lag", min: None, max: None },
+        doc: "The lag in records up to which members of this streams group take their copy of a task's state as caught up.",
+    },
+    GroupSetting {
+        name: "streams.assignment.interval.ms",
+        kind: ConfigKind::Int,
+        check: NOT_NEGATIVE_INT,
+        default: GroupDefault::Broker {
+            name: "group.streams.assignment.interval.ms",
+            min: Some("group.streams.min.assignment.interval.ms"),
+            max: Some("group.streams.max.assignment.interval.ms"),
+        },
+        doc: "The minimum time between two assignments of tasks in this group, in milliseconds.",
+    },
+    GroupSetting {
+        name: "streams.assignor.name",
+        kind: ConfigKind::String,
+        check: Check::Only { value: "sticky", why: "Chronik has no other assignor" },
+        default: GroupDefault::Value("sticky"),
+        doc: "The assignor of this streams group. Only sticky is accepted.",
+    },
+    GroupSetting {
+        name: "streams.heartbeat.interval.ms",
+        kind: ConfigKind::Int,
+        check: POSITIVE_INT,
+        default: GroupDefault::Broker {
+            name: "group.streams.heartbeat.interval.ms",
+            min: Some("group.streams.min.heartbeat.interval.ms"),
+            max: Some("group.streams.max.heartbeat.interval.ms"),
+        },
+        doc: "The interval at which members of this group are asked to send heartbeats, in milliseconds.",
+    },
+    GroupSetting {
+        name: "streams.initial.rebalance.delay.ms",
+        kind: ConfigKind::Int,
+        check: NOT_NEGATIVE_INT,
+        default: GroupDefault::Broker {
+            name: "group.streams.initial.rebalance.delay.ms",
+            min: None,
+            max: None,
+        },
+        doc: "How long this streams group waits for more members after its first has joined, in milliseconds.",
+    },
+    GroupSetting {
+        name: "streams.num.standby.replicas",
+        kind: ConfigKind::Int,
+        check: NOT_NEGATIVE_INT,
+        default: GroupDefault::Broker {
+            name: "group.streams.num.standby.replicas",
+            min: None,
+            max: Some("group.streams.max.standby.replicas"),
+        },
+        doc: "How many other processes keep a copy of the state of each task.",
+    },
+    GroupSetting {
+        name: "streams.session.timeout.ms",
+        kind: ConfigKind::Int,
+        check: POSITIVE_INT,
+        default: GroupDefault::Broker {
+            name: "group.streams.session.timeout.ms",
+            min: Some("group.streams.min.session.timeout.ms"),
+            max: Some("group.streams.max.session.timeout.ms"),
+        },
+        doc: "How long a member of this group may go without a heartbeat before it is removed from the group, in milliseconds.",
+    },
+    GroupSetting {
+        name: "streams.task.offset.interval.ms",
+        kind: ConfigKind::Int,
+        check: POSITIVE_INT,
+        default: GroupDefault::Broker {
+            name: "group.streams.task.offset.interval.ms",
+            min: Some("group.streams.min.task.offset.interval.ms"),
+            max: None,
+        },
+        doc: "The interval at which members of this streams group are asked to report their local state, in milliseconds.",
     },
 ];
 
@@ -177,10 +257,16 @@ pub const SESSION_TIMEOUT: &str = "consumer.session.timeout.ms";
 
 /// Whether groups may use the new protocol.
 pub fn consumer_protocol(image: &MetadataImage) -> bool {
-    settings::GROUP_COORDINATOR_REBALANCE_PROTOCOLS
-        .get(image)
-        .split(',')
-        .any(|protocol| protocol == "consumer")
+    has_protocol(image, "consumer")
+}
+
+/// Whether the broker's settings allow streams groups.
+pub fn streams_protocol(image: &MetadataImage) -> bool {
+    has_protocol(image, "streams")
+}
+
+fn has_protocol(image: &MetadataImage, name: &str) -> bool {
+    settings::GROUP_COORDINATOR_REBALANCE_PROTOCOLS.get(image).split(',').any(|protocol| protocol == name)
 }
 
 pub fn group_setting(name: &str) -> Option<&'static GroupSetting> {
@@ -225,9 +311,9 @@ fn check_bounds(
     for setting in &GROUP_SETTINGS {
         let GroupDefault::Broker { name, min, max } = setting.default else { continue };
         let (name, value) = chosen(setting.name, name);
-        if value < broker(min) {
+        if let Some(min) = min.filter(|min| value < broker(min)) {
             return out_of_bounds(name, "greater than or equal to", min);
-        } else if value > broker(max) {
+        } else if let Some(max) = max.filter(|max| value > broker(max)) {
             return out_of_bounds(name, "less than or equal to", max);
         } else if name.ends_with(".heartbeat.interval.ms") {
             heartbeat = (name, value);
@@ -266,7 +352,8 @@ pub fn number(image: &MetadataImage, group: &str, name: &str) -> i32 {
     let number: i32 = value(image, group, name);
     match group_setting(name).map(|setting| setting.default) {
         Some(GroupDefault::Broker { min, max, .. }) => {
-            number.min(broker_value_of(image, max)).max(broker_value_of(image, min))
+            let bound = |name: Option<&str>| name.map(|name| broker_value_of(image, name));
+            number.min(bound(max).unwrap_or(i32::MAX)).max(bound(min).unwrap_or(i32::MIN))
         }
         _ => number,
     }
@@ -339,8 +426,8 @@ mod tests {
         for s in &GROUP_SETTINGS {
             let GroupDefault::Broker { name, min, max } = s.default else { continue };
             assert_eq!(name, format!("group.{}", s.name));
-            for name in [name, min, max] {
-                assert_eq!(broker_setting(name).unwrap().kind, ConfigKind::Int, "{name}");
+            for name in [Some(name), min, max].into_iter().flatten() {
+                assert_eq!(broker_setting(name).unwrap().kind, s.kind, "{name}");
             }
         }
         let defaults = |name: &str| broker_setting(name).unwrap().default.parse().unwrap();
@@ -368,7 +455,7 @@ mod tests {
         assert!(known("0").unwrap_err().contains("at least 1"));
         let unknown = |name| check(name, "1").unwrap_err().to_string();
         assert_eq!(unknown("foo"), "Unknown group config name: foo");
-        assert!(unknown("streams.session.timeout.ms").contains("no effect here yet"));
+        assert!(unknown("streams.rack.aware.assignment.tags").contains("no effect here yet"));
     }
 
     #[test]

@@ -52,6 +52,7 @@ pub const GROUP_MAX_SIZE: Setting<usize> = Setting::new("group.max.size");
 pub const GROUP_MIN_SESSION_TIMEOUT_MS: Setting<i32> = Setting::new("group.min.session.timeout.ms");
 pub const GROUP_SHARE_MAX_SHARE_SESSIONS: Setting<usize> = Setting::new("group.share.max.share.sessions");
 pub const GROUP_SHARE_MAX_SIZE: Setting<usize> = Setting::new("group.share.max.size");
+pub const GROUP_STREAMS_MAX_SIZE: Setting<usize> = Setting::new("group.streams.max.size");
 pub const LEADER_REPLICATION_THROTTLED_RATE: Setting<u64> = Setting::new("leader.replication.throttled.rate");
 pub const LOG_CLEANER_BACKOFF_MS: Setting<u64> = Setting::new("log.cleaner.backoff.ms");
 pub const LOG_CLEANER_DEDUPE_BUFFER_SIZE: Setting<usize> = Setting::new("log.cleaner.dedupe.buffer.size");

@@ -48,7 +48,7 @@ const SEGMENT_BYTES_MIN: i64 = 1 << 20;
 
 const INT_MAX: i64 = i32::MAX as i64;
 pub(super) const NOT_NEGATIVE_INT: Check = Check::Number { min: 0, max: INT_MAX };
-const NOT_NEGATIVE_LONG: Check = Check::Number { min: 0, max: i64::MAX };
+pub(super) const NOT_NEGATIVE_LONG: Check = Check::Number { min: 0, max: i64::MAX };
 const REPLICAS: Check = Check::Number { min: 1, max: INT_MAX };
 const SEGMENT_BYTES: Check = Check::Number { min: SEGMENT_BYTES_MIN, max: INT_MAX };
 const TIMESTAMP_TYPE: Check = Check::OneOf(&["CreateTime", "LogAppendTime"]);
@@ -411,7 +411,7 @@ pub const TOPIC_SETTINGS: [TopicSetting; 42] = [
 ];
 
 /// Every broker setting that is resolved from the metadata, by name.
-pub const BROKER_SETTINGS: [BrokerSetting; 127] = [
+pub const BROKER_SETTINGS: [BrokerSetting; 143] = [
     BrokerSetting {
         name: "auto.create.topics.enable",
         kind: ConfigKind::Boolean,
@@ -786,12 +786,12 @@ pub const BROKER_SETTINGS: [BrokerSetting; 127] = [
     BrokerSetting {
         name: "group.coordinator.rebalance.protocols",
         kind: ConfigKind::List,
-        default: "classic,consumer",
+        default: "classic,consumer,streams",
         update: Update::ReadOnly,
         check: REBALANCE_PROTOCOLS,
         doc: "The rebalance protocols that consumer groups may use. Leave out consumer to reject clients that use the \
-              protocol of KIP-848. share and streams are accepted without effect: share groups are always available, \
-              and streams groups are not supported.",
+              protocol of KIP-848, and streams to reject those of KIP-1071. share is accepted without effect: share \
+              groups are always available.",
     },
     BrokerSetting {
         name: "group.initial.rebalance.delay.ms",
@@ -991,6 +991,141 @@ pub const BROKER_SETTINGS: [BrokerSetting; 127] = [
         check: POSITIVE_INT,
         doc: "How long a member of a share group may go without a heartbeat before it is removed, in milliseconds. A \
               group can override it with share.session.timeout.ms.",
+    },
+    BrokerSetting {
+        name: "group.streams.acceptable.recovery.lag",
+        kind: ConfigKind::Long,
+        default: "10000",
+        update: Update::ReadOnly,
+        check: NOT_NEGATIVE_LONG,
+        doc: "The lag in records up to which members of streams groups take their copy of a task's state as caught up. A group can \
+              override it with streams.acceptable.recovery.lag.",
+    },
+    BrokerSetting {
+        name: "group.streams.assignment.interval.ms",
+        kind: ConfigKind::Int,
+        default: "1000",
+        update: Update::Dynamic,
+        check: NOT_NEGATIVE_INT,
+        doc: "The minimum time between two assignments of tasks in a streams group, in milliseconds. A group can \
+              override it with streams.assignment.interval.ms.",
+    },
+    BrokerSetting {
+        name: "group.streams.heartbeat.interval.ms",
+        kind: ConfigKind::Int,
+        default: "5000",
+        update: Update::ReadOnly,
+        check: POSITIVE_INT,
+        doc: "The interval at which members of streams groups are asked to send heartbeats, in milliseconds. A group can \
+              override it with streams.heartbeat.interval.ms.",
+    },
+    BrokerSetting {
+        name: "group.streams.initial.rebalance.delay.ms",
+        kind: ConfigKind::Int,
+        default: "3000",
+        update: Update::ReadOnly,
+        check: NOT_NEGATIVE_INT,
+        doc: "How long a streams group waits for more members after its first has joined, in milliseconds. A group can \
+              override it with streams.initial.rebalance.delay.ms.",
+    },
+    BrokerSetting {
+        name: "group.streams.max.assignment.interval.ms",
+        kind: ConfigKind::Int,
+        default: "15000",
+        update: Update::ReadOnly,
+        check: NOT_NEGATIVE_INT,
+        doc: "The highest streams.assignment.interval.ms that a group may have.",
+    },
+    BrokerSetting {
+        name: "group.streams.max.heartbeat.interval.ms",
+        kind: ConfigKind::Int,
+        default: "15000",
+        update: Update::ReadOnly,
+        check: POSITIVE_INT,
+        doc: "The highest streams.heartbeat.interval.ms that a group may have.",
+    },
+    BrokerSetting {
+        name: "group.streams.max.session.timeout.ms",
+        kind: ConfigKind::Int,
+        default: "60000",
+        update: Update::ReadOnly,
+        check: POSITIVE_INT,
+        doc: "The highest streams.session.timeout.ms that a group may have.",
+    },
+    BrokerSetting {
+        name: "group.streams.max.size",
+        kind: ConfigKind::Int,
+        default: "2147483647",
+        update: Update::ReadOnly,
+        check: POSITIVE_INT,
+        doc: "The maximum number of members in a streams group.",
+    },
+    BrokerSetting {
+        name: "group.streams.max.standby.replicas",
+        kind: ConfigKind::Int,
+        default: "2",
+        update: Update::ReadOnly,
+        check: NOT_NEGATIVE_INT,
+        doc: "The highest streams.num.standby.replicas that a group may have.",
+    },
+    BrokerSetting {
+        name: "group.streams.min.assignment.interval.ms",
+        kind: ConfigKind::Int,
+        default: "0",
+        update: Update::ReadOnly,
+        check: NOT_NEGATIVE_INT,
+        doc: "The lowest streams.assignment.interval.ms that a group may have.",
+    },
+    BrokerSetting {
+        name: "group.streams.min.heartbeat.interval.ms",
+        kind: ConfigKind::Int,
+        default: "5000",
+        update: Update::ReadOnly,
+        check: POSITIVE_INT,
+        doc: "The lowest streams.heartbeat.interval.ms that a group may have.",
+    },
+    BrokerSetting {
+        name: "group.streams.min.session.timeout.ms",
+        kind: ConfigKind::Int,
+        default: "45000",
+        update: Update::ReadOnly,
+        check: POSITIVE_INT,
+        doc: "The lowest streams.session.timeout.ms that a group may have.",
+    },
+    BrokerSetting {
+        name: "group.streams.min.task.offset.interval.ms",
+        kind: ConfigKind::Int,
+        default: "15000",
+        update: Update::ReadOnly,
+        check: POSITIVE_INT,
+        doc: "The lowest streams.task.offset.interval.ms that a group may have.",
+    },
+    BrokerSetting {
+        name: "group.streams.num.standby.replicas",
+        kind: ConfigKind::Int,
+        default: "0",
+        update: Update::ReadOnly,
+        check: NOT_NEGATIVE_INT,
+        doc: "How many other processes keep a copy of the state of each task of a streams group. A group can \
+              override it with streams.num.standby.replicas.",
+    },
+    BrokerSetting {
+        name: "group.streams.session.timeout.ms",
+        kind: ConfigKind::Int,
+        default: "45000",
+        update: Update::ReadOnly,
+        check: POSITIVE_INT,
+        doc: "How long a member of a streams group may go without a heartbeat before it is removed, in milliseconds. A group can \
+              override it with streams.session.timeout.ms.",
+    },
+    BrokerSetting {
+        name: "group.streams.task.offset.interval.ms",
+        kind: ConfigKind::Int,
+        default: "60000",
+        update: Update::ReadOnly,
+        check: POSITIVE_INT,
+        doc: "The interval at which members of streams groups are asked to report their local state, in milliseconds. A group can \
+              override it with streams.task.offset.interval.ms.",
     },
     BrokerSetting {
         name: "leader.replication.throttled.rate",

@@ -18,18 +18,10 @@ pub const BROKER_SETTINGS: [&str; 12] = [
 ];
 
 /// Consumer group settings.
-pub const GROUP_SETTINGS: [&str; 13] = [
+pub const GROUP_SETTINGS: [&str; 5] = [
     "consumer.assignor.offload.enable",
     "share.assignor.offload.enable",
-    "streams.acceptable.recovery.lag",
-    "streams.assignment.interval.ms",
-    "streams.assignor.name",
     "streams.assignor.offload.enable",
-    "streams.heartbeat.interval.ms",
-    "streams.initial.rebalance.delay.ms",
-    "streams.num.standby.replicas",
     "streams.num.warmup.replicas",
     "streams.rack.aware.assignment.tags",
-    "streams.session.timeout.ms",
-    "streams.task.offset.interval.ms",
 ];

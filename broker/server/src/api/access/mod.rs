@@ -19,11 +19,10 @@ use chronik_core::metadata::MetadataImage;
 pub(super) use chronik_core::security::acl::{Operation, Resource};
 use chronik_core::security::acl::{Standing, Subject};
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::ApiKey;
 use kafka_protocol::protocol::Decodable;
 use serde_json::json;
 
-use super::{Close, Request, RequestHead, audit, name};
+use super::{ApiKey, Close, Request, RequestHead, audit};
 use crate::broker::{Broker, ConnectionInfo};
 
 /// The APIs that need no ACL in Kafka.
@@ -59,7 +58,7 @@ impl Restricted {
         broker.audit.record(|| {
             let actor = audit::actor(conn, head.client_id.as_deref());
             let (resource_type, resource) = resource.type_and_name();
-            Event::new(Kind::Denial, actor, ApiKey::try_from(head.api_key).map_or("", name))
+            Event::new(Kind::Denial, actor, ApiKey::try_from(head.api_key).map_or("", ApiKey::name))
                 .on(&format!("{resource_type:?}"), resource)
                 .with(json!({ "operation": operation }))
                 .ended(Outcome::Failed, &chronik_client::error_name(error.code()))

@@ -18,7 +18,7 @@ use super::Resource::{Group, Topic};
 use super::*;
 use crate::api::testing::samples::samples;
 use crate::api::testing::{Fixture, decode, settle};
-use crate::api::{Reply, TABLE, text};
+use crate::api::{ApiKey, Reply, TABLE, text};
 use crate::broker::CHANGES_MAX;
 
 const SECURED: &[(&str, &str)] = &[
@@ -63,7 +63,7 @@ async fn every_api_denies_a_client_without_rights_in_every_version() {
         TABLE.iter().filter(|api| !UNRESTRICTED_APIS.contains(&api.key) && !FILTERING.contains(&api.key))
     {
         for (version, bodies) in samples(api, topic_id) {
-            let (mut denied, name) = (false, crate::api::name(api.key));
+            let (mut denied, name) = (false, api.key.name());
             for body in bodies {
                 let counted = denials.get();
                 let call = nobody.call_raw(api.key as i16, version, body.into());

@@ -9,10 +9,10 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_replica_log_dirs_response::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult,
 };
-use kafka_protocol::messages::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, ApiKey, TopicName};
+use kafka_protocol::messages::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, TopicName};
 
 use crate::api::access::{Operation, Resource};
-use crate::api::{Api, Close, Reply, Request};
+use crate::api::{Api, ApiKey, Close, Reply, Request};
 use crate::broker::Broker;
 
 pub const API: Api =

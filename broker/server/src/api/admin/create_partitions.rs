@@ -4,12 +4,12 @@ use chronik_controller::{ControllerError, Intent, NewPartitions, create_partitio
 use chronik_protocol::ids::BrokerId;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
-use kafka_protocol::messages::{ApiKey, CreatePartitionsRequest, CreatePartitionsResponse, TopicName};
+use kafka_protocol::messages::{CreatePartitionsRequest, CreatePartitionsResponse, TopicName};
 
 use super::create_topics::{deduplicate, take_denied};
 use crate::api::access::{Operation, Resource};
 use crate::api::quota::Mutations;
-use crate::api::{Api, Close, Reply, Request, text};
+use crate::api::{Api, ApiKey, Close, Reply, Request, text};
 use crate::broker::Broker;
 
 pub const API: Api =

@@ -7,11 +7,11 @@ use chronik_protocol::ids::{BrokerId, TopicId, Uuid};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::create_topics_response::{CreatableTopicConfigs, CreatableTopicResult};
-use kafka_protocol::messages::{ApiKey, CreateTopicsRequest, CreateTopicsResponse, TopicName};
+use kafka_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse, TopicName};
 
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::quota::Mutations;
-use crate::api::{Api, Close, Reply, Request, text};
+use crate::api::{Api, ApiKey, Close, Reply, Request, text};
 
 pub const API: Api =
     Api { key: ApiKey::CreateTopics, min: 2, max: 7, serve: crate::api::Serve::Controller(serve) };

@@ -7,11 +7,11 @@ use chronik_core::metadata::MetadataImage;
 use chronik_protocol::ids::{TopicId, Uuid};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
-use kafka_protocol::messages::{ApiKey, DeleteTopicsRequest, DeleteTopicsResponse, TopicName};
+use kafka_protocol::messages::{DeleteTopicsRequest, DeleteTopicsResponse, TopicName};
 
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::quota::Mutations;
-use crate::api::{Api, Close, Reply, Request, text};
+use crate::api::{Api, ApiKey, Close, Reply, Request, text};
 
 pub const API: Api =
     Api { key: ApiKey::DeleteTopics, min: 1, max: 6, serve: crate::api::Serve::Controller(serve) };

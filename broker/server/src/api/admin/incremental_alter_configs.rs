@@ -7,13 +7,13 @@ use chronik_protocol::ids::BrokerId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::incremental_alter_configs_response::AlterConfigsResourceResponse;
-use kafka_protocol::messages::{ApiKey, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
+use kafka_protocol::messages::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
 use kafka_protocol::protocol::Decodable;
 
 use super::alter_configs::{CHANGE_MS, ResourceChecks, outcomes};
 use super::{broker_logger, listener_tls};
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::{Api, Close, Reply, Request};
+use crate::api::{Api, ApiKey, Close, Reply, Request};
 
 pub const API: Api =
     Api { key: ApiKey::IncrementalAlterConfigs, min: 0, max: 1, serve: crate::api::Serve::Controller(serve) };

@@ -8,12 +8,11 @@ use kafka_protocol::messages::list_partition_reassignments_response::{
     OngoingPartitionReassignment, OngoingTopicReassignment,
 };
 use kafka_protocol::messages::{
-    ApiKey, BrokerId as WireId, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
-    TopicName,
+    BrokerId as WireId, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse, TopicName,
 };
 
 use crate::api::access::{Operation, Resource};
-use crate::api::{Api, Close, Reply, Request, text};
+use crate::api::{Api, ApiKey, Close, Reply, Request, text};
 
 pub const API: Api = Api {
     key: ApiKey::ListPartitionReassignments,

@@ -11,9 +11,10 @@ use chronik_core::metadata::ConfigResource;
 use chronik_core::metadata::config::tls::TlsKey;
 use chronik_core::metadata::image::ConfigMap;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::{AlterConfigsRequest, ApiKey, IncrementalAlterConfigsRequest};
+use kafka_protocol::messages::{AlterConfigsRequest, IncrementalAlterConfigsRequest};
 use kafka_protocol::protocol::{Decodable, StrBytes};
 
+use crate::api::ApiKey;
 use crate::api::Request;
 use crate::api::access::{Access, Operation, Resource};
 use crate::broker::Broker;

@@ -8,12 +8,12 @@ use chronik_controller::{ControllerError, VoterChange};
 use chronik_protocol::ids::{BrokerId, DiskUuid};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{
-    AddRaftVoterRequest, AddRaftVoterResponse, ApiKey, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
+    AddRaftVoterRequest, AddRaftVoterResponse, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
 };
 use kafka_protocol::protocol::StrBytes;
 
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::{Api, Close, Reply, Request, Serve};
+use crate::api::{Api, ApiKey, Close, Reply, Request, Serve};
 use crate::broker::Broker;
 
 /// Version 1 is for Kafka's controllers, which add themselves.

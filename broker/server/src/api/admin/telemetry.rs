@@ -10,11 +10,11 @@ use chronik_protocol::ids::Uuid;
 use chronik_storage::clock::steady_ms;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{
-    ApiKey, GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse, PushTelemetryRequest,
+    GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse, PushTelemetryRequest,
     PushTelemetryResponse,
 };
 
-use crate::api::{Api, Close, Reply, Request, text};
+use crate::api::{Api, ApiKey, Close, Reply, Request, text};
 use crate::broker::Broker;
 
 pub const GET: Api =

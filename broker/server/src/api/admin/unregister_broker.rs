@@ -2,11 +2,11 @@
 
 use chronik_controller::{Completion, unregister_broker};
 use chronik_protocol::ids::BrokerId;
-use kafka_protocol::messages::{ApiKey, UnregisterBrokerRequest, UnregisterBrokerResponse};
+use kafka_protocol::messages::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 
 use super::alter_configs::CHANGE_MS;
 use crate::api::access::{Operation, Resource};
-use crate::api::{Api, Close, Reply, Request};
+use crate::api::{Api, ApiKey, Close, Reply, Request};
 
 pub const API: Api =
     Api { key: ApiKey::UnregisterBroker, min: 0, max: 0, serve: crate::api::Serve::Controller(serve) };

@@ -12,11 +12,11 @@ use chronik_quorum::controller::Controller;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use kafka_protocol::messages::update_features_response::UpdatableFeatureResult;
-use kafka_protocol::messages::{ApiKey, ApiVersionsResponse, UpdateFeaturesRequest, UpdateFeaturesResponse};
+use kafka_protocol::messages::{ApiVersionsResponse, UpdateFeaturesRequest, UpdateFeaturesResponse};
 
 use super::alter_configs::CHANGE_MS;
 use crate::api::access::{Operation, Resource};
-use crate::api::{Api, Close, Reply, Request, api_versions, text};
+use crate::api::{Api, ApiKey, Close, Reply, Request, api_versions, text};
 
 pub const API: Api =
     Api { key: ApiKey::UpdateFeatures, min: 0, max: 2, serve: crate::api::Serve::Controller(serve) };

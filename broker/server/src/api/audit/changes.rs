@@ -15,6 +15,7 @@ use kafka_protocol::messages::*;
 use serde_json::{Value, json};
 
 use super::{Change, Changes, Describe, shortened};
+use crate::api::ApiKey;
 use crate::api::newer_versions::{DeletedGroups, Markers, Unchanged};
 
 /// The function that describes an API's changes. `None` for APIs that only read, and for the routine requests of

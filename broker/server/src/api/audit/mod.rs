@@ -16,12 +16,12 @@ use chronik_client::error_name;
 use chronik_common::audit::{Actor, AuditLog, Event, Kind, Outcome, TEXT_CHARS_MAX};
 use chronik_controller::{BrokerAnswer, ControllerError};
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::{ApiKey, ResponseHeader};
+use kafka_protocol::messages::ResponseHeader;
 use kafka_protocol::protocol::{Decodable, HeaderVersion, Message};
 use serde_json::Value;
 
 use super::newer_versions::Unchanged;
-use super::{Frame, Reply, Request, RequestHead, name};
+use super::{ApiKey, Frame, Reply, Request, RequestHead};
 use crate::broker::ConnectionInfo;
 
 /// Errors after which the controller or the replicas may still carry out the change.
@@ -88,7 +88,7 @@ impl Change {
     }
 
     fn event(self, actor: &Actor, api: ApiKey) -> Event {
-        let event = Event::new(Kind::Change, actor.clone(), name(api));
+        let event = Event::new(Kind::Change, actor.clone(), api.name());
         let event = event.on(self.resource_type, &self.resource).with(self.details);
         match ResponseError::try_from_code(self.code) {
             None => event,
@@ -100,10 +100,10 @@ impl Change {
     }
 }
 
-/// Records the topics that a Metadata request has tried to create.
+/// Records the topics that a Metadata request or a streams group has tried to create.
 pub(super) fn created_automatically(
     log: &AuditLog,
-    actor: &Actor,
+    (actor, api): (&Actor, ApiKey),
     names: &[String],
     answer: &Result<BrokerAnswer, ControllerError>,
 ) {
@@ -115,7 +115,7 @@ pub(super) fn created_automatically(
     let failed: HashMap<_, _> = failed.iter().map(|(name, why)| (name, why.code.code())).collect();
     for name in names {
         let code = failed.get(name).copied().unwrap_or(code_of_others);
-        log.record(|| Change::new("Topic", name, Value::Null, code).event(actor, ApiKey::Metadata));
+        log.record(|| Change::new("Topic", name, Value::Null, code).event(actor, api));
     }
 }
 
@@ -190,7 +190,7 @@ impl Pending {
     fn record(&self, response: Option<&Frame>) {
         let actor = actor(&self.conn, self.head.client_id.as_deref());
         let unknown_outcome =
-            |why: &str| Event::new(Kind::Change, actor.clone(), name(self.api)).ended(Outcome::Unknown, why);
+            |why: &str| Event::new(Kind::Change, actor.clone(), self.api.name()).ended(Outcome::Unknown, why);
 
         let response = response.map(|frame| frame.pieces.concat().into()).unwrap_or_default();
         let exchange = Exchange { version: self.head.version, request: self.body.clone(), response };

@@ -3,18 +3,18 @@ use serde_json::json;
 
 use super::*;
 use crate::api::testing::{Fixture, settle};
-use crate::api::{TABLE, text};
+use crate::api::{ApiKey, TABLE, text};
 
 /// APIs that only read, or that producers and consumers need for their work.
 const NOT_AUDITED: &str = "Produce Fetch OffsetForLeaderEpoch Metadata ApiVersions InitProducerId OffsetCommit OffsetFetch
     FindCoordinator JoinGroup Heartbeat LeaveGroup SyncGroup ConsumerGroupHeartbeat AddPartitionsToTxn AddOffsetsToTxn EndTxn
     TxnOffsetCommit AlterReplicaLogDirs GetTelemetrySubscriptions PushTelemetry SaslHandshake SaslAuthenticate
-    ShareGroupHeartbeat ShareFetch ShareAcknowledge";
+    ShareGroupHeartbeat ShareFetch ShareAcknowledge StreamsGroupHeartbeat";
 
 #[test]
 fn every_api_is_audited_or_known_to_need_no_audit() {
     for api in TABLE {
-        let name = name(api.key);
+        let name = api.key.name();
         let reads = name.starts_with("List") || name.contains("Describe");
         let is_exempt = reads || NOT_AUDITED.split_whitespace().any(|exempt| exempt == name);
         assert_eq!(changes::of(api.key).is_none(), is_exempt, "{name}");

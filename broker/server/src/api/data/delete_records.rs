@@ -13,12 +13,12 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
 };
-use kafka_protocol::messages::{ApiKey, DeleteRecordsRequest, DeleteRecordsResponse, TopicName};
+use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse, TopicName};
 use tokio::time::Instant;
 
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::by_topic::group_by_topic;
-use crate::api::{Api, Close, Reply, Request};
+use crate::api::{Api, ApiKey, Close, Reply, Request};
 use crate::broker::Broker;
 
 pub const API: Api =

@@ -15,13 +15,13 @@ use kafka_protocol::messages::list_offsets_request::ListOffsetsPartition;
 use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
-use kafka_protocol::messages::{ApiKey, ListOffsetsRequest, ListOffsetsResponse, TopicName};
+use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse, TopicName};
 use tokio::time::timeout_at;
 
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::by_topic::group_by_topic;
 use crate::api::newer_versions::Unchanged;
-use crate::api::{Api, Close, ISOLATION_LEVELS, READ_COMMITTED, Reply, Request};
+use crate::api::{Api, ApiKey, Close, ISOLATION_LEVELS, READ_COMMITTED, Reply, Request};
 use crate::broker::Broker;
 
 pub const API: Api = Api { key: ApiKey::ListOffsets, min: 1, max: 11, serve: crate::api::Serve::Call(serve) };

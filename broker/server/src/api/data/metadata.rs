@@ -14,11 +14,11 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
-use kafka_protocol::messages::{ApiKey, BrokerId, MetadataRequest, MetadataResponse, TopicName};
+use kafka_protocol::messages::{BrokerId, MetadataRequest, MetadataResponse, TopicName};
 
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::quota::Mutations;
-use crate::api::{Api, Close, NOT_REQUESTED, Reply, Request, audit, text};
+use crate::api::{Api, ApiKey, Close, NOT_REQUESTED, Reply, Request, audit, text};
 use crate::broker::Broker;
 
 pub const API: Api = Api { key: ApiKey::Metadata, min: 0, max: 13, serve: crate::api::Serve::Call(serve) };
@@ -124,7 +124,7 @@ async fn create(broker: &Broker, actor: Actor, names: Vec<String>) -> Vec<(Strin
     // The creation continues even if the request is cancelled.
     let creation = tokio::spawn(async move {
         let answer = metadata.request(BrokerRequest::CreateMissingTopics { names: requested.clone() }).await;
-        audit::created_automatically(&log, &actor, &requested, &answer);
+        audit::created_automatically(&log, (&actor, API.key), &requested, &answer);
         answer
     });
 

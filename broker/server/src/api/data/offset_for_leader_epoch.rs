@@ -8,12 +8,10 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::OffsetForLeaderPa
 use kafka_protocol::messages::offset_for_leader_epoch_response::{
     EpochEndOffset, OffsetForLeaderTopicResult,
 };
-use kafka_protocol::messages::{
-    ApiKey, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, TopicName,
-};
+use kafka_protocol::messages::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, TopicName};
 
 use crate::api::access::{Operation, Resource};
-use crate::api::{Api, Close, Reply, Request};
+use crate::api::{Api, ApiKey, Close, Reply, Request};
 use crate::broker::Broker;
 
 pub const API: Api =

@@ -20,13 +20,12 @@ use chronik_storage::clock::steady_ms;
 use chronik_storage::handle::{Acks, Produced};
 use chronik_storage::metrics::ProfileMetrics;
 use chronik_storage::partition::{Accepted, Acknowledge};
-use kafka_protocol::messages::ApiKey;
 use rejection::Rejection;
 use request::ParsedRequest;
 use smallvec::SmallVec;
 use transaction::Verifications;
 
-use crate::api::{Api, Close, Reply, Request, Serve};
+use crate::api::{Api, ApiKey, Close, Reply, Request, Serve};
 
 /// Versions 0 to 2 are advertised because librdkafka decides on compression codecs by them. A request in one of them closes the
 /// connection, as in Kafka: the guard has no message shapes for them.

@@ -6,12 +6,10 @@ use chronik_coordinators::group::{Answer, Call};
 use chronik_core::metadata::config::groups::consumer_protocol;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::consumer_group_describe_response::DescribedGroup;
-use kafka_protocol::messages::{
-    ApiKey, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, GroupId,
-};
+use kafka_protocol::messages::{ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, GroupId};
 
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::{Api, Close, NOT_REQUESTED, Reply, Request, text};
+use crate::api::{Api, ApiKey, Close, NOT_REQUESTED, Reply, Request, text};
 
 pub const API: Api =
     Api { key: ApiKey::ConsumerGroupDescribe, min: 0, max: 1, serve: crate::api::Serve::Call(serve) };

@@ -8,10 +8,10 @@ use chronik_coordinators::group::{Answer, Call};
 use chronik_core::metadata::config::groups::consumer_protocol;
 use chronik_core::simulated_bug;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::{ApiKey, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
+use kafka_protocol::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::{Api, Close, Reply, Request, text};
+use crate::api::{Api, ApiKey, Close, Reply, Request, text};
 
 pub const API: Api =
     Api { key: ApiKey::ConsumerGroupHeartbeat, min: 0, max: 1, serve: crate::api::Serve::Call(serve) };

@@ -7,11 +7,11 @@ use chronik_coordinators::group::{Answer, Call};
 use futures::future::join_all;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
-use kafka_protocol::messages::{ApiKey, DeleteGroupsRequest, DeleteGroupsResponse, GroupId};
+use kafka_protocol::messages::{DeleteGroupsRequest, DeleteGroupsResponse, GroupId};
 
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::newer_versions::{DeletedGroups, Unchanged};
-use crate::api::{Api, Close, Reply, Request};
+use crate::api::{Api, ApiKey, Close, Reply, Request};
 use crate::broker::Broker;
 
 pub const API: Api = Api { key: ApiKey::DeleteGroups, min: 0, max: 3, serve: crate::api::Serve::Call(serve) };

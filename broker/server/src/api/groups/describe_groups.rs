@@ -4,10 +4,10 @@ use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
 use chronik_core::last_rebalance::LAST_REBALANCE_TAG;
 use kafka_protocol::messages::describe_groups_response::DescribedGroup;
-use kafka_protocol::messages::{ApiKey, DescribeGroupsRequest, DescribeGroupsResponse};
+use kafka_protocol::messages::{DescribeGroupsRequest, DescribeGroupsResponse};
 
 use crate::api::access::{Operation, Resource};
-use crate::api::{Api, Close, NOT_REQUESTED, Reply, Request};
+use crate::api::{Api, ApiKey, Close, NOT_REQUESTED, Reply, Request};
 
 pub const API: Api =
     Api { key: ApiKey::DescribeGroups, min: 0, max: 6, serve: crate::api::Serve::Call(serve) };

@@ -3,10 +3,10 @@
 use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::{ApiKey, HeartbeatRequest, HeartbeatResponse};
+use kafka_protocol::messages::{HeartbeatRequest, HeartbeatResponse};
 
 use crate::api::access::{Operation, Resource};
-use crate::api::{Api, Close, Reply, Request};
+use crate::api::{Api, ApiKey, Close, Reply, Request};
 
 pub const API: Api = Api { key: ApiKey::Heartbeat, min: 0, max: 4, serve: crate::api::Serve::Call(serve) };
 

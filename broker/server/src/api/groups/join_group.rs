@@ -5,10 +5,10 @@
 
 use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
-use kafka_protocol::messages::{ApiKey, JoinGroupRequest, JoinGroupResponse};
+use kafka_protocol::messages::{JoinGroupRequest, JoinGroupResponse};
 
 use crate::api::access::{Operation, Resource};
-use crate::api::{Api, Close, Reply, Request};
+use crate::api::{Api, ApiKey, Close, Reply, Request};
 
 pub const API: Api = Api { key: ApiKey::JoinGroup, min: 0, max: 9, serve: crate::api::Serve::Call(serve) };
 

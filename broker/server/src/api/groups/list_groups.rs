@@ -3,10 +3,10 @@
 
 use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
-use kafka_protocol::messages::{ApiKey, ListGroupsRequest, ListGroupsResponse};
+use kafka_protocol::messages::{ListGroupsRequest, ListGroupsResponse};
 
 use crate::api::access::{Operation, Resource};
-use crate::api::{Api, Close, Reply, Request};
+use crate::api::{Api, ApiKey, Close, Reply, Request};
 
 pub const API: Api = Api { key: ApiKey::ListGroups, min: 0, max: 5, serve: crate::api::Serve::Call(serve) };
 

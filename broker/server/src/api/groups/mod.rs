@@ -1,4 +1,4 @@
-//! Consumer groups of both protocols, and their offsets.
+//! Consumer groups of both protocols, streams groups, and their offsets.
 
 pub(super) mod consumer_group_describe;
 pub(super) mod consumer_group_heartbeat;
@@ -12,6 +12,9 @@ pub(super) mod list_groups;
 pub(super) mod offset_commit;
 pub(super) mod offset_delete;
 pub(super) mod offset_fetch;
+pub(super) mod streams_group_describe;
+pub(super) mod streams_group_heartbeat;
+mod streams_topics;
 pub(super) mod sync_group;
 #[cfg(test)]
 mod tests;

@@ -11,11 +11,11 @@ use kafka_protocol::messages::offset_commit_request::OffsetCommitRequestTopic;
 use kafka_protocol::messages::offset_commit_response::{
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
-use kafka_protocol::messages::{ApiKey, OffsetCommitRequest, OffsetCommitResponse};
+use kafka_protocol::messages::{OffsetCommitRequest, OffsetCommitResponse};
 
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::newer_versions::{TOPIC_IDS, WithTopicIds};
-use crate::api::{Api, Close, Reply, Request, name_of};
+use crate::api::{Api, ApiKey, Close, Reply, Request, name_of};
 
 pub const API: Api =
     Api { key: ApiKey::OffsetCommit, min: 2, max: 10, serve: crate::api::Serve::Call(serve) };

@@ -9,12 +9,12 @@ use kafka_protocol::messages::offset_fetch_response::{
     OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
     OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
-use kafka_protocol::messages::{ApiKey, OffsetFetchRequest, OffsetFetchResponse};
+use kafka_protocol::messages::{OffsetFetchRequest, OffsetFetchResponse};
 use tokio::sync::oneshot;
 
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::newer_versions::{TOPIC_IDS, WithTopicIds};
-use crate::api::{Api, Close, Reply, Request, name_of, text};
+use crate::api::{Api, ApiKey, Close, Reply, Request, name_of, text};
 use crate::broker::Broker;
 
 pub const API: Api = Api { key: ApiKey::OffsetFetch, min: 1, max: 10, serve: crate::api::Serve::Call(serve) };

@@ -2,10 +2,10 @@
 
 use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
-use kafka_protocol::messages::{ApiKey, SyncGroupRequest, SyncGroupResponse};
+use kafka_protocol::messages::{SyncGroupRequest, SyncGroupResponse};
 
 use crate::api::access::{Operation, Resource};
-use crate::api::{Api, Close, Reply, Request};
+use crate::api::{Api, ApiKey, Close, Reply, Request};
 
 pub const API: Api = Api { key: ApiKey::SyncGroup, min: 0, max: 5, serve: crate::api::Serve::Call(serve) };
 

@@ -2,6 +2,7 @@
 //! a coordinator.
 
 mod consumer;
+mod streams;
 
 use bytes::{BufMut, BytesMut};
 use chronik_core::internal_topics::OFFSETS_TOPIC;

@@ -7,10 +7,9 @@ use std::time::{Duration, Instant};
 
 use chronik_core::security::quota::{Kind, Limit, PAUSE_MAX};
 use chronik_storage::BoxFuture;
-use kafka_protocol::messages::ApiKey;
 
 use super::throttle_time;
-use crate::api::{Close, Frame, Reply, Request, RequestHead, dispatch};
+use crate::api::{ApiKey, Close, Frame, Reply, Request, RequestHead, dispatch};
 use crate::broker::throttler::ClientLimits;
 use crate::broker::{Broker, ConnectionInfo};
 

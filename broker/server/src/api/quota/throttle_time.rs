@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kafka_protocol::messages::{ApiKey, ApiVersionsResponse, ProduceResponse};
+use kafka_protocol::messages::{ApiVersionsResponse, ProduceResponse};
 use kafka_protocol::protocol::Decodable;
 
-use crate::api::{Frame, RequestHead, Unchanged, is_served};
+use crate::api::{ApiKey, Frame, RequestHead, Unchanged, is_served};
 
 /// The first version whose response has the field.
 fn first_version(api: ApiKey) -> i16 {
@@ -24,7 +24,7 @@ fn first_version(api: ApiKey) -> i16 {
 
 /// The position of a response's body: after the size, the correlation id and, in flexible versions, an empty list of tags.
 fn body_start(api: ApiKey, version: i16) -> usize {
-    8 + usize::from(api.response_header_version(version) > 0)
+    8 + usize::from(api.has_flexible_response_header(version))
 }
 
 pub fn milliseconds(pause: Duration) -> i32 {

@@ -12,14 +12,14 @@ use kafka_protocol::messages::create_acls_response::AclCreationResult;
 use kafka_protocol::messages::delete_acls_response::{DeleteAclsFilterResult, DeleteAclsMatchingAcl};
 use kafka_protocol::messages::describe_acls_response::{AclDescription, DescribeAclsResource};
 use kafka_protocol::messages::{
-    ApiKey, CreateAclsRequest, CreateAclsResponse, DeleteAclsRequest, DeleteAclsResponse,
-    DescribeAclsRequest, DescribeAclsResponse,
+    CreateAclsRequest, CreateAclsResponse, DeleteAclsRequest, DeleteAclsResponse, DescribeAclsRequest,
+    DescribeAclsResponse,
 };
 use kafka_protocol::protocol::StrBytes;
 
 use crate::api::access::{Access, Operation, Resource, standing};
 use crate::api::admin::alter_configs::CHANGE_MS;
-use crate::api::{Api, Close, Reply, Request, Serve, text};
+use crate::api::{Api, ApiKey, Close, Reply, Request, Serve, text};
 use crate::broker::Broker;
 
 pub const DESCRIBE: Api = Api { key: ApiKey::DescribeAcls, min: 1, max: 3, serve: Serve::Call(describe) };

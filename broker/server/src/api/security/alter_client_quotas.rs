@@ -5,11 +5,11 @@ use chronik_core::controller::quotas::{Change, alter};
 use chronik_core::feature_level::SECURITY_LEVEL;
 use kafka_protocol::messages::alter_client_quotas_request::EntryData as Entry;
 use kafka_protocol::messages::alter_client_quotas_response::{EntityData, EntryData};
-use kafka_protocol::messages::{AlterClientQuotasRequest, AlterClientQuotasResponse, ApiKey};
+use kafka_protocol::messages::{AlterClientQuotasRequest, AlterClientQuotasResponse};
 
 use crate::api::access::{Operation, Resource};
 use crate::api::admin::alter_configs::CHANGE_MS;
-use crate::api::{Api, Close, Reply, Request, text};
+use crate::api::{Api, ApiKey, Close, Reply, Request, text};
 
 pub const API: Api =
     Api { key: ApiKey::AlterClientQuotas, min: 0, max: 1, serve: crate::api::Serve::Controller(serve) };

@@ -4,11 +4,11 @@ use chronik_config::sasl::scram;
 use chronik_core::controller::users::{Change, alter, check_count};
 use chronik_core::security::users::ScramMechanism;
 use kafka_protocol::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
-use kafka_protocol::messages::{AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, ApiKey};
+use kafka_protocol::messages::{AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse};
 
 use crate::api::access::{Operation, Resource};
 use crate::api::admin::alter_configs::CHANGE_MS;
-use crate::api::{Api, Close, Reply, Request, text};
+use crate::api::{Api, ApiKey, Close, Reply, Request, text};
 
 pub const API: Api = Api {
     key: ApiKey::AlterUserScramCredentials,

@@ -2,10 +2,10 @@
 
 use chronik_core::security::quota::{Filter, Quotas};
 use kafka_protocol::messages::describe_client_quotas_response::{EntityData, EntryData, ValueData};
-use kafka_protocol::messages::{ApiKey, DescribeClientQuotasRequest, DescribeClientQuotasResponse};
+use kafka_protocol::messages::{DescribeClientQuotasRequest, DescribeClientQuotasResponse};
 
 use crate::api::access::{Operation, Resource};
-use crate::api::{Api, Close, Reply, Request, text};
+use crate::api::{Api, ApiKey, Close, Reply, Request, text};
 
 pub const API: Api =
     Api { key: ApiKey::DescribeClientQuotas, min: 0, max: 1, serve: crate::api::Serve::Call(serve) };

@@ -2,9 +2,9 @@
 //! answers them.
 
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::{ApiKey, SaslAuthenticateResponse, SaslHandshakeResponse};
+use kafka_protocol::messages::{SaslAuthenticateResponse, SaslHandshakeResponse};
 
-use crate::api::{Api, Close, Reply, Request, Serve, text};
+use crate::api::{Api, ApiKey, Close, Reply, Request, Serve, text};
 
 pub const HANDSHAKE: Api = Api { key: ApiKey::SaslHandshake, min: 0, max: 1, serve: Serve::Call(handshake) };
 pub const AUTHENTICATE: Api =

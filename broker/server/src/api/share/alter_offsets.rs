@@ -10,11 +10,11 @@ use kafka_protocol::messages::alter_share_group_offsets_request::AlterShareGroup
 use kafka_protocol::messages::alter_share_group_offsets_response::{
     AlterShareGroupOffsetsResponsePartition as Partition, AlterShareGroupOffsetsResponseTopic as Topic,
 };
-use kafka_protocol::messages::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, ApiKey};
+use kafka_protocol::messages::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse};
 
 use super::{admit, check_empty, failed};
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::{Api, Close, Reply, Request, Serve};
+use crate::api::{Api, ApiKey, Close, Reply, Request, Serve};
 use crate::broker::Broker;
 
 pub const API: Api = Api { key: ApiKey::AlterShareGroupOffsets, min: 0, max: 0, serve: Serve::Call(serve) };

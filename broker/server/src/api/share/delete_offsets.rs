@@ -6,11 +6,11 @@ use chronik_coordinators::share::state::{StateRequest, StateResponse};
 use chronik_protocol::ids::TopicId;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic as Topic;
-use kafka_protocol::messages::{ApiKey, DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};
+use kafka_protocol::messages::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};
 
 use super::{admit, check_empty, failed};
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::{Api, Close, Reply, Request, Serve};
+use crate::api::{Api, ApiKey, Close, Reply, Request, Serve};
 use crate::broker::Broker;
 
 pub const API: Api = Api { key: ApiKey::DeleteShareGroupOffsets, min: 0, max: 0, serve: Serve::Call(serve) };

@@ -11,13 +11,13 @@ use kafka_protocol::messages::describe_share_group_offsets_response::{
     DescribeShareGroupOffsetsResponseTopic as Topic,
 };
 use kafka_protocol::messages::{
-    ApiKey, DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, TopicName,
+    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, TopicName,
 };
 
 use super::wire::WithLags;
 use super::{admit, failed};
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::{Api, Close, Reply, Request, Serve, Unchanged, name_of};
+use crate::api::{Api, ApiKey, Close, Reply, Request, Serve, Unchanged, name_of};
 use crate::broker::Broker;
 use crate::monitoring::lag::high_watermarks;
 

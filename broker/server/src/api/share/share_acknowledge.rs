@@ -7,14 +7,14 @@ use chronik_protocol::ids::TopicIdPartition;
 use kafka_protocol::messages::share_acknowledge_response::{
     NodeEndpoint, PartitionData, ShareAcknowledgeTopicResponse,
 };
-use kafka_protocol::messages::{ApiKey, ShareAcknowledgeRequest, ShareAcknowledgeResponse};
+use kafka_protocol::messages::{ShareAcknowledgeRequest, ShareAcknowledgeResponse};
 
 use super::acknowledgements::{Applied, Batch, Confirmed};
 use super::wire::{Acknowledged, WithModes};
 use super::{admit_member, failed, id_of};
 use crate::api::by_topic::group_by_topic;
 use crate::api::leader_hint::{NO_HINT, current_leader_by_id, endpoints};
-use crate::api::{Access, Api, Close, Reply, Request, Serve};
+use crate::api::{Access, Api, ApiKey, Close, Reply, Request, Serve};
 use crate::broker::Broker;
 
 pub const API: Api = Api { key: ApiKey::ShareAcknowledge, min: 1, max: 2, serve: Serve::Call(serve) };

@@ -22,7 +22,7 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::share_fetch_response::{
     AcquiredRecords, NodeEndpoint, PartitionData, ShareFetchableTopicResponse,
 };
-use kafka_protocol::messages::{ApiKey, ShareFetchRequest, ShareFetchResponse};
+use kafka_protocol::messages::{ShareFetchRequest, ShareFetchResponse};
 use tokio::time::Instant;
 
 use self::acquire::{Fetch, Results};
@@ -32,7 +32,7 @@ use super::{admit_member, failed, id_of};
 use crate::api::by_topic::group_by_topic;
 use crate::api::leader_hint::{NO_HINT, current_leader_by_id, endpoints};
 use crate::api::quota::Account;
-use crate::api::{Access, Api, Close, Reply, Request, Serve, Unchanged};
+use crate::api::{Access, Api, ApiKey, Close, Reply, Request, Serve, Unchanged};
 use crate::broker::Broker;
 
 pub const API: Api = Api { key: ApiKey::ShareFetch, min: 1, max: 2, serve: Serve::Call(serve) };

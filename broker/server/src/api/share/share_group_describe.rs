@@ -4,11 +4,11 @@ use chronik_controller::ControllerError;
 use chronik_coordination::coordinator;
 use chronik_coordinators::group::{Answer, Call};
 use kafka_protocol::messages::share_group_describe_response::DescribedGroup;
-use kafka_protocol::messages::{ApiKey, GroupId, ShareGroupDescribeRequest, ShareGroupDescribeResponse};
+use kafka_protocol::messages::{GroupId, ShareGroupDescribeRequest, ShareGroupDescribeResponse};
 
 use super::{admit, failed};
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::{Api, Close, Reply, Request, Serve};
+use crate::api::{Api, ApiKey, Close, Reply, Request, Serve};
 use crate::broker::Broker;
 
 pub const API: Api = Api { key: ApiKey::ShareGroupDescribe, min: 1, max: 1, serve: Serve::Call(serve) };

@@ -9,12 +9,12 @@ use chronik_coordination::share::StateStore;
 use chronik_coordinators::group::{Answer, Call};
 use chronik_coordinators::share::state::StateRequest;
 use chronik_protocol::ids::TopicId;
-use kafka_protocol::messages::{ApiKey, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
+use kafka_protocol::messages::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 use tokio::sync::oneshot;
 
 use super::{admit_member, failed};
 use crate::api::access::{Access, Operation, Resource, caller_of};
-use crate::api::{Api, Close, Reply, Request, Serve};
+use crate::api::{Api, ApiKey, Close, Reply, Request, Serve};
 use crate::broker::Broker;
 
 pub const API: Api = Api { key: ApiKey::ShareGroupHeartbeat, min: 1, max: 1, serve: Serve::Call(serve) };

@@ -1,6 +1,9 @@
 //! The versions of the share APIs that the codec crate lacks, as in [`crate::api::newer_versions`].
 
 use anyhow::Result;
+use chronik_protocol::wire::flexible::{
+    NO_TAGS, array, encoded_size, end, put_length, put_string, string_or_null,
+};
 use kafka_protocol::messages::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponsePartition;
 use kafka_protocol::messages::{
     DescribeShareGroupOffsetsResponse, GroupId, ShareAcknowledgeRequest, ShareAcknowledgeResponse,
@@ -8,8 +11,6 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::buf::{ByteBuf, ByteBufMut};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
-
-use crate::api::newer_versions::{NO_TAGS, array, encoded_size, end, put_length, put_string, string_or_null};
 
 /// From this version of ShareFetch and ShareAcknowledge on, locks can be renewed, and the number of records can be strict.
 const RENEWALS: i16 = 2;

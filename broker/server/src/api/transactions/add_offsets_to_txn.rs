@@ -4,10 +4,10 @@ use chronik_coordinators::coordinator::partition_of_id;
 use chronik_coordinators::txn::{Producer, TransactionVersion};
 use chronik_core::internal_topics::OFFSETS_TOPIC;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, ApiKey, TopicName};
+use kafka_protocol::messages::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, TopicName};
 
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::{Api, Close, Reply, Request, fenced_error_for_version, text};
+use crate::api::{Api, ApiKey, Close, Reply, Request, fenced_error_for_version, text};
 use crate::broker::Broker;
 
 pub const API: Api =

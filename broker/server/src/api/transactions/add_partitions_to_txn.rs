@@ -11,11 +11,11 @@ use kafka_protocol::messages::add_partitions_to_txn_response::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnResult, AddPartitionsToTxnTopicResult,
 };
 use kafka_protocol::messages::{
-    AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, ApiKey, TopicName, TransactionalId,
+    AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, TopicName, TransactionalId,
 };
 
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::{Api, Close, Reply, Request, fenced_error_for_version};
+use crate::api::{Api, ApiKey, Close, Reply, Request, fenced_error_for_version};
 use crate::broker::Broker;
 
 pub const API: Api =

@@ -3,10 +3,10 @@
 use chronik_coordination::coordinator;
 use chronik_coordinators::txn::{Answer, Call};
 use kafka_protocol::messages::describe_transactions_response::TransactionState;
-use kafka_protocol::messages::{ApiKey, DescribeTransactionsRequest, DescribeTransactionsResponse};
+use kafka_protocol::messages::{DescribeTransactionsRequest, DescribeTransactionsResponse};
 
 use crate::api::access::{Operation, Resource};
-use crate::api::{Api, Close, Reply, Request};
+use crate::api::{Api, ApiKey, Close, Reply, Request};
 
 pub const API: Api =
     Api { key: ApiKey::DescribeTransactions, min: 0, max: 0, serve: crate::api::Serve::Call(serve) };

@@ -2,10 +2,10 @@
 //! the epoch for the next transaction (KIP-890).
 
 use chronik_coordinators::txn::{Producer, TransactionVersion};
-use kafka_protocol::messages::{ApiKey, EndTxnRequest, EndTxnResponse, ProducerId};
+use kafka_protocol::messages::{EndTxnRequest, EndTxnResponse, ProducerId};
 
 use crate::api::access::{Operation, Resource};
-use crate::api::{Api, Close, Reply, Request, fenced_error_for_version};
+use crate::api::{Api, ApiKey, Close, Reply, Request, fenced_error_for_version};
 
 pub const API: Api = Api { key: ApiKey::EndTxn, min: 0, max: 5, serve: crate::api::Serve::Call(serve) };
 

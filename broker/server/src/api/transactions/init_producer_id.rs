@@ -3,10 +3,10 @@
 
 use chronik_coordinators::txn::Producer;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::{ApiKey, InitProducerIdRequest, InitProducerIdResponse, ProducerId};
+use kafka_protocol::messages::{InitProducerIdRequest, InitProducerIdResponse, ProducerId};
 
 use crate::api::access::{Access, Operation, Resource};
-use crate::api::{Api, Close, Reply, Request, fenced_error_for_version};
+use crate::api::{Api, ApiKey, Close, Reply, Request, fenced_error_for_version};
 use crate::broker::Broker;
 
 pub const API: Api =

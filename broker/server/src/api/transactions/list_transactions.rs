@@ -4,10 +4,10 @@
 use chronik_coordination::coordinator;
 use chronik_coordinators::txn::{Answer, Call, State};
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::{ApiKey, ListTransactionsRequest, ListTransactionsResponse};
+use kafka_protocol::messages::{ListTransactionsRequest, ListTransactionsResponse};
 
 use crate::api::access::{Operation, Resource};
-use crate::api::{Api, Close, Reply, Request};
+use crate::api::{Api, ApiKey, Close, Reply, Request};
 
 pub const API: Api =
     Api { key: ApiKey::ListTransactions, min: 0, max: 2, serve: crate::api::Serve::Call(serve) };

@@ -20,13 +20,13 @@ use kafka_protocol::messages::txn_offset_commit_request::TxnOffsetCommitRequestT
 use kafka_protocol::messages::txn_offset_commit_response::{
     TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
 };
-use kafka_protocol::messages::{ApiKey, TopicName, TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+use kafka_protocol::messages::{TopicName, TxnOffsetCommitRequest, TxnOffsetCommitResponse};
 use uuid::Uuid;
 
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::groups::offset_commit::{add_rejected, readable};
 use crate::api::newer_versions::{TXN_TOPIC_IDS, TxnOffsetResults, TxnOffsets};
-use crate::api::{Api, Close, Reply, Request, name_of, text};
+use crate::api::{Api, ApiKey, Close, Reply, Request, name_of, text};
 use crate::broker::Broker;
 
 pub const API: Api =

@@ -12,12 +12,12 @@ use kafka_protocol::messages::write_txn_markers_request::WritableTxnMarker;
 use kafka_protocol::messages::write_txn_markers_response::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
 };
-use kafka_protocol::messages::{ApiKey, TopicName, WriteTxnMarkersResponse};
+use kafka_protocol::messages::{TopicName, WriteTxnMarkersResponse};
 
 use crate::api::access::{Operation, Resource};
 use crate::api::by_topic::group_by_topic;
 use crate::api::newer_versions::{Markers, Unchanged};
-use crate::api::{Api, Close, Reply, Request};
+use crate::api::{Api, ApiKey, Close, Reply, Request};
 use crate::broker::Broker;
 
 pub const API: Api =

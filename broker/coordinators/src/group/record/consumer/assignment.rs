@@ -1,59 +1,21 @@
 //! `ConsumerGroupTargetAssignmentMemberValue` and `ConsumerGroupCurrentMemberAssignmentValue`: the target and the
 //! current assignment of a member.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use chronik_protocol::ids::TopicId;
 
 use super::super::super::RecordError;
+use super::super::super::epochs::{AssignedSince, Assignment, Current, MemberState};
 use super::VERSION;
 use crate::coordinator::{Reader, Writer};
 
-/// Partitions by topic. No set is empty.
-pub(in super::super::super) type Partitions = BTreeMap<TopicId, BTreeSet<i32>>;
+pub(in super::super::super) type Partitions = Assignment<TopicId>;
+pub(in super::super::super) type PartitionEpochs = AssignedSince<TopicId>;
+pub(in super::super::super) type CurrentValue = Current<TopicId>;
 
-/// By topic and partition, the epoch in which the member got it (KIP-1251). No inner map is empty.
-pub(in super::super::super) type PartitionEpochs = BTreeMap<TopicId, BTreeMap<i32, i32>>;
-
-/// A member's progress towards its target, with Kafka's numbers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super::super) enum MemberState {
-    /// It has its complete target assignment.
-    Stable,
-    /// It must revoke partitions.
-    UnrevokedPartitions,
-    /// It waits for other members to revoke partitions.
-    UnreleasedPartitions,
-    /// Written by a later version of Kafka.
-    Unknown,
-}
-
-/// The current assignment of a member.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in super::super::super) struct CurrentValue {
-    /// The epoch that the member must send in its next heartbeat. -2 for a static member that has left temporarily.
-    pub epoch: i32,
-    /// The epoch that the member sends if the response with the current one was lost.
-    pub previous_epoch: i32,
-    pub state: MemberState,
-    pub assigned: PartitionEpochs,
-    pub pending_revocation: PartitionEpochs,
-}
-
-impl Default for CurrentValue {
-    /// The state of a new member.
-    fn default() -> CurrentValue {
-        CurrentValue {
-            epoch: 0,
-            previous_epoch: -1,
-            state: MemberState::Stable,
-            assigned: PartitionEpochs::new(),
-            pending_revocation: PartitionEpochs::new(),
-        }
-    }
-}
-
+/// Kafka's numbers for the states.
 impl MemberState {
     fn number(self) -> i8 {
         match self {
@@ -106,39 +68,52 @@ fn encode_epochs(writer: &mut Writer, topics: &PartitionEpochs) {
     writer.compact_array(topics.len());
     for (topic, partitions) in topics {
         writer.uuid(topic.0);
-        writer.compact_array(partitions.len());
-        for partition in partitions.keys() {
-            writer.i32(*partition);
-        }
-        let mut epochs = Writer::inner();
-        epochs.compact_array(partitions.len());
-        for epoch in partitions.values() {
-            epochs.i32(*epoch);
-        }
-        writer.tagged(&[(0, &epochs.finish())]);
+        encode_partition_epochs(writer, partitions);
     }
 }
 
-/// Kafka before 4.3 did not write epochs. Then, or if their number does not match, the member's epoch is used.
+/// Writes the partitions, and their epochs as the tagged field that ends their struct.
+pub(in super::super) fn encode_partition_epochs(writer: &mut Writer, partitions: &BTreeMap<i32, i32>) {
+    writer.compact_array(partitions.len());
+    for partition in partitions.keys() {
+        writer.i32(*partition);
+    }
+    let mut epochs = Writer::inner();
+    epochs.compact_array(partitions.len());
+    for epoch in partitions.values() {
+        epochs.i32(*epoch);
+    }
+    writer.tagged(&[(0, &epochs.finish())]);
+}
+
 fn decode_epochs(reader: &mut Reader<'_>, member_epoch: i32) -> Result<PartitionEpochs, RecordError> {
     let mut topics = PartitionEpochs::new();
     for _ in 0..reader.array()? {
         let topic = TopicId(reader.uuid()?);
-        let partitions = decode_ints(reader)?;
-        let mut epochs = None;
-        reader.tagged(|tag, field| {
-            if tag == 0 {
-                epochs = decode_ints_or_null(field)?;
-            }
-            Ok(())
-        })?;
-        let valid = epochs.filter(|epochs: &Vec<i32>| epochs.len() == partitions.len());
-        let epochs = valid.unwrap_or_else(|| vec![member_epoch.max(0); partitions.len()]);
+        let partitions = decode_partition_epochs(reader, member_epoch)?;
         if !partitions.is_empty() {
-            topics.entry(topic).or_default().extend(partitions.into_iter().zip(epochs));
+            topics.entry(topic).or_default().extend(partitions);
         }
     }
     Ok(topics)
+}
+
+/// Kafka before 4.3 did not write epochs. Then, or if their number does not match, the member's epoch is used.
+pub(in super::super) fn decode_partition_epochs(
+    reader: &mut Reader<'_>,
+    member_epoch: i32,
+) -> Result<BTreeMap<i32, i32>, RecordError> {
+    let partitions = decode_ints(reader)?;
+    let mut epochs = None;
+    reader.tagged(|tag, field| {
+        if tag == 0 {
+            epochs = decode_ints_or_null(field)?;
+        }
+        Ok(())
+    })?;
+    let valid = epochs.filter(|epochs: &Vec<i32>| epochs.len() == partitions.len());
+    let epochs = valid.unwrap_or_else(|| vec![member_epoch.max(0); partitions.len()]);
+    Ok(partitions.into_iter().zip(epochs).collect())
 }
 
 fn decode_ints(reader: &mut Reader<'_>) -> Result<Vec<i32>, RecordError> {

@@ -8,7 +8,8 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-pub(in super::super) use assignment::{CurrentValue, MemberState, PartitionEpochs, Partitions};
+pub(in super::super) use assignment::{CurrentValue, PartitionEpochs, Partitions};
+pub(super) use assignment::{decode_partition_epochs, encode_partition_epochs};
 use bytes::Bytes;
 use kafka_protocol::protocol::StrBytes;
 pub(in super::super) use member::{ClassicValue, MemberValue};
@@ -67,7 +68,7 @@ pub(in super::super) struct EpochValue {
     pub metadata_hash: i64,
 }
 
-/// `ConsumerGroupTargetAssignmentMetadataValue`
+/// `ConsumerGroupTargetAssignmentMetadataValue`, and the same for streams groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) struct TargetEpochValue {
     pub epoch: i32,
@@ -186,14 +187,14 @@ impl EpochValue {
 }
 
 impl TargetEpochValue {
-    fn encode(&self) -> Bytes {
+    pub(super) fn encode(&self) -> Bytes {
         let mut writer = Writer::new(VERSION);
         writer.i32(self.epoch);
         tagged_or_0(&mut writer, self.timestamp_ms);
         writer.finish()
     }
 
-    fn decode(bytes: &[u8]) -> Result<TargetEpochValue, RecordError> {
+    pub(super) fn decode(bytes: &[u8]) -> Result<TargetEpochValue, RecordError> {
         let mut reader = Reader::new(bytes);
         reader.version("ConsumerGroupTargetAssignmentMetadataValue", VERSION..=VERSION, VERSION)?;
         let mut value = TargetEpochValue { epoch: reader.i32()?, timestamp_ms: 0 };

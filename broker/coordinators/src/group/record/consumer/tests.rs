@@ -6,6 +6,7 @@ use uuid::Uuid;
 
 use super::super::Key;
 use super::*;
+use crate::group::epochs::MemberState;
 use crate::group::record::group::Protocol;
 
 fn text(text: &str) -> StrBytes {
@@ -100,8 +101,8 @@ fn keys_are_kafkas() {
     assert_eq!(&*keys[7], b"\0\x08\0\x01g\0\x01m");
     assert_eq!(&*keys[8], b"\0\x10\0\x01g\0\x03r.*");
     assert_eq!(&*keys[10], b"\0\x04\0\x01g");
-    let unknown = RecordError::Version { what: "a key", version: 17 };
-    assert_eq!(Key::decode(b"\0\x11\0\x01g"), Err(unknown), "of a streams group");
+    let unknown = RecordError::Version { what: "a key", version: 18 };
+    assert_eq!(Key::decode(b"\0\x12\0\x01g"), Err(unknown), "Kafka no longer writes it");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronik_protocol::ids::TopicIdPartition;
 use proptest::prelude::*;
 
+use super::super::super::epochs::Roster;
 use super::classic_client::ClassicClient;
 use super::fixture::*;
 

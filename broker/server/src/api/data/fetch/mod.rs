@@ -22,7 +22,6 @@ use encode::{FetchResponseBody, PartitionResponse, encode};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::ApiKey;
 use kafka_protocol::messages::fetch_request::FetchRequest;
 use pass::Pass;
 use read::Reader;
@@ -30,7 +29,8 @@ use read::Reader;
 use crate::api::leader_hint::endpoints;
 use crate::api::quota::Account;
 use crate::api::{
-    Access, Api, Close, ISOLATION_LEVELS, READ_COMMITTED, Reply, Request, RequestPermit, Responder, text,
+    Access, Api, ApiKey, Close, ISOLATION_LEVELS, READ_COMMITTED, Reply, Request, RequestPermit, Responder,
+    text,
 };
 use crate::broker::fetch_memory::Reservation;
 pub use crate::broker::fetch_sessions::FetchSessions;

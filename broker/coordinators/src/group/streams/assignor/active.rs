@@ -1,0 +1,100 @@
+//! Shares the active tasks. The members' numbers of them differ by at most one.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, BinaryHeap};
+
+use super::{Problem, Task, WithState};
+
+struct Shares {
+    tasks: Vec<Vec<Task>>,
+    taken: BTreeSet<Task>,
+    /// What each member gets, and how many more members may get one more.
+    least: usize,
+    extras: usize,
+}
+
+impl Shares {
+    fn has_room(&self, member: usize) -> bool {
+        self.tasks[member].len() < self.least + usize::from(self.extras > 0)
+    }
+
+    fn give(&mut self, member: usize, task: Task) {
+        self.extras -= usize::from(self.tasks[member].len() == self.least);
+        self.tasks[member].push(task);
+        self.taken.insert(task);
+    }
+}
+
+pub(super) fn assign(problem: &Problem, with_state: &WithState) -> Vec<Vec<Task>> {
+    let (total, members) = (problem.tasks().count(), problem.candidates.len());
+    let mut shares = Shares {
+        tasks: vec![Vec::new(); members],
+        taken: BTreeSet::new(),
+        least: total / members,
+        extras: total % members,
+    };
+    keep_previous(problem, with_state, &mut shares);
+    give_to_processes_with_state(problem, with_state, &mut shares);
+    deal_the_rest(problem, &mut shares);
+    shares.tasks
+}
+
+/// A member with too many tasks gives up those first whose state is on the disk of a member with too few.
+fn keep_previous(problem: &Problem, with_state: &WithState, shares: &mut Shares) {
+    let least = shares.least;
+    let is_short = |member: &usize| problem.candidates[*member].previous.active.len() < least;
+    let is_wanted = |task: &Task| with_state.get(task).is_some_and(|members| members.iter().any(is_short));
+
+    for (member, candidate) in problem.candidates.iter().enumerate() {
+        let mut previous = candidate.previous.active.clone();
+        previous.sort_by_cached_key(|task| (is_wanted(task), *task));
+        for task in previous {
+            if shares.has_room(member) && !shares.taken.contains(&task) {
+                shares.give(member, task);
+            }
+        }
+    }
+}
+
+/// The threads of a process share their disk, so any of them saves restoring the state.
+fn give_to_processes_with_state(problem: &Problem, with_state: &WithState, shares: &mut Shares) {
+    let mut threads_with_room = problem.processes();
+    for (task, members) in with_state.iter().filter(|(task, _)| problem.is_stateful(**task)) {
+        if shares.taken.contains(task) {
+            continue;
+        }
+        let itself = members.iter().copied().find(|member| shares.has_room(*member));
+        let neighbour = || {
+            members.iter().find_map(|member| {
+                let threads = &mut threads_with_room[problem.candidates[*member].process];
+                while threads.pop_if(|thread| !shares.has_room(*thread)).is_some() {}
+                threads.last().copied()
+            })
+        };
+        if let Some(member) = itself.or_else(neighbour) {
+            shares.give(member, *task);
+        }
+    }
+}
+
+/// Gives each remaining task to the member with the fewest. Among equals, the processes take turns in proportion to their threads.
+fn deal_the_rest(problem: &Problem, shares: &mut Shares) {
+    let mut queue = BinaryHeap::new();
+    for threads in problem.processes() {
+        let mut by_load = threads.clone();
+        by_load.sort_by_key(|member| Reverse(shares.tasks[*member].len()));
+        for (place, member) in by_load.into_iter().enumerate() {
+            let turn = ((2 * place + 1) << 20) / threads.len();
+            queue.push(Reverse((shares.tasks[member].len(), turn, member)));
+        }
+    }
+
+    for task in problem.tasks() {
+        if !shares.taken.contains(&task)
+            && let Some(Reverse((load, turn, member))) = queue.pop()
+        {
+            shares.give(member, task);
+            queue.push(Reverse((load + 1, turn, member)));
+        }
+    }
+}

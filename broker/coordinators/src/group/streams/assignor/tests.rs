@@ -1,0 +1,112 @@
+use std::collections::BTreeSet;
+
+use proptest::prelude::*;
+
+use super::*;
+
+/// Subtopologies with these numbers of tasks, of which every second is stateful, for processes with these numbers of threads.
+fn problem(tasks: &[i32], threads: &[usize], standbys: usize) -> Problem {
+    let subtopologies =
+        (0..).zip(tasks).map(|(n, tasks)| Subtopology { tasks: *tasks, is_stateful: n % 2 == 0 });
+    let processes = threads.iter().enumerate().flat_map(|(process, threads)| vec![process; *threads]);
+    Problem {
+        subtopologies: subtopologies.collect(),
+        candidates: processes.map(|process| Candidate { process, ..Candidate::default() }).collect(),
+        standbys,
+    }
+}
+
+/// Assigns, checks what must always hold, and makes the result the previous assignment. Returns the active tasks that have moved.
+fn solve(problem: &mut Problem) -> usize {
+    let shares = assign(problem);
+    let mut active: Vec<Task> = shares.iter().flat_map(|share| share.active.clone()).collect();
+    active.sort();
+    assert_eq!(active, problem.tasks().collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>());
+    let sizes = || shares.iter().map(|share| share.active.len());
+    assert!(sizes().max().unwrap() - sizes().min().unwrap() <= 1);
+
+    let processes = problem.processes().iter().filter(|threads| !threads.is_empty()).count();
+    for task in problem.tasks() {
+        let mut holders = Vec::new();
+        for (share, candidate) in shares.iter().zip(&problem.candidates) {
+            holders.extend(
+                share
+                    .active
+                    .iter()
+                    .chain(&share.standby)
+                    .filter(|it| **it == task)
+                    .map(|_| candidate.process),
+            );
+        }
+        let copies = if problem.is_stateful(task) { (1 + problem.standbys).min(processes) } else { 1 };
+        assert_eq!((holders.len(), BTreeSet::from_iter(&holders).len()), (copies, copies), "{task:?}");
+    }
+
+    let mut moved = 0;
+    for (share, candidate) in shares.into_iter().zip(&mut problem.candidates) {
+        moved += candidate.previous.active.iter().filter(|task| !share.active.contains(task)).count();
+        candidate.previous = share;
+    }
+    moved
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(chronik_rig::level::cases(200)))]
+
+    #[test]
+    fn only_the_tasks_move_that_have_to(
+        tasks in prop::collection::vec(1..20, 1..5),
+        threads in prop::collection::vec(1..4_usize, 2..6),
+        standbys in 0..3_usize,
+    ) {
+        let mut problem = problem(&tasks, &threads, standbys);
+        solve(&mut problem);
+        prop_assert_eq!(solve(&mut problem), 0, "nothing has changed");
+
+        let left = problem.candidates.remove(0);
+        prop_assert_eq!(solve(&mut problem), 0, "the others keep theirs");
+
+        problem.candidates.push(Candidate { previous: Share::default(), ..left });
+        let moved = solve(&mut problem);
+        prop_assert_eq!(moved, problem.tasks().count() / problem.candidates.len());
+    }
+}
+
+#[test]
+fn processes_and_members_get_even_parts_of_each_subtopology() {
+    let mut few = problem(&[4], &[4, 4], 0);
+    solve(&mut few);
+    let of_first = few.candidates.iter().filter(|candidate| candidate.process == 0);
+    assert_eq!(of_first.map(|candidate| candidate.previous.active.len()).sum::<usize>(), 2);
+
+    let mut growing = problem(&[8, 8], &[1], 0);
+    solve(&mut growing);
+    growing.candidates.push(Candidate { process: 1, ..Candidate::default() });
+    solve(&mut growing);
+    let stateful = growing.candidates[1].previous.active.iter().filter(|task| task.subtopology == 0);
+    assert_eq!(stateful.count(), 4);
+}
+
+#[test]
+fn the_tasks_of_a_member_that_has_left_go_to_their_standbys() {
+    let mut problem = problem(&[6], &[1, 1, 1], 1);
+    solve(&mut problem);
+    let left = problem.candidates.remove(0).previous.active;
+    let had_copies: Vec<Vec<Task>> =
+        problem.candidates.iter().map(|it| it.previous.standby.clone()).collect();
+    solve(&mut problem);
+
+    let owner = |task| problem.candidates.iter().position(|it| it.previous.active.contains(task)).unwrap();
+    assert!(left.iter().all(|task| had_copies[owner(task)].contains(task)), "{left:?} {had_copies:?}");
+}
+
+#[test]
+fn a_member_that_returns_with_state_gets_those_tasks() {
+    let mut problem = problem(&[6], &[1], 0);
+    solve(&mut problem);
+    let on_disk = [0, 2, 3].map(|partition| Task { partition, subtopology: 0 });
+    let local_state = on_disk.map(|task| (task, 100)).to_vec();
+    problem.candidates.push(Candidate { process: 1, local_state, ..Candidate::default() });
+    solve(&mut problem);
+    assert_eq!(problem.candidates[1].previous.active, on_disk);
+}
