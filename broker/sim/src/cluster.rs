@@ -75,6 +75,10 @@ pub const SETTINGS: &[(&str, &str)] = &[
     ("group.consumer.session.timeout.ms", "6000"),
     ("group.consumer.min.heartbeat.interval.ms", "500"),
     ("group.consumer.heartbeat.interval.ms", "500"),
+    ("group.streams.min.session.timeout.ms", "6000"),
+    ("group.streams.session.timeout.ms", "6000"),
+    ("group.streams.initial.rebalance.delay.ms", "100"),
+    ("group.streams.num.standby.replicas", "1"),
 ];
 
 /// Clients may do everything, but there can be ACLs.

@@ -30,6 +30,8 @@ listed! {
         Offsets,
         ClassicGroup,
         ConsumerGroup,
+        /// Threads of two processes share the tasks of the plain topic, each with a standby.
+        StreamsGroup,
         /// Members of a share group accept, release and reject the committed records, or let their locks expire.
         ShareGroup,
         RecreatedTopics,
@@ -162,6 +164,7 @@ impl Mix {
             // Its runs are longer.
             Feature::Balancing => !is_single && one_in_aside(4),
             Feature::LimitedDisks => one_in_aside(3),
+            Feature::StreamsGroup => one_in_aside(2),
             feature => one_in(2) && !(is_single && feature.needs_replicas()),
         };
         let mut mix = Mix {

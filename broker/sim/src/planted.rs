@@ -50,7 +50,7 @@ pub fn mix_for(bug: Bug) -> Mix {
         Bug::ItemBeforeSync | Bug::SegmentNameUnsynced | Bug::TornTailServed => {
             (&[SingleBroker, Bypass], &[PowerLoss])
         }
-        Bug::CheckpointAheadOfItem => (&[SingleBroker, Bypass, TinyLogs], &[PowerLoss, HungDisk]),
+        Bug::CheckpointAheadOfItem => (&[SingleBroker, Bypass, Compaction, Transactions], &[HungDisk]),
         Bug::ParseStaleGroups | Bug::ServeUnflushed => (&[SingleBroker], &[PowerLoss, Kill]),
         Bug::DropTombstonesEarly | Bug::SwapWithoutDirSync | Bug::DeleteBeforeLogged => {
             (&[SingleBroker, Compaction], &[PowerLoss])
@@ -67,6 +67,7 @@ pub fn mix_for(bug: Bug) -> Mix {
         | Bug::RevocationAssumed
         | Bug::StaleEpochAccepted
         | Bug::AssignmentsForgotten => (&[SingleBroker, ConsumerGroup], &[PowerLoss, HungDisk]),
+        Bug::TasksGrantedEarly => (&[SingleBroker, StreamsGroup], &[PowerLoss]),
         Bug::ClockBelieved => (&[SingleBroker, Offsets], &[ClockStep]),
         Bug::ForeignClockBelieved => (&[Transactions], &[ClockStep, Kill]),
         Bug::AcksAllAtLeadersFlush | Bug::DuplicatesNotCommitted | Bug::TruncationForgetsProducer => {

@@ -96,6 +96,8 @@ const UNORDERED: &[(&str, &[&str])] = &[
     ("DeleteTopics.Responses", &["Name"]),
     ("ConsumerGroupDescribe.Groups", &["GroupId"]),
     ("ConsumerGroupDescribe.Groups.Members", &["MemberId"]),
+    ("StreamsGroupDescribe.Groups", &["GroupId"]),
+    ("StreamsGroupDescribe.Groups.Members", &["MemberId"]),
     ("ShareGroupDescribe.Groups", &["GroupId"]),
     ("ShareGroupDescribe.Groups.Members", &["MemberId"]),
     ("DescribeShareGroupOffsets.Groups.Topics", &["TopicName"]),

@@ -84,12 +84,6 @@ pub const RULES: &[Rule] = &[
     ),
     allowed(
         "DescribeConfigs",
-        "Results[4,1].Configs[group.coordinator.rebalance.protocols].Value",
-        ["*streams*", "*"],
-        "Chronik does not support this group protocol",
-    ),
-    allowed(
-        "DescribeConfigs",
         "Results[4,1].Configs[group.consumer.regex.refresh.interval.ms]",
         [ABSENT, "*"],
         "Kafka has this setting, but does not list it",
@@ -175,7 +169,7 @@ pub const RULES: &[Rule] = &[
         "ApiVersions",
         "*Features[*]",
         ["*", ABSENT],
-        "features of Kafka that Chronik does not have: KRaft and Streams groups",
+        "KRaft is a feature of Kafka that Chronik does not have",
     ),
     allowed(
         "*",

@@ -131,6 +131,9 @@ pub struct Args {
     /// Measure a group of 500 members with 1,000 topics, and a producer beside it; about four minutes.
     #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "large", "modelled", "rows", "slow_clients"])]
     large_group: bool,
+    /// Measure a streams group of 200 members with 2,000 tasks; about three minutes.
+    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "large", "modelled", "rows", "slow_clients", "large_group"])]
+    streams_group: bool,
     /// With --neighbours: only beside this work.
     #[arg(long, requires = "neighbours", value_delimiter = ',')]
     beside: Vec<disk::neighbours::Neighbour>,
@@ -195,7 +198,7 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     let needs_tools = chosen.iter().any(|row| matches!(row.load, Load::Batches | Load::Read)) && !args.disk
         || args.cases.contains(&disk::Case::Java)
         || args.disk && args.cases.is_empty();
-    let has_java_clients = args.neighbours || args.slow_clients || args.large_group;
+    let has_java_clients = args.neighbours || args.slow_clients || args.large_group || args.streams_group;
     let jars = match args.no_kafka && !needs_tools && !has_java_clients {
         true => None,
         false => Some(kafka::fetch_jars(root)?),
@@ -217,6 +220,8 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
             disk::neighbours::run(&bed, root, &selection, &args.beside)?;
         } else if args.large_group {
             disk::large_group::run(&bed, root, &selection)?;
+        } else if args.streams_group {
+            disk::streams_group::run(&bed, root, &selection)?;
         } else {
             disk::slow_clients::run(&bed, root, &selection)?;
         }

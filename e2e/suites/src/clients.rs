@@ -138,7 +138,8 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
 fn start_broker(bin: &Path, dir: &Path) -> Result<Server> {
     empty_directory(dir)?;
     // Each new group waits so long for more members: 3 s by default.
-    let mut broker = Server::chronik(bin, dir, &["group.initial.rebalance.delay.ms=300".to_owned()])?;
+    let settings = ["group.initial.rebalance.delay.ms=300"].into_iter().chain(streams::BROKER_SETTINGS);
+    let mut broker = Server::chronik(bin, dir, &settings.map(str::to_owned).collect::<Vec<_>>())?;
     broker.wait_ready()?;
     // For later stops and starts.
     broker.limit = Duration::from_secs(45);

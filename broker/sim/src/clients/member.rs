@@ -1,9 +1,10 @@
-//! Members of groups of both protocols. They stall, die, give partitions up slowly, and commit for those that they have lost.
+//! Members of consumer groups of both protocols, and of streams groups. They stall, die, give partitions up slowly, and commit for those that they have lost.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chronik_protocol::wire::streams::{self, Subtopology, TaskIds, TopicInfo, Topology};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::consumer_group_heartbeat_request::TopicPartitions;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
@@ -31,6 +32,10 @@ pub enum Protocol {
     Classic,
     /// KIP-848
     Consumer,
+    /// KIP-1071. The partitions of the member are its active tasks.
+    Streams {
+        process: usize,
+    },
 }
 
 impl Protocol {
@@ -38,13 +43,15 @@ impl Protocol {
         match self {
             Protocol::Classic => "classic",
             Protocol::Consumer => "consumer",
+            Protocol::Streams { .. } => "streams",
         }
     }
 }
 
-/// Gives both groups an offset. Without one, an empty group is deleted, as in Kafka, and its epochs would start again.
-pub async fn create_groups(route: &mut Route) {
-    for protocol in [Protocol::Classic, Protocol::Consumer] {
+/// Gives the groups an offset. Without one, an empty group is deleted, as in Kafka, and its epochs would start again.
+pub async fn create_groups(run: &Run, route: &mut Route) {
+    let streams = run.mix.has(Feature::StreamsGroup).then_some(Protocol::Streams { process: 0 });
+    for protocol in [Protocol::Classic, Protocol::Consumer].into_iter().chain(streams) {
         let error = commit(route, &commit_request(protocol.group(), Topic::Plain.name(), 0)).await.error;
         ensure!(error.is_none(), "retries succeed", "the first commit of {}: {error:?}", protocol.group());
     }
@@ -61,6 +68,7 @@ struct Member<'a> {
     owned: BTreeMap<i32, Ownership>,
     /// What the coordinator has assigned last.
     assigned: Vec<i32>,
+    standby: Vec<TaskIds>,
     /// Earlier ownerships, with their last epochs.
     lost: Vec<(Ownership, i32)>,
     /// When the last heartbeat was sent, if it has succeeded.
@@ -73,6 +81,7 @@ pub async fn take_part(run: &Run, protocol: Protocol, instance: Option<String>) 
         let (id, feature) = match protocol {
             Protocol::Classic => (String::new(), Feature::ClassicGroup),
             Protocol::Consumer => (Uuid::new_v4().to_string(), Feature::ConsumerGroup),
+            Protocol::Streams { .. } => (Uuid::new_v4().to_string(), Feature::StreamsGroup),
         };
         let mut member = Member {
             run,
@@ -83,6 +92,7 @@ pub async fn take_part(run: &Run, protocol: Protocol, instance: Option<String>) 
             epoch: 0,
             owned: BTreeMap::new(),
             assigned: Vec::new(),
+            standby: Vec::new(),
             lost: Vec::new(),
             confirmed: None,
         };
@@ -90,6 +100,7 @@ pub async fn take_part(run: &Run, protocol: Protocol, instance: Option<String>) 
             let is_member = match protocol {
                 Protocol::Classic => member.classic_step().await,
                 Protocol::Consumer => member.consumer_step().await,
+                Protocol::Streams { process } => member.streams_step(process).await,
             };
             if let Err(error) = is_member {
                 ensure!(ends_membership(error), "retries succeed", "{} is refused: {error}", member.id);
@@ -231,12 +242,21 @@ impl Member<'_> {
         Ok(())
     }
 
-    /// A heartbeat. It is always a full one, since the answer to the last may have been lost.
-    async fn consumer_step(&mut self) -> Result<(), ResponseError> {
+    fn maybe_revoke(&mut self) {
         if one_in(2) {
             let assigned = self.assigned.clone();
             self.give_up(|partition| !assigned.contains(&partition));
         }
+    }
+
+    fn receive(&mut self, assigned: Vec<i32>) {
+        self.assigned.clone_from(&assigned);
+        assigned.into_iter().for_each(|partition| self.gain(partition));
+    }
+
+    /// A heartbeat. It is always a full one, since the answer to the last may have been lost.
+    async fn consumer_step(&mut self) -> Result<(), ResponseError> {
+        self.maybe_revoke();
         let topic_id = self.run.records.borrow().topic_ids[&Topic::Plain];
         let owned = TopicPartitions::default()
             .with_topic_id(topic_id)
@@ -254,10 +274,51 @@ impl Member<'_> {
         answer.error.map_or(Ok(()), Err)?;
         self.epoch = answer.response.member_epoch;
         if let Some(assignment) = answer.response.assignment {
-            self.assigned =
-                assignment.topic_partitions.into_iter().flat_map(|topic| topic.partitions).collect();
-            self.assigned.clone().into_iter().for_each(|partition| self.gain(partition));
+            self.receive(
+                assignment.topic_partitions.into_iter().flat_map(|topic| topic.partitions).collect(),
+            );
         }
         Ok(())
     }
+
+    /// Like [`Self::consumer_step`].
+    async fn streams_step(&mut self, process: usize) -> Result<(), ResponseError> {
+        self.maybe_revoke();
+        let active = TaskIds { subtopology_id: text("0"), partitions: self.owned.keys().copied().collect() };
+        let request = streams::HeartbeatRequest {
+            group_id: text(self.group),
+            member_id: self.id.clone(),
+            member_epoch: self.epoch,
+            instance_id: self.instance.clone(),
+            rebalance_timeout_ms: 300_000,
+            process_id: Some(text(&process.to_string())),
+            topology: (self.epoch == 0).then(topology),
+            active_tasks: Some((self.epoch > 0).then_some(active).into_iter().collect()),
+            standby_tasks: Some(self.standby.clone()),
+            warmup_tasks: Some(Vec::new()),
+            ..streams::HeartbeatRequest::default()
+        };
+        let (sent, answer) = (now(), self.route.retry(1, &request, |response| response.error_code).await);
+        self.check_heartbeat(sent, &answer);
+        answer.error.map_or(Ok(()), Err)?;
+
+        self.epoch = answer.response.member_epoch;
+        if let Some((active, standby)) = answer.response.active_tasks.zip(answer.response.standby_tasks) {
+            self.standby = standby;
+            self.receive(active.into_iter().flat_map(|tasks| tasks.partitions).collect());
+        }
+        Ok(())
+    }
+}
+
+/// A task for each partition of the plain topic. The mixed topic stands for their changelog.
+fn topology() -> Topology {
+    let changelog = TopicInfo { name: name_of(Topic::Mixed).0, ..TopicInfo::default() };
+    let subtopology = Subtopology {
+        subtopology_id: text("0"),
+        source_topics: vec![name_of(Topic::Plain).0],
+        state_changelog_topics: vec![changelog],
+        ..Subtopology::default()
+    };
+    Topology { epoch: 0, subtopologies: vec![subtopology] }
 }

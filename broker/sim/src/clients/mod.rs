@@ -73,7 +73,7 @@ pub async fn start(run: &Rc<Run>) {
         share::create_group(run, &mut route).await;
     }
     run.cluster.wait_until_well().await;
-    member::create_groups(&mut route).await;
+    member::create_groups(run, &mut route).await;
 
     for partition in topics(run).flat_map(Topic::partitions) {
         run.start_client(format!("producer of {partition}"), async move |run| {
@@ -114,13 +114,16 @@ pub async fn start(run: &Rc<Run>) {
                     run.start_client(name(number), async move |run| transactor::transact(run, number).await)
                 });
             }
-            Feature::ClassicGroup | Feature::ConsumerGroup => {
-                let protocol =
-                    if *feature == Feature::ClassicGroup { Protocol::Classic } else { Protocol::Consumer };
+            Feature::ClassicGroup | Feature::ConsumerGroup | Feature::StreamsGroup => {
                 let is_static = one_in(2);
                 for number in 0..3 {
                     // Two of them compete for one instance id.
                     let instance = is_static.then(|| format!("instance-{}", number % 2));
+                    let protocol = match feature {
+                        Feature::ClassicGroup => Protocol::Classic,
+                        Feature::ConsumerGroup => Protocol::Consumer,
+                        _ => Protocol::Streams { process: number / 2 },
+                    };
                     run.start_client(name(number), async move |run| {
                         member::take_part(run, protocol, instance).await
                     });

@@ -93,6 +93,7 @@ pub fn run(pair: &mut Pair<'_>, addresses: &[String], only: Option<&str>) -> Res
             of_topics(),
             of_groups(&user),
             of_share_groups(),
+            of_streams_groups(),
             of_transactions(&user),
             samples.collect(),
             changes(&user),
@@ -232,6 +233,19 @@ fn of_groups(user: &str) -> Vec<Case> {
             "a hidden topic",
             json!({"GroupIds": ["consumers-admin"], "IncludeAuthorizedOperations": true}),
         ),
+    ]
+}
+
+/// None of these creates a streams group: the client has no right to, or has left out its timeout.
+fn of_streams_groups() -> Vec<Case> {
+    use super::streams_groups::{join, reading};
+    let joining = |group: &str, topic: &str| {
+        super::json_with(join(group, "m", reading(topic)), &json!({"RebalanceTimeoutMs": -1}))
+    };
+    vec![
+        case("StreamsGroupHeartbeat", "a hidden topic", joining("committed", "small")),
+        case("StreamsGroupHeartbeat", "a visible topic", joining("committed", "decided")),
+        case("StreamsGroupHeartbeat", "another", joining("other", "decided")),
     ]
 }
 

@@ -13,6 +13,7 @@ mod groups;
 mod other_apis;
 mod quotas;
 mod share_groups;
+mod streams_groups;
 pub mod timers;
 mod transactions;
 
@@ -100,6 +101,7 @@ pub fn run(pair: &mut Pair<'_>, only: Option<&str>) -> Result<()> {
         group_members::SCENARIOS,
         consumer_members::SCENARIOS,
         share_groups::SCENARIOS,
+        streams_groups::SCENARIOS,
         transactions::SCENARIOS,
         quotas::SCENARIOS,
     ];
@@ -126,6 +128,7 @@ fn all_cases() -> impl Iterator<Item = Case> {
         configs::cases(),
         groups::cases(),
         share_groups::cases(),
+        streams_groups::cases(),
         transactions::cases(),
         other_apis::cases(),
         quotas::cases(),

@@ -22,7 +22,7 @@ import org.apache.kafka.streams.kstream.Materialized;
 import org.apache.kafka.streams.state.Stores;
 
 /**
- * What moves from one cluster to the other: a producer of consecutive numbers, Kafka Streams that counts them by key, and a
+ * What moves from one cluster to the other: a producer of consecutive numbers, a streams group that counts them by key, and a
  * plain consumer group. They run until SIGTERM, and print:
  *
  * <ul>
@@ -108,6 +108,7 @@ final class Application {
         settings.put(StreamsConfig.APPLICATION_ID_CONFIG, ID);
         settings.put(StreamsConfig.BOOTSTRAP_SERVERS_CONFIG, bootstrap);
         settings.put(StreamsConfig.STATE_DIR_CONFIG, stateDir);
+        settings.put(StreamsConfig.GROUP_PROTOCOL_CONFIG, "streams");
         settings.put(StreamsConfig.PROCESSING_GUARANTEE_CONFIG, StreamsConfig.EXACTLY_ONCE_V2);
         settings.put(StreamsConfig.DEFAULT_KEY_SERDE_CLASS_CONFIG, Serdes.StringSerde.class);
         settings.put(StreamsConfig.DEFAULT_VALUE_SERDE_CLASS_CONFIG, Serdes.StringSerde.class);

@@ -22,7 +22,8 @@ impl Cluster {
     pub fn start(bin: &Path, dir: &Path, settings: &[String]) -> Result<Cluster> {
         empty_directory(dir)?;
         // Topics of programs that say nothing of it, such as Kafka Streams, have a replica on each broker.
-        let settings = [settings, &[format!("default.replication.factor={BROKERS}")]].concat();
+        let of_streams = super::streams::BROKER_SETTINGS.map(str::to_owned);
+        let settings = [settings, &of_streams, &[format!("default.replication.factor={BROKERS}")]].concat();
         Ok(Cluster {
             brokers: DevCluster::start(bin, dir, BROKERS, dev_cluster::ports(BROKERS)?, &settings)?,
         })

@@ -1,4 +1,4 @@
-//! Kafka Streams counts words with `exactly_once_v2`, while it and the brokers are killed.
+//! Kafka Streams counts words with `exactly_once_v2` under both group protocols, while it and the brokers are killed.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -16,25 +16,42 @@ const LINES: u32 = 500;
 const SOME: usize = 10;
 /// How often it is killed, and more often as long as brokers are.
 const DEATHS: usize = 2;
+/// The values of `group.protocol`, each with the name of its test.
+const PROTOCOLS: [(&str, &str); 2] = [("classic", "streams"), ("streams", "streams group")];
+
+/// With these, a streams group replaces a killed program as soon as a classic group does.
+pub const BROKER_SETTINGS: [&str; 5] = [
+    "group.streams.min.session.timeout.ms=6000",
+    "group.streams.session.timeout.ms=6000",
+    "group.streams.min.heartbeat.interval.ms=500",
+    "group.streams.heartbeat.interval.ms=500",
+    "group.streams.initial.rebalance.delay.ms=300",
+];
 
 pub struct Counting<'t, 'a> {
     tests: &'t Tests<'a>,
     client: &'a Client,
     since: Instant,
-    /// The input, and where the program keeps its state.
-    args: [String; 2],
+    name: &'static str,
+    /// The input, where the program keeps its state, and its protocol.
+    args: [String; 3],
     written: u32,
     program: Running,
 }
 
 impl<'t, 'a> Counting<'t, 'a> {
     /// Creates the topics, starts the program, and lets it count.
-    fn begin(tests: &'t Tests<'a>, client: &'a Client, since: Instant) -> Result<Counting<'t, 'a>> {
-        let input = format!("{}.{}.lines", tests.prefix, client.name);
-        let args = [input, tests.dir.join("streams").to_string_lossy().into_owned()];
+    fn begin(
+        tests: &'t Tests<'a>,
+        client: &'a Client,
+        (protocol, name): (&str, &'static str),
+        since: Instant,
+    ) -> Result<Counting<'t, 'a>> {
+        let input = format!("{}.{}.{protocol}.lines", tests.prefix, client.name);
+        let args = [input, tests.dir.join("streams").to_string_lossy().into_owned(), protocol.to_owned()];
         tests.said(client, "lines", 0, LINES, &args[..1])?;
         let program = start(tests, client, &args)?;
-        let mut counting = Counting { tests, client, since, args, written: LINES, program };
+        let mut counting = Counting { tests, client, since, name, args, written: LINES, program };
         counting.make_progress().context("at first")?;
         Ok(counting)
     }
@@ -80,18 +97,25 @@ fn start(tests: &Tests<'_>, client: &Client, args: &[String]) -> Result<Running>
 
 impl<'a> Tests<'a> {
     pub fn begin_streams(&self) -> Vec<Counting<'_, 'a>> {
-        let begin = |client: &'a Client| {
-            let since = Instant::now();
-            let counting = Counting::begin(self, client, since);
-            counting.map_err(|error| self.report.add("streams", client.name, since, Err(error))).ok()
-        };
-        self.having("streams").into_iter().filter_map(begin).collect()
+        let mut all = Vec::new();
+        for client in self.having("streams") {
+            for protocol @ (_, name) in PROTOCOLS {
+                let since = Instant::now();
+                match Counting::begin(self, client, protocol, since) {
+                    Ok(counting) => all.push(counting),
+                    Err(error) => _ = self.report.add(name, client.name, since, Err(error)),
+                }
+            }
+        }
+        all
     }
 
     pub fn streams(&self, all: Vec<Counting<'_, 'a>>, safe: &AtomicBool) {
-        for counting in all {
-            let (client, since) = (counting.client, counting.since);
-            self.report.add("streams", client.name, since, counting.live(safe));
-        }
+        std::thread::scope(|scope| {
+            for counting in all {
+                let Counting { client, since, name, .. } = counting;
+                scope.spawn(move || self.report.add(name, client.name, since, counting.live(safe)));
+            }
+        });
     }
 }

@@ -37,11 +37,13 @@ pub struct Args {
 /// For both: members join at once and get their partitions at once, few partitions of coordinators are waited
 /// for, and topics are created when asked for. The last four have other defaults, or are in the file that Kafka is started
 /// with.
-const BOTH: [&str; 12] = [
+const BOTH: [&str; 14] = [
     "auto.create.topics.enable=false",
     "group.initial.rebalance.delay.ms=0",
     "group.consumer.assignment.interval.ms=0",
     "group.share.assignment.interval.ms=0",
+    "group.streams.assignment.interval.ms=0",
+    "group.streams.initial.rebalance.delay.ms=0",
     "share.coordinator.state.topic.num.partitions=2",
     "share.coordinator.state.topic.replication.factor=1",
     "offsets.topic.num.partitions=2",

@@ -96,7 +96,8 @@ impl<'a> Brokers<'a> {
         count: usize,
     ) -> Result<Brokers<'a>> {
         let modelled = (1..=count).filter(|_| model.limits().is_some());
-        let disks = modelled.map(|id| mount_disk(program, model.file_system(), &dir, id)).collect::<Result<_>>()?;
+        let disks =
+            modelled.map(|id| mount_disk(program, model.file_system(), &dir, id)).collect::<Result<_>>()?;
         let servers = match program {
             Program::Current(program) | Program::Previous(program) => {
                 chronik_cluster(program, &dir, bed.settings, count)?

@@ -42,7 +42,14 @@ impl Case {
     pub fn partitions(self) -> u32 {
         match self {
             Case::Partitions => 1000,
-            Case::Large | Case::Deep | Case::Replicas | Case::Rebuild | Case::Lone | Case::Mixed | Case::Java | Case::Librdkafka => 6,
+            Case::Large
+            | Case::Deep
+            | Case::Replicas
+            | Case::Rebuild
+            | Case::Lone
+            | Case::Mixed
+            | Case::Java
+            | Case::Librdkafka => 6,
             Case::Wide | Case::Steady | Case::Crash | Case::Light => 100,
             Case::Cluster => 300,
         }

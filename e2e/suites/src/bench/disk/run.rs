@@ -106,7 +106,14 @@ impl Run<'_> {
             PerfTools { jars: self.bed.jars()? }.saturate(brokers.bootstrap(), TOPIC, "batch.size=262144")
         } else {
             let script = r#"exec kcat -P -b "$1" -t "$2" < <(yes "$3")"#;
-            process::Run::new("bash").args(["-c", script, "bash", brokers.bootstrap(), TOPIC, &"x".repeat(1024)])
+            process::Run::new("bash").args([
+                "-c",
+                script,
+                "bash",
+                brokers.bootstrap(),
+                TOPIC,
+                &"x".repeat(1024),
+            ])
         };
         let mut client = client.start()?;
         std::thread::sleep(Duration::from_secs_f64(self.case.warmup_seconds()));

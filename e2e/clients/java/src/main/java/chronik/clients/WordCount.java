@@ -58,7 +58,7 @@ final class WordCount {
         }
     }
 
-    /** Counts words until SIGTERM. Arguments: the input topic, and a directory for the state. */
+    /** Counts words until SIGTERM. Arguments: the input topic, a directory for the state, and perhaps the group protocol. */
     static void run(Arguments args) throws Exception {
         String input = args.topics().get(0);
         StreamsBuilder builder = new StreamsBuilder();
@@ -82,8 +82,13 @@ final class WordCount {
         settings.put(StreamsConfig.BOOTSTRAP_SERVERS_CONFIG, args.bootstrap());
         settings.put(StreamsConfig.STATE_DIR_CONFIG, args.topics().get(1));
         settings.put(StreamsConfig.COMMIT_INTERVAL_MS_CONFIG, 100);
-        settings.put(StreamsConfig.consumerPrefix(ConsumerConfig.SESSION_TIMEOUT_MS_CONFIG), 6000);
-        settings.put(StreamsConfig.consumerPrefix(ConsumerConfig.HEARTBEAT_INTERVAL_MS_CONFIG), 500);
+        String protocol = args.topics().size() > 2 ? args.topics().get(2) : "classic";
+        settings.put(StreamsConfig.GROUP_PROTOCOL_CONFIG, protocol);
+        // A streams group has these from its broker.
+        if (protocol.equals("classic")) {
+            settings.put(StreamsConfig.consumerPrefix(ConsumerConfig.SESSION_TIMEOUT_MS_CONFIG), 6000);
+            settings.put(StreamsConfig.consumerPrefix(ConsumerConfig.HEARTBEAT_INTERVAL_MS_CONFIG), 500);
+        }
         settings.put(StreamsConfig.producerPrefix(ProducerConfig.TRANSACTION_TIMEOUT_CONFIG), 10_000);
         Termination.handle();
         try (KafkaStreams streams = new KafkaStreams(builder.build(), settings)) {
