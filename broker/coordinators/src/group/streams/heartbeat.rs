@@ -6,7 +6,6 @@
 use chronik_core::metadata::MetadataImage;
 use chronik_core::metadata::config::settings;
 use chronik_core::simulated_bug;
-use chronik_protocol::wire::flexible::detached;
 use chronik_protocol::wire::streams::HeartbeatRequest;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
@@ -156,6 +155,12 @@ impl StreamsGroup {
         let unknown = StreamsMemberValue::default();
         let metadata =
             request::updated_metadata(before.map_or(&unknown, |member| &member.metadata), request, caller);
+        // Only a member that joins runs no tasks, so that it can do without those that its new process holds.
+        let has_moved = before.is_some_and(|member| member.metadata.process_id != metadata.process_id);
+        if has_moved && request.member_epoch != JOIN_EPOCH {
+            return Err(invalid("ProcessId can only change when (re-)joining."));
+        }
+
         let cause = self.cause_of_rebalance(inputs, &id, before, &metadata);
         let has_other_endpoint = before.and_then(|member| member.metadata.user_endpoint.as_ref())
             != metadata.user_endpoint.as_ref();
@@ -290,10 +295,12 @@ impl StreamsGroup {
             self.transient.shutdown_by.get_or_insert_with(|| id.clone());
         }
         if let Some(offsets) = &request.task_offsets {
-            self.transient.local_state.entry(id.clone()).or_default().offsets = detached(offsets);
+            self.transient.local_state.entry(id.clone()).or_default().offsets =
+                self.topology.known_offsets(offsets);
         }
         if let Some(offsets) = &request.task_end_offsets {
-            self.transient.local_state.entry(id.clone()).or_default().end_offsets = detached(offsets);
+            self.transient.local_state.entry(id.clone()).or_default().end_offsets =
+                self.topology.known_offsets(offsets);
         }
     }
 

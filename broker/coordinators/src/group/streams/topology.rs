@@ -3,17 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_protocol::wire::flexible::detached;
-use chronik_protocol::wire::streams::{self, CopartitionGroup, Subtopology};
+use chronik_protocol::wire::streams::{self, CopartitionGroup, Subtopology, TaskOffset};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 
 use super::super::context::Refusal;
 use super::super::epochs::invalid;
-use super::super::record::writable;
 use super::layout::{self, TASKS_MAX};
 
 /// What a name or a setting takes in memory besides its text: in the topology, its indexes and the layout.
 const ENTRY_BYTES: usize = 256;
+/// Kafka Streams numbers its subtopologies. Some responses repeat the id for each task.
+const ID_BYTES_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Topology {
@@ -40,14 +41,21 @@ impl Topology {
 
     /// The topology of a request, if a group could run it once its topics exist.
     pub fn checked(sent: &streams::Topology) -> Result<Topology, Refusal> {
-        let mut ids = BTreeSet::new();
+        // A member with an older epoch may send any topology, and rights are checked for the one that it sends.
+        if sent.epoch < 0 {
+            return Err(invalid_topology("The epoch of a topology cannot be negative.".to_owned()));
+        }
+
+        let (mut ids, mut inputs) = (BTreeSet::new(), BTreeSet::new());
         for subtopology in &sent.subtopologies {
             check_subtopology(subtopology)?;
-            if !ids.insert(&subtopology.subtopology_id) {
-                return Err(invalid_topology(format!(
-                    "Subtopology {} occurs twice.",
-                    subtopology.subtopology_id
-                )));
+            let id = &subtopology.subtopology_id;
+            if !ids.insert(id) {
+                return Err(invalid_topology(format!("Subtopology {id} occurs twice.")));
+            }
+            // Kafka Streams forbids it, too. Responses would list the topic's partitions for each reader.
+            if let Some(topic) = subtopology.inputs().find(|topic| !inputs.insert(*topic)) {
+                return Err(invalid_topology(format!("The topology reads the topic {topic} twice.")));
             }
         }
 
@@ -79,6 +87,17 @@ impl Topology {
     /// The id of the subtopology that reads a topic.
     pub fn reader_of(&self, topic: &StrBytes) -> Option<&StrBytes> {
         self.readers.get(topic)
+    }
+
+    /// The offsets that belong to possible tasks, one for each. They keep nothing of the request in memory.
+    pub fn known_offsets(&self, reported: &[TaskOffset]) -> Vec<TaskOffset> {
+        let known = reported.iter().filter_map(|task| {
+            let id = self.subtopology(&task.subtopology_id)?.subtopology_id.clone();
+            Some(((id, task.partition), task.offset))
+        });
+        let by_task: BTreeMap<_, _> = known.collect();
+        let entry = |((subtopology_id, partition), offset)| TaskOffset { subtopology_id, partition, offset };
+        by_task.into_iter().map(entry).collect()
     }
 
     /// About how much memory it takes. It stays when the last member has left.
@@ -113,8 +132,8 @@ fn check_subtopology(subtopology: &Subtopology) -> Result<(), Refusal> {
     if !subtopology.source_topic_regex.is_empty() {
         return Err(invalid("Regular expressions for source topics are not supported yet."));
     }
-    if !writable(id) {
-        return Err(invalid_topology("The id of a subtopology is too long.".to_owned()));
+    if id.len() > ID_BYTES_MAX {
+        return Err(invalid_topology(format!("The id of a subtopology may have {ID_BYTES_MAX} bytes.")));
     }
 
     let sized_changelog = subtopology.state_changelog_topics.iter().find(|topic| topic.partitions != 0);

@@ -176,3 +176,28 @@ fn a_topology_counts_as_memory_until_its_group_expires() {
     let refused = fixture.streams(Thread::new("b", "B").request()).response;
     assert_eq!(refused.error_code, ResponseError::PolicyViolation.code());
 }
+
+#[test]
+fn a_member_that_runs_tasks_cannot_change_its_process() {
+    let (mut fixture, threads) = stable(&[("a", "A"), ("b", "B")]);
+    let moved = StreamsHeartbeatRequest { process_id: Some(text("B")), ..threads[0].request() };
+    assert_eq!(fixture.streams(moved).response.error_code, ResponseError::InvalidRequest.code());
+
+    let same = StreamsHeartbeatRequest { process_id: Some(text("A")), ..threads[0].request() };
+    assert_eq!(fixture.streams(same).response.error_code, 0);
+}
+
+#[test]
+fn reported_offsets_are_kept_once_for_each_task_of_the_topology() {
+    let (mut fixture, threads) = stable(&[("a", "A")]);
+    let offset = |id: &str, offset| streams::TaskOffset { subtopology_id: text(id), partition: 0, offset };
+    let reported = Some(vec![offset("1", 4), offset("unknown", 5), offset("1", 6)]);
+    fixture.streams(StreamsHeartbeatRequest {
+        task_offsets: reported.clone(),
+        task_end_offsets: reported,
+        ..threads[0].request()
+    });
+
+    let member = fixture.describe_streams().members.remove(0);
+    assert_eq!([member.task_offsets, member.task_end_offsets], [[offset("1", 6)], [offset("1", 6)]]);
+}

@@ -122,6 +122,9 @@ fn a_bad_topology_is_refused_by_its_cause_and_changes_nothing() {
     let wide = (1..4).map(|id| with_partitions(subtopology(id, &[], &[&format!("r{id}")], &[]), 20_000));
     let cases = [
         (vec![first.clone(), first.clone()], "occurs twice"),
+        (vec![subtopology(0, &["in", "in"], &[], &[])], "reads the topic in twice"),
+        (vec![first.clone(), subtopology(1, &["in"], &[], &[])], "reads the topic in twice"),
+        (vec![Subtopology { subtopology_id: "0".repeat(65).into(), ..first.clone() }], "may have 64 bytes"),
         (vec![subtopology(0, &[], &[], &[])], "No source topics"),
         (vec![second.clone()], "No subtopology writes to the repartition topic re"),
         (vec![subtopology(0, &[], &["a"], &["b"]), subtopology(1, &[], &["b"], &["a"])], "cycle"),
@@ -149,6 +152,16 @@ fn the_topology_of_a_group_cannot_change() {
     let others = [word_count(), reordered, vec![subtopology(0, &["in"], &[], &[])]];
     let errors = others.map(|subtopologies| join_with(&mut fixture, subtopologies).response.error_code);
     assert_eq!(errors, [0, 0, ResponseError::InvalidRequest.code()]);
+}
+
+#[test]
+fn a_negative_epoch_does_not_let_another_topology_in() {
+    let mut fixture = Fixture::with_topics(&TOPICS);
+    join_with(&mut fixture, word_count());
+
+    let topology = Some(Topology { epoch: -1, subtopologies: Vec::new() });
+    let answer = fixture.streams(StreamsHeartbeatRequest { topology, ..Thread::new("b", "B").request() });
+    assert_eq!(answer.response.error_code, ResponseError::StreamsInvalidTopology.code());
 }
 
 #[test]
