@@ -41,6 +41,7 @@ const TEXT: &str = "\"*\"";
 
 const OF_THE_AUTHORIZER: &str =
     "in Kafka, this is a setting of a plugin, which it lists only where it is set";
+const NOT_LISTED: &str = "Kafka has this setting, but does not list it";
 const OF_A_DELETED_RECORD: &str = "for the greatest timestamp, Kafka returns a record that is deleted";
 
 /// All rules. The first one that matches applies. In a full run, a rule that is not needed is an error.
@@ -86,13 +87,27 @@ pub const RULES: &[Rule] = &[
         "DescribeConfigs",
         "Results[4,1].Configs[group.consumer.regex.refresh.interval.ms]",
         [ABSENT, "*"],
-        "Kafka has this setting, but does not list it",
+        NOT_LISTED,
     ),
     allowed(
         "DescribeConfigs",
         "Results[4,1].Configs[producer.id.expiration.check.interval.ms]",
         [ABSENT, "*"],
-        "Kafka has this setting, but does not list it",
+        NOT_LISTED,
+    ),
+    allowed("DescribeConfigs", "*.Configs[*streams.*task.offset.interval.ms]", [ABSENT, "*"], NOT_LISTED),
+    allowed("DescribeConfigs", "*.Configs[*streams.acceptable.recovery.lag]", [ABSENT, "*"], NOT_LISTED),
+    allowed(
+        "DescribeConfigs",
+        "*.Configs[streams.assignor.name].Synonyms.Name",
+        [TEXT, TEXT],
+        "Chronik has one assignor for streams groups, and no broker setting that lists them",
+    ),
+    allowed(
+        "StreamsGroupHeartbeat",
+        "Status.StatusDetail",
+        ["\"Internal topics are missing: *\"", "\"Internal topics are missing: *\""],
+        "Kafka lists the topics in the order of a hash map",
     ),
     allowed("ApiVersions", "*Features[chronik.version]", [ABSENT, "*"], "Chronik's own feature level"),
     allowed(
