@@ -5,8 +5,7 @@ use chronik_core::planted::Bug;
 use crate::mix::{Fault, Feature, Mix};
 
 /// Each of these needs so many things to happen at once that it takes dozens of seeds, or more than have been tried.
-const RARE: [Bug; 10] = [
-    Bug::CheckpointAheadOfItem,
+const RARE: [Bug; 9] = [
     Bug::DecidedOnOldMetadata,
     Bug::QuorumOfOne,
     Bug::MoveDeletesLostRecords,
@@ -31,10 +30,12 @@ pub fn first_seed_for(bug: Bug) -> u64 {
     match bug {
         Bug::DropTombstonesEarly => 73,
         Bug::EpochsBeforeDurable => 43,
+        Bug::TasksGrantedEarly => 20,
         Bug::TruncationForgetsProducer => 19,
         Bug::CrashedReplicaLeads | Bug::FirstLogLeads => 17,
         Bug::LiveObjectSwept => 13,
         Bug::RemovalsForgotten => 12,
+        Bug::CheckpointAheadOfItem => 11,
         _ => 0,
     }
 }
