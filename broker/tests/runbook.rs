@@ -219,6 +219,32 @@ async fn lost_wal_files_are_reported_until_the_loss_is_accepted() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_short_or_missing_segment_is_only_damaged_once_the_loss_is_accepted() -> Result<()> {
+    for loss in [r#"truncate -s 20 "$DATA"/topics/*/0/*.log"#, r#"rm -r "$DATA"/topics/*"#] {
+        let blocks = blocks().filter(|block| block.contains("--accept-loss all"));
+        let mut admin = Administrator::after_restart(blocks).await?;
+        admin.cluster.running.remove(&1).unwrap().stop()?;
+        admin.shell(loss)?;
+        admin.cluster.start(1)?;
+        ensure!(admin.succeed("--accept-loss")?.contains("a segment is damaged"));
+
+        ensure!(admin.write("<after the loss>").await? == 1);
+        admin.cluster.running.remove(&1).unwrap().stop()?;
+        admin.cluster.start(1)?;
+        let mut client = admin.cluster.client().await?;
+        eventually(async || {
+            let records = read(&mut admin.cluster.client().await?, "orders", 1).await?;
+            ensure!(records.len() == 1, "{} records", records.len());
+            Ok(())
+        })
+        .await?;
+        let refused = client.fetch("orders", 0, 0, 1 << 20, 0).await.err().context("zeros were served")?;
+        ensure!(refused.to_string().contains("KAFKA_STORAGE_ERROR"), "{refused}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_wal_file_without_a_header_stops_the_start_until_it_is_moved() -> Result<()> {
     const BOTH_HEADERS: [u8; 8192] = [0; 8192];
     let mut admin = Administrator::after_restart([]).await?;

@@ -12,7 +12,7 @@ use chronik_core::wal::recovery::{Event, FoundGroup, PlantedBugs, Recovered, rec
 use chronik_protocol::ids::{DiskUuid, WalPosition};
 use chronik_storage::directory::{durable, identity};
 use chronik_storage::logs;
-use chronik_storage::segments::ROOTS;
+use chronik_storage::segments::{ROOTS, Segments};
 use chronik_storage::upkeep::checkpoints;
 use chronik_storage::upkeep::checkpoints::CHECKPOINT_FILE;
 use chronik_storage::wal::{DirMedia, Engine, EngineChoice, choice, files, header_backups, probe};
@@ -270,11 +270,13 @@ fn fenced(data_dir: &Path, accept_loss: &[String], json: bool, out: &mut impl Wr
     };
 
     let mut fenced = Vec::new();
-    for (id, state) in &mut checkpoint.partitions {
+    for (partition, state) in &mut checkpoint.partitions {
         let Some(reason) = state.fenced.clone() else { continue };
-        let id = id.to_string();
+        let id = partition.to_string();
         let is_loss_accepted = accept_loss.iter().any(|name| name == "all" || *name == id);
         if is_loss_accepted {
+            // A file that is too short would fence the partition again.
+            Segments::of(data_dir, *partition, state.segments.clone()).restore_lengths()?;
             state.accept_loss();
         }
         fenced.push(Fenced { id, reason, is_loss_accepted });

@@ -501,6 +501,11 @@ impl PartitionState {
     pub fn accept_loss(&mut self) {
         self.fenced = None;
         self.incomplete |= self.high_watermark.is_some();
+
+        // The damage may be in the newest segment, so it is verified, and new records get another one.
+        if let Some(newest) = self.segments.last_mut() {
+            newest.verified_ms = 0;
+        }
     }
 
     /// The producer state at `segment_end`.

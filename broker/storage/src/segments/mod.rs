@@ -41,6 +41,7 @@ pub use walk::{Cursor, Damage, is_damage, walk, walk_from, walk_part};
 pub use self::chunk::Chunk;
 use self::health::Health;
 use self::index::{Entry, Indexed};
+use crate::directory::durable;
 use crate::wal::files::sync_dir;
 
 /// The directories below the data directory that have a subdirectory for each topic: the usual one, and the fallback.
@@ -139,6 +140,8 @@ impl Segments {
     }
 
     fn new(dir: PathBuf, states: Vec<SegmentState>) -> Segments {
+        // No read could reach batches that were appended after a damaged length.
+        let is_newest_suspect = states.last().is_some_and(|newest| newest.verified_ms == 0);
         Segments {
             fallback_dir: dir.join("fallback"),
             uses_fallback: false,
@@ -148,7 +151,7 @@ impl Segments {
             active: None,
             unsynced: None,
             dir_dirty: false,
-            sealed: false,
+            sealed: is_newest_suspect,
             released: Vec::new(),
             cut: Vec::new(),
             unrecorded: Vec::new(),
@@ -196,6 +199,26 @@ impl Segments {
                 let why = format!("the file has {len} bytes, but {} were synced", segment.state.bytes);
                 return Err(named(&path, io::Error::other(why)));
             }
+        }
+        Ok(())
+    }
+
+    /// Fills files that are missing or too short with zeros, durably. Their lost batches then count as damaged ones.
+    pub fn restore_lengths(&self) -> io::Result<()> {
+        for Segment { state, .. } in self.segments.values() {
+            let (dir, path) = (self.dir_of(state), self.path_of(state));
+            if std::fs::metadata(&path).is_ok_and(|file| file.len() >= state.bytes) {
+                continue;
+            }
+
+            let restore = || {
+                durable::create_dir(dir)?;
+                let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
+                file.set_len(state.bytes)?;
+                file.sync_all()?;
+                sync_dir(dir)
+            };
+            restore().map_err(|e| named(&path, e))?;
         }
         Ok(())
     }
