@@ -13,7 +13,7 @@ use crate::crd::ChronikClusterSpec;
 use crate::crd::cluster::{Ack, Balance, Engine, Listener, ListenerType, Policy, Pool, WalProfile};
 
 /// Broker settings that can be changed without a restart. A test compares this list with the broker's own table.
-pub const LIVE_SETTINGS: [&str; 67] = [
+pub const LIVE_SETTINGS: [&str; 68] = [
     "chronik.balance",
     "chronik.balance.interval.ms",
     "chronik.balance.traffic.min.bytes.per.second",
@@ -42,6 +42,7 @@ pub const LIVE_SETTINGS: [&str; 67] = [
     "follower.replication.throttled.rate",
     "group.consumer.assignment.interval.ms",
     "group.share.assignment.interval.ms",
+    "group.streams.assignment.interval.ms",
     "leader.replication.throttled.rate",
     "log.cleaner.backoff.ms",
     "log.cleaner.dedupe.buffer.size",
