@@ -96,6 +96,9 @@ async fn usage(
 
 /// Checks that the API server accepts every file in `examples/`, except those for Compose.
 async fn examples(stage: &Stage, figures: &Figures) -> Result<()> {
+    // Strimzi is not installed, so a minimal CRD stands in for its own. It does not check the object's fields.
+    stage.apply(&manifest::any_kind("kafka.strimzi.io", "KafkaConnect", "kafkaconnects")).await?;
+
     let mut files = Vec::new();
     let mut dirs = vec![stage.root.join("examples")];
     while let Some(dir) = dirs.pop() {
