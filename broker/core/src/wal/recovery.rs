@@ -304,7 +304,9 @@ impl<'a> Walk<'a> {
         let first_file = files.iter().find(|f| f.header.base <= start && start < f.limit);
         let at = first_file.and_then(|f| window.group_containing(f, start)).unwrap_or(start);
 
-        let mut durable = files.iter().map(|f| f.header.durable).fold(start, WalPosition::max);
+        // That group was durable to the end of its block at least. If its file is lost, the log must not end within the block.
+        let block_end = WalPosition(start.0.checked_next_multiple_of(BLOCK as u64).unwrap_or(start.0));
+        let mut durable = files.iter().map(|f| f.header.durable).fold(block_end, WalPosition::max);
         if let Some(newest) = files.last().filter(|newest| window.has_lost_its_end(newest)) {
             // The log then continues beyond any position that a checkpoint may remember.
             durable = durable.max(newest.expected_end());

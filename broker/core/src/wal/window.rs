@@ -26,10 +26,6 @@ pub(super) enum Damage {
     Broken,
 }
 
-fn is_aligned(position: WalPosition) -> bool {
-    position.0.is_multiple_of(BLOCK as u64)
-}
-
 /// A part of one file in memory, so that blocks are read in large pieces.
 pub(super) struct Window<'a> {
     media: &'a mut dyn Media,
@@ -196,17 +192,19 @@ impl<'a> Window<'a> {
     /// The start of the group that contains a position: a checkpoint names the bytes it needs, which may lie within a
     /// group. `None` if the position is the start of a group, or in none that is known.
     pub fn group_containing(&mut self, file: &KnownFile, position: WalPosition) -> Option<WalPosition> {
-        let mut block = WalPosition(position.0 / BLOCK as u64 * BLOCK as u64);
+        // Counted from the file's base, which earlier programs could place within a block.
+        let within_block = (position.0 - file.header.base.0) % BLOCK as u64;
+        let mut block = WalPosition(position.0 - within_block);
         loop {
             if let Some((h, _)) = self.head(file, block) {
                 let within = h.position < position && position < h.end();
                 // Otherwise the group that contains the position is damaged, and begins at the end of this group or
                 // later.
                 let begins = if within { h.position } else { h.end() };
-                return (begins < position && (within || !is_aligned(position))).then_some(begins);
+                return (begins < position && (within || within_block > 0)).then_some(begins);
             }
             if block <= file.header.base {
-                return (!is_aligned(position)).then_some(block);
+                return (within_block > 0).then_some(block);
             }
             block.0 -= BLOCK as u64;
         }

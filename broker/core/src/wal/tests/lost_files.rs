@@ -85,6 +85,22 @@ fn the_loss_of_the_newest_file_is_a_hole_as_large_as_the_file() {
 }
 
 #[test]
+fn a_checkpoint_within_a_group_shows_that_files_without_backups_are_lost() {
+    let mut log = long_log();
+    let newest = log.commit.file();
+    log.disk.0.clear();
+    log.disk.1.clear();
+    let (within, block_end) = (WalPosition(newest.base.0 + 100), WalPosition(newest.base.0 + BLOCK as u64));
+
+    let r = recovered_from(&mut log.disk, Some(within));
+    assert_eq!((r.holes[0].start, r.holes[0].end, r.end), (within, block_end, block_end));
+
+    // Earlier programs began the next file at the checkpoint.
+    log.disk.open(newest.slot, newest.generation, within, within);
+    assert!(recovered_from(&mut log.disk, Some(within)).end >= within);
+}
+
+#[test]
 fn a_file_without_a_header_or_a_backup_is_not_read() {
     let mut log = long_log();
     let (_, own_runs) = recovered(&mut log.disk, PlantedBugs::default());
