@@ -111,6 +111,7 @@ pub struct Cluster {
     settings: Vec<(&'static str, String)>,
     racks: Option<[&'static str; BROKERS_MAX]>,
     has_tiny_logs: bool,
+    has_limited_disks: bool,
     /// If another cluster has had these machines before.
     restore_settings: RefCell<Vec<(&'static str, String)>>,
     /// Whether most disks were lost at once.
@@ -180,6 +181,7 @@ impl Cluster {
             settings,
             racks,
             has_tiny_logs: mix.has(Feature::TinyLogs),
+            has_limited_disks: mix.has(Feature::LimitedDisks),
             restore_settings: RefCell::default(),
             had_disaster: Cell::new(false),
         };
@@ -319,7 +321,9 @@ impl Cluster {
 
     /// Waits until each broker says that all brokers are there, and all replicas in sync. Returns the metadata.
     pub async fn wait_until_well(&self) -> MetadataResponse {
-        let deadline = now() + PATIENCE;
+        // On the slowest disk, a replica needs minutes to copy the floods through a log that holds only a few of their batches.
+        let is_slow = self.has_tiny_logs && self.has_limited_disks;
+        let deadline = now() + if is_slow { 3 * PATIENCE } else { PATIENCE };
         loop {
             match self.check_health().await {
                 Ok(metadata) => return metadata,
