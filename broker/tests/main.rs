@@ -6,6 +6,7 @@ mod audit;
 mod clocks;
 mod cluster;
 mod common;
+mod consume_produce;
 mod defaults;
 mod descriptors;
 mod dev_cluster;

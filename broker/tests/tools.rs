@@ -183,7 +183,6 @@ fn kafka_flags_work(shell: &Shell) -> Result<()> {
     }
     for (line, tip) in [
         ("topics --list", "chronik topics list"),
-        ("consume --topic kafka --group g", "chronik groups describe"),
         ("consume --topic kafka -J", "--format json"),
         ("produce --topic kafka --property parse.key=true", "--key-separator"),
         ("-b localhost -L", "chronik topics list"),

@@ -141,22 +141,41 @@ impl BatchBuilder {
 
     /// Appends a record.
     pub fn push(&mut self, record: NewRecord<'_>) {
+        let headers = record.headers.iter().map(|(name, value)| (name.as_bytes(), *value));
+        self.push_parts(record.timestamp, record.key, record.value, headers);
+    }
+
+    /// Appends a record as it was read, even if the name of a header is not UTF-8. Its offset is ignored.
+    pub fn push_copy(&mut self, record: &Record) {
+        let headers = record.headers.iter().map(|(name, value)| (name.as_ref(), value.as_deref()));
+        self.push_parts(record.timestamp, record.key.as_deref(), record.value.as_deref(), headers);
+    }
+
+    fn push_parts<'a>(
+        &mut self,
+        timestamp: i64,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        headers: impl ExactSizeIterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+    ) {
         if self.count == 0 {
-            self.base_timestamp = record.timestamp;
-            self.max_timestamp = record.timestamp;
+            self.base_timestamp = timestamp;
+            self.max_timestamp = timestamp;
         }
-        self.max_timestamp = self.max_timestamp.max(record.timestamp);
-        let mut body = Vec::with_capacity(32 + record.value.map_or(0, <[u8]>::len));
+        self.max_timestamp = self.max_timestamp.max(timestamp);
+
+        let mut body = Vec::with_capacity(32 + value.map_or(0, <[u8]>::len));
         body.put_i8(0);
-        put_varint(&mut body, record.timestamp.wrapping_sub(self.base_timestamp));
+        put_varint(&mut body, timestamp.wrapping_sub(self.base_timestamp));
         put_varint(&mut body, i64::from(self.count));
-        put_nullable(&mut body, record.key);
-        put_nullable(&mut body, record.value);
-        put_varint(&mut body, record.headers.len() as i64);
-        for (key, value) in record.headers {
-            put_nullable(&mut body, Some(key.as_bytes()));
-            put_nullable(&mut body, *value);
+        put_nullable(&mut body, key);
+        put_nullable(&mut body, value);
+        put_varint(&mut body, headers.len() as i64);
+        for (name, value) in headers {
+            put_nullable(&mut body, Some(name));
+            put_nullable(&mut body, value);
         }
+
         put_varint(&mut self.buffer, body.len() as i64);
         self.buffer.put_slice(&body);
         self.count += 1;

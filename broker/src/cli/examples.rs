@@ -15,8 +15,15 @@ const EXAMPLES: [(&str, &[&str]); 21] = [
         "topics delete-records",
         &["orders --before-time 2026-11-23 --dry-run", "orders --partition 0 --before-offset 1000"],
     ),
-    ("produce", &["--topic orders < lines.txt", "--topic orders --key-separator : < keys-and-values.txt"]),
-    ("consume", &["--topic orders --offset -10", "--topic orders --follow --format json"]),
+    ("produce", &["orders < lines.txt", "orders --key-separator : < keys-and-values.txt"]),
+    (
+        "consume",
+        &[
+            "orders --offset -10",
+            "orders payments --group audit --follow --format json",
+            "orders --format lossless > orders.jsonl",
+        ],
+    ),
     ("groups list", &["--json"]),
     ("groups describe", &["billing"]),
     ("groups reset-offsets", &["billing --topic orders --to-earliest --dry-run"]),

@@ -1,5 +1,6 @@
 //! `chronik groups`: lists, describes and deletes consumer, share and streams groups, and resets their offsets.
 
+mod list;
 mod tasks;
 
 use std::collections::BTreeMap;
@@ -42,7 +43,7 @@ impl From<GroupArg> for String {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// List the groups
+    /// List the groups, with their lag
     List {
         /// Print JSON
         #[arg(long)]
@@ -118,7 +119,7 @@ pub fn run(args: GroupsArgs) -> Result<()> {
         let mut client = args.server.connect_with_retries().await?;
         let mut out = std::io::stdout().lock();
         match args.command {
-            Command::List { json } => list(&mut client, json, &mut out).await,
+            Command::List { json } => list::run(&mut client, json, &mut out).await,
             Command::Describe { group, json } => {
                 describe(&mut client, &String::from(group), json, &mut out).await
             }
@@ -130,14 +131,6 @@ pub fn run(args: GroupsArgs) -> Result<()> {
             Command::ResetOffsets(args) => reset(&mut client, args, &mut out).await,
         }
     })
-}
-
-async fn list(client: &mut Client, json: bool, out: &mut impl Write) -> Result<()> {
-    let known = |text: String| Some(text).filter(|text| !text.is_empty());
-    let rows = client.groups().await?.into_iter().map(|group| {
-        [group.id.into(), group.state.into(), known(group.kind).into(), known(group.protocol_type).into()]
-    });
-    Table::new(["GROUP", "STATE", "TYPE", "PROTOCOL"], rows).list(json, "No groups yet.", out)
 }
 
 /// A partition for which the group has a committed offset, or which is assigned to a member.

@@ -23,14 +23,12 @@ const NO_OP_FLAGS: [(&str, &str, Option<&str>); 11] = [
 ];
 
 const RECORD_TIP: &str = "`--format line` and `--format json` show keys, headers, offsets and timestamps";
-const GROUP_TIP: &str =
-    "this command reads without a group; `chronik groups describe` shows what a group has read";
 const INPUT_TIP: &str = "`--key-separator TEXT` separates keys, and `--null-marker TEXT` stands for null";
 const ENTITY_TIP: &str = "select the entity with `--topic NAME`, `--broker ID`, `--loggers ID`, \
                           `--client-metrics NAME` or `--cluster`";
 
 /// Flags that fail with a tip: the command, the flag with its value if it takes one, and the tip.
-const TIPS: [(&str, &str, &str); 33] = [
+const TIPS: [(&str, &str, &str); 31] = [
     ("", "-L", "`chronik topics list` lists the topics"),
     ("", "-P", "`chronik produce` writes records"),
     ("", "-C", "`chronik consume` prints records"),
@@ -45,8 +43,6 @@ const TIPS: [(&str, &str, &str); 33] = [
     ("configs alter", "--add-config NAME=VALUE", "use `--config NAME=VALUE` for each setting"),
     ("configs alter", "--delete-config NAME", "use `--reset NAME` for each setting"),
     ("consume", "-J", "use `--format json`"),
-    ("consume", "-G GROUP", GROUP_TIP),
-    ("consume", "--group GROUP", GROUP_TIP),
     ("consume", "--property NAME=VALUE", RECORD_TIP),
     ("consume", "--formatter-property NAME=VALUE", RECORD_TIP),
     ("groups", "--list", "`chronik groups list` is a command"),

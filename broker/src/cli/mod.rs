@@ -17,6 +17,7 @@ pub mod kafka_flags;
 pub mod kafka_tools;
 pub mod link;
 pub mod log_dirs;
+mod lossless;
 mod output;
 pub mod produce;
 pub mod quorum;

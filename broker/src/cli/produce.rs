@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
-use chronik_client::{Acks, BatchBuilder, Client, ClientError, NewRecord, Producer};
+use chronik_client::{Acks, BatchBuilder, Client, ClientError, Producer, Record};
 use chronik_protocol::compression::Codec;
 use chronik_runtime::run::Signals;
 use chronik_storage::clock::now_ms;
@@ -18,13 +18,19 @@ use tokio::time::{Instant, timeout};
 
 use self::input::Line;
 use super::topics::NO_SUCH_TOPIC;
-use super::{Server, count, find_topic, is_refused, key_value, note, runtime};
+use super::{Server, count, find_topic, is_refused, key_value, lossless, note, runtime};
 
 /// Options of `chronik produce`.
 #[derive(Debug, Args)]
 pub struct ProduceArgs {
     #[command(flatten)]
     server: Server,
+    /// Topic to produce to
+    #[arg(value_name = "TOPIC", required_unless_present = "topic")]
+    name: Option<String>,
+    /// Topic to produce to, instead of an argument
+    #[arg(long, short, conflicts_with = "name")]
+    topic: Option<String>,
     #[command(flatten)]
     options: ProduceOptions,
 }
@@ -32,12 +38,12 @@ pub struct ProduceArgs {
 /// How lines become records.
 #[derive(Debug, Args)]
 pub(super) struct ProduceOptions {
-    /// Topic to produce to
-    #[arg(long, short)]
-    pub topic: String,
-    /// Partition to produce to [default: chosen by key, or round-robin without keys]
+    /// Partition to produce to [default: that of a lossless line; else chosen by key, or in turn from a random one]
     #[arg(long, short)]
     pub partition: Option<i32>,
+    /// Input format [default: value]
+    #[arg(long, value_enum, conflicts_with_all = ["key_separator", "null_marker", "whole"])]
+    pub format: Option<Format>,
     /// Text between key and value; \t is a tab, and \x1f the character with this hexadecimal code
     #[arg(long, short, short_alias = 'K', value_name = "TEXT", value_parser = unescape)]
     pub key_separator: Option<String>,
@@ -59,10 +65,20 @@ pub(super) struct ProduceOptions {
     pub whole: bool,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Format {
+    /// Each line is a value
+    Value,
+    /// Each line is a whole record, as `chronik consume --format lossless` prints it
+    Lossless,
+}
+
 /// A batch is sent when it has this size, or when there are no more lines.
 const BATCH_BYTES: usize = 256 << 10;
 /// About the size of a record without its key, value and headers.
 const RECORD_BYTES: usize = 16;
+/// About the size of a header without its name and value.
+const HEADER_BYTES: usize = 4;
 /// How long to wait for further lines before a batch is sent.
 const LINGER: Duration = Duration::from_millis(5);
 /// If lines arrive without a pause, all batches are sent after this time.
@@ -118,20 +134,16 @@ fn unescape(text: &str) -> Result<String, std::convert::Infallible> {
 pub fn run(args: ProduceArgs) -> Result<()> {
     runtime()?.block_on(async {
         let mut client = args.server.connect_with_retries().await?;
-        produce(&mut client, &args.options).await
+        let topic = args.name.or(args.topic).unwrap_or_default();
+        produce(&mut client, &topic, &args.options).await
     })
 }
 
 /// Sends the lines of standard input.
-pub(super) async fn produce(client: &mut Client, args: &ProduceOptions) -> Result<()> {
-    let partitions = partitions(client, &args.topic).await?;
+pub(super) async fn produce(client: &mut Client, topic: &str, args: &ProduceOptions) -> Result<()> {
+    let partitions = partitions(client, topic).await?;
     if let Some(partition) = args.partition {
-        ensure!(
-            partitions.contains(&partition),
-            "topic {} has {}; there is no partition {partition}",
-            args.topic,
-            count(partitions.len(), "partition")
-        );
+        check_partition(topic, partitions.len(), partition).map_err(|why| anyhow!(why))?;
     }
     if io::stdin().is_terminal() {
         note("Enter one record per line, and Ctrl-D to finish.");
@@ -141,7 +153,16 @@ pub(super) async fn produce(client: &mut Client, args: &ProduceOptions) -> Resul
     // Idempotence needs acks=all, and a right that the user may lack.
     let producer = if args.acks == Acks::All { client.init_producer_id().await.ok() } else { None };
     let sequences = vec![0; partitions.len()];
-    send_input(&mut Sender { client, args, producer, sequences, open, turn: 0, sent: 0, failed: 0 }).await
+    // Many runs send only one batch.
+    let turn = (uuid::Uuid::new_v4().as_u128() % partitions.len() as u128) as usize;
+    send_input(&mut Sender { client, topic, args, producer, sequences, open, turn, sent: 0, failed: 0 }).await
+}
+
+fn check_partition(topic: &str, partitions: usize, partition: i32) -> Result<(), String> {
+    if usize::try_from(partition).is_ok_and(|index| index < partitions) {
+        return Ok(());
+    }
+    Err(format!("topic {topic} has {}; there is no partition {partition}", count(partitions, "partition")))
 }
 
 /// Sends standard input. A signal stops the reading, and ends the process when the lines that were read are sent.
@@ -158,7 +179,7 @@ async fn send_input(sender: &mut Sender<'_>) -> Result<()> {
         result = sender.run(&mut lines) => result,
         () = second_signal => Err(anyhow!("interrupted twice: the last lines that were read may be missing")),
     };
-    note(format_args!("{} sent to {}.", count(sender.sent, "record"), sender.args.topic));
+    note(format_args!("{} sent to {}.", count(sender.sent, "record"), sender.topic));
 
     let Some(signal) = first_signal else { return result };
     if let Err(error) = result {
@@ -189,9 +210,14 @@ fn split(line: &Bytes, separator: &str) -> Option<(Bytes, Bytes)> {
 /// A record that has not been sent yet.
 struct Entry {
     line: u64,
-    timestamp: i64,
-    key: Option<Bytes>,
-    value: Option<Bytes>,
+    record: Record,
+}
+
+/// About the size of a record in a batch.
+fn bytes_of(record: &Record) -> usize {
+    let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
+    let headers = record.headers.iter().map(|(name, value)| HEADER_BYTES + name.len() + len(value));
+    RECORD_BYTES + len(&record.key) + len(&record.value) + headers.sum::<usize>()
 }
 
 /// The records of a partition that have not been sent yet, and their size.
@@ -203,6 +229,7 @@ struct PendingBatch {
 
 struct Sender<'a> {
     client: &'a mut Client,
+    topic: &'a str,
     args: &'a ProduceOptions,
     /// With a producer id, a batch can be sent again without being stored twice.
     producer: Option<Producer>,
@@ -237,7 +264,10 @@ impl Sender<'_> {
                 Some(Ok((number, line))) => {
                     last = number;
                     waiting_since.get_or_insert_with(Instant::now);
-                    self.take(number, line).await?;
+                    match self.args.format {
+                        Some(Format::Lossless) => self.take_lossless(number, &line).await?,
+                        Some(Format::Value) | None => self.take_value(number, line).await?,
+                    }
                 }
                 Some(Err(error)) => {
                     self.flush_all().await?;
@@ -254,9 +284,28 @@ impl Sender<'_> {
         bail!("{} could not be sent; the lines after line {last} were not read", count(self.failed, "line"))
     }
 
-    /// Adds a line to the next batch of its partition, and sends the batch when it is full. `number` counts the lines from
-    /// 1. A line without the key separator is reported as failed, unless it is empty.
-    async fn take(&mut self, number: u64, line: Bytes) -> Result<()> {
+    /// Stops at a bad line, after sending those before it: a copy with a hole in it would be hard to complete.
+    async fn take_lossless(&mut self, number: u64, line: &[u8]) -> Result<()> {
+        if line.trim_ascii().is_empty() {
+            return Ok(());
+        }
+
+        let parsed = lossless::parse(line, now_ms()).and_then(|(own, record)| {
+            let partition = self.args.partition.or(own);
+            partition.map_or(Ok(()), |partition| check_partition(self.topic, self.open.len(), partition))?;
+            Ok((partition, record))
+        });
+        match parsed {
+            Ok((partition, record)) => self.add(number, partition, record).await,
+            Err(why) => {
+                self.flush_all().await?;
+                bail!("line {number}: {why}. Neither this line nor a later one was sent")
+            }
+        }
+    }
+
+    /// `number` counts the lines from 1. A line without the key separator is reported as failed, unless it is empty.
+    async fn take_value(&mut self, number: u64, line: Bytes) -> Result<()> {
         // A first line with only a bracket is probably the start of a formatted JSON document.
         if number == 1 && matches!(line.as_ref(), b"{" | b"[") {
             note(
@@ -284,17 +333,25 @@ impl Sender<'_> {
         let key = key.filter(given);
         let value = Some(value).filter(given);
 
-        let partition = self.partition_for(key.as_ref());
+        let record = Record { offset: 0, timestamp: now_ms(), key, value, headers: Vec::new() };
+        self.add(number, self.args.partition, record).await
+    }
 
-        let bytes = key.as_ref().map_or(0, Bytes::len) + value.as_ref().map_or(0, Bytes::len);
+    /// Adds a record to the next batch of its partition, and sends the batch when it is full.
+    async fn add(&mut self, line: u64, partition: Option<i32>, mut record: Record) -> Result<()> {
+        let headers = self.args.header.iter().cloned();
+        record.headers.extend(headers.map(|(name, value)| (name.into(), Some(value.into()))));
+        let partition = self.partition_for(partition, record.key.as_ref());
+
+        let bytes = bytes_of(&record);
         // A large record does not share its batch, since it could make the batch too large.
         if self.open.get(partition).is_some_and(|open| open.bytes + bytes > BATCH_BYTES) {
             self.flush(partition).await?;
         }
 
         let Some(open) = self.open.get_mut(partition) else { bail!("no partition {partition}") };
-        open.entries.push(Entry { line: number, timestamp: now_ms(), key, value });
-        open.bytes += bytes + RECORD_BYTES;
+        open.entries.push(Entry { line, record });
+        open.bytes += bytes;
         if open.bytes >= BATCH_BYTES {
             self.flush(partition).await?;
         }
@@ -302,8 +359,8 @@ impl Sender<'_> {
     }
 
     /// The selected partition, or that of the key. Records without a key go to the partitions in turn, a batch at a time.
-    fn partition_for(&self, key: Option<&Bytes>) -> usize {
-        match (self.args.partition, key) {
+    fn partition_for(&self, selected: Option<i32>, key: Option<&Bytes>) -> usize {
+        match (selected, key) {
             (Some(partition), _) => partition as usize,
             (None, Some(key)) => partition_of(key, self.open.len()),
             (None, None) => self.turn % self.open.len(),
@@ -328,10 +385,9 @@ impl Sender<'_> {
         // A stack: a batch that is rejected is halved until the record is found, with the first half on top.
         let mut batches = vec![entries.as_slice()];
         while let Some(batch) = batches.pop() {
-            let ProduceOptions { topic, acks, .. } = self.args;
             let records = self.batch(batch, self.sequences[partition])?;
 
-            match self.client.produce(topic, partition as i32, *acks, records).await {
+            match self.client.produce(self.topic, partition as i32, self.args.acks, records).await {
                 Ok(_) => {
                     self.sent += batch.len() as u64;
                     // Sequence numbers begin again at 0.
@@ -356,16 +412,12 @@ impl Sender<'_> {
     }
 
     fn batch(&self, entries: &[Entry], sequence: i32) -> Result<Bytes> {
-        let headers = self.args.header.iter().map(|(name, value)| (name.as_str(), Some(value.as_bytes())));
-        let headers: Vec<_> = headers.collect();
         let mut batch = BatchBuilder::new();
         if let Some(producer) = self.producer {
             batch = batch.producer(producer, sequence);
         }
-        for Entry { timestamp, key, value, .. } in entries {
-            let key = key.as_deref();
-            let value = value.as_deref();
-            batch.push(NewRecord { timestamp: *timestamp, key, value, headers: &headers });
+        for entry in entries {
+            batch.push_copy(&entry.record);
         }
         batch.build_compressed(self.args.compression).context("cannot compress the records")
     }

@@ -106,6 +106,17 @@ async fn a_mistake_is_undone() -> Result<()> {
     let new = recipe.restore()?;
     recipe.on("new", &new, "Its objects are copied").await?;
     recipe.on("new", &new, "now apply to the restored records").await?;
+
+    let pipe = blocks(&recipe.text, "console").skip_while(|line| !line.starts_with("$ chronik consume"));
+    let mut copied = String::new();
+    for (line, cluster) in pipe.zip([&new, &production]) {
+        let command = line.split_once("chronik ").and_then(|(_, rest)| rest.split(" -b ").next());
+        copied = cluster
+            .shell
+            .output(&command.context(line.to_owned())?.replace("orders", "t"), copied.as_bytes())?;
+    }
+    let values = [&new, &production].map(|cluster| cluster.shell.output("consume t", b"").ok());
+    ensure!(values[0].as_ref().is_some_and(|text| text.len() > 2) && values[0] == values[1], "{values:?}");
     recipe.finish(&new).await
 }
 

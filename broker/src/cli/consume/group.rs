@@ -4,9 +4,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use chronik_client::Client;
+use chronik_runtime::run::Signals;
 
 use super::member::Member;
-use super::poll::{Cursor, OffsetReset, Poller, Printer};
+use super::poll::{Cursor, End, OffsetReset, Poller, Printer};
 use super::reader::Reader;
 use crate::cli::note;
 use crate::cli::retry::SHORT_RETRY_LIMIT;
@@ -18,37 +19,43 @@ pub struct GroupOptions {
     pub id: String,
     /// Where a partition without a committed offset is read from.
     pub reset: OffsetReset,
+    pub end: End,
     pub commits: bool,
 }
 
 pub struct GroupConsumer {
     options: GroupOptions,
+    topics: Vec<String>,
     member: Member,
     /// Empty between two generations.
     cursors: Vec<Cursor>,
 }
 
 impl GroupConsumer {
-    pub fn new(options: GroupOptions, topic: &str, retry_limit: Duration) -> GroupConsumer {
-        GroupConsumer { member: Member::new(&options.id, topic, retry_limit), options, cursors: Vec::new() }
+    pub fn new(options: GroupOptions, topics: &[String], retry_limit: Duration) -> GroupConsumer {
+        let member = Member::new(&options.id, topics, retry_limit);
+        GroupConsumer { options, topics: topics.to_vec(), member, cursors: Vec::new() }
     }
 
-    /// Reads until the poller is done. It may be cancelled, and is followed by [`GroupConsumer::close`].
+    /// Reads until the poller is done, or the member's partitions have reached their end. It may be cancelled, and is followed by
+    /// [`GroupConsumer::close`].
     pub async fn run(&mut self, reader: &mut Reader<'_>, poller: &mut Poller<impl Printer>) -> Result<()> {
         while !poller.is_done() {
             self.cursors.clear();
-            let partition_count = reader.client.topic(reader.topic).await?.partitions.len();
+            let partition_count = self.count_partitions(reader.client).await?;
             let partitions = self.member.join(reader.client).await?;
             self.cursors = self.positions(reader, &partitions).await?;
             poller.restart_timeout();
 
             let mut last_heartbeat = Instant::now();
             while !poller.is_done() {
+                if self.has_reached_end() {
+                    return Ok(());
+                }
                 poller.poll(reader, &mut self.cursors).await?;
                 if last_heartbeat.elapsed() >= INTERVAL {
                     last_heartbeat = Instant::now();
-                    let has_grown =
-                        reader.client.topic(reader.topic).await?.partitions.len() != partition_count;
+                    let has_grown = self.count_partitions(reader.client).await? != partition_count;
                     let is_current =
                         self.commit(reader.client).await? && self.member.heartbeat(reader.client).await?;
                     if has_grown || !is_current {
@@ -60,16 +67,49 @@ impl GroupConsumer {
         Ok(())
     }
 
-    /// Leaves the group. If the output `is_complete`, it commits first.
-    pub async fn close(mut self, client: &mut Client, is_complete: bool) -> Result<()> {
+    /// Commits if all output is written, and leaves the group, unless a signal arrives. `result` is that of the reading.
+    pub async fn close(
+        self,
+        client: &mut Client,
+        poller: &mut Poller<impl Printer>,
+        result: Result<()>,
+        signals: &mut Signals,
+    ) -> Result<()> {
+        let flushed = poller.flush();
+        let is_written = flushed.is_ok() && !result.as_ref().is_err_and(|error| error.is::<std::io::Error>());
+        let left = tokio::select! {
+            left = self.leave(client, is_written) => left,
+            () = signals.any() => Ok(()),
+        };
+        result.and_then(|()| Ok(flushed?)).and(left)
+    }
+
+    async fn leave(mut self, client: &mut Client, commits_first: bool) -> Result<()> {
         client.set_retry_limit(SHORT_RETRY_LIMIT);
         self.member.retry_limit = SHORT_RETRY_LIMIT;
-        let committed = if is_complete { self.commit(client).await.map(drop) } else { Ok(()) };
+        let committed = if commits_first { self.commit(client).await.map(drop) } else { Ok(()) };
 
         if let Err(error) = self.member.leave(client).await {
             note(format_args!("The group keeps this member until its session expires: {error}"));
         }
         committed
+    }
+
+    /// A member without partitions may get some later, if it waits.
+    fn has_reached_end(&self) -> bool {
+        if self.cursors.is_empty() {
+            !self.options.end.waits
+        } else {
+            self.cursors.iter().all(Cursor::is_done)
+        }
+    }
+
+    async fn count_partitions(&self, client: &mut Client) -> Result<usize> {
+        let mut count = 0;
+        for topic in &self.topics {
+            count += client.topic(topic).await?.partitions.len();
+        }
+        Ok(count)
     }
 
     async fn commit(&mut self, client: &mut Client) -> Result<bool> {
@@ -85,16 +125,24 @@ impl GroupConsumer {
         Ok(is_committed)
     }
 
-    async fn positions(&mut self, reader: &mut Reader<'_>, partitions: &[i32]) -> Result<Vec<Cursor>> {
+    async fn positions(
+        &mut self,
+        reader: &mut Reader<'_>,
+        partitions: &[(String, i32)],
+    ) -> Result<Vec<Cursor>> {
         // Only a fetch can tell whether a committed offset is out of range: a new leader's high watermark may still be below it.
-        let mut cursors = self.member.committed(reader.client, partitions).await?;
-        for &partition in partitions {
-            if !cursors.iter().any(|cursor| cursor.partition == partition) {
-                let next = self.options.reset.offset_in(&reader.bounds(partition).await?);
-                cursors.push(Cursor::new(partition, next, None));
-            }
+        let mut committed = self.member.committed(reader.client, partitions).await?;
+        let GroupOptions { reset, end, .. } = self.options;
+
+        let mut cursors = Vec::new();
+        for partition in partitions {
+            let at = (partition.0.as_str(), partition.1);
+            let known = committed.remove(partition);
+            // A partition without a leader must not hold up a member that can do without its bounds.
+            let bounds = if known.is_some() && end.waits { 0..0 } else { reader.bounds(at).await? };
+            let cursor = known.unwrap_or_else(|| Cursor::new(at, reset.offset_in(&bounds)));
+            cursors.push(cursor.until(end, &bounds));
         }
-        cursors.sort_by_key(|cursor| cursor.partition);
         Ok(cursors)
     }
 }

@@ -1,6 +1,6 @@
 //! A member of a consumer group with the classic protocol, which all of Kafka's clients can share a group with.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -34,7 +34,7 @@ const VERSIONS: VersionRange = VersionRange { min: 3, max: 4 };
 
 pub struct Member {
     group: GroupId,
-    topic: StrBytes,
+    topics: Vec<StrBytes>,
     /// Empty until the coordinator has assigned one.
     id: StrBytes,
     generation: i32,
@@ -48,28 +48,30 @@ fn refusal(what: String, code: i16) -> ClientError {
 }
 
 impl Member {
-    pub fn new(group: &str, topic: &str, retry_limit: Duration) -> Member {
+    pub fn new(group: &str, topics: &[String], retry_limit: Duration) -> Member {
         // A rebalance may wait for a dead member for longer than the client waits for a response.
         let retry_limit = retry_limit.max(Duration::from_millis(REBALANCE_TIMEOUT_MS.unsigned_abs().into()));
         let group = GroupId(group.to_owned().into());
-        let topic = topic.to_owned().into();
-        Member { group, topic, id: StrBytes::new(), generation: -1, coordinator: None, retry_limit }
+        let topics = topics.iter().cloned().map(StrBytes::from).collect();
+        Member { group, topics, id: StrBytes::new(), generation: -1, coordinator: None, retry_limit }
     }
 
-    /// Takes part in the next rebalance, and returns the partitions that it has got.
-    pub async fn join(&mut self, client: &mut Client) -> Result<Vec<i32>> {
+    /// Takes part in the next rebalance, and returns the partitions that it has got, in order.
+    pub async fn join(&mut self, client: &mut Client) -> Result<Vec<(String, i32)>> {
         while !self.try_join(client).await? {}
 
         // The client already decodes assignments, without trusting the member that has made them.
         let members = client.describe_group(&self.group).await?.members;
         let own =
             members.into_iter().filter(|member| member.id == *self.id).flat_map(|member| member.assigned);
-        Ok(own.filter(|(topic, _)| *topic == *self.topic).map(|(_, partition)| partition).collect())
+        let subscribed = own.filter(|(topic, _)| self.topics.iter().any(|name| **name == **topic));
+        let sorted: BTreeSet<(String, i32)> = subscribed.collect();
+        Ok(sorted.into_iter().collect())
     }
 
     /// Joins and synchronizes once. Returns false if the member has to try again.
     async fn try_join(&mut self, client: &mut Client) -> Result<bool> {
-        let subscription = ConsumerProtocolSubscription::default().with_topics(vec![self.topic.clone()]);
+        let subscription = ConsumerProtocolSubscription::default().with_topics(self.topics.clone());
         let protocol = JoinGroupRequestProtocol::default()
             .with_name(ASSIGNOR.into())
             .with_metadata(encode(&subscription)?);
@@ -120,14 +122,16 @@ impl Member {
                 .with_committed_offset(cursor.next)
                 .with_committed_leader_epoch(cursor.leader_epoch.unwrap_or(-1))
         };
-        let topic = OffsetCommitRequestTopic::default()
-            .with_name(TopicName(self.topic.clone()))
-            .with_partitions(cursors.iter().map(partition).collect());
+        let topics = cursors.chunk_by(|a, b| a.topic == b.topic).map(|of_topic| {
+            OffsetCommitRequestTopic::default()
+                .with_name(TopicName(of_topic[0].topic.clone().into()))
+                .with_partitions(of_topic.iter().map(partition).collect())
+        });
         let request = OffsetCommitRequest::default()
             .with_group_id(self.group.clone())
             .with_member_id(self.id.clone())
             .with_generation_id_or_member_epoch(self.generation)
-            .with_topics(vec![topic]);
+            .with_topics(topics.collect());
 
         let first_error = |response: &<OffsetCommitRequest as Request>::Response| {
             let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
@@ -138,13 +142,19 @@ impl Member {
     }
 
     /// A cursor for each partition with a committed offset. Its leader epoch reveals a truncation since the commit.
-    pub async fn committed(&mut self, client: &mut Client, partitions: &[i32]) -> Result<Vec<Cursor>> {
-        let topic = OffsetFetchRequestTopics::default()
-            .with_name(TopicName(self.topic.clone()))
-            .with_partition_indexes(partitions.to_vec());
+    pub async fn committed(
+        &mut self,
+        client: &mut Client,
+        partitions: &[(String, i32)],
+    ) -> Result<BTreeMap<(String, i32), Cursor>> {
+        let topics = partitions.chunk_by(|a, b| a.0 == b.0).map(|of_topic| {
+            OffsetFetchRequestTopics::default()
+                .with_name(TopicName(of_topic[0].0.clone().into()))
+                .with_partition_indexes(of_topic.iter().map(|(_, index)| *index).collect())
+        });
         let group = OffsetFetchRequestGroup::default()
             .with_group_id(self.group.clone())
-            .with_topics(Some(vec![topic]));
+            .with_topics(Some(topics.collect()));
         let request = OffsetFetchRequest::default().with_groups(vec![group]);
         let code = |response: &<OffsetFetchRequest as Request>::Response| {
             response.groups.first().map_or(0, |group| group.error_code)
@@ -157,15 +167,17 @@ impl Member {
         };
         check(code(&response))?;
 
-        let mut cursors = Vec::new();
-        let topics = response.groups.iter().flat_map(|group| &group.topics);
-        for found in topics.flat_map(|topic| &topic.partitions) {
-            check(found.error_code)?;
-            if found.committed_offset >= 0 {
-                let mut cursor = Cursor::new(found.partition_index, found.committed_offset, None);
-                cursor.leader_epoch =
-                    (found.committed_leader_epoch >= 0).then_some(found.committed_leader_epoch);
-                cursors.push(cursor);
+        let mut cursors = BTreeMap::new();
+        for topic in response.groups.iter().flat_map(|group| &group.topics) {
+            for found in &topic.partitions {
+                check(found.error_code)?;
+                if found.committed_offset >= 0 {
+                    let mut cursor =
+                        Cursor::new((topic.name.as_str(), found.partition_index), found.committed_offset);
+                    cursor.leader_epoch =
+                        (found.committed_leader_epoch >= 0).then_some(found.committed_leader_epoch);
+                    cursors.insert((cursor.topic.clone(), cursor.partition), cursor);
+                }
             }
         }
         Ok(cursors)

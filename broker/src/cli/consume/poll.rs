@@ -17,42 +17,65 @@ const FETCH_BYTES: i32 = 4 << 20;
 const IDLE_ROUND: Duration = Duration::from_millis(100);
 
 pub trait Printer {
-    fn print(&mut self, partition: i32, batch: &Batch, record: &Record) -> io::Result<()>;
+    fn print(&mut self, at: (&str, i32), batch: &Batch, record: &Record) -> io::Result<()>;
 
     fn flush(&mut self) -> io::Result<()>;
 }
 
+/// Where to stop in each partition.
+#[derive(Debug, Clone, Copy)]
+pub struct End {
+    /// Whether to wait for new records, instead of stopping at the end that the partition has at first.
+    pub waits: bool,
+    pub before_offset: Option<i64>,
+    /// In milliseconds since 1970.
+    pub before_time: Option<i64>,
+}
+
+impl End {
+    pub const NEVER: End = End { waits: true, before_offset: None, before_time: None };
+}
+
 /// The position in a partition.
 pub struct Cursor {
+    pub topic: String,
     pub partition: i32,
     /// All records before this offset are printed.
     pub next: i64,
-    /// The offset at which to stop; `None` if new records are waited for.
-    end: Option<i64>,
+    end: End,
     /// The leader epoch of the last batch that was read.
     pub leader_epoch: Option<i32>,
 }
 
 impl Cursor {
-    pub fn new(partition: i32, next: i64, end: Option<i64>) -> Cursor {
-        Cursor { partition, next, end, leader_epoch: None }
+    pub fn new((topic, partition): (&str, i32), next: i64) -> Cursor {
+        Cursor { topic: topic.to_owned(), partition, next, end: End::NEVER, leader_epoch: None }
+    }
+
+    /// Makes it stop at `end`, in a partition that has these `bounds` now.
+    pub fn until(self, end: End, bounds: &Range<i64>) -> Cursor {
+        let limits = end.before_offset.into_iter().chain((!end.waits).then_some(bounds.end));
+        Cursor { end: End { before_offset: limits.min(), ..end }, ..self }
+    }
+
+    pub fn at(&self) -> (&str, i32) {
+        (&self.topic, self.partition)
     }
 
     pub fn is_done(&self) -> bool {
-        self.end.is_some_and(|end| self.next >= end)
+        self.end.before_offset.is_some_and(|end| self.next >= end)
     }
 
     /// Goes back if the leader lacks records that have been read, as after an unclean election. Otherwise the new
     /// records at their offsets would be skipped. Returns whether it has gone back.
     async fn rewind_if_truncated(&mut self, reader: &mut Reader<'_>) -> Result<bool> {
         let Some(leader_epoch) = self.leader_epoch else { return Ok(false) };
-        let epoch_end = reader.client.epoch_end(reader.topic, self.partition, leader_epoch).await?;
+        let epoch_end = reader.client.epoch_end(&self.topic, self.partition, leader_epoch).await?;
         if !(0..self.next).contains(&epoch_end) {
             return Ok(false);
         }
 
-        let topic = reader.topic;
-        let partition = self.partition;
+        let (topic, partition) = self.at();
         note(format_args!(
             "{topic}-{partition} was truncated: its new leader lacks the records from offset {epoch_end} on; continuing there"
         ));
@@ -128,14 +151,14 @@ impl<P: Printer> Poller<P> {
         self.printer.flush()
     }
 
-    /// Fetches once from each partition.
+    /// Fetches once from each partition that has not reached its end.
     pub async fn poll(&mut self, reader: &mut Reader<'_>, cursors: &mut [Cursor]) -> Result<()> {
         let began = Instant::now();
         let is_alone = cursors.len() == 1;
         let mut has_advanced = false;
-        for cursor in cursors {
+        for cursor in cursors.iter_mut().filter(|cursor| !cursor.is_done()) {
             // Waiting for new records in one partition would hold up the others.
-            let wait_ms = if cursor.end.is_some() || is_alone { WAIT_MS } else { 0 };
+            let wait_ms = if !cursor.end.waits || is_alone { WAIT_MS } else { 0 };
             let left_ms = self.timeout.saturating_sub(self.last_record.elapsed()).as_millis();
             let before = cursor.next;
             let wait_ms = wait_ms.min(i32::try_from(left_ms).unwrap_or(i32::MAX));
@@ -144,7 +167,7 @@ impl<P: Printer> Poller<P> {
                 None => self.advance(reader, cursor, wait_ms).await?,
             }
             self.flush()?;
-            has_advanced |= cursor.next != before;
+            has_advanced |= cursor.next != before || cursor.is_done();
             if self.is_done() {
                 break;
             }
@@ -180,7 +203,7 @@ impl<P: Printer> Poller<P> {
                 Ok(())
             }
             Some(error) if is_out_of_range(error) => {
-                cursor.next = reset.offset_in(&reader.bounds(cursor.partition).await?);
+                cursor.next = reset.offset_in(&reader.bounds(cursor.at()).await?);
                 cursor.leader_epoch = None;
                 note(format_args!("{error}; continuing at offset {}", cursor.next));
                 Ok(())
@@ -190,7 +213,7 @@ impl<P: Printer> Poller<P> {
     }
 
     async fn advance(&mut self, reader: &mut Reader<'_>, cursor: &mut Cursor, wait_ms: i32) -> Result<()> {
-        let page = reader.read(cursor.partition, cursor.next, FETCH_BYTES, wait_ms).await;
+        let page = reader.read(cursor.at(), cursor.next, FETCH_BYTES, wait_ms).await;
         let may_be_truncated = match &page {
             Ok(page) => page.leader_epoch > cursor.leader_epoch,
             Err(error) => error.downcast_ref().is_some_and(is_out_of_range),
@@ -200,10 +223,15 @@ impl<P: Printer> Poller<P> {
         }
 
         let page = page?;
-        let wanted = cursor.next..cursor.end.unwrap_or(i64::MAX);
+        let wanted = cursor.next..cursor.end.before_offset.unwrap_or(i64::MAX);
         for batch in &page.batches {
             for record in batch.records()?.iter().filter(|record| wanted.contains(&record.offset)) {
-                self.printer.print(cursor.partition, batch, record)?;
+                if cursor.end.before_time.is_some_and(|time| record.timestamp >= time) {
+                    cursor.end.before_offset = Some(cursor.next);
+                    return Ok(());
+                }
+
+                self.printer.print(cursor.at(), batch, record)?;
                 self.printed += 1;
                 cursor.next = record.offset + 1;
                 cursor.leader_epoch = Some(batch.leader_epoch);
@@ -212,8 +240,12 @@ impl<P: Printer> Poller<P> {
                 }
             }
         }
-        cursor.next = page.next;
-        cursor.leader_epoch = page.leader_epoch.or(cursor.leader_epoch);
+
+        // A group commits this position, so it must not pass records that were left out.
+        cursor.next = page.next.min(wanted.end);
+        if cursor.next == page.next {
+            cursor.leader_epoch = page.leader_epoch.or(cursor.leader_epoch);
+        }
         Ok(())
     }
 }

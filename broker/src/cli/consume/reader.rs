@@ -1,4 +1,4 @@
-//! Reads the records of a topic that are to be printed.
+//! Reads the records of partitions that are to be printed.
 
 use std::ops::Range;
 
@@ -12,7 +12,6 @@ pub const WAIT_MS: i32 = 500;
 
 pub struct Reader<'a> {
     pub client: &'a mut Client,
-    pub topic: &'a str,
     pub read_committed: bool,
 }
 
@@ -28,18 +27,23 @@ pub struct Page {
 
 impl Reader<'_> {
     /// The offsets that can be read now.
-    pub async fn bounds(&mut self, partition: i32) -> Result<Range<i64>> {
-        let start = self.client.list_offset(self.topic, partition, Position::Earliest).await?;
+    pub async fn bounds(&mut self, (topic, partition): (&str, i32)) -> Result<Range<i64>> {
+        let start = self.client.list_offset(topic, partition, Position::Earliest).await?;
         let end = if self.read_committed {
-            self.client.stable_offset(self.topic, partition).await?
+            self.client.stable_offset(topic, partition).await?
         } else {
-            self.client.list_offset(self.topic, partition, Position::Latest).await?
+            self.client.list_offset(topic, partition, Position::Latest).await?
         };
         Ok(start..end.max(start))
     }
 
-    pub async fn read(&mut self, partition: i32, from: i64, bytes_max: i32, wait_ms: i32) -> Result<Page> {
-        let topic = self.topic;
+    pub async fn read(
+        &mut self,
+        (topic, partition): (&str, i32),
+        from: i64,
+        bytes_max: i32,
+        wait_ms: i32,
+    ) -> Result<Page> {
         let read_committed = self.read_committed;
         let answer =
             self.client.fetch_isolated((topic, partition), from, bytes_max, wait_ms, read_committed).await?;

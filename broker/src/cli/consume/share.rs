@@ -7,9 +7,10 @@ use anyhow::Result;
 use chronik_client::{Client, ClientError, ShareMember, Verdict};
 use chronik_runtime::run::Signals;
 
-use super::{ConsumeArgs, Format, show};
+use super::ConsumeArgs;
+use super::format::FormatPrinter;
+use crate::cli::note;
 use crate::cli::retry::SHORT_RETRY_LIMIT;
-use crate::cli::{find_topic, note};
 
 const RECORDS_PER_FETCH: u64 = 500;
 const WAIT: Duration = Duration::from_millis(300);
@@ -18,17 +19,14 @@ const WAIT: Duration = Duration::from_millis(300);
 pub(super) async fn consume(
     client: &mut Client,
     args: &ConsumeArgs,
-    group: &str,
-    format: Format,
-    out: &mut impl Write,
+    (group, topic): (&str, &str),
+    mut printer: FormatPrinter<impl Write>,
 ) -> Result<u64> {
-    find_topic(client, &args.topic).await?;
-
-    let mut member = ShareMember::new(group, &args.topic);
+    let mut member = ShareMember::new(group, topic);
     let mut shown = 0;
     let mut signals = Signals::new()?;
     let result = tokio::select! {
-        result = work(client, &mut member, args, (format, out), &mut shown) => result,
+        result = work(client, &mut member, args, (topic, &mut printer), &mut shown) => result,
         () = signals.any() => Ok(()),
     };
 
@@ -50,7 +48,7 @@ async fn work(
     client: &mut Client,
     member: &mut ShareMember,
     args: &ConsumeArgs,
-    (format, out): (Format, &mut impl Write),
+    (topic, printer): (&str, &mut FormatPrinter<impl Write>),
     shown: &mut u64,
 ) -> Result<()> {
     let max = args.max.unwrap_or(u64::MAX);
@@ -67,8 +65,8 @@ async fn work(
 
         for acquired in member.fetch(client, RECORDS_PER_FETCH.min(max - *shown) as i32, WAIT).await? {
             let records = acquired.records()?;
-            records.iter().try_for_each(|record| show(out, format, acquired.partition, record))?;
-            out.flush()?;
+            records.iter().try_for_each(|record| printer.show((topic, acquired.partition), record))?;
+            printer.out.flush()?;
             *shown += records.len() as u64;
             last_record = Instant::now();
 

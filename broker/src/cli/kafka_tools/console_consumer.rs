@@ -15,7 +15,7 @@ use super::CommandLine;
 use super::connection::{ConnectionOptions, Connector, MissingTopic, await_topic};
 use super::properties::Properties;
 use crate::cli::consume::group::{GroupConsumer, GroupOptions};
-use crate::cli::consume::poll::{OffsetReset, Poller, Printer};
+use crate::cli::consume::poll::{End, OffsetReset, Poller, Printer};
 use crate::cli::consume::reader::Reader;
 use crate::cli::consume::{Selection, Start, read_selection, start};
 use crate::cli::retry::{RETRY_LIMIT, SHORT_RETRY_LIMIT};
@@ -109,14 +109,15 @@ impl Consumer {
         let id = options.group.or(in_properties);
         ensure!(id.is_none() || options.partition.is_none(), "a group and --partition exclude each other");
         let commits = properties.take_flag("enable.auto.commit")?.unwrap_or(true);
-        let group = id.map(|id| GroupOptions { id, reset, commits });
+        let group = id.map(|id| GroupOptions { id, reset, end: End::NEVER, commits });
 
         Ok(Consumer {
-            group: group.map(|group| GroupConsumer::new(group, &options.topic, wait_limit)),
+            group: group
+                .map(|group| GroupConsumer::new(group, std::slice::from_ref(&options.topic), wait_limit)),
             topic: options.topic,
             missing_topic: if may_create { MissingTopic::Create } else { MissingTopic::Wait },
             read_committed: read_committed.unwrap_or(false),
-            selection: Selection { partition: options.partition, start, waits: true },
+            selection: Selection { partition: options.partition, start, end: End::NEVER },
             reset,
             wait_limit,
         })
@@ -135,26 +136,20 @@ impl Consumer {
             result = self.read(&mut client, poller) => result,
             () = signals.any() => Ok(()),
         };
-        let flushed = poller.flush();
-        let is_written = flushed.is_ok() && !result.as_ref().is_err_and(|error| error.is::<std::io::Error>());
-        let result = result.and_then(|()| Ok(flushed?));
-
-        let Some(group) = self.group else { return result };
-        let closed = tokio::select! {
-            closed = group.close(&mut client, is_written) => closed,
-            () = signals.any() => Ok(()),
-        };
-        result.and(closed)
+        match self.group {
+            Some(group) => group.close(&mut client, poller, result, &mut signals).await,
+            None => result.and(poller.flush().map_err(Into::into)),
+        }
     }
 
     async fn read(&mut self, client: &mut Client, poller: &mut Poller<impl Printer>) -> Result<()> {
         // A short timeout is meant for records, and must not fail the creation.
         let limit = self.wait_limit.max(SHORT_RETRY_LIMIT);
         let topic = await_topic(client, &self.topic, self.missing_topic, limit).await?;
-        let mut reader = Reader { client, topic: &self.topic, read_committed: self.read_committed };
+        let mut reader = Reader { client, read_committed: self.read_committed };
         match &mut self.group {
             Some(group) => group.run(&mut reader, poller).await,
-            None => read_selection(&mut reader, topic, &self.selection, poller).await,
+            None => read_selection(&mut reader, vec![topic], &self.selection, poller).await,
         }
     }
 }

@@ -51,8 +51,8 @@ pub fn run(line: CommandLine) -> Result<()> {
     connector.note_unused_properties();
 
     let records = ProduceOptions {
-        topic: options.topic,
         partition: None,
+        format: None,
         key_separator: has_keys.then_some(separator),
         null_marker,
         header: Vec::new(),
@@ -63,7 +63,7 @@ pub fn run(line: CommandLine) -> Result<()> {
     runtime()?.block_on(async {
         let mut client = connector.connect().await?;
         let limit = max_block_ms.map_or(DEFAULT_TIMEOUT, Duration::from_millis);
-        await_topic(&mut client, &records.topic, MissingTopic::Create, limit).await?;
-        produce(&mut client, &records).await
+        await_topic(&mut client, &options.topic, MissingTopic::Create, limit).await?;
+        produce(&mut client, &options.topic, &records).await
     })
 }

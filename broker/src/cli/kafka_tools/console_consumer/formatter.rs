@@ -85,7 +85,7 @@ impl<W: Write> Formatter<W> {
 }
 
 impl<W: Write> Printer for Formatter<W> {
-    fn print(&mut self, partition: i32, batch: &Batch, record: &Record) -> io::Result<()> {
+    fn print(&mut self, (_, partition): (&str, i32), batch: &Batch, record: &Record) -> io::Result<()> {
         for index in 0..self.fields.len() {
             if index > 0 {
                 self.out.write_all(self.field_separator.as_bytes())?;
@@ -129,7 +129,7 @@ mod tests {
 
         let all = FIELDS.map(|(_, name)| (name.to_owned(), "TRUE".to_owned()));
         let mut formatter = Formatter::new(Properties::new(all), Vec::new()).unwrap();
-        formatter.print(3, &batch, &batch.records().unwrap()[0]).unwrap();
+        formatter.print(("t", 3), &batch, &batch.records().unwrap()[0]).unwrap();
         let printed = String::from_utf8(formatter.out).unwrap();
         assert_eq!(printed, "CreateTime:7\tPartition:3\tOffset:0\th:1,i:null\tnull\tv\n");
     }
