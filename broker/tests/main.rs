@@ -11,6 +11,7 @@ mod defaults;
 mod descriptors;
 mod dev_cluster;
 mod groups;
+mod health;
 mod kafka_tools;
 mod link;
 mod live_settings;

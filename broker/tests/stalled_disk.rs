@@ -11,14 +11,14 @@ use crate::common;
 use crate::common::cluster::{Cluster, eventually};
 
 /// A data directory on another file system than the logs.
-struct DataDisk {
+pub struct DataDisk {
     dir: TempDir,
-    settings: String,
+    pub settings: String,
 }
 
 impl DataDisk {
     /// For the broker that is started in `home`.
-    fn new(home: &Path) -> Result<DataDisk> {
+    pub fn new(home: &Path) -> Result<DataDisk> {
         let dir = tempfile::tempdir_in("/dev/shm")?;
         std::fs::create_dir_all(home)?;
         std::os::unix::fs::symlink(dir.path(), home.join("data"))?;
@@ -30,14 +30,14 @@ impl DataDisk {
     }
 
     /// Replaces the probe's file by a pipe. Opening that blocks until it has a reader.
-    fn hang(&self) -> Result<()> {
+    pub fn hang(&self) -> Result<()> {
         let pipe = self.dir.path().join("pipe");
         mknodat(CWD, &pipe, FileType::Fifo, Mode::RWXU, 0)?;
         Ok(std::fs::rename(pipe, self.dir.path().join("chronik.probe"))?)
     }
 
     /// The disk responds while the result lives.
-    fn respond(&self) -> Result<File> {
+    pub fn respond(&self) -> Result<File> {
         Ok(File::options().read(true).write(true).open(self.dir.path().join("chronik.probe"))?)
     }
 }

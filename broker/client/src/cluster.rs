@@ -191,6 +191,10 @@ impl Client {
     }
 
     /// The timeout of each call.
+    pub(super) fn transport(&self) -> Arc<dyn Transport> {
+        self.transport.clone()
+    }
+
     pub(super) fn timeout(&self) -> Duration {
         self.timeout
     }

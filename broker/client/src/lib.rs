@@ -22,6 +22,7 @@ mod connection;
 mod coordinators;
 mod error;
 mod groups;
+mod health;
 mod plan;
 mod quorum;
 mod quotas;
@@ -47,6 +48,7 @@ pub use batch::{
     Batch, BatchBuilder, BatchError, NewRecord, Producer, Record, batches, header as batch_header,
 };
 pub use chronik_core::controller::{Host, Layout};
+pub use chronik_core::health::{BrokerFacts, Condition, Fault};
 pub use chronik_core::last_rebalance::LastRebalance;
 pub use chronik_core::security::acl::{
     Acl, Filter as AclFilter, Operation, PatternFilter, PatternType, Permission, Resource as AclResource,

@@ -42,6 +42,7 @@ pub use self::topics::{
 };
 pub use balance::{
     Balancer, ManualPartitions, balance_interval_ms, requested_plan, stalled_moves, start_moves,
+    with_throttle,
 };
 pub use brokers::starts::DiskClaim;
 pub use brokers::{

@@ -92,3 +92,6 @@ pub const LINKED_GROUPS_LEVEL: u16 = 13;
 
 /// From this feature level on, there are streams groups, with their settings and their records in `__consumer_offsets`.
 pub const STREAMS_GROUPS_LEVEL: u16 = 13;
+
+/// From this feature level on, brokers describe single topics and groups to each other, and plan with a proposed throttle.
+pub const DETAILS_LEVEL: u16 = 13;

@@ -15,6 +15,7 @@ mod controller_error;
 pub mod empty_volumes;
 pub mod expired;
 pub mod feature_level;
+pub mod health;
 pub mod internal_topics;
 pub mod last_rebalance;
 pub mod link;

@@ -3,6 +3,7 @@
 pub(super) mod admin;
 mod assignments;
 mod give_up;
+mod health;
 mod maintenance;
 mod members;
 pub(super) mod plan;
@@ -17,11 +18,10 @@ use std::io::Write;
 
 use admin::AdminOptions;
 use anyhow::Result;
-use chronik_client::Client;
 use chronik_controller::Operation;
 use clap::{Args, Subcommand};
 use maintenance::MaintenanceArgs;
-use members::MemberArgs;
+use members::{MemberArgs, Role};
 use plan::MoveOptions;
 
 use super::{DeferredErrorWriter, Server, runtime};
@@ -46,6 +46,8 @@ enum Command {
         #[command(flatten)]
         admin: AdminOptions,
     },
+    /// Check that all brokers answer and all partitions are in sync; if not, say why and exit with status 1
+    Health(health::HealthArgs),
     /// Compare the records of each partition's replicas, as consumers would see them
     Verify(verify::VerifyArgs),
     /// Resynchronize a replica: its broker discards the log and fetches it again from the leader
@@ -93,33 +95,36 @@ enum Command {
 /// With a message for the user. Errors of the server have Kafka's names.
 pub fn run(args: ClusterArgs) -> Result<()> {
     runtime()?.block_on(async {
-        let client = args.server.connect_with_retries().await?;
         let mut out = DeferredErrorWriter::new(std::io::stdout().lock());
-        execute(client, &args.server, args.command, &mut out).await?;
+        execute(&args.server, args.command, &mut out).await?;
         Ok(out.finish()?)
     })
 }
 
-async fn execute(mut client: Client, server: &Server, command: Command, out: &mut impl Write) -> Result<()> {
+async fn execute(server: &Server, command: Command, out: &mut impl Write) -> Result<()> {
+    let connect = async || server.connect_with_retries().await;
     match command {
-        Command::Status { json, admin } => status::run(client, &admin, json, out).await,
-        Command::Verify(args) => verify::run(&mut client, &args, out).await,
-        Command::Recopy(args) => recopy::run(client, &args, out).await,
-        Command::GiveUp(args) => give_up::run(client, &args, out).await,
+        Command::Status { json, admin } => status::run(connect().await?, &admin, json, out).await,
+        Command::Health(args) => health::run(server, &args, out).await,
+        Command::Verify(args) => verify::run(&mut connect().await?, &args, out).await,
+        Command::Recopy(args) => recopy::run(connect().await?, &args, out).await,
+        Command::GiveUp(args) => give_up::run(connect().await?, &args, out).await,
         Command::Replicate { replication_factor, options } => {
-            plan::replicate(&mut client, replication_factor.into(), &options, out).await
+            plan::replicate(&mut connect().await?, replication_factor.into(), &options, out).await
         }
-        Command::Rebalance(args) => rebalance::run(&mut client, server, &args, out).await,
-        Command::Assignments(args) => assignments::run(client, &args, out).await,
-        Command::Reassignments(args) => reassignments::run(&mut client, &args, out).await,
-        Command::Drain(args) => maintenance::run(client, Operation::Drain, &args, out).await,
-        Command::Cordon(args) => maintenance::run(client, Operation::Cordon, &args, out).await,
-        Command::Decommission(args) => maintenance::run(client, Operation::Decommission, &args, out).await,
-        Command::Unregister(args) => members::unregister(&mut client, &args, out).await,
-        Command::AddVoter(args) => members::set_voter(&mut client, &args, members::Role::Voter, out).await,
+        Command::Rebalance(args) => rebalance::run(&mut connect().await?, server, &args, out).await,
+        Command::Assignments(args) => assignments::run(connect().await?, &args, out).await,
+        Command::Reassignments(args) => reassignments::run(&mut connect().await?, &args, out).await,
+        Command::Drain(args) => maintenance::run(connect().await?, Operation::Drain, &args, out).await,
+        Command::Cordon(args) => maintenance::run(connect().await?, Operation::Cordon, &args, out).await,
+        Command::Decommission(args) => {
+            maintenance::run(connect().await?, Operation::Decommission, &args, out).await
+        }
+        Command::Unregister(args) => members::unregister(&mut connect().await?, &args, out).await,
+        Command::AddVoter(args) => members::set_voter(&mut connect().await?, &args, Role::Voter, out).await,
         Command::RemoveVoter(args) => {
-            members::set_voter(&mut client, &args, members::Role::Observer, out).await
+            members::set_voter(&mut connect().await?, &args, Role::Observer, out).await
         }
-        Command::Upgrade { dry_run } => members::upgrade(&mut client, dry_run, out).await,
+        Command::Upgrade { dry_run } => members::upgrade(&mut connect().await?, dry_run, out).await,
     }
 }

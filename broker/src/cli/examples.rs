@@ -3,7 +3,7 @@
 use clap::Command;
 
 /// Each command, and the arguments of its examples.
-const EXAMPLES: [(&str, &[&str]); 21] = [
+const EXAMPLES: [(&str, &[&str]); 22] = [
     ("broker", &["--data-dir /var/lib/chronik --listen 127.0.0.1:9092"]),
     ("dev-cluster", &["--brokers 3"]),
     ("topics list", &["--bootstrap kafka:9092"]),
@@ -36,6 +36,7 @@ const EXAMPLES: [(&str, &[&str]); 21] = [
     ),
     ("quotas set", &["--user alice producer_byte_rate=10MiB"]),
     ("cluster status", &["--bootstrap kafka-1:9092,kafka-2:9092"]),
+    ("cluster health", &["--wait 5m --min-brokers 3"]),
     ("cluster rebalance", &["--execute --throttle 50MiB"]),
     ("bench", &["--producers 32 --record-bytes 1KiB --duration 30s"]),
 ];

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chronik_controller::{
     Balancer, ControllerError, ManualPartitions, balance_interval_ms, requested_plan, stalled_moves,
-    start_moves, why_replicas_do_not_fit,
+    start_moves, why_replicas_do_not_fit, with_throttle,
 };
 use chronik_core::balance::{BalancePlan, PlannedMove, Usage};
 use chronik_core::feature_level::BALANCE_LEVEL;
@@ -254,9 +254,14 @@ impl Balance {
     pub(super) async fn plan(
         self: &Arc<Self>,
         includes_manual: bool,
+        throttle: Option<u64>,
     ) -> Result<BalancePlan, ControllerError> {
         let manual = if includes_manual { ManualPartitions::Included } else { ManualPartitions::Excluded };
-        self.with_reports(move |image| requested_plan(image, manual)).await
+        let plan = move |image: &MetadataImage| match throttle {
+            Some(throttle) => Ok(requested_plan(&with_throttle(image, throttle)?, manual)),
+            None => Ok(requested_plan(image, manual)),
+        };
+        self.with_reports(plan).await?
     }
 
     pub(super) async fn shortage(

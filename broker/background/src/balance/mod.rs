@@ -115,8 +115,8 @@ impl Balance {
             match request {
                 BalanceRequest::Load => self.measure().await.map(BalanceResponse::Load),
                 BalanceRequest::Advice => self.advice().map(BalanceResponse::Advice),
-                BalanceRequest::Plan { includes_manual } => {
-                    self.plan(includes_manual).await.map(BalanceResponse::Plan)
+                BalanceRequest::Plan { includes_manual, throttle } => {
+                    self.plan(includes_manual, throttle).await.map(BalanceResponse::Plan)
                 }
                 BalanceRequest::Shortage(id) => self.shortage(id).await.map(BalanceResponse::Shortage),
             }
@@ -138,6 +138,7 @@ impl Balance {
             LoadReport {
                 file_system: file_system_id(&self.data_dir).map(|id| FileSystem { id, segment_bytes }),
                 lacks_store,
+                fenced_partitions: self.logs.partitions_fenced(),
                 has_idle_copies: copy_watch.are_idle(copies, interval_ms, now_ms),
                 ..meter.report(samples, capacity, interval_ms, now_ms)
             }

@@ -6,12 +6,14 @@
 //! | module | job |
 //! |---|---|
 //! | `draft`, `stalls` | the state of a plan, and the moves in progress that it cannot count on |
+//! | `faults` | the brokers' faults, of which some prevent a plan |
 //! | `limits` | the reasons against a change |
 //! | `goals` | chooses the changes |
 //! | `unmet`, `sentences` | what stays unbalanced, and why |
 //! | `summary` | the plan that people see |
 
 mod draft;
+mod faults;
 mod goals;
 mod limits;
 mod sentences;
@@ -25,16 +27,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core::balance::{BalancePlan, DISK_LIMIT_PERCENT, DISK_TARGET_PERCENT, PlannedMove};
 use chronik_core::metadata::config::{BalanceMode, settings};
-use chronik_core::metadata::{MetadataImage, MetadataRecord};
+use chronik_core::metadata::{ConfigResource, MetadataDelta, MetadataImage, MetadataRecord};
 use chronik_protocol::ids::{BrokerId, TopicIdPartition};
 use draft::{Draft, Scope};
+use faults::why_no_plan;
 use goals::{BUSY_PERCENT, Goals};
+use kafka_protocol::error::ResponseError;
 use limits::EVEN_PERCENT;
 use stalls::Stalls;
 
 use crate::ControllerError;
 use crate::placement::is_plan_current;
-use crate::replicas::{ENTRY_PARTITIONS_MAX, NewEpoch, all_partitions, is_in_service, partition_change};
+use crate::replicas::{ENTRY_PARTITIONS_MAX, NewEpoch, all_partitions, partition_change};
 use crate::topics::reassignments::{moving_to, restored_mark};
 
 /// The most moves that the controller runs on one broker at once, as their source or their target.
@@ -71,6 +75,21 @@ pub fn requested_plan(image: &MetadataImage, manual: ManualPartitions) -> Balanc
     plan(draft, &goals)
 }
 
+/// The image as it would be with this throttle for the whole cluster, for the preview of a plan.
+///
+/// # Errors
+/// If the setting cannot have this value.
+pub fn with_throttle(image: &MetadataImage, bytes_per_second: u64) -> Result<MetadataImage, ControllerError> {
+    let record = MetadataRecord::Config {
+        resource: ConfigResource::BrokerDefault,
+        name: settings::REASSIGNMENT_BYTES_PER_SECOND.name().to_string(),
+        value: Some(bytes_per_second.to_string()),
+    };
+    let mut delta = MetadataDelta::new(image);
+    delta.replay(&record).map_err(|e| ControllerError::new(ResponseError::InvalidRequest, e.to_string()))?;
+    Ok(delta.finish(image.offset()).0)
+}
+
 /// The number of reassignments that make no progress. This costs much less than a plan.
 pub fn stalled_moves(image: &MetadataImage) -> usize {
     let stalls = Stalls::of(image);
@@ -83,18 +102,6 @@ fn plan(mut draft: Draft<'_>, goals: &Goals) -> BalancePlan {
     }
     let leftovers = goals.pursue(&mut draft);
     summary::explained(&draft, goals, &leftovers)
-}
-
-/// A plan without one of the brokers would have to be undone when it returns.
-fn why_no_plan(image: &MetadataImage) -> Option<String> {
-    image.brokers().values().find_map(|broker| match broker.broker_id {
-        id if !broker.is_active() => {
-            Some(format!("Broker {id} is not running. Start it, or decommission and unregister it."))
-        }
-        id if !is_in_service(image, id) => Some(format!("Broker {id} is drained.")),
-        id if !image.usage().has_report(id) => Some(format!("Broker {id} has not reported its load yet.")),
-        _ => None,
-    })
 }
 
 /// What the active controller remembers between its plans. All times are those of one monotonic clock.

@@ -4,13 +4,14 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_core::balance::{BalancePlan, BrokerBalance, BrokerLoad, Goal, PlannedMove};
+use chronik_core::metadata::Impairment;
 use chronik_core::metadata::config::settings;
 use chronik_protocol::ids::BrokerId;
 
 use super::draft::{Draft, add, throttle};
 use super::goals::{Goals, Leftovers};
-use super::sentences;
 use super::unmet::{self, Unmet};
+use super::{faults, sentences};
 
 /// The most urgent first.
 pub fn moves(draft: &Draft<'_>) -> Vec<PlannedMove> {
@@ -84,7 +85,7 @@ fn figures(draft: &Draft<'_>) -> BalancePlan {
         seconds: seconds.unwrap_or(0),
         moving: draft.parts.iter().filter(|part| part.state.reassignment.is_some()).count(),
         stalled: draft.parts.iter().filter(|part| part.stall.is_some()).count(),
-        obstacles: sentences::of_stalls(draft),
+        obstacles: sentences::of_stalls(draft).into_iter().chain(faults::obstacles(draft.image)).collect(),
         ..BalancePlan::default()
     }
 }
@@ -97,12 +98,20 @@ fn brokers(draft: &Draft<'_>) -> Vec<BrokerBalance> {
         }
     }
 
-    let brokers = draft.loads().map(|(id, after)| BrokerBalance {
-        id: id.0,
-        rack: draft.image.broker(id).and_then(|broker| broker.rack.clone()),
-        capacity_bytes: draft.layout.disk(id).map(|disk| disk.capacity_bytes),
-        now: now.get(&id).copied().unwrap_or_default(),
-        after,
+    let brokers = draft.loads().map(|(id, after)| {
+        let broker = draft.image.broker(id);
+        let now = now.get(&id).copied().unwrap_or_default();
+        // The planner's capacity follows a shrinking disk with a delay, but a full one has no space beyond its replicas.
+        let is_full = broker.is_some_and(|broker| broker.impairment == Some(Impairment::Full));
+        let capacity_bytes =
+            draft.layout.disk(id).map(|disk| if is_full { now.disk_bytes } else { disk.capacity_bytes });
+        BrokerBalance {
+            id: id.0,
+            rack: broker.and_then(|broker| broker.rack.clone()),
+            capacity_bytes,
+            now,
+            after,
+        }
     });
     brokers.collect()
 }

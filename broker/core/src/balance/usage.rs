@@ -59,6 +59,9 @@ pub struct LoadReport {
     /// It has to copy replicas for reassignments, and none of them has advanced for a long time.
     #[serde(default)]
     pub has_idle_copies: bool,
+    /// The partitions that it does not serve, because records were lost.
+    #[serde(default)]
+    pub fenced_partitions: usize,
 }
 
 /// The file system of a broker's data directory.
@@ -105,6 +108,7 @@ pub struct Usage {
     shared_file_systems: Vec<Vec<BrokerId>>,
     without_store: BTreeSet<BrokerId>,
     with_idle_copies: BTreeSet<BrokerId>,
+    fenced_partitions: BTreeMap<BrokerId, usize>,
     lacks_rates: bool,
     /// Whether reports are collected at all. If not, decisions go by counts.
     is_collected: bool,
@@ -143,6 +147,7 @@ impl Usage {
         self.lacks_rates |= !report.has_rates;
         self.without_store.extend(report.lacks_store.then_some(id));
         self.with_idle_copies.extend(report.has_idle_copies.then_some(id));
+        self.fenced_partitions.insert(id, report.fenced_partitions);
     }
 
     /// The times for which brokers have led a partition add up to the whole, except after an outage: a broker that is
@@ -213,6 +218,11 @@ impl Usage {
     /// See [`LoadReport::has_idle_copies`].
     pub fn has_idle_copies(&self, id: BrokerId) -> bool {
         self.with_idle_copies.contains(&id)
+    }
+
+    /// See [`LoadReport::fenced_partitions`]. `None` without a report.
+    pub fn fenced_partitions(&self, id: BrokerId) -> Option<usize> {
+        self.fenced_partitions.get(&id).copied()
     }
 
     pub fn has_report(&self, id: BrokerId) -> bool {

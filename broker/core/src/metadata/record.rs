@@ -119,6 +119,12 @@ impl Impairment {
             Impairment::Outdated => "outdated",
         }
     }
+
+    pub fn from_name(name: &str) -> Option<Impairment> {
+        [Impairment::Full, Impairment::Stalled, Impairment::Outdated]
+            .into_iter()
+            .find(|one| one.name() == name)
+    }
 }
 
 /// One start of a broker on its disk. A later one is greater.

@@ -13,6 +13,9 @@ pub enum BalanceRequest {
     /// A new plan, on fresh reports.
     Plan {
         includes_manual: bool,
+        /// The throttle to plan with instead of the cluster's, in bytes per second. From feature level 13 on.
+        #[serde(default)]
+        throttle: Option<u64>,
     },
     /// Why the replicas of this broker do not fit on the others, on fresh reports.
     Shortage(BrokerId),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chronik_common::metrics::{DiskSpace, TierReport};
 use chronik_coordinators::group::lag::Oldest;
+use chronik_core::health::Condition;
 use chronik_protocol::ids::{Offset, TopicId, TopicIdPartition};
 use chronik_storage::metrics::Bucket;
 use schemars::JsonSchema;
@@ -56,6 +57,9 @@ pub struct BrokerReport {
     /// Whether producers or followers wait for its disk for much of the time.
     #[serde(default)]
     pub is_disk_saturated: bool,
+    /// Null if the broker runs an older version.
+    #[serde(default)]
+    pub condition: Option<Condition>,
     pub disks: Vec<DiskSpace>,
     /// Of the first thousand topics, those with replicas on this broker.
     pub topics: Vec<TopicReport>,

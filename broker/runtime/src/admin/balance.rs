@@ -2,6 +2,7 @@
 //!
 //! `/v1/assignments`: the partitions that balancing leaves alone.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, Uri};
 use chronik_controller::{BrokerRequest, require_level};
 use chronik_core::balance::BalancePlan;
-use chronik_core::feature_level::MANUAL_MARKS_LEVEL;
+use chronik_core::feature_level::{DETAILS_LEVEL, MANUAL_MARKS_LEVEL};
 use chronik_core::metadata::TopicImage;
 use chronik_peer::message::balance::{BalanceRequest, BalanceResponse};
 use chronik_protocol::ids::BrokerId;
@@ -34,21 +35,27 @@ struct Parameters {
     /// For callers that poll: the last advice will do, if there is one.
     #[serde(default)]
     cached: bool,
+    throttle: Option<NonZeroU64>,
 }
 
 pub async fn plan(State(admin): State<Arc<Admin>>, uri: Uri) -> Result<Json<BalancePlan>, Failure> {
     let parameters = Query::<Parameters>::try_from_uri(&uri);
-    let Parameters { include_manual, cached } =
+    let Parameters { include_manual, cached, throttle } =
         parameters.map_err(|e| Failure::new(StatusCode::BAD_REQUEST, e.body_text()))?.0;
     let broker = admin.started()?;
     if cached
         && !include_manual
+        && throttle.is_none()
         && let Some(advice) = advice(broker).await
     {
         return Ok(Json(advice));
     }
 
-    match broker.balance.ask(BalanceRequest::Plan { includes_manual: include_manual }).await? {
+    if throttle.is_some() {
+        require_level(&broker.metadata.image(), DETAILS_LEVEL, "Planning with another throttle")?;
+    }
+    let request = BalanceRequest::Plan { includes_manual: include_manual, throttle: throttle.map(u64::from) };
+    match broker.balance.ask(request).await? {
         BalanceResponse::Plan(plan) => Ok(Json(plan)),
         _ => Err(Failure::new(StatusCode::BAD_GATEWAY, "the controller gave an unexpected answer")),
     }

@@ -56,7 +56,7 @@ use restart::{DiskLossResponse, PostRestartResponse, PreRestartResponse};
 use serde_json::json;
 pub use tier::{DeletedTopicView, ResumedCleanup, TierStatus, TieredPartition, TieredTopic, UndeleteRequest};
 use tokio::net::TcpListener;
-pub use views::{Cluster, Identity, PartitionCounts};
+pub use views::{Cluster, ClusterBroker, Identity, PartitionCounts};
 
 /// The name of this port in logs.
 const LISTENER: &str = "ADMIN";

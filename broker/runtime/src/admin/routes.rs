@@ -107,6 +107,7 @@ fn add_balancing(api: &mut Routes) {
             "boolean",
             "Return the last advice if there is one, with at most 100 moves"
         ),
+        query_parameter("throttle", "integer", "Plan as if reassignments had this many bytes per second"),
     ]);
 
     let summary = "The partitions that were assigned by hand";

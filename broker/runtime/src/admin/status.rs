@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use chronik_core::balance::BalancePlan;
+use chronik_core::health::{self, BrokerFacts, ClusterFacts, Condition};
 use chronik_core::link::status::{Lag, LinkStatus, State as LinkState};
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::metadata::{MetadataImage, PartitionImage, TopicImage};
@@ -28,6 +29,8 @@ const PARTITIONS_MAX: usize = 100;
 pub struct Status {
     broker_id: i32,
     cluster: Cluster,
+    /// Why the cluster is not healthy, as `chronik cluster health` lists it.
+    problems: Vec<health::Problem>,
     /// The voters that are known to have all committed metadata.
     caught_up_voters: Vec<i32>,
     /// All partitions that have a problem, summed up by its cause. The worst come first.
@@ -139,6 +142,21 @@ fn partitions(image: &MetadataImage) -> impl Iterator<Item = PartitionEntry<'_>>
     })
 }
 
+fn problems(image: &MetadataImage, cluster: &Cluster, reports: &[BrokerReport]) -> Vec<health::Problem> {
+    let brokers = image.brokers().values().map(|broker| {
+        let report = reports.iter().find(|report| report.broker_id == broker.broker_id.0);
+        BrokerFacts::new(broker, report.map(|report| report.condition.unwrap_or(Condition::recorded(broker))))
+    });
+    let facts = ClusterFacts {
+        has_controller: cluster.controller_id.is_some(),
+        brokers: brokers.collect(),
+        offline_partitions: cluster.partitions.offline,
+        partitions_under_min_isr: cluster.partitions.under_min_isr,
+        under_replicated_partitions: cluster.partitions.under_replicated,
+    };
+    facts.problems()
+}
+
 pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>, Failure> {
     let broker = admin.started()?;
     let brokers: Vec<BrokerId> = broker.metadata.image().brokers().keys().copied().collect();
@@ -149,7 +167,9 @@ pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>, Fai
     let (reports, quorum, links, balance) =
         tokio::join!(reports, broker.metadata.quorum(), links, advice(broker));
     let balance = balance.filter(|advice| advice.mode != "off");
+    let reports: Vec<BrokerReport> = reports.into_iter().flatten().collect();
     let image = broker.metadata.image();
+    let cluster = Cluster::of(broker);
 
     let mut attention: Vec<_> = partitions(&image).filter(|(.., problem)| problem.is_some()).collect();
     attention.sort_by_key(|(topic, .., problem)| (*problem, topic.is_internal));
@@ -164,7 +184,8 @@ pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>, Fai
     let topics = image.topics().take(TOPICS_MAX).map(|topic| TopicStatus::of(&image, topic));
     let status = Status {
         broker_id: broker.config.broker_id.0,
-        cluster: Cluster::of(broker),
+        problems: problems(&image, &cluster, &reports),
+        cluster,
         caught_up_voters: ids(&quorum.caught_up),
         causes: causes.worst_first(),
         attention_count: attention.len(),
@@ -173,7 +194,7 @@ pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>, Fai
         topics: topics.collect(),
         links: links.into_iter().flatten().map(LinkSummary::of).collect(),
         balance,
-        reports: reports.into_iter().flatten().collect(),
+        reports,
     };
     Ok(Json(status))
 }

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use chronik_common::metrics::TierReport;
 use chronik_common::version;
 use chronik_core::feature_level::FEATURE_LEVEL;
+use chronik_core::health::Condition;
 use chronik_core::metadata::config::settings;
 use chronik_core::metadata::image::NO_LEADER;
-use chronik_core::metadata::{Impairment, MetadataImage, PartitionImage};
+use chronik_core::metadata::{MetadataImage, PartitionImage};
 use chronik_server::broker::Broker;
 use chronik_storage::directory::mounts;
 use schemars::JsonSchema;
@@ -61,7 +62,7 @@ pub struct Cluster {
     pub brokers: Vec<ClusterBroker>,
     pub topics: usize,
     pub partitions: PartitionCounts,
-    /// The first ten topics with partitions at risk.
+    /// The first ten topics with partitions at risk, internal ones last.
     #[serde(default)]
     pub topics_at_risk: Vec<String>,
     /// Whether `/v1/tier` has anything to show.
@@ -78,6 +79,9 @@ pub struct Cluster {
     pub safe_defaults: bool,
     /// Why this broker rejects all produce requests at the moment, if it does.
     pub produce_refused: Option<String>,
+    /// What this broker knows of its own state.
+    #[serde(default)]
+    pub condition: Condition,
 }
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -162,6 +166,8 @@ impl Cluster {
         let image = broker.metadata.image();
         let brokers = describe_brokers(broker, &image);
         let at_risk = image.topics().filter(|topic| topic.partitions.iter().any(|p| topic.is_at_risk(p)));
+        let mut at_risk: Vec<_> = at_risk.collect();
+        at_risk.sort_by_key(|topic| topic.is_internal);
 
         Cluster {
             cluster_id: image.cluster_id().to_string(),
@@ -175,7 +181,7 @@ impl Cluster {
                 fenced: broker.logs.partitions_fenced() as i64,
                 ..PartitionCounts::of(&image)
             },
-            topics_at_risk: at_risk.take(10).map(|topic| topic.name.to_string()).collect(),
+            topics_at_risk: at_risk.iter().take(10).map(|topic| topic.name.to_string()).collect(),
             has_tier: image.tier().owner.is_some(),
             restored_from: image
                 .tier()
@@ -187,6 +193,7 @@ impl Cluster {
             restored_at_ms: image.tier().restore.as_ref().and_then(|restore| restore.at_ms),
             safe_defaults: image.has_safe_defaults(),
             produce_refused: broker.logs.refuses_produce(),
+            condition: broker.condition(),
         }
     }
 }
@@ -198,10 +205,7 @@ fn describe_brokers(broker: &Broker, image: &MetadataImage) -> Vec<ClusterBroker
         *replicas.entry(*id).or_insert(0) += 1;
     }
 
-    // This broker knows more of itself than its metadata does, above all if it is alone or outdated.
-    let own = broker.controller.as_ref().and_then(|controller| controller.own_impairment());
-    let own = own.or(broker.logs.refuses_produce().map(|_| Impairment::Full));
-
+    let own = broker.condition().impairment;
     let brokers = image.brokers().values().map(|other| ClusterBroker {
         impairment: own
             .filter(|_| other.broker_id == broker.config.broker_id)

@@ -25,7 +25,8 @@ use chronik_coordination::group;
 use chronik_coordination::share::Shares;
 use chronik_coordination::txn::Transactions;
 use chronik_coordination::txn::verifier::TransactionVerifier;
-use chronik_core::metadata::{MetadataImage, MetadataRecord, TopicImage};
+use chronik_core::health::Condition;
+use chronik_core::metadata::{Impairment, MetadataImage, MetadataRecord, TopicImage};
 use chronik_protocol::ids::DiskUuid;
 use chronik_quorum::MetadataStore;
 use chronik_quorum::controller::Controller;
@@ -170,6 +171,20 @@ impl Broker {
     /// A partition of which this broker has a replica, for consumers.
     pub fn local_replica(&self, topic: &TopicImage, index: i32) -> Result<LocalReplica<'_>, ResponseError> {
         LocalReplica::find(self.config.broker_id, &*self.logs, topic, index)
+    }
+
+    /// What this broker knows of its own state. That is more than its metadata does, above all if it is alone or outdated.
+    pub fn condition(&self) -> Condition {
+        let image = self.metadata.image();
+        let recorded =
+            image.broker(self.config.broker_id).map(|own| Condition::recorded(own)).unwrap_or_default();
+        let observed = self.controller.as_ref().and_then(|controller| controller.own_impairment());
+        let observed = observed.or(self.logs.refuses_produce().map(|_| Impairment::Full));
+        Condition {
+            impairment: observed.or(recorded.impairment),
+            fenced_partitions: self.logs.partitions_fenced(),
+            ..recorded
+        }
     }
 
     pub fn tier_report(&self) -> Option<TierReport> {

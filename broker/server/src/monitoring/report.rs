@@ -49,6 +49,7 @@ pub async fn own(broker: &Arc<Broker>) -> BrokerReport {
         commit: version::commit().to_string(),
         is_unoptimised: build_info::IS_UNOPTIMISED,
         is_disk_saturated: broker.logs.is_disk_saturated(),
+        condition: Some(broker.condition()),
         topics: topics(broker, &image, space.as_deref()),
         disks: space.as_ref().map(|space| space.disks.clone()).unwrap_or_default(),
         groups,

@@ -59,8 +59,11 @@ pub struct RebalanceArgs {
 }
 
 impl RebalanceArgs {
-    fn path(&self) -> &'static str {
-        if self.include_manual { "/v1/balance?includeManual=true" } else { "/v1/balance" }
+    fn path(&self) -> String {
+        // Before an execution, the throttle is set instead.
+        let throttle = self.options.throttle.filter(|_| !self.execute);
+        let throttle = throttle.map(|rate| format!("&throttle={rate}")).unwrap_or_default();
+        format!("/v1/balance?includeManual={}{throttle}", self.include_manual)
     }
 }
 
@@ -85,7 +88,7 @@ pub async fn run(
     }
 
     let mut admin = find_admin_server(server, args).await?;
-    let plan: BalancePlan = admin.get(args.path()).await?;
+    let plan: BalancePlan = admin.get(&args.path()).await?;
     if args.json {
         return Ok(writeln!(out, "{:#}", serde_json::to_value(&plan)?)?);
     }
@@ -119,7 +122,7 @@ async fn execute(
     if options.throttle.is_some() && !plan.is_blocked {
         // The throttle decides which partitions can move at all, so the plan is requested again after setting it.
         set_throttle(client, options, out).await?;
-        plan = admin.get(args.path()).await?;
+        plan = admin.get(&args.path()).await?;
     }
     show(&plan, out)?;
     if is_finished(&plan) {
@@ -142,7 +145,7 @@ async fn execute(
         // limit if it copies a partition to another broker, so that a large rebalance can take as many plans as it needs.
         let announces_more = plan.is_partial && plan.moves.iter().any(PlannedMove::adds_replicas);
         plans_left -= usize::from(!announces_more);
-        plan = admin.get(args.path()).await?;
+        plan = admin.get(&args.path()).await?;
         if is_finished(&plan) {
             print_sentences(&plan.obstacles, out)?;
             return finish(client, options, out).await;
@@ -272,7 +275,9 @@ fn broker_row(broker: &BrokerBalance) -> [Value; 8] {
         Value::from(if now == after { now } else { format!("{now} -> {after}") })
     };
     let disk = |load: &BrokerLoad| match broker.capacity_bytes {
-        Some(capacity) => format!("{}%", load.disk_bytes.saturating_mul(100) / capacity.max(1)),
+        Some(capacity) => {
+            format!("{}%", load.disk_bytes.saturating_mul(100).checked_div(capacity).unwrap_or(100))
+        }
         None => readable(load.disk_bytes),
     };
     [

@@ -5,15 +5,20 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::Result;
-use chronik_client::{Client, ClientError, Members, Partition, Quorum, Resource, Topic, error_name};
+use chronik_client::{
+    BrokerFacts, Client, ClientError, Members, Partition, Quorum, Resource, Topic, error_name,
+};
 use chronik_common::metrics::TierReport;
-use chronik_runtime::admin::{Cluster, TierStatus};
+use chronik_core::health::{ClusterFacts, Condition, Fault};
+use chronik_core::internal_topics::INTERNAL_TOPICS;
+use chronik_core::metadata::Impairment;
+use chronik_runtime::admin::{Cluster, ClusterBroker, TierStatus};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::admin::AdminOptions;
 use super::reassignments::topics_without_copies;
-use crate::cli::{Table, count};
+use crate::cli::Table;
 
 /// The status must not wait for an admin server behind a firewall.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,15 +44,17 @@ pub async fn run(mut client: Client, admin: &AdminOptions, json: bool, out: &mut
 /// The maximum number of names in a line. Further ones are only counted.
 const NAMED_MAX: usize = 5;
 
-struct Status {
+pub(super) struct Status {
     members: Members,
+    /// What each of the members says of itself.
+    brokers: Vec<BrokerFacts>,
     /// An error if there is no active controller, or it cannot be reached. The rest of the status is still shown then.
-    quorum: Result<Quorum, ClientError>,
+    pub quorum: Result<Quorum, ClientError>,
     /// Details that Kafka's protocol does not provide; `None` if no admin server can be reached.
     details: Option<Cluster>,
     /// Each broker's report on the tier.
     tier: BTreeMap<i32, TierReport>,
-    partitions: usize,
+    pub partitions: usize,
     /// The number of partitions that each broker leads.
     led: BTreeMap<i32, usize>,
     offline: Vec<(String, i32)>,
@@ -58,9 +65,12 @@ struct Status {
 }
 
 impl Status {
-    async fn of(client: &mut Client) -> Result<Status, ClientError> {
+    pub async fn of(client: &mut Client) -> Result<Status, ClientError> {
         let members = client.members().await?;
-        let topics = topics_without_copies(client).await?;
+        // A broker answers only once it has caught up, so the partitions are read afterwards.
+        let brokers = client.broker_facts(&members).await;
+        let mut topics = topics_without_copies(client).await?;
+        topics.sort_by_key(|topic| topic.internal);
 
         // A missing controller is to be shown, not waited for. Only a broker that has just stopped is replaced by another.
         let usual = client.set_retry_limit(Duration::ZERO);
@@ -72,6 +82,7 @@ impl Status {
 
         let mut status = Status {
             members,
+            brokers,
             quorum,
             details: None,
             tier: BTreeMap::new(),
@@ -111,31 +122,45 @@ impl Status {
         self.quorum.as_ref().map_or(self.members.controller, |quorum| Some(quorum.leader))
     }
 
-    fn state(&self, id: i32, fenced: bool) -> String {
-        let details =
-            self.details.iter().flat_map(|cluster| &cluster.brokers).filter(|broker| broker.id == id);
-        let marks = details.flat_map(|b| {
-            let cordon = if b.decommissioning { ",decommissioning" } else { ",cordoned" };
-            b.draining.then_some(",drained").into_iter().chain(b.cordoned.then_some(cordon))
-        });
-        let state = if fenced { "fenced" } else { self.impairment(id).unwrap_or("ready") };
-        [state].into_iter().chain(marks).collect()
+    pub fn facts(&self) -> ClusterFacts {
+        ClusterFacts {
+            has_controller: self.quorum.is_ok(),
+            brokers: self.brokers.iter().map(|facts| self.with_details(*facts)).collect(),
+            offline_partitions: self.offline.len(),
+            partitions_under_min_isr: self.below_min_isr.len(),
+            under_replicated_partitions: self.under_replicated.len(),
+        }
     }
 
-    fn impairment(&self, id: i32) -> Option<&str> {
-        self.details.as_ref()?.brokers.iter().find(|broker| broker.id == id)?.impairment.as_deref()
+    /// The admin server knows some of the condition of a broker that has told none, because it is silent or of an older version.
+    fn with_details(&self, mut facts: BrokerFacts) -> BrokerFacts {
+        if facts.condition == Condition::default()
+            && let Some(details) = self.details_of(facts.id)
+        {
+            facts.condition.impairment = details.impairment.as_deref().and_then(Impairment::from_name);
+            facts.condition.is_drained = details.draining;
+        }
+        facts
     }
 
-    /// The partitions that the admin server's own broker has fenced. Kafka's protocol shows a single broker's as in sync.
-    fn fenced_partitions(&self) -> i64 {
-        self.details.as_ref().map_or(0, |cluster| cluster.partitions.fenced)
+    fn details_of(&self, id: i32) -> Option<&ClusterBroker> {
+        self.details.as_ref()?.brokers.iter().find(|broker| broker.id == id)
+    }
+
+    fn state(&self, facts: BrokerFacts) -> String {
+        let Condition { impairment, is_drained, .. } = facts.condition;
+        let state = if facts.is_down { "fenced" } else { impairment.map_or("ready", Impairment::name) };
+        let cordoned = self.details_of(facts.id).filter(|broker| broker.cordoned);
+        let cordon =
+            cordoned.map(|broker| if broker.decommissioning { ",decommissioning" } else { ",cordoned" });
+        [Some(state), is_drained.then_some(",drained"), cordon].into_iter().flatten().collect()
     }
 
     /// All brokers, and controllers that are not brokers.
     fn brokers(&self, id_heading: &'static str) -> Table<7> {
         let quorum = self.quorum.as_ref().map(|quorum| quorum.replicas.as_slice()).unwrap_or_default();
-        let brokers = self.members.brokers.iter().map(|(broker, fenced)| {
-            let state = self.state(broker.id, *fenced);
+        let brokers = self.members.brokers.iter().zip(self.facts().brokers).map(|((broker, _), facts)| {
+            let state = self.state(facts);
             let led = self.led.get(&broker.id).copied().unwrap_or(0);
             (broker.id, Some(broker.address.as_str()), broker.rack.as_deref(), Some(state), Some(led))
         });
@@ -161,24 +186,8 @@ impl Status {
 
     /// The problems of the brokers, the tier and the quorum, with their consequences.
     fn problems(&self) -> Vec<String> {
-        let mut problems = Vec::new();
-        let is_lost =
-            |id: i32| self.members.brokers.iter().any(|(broker, fenced)| broker.id == id && *fenced);
-        for (broker, _) in self.members.brokers.iter().filter(|(broker, _)| is_lost(broker.id)) {
-            problems.push(format!("broker {} has stopped, or cannot be reached", broker.id));
-        }
-        for (broker, _) in self.members.brokers.iter().filter(|(_, fenced)| !fenced) {
-            if let Some(impairment) = self.impairment(broker.id) {
-                problems.push(format!("broker {} is impaired ({impairment}): see its log", broker.id));
-            }
-        }
-
-        if let fenced @ 1.. = self.fenced_partitions() {
-            problems.push(format!(
-                "a broker has lost records, and does not serve {}: see \"A damaged write-ahead log\" in the runbook",
-                count(fenced, "partition")
-            ));
-        }
+        let of_brokers = self.facts().brokers.into_iter().flat_map(|facts| facts.problems());
+        let mut problems: Vec<String> = of_brokers.map(|problem| problem.message).collect();
 
         if let Some((id, error)) = self.tier.iter().find_map(|(id, tier)| Some((id, tier.error.as_ref()?))) {
             problems.push(format!("tier: broker {id} {error}"));
@@ -194,6 +203,7 @@ impl Status {
             );
             return problems;
         };
+        let is_lost = |id: i32| self.brokers.iter().any(|facts| facts.id == id && facts.is_down);
         let voters = quorum.replicas.iter().filter(|replica| replica.votes).count();
         let lost = quorum.replicas.iter().filter(|replica| replica.votes && is_lost(replica.id)).count();
         let majority = voters / 2 + 1;
@@ -207,7 +217,9 @@ impl Status {
     /// admin server, since reading each topic's settings would be slow.
     fn topics_at_risk(&self) -> Vec<String> {
         let named = self.details.iter().flat_map(|cluster| &cluster.topics_at_risk);
-        named.chain(&self.unreplicated).cloned().collect::<BTreeSet<_>>().into_iter().collect()
+        let mut topics = Vec::from_iter(named.chain(&self.unreplicated).cloned().collect::<BTreeSet<_>>());
+        topics.sort_by_key(|topic| INTERNAL_TOPICS.contains(&topic.as_str()));
+        topics
     }
 
     /// The reasons why the cluster would not survive the loss of one broker, even if all brokers are running now.
@@ -295,9 +307,13 @@ impl Status {
             ("below min.insync.replicas", &self.below_min_isr),
         ];
         let (waiting, first_waiting) = self.waiting_for_tier();
+        // The metadata may show replicas as in sync that are fenced, or whose broker has just died.
+        let is_doubtful = |facts: &BrokerFacts| {
+            facts.faults().iter().any(|fault| matches!(fault, Fault::Silent | Fault::FencedPartitions(_)))
+        };
         let all_in_sync = self.partitions > 0
             && waiting == 0
-            && self.fenced_partitions() == 0
+            && !self.facts().brokers.iter().any(is_doubtful)
             && unhealthy.iter().all(|(_, partitions)| partitions.is_empty());
         writeln!(out, "Partitions  {}{}", self.partitions, if all_in_sync { ", all in sync" } else { "" })?;
 
@@ -384,6 +400,14 @@ mod tests {
                 controller: Some(1),
                 brokers: vec![(broker(1, "a"), false), (broker(2, ""), false), (broker(3, "b"), true)],
             },
+            brokers: [1, 2, 3]
+                .map(|id| BrokerFacts {
+                    id,
+                    is_down: id == 3,
+                    has_answered: id != 3,
+                    condition: Condition::default(),
+                })
+                .into(),
             quorum: Ok(Quorum {
                 leader: 2,
                 committed: 5,

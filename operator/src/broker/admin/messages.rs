@@ -1,5 +1,6 @@
 //! The requests and responses of the admin API, as far as the operator needs them. Fields that older brokers lack are optional.
 
+use chronik_core::health::Condition;
 use chronik_core::internal_topics::INTERNAL_TOPICS;
 use serde::{Deserialize, Serialize};
 
@@ -88,6 +89,8 @@ pub struct Cluster {
     pub restored_from: Option<Vec<String>>,
     /// The earlier time to which it was restored, in milliseconds since 1970.
     pub restored_at_ms: Option<i64>,
+    /// What the broker knows of its own state. Older versions do not report it.
+    pub condition: Option<Condition>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -99,6 +102,7 @@ pub struct ClusterBroker {
     pub listeners: Vec<String>,
     #[serde(default)]
     pub draining: bool,
+    pub impairment: Option<String>,
     #[serde(default)]
     pub cordoned: bool,
     #[serde(default)]

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use chronik_core::health::{BrokerFacts, Condition, Fault};
+use chronik_core::metadata::Impairment;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{
     ConfigMap, ContainerStatus, Node, PersistentVolume, PersistentVolumeClaim, Pod, Service, ServiceAccount,
@@ -120,6 +122,20 @@ impl Facts {
     /// The registration of a broker.
     pub fn member(&self, id: i32) -> Option<&ClusterBroker> {
         self.view()?.brokers.iter().find(|broker| broker.id == id)
+    }
+
+    /// What is wrong with a registered broker, by its own answer if there is one.
+    pub fn faults(&self, id: i32) -> Vec<Fault> {
+        let Some(member) = self.member(id) else { return Vec::new() };
+        let answer = self.answers.get(&id).and_then(|answers| answers.cluster.as_ref());
+        let condition = answer.and_then(|answer| answer.condition).unwrap_or(Condition {
+            impairment: member.impairment.as_deref().and_then(Impairment::from_name),
+            is_drained: member.draining,
+            fenced_partitions: answer
+                .and_then(|answer| answer.partitions.fenced.try_into().ok())
+                .unwrap_or(0),
+        });
+        BrokerFacts { id, is_down: member.fenced, has_answered: self.responds(id), condition }.faults()
     }
 
     /// Whether an object belongs to a StatefulSet of an earlier cluster with the same name. The garbage collector will

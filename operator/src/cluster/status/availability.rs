@@ -1,6 +1,8 @@
 //! The condition Available: whether a new client can connect, and produce to all partitions. With replicas, it can while a broker
 //! is down.
 
+use chronik_core::health::Fault;
+
 use super::problems::producers_rejected;
 use super::{Input, Why};
 use crate::cluster::names;
@@ -36,6 +38,13 @@ pub fn condition(input: &Input<'_>) -> (bool, Why) {
     if serving.is_empty() || cluster.partitions.offline > 0 {
         let offline = format!("{} partitions have no leader", cluster.partitions.offline);
         return (false, first_down.unwrap_or(("PartitionsOffline", offline)));
+    }
+    // A single broker stays the leader of the partitions that it does not serve.
+    if let [only] = &cluster.brokers[..]
+        && let Some(fault) =
+            input.facts.faults(only.id).iter().find(|f| matches!(f, Fault::FencedPartitions(_)))
+    {
+        return (false, ("RecordsLost", fault.describe(only.id)));
     }
     if let Some(why) = producers_rejected(input) {
         return (false, ("ProducersRejected", why));

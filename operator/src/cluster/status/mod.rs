@@ -9,6 +9,7 @@ mod stalled;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chronik_core::health::Fault;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::ResourceExt;
 pub use problems::LASTING_BLOCKERS;
@@ -224,18 +225,23 @@ fn phase(
         return ("Stopping", None);
     }
 
+    let faults = input.facts.faults(id);
     match &pod.not_running {
         Some(NotRunning::Unschedulable(why)) => ("Pending", Some(why.clone())),
         Some(NotRunning::Waiting(why)) => ("Pending", Some(why.clone())),
         Some(NotRunning::Image(why) | NotRunning::Failing(why)) => ("Failing", Some(why.clone())),
         // Kubernetes takes far longer to notice a dead node.
-        None if pod.ready && input.facts.member(id).is_some_and(|member| member.fenced) => {
+        None if pod.ready && faults.contains(&Fault::Down) => {
             ("Unreachable", Some("the other brokers have lost contact with it".to_string()))
         }
         None if pod.ready && answers.is_some() && !input.facts.responds(id) => {
             ("Unreachable", Some("it does not respond to the operator".to_string()))
         }
-        None if pod.ready => ("Ready", None),
+        None if pod.ready => {
+            // Without `answers`, it has not been asked.
+            let fault = faults.first().filter(|_| answers.is_some());
+            ("Ready", fault.map(|fault| fault.describe(id)))
+        }
         None => {
             let own = answers.and_then(|a| a.readiness.as_ref()).map(|r| r.reasons.join("; "));
             let why = input.unplaced.get(&id).cloned().or(own).filter(|why| !why.is_empty());

@@ -1,5 +1,7 @@
 //! Finds the problems of a cluster, each with its cause and the next step.
 
+use chronik_core::health::Fault;
+use chronik_core::metadata::Impairment;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
@@ -165,6 +167,7 @@ fn latent_problems(input: &Input<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     problems.extend(producers_rejected(input).map(|why| Problem::latent("ProducersRejected", why)));
     problems.extend(record_losses(input));
+    problems.extend(broker_faults(input));
 
     let spec = &input.cluster.spec;
     problems.extend(guard::unreadable(spec, input.facts).map(|why| Problem::latent("TierMissing", why)));
@@ -238,10 +241,22 @@ fn record_losses(input: &Input<'_>) -> Vec<Problem> {
             );
             problems.push(Problem::latent("DiskReplaced", why));
         }
-        let fenced = answers.cluster.as_ref().map_or(0, |cluster| cluster.partitions.fenced);
-        if fenced > 0 {
-            let why = format!("broker {id} does not serve {fenced} partitions because records are lost");
-            problems.push(Problem::latent("RecordsLost", why));
+    }
+    problems
+}
+
+/// The faults that a broker's pod does not show.
+fn broker_faults(input: &Input<'_>) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for id in names::brokers(input.cluster).into_keys() {
+        for fault in input.facts.faults(id) {
+            let reason = match fault {
+                Fault::FencedPartitions(_) => "RecordsLost",
+                Fault::Impaired(Impairment::Stalled | Impairment::Outdated) => "BrokerImpaired",
+                // A full disk is among the reasons for `ProducersRejected`, and the operator ends drains itself.
+                Fault::Impaired(Impairment::Full) | Fault::Drained | Fault::Down | Fault::Silent => continue,
+            };
+            problems.push(Problem::latent(reason, fault.describe(id)));
         }
     }
     problems

@@ -829,3 +829,26 @@ fn records_in_a_tier_that_the_spec_lacks_need_action() {
     assert_eq!(reason(&scenario.status(), "Degraded"), ("False", "AsExpected"));
     assert!(scenario.status().conditions.iter().all(|condition| condition.type_ != "TierHealthy"));
 }
+
+#[test]
+fn a_broker_is_judged_as_the_commands_judge_it() {
+    use chronik_core::health::Condition;
+    use chronik_core::metadata::Impairment::{Outdated, Stalled};
+
+    let well = Condition::default();
+    for (condition, fault, degraded) in [
+        (Condition { is_drained: true, ..well }, Fault::Drained, None),
+        (Condition { impairment: Some(Stalled), ..well }, Fault::Impaired(Stalled), Some("BrokerImpaired")),
+        (Condition { impairment: Some(Outdated), ..well }, Fault::Impaired(Outdated), Some("BrokerImpaired")),
+        (Condition { fenced_partitions: 2, ..well }, Fault::FencedPartitions(2), Some("RecordsLost")),
+    ] {
+        let mut scenario = healthy();
+        scenario.facts.answers.get_mut(&0).unwrap().cluster.as_mut().unwrap().condition = Some(condition);
+        let status = scenario.status();
+
+        assert_eq!(status.brokers[0].message, Some(fault.describe(0)));
+        let found = status.conditions.iter().find(|c| c.type_ == "Degraded" && c.status == "True");
+        assert_eq!(found.map(|c| c.reason.as_str()), degraded);
+        assert_eq!(conditions::is_true(&status.conditions, "Available"), condition.fenced_partitions == 0);
+    }
+}

@@ -1,12 +1,13 @@
-//! DescribeCluster (60): returns the brokers and the controller.
+//! DescribeCluster (60): returns the brokers and the controller, and to Chronik's tools also this broker's condition.
 
 use chronik_controller::ControllerError;
+use chronik_core::health::{CONDITION_TAG, ConditionReport};
 use chronik_core::metadata::MetadataImage;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::{BrokerId, DescribeClusterRequest, DescribeClusterResponse};
 
-use crate::api::access::Resource;
+use crate::api::access::{Operation, Resource};
 use crate::api::{Api, ApiKey, Close, Reply, Request, text};
 
 pub const API: Api =
@@ -41,6 +42,14 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
     response.cluster_id = text(image.cluster_id());
     if body.include_cluster_authorized_operations {
         response.cluster_authorized_operations = access.operations(Resource::Cluster);
+    }
+
+    if body.unknown_tagged_fields.contains_key(&CONDITION_TAG)
+        && access.allows(Operation::Describe, Resource::Cluster)
+    {
+        let broker = &request.broker;
+        let report = ConditionReport { broker: broker.config.broker_id.0, condition: broker.condition() };
+        response.unknown_tagged_fields.insert(CONDITION_TAG, report.encode().into());
     }
     request.reply(&response)
 }

@@ -83,11 +83,13 @@ function rates({ cluster, reports }) {
   };
 }
 
-function verdict({ cluster: { controllerId, partitions, brokers }, reports, links }) {
-  if (controllerId === null) return badge("bad", "No controller");
-  if (partitions.offline || partitions.fenced) return badge("bad", "Partitions offline");
-  if (partitions.underMinIsr) return badge("bad", "Too few replicas in sync");
-  if (partitions.underReplicated || brokers.some((b) => b.fenced || b.impairment)) return badge("warn", "Degraded");
+function verdict({ problems, reports, links }) {
+  const has = (kind) => problems.some((problem) => problem.kind === kind);
+  if (has("no-controller")) return badge("bad", "No controller");
+  if (has("offline")) return badge("bad", "Partitions offline");
+  if (has("fenced-partitions")) return badge("bad", "Records lost");
+  if (has("under-min-isr")) return badge("bad", "Too few replicas in sync");
+  if (problems.length) return badge("warn", "Degraded");
   if (reports.some(({ isDiskSaturated }) => isDiskSaturated)) return badge("warn", "Disk at its limit");
   if (reports.some(({ tier }) => tier?.error || tier?.isBehind)) return badge("warn", "Tier needs attention");
   if (links.some(({ problem }) => problem)) return badge("warn", "Link needs attention");

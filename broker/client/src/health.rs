@@ -1,0 +1,65 @@
+//! Asks each broker for its condition.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chronik_core::health::{BrokerFacts, CONDITION_TAG, Condition, ConditionReport};
+use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::cluster::Client;
+use super::connection::Connection;
+use super::quorum::Members;
+
+/// For connecting, logging in and the answer together.
+const ANSWER_LIMIT: Duration = Duration::from_secs(3);
+
+fn request() -> DescribeClusterRequest {
+    DescribeClusterRequest::default().with_unknown_tagged_field(CONDITION_TAG, Bytes::new())
+}
+
+fn report_in(response: &DescribeClusterResponse) -> Option<ConditionReport> {
+    ConditionReport::decode(response.unknown_tagged_fields.get(&CONDITION_TAG)?)
+}
+
+impl Client {
+    /// What each of the `members` says of itself. All are asked at the same time, once. Brokers of Kafka and of older versions
+    /// answer without a condition, and so do all to a client that may not describe the cluster.
+    pub async fn broker_facts(&mut self, members: &Members) -> Vec<BrokerFacts> {
+        // In a container, the first server may be out of reach at the address that it advertises.
+        let first = self.call_any(&request()).await.ok().and_then(|response| report_in(&response));
+        let mut answers: BTreeMap<i32, Condition> =
+            first.iter().map(|report| (report.broker, report.condition)).collect();
+
+        let mut asking = JoinSet::new();
+        for (broker, is_fenced) in &members.brokers {
+            if *is_fenced || answers.contains_key(&broker.id) {
+                continue;
+            }
+            let (id, address, transport) = (broker.id, broker.address.clone(), self.transport());
+            asking.spawn(timeout(ANSWER_LIMIT, async move {
+                let mut connection =
+                    Connection::connect_with(&address, ANSWER_LIMIT, &*transport).await.ok()?;
+                Some((id, connection.call(&request()).await.ok()?))
+            }));
+        }
+
+        for (id, response) in asking.join_all().await.into_iter().flatten().flatten() {
+            // Another broker may have its address by now.
+            let report = report_in(&response);
+            if *response.cluster_id == members.cluster_id && report.is_none_or(|report| report.broker == id) {
+                answers.insert(id, report.map(|report| report.condition).unwrap_or_default());
+            }
+        }
+
+        let facts = members.brokers.iter().map(|(broker, is_fenced)| BrokerFacts {
+            id: broker.id,
+            is_down: *is_fenced,
+            has_answered: answers.contains_key(&broker.id),
+            condition: answers.get(&broker.id).copied().unwrap_or_default(),
+        });
+        facts.collect()
+    }
+}

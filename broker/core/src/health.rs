@@ -1,0 +1,234 @@
+//! Judges the health of a cluster. The commands, the status page, the plans of balancing and the operator each collect the
+//! facts in their own way, and all judge them here.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::metadata::{BrokerRegistration, Impairment};
+
+/// The tagged field by which DescribeCluster asks for the broker's [`ConditionReport`], and in which the response has it.
+pub const CONDITION_TAG: i32 = 10_000;
+
+/// The state of a running broker. It knows more of itself than the metadata does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Condition {
+    /// `Full`, `Stalled` or `Outdated`.
+    #[schemars(with = "Option<String>")]
+    pub impairment: Option<Impairment>,
+    /// Whether a person or the operator has drained it.
+    pub is_drained: bool,
+    /// The partitions that it does not serve, because records were lost.
+    pub fenced_partitions: usize,
+}
+
+impl Condition {
+    /// As far as the metadata knows it.
+    pub fn recorded(broker: &BrokerRegistration) -> Condition {
+        Condition {
+            impairment: broker.impairment,
+            is_drained: broker.maintenance.draining,
+            fenced_partitions: 0,
+        }
+    }
+}
+
+/// A broker's condition, as it tells a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConditionReport {
+    pub broker: i32,
+    pub condition: Condition,
+}
+
+impl ConditionReport {
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+
+    /// `None` if the field has another format.
+    pub fn decode(bytes: &[u8]) -> Option<ConditionReport> {
+        serde_json::from_slice(bytes).ok()
+    }
+}
+
+/// What is wrong with a broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// The controller has fenced it, or it is stopping.
+    Down,
+    /// It counts as running, but has not answered.
+    Silent,
+    Impaired(Impairment),
+    FencedPartitions(usize),
+    Drained,
+}
+
+impl Fault {
+    pub fn name(self) -> &'static str {
+        match self {
+            Fault::Down => "down",
+            Fault::Silent => "silent",
+            Fault::Impaired(impairment) => impairment.name(),
+            Fault::FencedPartitions(_) => "fenced-partitions",
+            Fault::Drained => "drained",
+        }
+    }
+
+    /// A clause that begins with "broker".
+    pub fn describe(self, id: i32) -> String {
+        match self {
+            Fault::Down => format!("broker {id} has stopped, or cannot be reached"),
+            Fault::Silent => format!("broker {id} does not answer"),
+            Fault::Impaired(impairment) => {
+                let effect = match impairment {
+                    Impairment::Full => "its disk is full, and it refuses producers",
+                    Impairment::Stalled => "a write to its disk does not finish",
+                    Impairment::Outdated => "it receives no metadata",
+                };
+                format!("broker {id} is impaired ({}): {effect}", impairment.name())
+            }
+            Fault::FencedPartitions(count) => format!(
+                "broker {id} has lost records, and does not serve {}: see \"A damaged write-ahead log\" in the runbook",
+                partitions(count)
+            ),
+            Fault::Drained => format!("broker {id} is drained"),
+        }
+    }
+}
+
+/// What is known about a registered broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BrokerFacts {
+    pub id: i32,
+    pub is_down: bool,
+    pub has_answered: bool,
+    /// Its own answer, or else what the metadata says.
+    pub condition: Condition,
+}
+
+impl BrokerFacts {
+    pub fn new(broker: &BrokerRegistration, answer: Option<Condition>) -> BrokerFacts {
+        BrokerFacts {
+            id: broker.broker_id.0,
+            is_down: !broker.is_active(),
+            has_answered: answer.is_some(),
+            condition: answer.unwrap_or(Condition::recorded(broker)),
+        }
+    }
+
+    /// The worst first.
+    pub fn faults(&self) -> Vec<Fault> {
+        if self.is_down {
+            return vec![Fault::Down];
+        }
+
+        let Condition { impairment, is_drained, fenced_partitions } = self.condition;
+        // A disk that hangs, or a broken network, explains the silence.
+        let is_silent = !self.has_answered && !impairment.is_some_and(Impairment::drains);
+        let faults = [
+            is_silent.then_some(Fault::Silent),
+            impairment.map(Fault::Impaired),
+            (fenced_partitions > 0).then_some(Fault::FencedPartitions(fenced_partitions)),
+            is_drained.then_some(Fault::Drained),
+        ];
+        faults.into_iter().flatten().collect()
+    }
+
+    pub fn problems(&self) -> Vec<Problem> {
+        let problem = |fault: Fault| Problem {
+            kind: fault.name(),
+            broker: Some(self.id),
+            message: fault.describe(self.id),
+        };
+        self.faults().into_iter().map(problem).collect()
+    }
+}
+
+/// What is known about a cluster. Replicas that a reassignment adds do not count as missing.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterFacts {
+    pub has_controller: bool,
+    pub brokers: Vec<BrokerFacts>,
+    pub offline_partitions: usize,
+    pub partitions_under_min_isr: usize,
+    pub under_replicated_partitions: usize,
+}
+
+/// A reason why a cluster is not healthy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct Problem {
+    /// Of a broker: `down`, `silent`, `disk-full`, `disk-stalled`, `outdated`, `fenced-partitions` or `drained`. Of the cluster:
+    /// `no-controller`, `offline`, `under-min-isr` or `under-replicated`.
+    pub kind: &'static str,
+    /// Null for a problem of the cluster.
+    pub broker: Option<i32>,
+    pub message: String,
+}
+
+impl ClusterFacts {
+    /// Empty if the cluster is healthy. The brokers come first, since their faults cause the other problems.
+    pub fn problems(&self) -> Vec<Problem> {
+        let mut problems: Vec<Problem> = self.brokers.iter().flat_map(BrokerFacts::problems).collect();
+
+        if !self.has_controller {
+            let message = "there is no active controller".to_string();
+            problems.push(Problem { kind: "no-controller", broker: None, message });
+        }
+        for (kind, count, state) in [
+            ("offline", self.offline_partitions, "offline"),
+            ("under-min-isr", self.partitions_under_min_isr, "below min.insync.replicas"),
+            ("under-replicated", self.under_replicated_partitions, "under-replicated"),
+        ] {
+            if count > 0 {
+                let verb = if count == 1 { "is" } else { "are" };
+                let message = format!("{} {verb} {state}", partitions(count));
+                problems.push(Problem { kind, broker: None, message });
+            }
+        }
+        problems
+    }
+}
+
+fn partitions(count: usize) -> String {
+    format!("{count} partition{}", if count == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broker_is_healthy_only_if_it_says_so() {
+        let well = BrokerFacts { id: 1, is_down: false, has_answered: true, condition: Condition::default() };
+        assert_eq!(well.faults(), []);
+        assert_eq!(BrokerFacts { has_answered: false, ..well }.faults(), [Fault::Silent]);
+        assert_eq!(BrokerFacts { is_down: true, has_answered: false, ..well }.faults(), [Fault::Down]);
+    }
+
+    #[test]
+    fn a_stalled_disk_is_the_only_fault_of_a_broker_that_it_silences() {
+        let condition = Condition { impairment: Some(Impairment::Stalled), ..Condition::default() };
+        let stalled = BrokerFacts { id: 1, is_down: false, has_answered: false, condition };
+        assert_eq!(stalled.faults(), [Fault::Impaired(Impairment::Stalled)]);
+    }
+
+    #[test]
+    fn the_problems_of_the_cluster_follow_those_of_its_brokers() {
+        let down = BrokerFacts { id: 3, is_down: true, has_answered: false, condition: Condition::default() };
+        let facts = ClusterFacts {
+            has_controller: false,
+            brokers: vec![down],
+            offline_partitions: 1,
+            partitions_under_min_isr: 0,
+            under_replicated_partitions: 2,
+        };
+        let messages: Vec<String> = facts.problems().into_iter().map(|problem| problem.message).collect();
+        let expected = [
+            "broker 3 has stopped, or cannot be reached",
+            "there is no active controller",
+            "1 partition is offline",
+            "2 partitions are under-replicated",
+        ];
+        assert_eq!(messages, expected);
+    }
+}
