@@ -13,7 +13,7 @@ services:
     volumes:
       - data:/var/lib/kafka/data
     healthcheck:
-      test: [CMD, chronik, topics, list]
+      test: [CMD, chronik, cluster, health]
       interval: 1s
       retries: 30
 

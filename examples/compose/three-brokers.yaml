@@ -3,7 +3,7 @@
 x-broker: &broker
   image: ${CHRONIK_IMAGE:-localhost/chronik-dev:dev}
   healthcheck:
-    test: [CMD, chronik, topics, list]
+    test: [CMD, chronik, cluster, health, --min-brokers, "3"]
     interval: 1s
     retries: 30
 

@@ -177,6 +177,9 @@ impl Cluster {
             if !announced && members.iter().all(Member::is_ready) && self.has_voters(members).await {
                 let servers: Vec<&str> = members.iter().map(|member| member.advertised.as_str()).collect();
                 writeln!(std::io::stdout(), "bootstrap.servers={}", servers.join(","))?;
+                if let Some(page) = members.iter().find_map(|member| member.page.as_ref()) {
+                    note(format_args!("status page at {page}"));
+                }
                 note(format_args!("{} running; Ctrl-C stops the cluster", count(members.len(), "broker")));
                 announced = true;
             }

@@ -9,9 +9,11 @@ const { chromium } = require("playwright-core");
 
 const [scenario, bootstrap, browserProgram, program, dataDir, screenshot] = process.argv.slice(2);
 const env = { ...process.env, CHRONIK_BOOTSTRAP: bootstrap };
-const kafka = new Kafka({ brokers: bootstrap.split(","), logLevel: logLevel.NOTHING });
+const connection = { brokers: bootstrap.split(","), logLevel: logLevel.NOTHING };
+const kafka = new Kafka(connection);
 // `chronik dev-cluster` has its admin servers 200 ports above.
-const address = `http://127.0.0.1:${Number(bootstrap.split(",")[0].split(":")[1]) + 200}/`;
+const addresses = connection.brokers.map((broker) => `http://127.0.0.1:${Number(broker.split(":")[1]) + 200}/`);
+const [address] = addresses;
 const MARKUP = `<img src=x onerror="document.title='run'">`;
 
 const chronik = (line, ...more) => execFileSync(program, [...line.split(" "), ...more], { env, stdio: "pipe" });
@@ -35,6 +37,100 @@ async function consume(groupId, topic) {
   await consumer.subscribe({ topic });
   await consumer.run({ eachBatch: async () => {} });
   return consumer;
+}
+
+/** Clicks a link, and waits for the view that it opens. */
+async function open(page, section, name) {
+  await page.locator(section).getByRole("link", { name, exact: true }).first().click();
+  await shows(page, "#opened-name", name);
+}
+
+const saveAs = (page, view) => page.screenshot({ path: screenshot.replace(/\.png$/, `-${view}.png`), fullPage: true });
+
+/** Of two members, one has stopped reading a partition. Two clicks lead from the topic to both. */
+async function lag(page) {
+  chronik("topics create orders --partitions 4 --config chronik.wal.profile=low --config retention.ms=86400000");
+  chronik("topics create other --partitions 1");
+  chronik("groups reset-offsets billing --topic orders --to-earliest");
+  const owners = new Map();
+  const join = async (clientId) => {
+    const consumer = new Kafka({ ...connection, clientId }).consumer({ groupId: "billing", maxWaitTimeInMs: 200, heartbeatInterval: 500 });
+    consumer.on(consumer.events.GROUP_JOIN, ({ payload }) => payload.memberAssignment.orders?.forEach((p) => owners.set(p, clientId)));
+    await consumer.subscribe({ topic: "orders" });
+    await consumer.run({ eachBatch: async () => {} });
+    consumer.pause([{ topic: "orders", partitions: [2] }]);
+    return consumer;
+  };
+  const consumers = await Promise.all([join("worker-a"), join(MARKUP)]);
+  for (const partition of [0, 1, 2, 3]) {
+    execFileSync(program, ["produce", "orders", "--partition", `${partition}`], { env, input: "contents\n".repeat(700), stdio: "pipe" });
+  }
+
+  await page.goto(address);
+  await shows(page, "#groups tr", /^billingStableorders2700/);
+  for (const section of ["#topics", "#groups"]) {
+    assert.ok((await page.locator(section).boundingBox()).y < page.viewportSize().height / 2, `${section} is on the first screen`);
+  }
+  await open(page, "#topics", "orders");
+  await shows(page, "#topic-partitions tr", /^2in sync\d\d, \d, \d\d, \d, \d0700/);
+  await shows(page, "#topic-settings tr", /^retention.ms86400000topic$/);
+  await shows(page, "#topic-profile tr", /^ackdurable$/);
+  await saveAs(page, "topic");
+
+  await open(page, "#topic-groups", "billing");
+  await shows(page, "#group-partitions tbody tr:first-child", /^orders2700/);
+  await shows(page, "#group-partitions tbody tr:first-child td:nth-child(8)", owners.get(2));
+  await shows(page, "#group-members tbody tr:first-child", owners.get(2));
+  await shows(page, "#group-members", MARKUP);
+  await shows(page, "#group-rebalance", / ago: .*member/);
+  await saveAs(page, "group");
+  assert.equal(await page.locator("main img").count(), 0);
+  assert.doesNotMatch(await page.content(), /contents/);
+
+  // Each broker shows the group at the same address.
+  assert.equal(page.url(), `${address}#group=billing`);
+  for (const other of addresses) {
+    await page.goto(`${other}#group=billing`);
+    await shows(page, "#group-partitions tbody tr:first-child", /^orders2700/);
+  }
+  await page.goto(`${address}#group=missing`);
+  await shows(page, "#error", 'there is no group "missing"');
+  assert.ok(await page.locator("#group").isHidden());
+  await Promise.all(consumers.map((consumer) => consumer.disconnect()));
+
+  for (const id of ["..", "a/b?c#d&page=2 %41+", MARKUP]) {
+    chronik("groups reset-offsets --topic other --to-earliest", id);
+    await page.goto(address);
+    await open(page, "#groups", id);
+    await shows(page, "#group-partitions tr", /^other0/);
+  }
+
+  await page.goto(address);
+  await page.locator("#filter").fill("BILL");
+  await shows(page, "#topics", "No topic matches");
+  await page.reload();
+  await shows(page, "#groups tbody", /^billingEmptyorders[^a-z]*(s|min)0$/);
+}
+
+/** Browser and brokers handle one page of partitions at a time, also of a group that is too large for the metrics. */
+async function large(page) {
+  chronik("topics create wide --partitions 10000 --replication-factor 1");
+  chronik("cluster health --wait");
+  chronik("groups reset-offsets reader --topic wide --to-earliest");
+  execFileSync(program, ["produce", "wide", "--partition", "7777"], { env, input: "one\n", stdio: "pipe" });
+  const timed = async (what, steps) => {
+    const began = performance.now();
+    await steps();
+    console.log(`${scenario}: ${what} took ${Math.round(performance.now() - began)} ms`);
+  };
+
+  await timed("the first screen", () => page.goto(address).then(() => shows(page, "#groups", "reader")));
+  await timed("the topic", () => open(page, "#topics", "wide").then(() => shows(page, "#topic .pager", "Page 1 of 100")));
+  await page.getByRole("link", { name: "Last" }).click();
+  await shows(page, "#topic-partitions tbody tr:last-child", /^9999/);
+  await timed("the group", () => open(page, "#topic-groups", "reader").then(() => shows(page, "#group .pager", "Page 1 of 100")));
+  await shows(page, "#group-partitions tbody tr:first-child", /^wide77771/);
+  assert.ok((await page.locator("tr").count()) < 1000);
 }
 
 async function contents(page) {
@@ -92,11 +188,12 @@ async function contents(page) {
   kill(3);
   await shows(page, "#brokers tr", /^3fenced/);
   await shows(page, "#attention tr", "under-replicated");
-  await shows(page, "#causes tr", /^Broker 3 is not running\d+ under-replicated(clicks|orders|payments)/);
-  const brokers = await page.locator("#brokers").boundingBox();
-  assert.ok(brokers.y < page.viewportSize().height, "the brokers are on the first screen");
+  await shows(page, "#causes tr", /^Broker 3 has stopped, or cannot be reached\d+ under-replicated(clicks|orders|payments)/);
+  const causes = await page.locator("#causes").boundingBox();
+  assert.ok(causes.y < page.viewportSize().height / 2, "the problems are on the first screen");
+  await saveAs(page, "degraded");
   await shows(page, "#source", "no report from broker 3");
-  await shows(page, "#balance", "Broker 3 is not running");
+  await shows(page, "#balance", "Broker 3 has stopped");
   await shows(page, "#verdict", "Degraded");
   kill(1);
   await shows(page, "#error", "the broker does not answer");
@@ -132,9 +229,9 @@ async function main() {
   const wrong = [];
   page.on("pageerror", (error) => wrong.push(error.message));
   page.on("console", (message) => /Content.Security.Policy|Trusted/i.test(message.text()) && wrong.push(message.text()));
-  page.on("request", (request) => (request.method() === "GET" && request.url().startsWith(address)) || wrong.push(request.url()));
+  page.on("request", (request) => (request.method() === "GET" && addresses.some((own) => request.url().startsWith(own))) || wrong.push(request.url()));
   try {
-    await { contents, token }[scenario](page);
+    await { contents, lag, large, token }[scenario](page);
     assert.deepEqual(wrong, []);
   } catch (error) {
     console.error(wrong, await page.locator("body").innerText());

@@ -60,7 +60,7 @@ pub fn alerts(root: &Path, args: &AlertsArgs) -> Result<()> {
     Ok(())
 }
 
-/// Opens the status page of a cluster without a token, and of one with a token.
+/// Opens the status page of a new cluster for each scenario of `page.js`.
 ///
 /// # Errors
 /// When something cannot be built, installed or started, or the page does not show what it should.
@@ -77,6 +77,8 @@ pub fn page(root: &Path, args: &PageArgs) -> Result<()> {
     for (scenario, setting) in [
         // A move has to last until it was seen.
         ("contents", "chronik.reassignment.bytes.per.second=20000".to_string()),
+        ("lag", "group.initial.rebalance.delay.ms=1000".to_string()),
+        ("large", "chronik.partitions.per.broker.max=10000".to_string()),
         ("token", format!("chronik.admin.token.file={}", token.display())),
     ] {
         let data = dir.join(scenario);
@@ -90,6 +92,6 @@ pub fn page(root: &Path, args: &PageArgs) -> Result<()> {
         cluster.brokers.stop()?;
         print!("{}", result?.text());
     }
-    println!("the screenshot is {}", screenshot.display());
+    println!("the screenshots are {} and those beside it", screenshot.display());
     Ok(fs::remove_dir_all(dir)?)
 }

@@ -216,6 +216,16 @@ impl<M: Machine> Coordinator<M> {
         join_all(pending).await.into_iter().flatten().collect()
     }
 
+    /// What `inspect` returns for the machine of this key; `None` unless that is loaded here.
+    pub async fn inspect_at<T: Send + 'static>(
+        &self,
+        key: &str,
+        inspect: impl FnOnce(&M) -> T + Send + 'static,
+    ) -> Option<T> {
+        let pending = self.shards.load().get(&self.partition_of(key)?)?.inspect(inspect);
+        pending.await.ok()
+    }
+
     pub fn memory(&self) -> &Memory {
         &self.parts.memory
     }

@@ -11,11 +11,27 @@ use super::{Group, Groups};
 
 /// The reported state of a group that does not exist.
 const DEAD: &str = "Dead";
-/// The types of groups in responses and filters.
-const CLASSIC_TYPE: &str = "classic";
-const CONSUMER_TYPE: &str = "consumer";
-const SHARE_TYPE: &str = "share";
-const STREAMS_TYPE: &str = "streams";
+
+impl Group {
+    /// Its type, as responses and filters name it.
+    pub(super) fn type_name(&self) -> &'static str {
+        match self {
+            Group::Classic(_) => "classic",
+            Group::Consumer(_) => "consumer",
+            Group::Share(_) => "share",
+            Group::Streams(_) => "streams",
+        }
+    }
+
+    pub(super) fn state_name(&self) -> &'static str {
+        match self {
+            Group::Classic(group) => group.state().name(),
+            Group::Consumer(group) => group.state().name(),
+            Group::Share(group) => group.state(),
+            Group::Streams(group) => group.state().name(),
+        }
+    }
+}
 
 /// Describes one group for DescribeGroups, which only covers classic groups. Before version 6 a missing group is not
 /// an error.
@@ -61,22 +77,16 @@ pub(super) fn list(groups: &Groups, states: &[String], types: &[String]) -> Vec<
         names.is_empty() || names.iter().any(|filter| filter.trim().eq_ignore_ascii_case(name))
     };
     let listed = groups.iter().map(|(id, group)| {
-        let (group_type, state, protocol_type) = match group {
-            Group::Classic(group) => {
-                (CLASSIC_TYPE, group.state().name(), group.protocol_type().cloned().unwrap_or_default())
-            }
-            Group::Consumer(group) => {
-                (CONSUMER_TYPE, group.state().name(), StrBytes::from_static_str(CONSUMER))
-            }
-            Group::Share(group) => (SHARE_TYPE, group.state(), StrBytes::from_static_str(SHARE_TYPE)),
-            Group::Streams(group) => {
-                (STREAMS_TYPE, group.state().name(), StrBytes::from_static_str(STREAMS_TYPE))
-            }
+        let group_type = group.type_name();
+        let protocol_type = match group {
+            Group::Classic(group) => group.protocol_type().cloned().unwrap_or_default(),
+            Group::Consumer(_) => StrBytes::from_static_str(CONSUMER),
+            Group::Share(_) | Group::Streams(_) => StrBytes::from_static_str(group_type),
         };
         ListedGroup::default()
             .with_group_id(GroupId(id.clone()))
             .with_protocol_type(protocol_type)
-            .with_group_state(StrBytes::from_static_str(state))
+            .with_group_state(StrBytes::from_static_str(group.state_name()))
             .with_group_type(StrBytes::from_static_str(group_type))
     });
     listed

@@ -129,6 +129,16 @@ impl PartitionLag {
 }
 
 impl GroupLag {
+    fn without_topics(id: &str, group: &Group) -> GroupLag {
+        GroupLag {
+            id: id.to_string(),
+            state: group.state_name(),
+            members: member_count(group),
+            is_share_group: matches!(group, Group::Share(_)),
+            topics: Vec::new(),
+        }
+    }
+
     /// Adds the partitions of a share group, if all fit into the budget.
     pub fn add_progress(&mut self, image: &MetadataImage, mut all: Vec<Progress>, budget: &mut SeriesBudget) {
         all.retain(|progress| progress.start >= 0);
@@ -203,6 +213,10 @@ pub struct SeriesBudget {
 }
 
 impl SeriesBudget {
+    pub fn unlimited() -> SeriesBudget {
+        SeriesBudget { left: usize::MAX, omitted: 0 }
+    }
+
     /// Takes series for a group, or counts it as omitted.
     fn admit(&mut self, id: &str, series: usize) -> bool {
         // Each series repeats the id, which may have 32 kB.
@@ -295,13 +309,29 @@ impl Shard {
         let topics =
             topics.into_iter().map(|(name, partitions)| TopicLag { name: name.to_string(), partitions });
 
-        let (state, members) = match group {
-            Group::Classic(group) => (group.state().name(), group.members().len()),
-            Group::Consumer(group) => (group.state().name(), group.members().len()),
-            Group::Share(group) => (group.state(), group.member_count()),
-            Group::Streams(group) => (group.state().name(), group.members().len()),
-        };
-        let is_share_group = matches!(group, Group::Share(_));
-        Some(GroupLag { id: id.to_string(), state, members, is_share_group, topics: topics.collect() })
+        Some(GroupLag { topics: topics.collect(), ..GroupLag::without_topics(id, group) })
+    }
+
+    /// One group with its partitions, however many they are.
+    pub fn lag_of_one(&self, id: &StrBytes) -> Option<GroupLag> {
+        self.lag_of(id, self.groups.get(id)?, &mut SeriesBudget::unlimited(), &FirstEnds::new())
+    }
+
+    /// The groups with the topics of their committed offsets, but without partitions.
+    pub fn outlines(&self) -> impl Iterator<Item = GroupLag> {
+        self.groups.iter().map(|(id, group)| {
+            let names = self.offsets.of(id).into_iter().flat_map(BTreeMap::keys);
+            let topics = names.map(|name| TopicLag { name: name.to_string(), partitions: Vec::new() });
+            GroupLag { topics: topics.collect(), ..GroupLag::without_topics(id, group) }
+        })
+    }
+}
+
+fn member_count(group: &Group) -> usize {
+    match group {
+        Group::Classic(group) => group.members().len(),
+        Group::Consumer(group) => group.members().len(),
+        Group::Share(group) => group.member_count(),
+        Group::Streams(group) => group.members().len(),
     }
 }

@@ -18,6 +18,7 @@ mod expiry;
 mod hash;
 pub mod lag;
 mod last_rebalances;
+mod members;
 mod offsets;
 mod overrides;
 mod record;
@@ -64,6 +65,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use last_rebalances::LastRebalances;
+pub use members::AssignedMember;
 pub use offsets::GroupPartitions;
 use offsets::Offsets;
 use record::{ConsumerRecord, GroupValue, Key, OffsetValue, StreamsRecord};

@@ -9,7 +9,6 @@ use chronik_core::metadata::MetadataImage;
 use chronik_protocol::ids::{Offset, TopicIdPartition};
 use kafka_protocol::protocol::StrBytes;
 
-use super::embedded::{Assignment, by_id};
 use super::{Group, Shard, classic, consumer, streams};
 
 /// By group, the partitions without a committed offset, and where each one ended when it was first measured.
@@ -47,21 +46,10 @@ impl Shard {
 impl Group {
     /// The partitions for which its members are expected to commit offsets.
     fn assigned(&self, image: &MetadataImage) -> Vec<TopicIdPartition> {
-        match self {
-            Group::Classic(group) if group.has_consumer_type() => {
-                let members = group.members().values();
-                let assignments =
-                    members.filter_map(|member| Assignment::partitions(&member.assignment).ok());
-                let topics = assignments.flat_map(|partitions| by_id(&partitions, image));
-                let partitions = topics.flat_map(|(topic_id, partitions)| {
-                    partitions.into_iter().map(move |partition| TopicIdPartition { topic_id, partition })
-                });
-                partitions.collect()
-            }
-            Group::Consumer(group) => group.owners().keys().copied().collect(),
-            Group::Streams(group) => group.active_partitions(image),
-            Group::Classic(_) | Group::Share(_) => Vec::new(),
+        if matches!(self, Group::Share(_)) {
+            return Vec::new();
         }
+        self.member_partitions(image).into_iter().flat_map(|(_, partitions)| partitions).collect()
     }
 
     fn is_stable(&self) -> bool {

@@ -1,6 +1,7 @@
 //! The requests that brokers send each other, and the answers.
 
 pub mod balance;
+pub mod group_details;
 pub mod link;
 pub mod monitoring;
 pub mod quorum;
@@ -23,8 +24,9 @@ use chronik_storage::partition::repair::source::{RepairAnswer, RepairRequest};
 use serde::{Deserialize, Serialize};
 
 use self::balance::{BalanceRequest, BalanceResponse};
+use self::group_details::GroupResponse;
 use self::link::{LinkRequest, LinkResponse};
-use self::monitoring::{BrokerReport, UnreadRequest, UploadLag};
+use self::monitoring::{BrokerReport, Filter, UnreadRequest, UploadLag};
 use self::quorum::{QuorumRequest, QuorumResponse};
 use self::raft::NodeId;
 use self::replication::{CatchUpRequest, ReplicateRequest, ReplicateResponse};
@@ -73,6 +75,10 @@ pub enum PeerRequest {
     Unread(Vec<UnreadRequest>),
     /// Asks for the broker's part of the status page. From feature level 6 on.
     Report,
+    /// Like `Report`, with only some topics and groups. From feature level 13 on.
+    FilteredReport(Filter),
+    /// Asks a group's coordinator for one page of its details. From feature level 13 on.
+    Group { id: String, page: usize },
     /// Asks how far the broker's uploads lag, once it has the metadata up to `offset`. From feature level 8 on.
     UploadLag {
         offset: u64,
@@ -113,6 +119,7 @@ pub enum PeerResponse {
     /// In the order of the request.
     Unread(Vec<Option<Unread>>),
     Report(Box<BrokerReport>),
+    Group(GroupResponse),
     /// `None` if it is unknown.
     UploadLag(Option<UploadLag>),
     Link(LinkResponse),
@@ -140,6 +147,8 @@ impl PeerRequest {
             | Sizes(_)
             | Unread(_)
             | Report
+            | FilteredReport(_)
+            | Group { .. }
             | UploadLag { .. }
             | Link(_)
             | Share(_)
@@ -172,7 +181,9 @@ impl PeerRequest {
             PeerRequest::Transactions(_) | PeerRequest::Relay(_) | PeerRequest::Sizes(_) => Purpose::Clients,
             PeerRequest::Unread(_) | PeerRequest::Report | PeerRequest::LogReports(_) => Purpose::Clients,
             PeerRequest::UploadLag { .. } | PeerRequest::Link(_) | PeerRequest::Share(_) => Purpose::Clients,
-            PeerRequest::Balance(_) => Purpose::Clients,
+            PeerRequest::Balance(_) | PeerRequest::FilteredReport(_) | PeerRequest::Group { .. } => {
+                Purpose::Clients
+            }
             PeerRequest::Ping | PeerRequest::Voters | PeerRequest::Controller(_) | PeerRequest::Join(_) => {
                 Purpose::Control
             }

@@ -42,6 +42,35 @@ pub struct UnreadRequest {
     pub last: Option<Oldest>,
 }
 
+/// Which topics and groups a report has.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Filter {
+    All,
+    /// Those whose name contains this text, which is in lower case, and the groups that read such a topic.
+    Text(String),
+    /// This topic, and the groups that read it, with their lag in it alone.
+    Topic(String),
+}
+
+impl Filter {
+    pub fn has_topic(&self, name: &str) -> bool {
+        match self {
+            Filter::All => true,
+            Filter::Text(text) => name.to_lowercase().contains(text),
+            Filter::Topic(topic) => name == topic,
+        }
+    }
+
+    pub fn has_group<'a>(&self, id: &str, mut topics: impl Iterator<Item = &'a str>) -> bool {
+        let mut reads_topic = || topics.any(|name| self.has_topic(name));
+        match self {
+            Filter::All => true,
+            Filter::Text(text) => id.to_lowercase().contains(text) || reads_topic(),
+            Filter::Topic(_) => reads_topic(),
+        }
+    }
+}
+
 /// What only one broker knows.
 #[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use chronik_controller::{BrokerRequest, require_level};
 use chronik_core::balance::BalancePlan;
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::maintenance::ask;
-use super::{Admin, Failure};
+use super::{Admin, Failure, query};
 
 /// Both are parts of other responses, which must not wait long for them.
 const ADVICE_LIMIT: Duration = Duration::from_secs(1);
@@ -39,9 +39,7 @@ struct Parameters {
 }
 
 pub async fn plan(State(admin): State<Arc<Admin>>, uri: Uri) -> Result<Json<BalancePlan>, Failure> {
-    let parameters = Query::<Parameters>::try_from_uri(&uri);
-    let Parameters { include_manual, cached, throttle } =
-        parameters.map_err(|e| Failure::new(StatusCode::BAD_REQUEST, e.body_text()))?.0;
+    let Parameters { include_manual, cached, throttle } = query(&uri)?;
     let broker = admin.started()?;
     if cached
         && !include_manual

@@ -8,6 +8,7 @@ mod access;
 mod audit;
 mod balance;
 mod causes;
+mod details;
 mod failure;
 mod give_up;
 mod link;
@@ -30,7 +31,7 @@ use access::{Caller, Denied};
 pub use access::{TokenError, read_token};
 use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
-use axum::extract::{ConnectInfo, Path, RawQuery, Request, State};
+use axum::extract::{ConnectInfo, Path, Query, RawQuery, Request, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
@@ -53,6 +54,7 @@ use prometheus_client::registry::Registry;
 pub use recopy::RecopyResponse;
 pub use restart::AffectedPartition;
 use restart::{DiskLossResponse, PostRestartResponse, PreRestartResponse};
+use serde::de::DeserializeOwned;
 use serde_json::json;
 pub use tier::{DeletedTopicView, ResumedCleanup, TierStatus, TieredPartition, TieredTopic, UndeleteRequest};
 use tokio::net::TcpListener;
@@ -123,6 +125,13 @@ fn router(admin: Arc<Admin>) -> Router {
 
 fn error(status: StatusCode, why: &str) -> Response {
     Failure::new(status, why).into_response()
+}
+
+/// The parameters of a request's query.
+fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, Failure> {
+    let parsed =
+        Query::try_from_uri(uri).map_err(|e| Failure::new(StatusCode::BAD_REQUEST, e.body_text()))?;
+    Ok(parsed.0)
 }
 
 async fn check_access(

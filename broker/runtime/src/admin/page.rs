@@ -10,13 +10,16 @@ use axum::routing::get;
 use super::Admin;
 
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
-const FILES: [(&str, &str, &str); 6] = [
+const FILES: [(&str, &str, &str); 9] = [
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/page/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
     ("/page/style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
     ("/page/main.js", JAVASCRIPT, include_str!("page/main.js")),
     ("/page/plots.js", JAVASCRIPT, include_str!("page/plots.js")),
-    ("/page/view.js", JAVASCRIPT, include_str!("page/view.js")),
+    ("/page/elements.js", JAVASCRIPT, include_str!("page/elements.js")),
+    ("/page/overview.js", JAVASCRIPT, include_str!("page/overview.js")),
+    ("/page/topics.js", JAVASCRIPT, include_str!("page/topics.js")),
+    ("/page/groups.js", JAVASCRIPT, include_str!("page/groups.js")),
 ];
 
 /// Clients choose the names that the page shows. With Trusted Types, a browser refuses to parse any string as markup.

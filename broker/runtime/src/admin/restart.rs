@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use axum::extract::Query;
 use axum::http::{StatusCode, Uri};
 use chronik_controller::{
     AffectedList, PostRestart, PreRestart, Quorum, disk_loss, post_restart, pre_restart,
@@ -13,7 +12,7 @@ use chronik_server::broker::Broker;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Failure;
+use super::{Failure, query};
 
 /// Whether this broker can be stopped now.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -99,7 +98,7 @@ pub(super) fn stopping_with(uri: &Uri) -> Result<BTreeSet<i32>, Failure> {
         with: Option<String>,
     }
     let invalid = |why: String| Failure::new(StatusCode::BAD_REQUEST, why);
-    let Query(parameters) = Query::<Parameters>::try_from_uri(uri).map_err(|e| invalid(e.body_text()))?;
+    let parameters: Parameters = query(uri)?;
     let ids = parameters.with.iter().flat_map(|list| list.split(',')).filter(|id| !id.is_empty());
     ids.map(|id| id.parse::<i32>().map_err(|_| invalid(format!("with={id:?} is not a broker id")))).collect()
 }

@@ -10,11 +10,13 @@ use chronik_controller::Operation;
 use chronik_core::balance::BalancePlan;
 use chronik_core::link::LinkSpec;
 use chronik_core::link::status::{LinkStatus, Preview, Selection};
+use chronik_peer::message::group_details::GroupDetails;
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Value, json};
 
 use super::balance::{ManualAssignment, manual_assignments, release_manual_assignments};
+use super::details::{self, TopicDetails};
 use super::give_up::{GiveUpRequest, GiveUpResponse, give_up};
 use super::maintenance::{self, LeaseHolder, LeaseResponse, Progress};
 use super::recopy::{RecopyResponse, recopy};
@@ -66,7 +68,17 @@ fn broker_id_parameter() -> Value {
 fn add_overview(api: &mut Routes) {
     api.add::<Identity, _>(GET, "/v1/identity", super::identity, "This broker, its version and its setup");
     api.add::<Cluster, _>(GET, "/v1/cluster", super::cluster, "The brokers, and the state of the partitions");
-    api.add::<Status, _>(GET, "/v1/status", status, "The data of the status page");
+
+    let call = api.add::<Status, _>(GET, "/v1/status", status, "The data of the status page");
+    let filter = "Only the topics and groups whose name contains this text, in any case";
+    call["parameters"] = json!([query_parameter("filter", "string", filter)]);
+
+    let name = json!({ "name": "name", "in": "query", "required": true, "schema": { "type": "string" } });
+    let parameters = json!([name, query_parameter("page", "integer", "Which hundred partitions, from 1")]);
+    let summary = "A topic's partitions, settings and groups";
+    api.add::<TopicDetails, _>(GET, "/v1/topic", details::topic, summary)["parameters"] = parameters.clone();
+    let summary = "A group's members, and its lag by partition";
+    api.add::<GroupDetails, _>(GET, "/v1/group", details::group, summary)["parameters"] = parameters;
 
     let summary = "Check a configuration file";
     let call = api.add::<ConfigCheck, _>(POST, "/v1/config/check", super::config_check, summary);

@@ -1,24 +1,26 @@
-//! `GET /v1/status`: all that the status page shows.
+//! `GET /v1/status`: the first screen of the status page.
 
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use axum::http::Uri;
 use chronik_core::balance::BalancePlan;
 use chronik_core::health::{self, BrokerFacts, ClusterFacts, Condition};
 use chronik_core::link::status::{Lag, LinkStatus, State as LinkState};
 use chronik_core::metadata::image::NO_LEADER;
 use chronik_core::metadata::{MetadataImage, PartitionImage, TopicImage};
-use chronik_peer::message::monitoring::BrokerReport;
+use chronik_peer::message::monitoring::{BrokerReport, Filter};
 use chronik_protocol::ids::BrokerId;
+use chronik_server::broker::Broker;
 use chronik_server::monitoring::report::{self, TOPICS_MAX};
 use futures::future::{OptionFuture, join_all};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::balance::advice;
 use super::causes::{Cause, Causes, Problem};
-use super::{Admin, Cluster, Failure};
+use super::{Admin, Cluster, Failure, query};
 
 /// The maximum length of each list of partitions.
 const PARTITIONS_MAX: usize = 100;
@@ -40,8 +42,10 @@ pub struct Status {
     attention_count: usize,
     /// The first hundred partitions whose replicas are being moved.
     moves: Vec<PartitionStatus>,
-    /// The first thousand topics.
+    /// The first thousand topics that match the filter.
     topics: Vec<TopicStatus>,
+    /// The number of all that match it.
+    topic_count: usize,
     links: Vec<LinkSummary>,
     /// What the active controller advises, with the first hundred moves. Null with `chronik.balance=off`, and for a single broker.
     balance: Option<BalancePlan>,
@@ -78,7 +82,7 @@ impl LinkSummary {
 
 #[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct PartitionStatus {
+pub(super) struct PartitionStatus {
     topic: String,
     partition: i32,
     /// `offline`, `under-min-isr`, `under-replicated`, or in a cluster of several brokers `at-risk`.
@@ -93,7 +97,7 @@ struct PartitionStatus {
 
 #[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-struct TopicStatus {
+pub(super) struct TopicStatus {
     name: String,
     internal: bool,
     partitions: usize,
@@ -105,7 +109,7 @@ struct TopicStatus {
 }
 
 impl TopicStatus {
-    fn of(image: &MetadataImage, topic: &TopicImage) -> TopicStatus {
+    pub fn of(image: &MetadataImage, topic: &TopicImage) -> TopicStatus {
         TopicStatus {
             name: topic.name.to_string(),
             internal: topic.is_internal,
@@ -124,7 +128,7 @@ fn ids(brokers: &[BrokerId]) -> Vec<i32> {
 /// A partition with its topic, number and problem.
 type PartitionEntry<'a> = (&'a TopicImage, i32, &'a PartitionImage, Option<Problem>);
 
-fn describe((topic, partition, p, problem): PartitionEntry<'_>) -> PartitionStatus {
+pub(super) fn describe((topic, partition, p, problem): PartitionEntry<'_>) -> PartitionStatus {
     PartitionStatus {
         topic: topic.name.to_string(),
         partition,
@@ -157,17 +161,33 @@ fn problems(image: &MetadataImage, cluster: &Cluster, reports: &[BrokerReport]) 
     facts.problems()
 }
 
-pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>, Failure> {
-    let broker = admin.started()?;
+/// The reports of the brokers that answer.
+pub(super) async fn reports(broker: &Arc<Broker>, filter: &Filter) -> Vec<BrokerReport> {
     let brokers: Vec<BrokerId> = broker.metadata.image().brokers().keys().copied().collect();
+    join_all(brokers.into_iter().map(|id| report::of(broker, id, filter)))
+        .await
+        .into_iter()
+        .flatten()
+        .collect()
+}
 
-    let reports = join_all(brokers.into_iter().map(|id| report::of(broker, id)));
+#[derive(Deserialize)]
+struct Parameters {
+    #[serde(default)]
+    filter: String,
+}
+
+pub async fn status(State(admin): State<Arc<Admin>>, uri: Uri) -> Result<Json<Status>, Failure> {
+    let broker = admin.started()?;
+    let text = query::<Parameters>(&uri)?.filter.trim().to_lowercase();
+    let filter = if text.is_empty() { Filter::All } else { Filter::Text(text) };
+
+    let reports = reports(broker, &filter);
     let links = OptionFuture::from(broker.links.as_ref().map(|links| links.statuses()));
     // Each of these may wait for other brokers, so they are asked at the same time.
     let (reports, quorum, links, balance) =
         tokio::join!(reports, broker.metadata.quorum(), links, advice(broker));
     let balance = balance.filter(|advice| advice.mode != "off");
-    let reports: Vec<BrokerReport> = reports.into_iter().flatten().collect();
     let image = broker.metadata.image();
     let cluster = Cluster::of(broker);
 
@@ -181,7 +201,7 @@ pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>, Fai
     }
 
     let moves = partitions(&image).filter(|(_, _, p, _)| p.reassignment.is_some());
-    let topics = image.topics().take(TOPICS_MAX).map(|topic| TopicStatus::of(&image, topic));
+    let topics = || image.topics().filter(|topic| filter.has_topic(&topic.name));
     let status = Status {
         broker_id: broker.config.broker_id.0,
         problems: problems(&image, &cluster, &reports),
@@ -191,7 +211,8 @@ pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>, Fai
         attention_count: attention.len(),
         attention: attention.into_iter().take(PARTITIONS_MAX).map(describe).collect(),
         moves: moves.take(PARTITIONS_MAX).map(describe).collect(),
-        topics: topics.collect(),
+        topics: topics().take(TOPICS_MAX).map(|topic| TopicStatus::of(&image, topic)).collect(),
+        topic_count: topics().count(),
         links: links.into_iter().flatten().map(LinkSummary::of).collect(),
         balance,
         reports,

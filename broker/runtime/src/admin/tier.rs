@@ -12,6 +12,7 @@ use chronik_controller::{BrokerRequest, require_level};
 use chronik_core::feature_level::TIER_LEVEL;
 use chronik_core::metadata::config::settings;
 use chronik_core::metadata::{MetadataImage, TopicImage};
+use chronik_peer::message::monitoring::Filter;
 use chronik_protocol::ids::kafka_text;
 use chronik_server::monitoring::report;
 use futures::future::join_all;
@@ -95,7 +96,7 @@ pub struct UndeleteRequest {
 pub async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<TierStatus>, Failure> {
     let broker = admin.started()?;
     let image = broker.metadata.image();
-    let report_of = async |id| (id, report::of(broker, id).await);
+    let report_of = async |id| (id, report::of(broker, id, &Filter::All).await);
     let reports = join_all(image.brokers().keys().copied().map(report_of)).await;
     let brokers: BTreeMap<i32, Option<TierReport>> =
         reports.into_iter().map(|(id, report)| (id.0, report.and_then(|report| report.tier))).collect();

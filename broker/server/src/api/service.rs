@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use chronik_background::tier::Flush;
+use chronik_peer::message::monitoring::Filter;
 use chronik_peer::{PeerRequest, PeerResponse, Service, ServiceError};
 use chronik_protocol::ids::BrokerId;
 use chronik_storage::BoxFuture;
 
 use super::relay;
 use crate::broker::Broker;
-use crate::monitoring::{lag, progress, report};
+use crate::monitoring::{group_details, lag, progress, report};
 
 impl Service for Broker {
     fn serve(
@@ -32,7 +33,11 @@ async fn answer(
         }
         PeerRequest::Sizes(partitions) => PeerResponse::Sizes(progress::local_sizes(&broker, &partitions)),
         PeerRequest::Unread(requests) => PeerResponse::Unread(lag::answer(&broker, &requests).await),
-        PeerRequest::Report => PeerResponse::Report(Box::new(report::own(&broker).await)),
+        PeerRequest::Report => PeerResponse::Report(Box::new(report::own(&broker, &Filter::All).await)),
+        PeerRequest::FilteredReport(filter) => {
+            PeerResponse::Report(Box::new(report::own(&broker, &filter).await))
+        }
+        PeerRequest::Group { id, page } => PeerResponse::Group(group_details::own(&broker, id, page).await),
         PeerRequest::UploadLag { offset, by_topic, flush } => match &broker.tier {
             Some(tier) => {
                 let flush = if flush { Flush::Now } else { Flush::WhenDue };

@@ -18,6 +18,7 @@ use chronik_protocol::ids::{BrokerId, Offset, TopicIdPartition};
 use chronik_protocol::record_batch::{Batches, Crc};
 use chronik_storage::handle::{Offsets, PartitionHandle};
 use futures::future::join_all;
+use kafka_protocol::protocol::StrBytes;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::broker::Broker;
@@ -43,19 +44,39 @@ pub(super) async fn measure(broker: Arc<Broker>, last: Option<Arc<Lags>>) -> Lag
     let (mut groups, omitted) = loaded_groups(&broker, &image, ends).await;
 
     let known = last.as_ref().map(|last| last_answers(last, &image)).unwrap_or_default();
-    let by_leader = requests_by_leader(&image, &groups, &known);
-    let unread: HashMap<Position, Unread> = ask_all(&broker, &by_leader).await.into_iter().collect();
+    add_unread(&broker, &image, &mut groups, &known).await;
+    Lags { at_ms: chronik_storage::clock::now_ms(), image, groups, omitted }
+}
+
+/// Measures a group that has not fitted into the limit of series. `None` unless this broker has it.
+pub(super) async fn measure_one(broker: &Broker, id: &StrBytes) -> Option<GroupLag> {
+    let image = broker.metadata.image();
+    let key = id.clone();
+    let mut group = [broker.groups.inspect_at(id, move |shard| shard.lag_of_one(&key)).await??];
+    add_share_progress(broker, &image, &mut group, &mut SeriesBudget::unlimited()).await;
+    add_unread(broker, &image, &mut group, &HashMap::new()).await;
+    group.into_iter().next()
+}
+
+/// Asks the leaders what the groups have not read. `known` are their last answers.
+async fn add_unread(
+    broker: &Broker,
+    image: &MetadataImage,
+    groups: &mut [GroupLag],
+    known: &HashMap<Position, Oldest>,
+) {
+    let by_leader = requests_by_leader(image, groups, known);
+    let unread: HashMap<Position, Unread> = ask_all(broker, &by_leader).await.into_iter().collect();
 
     for topic in groups.iter_mut().flat_map(|group| &mut group.topics) {
         for partition in &mut topic.partitions {
-            if let Some((position, _)) = locate(&image, &topic.name, partition)
+            if let Some((position, _)) = locate(image, &topic.name, partition)
                 && let Some(answer) = unread.get(&position)
             {
                 partition.answered(*answer);
             }
         }
     }
-    Lags { at_ms: chronik_storage::clock::now_ms(), image, groups, omitted }
 }
 
 /// The oldest unread batches that the last measurement has found, so that the leaders need not read them again.
@@ -149,11 +170,11 @@ async fn add_share_progress(
     }
 }
 
-/// The high watermarks of those partitions whose leaders answer.
-pub async fn high_watermarks(
+/// The offsets of those partitions whose leaders answer.
+pub async fn offsets(
     broker: &Broker,
     partitions: Vec<TopicIdPartition>,
-) -> HashMap<TopicIdPartition, Offset> {
+) -> HashMap<TopicIdPartition, Unread> {
     let image = broker.metadata.image();
     let mut by_leader = RequestsByLeader::new();
     for id in partitions {
@@ -167,7 +188,7 @@ pub async fn high_watermarks(
     }
 
     let unread = ask_all(broker, &by_leader).await;
-    unread.into_iter().map(|((id, _), unread)| (id, unread.high_watermark)).collect()
+    unread.into_iter().map(|((id, _), unread)| (id, unread)).collect()
 }
 
 /// The position, and its partition's leader.

@@ -1,6 +1,7 @@
 //! Figures for `/metrics` and the status page that take more than reading a counter: they need the disk or other
 //! brokers. They are measured only when somebody asks.
 
+pub mod group_details;
 pub mod lag;
 pub mod progress;
 pub mod report;

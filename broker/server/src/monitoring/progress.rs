@@ -1,4 +1,4 @@
-//! Estimates how many bytes must still be replicated to move all replicas off a broker.
+//! The sizes of replicas on other brokers, and an estimate of how many bytes must still be replicated to move all replicas off a broker.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -28,6 +28,24 @@ async fn sizes(broker: &Broker, of: BrokerId, partitions: &[TopicIdPartition]) -
     }
 }
 
+/// The sizes of these replicas, as far as their brokers answer.
+pub async fn replica_sizes(
+    broker: &Broker,
+    replicas: impl IntoIterator<Item = (TopicIdPartition, BrokerId)>,
+) -> HashMap<(TopicIdPartition, BrokerId), u64> {
+    let mut by_broker: BTreeMap<BrokerId, Vec<TopicIdPartition>> = BTreeMap::new();
+    for (id, replica) in replicas {
+        by_broker.entry(replica).or_default().push(id);
+    }
+
+    let answers = join_all(by_broker.iter().map(|(of, ids)| sizes(broker, *of, ids))).await;
+    let mut known = HashMap::new();
+    for ((of, ids), sizes) in by_broker.iter().zip(answers) {
+        known.extend(ids.iter().map(|id| (*id, *of)).zip(sizes));
+    }
+    known
+}
+
 /// For each partition with a replica on `leaving`: the bytes that its new replicas lack of the leader's. An estimate, since
 /// replicas are compacted independently.
 pub async fn bytes_left(
@@ -41,17 +59,11 @@ pub async fn bytes_left(
     let moving: Vec<_> = all.filter(|(_, p)| p.replicas.contains(&leaving)).collect();
 
     // Each leader and each new replica is asked for its sizes.
-    let mut by_broker: BTreeMap<BrokerId, Vec<TopicIdPartition>> = BTreeMap::new();
+    let mut replicas = Vec::new();
     for (id, p) in &moving {
-        for replica in p.adding().chain([p.leader]) {
-            by_broker.entry(replica).or_default().push(*id);
-        }
+        replicas.extend(p.adding().chain([p.leader]).map(|replica| (*id, replica)));
     }
-    let answers = join_all(by_broker.iter().map(|(of, ids)| sizes(broker, *of, ids))).await;
-    let mut known = HashMap::new();
-    for ((of, ids), sizes) in by_broker.iter().zip(answers) {
-        known.extend(ids.iter().map(|id| (*id, *of)).zip(sizes));
-    }
+    let known = replica_sizes(broker, replicas).await;
 
     let left = |(id, p): (TopicIdPartition, &PartitionImage)| {
         let size = |of: BrokerId| known.get(&(id, of)).copied().unwrap_or(0);

@@ -46,6 +46,8 @@ pub(super) struct Member {
     pub advertised: String,
     /// The address to which its client listener is bound.
     pub bound: String,
+    /// The address of its status page, if it has an admin server.
+    pub page: Option<String>,
     dir: PathBuf,
     program: PathBuf,
     state: State,
@@ -57,10 +59,14 @@ pub(super) struct Member {
 impl Member {
     pub fn new(id: u16, dir: PathBuf, config: &Config) -> Result<Member> {
         let listener = config.listeners.first().context("a broker needs a listener")?;
+        let uses_tls =
+            config.value_of("chronik.admin.tls").is_some_and(|value| value.eq_ignore_ascii_case("true"));
+        let scheme = if uses_tls { "https" } else { "http" };
         Ok(Member {
             id,
             advertised: listener.advertised.to_string(),
             bound: listener.bind.to_string(),
+            page: config.admin_listen.as_ref().map(|address| format!("{scheme}://{address}/")),
             dir,
             program: std::env::current_exe().context("cannot find the running program")?,
             state: State::Down,

@@ -6,8 +6,10 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::super::context::own;
 use super::super::events::MemberName;
+use super::super::members::MemberPartitions;
 use super::super::record::ConsumerMemberValue;
 use super::super::{Caller, epochs};
+use super::ConsumerGroup;
 
 pub(in super::super) type Member = epochs::Member<ConsumerMemberValue, TopicId>;
 
@@ -15,6 +17,13 @@ impl Member {
     /// The partitions that no other member may get: the assigned ones, and those that it has not revoked yet.
     pub fn partitions(&self) -> impl Iterator<Item = TopicIdPartition> {
         self.current.held().map(|(topic_id, partition)| TopicIdPartition { topic_id: *topic_id, partition })
+    }
+}
+
+impl ConsumerGroup {
+    pub fn member_partitions(&self) -> Vec<MemberPartitions<'_>> {
+        let members = self.members.iter();
+        members.map(|(id, member)| (name_of(id, &member.metadata), member.partitions().collect())).collect()
     }
 }
 

@@ -141,6 +141,7 @@ impl ConsumerGroup {
         }
     }
 
+    #[cfg(test)]
     pub fn owners(&self) -> &BTreeMap<TopicIdPartition, StrBytes> {
         &self.owners
     }

@@ -18,6 +18,7 @@ use kafka_protocol::protocol::StrBytes;
 use super::context::Refusal;
 use super::context::{Context, own};
 use super::events::{Cause, MemberName, Timeout};
+use super::members::{MemberPartitions, flatten};
 use super::record::{Partitions, ShareGroupValue, ShareMemberValue, share_key, writable};
 use super::timers::Timer;
 use super::{Group, Groups, RecordError};
@@ -76,6 +77,13 @@ impl ShareGroup {
 
     pub fn member_count(&self) -> usize {
         self.members.len()
+    }
+
+    pub fn member_partitions(&self) -> Vec<MemberPartitions<'_>> {
+        self.members
+            .iter()
+            .filter_map(|(id, member)| Some((self.name_of(id)?, flatten(&member.target))))
+            .collect()
     }
 
     pub fn state(&self) -> &'static str {

@@ -38,6 +38,7 @@ use self::topology::Topology;
 use super::context::{Context, Refusal};
 use super::epochs::{self, Roster};
 use super::events::MemberName;
+use super::members::MemberPartitions;
 use super::record::{
     Role, StreamsEpochValue, StreamsMemberValue, StreamsRecord, TargetEpochValue, TaskKey, Tasks,
 };
@@ -172,22 +173,23 @@ impl StreamsGroup {
         !self.is_empty() && self.topology.reader_of(topic).is_some()
     }
 
-    /// The partitions that the active tasks read. Some may not exist, if a subtopology's topics differ in size.
-    pub fn active_partitions(&self, image: &MetadataImage) -> Vec<TopicIdPartition> {
-        let mut partitions = Vec::new();
-        for subtopology in self.topology.subtopologies() {
-            for topic in subtopology.inputs().filter_map(|name| image.topic(name)) {
-                let id = &subtopology.subtopology_id;
-                let tasks = self.holders.range((id.clone(), 0)..(id.clone(), topic.partitions.len() as i32));
-                let active =
-                    tasks.filter(|(_, holders)| holders.iter().any(|(role, _)| *role == Role::Active));
-                partitions.extend(active.map(|((_, partition), _)| TopicIdPartition {
-                    topic_id: topic.id,
-                    partition: *partition,
-                }));
+    /// The members, with the partitions that their active tasks read.
+    pub fn member_partitions(&self, image: &MetadataImage) -> Vec<MemberPartitions<'_>> {
+        let members = self.members.iter().map(|(id, member)| {
+            let mut partitions = Vec::new();
+            for ((_, subtopology), partition) in
+                member.current.held().filter(|((role, _), _)| *role == Role::Active)
+            {
+                let inputs =
+                    self.topology.subtopology(subtopology).into_iter().flat_map(|found| found.inputs());
+                let topics = inputs
+                    .filter_map(|name| image.topic(name))
+                    .filter(|topic| topic.partition(partition).is_some());
+                partitions.extend(topics.map(|topic| TopicIdPartition { topic_id: topic.id, partition }));
             }
-        }
-        partitions
+            (name_of(id, &member.metadata), partitions)
+        });
+        members.collect()
     }
 
     /// The state without what is not stored.

@@ -1,16 +1,35 @@
-// Asks the broker for the status every two seconds, and the user for the token if the broker wants one.
+// Asks the broker for the view in the address every two seconds, and the user for the token if the broker wants one.
 
+import { showGroup } from "./groups.js";
+import { show, showUnknown } from "./overview.js";
 import { addSample } from "./plots.js";
-import { show, showUnknown } from "./view.js";
+import { showTopic } from "./topics.js";
 
 const INTERVAL_MS = 2000;
 const TIMEOUT_MS = 10000;
+/** The filter is sent when typing pauses for this long. */
+const TYPING_MS = 200;
 // The token is neither in a cookie, which browsers also send to other ports and for other sites, nor in the address.
 const TOKEN = "chronik-admin-token";
+/** What `#topic=NAME` and `#group=ID` open. */
+const DETAILS = { topic: showTopic, group: showGroup };
 
-const [main, login, error, forget, input] = ["main", "#login", "#error", "#forget", "#token"].map((selector) =>
-  document.querySelector(selector),
+const [main, login, error, forget, input, filterInput] = ["main", "#login", "#error", "#forget", "#token", "#filter"].map(
+  (selector) => document.querySelector(selector),
 );
+
+class Unauthenticated extends Error {}
+
+let timer;
+/** Aborts the requests for a view that has been left. */
+let polling = new AbortController();
+
+function currentView() {
+  const parameters = new URLSearchParams(location.hash.slice(1));
+  const kind = Object.keys(DETAILS).find((kind) => parameters.has(kind));
+  const page = Math.max(1, Math.trunc(parameters.get("page")) || 1);
+  return { kind, name: parameters.get(kind), page, filter: parameters.get("filter") ?? "" };
+}
 
 function setError(text) {
   error.textContent = text;
@@ -18,6 +37,7 @@ function setError(text) {
 }
 
 function askForToken() {
+  setError(sessionStorage.getItem(TOKEN) ? "The broker does not accept this token." : "");
   sessionStorage.removeItem(TOKEN);
   showUnknown();
   main.hidden = forget.hidden = true;
@@ -25,38 +45,74 @@ function askForToken() {
   input.focus();
 }
 
-async function refresh() {
+async function get(path, parameters, signal) {
   const token = sessionStorage.getItem(TOKEN);
-  const response = await fetch("v1/status", {
+  const response = await fetch(`v1/${path}?${new URLSearchParams(parameters)}`, {
     headers: token ? { Authorization: `Bearer ${token}` } : {},
     cache: "no-store",
-    signal: AbortSignal.timeout(TIMEOUT_MS),
+    signal: AbortSignal.any([signal, AbortSignal.timeout(TIMEOUT_MS)]),
   });
+  if (response.status === 401) throw new Unauthenticated();
   const body = await response.json();
-  if (response.status === 401) {
-    setError(token ? "The broker does not accept this token." : "");
-    return askForToken();
-  }
   if (!response.ok) throw new Error(body.error);
-  show(body);
-  addSample(body.reports);
+  return body;
+}
+
+async function refresh({ kind, name, page, filter }, signal) {
+  if (kind) {
+    DETAILS[kind](await get(kind, { name, page }, signal), page);
+    document.getElementById(kind).hidden = main.hidden = false;
+  }
+  // Each view has the verdict, and the plots continue behind it.
+  const status = await get("status", { filter }, signal);
+  show(status, filter);
+  addSample(status.reports);
+  document.getElementById("overview").hidden = Boolean(kind);
+
   setError("");
   main.classList.remove("stale");
   main.hidden = false;
-  forget.hidden = !token;
+  forget.hidden = !sessionStorage.getItem(TOKEN);
 }
 
 async function poll() {
+  clearTimeout(timer);
+  polling.abort();
+  const { signal } = (polling = new AbortController());
   try {
-    if (!document.hidden) await refresh();
+    if (!document.hidden) await refresh(currentView(), signal);
   } catch (failure) {
+    if (signal.aborted) return;
+    // Without a token, each further request would be a failed authentication.
+    if (failure instanceof Unauthenticated) return askForToken();
     setError(`No current status: ${failure.name === "Error" ? failure.message : "the broker does not answer"}.`);
     showUnknown();
     main.classList.add("stale");
   }
-  // Without a token, each further request would be a failed authentication.
-  if (login.hidden) setTimeout(poll, INTERVAL_MS);
+  timer = setTimeout(poll, INTERVAL_MS);
 }
+
+/** A topic or a group stays hidden until its own figures have arrived. */
+function openView() {
+  const { kind, name, filter } = currentView();
+  for (const view of ["overview", ...Object.keys(DETAILS)]) document.getElementById(view).hidden = true;
+  document.getElementById("opened").hidden = !kind;
+  document.getElementById("opened-kind").textContent = kind ?? "";
+  document.getElementById("opened-name").textContent = name ?? "";
+  document.title = kind ? `${name} · Chronik` : "Chronik";
+  filterInput.value = filter;
+  if (login.hidden) poll();
+}
+
+window.addEventListener("hashchange", openView);
+
+filterInput.addEventListener("input", () => {
+  const filter = filterInput.value;
+  history.replaceState(null, "", filter ? `#${new URLSearchParams({ filter })}` : location.pathname);
+  clearTimeout(timer);
+  polling.abort();
+  timer = setTimeout(poll, TYPING_MS);
+});
 
 login.addEventListener("submit", (event) => {
   event.preventDefault();
@@ -71,4 +127,4 @@ forget.addEventListener("click", () => {
   location.reload();
 });
 
-poll();
+openView();

@@ -1,16 +1,9 @@
-// Shows a response of /v1/status. Text only ever becomes text nodes, never markup.
+// Shows a response of /v1/status.
 
-import { profileLabel } from "./plots.js";
+import { PROBLEMS, UNKNOWN, age, badge, bar, bytes, count, element, fill, fillTiles, link, list, name, span, sum } from "./elements.js";
+import { showGroups } from "./groups.js";
+import { showTopics } from "./topics.js";
 
-const UNKNOWN = "–";
-/** A group whose oldest unread record is older than this is highlighted. */
-const BEHIND_MS = 60_000;
-const PROBLEMS = {
-  offline: ["bad", "offline"],
-  "under-min-isr": ["bad", "below min.insync.replicas"],
-  "under-replicated": ["warn", "under-replicated"],
-  "at-risk": ["warn", "would not survive the loss of a broker"],
-};
 const GOALS = {
   placement: "a better node or rack",
   disk: "relieves a full disk",
@@ -22,58 +15,17 @@ const GOALS = {
 /** Balancing relieves a disk that is fuller than this. */
 const DISK_LIMIT = 0.8;
 
-function element(tag, className, ...children) {
-  const result = Object.assign(document.createElement(tag), { className });
-  result.append(...children);
-  return result;
-}
-
-const span = (className, ...children) => element("span", className, ...children);
-const badge = (level, text) => span(`badge ${level}`, text);
-const name = (text, className = "") => Object.assign(span(`name ${className}`, text), { title: text });
-const sum = (values) => values.reduce((a, b) => a + b, 0);
-const count = (value) => (Number.isFinite(value) ? Math.round(value).toLocaleString("en") : UNKNOWN);
-const list = (ids) => ids.join(", ") || "none";
-
-/** A value in the largest of the units that it reaches. */
-function scaled(value, units) {
-  if (!Number.isFinite(value)) return UNKNOWN;
-  const [size, unit] = units.findLast(([size]) => value >= size) ?? units[0];
-  return `${+(value / size).toFixed(value < 10 * size ? 1 : 0)} ${unit}`;
-}
-
-const bytes = (value) => scaled(value, ["B", "KiB", "MiB", "GiB", "TiB"].map((unit, i) => [1024 ** i, unit]));
-const age = (ms) => scaled(ms, [[1e3, "s"], [60e3, "min"], [3600e3, "h"], [86400e3, "d"]]);
-
-function bar(level, share) {
-  const filled = span(level);
-  filled.style.width = `${100 * share}%`;
-  return span("bar", filled);
-}
-
-/** Fills a section with a table. A column is a title, a function for its cells, and optionally a class. */
-function fill(id, rows, columns, { total = rows.length, empty } = {}) {
-  const row = (tag, content) =>
-    element("tr", "", ...columns.map((column) => element(tag, column[2] ?? "", content(column))));
-  const head = element("thead", "", row("th", ([title]) => title));
-  const body = element("tbody", "", ...rows.map((item) => row("td", ([, cell]) => cell(item))));
-  const note = total > rows.length ? `${count(total - rows.length)} more are not shown.` : rows.length ? "" : empty;
-  const section = document.getElementById(id);
-  section.hidden = !rows.length && !note;
-  section.lastChild.replaceChildren(rows.length ? element("table", "", head, body) : "", note ? element("p", "muted", note) : "");
-}
-
 let last;
 
 /** Records per second by topic since the last call, over all brokers. Unknown after one of them has come, gone or restarted. */
-function rates({ cluster, reports }) {
+function rates({ cluster, reports }, filter) {
   const counters = new Map();
   for (const { brokerId, topics } of reports) {
     for (const topic of topics) counters.set(`${brokerId} ${topic.name}`, topic);
   }
   const epoch = (id) => cluster.brokers.find((broker) => broker.id === id)?.epoch;
-  const now = { at: performance.now(), counters, brokers: reports.map(({ brokerId }) => [brokerId, epoch(brokerId)]).join() };
-  const before = last?.brokers === now.brokers ? last : undefined;
+  const now = { at: performance.now(), counters, filter, brokers: reports.map(({ brokerId }) => [brokerId, epoch(brokerId)]).join() };
+  const before = last?.brokers === now.brokers && last.filter === filter ? last : undefined;
   last = now;
   return (topic, counter) => {
     if (!before) return NaN;
@@ -113,53 +65,59 @@ function showSaturated({ reports }) {
   notice.replaceChildren(`${subject}, so producers are slowed down. Add bandwidth, operations or brokers.`);
 }
 
-function showTiles({ cluster: { brokers, partitions, controllerId }, topics }, rate) {
+function showTiles({ cluster: { brokers, partitions, controllerId }, topics }, rate, filter) {
   const running = brokers.filter((broker) => !broker.fenced).length;
   const total = (counter) => count(sum(topics.map((topic) => rate(topic.name, counter))));
-  const tiles = [
+  const scope = filter ? ", filtered" : "";
+  fillTiles("tiles", [
     ["Brokers running", `${running} of ${brokers.length}`, running < brokers.length && "warn"],
     ["Controller", controllerId === null ? "none" : `broker ${controllerId}`, controllerId === null && "bad"],
     ["Partitions", count(partitions.total)],
     ["Under-replicated", count(partitions.underReplicated), partitions.underReplicated && "warn"],
     ["Offline", count(partitions.offline), partitions.offline && "bad"],
-    ["Records in/s", total("producedRecords")],
-    ["Records out/s", total("fetchedRecords")],
-  ];
-  const tile = ([title, value, level]) => element("div", "", element("dt", "", title), element("dd", level || "", value));
-  document.getElementById("tiles").replaceChildren(...tiles.map(tile));
+    [`Records in/s${scope}`, total("producedRecords")],
+    [`Records out/s${scope}`, total("fetchedRecords")],
+  ]);
 }
 
-/** Why the partitions of a cause lack this broker. */
+const capitalised = (text) => text[0].toUpperCase() + text.slice(1);
+
+/** Why the partitions of a cause lack this broker, if it has no fault. */
 function reason({ brokerId, effects }, brokers) {
   if (brokerId === null) return effects[0].problem === "offline" ? "No leader is elected" : "Too few replicas are configured";
-  const broker = brokers.find(({ id }) => id === brokerId);
-  if (!broker) return `Broker ${brokerId} is not registered`;
-  if (broker.impairment) return `Broker ${brokerId}: ${broker.impairment}`;
-  return `Broker ${brokerId} is ${broker.fenced ? "not running" : "not in sync"}`;
+  return `Broker ${brokerId} is ${brokers.some(({ id }) => id === brokerId) ? "not in sync" : "not registered"}`;
 }
 
-function showCauses({ causes, cluster }) {
+/** The faults of brokers with the partitions that they affect, and then the other causes. */
+function showCauses({ problems, causes, cluster }) {
+  const faults = problems.filter(({ broker }) => broker !== null);
+  const ofFault = ({ broker, message }) => ({ ...causes.find(({ brokerId }) => brokerId === broker), text: capitalised(message) });
+  const others = causes.filter(({ brokerId }) => !faults.some(({ broker }) => broker === brokerId));
+  const rows = [...faults.map(ofFault), ...others.map((cause) => ({ ...cause, text: reason(cause, cluster.brokers) }))];
+
   const effect = ({ problem, partitions }) => badge(PROBLEMS[problem][0], `${count(partitions)} ${PROBLEMS[problem][1]}`);
-  const topics = ({ topics, topicCount }) => {
+  const topics = ({ topics = [], topicCount }) => {
     const more = topicCount > topics.length ? ` and ${count(topicCount - topics.length)} more` : "";
-    return span("muted cause", list(topics), more);
+    return span("muted cause", topics.join(", "), more);
   };
-  fill("causes", causes, [
-    ["Cause", (cause) => element("strong", "", reason(cause, cluster.brokers))],
-    ["Partitions", ({ effects }) => span("", ...effects.map(effect))],
+  fill("causes", rows, [
+    ["Cause", ({ text }) => element("strong", "cause", text)],
+    ["Partitions", ({ effects = [] }) => span("", ...effects.map(effect))],
     ["Topics", topics],
   ]);
 }
 
-function showBrokers({ cluster, caughtUpVoters, reports }) {
+function showBrokers({ cluster, problems, caughtUpVoters, reports }) {
   const report = (broker) => reports.find((report) => report.brokerId === broker.id);
-  const state = (broker) =>
-    span(
+  const state = (broker) => {
+    const faults = problems.filter((problem) => problem.broker === broker.id && problem.kind !== "drained");
+    return span(
       "",
-      broker.fenced ? badge("bad", "fenced") : badge("good", "running"),
-      broker.impairment ? badge("bad", broker.impairment) : "",
-      ...["draining", "cordoned", "decommissioning"].filter((flag) => broker[flag]).map((flag) => badge("warn", flag)),
+      ...(faults.length ? faults.map(({ kind }) => badge("bad", kind === "down" ? "fenced" : kind)) : [badge("good", "running")]),
+      broker.draining ? badge("warn", "drained") : "",
+      ...["cordoned", "decommissioning"].filter((flag) => broker[flag]).map((flag) => badge("warn", flag)),
     );
+  };
   const role = (broker) => {
     if (broker.id === cluster.controllerId) return badge("info", "controller");
     if (!broker.voter) return span("muted", "observer");
@@ -251,26 +209,35 @@ function adviceSummary({ mode, moveCount, isPartial, isBlocked, bytesToCopy, sec
   return span("", `${partitions} to change, ${bytes(bytesToCopy)} to copy${time}.${running}${waiting} `, ...actor);
 }
 
+function adviceText(balance) {
+  const summary = element("p", "", badge("info", balance.mode), " ", adviceSummary(balance));
+  const obstacles = balance.obstacles.map((sentence) => element("p", "warn cause", sentence));
+  const notes = balance.notes.map((sentence) => element("p", "muted", sentence));
+  return [summary, ...obstacles, ...notes];
+}
+
 function showBalance({ balance }) {
   const change = (cell) => (broker) => {
     const [now, after] = [cell(broker.now, broker), cell(broker.after, broker)];
     return now === after ? now : span("", span("muted", `${now} → `), after);
   };
-  const used = ({ diskBytes }, { capacityBytes }) => (capacityBytes ? `${Math.floor((100 * diskBytes) / capacityBytes)} %` : bytes(diskBytes));
-  const disk = (broker) => {
-    const share = broker.now.diskBytes / broker.capacityBytes;
-    return span("", broker.capacityBytes ? bar(share > DISK_LIMIT ? "warn" : "info", Math.min(share, 1)) : "", change(used)(broker));
+  // How full a disk is stands only with its broker, since other files count there.
+  const size = (broker) => {
+    const isAboveLimit = broker.capacityBytes !== null && broker.now.diskBytes >= DISK_LIMIT * broker.capacityBytes;
+    return span(isAboveLimit ? "warn" : "", change((load) => bytes(load.diskBytes))(broker));
   };
-  fill("balance", balance?.brokers ?? [], [
+  const columns = [
     ["Broker", (broker) => name(`${broker.id}`)],
     ["Rack", (broker) => name(broker.rack ?? UNKNOWN, "muted")],
-    ["Disk, now → afterwards", disk],
-    ["Capacity", (broker) => bytes(broker.capacityBytes ?? NaN), "number"],
+    ["Size of replicas, now → afterwards", size, "number"],
+    ["Space for replicas", (broker) => bytes(broker.capacityBytes ?? NaN), "number"],
     ["Traffic as leader", change((load) => `${bytes(load.leaderBytesPerSecond)}/s`), "number"],
     ["Writes", change((load) => `${bytes(load.writeBytesPerSecond)}/s`), "number"],
     ["Replicas", change((load) => count(load.replicas)), "number"],
     ["Leaders", change((load) => count(load.leaders)), "number"],
-  ]);
+  ];
+  fill("balance", balance?.brokers ?? [], columns, { before: balance ? adviceText(balance) : [] });
+
   const moves = [
     ["Partition", (move) => name(`${move.topic}-${move.partition}`)],
     ["From brokers", (move) => list(move.from)],
@@ -279,15 +246,10 @@ function showBalance({ balance }) {
     ["To copy", (move) => bytes(move.bytesToCopy), "number"],
   ];
   fill("advice", balance?.moves ?? [], moves, { total: balance?.moveCount });
-  if (!balance) return;
-  const summary = element("p", "", badge("info", balance.mode), " ", adviceSummary(balance));
-  const obstacles = balance.obstacles.map((sentence) => element("p", "warn cause", sentence));
-  const notes = balance.notes.map((sentence) => element("p", "muted", sentence));
-  document.getElementById("balance").lastChild.prepend(summary, ...obstacles, ...notes);
 }
 
 function showPartitions({ attention, attentionCount, moves, cluster }) {
-  const partition = ["Partition", (p) => name(`${p.topic}-${p.partition}`)];
+  const partition = ["Partition", (p) => link({ topic: p.topic }, `${p.topic}-${p.partition}`, "name")];
   const problems = [
     partition,
     ["Problem", (p) => badge(...PROBLEMS[p.problem])],
@@ -305,52 +267,22 @@ function showPartitions({ attention, attentionCount, moves, cluster }) {
   fill("moves", moves, moving, { total: cluster.partitions.reassigning });
 }
 
-function showTopics({ topics, reports, cluster }, rate) {
-  const sizes = new Map();
-  for (const topic of reports.flatMap((report) => report.topics)) {
-    sizes.set(topic.name, (sizes.get(topic.name) ?? 0) + (topic.sizeBytes ?? NaN));
-  }
-  const isTiered = topics.some((topic) => Number.isFinite(topic.tierBytes));
-  const columns = [
-    ["Topic", (topic) => name(topic.name, topic.internal ? "muted" : "")],
-    ["WAL profile", (topic) => profileLabel(topic.walProfile)],
-    ["Partitions", (topic) => count(topic.partitions), "number"],
-    ["Replicas", (topic) => count(topic.replicas), "number"],
-    ["On disks", (topic) => bytes(sizes.get(topic.name)), "number"],
-    ...(isTiered ? [["In the tier", (topic) => bytes(topic.tierBytes ?? NaN), "number"]] : []),
-    ["In/s", (topic) => count(rate(topic.name, "producedRecords")), "number"],
-    ["Out/s", (topic) => count(rate(topic.name, "fetchedRecords")), "number"],
-  ];
-  const internalLast = topics.toSorted((a, b) => a.internal - b.internal);
-  fill("topics", internalLast, columns, { total: cluster.topics, empty: "No topics yet." });
+function showLists(status, rate, filter) {
+  const { reports } = status;
+  showTopics(status, rate, filter ? "No topic matches." : "No topics yet.");
+  const more = sum(reports.map((report) => report.moreGroups));
+  showGroups("groups", reports.flatMap((report) => report.groups), more, filter ? "No group matches." : "No consumer groups.");
 }
 
-function showGroups({ reports }) {
-  const groups = reports.flatMap((report) => report.groups);
-  groups.sort((a, b) => b.lagMs - a.lagMs || b.lagRecords - a.lagRecords || b.uncommittedRecords - a.uncommittedRecords || a.id.localeCompare(b.id));
-  const lag = (group, text) => span(group.lagMs > BEHIND_MS ? "warn" : "", text);
-  const columns = [
-    ["Group", (group) => name(group.id)],
-    ["State", (group) => badge({ Stable: "good", Empty: "muted" }[group.state] ?? "warn", group.state)],
-    ["Topics", (group) => name(list(group.topics), "muted")],
-    ["Members", (group) => count(group.members), "number"],
-    ["Lag", (group) => lag(group, count(group.lagRecords)), "number"],
-    ["Oldest unread", (group) => lag(group, age(group.lagMs)), "number"],
-    ["Without a commit", (group) => count(group.uncommittedRecords), "number"],
-  ];
-  const total = groups.length + sum(reports.map((report) => report.moreGroups));
-  fill("groups", groups, columns, { total, empty: "No consumer groups." });
-}
-
-export function show(status) {
+export function show(status, filter) {
   const { cluster, brokerId, reports } = status;
-  const rate = rates(status);
+  const rate = rates(status, filter);
   const missing = cluster.brokers.filter(({ id }) => !reports.some((report) => report.brokerId === id));
   const note = missing.length ? span("warn", ` · no report from broker ${list(missing.map(({ id }) => id))}`) : "";
   document.getElementById("source").replaceChildren(`Cluster ${cluster.clusterId}, as broker ${brokerId} sees it`, note);
   document.getElementById("verdict").replaceChildren(verdict(status));
-  const parts = [showUnoptimised, showSaturated, showTiles, showCauses, showBrokers, showCommit, showTier, showLinks, showBalance, showPartitions, showTopics, showGroups];
-  for (const part of parts) part(status, rate);
+  const parts = [showUnoptimised, showSaturated, showTiles, showCauses, showBrokers, showCommit, showTier, showLinks, showBalance, showPartitions, showLists];
+  for (const part of parts) part(status, rate, filter);
 }
 
 /** An old verdict must not pass for a current one. */

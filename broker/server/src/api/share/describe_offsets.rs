@@ -19,7 +19,7 @@ use super::{admit, failed};
 use crate::api::access::{Access, Operation, Resource};
 use crate::api::{Api, ApiKey, Close, Reply, Request, Serve, Unchanged, name_of};
 use crate::broker::Broker;
-use crate::monitoring::lag::high_watermarks;
+use crate::monitoring::lag::offsets;
 
 pub const API: Api =
     Api { key: ApiKey::DescribeShareGroupOffsets, min: 0, max: 1, serve: Serve::Call(serve) };
@@ -46,9 +46,9 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
 /// The number of records that each partition has yet to deliver; -1 if its start or its end is unknown.
 async fn lags(broker: &Broker, found: Vec<Option<Progress>>) -> Vec<i64> {
     let partitions = found.iter().flatten().map(|progress| progress.partition).collect();
-    let ends = high_watermarks(broker, partitions).await;
+    let ends = offsets(broker, partitions).await;
     let lag = |progress: Progress| {
-        let end = ends.get(&progress.partition)?;
+        let end = ends.get(&progress.partition)?.high_watermark;
         Some((end - progress.start - progress.done).max(0))
     };
     found.into_iter().map(|progress| progress.and_then(lag).unwrap_or(-1)).collect()
