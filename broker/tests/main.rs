@@ -32,6 +32,7 @@ mod sasl;
 mod scrub;
 mod share;
 mod stalled_disk;
+mod status_page;
 mod tier;
 mod tls;
 mod tools;

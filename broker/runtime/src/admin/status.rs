@@ -6,6 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::Uri;
 use chronik_core::balance::BalancePlan;
+use chronik_core::feature_level::SAFE_DEFAULTS_LEVEL;
 use chronik_core::health::{self, BrokerFacts, ClusterFacts, Condition};
 use chronik_core::link::status::{Lag, LinkStatus, State as LinkState};
 use chronik_core::metadata::image::NO_LEADER;
@@ -149,7 +150,10 @@ fn partitions(image: &MetadataImage) -> impl Iterator<Item = PartitionEntry<'_>>
 fn problems(image: &MetadataImage, cluster: &Cluster, reports: &[BrokerReport]) -> Vec<health::Problem> {
     let brokers = image.brokers().values().map(|broker| {
         let report = reports.iter().find(|report| report.broker_id == broker.broker_id.0);
-        BrokerFacts::new(broker, report.map(|report| report.condition.unwrap_or(Condition::recorded(broker))))
+        // Older versions tell no condition, and the oldest cannot be asked.
+        let has_answered = report.is_some() || image.feature_level() < SAFE_DEFAULTS_LEVEL;
+        let condition = report.and_then(|report| report.condition).unwrap_or(Condition::recorded(broker));
+        BrokerFacts::new(broker, has_answered.then_some(condition))
     });
     let facts = ClusterFacts {
         has_controller: cluster.controller_id.is_some(),
