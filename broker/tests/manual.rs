@@ -66,6 +66,12 @@ fn every_setting_is_documented() {
     assert_eq!(missing.collect::<Vec<_>>(), [""; 0]);
 }
 
+/// The page says once where a range without an upper limit ends.
+fn without_largest_integer(values: &str) -> String {
+    let [of_32_bits, of_64_bits] = [i64::from(i32::MAX), i64::MAX].map(|largest| format!(" to {largest}"));
+    values.replace(&of_32_bits, "").replace(&of_64_bits, "")
+}
+
 /// The row of a table of settings, from the code. A cell stays if it only adds links and code marks, or is a link.
 fn generated_row(row: &str, link: &Regex) -> Option<String> {
     let ["", names, meaning, values, default, live, ""] = row.split('|').collect::<Vec<_>>()[..] else {
@@ -79,7 +85,7 @@ fn generated_row(row: &str, link: &Regex) -> Option<String> {
     };
     let cells = [
         cell(meaning, key.doc),
-        cell(values, &key.allowed()),
+        cell(values, &without_largest_integer(&key.allowed())),
         cell(default, &format!("`{}`", key.default).replace("``", "")),
         cell(live, if key.is_live() { "yes" } else { "" }),
     ];
