@@ -146,16 +146,15 @@ async function contents(page) {
   chronik("topics create orders --partitions 6 --config chronik.wal.profile=high");
   chronik("topics create payments --partitions 3 --config chronik.wal.profile=low");
   chronik("topics create clicks --partitions 12 --config chronik.wal.profile=ultra");
-  const admin = kafka.admin();
-  await admin.createTopics({ topics: [{ topic: "invoices", replicaAssignment: [{ partition: 0, replicas: [1, 2] }] }] });
-  chronik("configs alter --topic invoices --config min.insync.replicas=2");
+  chronik("topics create invoices --partitions 1");
   const producer = kafka.producer({ createPartitioner: Partitioners.DefaultPartitioner });
   await producer.connect();
   const record = { value: "contents ".repeat(100), timestamp: `${Date.now() - 12 * 60_000}` };
-  for (let i = 0; i < 24; i++) await producer.send({ topic: "invoices", messages: Array(500).fill(record) });
+  const fillWith = async (topic) => {
+    for (let i = 0; i < 24; i++) await producer.send({ topic, messages: Array(500).fill(record) });
+  };
+  await fillWith("invoices");
   chronik("groups reset-offsets accounting --topic invoices --to-offset 3500");
-  const move = { topic: "invoices", partitionAssignment: [{ partition: 0, replicas: [1, 3] }] };
-  await admin.alterPartitionReassignments({ topics: [move] });
   const consumers = await Promise.all([consume("shipping", "orders"), consume("fraud-check", "payments")]);
   // A backfill shows the profiles apart, but would leave an unoptimised broker no time for the page.
   const clicks = isUnoptimised ? "--rate 3000" : "--record-bytes 1024 --records-per-batch 256";
@@ -167,16 +166,26 @@ async function contents(page) {
   await shows(page, "#topics tr", /^paymentslow33/);
   await shows(page, "#groups tr", /^accountingEmptyinvoices08,5001\d min0$/);
   await shows(page, "#groups tr", /^shippingStableorders1/);
-  await shows(page, "#attention tr", /^invoices-0would not survive/);
-  await shows(page, "#causes tr", /^Too few replicas are configured1 would not survive.*invoices$/);
-  await shows(page, "#moves tr", /^invoices-01, 21, 33$/);
   // Three lines of fifteen points in each plot.
   await page.waitForFunction(() => {
     const isLong = (line) => line.getAttribute("d").split("L").length > 15;
     return [...document.querySelectorAll("figure")].every((plot) => [...plot.querySelectorAll("path")].filter(isLong).length >= 3);
   });
-  await page.screenshot({ path: screenshot, fullPage: true });
+  assert.ok(await page.locator("#causes").isHidden());
+  const plots = await page.locator("#plots").boundingBox();
+  const clip = { x: 0, y: 0, width: page.viewportSize().width, height: plots.y + plots.height + 12 };
+  await page.screenshot({ path: screenshot, fullPage: true, clip });
   loads.forEach((child) => child.kill("SIGKILL"));
+
+  const admin = kafka.admin();
+  await admin.createTopics({ topics: [{ topic: "receipts", replicaAssignment: [{ partition: 0, replicas: [1, 2] }] }] });
+  chronik("configs alter --topic receipts --config min.insync.replicas=2");
+  await fillWith("receipts");
+  const move = { topic: "receipts", partitionAssignment: [{ partition: 0, replicas: [1, 3] }] };
+  await admin.alterPartitionReassignments({ topics: [move] });
+  await shows(page, "#attention tr", /^receipts-0would not survive/);
+  await shows(page, "#causes tr", /^Too few replicas are configured1 would not survive.*receipts$/);
+  await shows(page, "#moves tr", /^receipts-01, 21, 33$/);
   await Promise.all([admin, producer, ...consumers].map((client) => client.disconnect()));
 
   chronik("groups reset-offsets --topic orders --to-earliest", MARKUP);
@@ -188,7 +197,7 @@ async function contents(page) {
   kill(3);
   await shows(page, "#brokers tr", /^3fenced/);
   await shows(page, "#attention tr", "under-replicated");
-  await shows(page, "#causes tr", /^Broker 3 has stopped, or cannot be reached\d+ under-replicated(clicks|orders|payments)/);
+  await shows(page, "#causes tr", /^Broker 3 has stopped, or cannot be reached\d+ under-replicated(clicks|invoices|orders|payments)/);
   const causes = await page.locator("#causes").boundingBox();
   assert.ok(causes.y < page.viewportSize().height / 2, "the problems are on the first screen");
   await saveAs(page, "degraded");

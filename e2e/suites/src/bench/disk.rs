@@ -14,9 +14,9 @@ use anyhow::{Result, ensure};
 use chronik_faultfs::limited::{FileSystem, Limits};
 use clap::ValueEnum;
 
-use self::brokers::Program;
+pub use self::brokers::{Latency, Program};
 pub use self::cases::Case;
-use self::run::{Measured, Run};
+pub use self::run::{Measured, Run};
 use super::Testbed;
 use super::table::{cell, columns, ms};
 
@@ -36,7 +36,7 @@ pub enum Model {
 }
 
 impl Model {
-    fn limits(self) -> Option<Limits> {
+    pub fn limits(self) -> Option<Limits> {
         let gp3_times = |speed: f64| Limits {
             bytes_per_second: 125e6 * speed,
             operations_per_second: 3000.0 * speed,

@@ -123,6 +123,9 @@ fn check_requirements(dir: &Path) -> Result<()> {
     if let Some(missing) = Missing::of(&[&JAVA[..], &[OPENSSL], &PROGRAMS].concat()) {
         anyhow::bail!("{missing}");
     }
+    if let Some(why) = chronik_faultfs::mount::unavailable() {
+        anyhow::bail!("limited disks cannot be modelled: {why}");
+    }
 
     let space = rustix::fs::statvfs(dir)?;
     let free_gib = (space.f_bavail * space.f_frsize) >> 30;

@@ -29,8 +29,8 @@ const LEGEND: &str = "Latencies: p50 / p99 in ms. low, high, ultra: 100 small re
                       of one record, which takes three writes in a row.\nMB/s: of each busy topic. of alone: their sum over that \
                       without quiet topics. busy: the part of a disk's bandwidth in use.\nKafka has no profiles, and does not flush.";
 
-struct Measured {
-    probes: BTreeMap<String, Latency>,
+pub struct Measured {
+    pub probes: BTreeMap<String, Latency>,
     /// The rate of each topic that the neighbour writes, in MB/s, and their sum without quiet topics.
     rates: Vec<f64>,
     rate_alone: Option<f64>,
@@ -68,7 +68,6 @@ pub fn run(
     selection: &Selection<'_>,
     neighbours: &[Neighbour],
 ) -> Result<()> {
-    let java = Java { root, jars: bed.jars()?, file: "Neighbours.java" };
     let programs = selection.programs(bed);
     let models = if selection.models.is_empty() { &[Model::Gp3] } else { selection.models };
 
@@ -79,11 +78,8 @@ pub fn run(
             eprintln!("{} on {}", name_of(&neighbour), name_of(&model));
             let mut results = Vec::new();
             for &program in programs.iter().filter(|program| neighbour.runs_on(**program)) {
-                let mut brokers = Brokers::start(bed, program, model, neighbour.brokers())?;
-                let load = Load { neighbour, model, java, bed };
-                let measured = measure(&mut brokers, &load, selection.seconds.unwrap_or(SECONDS));
-                results.push((program, measured.context(program.name())?));
-                brokers.remove()?;
+                let seconds = selection.seconds.unwrap_or(SECONDS);
+                results.push((program, measure(bed, root, (program, model, neighbour), seconds)?));
             }
 
             let kafka = results.iter().find(|(program, _)| program.is_kafka()).map(|(_, measured)| measured);
@@ -97,7 +93,22 @@ pub fn run(
     Ok(())
 }
 
-fn measure(brokers: &mut Brokers<'_>, load: &Load<'_>, seconds: f64) -> Result<Measured> {
+/// One program beside one neighbour, with new disks and brokers.
+pub(in crate::bench) fn measure(
+    bed: &Testbed<'_>,
+    root: &Path,
+    (program, model, neighbour): (Program<'_>, Model, Neighbour),
+    seconds: f64,
+) -> Result<Measured> {
+    let java = Java { root, jars: bed.jars()?, file: "Neighbours.java" };
+    let mut brokers = Brokers::start(bed, program, model, neighbour.brokers())?;
+    let measured =
+        probe(&mut brokers, &Load { neighbour, model, java, bed }, seconds).context(program.name())?;
+    brokers.remove()?;
+    Ok(measured)
+}
+
+fn probe(brokers: &mut Brokers<'_>, load: &Load<'_>, seconds: f64) -> Result<Measured> {
     for profile in PROFILES {
         brokers.create_topic(profile, 1, Some(profile))?;
     }

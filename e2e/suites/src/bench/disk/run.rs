@@ -46,7 +46,7 @@ impl Measured {
 }
 
 pub struct Run<'a> {
-    pub(super) bed: &'a Testbed<'a>,
+    pub(in crate::bench) bed: &'a Testbed<'a>,
     pub program: Program<'a>,
     pub model: Model,
     pub case: Case,

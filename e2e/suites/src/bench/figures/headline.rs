@@ -2,26 +2,30 @@
 
 use std::collections::BTreeMap;
 
-use super::markdown::{self, number, wrapped};
-use super::notes;
+use super::markdown::{self, Losses, number, wrapped};
+use super::notes::SATURATION_MARK;
 use super::origin::Origin;
 use super::sections::{
-    IDLE_MEMORY, LARGE_BATCHES, MANY_PRODUCERS, NEW_START, ONE_PRODUCER, P50, P99, RATE, Section,
+    BESIDE_BACKFILL, DISK_SHARE, IDLE_MEMORY, LARGE_BATCHES, MANY_PRODUCERS, NEW_START, ONE_PRODUCER, P50,
+    P99, RATE, SATURATING_BATCHES, Section,
 };
 use super::store::Finished;
 use super::table::{Better, Column, Line, Table};
 use crate::bench::{CHRONIK, KAFKA};
 
 /// The section and the load of each line, and its name in the README.
-const LOADS: [(Section, &str, &str); 6] = [
+const LOADS: [(Section, &str, &str); 8] = [
     (Section::OneBroker, MANY_PRODUCERS, "one broker, 128 producers"),
     (Section::OneBroker, ONE_PRODUCER, "one broker, one producer"),
     (Section::Throughput, LARGE_BATCHES, "one broker, large batches"),
     (Section::ThreeBrokers, MANY_PRODUCERS, "three replicas, 128 producers"),
     (Section::ThreeBrokers, ONE_PRODUCER, "three replicas, one producer"),
     (Section::ThreeBrokers, LARGE_BATCHES, "three replicas, large batches"),
+    (Section::LimitedDisk, BESIDE_BACKFILL, "modelled cloud disk, a quiet topic beside a backfill"),
+    (Section::LimitedDisk, SATURATING_BATCHES, "modelled cloud disk, batches of 256 KiB"),
 ];
-const COLUMNS: [(&str, Better); 3] = [(RATE, Better::Higher), (P50, Better::Lower), (P99, Better::Lower)];
+const COLUMNS: [(&str, Better); 4] =
+    [(RATE, Better::Higher), (P50, Better::Lower), (P99, Better::Lower), (DISK_SHARE, Better::Higher)];
 
 type Sections = BTreeMap<Section, Finished>;
 
@@ -29,37 +33,27 @@ type Sections = BTreeMap<Section, Finished>;
 pub fn block(origin: &Origin, sections: &Sections) -> String {
     let introduction = format!(
         "These are Chronik's figures, with their ratios to those of Apache Kafka {} in the same run. Chronik flushes on \
-         every replica; Kafka, with its default settings, does not flush. Large batches come from Kafka's Java \
-         producer; otherwise, each request has one record of 256 bytes. Producers use `acks=all`, except for the \
-         small requests to one broker. Measured with {}, on {} × {}; the brokers share these processors with the \
-         load generator.",
+         every replica; Kafka, with its default settings, does not flush. Measured with {}, on {} × {}, which the \
+         brokers share with the load generator.",
         origin.kafka,
         origin.program(),
         origin.machine.cpus,
         origin.machine.cpu
     );
-    let mut paragraphs = vec![markdown::warning(origin).to_owned() + &wrapped(&introduction, "")];
+    let mut paragraphs = vec![markdown::warning(origin).to_owned() + &wrapped(&introduction)];
 
     let table = table(sections);
     let of_chronik: Vec<&Line> = table.lines.iter().filter(|line| line.server == CHRONIK).collect();
-    paragraphs.push(markdown::grid(&table, &of_chronik));
+    paragraphs.push(markdown::grid(&table, &of_chronik, Losses::Plain));
+    paragraphs.push(wrapped(&format!(
+        "≈ may be noise. {SATURATION_MARK} Kafka lacked processor time, so expect other ratios on a larger machine."
+    )));
+    paragraphs.extend(memory_and_start(sections).as_deref().map(wrapped));
 
-    let mut notes = vec![
-        "In **bold** figures, Kafka is ahead. With ≈, the rounds overlap, so the difference may be noise."
-            .to_owned(),
-    ];
-    notes.extend(notes::saturation(&table));
-    notes.extend(memory_and_start(sections));
-    paragraphs.push(markdown::list(&notes));
-
-    if let Some(latency) = first_table(sections, Section::TailLatency) {
+    if sections.contains_key(&Section::TailLatency) {
         paragraphs.push(
             "![Produce latency of three brokers by percentile](docs/reference/latency.svg)\n".to_owned(),
         );
-        let saturation = notes::saturation(latency).unwrap_or_default();
-        let caption =
-            format!("In the plot, three brokers with 100 partitions share the processors. {saturation}");
-        paragraphs.push(wrapped(caption.trim_end(), ""));
     }
     paragraphs.join("\n")
 }

@@ -3,21 +3,27 @@
 use super::notes;
 use super::origin::Origin;
 use super::table::{Line, Table};
+use crate::bench::KAFKA;
 use crate::bench::table::grouped;
 
 /// The width to which the manual's prose is wrapped.
 const WIDTH: usize = 120;
 
+/// How the figures in which Kafka is ahead are printed.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Losses {
+    Bold,
+    Plain,
+}
+
 /// A table with all its lines and notes.
 pub fn with_notes(table: &Table) -> String {
-    let mut notes = notes::comparisons(table);
-    notes.extend(table.remarks.iter().cloned());
-    notes.push(notes::conditions(table));
-    format!("{}\n{}", grid(table, &table.lines.iter().collect::<Vec<_>>()), list(&notes))
+    let notes = [table.remarks.as_slice(), &[notes::conditions(table)]].concat().join(" ");
+    format!("{}\n{}", grid(table, &table.lines.iter().collect::<Vec<_>>(), Losses::Bold), wrapped(&notes))
 }
 
 /// Some lines of a table. Columns that would say nothing are left out.
-pub fn grid(table: &Table, lines: &[&Line]) -> String {
+pub fn grid(table: &Table, lines: &[&Line], losses: Losses) -> String {
     let has_loads = lines.iter().any(|line| !line.load.is_empty());
     let has_servers = lines.iter().any(|line| line.server != lines[0].server);
     let has_figures = |column: &usize| lines.iter().any(|line| line.figure(*column).is_some());
@@ -30,15 +36,23 @@ pub fn grid(table: &Table, lines: &[&Line]) -> String {
     titles.extend(columns.iter().map(|&column| table.columns[column].title.clone()));
     let mut text = row(&titles) + &alignment;
 
-    let mut previous_load = "";
+    let mut previous_load = None;
     for line in lines {
-        let load = if line.load == previous_load { "" } else { &line.load };
-        previous_load = &line.load;
-
+        let is_first = previous_load.replace(&line.load) != Some(&line.load);
         let mut cells = Vec::new();
-        cells.extend(has_loads.then(|| load.to_owned()));
+        cells.extend(has_loads.then(|| if is_first { line.load.clone() } else { String::new() }));
         cells.extend(has_servers.then(|| line.server.clone()));
-        cells.extend(columns.iter().map(|&column| cell(table, line, column)));
+
+        // Without a column of loads, the mark stands at Kafka's name.
+        let is_marked = if has_loads { is_first } else { line.server == KAFKA };
+        if is_marked
+            && notes::is_saturated(table, line)
+            && let Some(name) = cells.first_mut()
+        {
+            *name += &format!(" {}", notes::SATURATION_MARK);
+        }
+
+        cells.extend(columns.iter().map(|&column| cell(table, line, column, losses)));
         text += &row(&cells);
     }
     text
@@ -48,14 +62,15 @@ fn row(cells: &[String]) -> String {
     format!("| {} |\n", cells.join(" | "))
 }
 
-/// A figure with its ratio to Kafka's. For Chronik, it is bold if Kafka is ahead, and has `≈` if that may be noise.
-fn cell(table: &Table, line: &Line, column: usize) -> String {
+/// A figure with its ratio to Kafka's. For Chronik, it has `≈` if the difference may be noise.
+fn cell(table: &Table, line: &Line, column: usize, losses: Losses) -> String {
     let Some(figure) = line.figure(column).map(number) else { return "-".to_owned() };
     let Some(comparison) = table.compare(line, column) else { return figure };
 
     let digits = if comparison.ratio < 0.1 { 3 } else { 2 };
     let noise = if comparison.is_noise && !line.is_kafka() { "≈" } else { "" };
-    let bold = if comparison.is_kafka_ahead && !line.is_kafka() { "**" } else { "" };
+    let is_loss = comparison.is_kafka_ahead && !line.is_kafka();
+    let bold = if is_loss && losses == Losses::Bold { "**" } else { "" };
     format!("{bold}{figure} ({noise}{:.digits$}×){bold}", comparison.ratio)
 }
 
@@ -99,12 +114,8 @@ pub fn warning(origin: &Origin) -> &'static str {
     if origin.is_quick { "**These figures are from a quick trial, and mean nothing.**\n\n" } else { "" }
 }
 
-pub fn list(items: &[String]) -> String {
-    items.iter().map(|item| wrapped(&format!("- {item}"), "  ")).collect()
-}
-
-/// Breaks a paragraph into lines, of which all but the first begin with `indent`.
-pub fn wrapped(paragraph: &str, indent: &str) -> String {
+/// Breaks a paragraph into lines.
+pub fn wrapped(paragraph: &str) -> String {
     let mut lines: Vec<String> = Vec::new();
     for word in paragraph.split(' ') {
         match lines.last_mut() {
@@ -112,8 +123,7 @@ pub fn wrapped(paragraph: &str, indent: &str) -> String {
                 line.push(' ');
                 line.push_str(word);
             }
-            Some(_) => lines.push(format!("{indent}{word}")),
-            None => lines.push(word.to_owned()),
+            _ => lines.push(word.to_owned()),
         }
     }
     lines.join("\n") + "\n"

@@ -1,69 +1,15 @@
-//! What a reader must know beside a table: where Kafka is ahead, what is noise, and when processors were lacking.
+//! What a reader must know beside a table: when processors were lacking, and how often it was measured.
 
-use super::table::{Comparison, Line, Table};
-use crate::bench::CHRONIK;
+use super::table::{Line, Table};
 
 /// Processors that are at least this busy are saturated.
 const SATURATED: f64 = 0.9;
+/// Marks a load under which Kafka has saturated them. Each page explains it once.
+pub const SATURATION_MARK: &str = "†";
 
-/// The notes on the lines of Chronik, as sentences.
-pub fn comparisons(table: &Table) -> Vec<String> {
-    let ahead = figures_where(table, |comparison| comparison.is_kafka_ahead);
-    let noise = figures_where(table, |comparison| comparison.is_noise);
-    let notes = [
-        ahead.map(|figures| format!("**Kafka is ahead** (bold): {figures}.")),
-        noise.map(|figures| format!("The rounds overlap (≈), so the difference may be noise: {figures}.")),
-        saturation(table),
-    ];
-    notes.into_iter().flatten().collect()
-}
-
-/// Names figures of Chronik, such as "*one producer* (p50 ms, p99 ms)". `None` if there are none.
-fn figures_where(table: &Table, holds: fn(Comparison) -> bool) -> Option<String> {
-    let mut named = Vec::new();
-    // The figures of other acknowledgement modes only get their marks, or the notes would be longer than the table.
-    for line in table.lines.iter().filter(|line| line.server == CHRONIK) {
-        let columns =
-            (0..table.columns.len()).filter(|&column| table.compare(line, column).is_some_and(holds));
-        let titles: Vec<&str> = columns.map(|column| table.columns[column].title.as_str()).collect();
-        if titles.is_empty() {
-            continue;
-        }
-
-        let titles = titles.join(", ");
-        named.push(if line.load.is_empty() { titles } else { format!("*{}* ({titles})", line.load) });
-    }
-    (!named.is_empty()).then(|| named.join("; "))
-}
-
-/// The loads under which Kafka, with default settings, has saturated the processors.
-pub fn saturation(table: &Table) -> Option<String> {
-    let of_chronik: Vec<&Line> = table.lines.iter().filter(|line| line.server == CHRONIK).collect();
-    let (mut loads, mut with_kafka, mut with_chronik) = (Vec::new(), Vec::new(), Vec::new());
-    for line in &of_chronik {
-        if let Some(busy) = table.kafka_beside(line).and_then(Line::busy)
-            && busy >= SATURATED
-        {
-            loads.push(format!("*{}*", line.load));
-            with_kafka.push(busy);
-            with_chronik.extend(line.busy());
-        }
-    }
-    if loads.is_empty() {
-        return None;
-    }
-
-    let loads = if loads.len() == of_chronik.len() {
-        "throughout".to_owned()
-    } else {
-        format!("for {}", loads.join("; "))
-    };
-    Some(format!(
-        "**Kafka lacked processor time** {loads}: the processors were {} busy (with Chronik: {}). Expect other \
-         ratios on a larger machine.",
-        percent_range(&with_kafka),
-        percent_range(&with_chronik)
-    ))
+/// Whether Kafka, with default settings, has saturated the processors under the load of this line.
+pub fn is_saturated(table: &Table, line: &Line) -> bool {
+    table.kafka_beside(line).and_then(Line::busy).is_some_and(|busy| busy >= SATURATED)
 }
 
 /// The number of rounds, and the time that the hypervisor took.
@@ -83,13 +29,6 @@ pub fn conditions(table: &Table) -> String {
         text += &format!(" Steal time in the worst run: {}.", percent(worst));
     }
     text
-}
-
-/// The lowest and the highest part, or one of them if they look the same.
-fn percent_range(parts: &[f64]) -> String {
-    let lowest = percent(parts.iter().copied().fold(1.0, f64::min));
-    let highest = percent(parts.iter().copied().fold(0.0, f64::max));
-    if lowest == highest { lowest } else { format!("{lowest} to {highest}") }
 }
 
 fn percent(part: f64) -> String {

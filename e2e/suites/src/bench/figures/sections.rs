@@ -2,8 +2,10 @@
 
 mod clients;
 mod footprint;
+mod limited_disk;
 mod producers;
 mod tail_latency;
+mod write_path;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -19,6 +21,9 @@ use crate::bench::rounds::Rounds;
 pub const MANY_PRODUCERS: &str = "128 producers";
 pub const ONE_PRODUCER: &str = "one producer";
 pub const LARGE_BATCHES: &str = "large batches";
+pub const SATURATING_BATCHES: &str = "batches of 256 KiB, 6 partitions";
+pub const BESIDE_BACKFILL: &str = "beside a backfill";
+pub const DISK_SHARE: &str = "of the disk's bandwidth";
 pub const RATE: &str = "records/s";
 pub const P50: &str = "p50 ms";
 pub const P99: &str = "p99 ms";
@@ -31,6 +36,8 @@ pub enum Section {
     OneBroker,
     ThreeBrokers,
     TailLatency,
+    WritePath,
+    LimitedDisk,
     Throughput,
     Compression,
     Security,
@@ -61,6 +68,8 @@ impl Section {
             Section::OneBroker => producers::one_broker(place),
             Section::ThreeBrokers => producers::three_brokers(place),
             Section::TailLatency => tail_latency::measure(place),
+            Section::WritePath => write_path::measure(place),
+            Section::LimitedDisk => limited_disk::measure(place),
             Section::Throughput => clients::throughput(place),
             Section::Compression => clients::compression(place),
             Section::Security => producers::security(place),

@@ -68,28 +68,28 @@ fn a_table_has_ratios_marks_and_notes() {
     let expected = "\
 | load | server | records/s | p99 ms |
 |---|---|---:|---:|
-| 128 producers | Chronik | 2,000 (2.00×) | **3.00 (≈1.50×)** |
+| 128 producers † | Chronik | 2,000 (2.00×) | **3.00 (≈1.50×)** |
 |  | Kafka | 1,000 | 2.00 |
 |  | Kafka, flushing | 50.0 (0.050×) | 20.0 (10.00×) |
 
-- **Kafka is ahead** (bold): *128 producers* (p99 ms).
-- The rounds overlap (≈), so the difference may be noise: *128 producers* (p99 ms).
-- **Kafka lacked processor time** throughout: the processors were 97% busy (with Chronik: 60%). Expect other ratios on a
-  larger machine.
-- Medians of 3 rounds. Steal time in the worst run: 2%.
+Medians of 3 rounds. Steal time in the worst run: 2%.
 ";
     assert_eq!(with_notes(&example()), expected);
 }
 
 #[test]
-fn only_the_saturated_loads_are_named() {
+fn only_the_saturated_loads_are_marked() {
     let mut table = example();
     for server in ["Chronik", "Kafka"] {
         table.lines.push(Line { load: "one producer".to_owned(), ..line(server, &[[1.0, 1.0]], 0.5) });
     }
-    assert!(
-        with_notes(&table).contains("**Kafka lacked processor time** for *128 producers*: the processors")
-    );
+    let text = with_notes(&table);
+    assert!(text.contains("| 128 producers † |") && text.contains("| one producer |"), "{text}");
+
+    let mut without_loads = example();
+    without_loads.lines.iter_mut().for_each(|line| line.load.clear());
+    let text = with_notes(&without_loads);
+    assert!(text.contains("| Kafka † |") && text.matches('†').count() == 1, "{text}");
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn a_clear_lead_with_idle_processors_needs_no_note() {
     let text =
         with_notes(&table(vec![line("Chronik", &[[2.0, 1.0]], 0.99), line("Kafka", &[[1.0, 2.0]], 0.8)]));
     assert!(
-        text.ends_with("|\n\n- One run, so the noise is unknown. Steal time in the worst run: 2%.\n"),
+        text.ends_with("|\n\nOne run, so the noise is unknown. Steal time in the worst run: 2%.\n"),
         "{text}"
     );
 }
@@ -133,7 +133,7 @@ fn both_pages_name_the_commit_and_the_processor() {
     for text in [&texts.readme, &texts.benchmarks] {
         assert!(text.contains("`abc123`") && text.contains("Z80"), "{text}");
     }
-    assert!(texts.readme.contains("| one broker, 128 producers | 2,000 (2.00×) | **3.00 (≈1.50×)** |"));
+    assert!(texts.readme.contains("| one broker, 128 producers † | 2,000 (2.00×) | 3.00 (≈1.50×) |"));
     assert_eq!(texts.benchmarks.matches("Not measured.").count(), Section::all().len() - 1);
 }
 

@@ -40,7 +40,7 @@ struct Runs {
     warmup: f64,
 }
 
-const READINGS: [Reading<Sample>; 5] = [
+pub(super) const READINGS: [Reading<Sample>; 5] = [
     (RATE, Higher, |sample| Some(sample.records_per_second)),
     (P50, Lower, |sample| Some(sample.p50_us? / 1e3)),
     (P99, Lower, |sample| Some(sample.p99_us? / 1e3)),
@@ -129,7 +129,7 @@ fn table(rows: &[Measured], readings: &[Reading<Sample>]) -> Result<Table> {
     Ok(table)
 }
 
-fn load_name(load: Load) -> &'static str {
+pub(super) fn load_name(load: Load) -> &'static str {
     match load {
         Load::Loop(1) => ONE_PRODUCER,
         Load::Loop(_) => MANY_PRODUCERS,

@@ -1,0 +1,128 @@
+//! The section on the write path: io_uring beside `pwrite`, and the adaptive group commit beside a fixed interval and the other
+//! profiles.
+
+use std::mem::swap;
+
+use anyhow::{Context, Result, ensure};
+use chronik_rig::kafka;
+use chronik_rig::server::{Server, chronik_cluster};
+
+use super::Workplace;
+use super::producers::{READINGS, load_name};
+use crate::bench::figures::table::Better::Lower;
+use crate::bench::figures::table::{Line, Reading, Table};
+use crate::bench::load::{Setup, Size};
+use crate::bench::pressure::{self, Pressure};
+use crate::bench::rounds::Rounds;
+use crate::bench::rows::{self, Load, Row, Sample, Target};
+use crate::bench::{CHRONIK, KAFKA, write_back};
+
+/// A server in a table. A broker tunes itself to the policy in use, so each gets a process of its own.
+struct Variant {
+    name: &'static str,
+    target: Target,
+    settings: &'static [&'static str],
+}
+
+const fn with_profile(name: &'static str, profile: &'static str) -> Variant {
+    Variant { name, target: Target::Chronik(profile), settings: &[] }
+}
+
+const OF_KAFKA: Variant = Variant { name: KAFKA, target: Target::Kafka(false), settings: &[] };
+const ENGINES: [Variant; 3] = [
+    Variant { settings: &["chronik.wal.engine=required"], ..with_profile("Chronik, io_uring", "high") },
+    Variant { settings: &["chronik.wal.engine=disabled"], ..with_profile("Chronik, pwrite", "high") },
+    OF_KAFKA,
+];
+const FIXED: [&str; 2] =
+    ["chronik.wal.profile.fixed.policy=fixed", "chronik.wal.profile.fixed.max.delay.us=100000"];
+const POLICIES: [Variant; 5] = [
+    with_profile(CHRONIK, "high"),
+    with_profile("Chronik, low", "low"),
+    with_profile("Chronik, ultra", "ultra"),
+    Variant { settings: &FIXED, ..with_profile("Chronik, every 100 ms", "fixed") },
+    OF_KAFKA,
+];
+
+/// One variant under one load.
+struct Runs {
+    variant: usize,
+    row: Row,
+    samples: Vec<Sample>,
+    pressures: Vec<Pressure>,
+}
+
+pub fn measure(place: &Workplace<'_>) -> Result<Vec<Table>> {
+    let bed = &place.bed;
+    let mut setup = Setup::new(bed.program, bed.jars, bed.dir, bed.disk);
+    setup.kafka = kafka::cluster(bed.jars()?, &bed.dir.join("kafka"), 1).context(KAFKA)?;
+    setup.warm_up(&row(&OF_KAFKA, Load::Loop(128)), size(place), place.quick)?;
+
+    let engines =
+        compare(place, &mut setup, &ENGINES, &[Load::Loop(1), Load::Loop(128), Load::LargeLoop(32)])?;
+    let policies = compare(place, &mut setup, &POLICIES, &[Load::Loop(1), Load::Loop(128)])?;
+    Ok(vec![engines, policies])
+}
+
+fn size(place: &Workplace<'_>) -> Size {
+    Size { warmup: 1.0, duration: place.size(2.0, 1.0), mib: 0 }
+}
+
+fn row(variant: &Variant, load: Load) -> Row {
+    let partitions = if load == Load::Loop(1) { 1 } else { 3 };
+    Row { load, ..rows::row(variant.name, variant.name, variant.target, 1, partitions) }
+}
+
+/// No broker for Kafka's variant.
+fn start(place: &Workplace<'_>, variant: &Variant) -> Result<Vec<Server>> {
+    if variant.name == KAFKA {
+        return Ok(Vec::new());
+    }
+    let dir = place.bed.dir.join(variant.name.replace(", ", "-").replace(' ', "-"));
+    let settings: Vec<String> = variant.settings.iter().map(ToString::to_string).collect();
+    chronik_cluster(place.bed.program, &dir, &settings, 1).context(variant.name)
+}
+
+fn compare(
+    place: &Workplace<'_>,
+    setup: &mut Setup<'_>,
+    variants: &[Variant],
+    loads: &[Load],
+) -> Result<Table> {
+    let mut brokers: Vec<Vec<Server>> =
+        variants.iter().map(|variant| start(place, variant)).collect::<Result<_>>()?;
+    let mut all = Vec::new();
+    for &load in loads {
+        let runs =
+            |(at, variant)| Runs { variant: at, row: row(variant, load), samples: vec![], pressures: vec![] };
+        all.extend(variants.iter().enumerate().map(runs));
+    }
+
+    for round in place.rounds(Rounds::after_warm_up(6)).iter() {
+        for runs in round.order(&mut all) {
+            write_back(setup.dir)?;
+            swap(&mut setup.chronik, &mut brokers[runs.variant]);
+            let measured = pressure::watch(|| setup.measure(&runs.row, size(place)));
+            swap(&mut setup.chronik, &mut brokers[runs.variant]);
+
+            let (sample, pressure) = measured?;
+            ensure!(sample.errors == 0, "{}: {} requests have failed", runs.row.title, sample.errors);
+            eprintln!("{round}  {:<24} {:>9.0}/s", runs.row.title, sample.records_per_second);
+            if round.is_counted() {
+                runs.samples.push(sample);
+                runs.pressures.push(pressure);
+            }
+        }
+    }
+    Ok(table(all))
+}
+
+fn table(all: Vec<Runs>) -> Table {
+    // A large batch counts as one.
+    let [rate, p50, p99, (_, _, processor_us), _] = READINGS;
+    let readings: [Reading<Sample>; 4] = [rate, p50, p99, ("CPU us per request", Lower, processor_us)];
+    let line = |runs: Runs| {
+        Line::new(load_name(runs.row.load), runs.row.title, &readings, &runs.samples).under(runs.pressures)
+    };
+    Table { lines: all.into_iter().map(line).collect(), ..Table::new(&readings) }
+}
