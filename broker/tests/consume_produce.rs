@@ -136,3 +136,24 @@ fn short_runs_reach_all_partitions(shell: &Shell) -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn following_up_to_an_end_starts_at_the_beginning() -> Result<()> {
+    let cluster = Cluster::new(1, "")?;
+    cluster.expect("topics create t --partitions 1", "").await?;
+    cluster.shell.output("produce t", b"a\nb\nc\n")?;
+    assert_eq!(cluster.shell.output("consume t --group g --follow --before-offset 2", b"")?, "a\nb\n");
+    assert_eq!(cluster.shell.output("consume t --group g", b"")?, "c\n");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_stops_at_a_record_that_the_broker_rejects() -> Result<()> {
+    let cluster = Cluster::new(1, "")?;
+    cluster.expect("topics create t --partitions 1 --config cleanup.policy=compact", "").await?;
+    let lines = [r#"{"key":"k","value":"a"}"#, r#"{"value":"b"}"#, r#"{"key":"k","value":"c"}"#].join("\n");
+    let error = cluster.shell.refusal("produce t --format lossless", lines.as_bytes())?;
+    assert!(error.contains("line 2: ") && error.contains("missing from line 2 on"), "{error}");
+    assert_eq!(cluster.shell.output("consume t", b"")?, "a\n");
+    Ok(())
+}

@@ -120,6 +120,39 @@ async fn command_page_plan_and_operator_agree_on_each_state_of_a_broker() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_lost_majority_is_named_by_command_and_page() -> Result<()> {
+    let mut cluster = Cluster::new(3, "")?;
+    let controller = cluster.voters(&[1, 2, 3]).await?;
+    cluster.expect("topics create t --partitions 3", "").await?;
+    let (first, survivor) = (controller % 3 + 1, (controller + 1) % 3 + 1);
+    cluster.kill(first);
+    cluster.expect("cluster status", "under-replicated").await?;
+    cluster.kill(controller);
+
+    let check = async || {
+        let health: Value = serde_json::from_slice(&cluster.shell.command("cluster health --json").output()?.stdout)?;
+        let page = get(&cluster, survivor, "/v1/status")?;
+        ensure!(page["problems"] == health["problems"], "page: {}, health: {health}", page["problems"]);
+        ensure!(about_brokers(&health["problems"]).len() == 2 && health.to_string().contains("no-controller"), "{health}");
+        Ok(())
+    };
+    eventually(check).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn health_gets_past_a_server_that_hangs_and_names_why_none_answers() -> Result<()> {
+    let cluster = Cluster::new(1, "")?;
+    let hanging = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let address = hanging.local_addr()?.to_string();
+    Shell { server: format!("{address},{}", cluster.shell.server) }.output("cluster health", b"")?;
+
+    drop(hanging);
+    let output = Shell { server: address }.command("cluster health").output()?;
+    ensure!(String::from_utf8(output.stdout)?.contains("Connection refused"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn health_waits_for_a_cluster_to_start() -> Result<()> {
     let mut cluster = Cluster::new(0, "")?;
     ensure!(cluster.shell.refusal("cluster health --wait 1s", b"")?.contains("the cluster is not healthy"));

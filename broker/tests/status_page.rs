@@ -1,5 +1,6 @@
 //! The data behind the status page's views of one topic and one group. `cargo xtask page` tests the page itself.
 
+use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 
 use anyhow::{Result, ensure};
@@ -56,6 +57,29 @@ async fn each_broker_describes_a_topic_and_a_group_by_pages() -> Result<()> {
         }
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_never_commits_is_shown_with_its_records() -> Result<()> {
+    let cluster = Cluster::new(1, "")?;
+    cluster.expect("topics create t --partitions 2", "").await?;
+    cluster.shell.output("produce t --partition 1", b"one\ntwo\n")?;
+
+    let line = "--topic t --group g --consumer-property enable.auto.commit=false --bootstrap-server";
+    let mut command = cluster.shell.command(line);
+    command.arg0("kafka-console-consumer");
+    let mut consumer = command.arg(&cluster.running[&1].bootstrap).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    let check = async || {
+        let group = get(&cluster, 1, "/v1/group?name=g")?;
+        let (partition, member) = (&group["partitions"][0], &group["members"][0]);
+        ensure!(partition["partition"] == 1 && partition["uncommittedRecords"] == 2, "{group}");
+        ensure!(member["uncommittedRecords"] == 2, "{group}");
+        Ok(())
+    };
+    let result = eventually(check).await;
+    consumer.kill()?;
+    consumer.wait()?;
+    result
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -86,7 +86,8 @@ impl ConsumeArgs {
     }
 
     fn selection(&self) -> Selection {
-        let usual = if self.follow && !self.from_beginning { Start::Latest } else { Start::Earliest };
+        let has_end = self.before_offset.is_some() || self.before_time.is_some();
+        let usual = if self.follow && !self.from_beginning && !has_end { Start::Latest } else { Start::Earliest };
         let start = self.from_time.map(Start::Time).or(self.offset).unwrap_or(usual);
         let waits = self.follow || self.timeout_ms.is_some();
         let end = End { waits, before_offset: self.before_offset, before_time: self.before_time };
@@ -121,6 +122,9 @@ pub(super) fn start(text: &str) -> Result<Start, String> {
     }
     if let Some(time) = text.strip_prefix("s@") {
         return time::parse(time).map(Start::Time).map_err(|e| e.to_string());
+    }
+    if text.starts_with("e@") {
+        return Err("use --before-time to stop at a time".to_owned());
     }
     match text.parse::<i64>() {
         Ok(offset) if text.starts_with('-') => Ok(Start::BeforeEnd(offset.saturating_neg())),

@@ -42,7 +42,7 @@ pub(super) struct ProduceOptions {
     #[arg(long, short)]
     pub partition: Option<i32>,
     /// Input format [default: value]
-    #[arg(long, value_enum, conflicts_with_all = ["key_separator", "null_marker", "whole"])]
+    #[arg(long, value_enum)]
     pub format: Option<Format>,
     /// Text between key and value; \t is a tab, and \x1f the character with this hexadecimal code
     #[arg(long, short, short_alias = 'K', value_name = "TEXT", value_parser = unescape)]
@@ -141,6 +141,12 @@ pub fn run(args: ProduceArgs) -> Result<()> {
 
 /// Sends the lines of standard input.
 pub(super) async fn produce(client: &mut Client, topic: &str, args: &ProduceOptions) -> Result<()> {
+    let splits_lines = args.key_separator.is_some() || args.null_marker.is_some() || args.whole;
+    ensure!(
+        args.format != Some(Format::Lossless) || !splits_lines,
+        "--format lossless cannot be used with --key-separator, --null-marker or --whole"
+    );
+
     let partitions = partitions(client, topic).await?;
     if let Some(partition) = args.partition {
         check_partition(topic, partitions.len(), partition).map_err(|why| anyhow!(why))?;
@@ -395,20 +401,27 @@ impl Sender<'_> {
                         self.sequences[partition].wrapping_add(batch.len() as i32) & i32::MAX;
                 }
                 Err(ClientError::Refused(why)) if RECORD_ERRORS.contains(&why.code) => match batch {
+                    // A copy stops, as it does at a malformed line.
+                    [entry] if self.args.format == Some(Format::Lossless) => {
+                        bail!("line {}: {why}; {}", entry.line, self.missing_from(batch))
+                    }
                     [entry] => self.fail(entry.line, why),
                     _ => {
                         let (first, second) = batch.split_at(batch.len() / 2);
                         batches.extend([second, first]);
                     }
                 },
-                Err(error) => {
-                    let others = self.open.iter().filter_map(|open| open.entries.first());
-                    let first = others.chain(batch.first()).map(|entry| entry.line).min().unwrap_or(1);
-                    return Err(error).context(format!("lines may be missing from line {first} on"));
-                }
+                Err(error) => return Err(error).context(self.missing_from(batch)),
             }
         }
         Ok(())
+    }
+
+    /// Tells which lines are affected if sending stops at this batch.
+    fn missing_from(&self, failed: &[Entry]) -> String {
+        let others = self.open.iter().filter_map(|open| open.entries.first());
+        let first = others.chain(failed.first()).map(|entry| entry.line).min().unwrap_or(1);
+        format!("lines may be missing from line {first} on")
     }
 
     fn batch(&self, entries: &[Entry], sequence: i32) -> Result<Bytes> {

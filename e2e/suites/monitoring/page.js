@@ -79,7 +79,7 @@ async function lag(page) {
 
   await open(page, "#topic-groups", "billing");
   await shows(page, "#group-partitions tbody tr:first-child", /^orders2700/);
-  await shows(page, "#group-partitions tbody tr:first-child td:nth-child(8)", owners.get(2));
+  await shows(page, "#group-partitions tbody tr:first-child td:nth-child(9)", owners.get(2));
   await shows(page, "#group-members tbody tr:first-child", owners.get(2));
   await shows(page, "#group-members", MARKUP);
   await shows(page, "#group-rebalance", / ago: .*member/);
@@ -95,6 +95,7 @@ async function lag(page) {
   }
   await page.goto(`${address}#group=missing`);
   await shows(page, "#error", 'there is no group "missing"');
+  await shows(page, "#verdict", "All in sync");
   assert.ok(await page.locator("#group").isHidden());
   await Promise.all(consumers.map((consumer) => consumer.disconnect()));
 

@@ -55,6 +55,8 @@ pub struct MemberLag {
     pub member: MemberName,
     pub partitions: usize,
     pub lag_records: Option<i64>,
+    /// The records in its partitions without a committed offset.
+    pub uncommitted_records: Option<i64>,
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -67,6 +69,8 @@ pub struct GroupPartition {
     pub lag_records: Option<i64>,
     /// The age of the oldest unread record.
     pub lag_ms: Option<i64>,
+    /// All its records, if the group has no committed offset. The group may have skipped them or not.
+    pub uncommitted_records: Option<i64>,
     /// The first of the members that consume it.
     pub member: Option<MemberName>,
     /// More than one only in a share group.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use axum::http::Uri;
+use chronik_controller::Quorum;
 use chronik_core::balance::BalancePlan;
 use chronik_core::feature_level::SAFE_DEFAULTS_LEVEL;
 use chronik_core::health::{self, BrokerFacts, ClusterFacts, Condition};
@@ -147,7 +148,7 @@ fn partitions(image: &MetadataImage) -> impl Iterator<Item = PartitionEntry<'_>>
     })
 }
 
-fn problems(image: &MetadataImage, cluster: &Cluster, reports: &[BrokerReport]) -> Vec<health::Problem> {
+fn problems(image: &MetadataImage, cluster: &Cluster, quorum: &Quorum, reports: &[BrokerReport]) -> Vec<health::Problem> {
     let brokers = image.brokers().values().map(|broker| {
         let report = reports.iter().find(|report| report.broker_id == broker.broker_id.0);
         // Older versions tell no condition, and the oldest cannot be asked.
@@ -155,8 +156,10 @@ fn problems(image: &MetadataImage, cluster: &Cluster, reports: &[BrokerReport]) 
         let condition = report.and_then(|report| report.condition).unwrap_or(Condition::recorded(broker));
         BrokerFacts::new(broker, has_answered.then_some(condition))
     });
+    // Without a majority, nobody takes the place of a dead controller, and this broker still names it.
+    let has_answered = |id: i32| !quorum.is_uncertain || reports.iter().any(|report| report.broker_id == id);
     let facts = ClusterFacts {
-        has_controller: cluster.controller_id.is_some(),
+        has_controller: cluster.controller_id.is_some_and(has_answered),
         brokers: brokers.collect(),
         offline_partitions: cluster.partitions.offline,
         partitions_under_min_isr: cluster.partitions.under_min_isr,
@@ -208,7 +211,7 @@ pub async fn status(State(admin): State<Arc<Admin>>, uri: Uri) -> Result<Json<St
     let topics = || image.topics().filter(|topic| filter.has_topic(&topic.name));
     let status = Status {
         broker_id: broker.config.broker_id.0,
-        problems: problems(&image, &cluster, &reports),
+        problems: problems(&image, &cluster, &quorum, &reports),
         cluster,
         caught_up_voters: ids(&quorum.caught_up),
         causes: causes.worst_first(),

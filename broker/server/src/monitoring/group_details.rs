@@ -2,10 +2,11 @@
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::iter::once;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_coordinators::group::lag::{GroupLag, PartitionLag, records};
+use chronik_coordinators::group::lag::{GroupLag, PartitionLag, records, uncommitted_records};
 use chronik_coordinators::group::{Answer, AssignedMember, Call};
 use chronik_core::internal_topics::OFFSETS_TOPIC;
 use chronik_core::metadata::MetadataImage;
@@ -60,7 +61,7 @@ pub async fn own(broker: &Arc<Broker>, id: String, page: usize) -> GroupResponse
     let image = broker.metadata.image();
     let mut rows = rows(&group, &image);
     let member_lags = member_lags(&members, &rows);
-    rows.sort_by_key(|row| Reverse(row.lag.records()));
+    rows.sort_by_key(|row| Reverse(row.lag.records().max(uncommitted_records(once(row.lag)))));
 
     let details = GroupDetails {
         summary: report::summary(&group, &Filter::All, at_ms),
@@ -124,15 +125,18 @@ fn name_of(member: &AssignedMember) -> MemberName {
 
 fn member_lags(members: &[AssignedMember], rows: &[Row<'_>]) -> Vec<MemberLag> {
     let by_id: HashMap<_, _> = rows.iter().filter_map(|row| Some((row.id?, row.lag))).collect();
-    let lag_of =
-        |member: &AssignedMember| records(member.partitions.iter().filter_map(|id| by_id.get(id).copied()));
-    let mut lags: Vec<_> = members.iter().map(|member| (member, lag_of(member))).collect();
-    lags.sort_by_key(|(_, lag)| Reverse(*lag));
+    let lags = members.iter().map(|member| {
+        let partitions = || member.partitions.iter().filter_map(|id| by_id.get(id).copied());
+        (member, records(partitions()), uncommitted_records(partitions()))
+    });
+    let mut lags: Vec<_> = lags.collect();
+    lags.sort_by_key(|(_, lag, uncommitted)| Reverse(*lag.max(uncommitted)));
 
-    let first = lags.into_iter().take(MEMBERS_MAX).map(|(member, lag_records)| MemberLag {
+    let first = lags.into_iter().take(MEMBERS_MAX).map(|(member, lag_records, uncommitted_records)| MemberLag {
         member: name_of(member),
         partitions: member.partitions.len(),
         lag_records,
+        uncommitted_records,
     });
     first.collect()
 }
@@ -155,6 +159,7 @@ fn partitions(page: &[Row<'_>], members: &[AssignedMember], at_ms: i64) -> Vec<G
             high_watermark: row.lag.unread.map(|unread| unread.high_watermark),
             lag_records: row.lag.records(),
             lag_ms: row.lag.age_ms(at_ms),
+            uncommitted_records: uncommitted_records(once(row.lag)),
             member: consumers.first().map(|member| name_of(member)),
             member_count: consumers.len(),
         }

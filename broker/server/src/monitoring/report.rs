@@ -179,13 +179,15 @@ fn wal(broker: &Broker) -> WalReport {
 pub(super) fn summary(group: &GroupLag, filter: &Filter, now_ms: i64) -> GroupReport {
     let is_counted = |topic: &&TopicLag| !matches!(filter, Filter::Topic(name) if *name != topic.name);
     let partitions = || group.topics.iter().filter(is_counted).flat_map(|topic| &topic.partitions);
+    // A share group also has no topics if the share coordinator has not answered.
+    let is_known = !group.is_share_group || !group.topics.is_empty();
     GroupReport {
         id: group.id.clone(),
         state: group.state.to_string(),
         members: group.members,
         topics: group.topics.iter().map(|topic| topic.name.clone()).collect(),
-        lag_records: records(partitions()),
-        lag_ms: age_ms(partitions(), now_ms),
+        lag_records: records(partitions()).filter(|_| is_known),
+        lag_ms: age_ms(partitions(), now_ms).filter(|_| is_known),
         uncommitted_records: uncommitted_records(partitions()),
     }
 }

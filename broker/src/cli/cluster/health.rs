@@ -1,10 +1,10 @@
 //! `chronik cluster health`: tells by its exit status whether a cluster is healthy, or waits until it is.
 
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use chronik_client::{ClientError, ResponseError};
+use chronik_client::{Client, ClientError};
 use chronik_core::health::Problem;
 use chronik_service::units;
 use clap::Args;
@@ -13,10 +13,12 @@ use tokio::time::{sleep, timeout};
 
 use super::status::Status;
 use crate::cli::retry::note_wait;
-use crate::cli::{Server, count, is_refused};
+use crate::cli::{Server, count};
 
 /// A broker that hangs must not keep a check waiting for the client's usual timeouts.
-const CHECK_LIMIT: Duration = Duration::from_secs(10);
+const CHECK_LIMIT: Duration = Duration::from_secs(20);
+/// How long a bootstrap server may take before the next one is tried.
+const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 const CHECK_PAUSE: Duration = Duration::from_millis(250);
 /// The user learns what the command waits for after this time, and then each time that it has doubled.
 const FIRST_NOTE_AFTER: Duration = Duration::from_secs(3);
@@ -80,20 +82,36 @@ pub async fn run(server: &Server, args: &HealthArgs, out: &mut impl Write) -> Re
     Ok(())
 }
 
+/// Connects to the first bootstrap server that answers soon.
+async fn connect(server: &Server) -> Result<Client, ClientError> {
+    let mut addresses = server.bootstrap.split(',').peekable();
+    loop {
+        let address = addresses.next().unwrap_or_default().to_owned();
+        let one = Server { bootstrap: address.clone(), ..server.clone() };
+        let timed_out = |_| Err(ClientError::Connect { address, source: ErrorKind::TimedOut.into() });
+        match timeout(CONNECT_LIMIT, one.connect()).await.unwrap_or_else(timed_out) {
+            Err(error) if error.is_transient() && addresses.peek().is_some() => {}
+            result => return result,
+        }
+    }
+}
+
 /// Fails only for what waiting does not mend, such as a wrong password.
 async fn check(server: &Server, args: &HealthArgs) -> Result<Health, ClientError> {
-    let ask = async { Status::of(&mut server.connect().await?).await };
+    let ask = async { Status::of(&mut connect(server).await?).await };
     let status = match timeout(CHECK_LIMIT, ask).await {
         Ok(Ok(status)) => status,
-        Ok(Err(error)) if error.is_transient() => return Ok(Health::unreachable(error.to_string())),
+        Ok(Err(error)) if error.is_transient() => {
+            return Ok(Health::unreachable(format!("{:#}", anyhow::Error::from(error))));
+        }
         Ok(Err(error)) => return Err(error),
         Err(_) => return Ok(Health::unreachable(format!("no answer within {} s", CHECK_LIMIT.as_secs()))),
     };
 
     let facts = status.facts();
     // Without this right, the brokers do not tell their conditions either.
-    if let Err(error) = status.quorum
-        && is_refused(&error, ResponseError::ClusterAuthorizationFailed.code())
+    if status.is_denied()
+        && let Err(error) = status.quorum
     {
         return Err(error);
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use chronik_client::{
-    BrokerFacts, Client, ClientError, Members, Partition, Quorum, Resource, Topic, error_name,
+    BrokerFacts, Client, ClientError, Members, Partition, Quorum, Resource, ResponseError, Topic, error_name,
 };
 use chronik_common::metrics::TierReport;
 use chronik_core::health::{ClusterFacts, Condition, Fault};
@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use super::admin::AdminOptions;
 use super::reassignments::topics_without_copies;
-use crate::cli::Table;
+use crate::cli::{Table, is_refused};
 
 /// The status must not wait for an admin server behind a firewall.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -67,10 +67,7 @@ pub(super) struct Status {
 impl Status {
     pub async fn of(client: &mut Client) -> Result<Status, ClientError> {
         let members = client.members().await?;
-        // A broker answers only once it has caught up, so the partitions are read afterwards.
         let brokers = client.broker_facts(&members).await;
-        let mut topics = topics_without_copies(client).await?;
-        topics.sort_by_key(|topic| topic.internal);
 
         // A missing controller is to be shown, not waited for. Only a broker that has just stopped is replaced by another.
         let usual = client.set_retry_limit(Duration::ZERO);
@@ -79,6 +76,14 @@ impl Status {
             answered => answered,
         };
         client.set_retry_limit(usual);
+
+        // A broker answers only once it has caught up, so the partitions are read last. Only a controller knows which replicas are
+        // being added.
+        let mut topics = match quorum {
+            Ok(_) => topics_without_copies(client).await?,
+            Err(_) => client.cluster(None).await?.topics,
+        };
+        topics.sort_by_key(|topic| topic.internal);
 
         let mut status = Status {
             members,
@@ -120,6 +125,12 @@ impl Status {
 
     fn controller(&self) -> Option<i32> {
         self.quorum.as_ref().map_or(self.members.controller, |quorum| Some(quorum.leader))
+    }
+
+    /// Whether the user lacks the right to ask about the quorum and the brokers' conditions.
+    pub fn is_denied(&self) -> bool {
+        let code = ResponseError::ClusterAuthorizationFailed.code();
+        self.quorum.as_ref().is_err_and(|error| is_refused(error, code))
     }
 
     pub fn facts(&self) -> ClusterFacts {
@@ -195,6 +206,10 @@ impl Status {
             problems.push("tier: uploads are behind, see `chronik tier status`".to_owned());
         }
 
+        if self.is_denied() {
+            problems.push("the controller and the brokers were not checked: that needs Describe on the cluster".to_owned());
+            return problems;
+        }
         let Ok(quorum) = &self.quorum else {
             problems.push(
                 "without a controller, no topic can be changed, and no partition leader can be elected: \
@@ -279,6 +294,7 @@ impl Status {
         writeln!(out, "Cluster     {}", self.members.cluster_id)?;
         match (&self.quorum, self.members.controller) {
             (Ok(quorum), _) => writeln!(out, "Controller  {}", quorum.leader)?,
+            (Err(_), Some(id)) if self.is_denied() => writeln!(out, "Controller  {id}")?,
             (Err(error), Some(id)) => {
                 writeln!(out, "Controller  {id}, which does not answer: {}", short(error))?
             }
@@ -485,6 +501,14 @@ ID  ADDRESS    RACK  STATE   LEADS  QUORUM      LAG
         );
         status.quorum = Ok(Quorum { leader: 2, committed: 5, replicas: [1, 2, 3, 4, 5].map(replica).into() });
         assert_eq!(status.problems().len(), 1);
+    }
+
+    #[test]
+    fn a_missing_right_is_not_taken_for_an_outage() {
+        let mut status = status();
+        let code = ResponseError::ClusterAuthorizationFailed.code();
+        status.quorum = Err(chronik_client::Refusal { code, message: None, what: String::new() }.into());
+        assert!(status.problems().last().unwrap().ends_with("needs Describe on the cluster"));
     }
 
     #[test]

@@ -11,6 +11,7 @@ const LAG_COLUMNS = [
   ["Lag", (row) => span(lagLevel(row), count(row.lagRecords)), "number"],
   ["Oldest unread", (row) => span(lagLevel(row), age(row.lagMs)), "number"],
 ];
+const UNCOMMITTED_COLUMN = ["Without a commit", (row) => count(row.uncommittedRecords), "number"];
 
 /** `more` is the number of groups that the brokers have left out. */
 export function showGroups(id, groups, more, empty) {
@@ -21,7 +22,7 @@ export function showGroups(id, groups, more, empty) {
     ["Topics", (group) => name(list(group.topics), "muted")],
     ["Members", (group) => count(group.members), "number"],
     ...LAG_COLUMNS,
-    ["Without a commit", (group) => count(group.uncommittedRecords), "number"],
+    UNCOMMITTED_COLUMN,
   ];
   const sorted = groups.toSorted((a, b) => byLag(a, b) || a.id.localeCompare(b.id));
   fill(id, sorted, columns, { total: groups.length + more, empty });
@@ -45,6 +46,7 @@ export function showGroup({ summary, groupType, coordinator, lastRebalance, memb
     ["Members", count(summary.members)],
     ["Lag", count(summary.lagRecords), lagLevel(summary)],
     ["Oldest unread", age(summary.lagMs), lagLevel(summary)],
+    ["Without a commit", count(summary.uncommittedRecords)],
     ["Coordinator", `broker ${coordinator}`],
   ]);
 
@@ -57,6 +59,7 @@ export function showGroup({ summary, groupType, coordinator, lastRebalance, memb
     ["Topic", (p) => opener("topic", p.topic)],
     ["Partition", (p) => `${p.partition}`, "number"],
     ...LAG_COLUMNS,
+    UNCOMMITTED_COLUMN,
     ["Committed", (p) => count(p.committedOffset), "number"],
     ["End", (p) => count(p.highWatermark), "number"],
     ["Member", memberId, "spaced"],
@@ -70,6 +73,7 @@ export function showGroup({ summary, groupType, coordinator, lastRebalance, memb
     ...MEMBER_COLUMNS,
     ["Partitions", (member) => count(member.partitions), "number"],
     ["Lag", (member) => count(member.lagRecords), "number"],
+    UNCOMMITTED_COLUMN,
   ];
   fill("group-members", members, byMember, { total: summary.members, empty: "No members." });
 }

@@ -19,6 +19,7 @@ const [main, login, error, forget, input, filterInput] = ["main", "#login", "#er
 );
 
 class Unauthenticated extends Error {}
+class Refused extends Error {}
 
 let timer;
 /** Aborts the requests for a view that has been left. */
@@ -54,22 +55,31 @@ async function get(path, parameters, signal) {
   });
   if (response.status === 401) throw new Unauthenticated();
   const body = await response.json();
-  if (!response.ok) throw new Error(body.error);
+  if (!response.ok) throw new Refused(body.error);
   return body;
 }
 
-async function refresh({ kind, name, page, filter }, signal) {
-  if (kind) {
+/** Returns why the topic or group cannot be shown, or nothing. The cluster's status may be fine all the same. */
+async function refreshDetails({ kind, name, page }, signal) {
+  try {
     DETAILS[kind](await get(kind, { name, page }, signal), page);
     document.getElementById(kind).hidden = main.hidden = false;
+    return "";
+  } catch (failure) {
+    if (!(failure instanceof Refused)) throw failure;
+    document.getElementById(kind).hidden = true;
+    return `Cannot show this ${kind}: ${failure.message}.`;
   }
-  // Each view has the verdict, and the plots continue behind it.
-  const status = await get("status", { filter }, signal);
-  show(status, filter);
-  addSample(status.reports);
-  document.getElementById("overview").hidden = Boolean(kind);
+}
 
-  setError("");
+async function refresh(view, signal) {
+  const detailsError = view.kind ? await refreshDetails(view, signal) : "";
+  // Each view has the verdict, and the plots continue behind it.
+  const status = await get("status", { filter: view.filter }, signal);
+  show(status, view.filter);
+  addSample(status.reports);
+
+  setError(detailsError);
   main.classList.remove("stale");
   main.hidden = false;
   forget.hidden = !sessionStorage.getItem(TOKEN);
@@ -85,7 +95,7 @@ async function poll() {
     if (signal.aborted) return;
     // Without a token, each further request would be a failed authentication.
     if (failure instanceof Unauthenticated) return askForToken();
-    setError(`No current status: ${failure.name === "Error" ? failure.message : "the broker does not answer"}.`);
+    setError(`No current status: ${failure instanceof Refused ? failure.message : "the broker does not answer"}.`);
     showUnknown();
     main.classList.add("stale");
   }
@@ -95,7 +105,8 @@ async function poll() {
 /** A topic or a group stays hidden until its own figures have arrived. */
 function openView() {
   const { kind, name, filter } = currentView();
-  for (const view of ["overview", ...Object.keys(DETAILS)]) document.getElementById(view).hidden = true;
+  for (const view of Object.keys(DETAILS)) document.getElementById(view).hidden = true;
+  document.getElementById("overview").hidden = Boolean(kind);
   document.getElementById("opened").hidden = !kind;
   document.getElementById("opened-kind").textContent = kind ?? "";
   document.getElementById("opened-name").textContent = name ?? "";

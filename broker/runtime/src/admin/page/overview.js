@@ -65,13 +65,14 @@ function showSaturated({ reports }) {
   notice.replaceChildren(`${subject}, so producers are slowed down. Add bandwidth, operations or brokers.`);
 }
 
-function showTiles({ cluster: { brokers, partitions, controllerId }, topics }, rate, filter) {
+function showTiles({ cluster: { brokers, partitions, controllerId }, problems, topics }, rate, filter) {
+  const lacksController = problems.some(({ kind }) => kind === "no-controller");
   const running = brokers.filter((broker) => !broker.fenced).length;
   const total = (counter) => count(sum(topics.map((topic) => rate(topic.name, counter))));
   const scope = filter ? ", filtered" : "";
   fillTiles("tiles", [
     ["Brokers running", `${running} of ${brokers.length}`, running < brokers.length && "warn"],
-    ["Controller", controllerId === null ? "none" : `broker ${controllerId}`, controllerId === null && "bad"],
+    ["Controller", lacksController ? "none" : `broker ${controllerId}`, lacksController && "bad"],
     ["Partitions", count(partitions.total)],
     ["Under-replicated", count(partitions.underReplicated), partitions.underReplicated && "warn"],
     ["Offline", count(partitions.offline), partitions.offline && "bad"],
