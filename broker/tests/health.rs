@@ -130,10 +130,14 @@ async fn a_lost_majority_is_named_by_command_and_page() -> Result<()> {
     cluster.kill(controller);
 
     let check = async || {
-        let health: Value = serde_json::from_slice(&cluster.shell.command("cluster health --json").output()?.stdout)?;
+        let health: Value =
+            serde_json::from_slice(&cluster.shell.command("cluster health --json").output()?.stdout)?;
         let page = get(&cluster, survivor, "/v1/status")?;
         ensure!(page["problems"] == health["problems"], "page: {}, health: {health}", page["problems"]);
-        ensure!(about_brokers(&health["problems"]).len() == 2 && health.to_string().contains("no-controller"), "{health}");
+        ensure!(
+            about_brokers(&health["problems"]).len() == 2 && health.to_string().contains("no-controller"),
+            "{health}"
+        );
         Ok(())
     };
     eventually(check).await

@@ -68,7 +68,8 @@ async fn a_member_that_never_commits_is_shown_with_its_records() -> Result<()> {
     let line = "--topic t --group g --consumer-property enable.auto.commit=false --bootstrap-server";
     let mut command = cluster.shell.command(line);
     command.arg0("kafka-console-consumer");
-    let mut consumer = command.arg(&cluster.running[&1].bootstrap).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    let mut consumer =
+        command.arg(&cluster.running[&1].bootstrap).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     let check = async || {
         let group = get(&cluster, 1, "/v1/group?name=g")?;
         let (partition, member) = (&group["partitions"][0], &group["members"][0]);

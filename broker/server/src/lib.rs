@@ -9,6 +9,7 @@
 #![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::from_iter_instead_of_collect))]
 
 pub mod api;
+mod api_key;
 pub mod broker;
 pub mod build_info;
 pub mod monitoring;

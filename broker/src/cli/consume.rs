@@ -87,7 +87,8 @@ impl ConsumeArgs {
 
     fn selection(&self) -> Selection {
         let has_end = self.before_offset.is_some() || self.before_time.is_some();
-        let usual = if self.follow && !self.from_beginning && !has_end { Start::Latest } else { Start::Earliest };
+        let usual =
+            if self.follow && !self.from_beginning && !has_end { Start::Latest } else { Start::Earliest };
         let start = self.from_time.map(Start::Time).or(self.offset).unwrap_or(usual);
         let waits = self.follow || self.timeout_ms.is_some();
         let end = End { waits, before_offset: self.before_offset, before_time: self.before_time };

@@ -148,7 +148,12 @@ fn partitions(image: &MetadataImage) -> impl Iterator<Item = PartitionEntry<'_>>
     })
 }
 
-fn problems(image: &MetadataImage, cluster: &Cluster, quorum: &Quorum, reports: &[BrokerReport]) -> Vec<health::Problem> {
+fn problems(
+    image: &MetadataImage,
+    cluster: &Cluster,
+    quorum: &Quorum,
+    reports: &[BrokerReport],
+) -> Vec<health::Problem> {
     let brokers = image.brokers().values().map(|broker| {
         let report = reports.iter().find(|report| report.broker_id == broker.broker_id.0);
         // Older versions tell no condition, and the oldest cannot be asked.

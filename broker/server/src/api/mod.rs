@@ -10,7 +10,6 @@ mod audit;
 mod by_topic;
 mod data;
 mod groups;
-mod key;
 mod leader_hint;
 mod newer_versions;
 pub(crate) mod quota;
@@ -25,6 +24,7 @@ pub mod testing;
 mod tests;
 mod transactions;
 
+pub use crate::api_key::ApiKey;
 pub use access::Access;
 use chronik_core::metadata::MetadataImage;
 use chronik_protocol::ids::{TopicId, Uuid};
@@ -33,7 +33,6 @@ pub use data::fetch;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::TopicName;
 use kafka_protocol::protocol::StrBytes;
-pub use key::ApiKey;
 pub use newer_versions::Unchanged;
 pub use request::{Close, Frame, FrameError, Reply, Request, RequestHead, RequestPermit, Responder};
 

@@ -43,7 +43,7 @@ use self::fetch_sessions::FetchSessions;
 use self::recent::Recent;
 use self::refused_batches::RefusedBatches;
 use self::throttler::Throttler;
-use crate::api::ApiKey;
+use crate::api_key::ApiKey;
 
 /// How many metadata changes of clients may wait for the controller. They outlive their requests, so the request budget
 /// does not limit them.

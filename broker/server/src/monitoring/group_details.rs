@@ -132,12 +132,13 @@ fn member_lags(members: &[AssignedMember], rows: &[Row<'_>]) -> Vec<MemberLag> {
     let mut lags: Vec<_> = lags.collect();
     lags.sort_by_key(|(_, lag, uncommitted)| Reverse(*lag.max(uncommitted)));
 
-    let first = lags.into_iter().take(MEMBERS_MAX).map(|(member, lag_records, uncommitted_records)| MemberLag {
-        member: name_of(member),
-        partitions: member.partitions.len(),
-        lag_records,
-        uncommitted_records,
-    });
+    let first =
+        lags.into_iter().take(MEMBERS_MAX).map(|(member, lag_records, uncommitted_records)| MemberLag {
+            member: name_of(member),
+            partitions: member.partitions.len(),
+            lag_records,
+            uncommitted_records,
+        });
     first.collect()
 }
 

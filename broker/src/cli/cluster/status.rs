@@ -207,7 +207,10 @@ impl Status {
         }
 
         if self.is_denied() {
-            problems.push("the controller and the brokers were not checked: that needs Describe on the cluster".to_owned());
+            problems.push(
+                "the controller and the brokers were not checked: that needs Describe on the cluster"
+                    .to_owned(),
+            );
             return problems;
         }
         let Ok(quorum) = &self.quorum else {
