@@ -51,11 +51,3 @@ impl ApiKey {
             && guard::request(self as i16).is_ok_and(|shape| version >= shape.flexible_from)
     }
 }
-
-impl TryFrom<i16> for ApiKey {
-    type Error = ();
-
-    fn try_from(key: i16) -> Result<ApiKey, ()> {
-        super::find(key).map(|api| api.key).ok_or(())
-    }
-}

@@ -131,6 +131,14 @@ pub fn find(api_key: i16) -> Option<&'static Api> {
     TABLE.iter().find(|api| api.key as i16 == api_key)
 }
 
+impl TryFrom<i16> for ApiKey {
+    type Error = ();
+
+    fn try_from(key: i16) -> Result<ApiKey, ()> {
+        find(key).map(|api| api.key).ok_or(())
+    }
+}
+
 /// The served APIs with their names, for the metrics.
 pub fn names() -> impl Iterator<Item = (i16, &'static str)> {
     TABLE.iter().map(|api| (api.key as i16, api.key.name()))
