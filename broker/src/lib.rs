@@ -1,5 +1,5 @@
 //! The tools and the load generator of the program `chronik`. This is not a stable interface. The broker itself is in
-//! `chronik-runtime` and the crates below it.
+//! `chronik-server-startup` and the crates below it.
 
 // `println!` and `eprintln!` panic when the output is closed, as in `chronik config | head`.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -10,13 +10,18 @@
 pub mod bench;
 pub mod cli;
 
-pub use chronik_background::placement;
-pub use chronik_common::{audit, control, logging, metrics};
-pub use chronik_config::{self as config, sasl};
-pub use chronik_coordination::{coordinator, group, txn};
-pub use chronik_peer as peer;
-pub use chronik_quorum::{self as quorum, controller};
-pub use chronik_replication as replication;
-pub use chronik_runtime::{admin, run};
-pub use chronik_server::{api, monitoring, net};
-pub use chronik_storage::{self as storage, clock, handle as partition};
+pub use chronik_base_logging as logging;
+pub use chronik_base_threads::control;
+pub use chronik_cluster_coordinators::{coordinator, group, txn};
+pub use chronik_cluster_monitoring::metrics;
+pub use chronik_cluster_peer as peer;
+pub use chronik_cluster_quorum::{self as quorum, controller};
+pub use chronik_cluster_replication as replication;
+pub use chronik_node_audit as audit;
+pub use chronik_node_config as config;
+pub use chronik_node_sasl as sasl;
+pub use chronik_server_admin as admin;
+pub use chronik_server_kafka::{api, monitoring, net};
+pub use chronik_server_startup as run;
+pub use chronik_server_startup::placement;
+pub use chronik_store_disk::{self as storage, clock, handle as partition};

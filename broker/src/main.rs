@@ -32,8 +32,8 @@ use chronik_broker::cli::transactions::{self, TransactionsArgs};
 use chronik_broker::cli::users::{self, UsersArgs};
 use chronik_broker::cli::wal::{self, WalArgs};
 use chronik_broker::cli::{install, is_closed_pipe, kafka_tools, note};
-use chronik_common::version;
-use chronik_config::{BrokerArgs, Config, ProcessContext};
+use chronik_cluster_monitoring::version;
+use chronik_node_config::{BrokerArgs, Config, ProcessContext};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
@@ -129,7 +129,7 @@ enum ConfigCommand {
 }
 
 fn main() {
-    chronik_service::panic::exit_on_panic("chronik");
+    chronik_base_threads::panic::exit_on_panic("chronik");
     version::set_commit(env!("BUILT_FROM_COMMIT"));
 
     // If the program was started under the name of one of Kafka's tools, it acts as that tool, and exits.
@@ -145,7 +145,7 @@ fn main() {
         None => run_broker(&cli.broker),
         Some(Command::Broker(args)) => run_broker(&args),
         Some(Command::Config { command: None, json }) => {
-            let keys = if json { configs::keys_as_json() } else { chronik_config::listing() };
+            let keys = if json { configs::keys_as_json() } else { chronik_node_config::listing() };
             std::io::stdout().write_all(keys.as_bytes()).map_err(Into::into)
         }
         Some(Command::Config { command: Some(ConfigCommand::Check { file }), .. }) => check_config(file),
@@ -197,7 +197,7 @@ fn in_one_line(e: &anyhow::Error) -> String {
 }
 
 fn check_config(file: PathBuf) -> Result<()> {
-    let (report, result) = chronik_config::check_file(file, &ProcessContext::current());
+    let (report, result) = chronik_node_config::check_file(file, &ProcessContext::current());
     std::io::stdout().write_all(report.as_bytes())?;
     Ok(result?)
 }
@@ -205,7 +205,7 @@ fn check_config(file: PathBuf) -> Result<()> {
 fn run_broker(args: &BrokerArgs) -> Result<()> {
     let filter = std::env::var("CHRONIK_LOG").ok();
     let shown = || format!("CHRONIK_LOG={}", filter.as_deref().unwrap_or_default());
-    chronik_common::logging::start(filter.as_deref()).with_context(shown)?;
+    chronik_base_logging::start(filter.as_deref()).with_context(shown)?;
 
     let process = ProcessContext::current();
     let config = Config::load(args, &process)?;
@@ -214,5 +214,5 @@ fn run_broker(args: &BrokerArgs) -> Result<()> {
     if let Some(limit) = process.memory_limit {
         allocator::watch(limit).context("cannot start the thread `allocator`")?;
     }
-    chronik_runtime::run::run(config)
+    chronik_server_startup::run(config)
 }

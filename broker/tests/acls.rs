@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use chronik_client::Connection;
-use chronik_core::security::acl::{Acl, Filter};
+use chronik_logic_data::security::acl::{Acl, Filter};
 use kafka_protocol::messages::MetadataRequest;
 
 use crate::common::cluster::{Cluster, eventually};

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use chronik_client::{BrokerFacts, Fault};
-use chronik_core::metadata::Impairment;
+use chronik_logic_data::metadata::Impairment;
 use serde_json::{Value, json};
 
 use crate::common::cluster::{Cluster, eventually};

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use bytes::{BufMut, Bytes, BytesMut};
+use chronik_base_protocol::ids::{ProducerEpoch, ProducerId as Id};
+use chronik_base_protocol::record_batch::{BatchBuilder, Batches, Crc, EndMarker, RecordIter};
 use chronik_client::{Client, NewTopic};
-use chronik_protocol::ids::{ProducerEpoch, ProducerId as Id};
-use chronik_protocol::record_batch::{BatchBuilder, Batches, Crc, EndMarker, RecordIter};
 use chronik_rig::server::Server;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};

@@ -5,7 +5,7 @@ use chronik_client::{Client, Resource};
 use chronik_rig::dev_cluster::ports;
 use chronik_rig::http::get;
 use chronik_rig::process::Run;
-use chronik_server::build_info::{IS_UNOPTIMISED, UNOPTIMISED_KEY};
+use chronik_server_kafka::build_info::{IS_UNOPTIMISED, UNOPTIMISED_KEY};
 use serde_json::Value;
 
 use crate::common::{PROGRAM, TIMEOUT, start, start_after};

@@ -54,7 +54,7 @@ impl Server {
     /// Serves until it is dropped.
     pub async fn serve(self: Arc<Self>, listener: TcpListener) {
         let plain = |stream| std::future::ready(Some(stream));
-        chronik_service::http::serve("the HTTP server", listener, router(self), plain).await;
+        chronik_base_net::http::serve("the HTTP server", listener, router(self), plain).await;
     }
 }
 
@@ -76,7 +76,7 @@ async fn readyz(State(server): State<Arc<Server>>) -> Response {
 
 async fn metrics(State(server): State<Arc<Server>>, headers: HeaderMap) -> Response {
     match server.metrics.encode() {
-        Ok(text) => chronik_service::metrics::response(&headers, text),
+        Ok(text) => chronik_base_net::metrics::response(&headers, text),
         Err(e) => (StatusCode::INTERNAL_SERVER_ERROR, e.to_string()).into_response(),
     }
 }
@@ -137,7 +137,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         tokio::spawn(Server::new(Arc::default()).serve(listener));
         let mut idle = Vec::new();
-        for _ in 0..chronik_service::http::CONNECTIONS_MAX {
+        for _ in 0..chronik_base_net::http::CONNECTIONS_MAX {
             idle.push(TcpStream::connect(address).await.unwrap());
         }
         let (mut probe, mut answer) = (TcpStream::connect(address).await.unwrap(), String::new());

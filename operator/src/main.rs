@@ -15,13 +15,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
+use chronik_base_threads::panic;
 use chronik_operator::context::{Context, Options};
 use chronik_operator::crd::{ChronikLink, ChronikTopic, ChronikUser};
 use chronik_operator::http::{self, Server};
 use chronik_operator::leader::Leader;
 use chronik_operator::metrics::Metrics;
 use chronik_operator::{cluster, cluster_domain, dependent, plugin, seccomp, unwatched, version};
-use chronik_service::panic;
 use clap::{Args, Parser, Subcommand};
 use futures::FutureExt;
 use tokio::signal::unix::{SignalKind, signal};

@@ -29,7 +29,7 @@ fn on_one_line(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use chronik_core::security::users::jaas::options;
+    use chronik_logic_data::security::users::jaas::options;
 
     use super::*;
 

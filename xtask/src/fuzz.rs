@@ -1,4 +1,4 @@
-//! `cargo xtask fuzz`: runs the targets in `broker/fuzz` with libFuzzer.
+//! `cargo xtask fuzz`: runs the targets in `broker/rigs/fuzz` with libFuzzer.
 //!
 //! Neither nightly nor cargo-fuzz is needed: the coverage instrumentation is LLVM's own pass, which the stable
 //! compiler runs too, and the `libfuzzer-sys` crate builds libFuzzer with g++. (AddressSanitizer is what stable
@@ -63,7 +63,9 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
 /// The names of the files in `fuzz_targets`.
 fn targets(root: &Path) -> Result<Vec<String>> {
     let mut names = Vec::new();
-    for entry in std::fs::read_dir(root.join("broker/fuzz/fuzz_targets")).context("listing fuzz targets")? {
+    for entry in
+        std::fs::read_dir(root.join("broker/rigs/fuzz/fuzz_targets")).context("listing fuzz targets")?
+    {
         let path = entry?.path();
         if let Some(name) = path.file_stem().filter(|_| path.extension().is_some_and(|e| e == "rs")) {
             names.push(name.to_string_lossy().into_owned());
@@ -81,7 +83,7 @@ fn build(root: &Path, work: &Path, targets: &[String]) -> Result<PathBuf> {
     cargo.args(["build", "--release", "--locked", "--target", &host]);
     cargo.args(targets.iter().flat_map(|target| ["--bin", target]));
     cargo.arg("--target-dir").arg(work);
-    cargo.current_dir(root.join("broker/fuzz"));
+    cargo.current_dir(root.join("broker/rigs/fuzz"));
     cargo.env("CARGO_ENCODED_RUSTFLAGS", RUSTFLAGS.join("\x1f")).env_remove("RUSTFLAGS");
     succeed(&mut cargo)?;
     Ok(work.join(host).join("release"))

@@ -128,7 +128,8 @@ fn sources_of(package: &Path) -> Sources {
 #[test]
 fn no_folders_depend_on_each_other() {
     let root = crate::root().unwrap();
-    let in_broker = fs::read_dir(root.join("broker")).unwrap().map(|entry| entry.unwrap().path());
+    let entries = ["broker", "broker/rigs"].into_iter().flat_map(|dir| fs::read_dir(root.join(dir)).unwrap());
+    let in_broker = entries.map(|entry| entry.unwrap().path());
     let packages = in_broker.chain(["broker", "operator", "e2e", "xtask"].map(|name| root.join(name)));
     for package in packages.filter(|package| package.join("Cargo.toml").exists()) {
         assert_eq!(circles(&sources_of(&package)), [""; 0], "in {}", package.display());
@@ -137,7 +138,7 @@ fn no_folders_depend_on_each_other() {
 
 #[test]
 fn an_upward_import_is_found() {
-    let storage = sources_of(&crate::root().unwrap().join("broker/storage"));
+    let storage = sources_of(&crate::root().unwrap().join("broker/store-disk"));
     for import in ["use crate::partition::Partition;", "fn f(_: &super::super::logs::LogManager) {}"] {
         let mut planted = storage.clone();
         planted.get_mut(&["wal", "pacer"].map(String::from)[..]).unwrap().insert_str(0, import);

@@ -13,8 +13,8 @@ use serde::Deserialize;
 
 /// The kind of messages, as their schemas' names end, and the file for their table.
 const OUTPUTS: [(&str, &str); 2] = [
-    ("Request", "broker/protocol/src/wire/guard/shapes.rs"),
-    ("Response", "broker/protocol/src/wire/guard/response_shapes.rs"),
+    ("Request", "broker/base-protocol/src/wire/guard/shapes.rs"),
+    ("Response", "broker/base-protocol/src/wire/guard/response_shapes.rs"),
 ];
 
 /// The size in memory of a decoded value: `StrBytes` and `Bytes`, `Vec`, `BTreeMap`.

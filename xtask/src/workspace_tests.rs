@@ -6,25 +6,24 @@ use chronik_rig::process::Run;
 
 use crate::test::steps::HARNESS;
 
-/// The crates of the product, as in ARCHITECTURE.md. Each uses only those of earlier layers.
-const LAYERS: [&[&str]; 13] = [
-    &["protocol", "tls", "workload"],
-    &["core", "service"],
-    &["client", "controller", "coordinators", "tier"],
-    &["storage"],
-    &["common"],
-    &["peer"],
-    &["quorum"],
-    &["config", "coordination", "replication"],
-    &["background"],
-    &["server", "operator"],
-    &["runtime"],
+/// The families of crates, as in ARCHITECTURE.md. A crate uses only its own family and earlier ones.
+const FAMILIES: [&[&str]; 10] = [
+    &["base", "workload"],
+    &["logic"],
+    &["client", "store"],
+    &["cluster"],
+    &["node"],
+    &["task"],
+    &["server"],
+    &["core", "operator"],
     &["broker"],
     &["sim"],
 ];
+/// The most crates that are compiled one after the other for the program.
+const CHAIN_MAX: usize = 11;
 /// These do no I/O.
-const PURE: [&str; 4] = ["protocol", "core", "controller", "coordinators"];
-const WITHOUT_TESTS: [&str; 1] = ["chronik-tls"];
+const PURE: [&str; 4] = ["base-protocol", "logic-data", "logic-controller", "logic-coordinators"];
+const WITHOUT_TESTS: [&str; 4] = ["chronik-base-clock", "chronik-base-net", "chronik-base-tls", "chronik-core"];
 /// Members that `cargo test` builds, but that are no part of the product.
 const FOR_TESTS: [&str; 2] = ["chronik-deps", "chronik-faultfs"];
 
@@ -44,21 +43,43 @@ fn names(arguments: &str) -> BTreeSet<String> {
     tree(arguments).iter().map(|line| line.split(' ').next().unwrap().to_owned()).collect()
 }
 
-fn layer(package: &str) -> Option<usize> {
-    let name = package.strip_prefix("chronik-")?;
-    LAYERS.iter().position(|layer| layer.contains(&name))
+fn family(package: &str) -> Option<usize> {
+    let name = package.strip_prefix("chronik-")?.split('-').next()?;
+    FAMILIES.iter().position(|family| family.contains(&name))
+}
+
+/// Each crate of the product, with those that it uses.
+fn uses() -> BTreeMap<String, BTreeSet<String>> {
+    let product = names("--depth 0").into_iter().filter(|name| !FOR_TESTS.contains(&name.as_str()));
+    product
+        .map(|package| {
+            let mut used = names(&format!("--package {package} --edges normal --all-features --depth 1"));
+            used.retain(|name| *name != package && name.starts_with("chronik-"));
+            (package, used)
+        })
+        .collect()
 }
 
 #[test]
-fn a_crate_uses_only_those_of_earlier_layers() {
-    for package in names("--depth 0").iter().filter(|name| !FOR_TESTS.contains(&name.as_str())) {
-        let own = layer(package).unwrap_or_else(|| panic!("{package} has no layer"));
-        for used in names(&format!("--package {package} --edges normal --all-features --depth 1")) {
-            assert!(used == *package || layer(&used) < Some(own), "{package} uses {used}");
+fn a_crate_uses_only_its_family_and_earlier_ones() {
+    for (package, all_used) in uses() {
+        let own = family(&package).unwrap_or_else(|| panic!("{package} has no family"));
+        for used in all_used {
+            assert!(family(&used) <= Some(own), "{package} uses {used}");
             let is_for_tests = HARNESS.contains(&used.as_str()) || FOR_TESTS.contains(&used.as_str());
             assert!(!is_for_tests || package == "chronik-sim", "{package} uses {used}");
         }
     }
+}
+
+#[test]
+fn the_chain_of_crates_is_short() {
+    let uses = uses();
+    let mut floor = BTreeSet::from(["chronik-broker".to_owned()]);
+    for _ in 0..CHAIN_MAX {
+        floor = floor.iter().flat_map(|package| uses[package].clone()).collect();
+    }
+    assert!(floor.is_empty(), "more than {CHAIN_MAX} crates wait for each other, beginning with {floor:?}");
 }
 
 #[test]
@@ -112,10 +133,10 @@ fn features(selection: &str) -> BTreeMap<String, BTreeSet<String>> {
 #[test]
 fn a_build_in_the_root_adds_only_harmless_features_to_the_broker() {
     let expected = [
-        "chronik-peer: testing",
-        "chronik-quorum: testing",
-        "chronik-server: testing",
-        "chronik-storage: testing",
+        "chronik-cluster-peer: testing",
+        "chronik-cluster-quorum: testing",
+        "chronik-server-kafka: testing",
+        "chronik-store-disk: testing",
         "either: default",
         "hashbrown: allocator-api2 default default-hasher equivalent inline-more raw-entry",
         "hyper-rustls: aws-lc-rs log logging native-tokio rustls-native-certs",

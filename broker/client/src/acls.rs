@@ -1,6 +1,6 @@
 //! Lists, creates and deletes access rules (KIP-140).
 
-use chronik_core::security::acl::{ANY, Acl, Filter};
+use chronik_logic_data::security::acl::{ANY, Acl, Filter};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;

@@ -2,7 +2,7 @@
 //! headers as a list, since Kafka allows duplicate keys.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use chronik_protocol::compression::{self, Codec};
+use chronik_base_protocol::compression::{self, Codec};
 use thiserror::Error;
 
 /// The positions of the fields of a v2 batch, in bytes from its start.

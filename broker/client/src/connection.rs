@@ -5,7 +5,7 @@ mod sasl;
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use chronik_protocol::wire::{guard, streams};
+use chronik_base_protocol::wire::{guard, streams};
 use kafka_protocol::messages::ResponseHeader;
 use kafka_protocol::messages::{AddPartitionsToTxnRequest, DeleteRecordsRequest, EndTxnRequest};
 use kafka_protocol::messages::{

@@ -1,7 +1,7 @@
 //! Administration of consumer groups. This client never joins one itself.
 
 use bytes::Bytes;
-use chronik_core::last_rebalance::{LAST_REBALANCE_TAG, LastRebalance};
+use chronik_logic_data::last_rebalance::{LAST_REBALANCE_TAG, LastRebalance};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::consumer_group_describe_response::Assignment;
 use kafka_protocol::messages::offset_commit_request::{

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chronik_core::health::{BrokerFacts, CONDITION_TAG, Condition, ConditionReport};
+use chronik_logic_data::health::{BrokerFacts, CONDITION_TAG, Condition, ConditionReport};
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use tokio::task::JoinSet;
 use tokio::time::timeout;

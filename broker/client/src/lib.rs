@@ -6,8 +6,7 @@
 //! before memory is allocated, and record batches are decoded by this crate's own reader, which keeps duplicate
 //! header keys. A client waits only for coordinators, unless it is [told to survive restarts](Client::set_retry_limit).
 //!
-//! All that this crate exports is stable, also the types that are defined in `chronik-core` and `chronik-protocol`. Programs need
-//! neither of those crates.
+//! All that this crate exports is stable, also the types that are defined in other crates. Programs need none of those.
 
 // For readable functions: see CONTRIBUTING.md.
 #![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::fn_params_excessive_bools, clippy::match_bool))]
@@ -47,18 +46,18 @@ pub use admin::{
 pub use batch::{
     Batch, BatchBuilder, BatchError, NewRecord, Producer, Record, batches, header as batch_header,
 };
-pub use chronik_core::controller::{Host, Layout};
-pub use chronik_core::health::{BrokerFacts, Condition, Fault};
-pub use chronik_core::last_rebalance::LastRebalance;
-pub use chronik_core::security::acl::{
+pub use chronik_base_protocol::compression;
+pub use chronik_base_protocol::ids::BrokerId;
+pub use chronik_logic_data::health::{BrokerFacts, Condition, Fault};
+pub use chronik_logic_data::last_rebalance::LastRebalance;
+pub use chronik_logic_data::layout::{Host, Layout};
+pub use chronik_logic_data::security::acl::{
     Acl, Filter as AclFilter, Operation, PatternFilter, PatternType, Permission, Resource as AclResource,
     ResourceType,
 };
-pub use chronik_core::security::quota::{Entity as QuotaEntity, Kind as QuotaKind, Name as QuotaName};
-pub use chronik_core::security::users::ScramMechanism;
-pub use chronik_core::units::readable;
-pub use chronik_protocol::compression;
-pub use chronik_protocol::ids::BrokerId;
+pub use chronik_logic_data::security::quota::{Entity as QuotaEntity, Kind as QuotaKind, Name as QuotaName};
+pub use chronik_logic_data::security::users::ScramMechanism;
+pub use chronik_logic_data::units::readable;
 pub use cluster::{Broker, Client, Cluster, Partition, Topic, address};
 pub use configs::{ConfigDetails, ConfigSynonym};
 pub use connection::{Connection, RequestVersion};
@@ -78,17 +77,3 @@ pub use survey::Survey;
 pub use transactions::{ListedTransaction, Transaction};
 pub use transport::{Beginning, Login, Opening, Plaintext, Stream, Transport};
 pub use users::SaltedPassword;
-
-/// Programs that were written before these types were exported here name them by these paths.
-#[cfg(test)]
-#[allow(unused_imports)]
-mod released_paths {
-    use chronik_core::compression;
-    use chronik_core::controller::{Host, Layout};
-    use chronik_core::ids::BrokerId;
-    use chronik_core::security::acl::{
-        Acl, Filter, Operation, PatternFilter, PatternType, Permission, Resource, ResourceType,
-    };
-    use chronik_core::security::quota::{Entity, Kind, Name};
-    use chronik_core::security::users::ScramMechanism;
-}

@@ -3,11 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
-use chronik_core::balance::DISK_LIMIT_PERCENT;
-use chronik_core::controller::{Host, Layout};
-use chronik_core::metadata::config::CORDONED;
-use chronik_core::units::readable;
-use chronik_protocol::ids::BrokerId;
+use chronik_base_protocol::ids::BrokerId;
+use chronik_logic_data::balance::DISK_LIMIT_PERCENT;
+use chronik_logic_data::layout::{Host, Layout};
+use chronik_logic_data::metadata::config::CORDONED;
+use chronik_logic_data::units::readable;
 
 use super::cluster::Client;
 use super::error::ClientError;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::security::quota::{Entity, Kind, Name};
+use chronik_logic_data::security::quota::{Entity, Kind, Name};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use kafka_protocol::messages::describe_client_quotas_request::ComponentData;

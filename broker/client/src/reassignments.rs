@@ -1,7 +1,7 @@
 //! Moves the replicas of partitions to other brokers (KIP-455).
 
 use bytes::Bytes;
-use chronik_core::balance::PLANNED_TAG;
+use chronik_logic_data::balance::PLANNED_TAG;
 use kafka_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };

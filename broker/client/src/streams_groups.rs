@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use chronik_protocol::wire::streams::{
+use chronik_base_protocol::wire::streams::{
     DESCRIBE_KEY, DescribeRequest, DescribeResponse, DescribedGroup, DescribedSubtopology, TaskIds,
 };
 

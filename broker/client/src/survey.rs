@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_core::balance::{DISK_LIMIT_PERCENT, Disk, LEADER_RACKS};
-use chronik_core::controller::Layout;
-use chronik_core::metadata::config::tier;
-use chronik_protocol::ids::BrokerId;
+use chronik_base_protocol::ids::BrokerId;
+use chronik_logic_data::balance::{DISK_LIMIT_PERCENT, Disk, LEADER_RACKS};
+use chronik_logic_data::layout::Layout;
+use chronik_logic_data::metadata::config::tier;
 
 use super::admin::{ConfigEntry, Resource};
 use super::cluster::Client;
@@ -182,7 +182,7 @@ impl Client {
 
 #[cfg(test)]
 mod tests {
-    use chronik_core::controller::Host;
+    use chronik_logic_data::layout::Host;
 
     use super::*;
     use crate::admin::ConfigSource;

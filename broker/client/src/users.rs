@@ -1,6 +1,6 @@
 //! Users with SCRAM passwords (KIP-554).
 
-use chronik_core::security::users::ScramMechanism;
+use chronik_logic_data::security::users::ScramMechanism;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::alter_user_scram_credentials_request::{
     ScramCredentialDeletion, ScramCredentialUpsertion,

@@ -6,8 +6,8 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
 
+use chronik_base_tls::TlsStream;
 use chronik_client::{Connection, Transport};
-use chronik_tls::TlsStream;
 use tokio::runtime::Runtime;
 
 use super::wire::Wire;

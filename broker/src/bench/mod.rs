@@ -28,7 +28,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use chronik_client::{Acks, Client, NewTopic};
-use chronik_service::units;
+use chronik_logic_data::units;
 use clap::{Args, Subcommand};
 pub use dial::Dialer;
 pub use engine::{Engine, Load, Outcome};
@@ -245,7 +245,7 @@ impl LoadArgs {
 /// missing. The message is for the user.
 pub fn run(args: BenchArgs) -> Result<()> {
     // Each producer needs a file descriptor.
-    chronik_server::net::descriptors::raise_limit();
+    chronik_server_kafka::net::descriptors::raise_limit();
     let is_floor_server = matches!(&args.command, Some(BenchCommand::Floor(floor)) if floor.serve);
     if !is_floor_server {
         unoptimised::warn_about_this_program();

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
+use chronik_base_protocol::ids::BrokerId;
 use chronik_client::readable;
-use chronik_controller::testing::{apply, cluster, ids, registered, registration, topic, with_setting};
-use chronik_controller::{
+use chronik_logic_controller::testing::{apply, cluster, ids, registered, registration, topic, with_setting};
+use chronik_logic_controller::{
     Balancer, Intent, ManualPartitions, NewTopic, Registration, create_topics, current_evacuations, evacuate,
     requested_plan, start_moves,
 };
-use chronik_core::balance::{LoadReport, MODE, PartitionLoad, Usage};
-use chronik_core::metadata::{ConfigResource, Maintenance, MetadataImage, MetadataRecord};
-use chronik_protocol::ids::BrokerId;
+use chronik_logic_data::balance::{LoadReport, MODE, PartitionLoad, Usage};
+use chronik_logic_data::metadata::{ConfigResource, Maintenance, MetadataImage, MetadataRecord};
 use clap::Args;
 
 use crate::cli::Table;

@@ -1,7 +1,7 @@
 //! The topic that a benchmark creates for itself. It is deleted afterwards, also after Ctrl-C or SIGTERM.
 
 use anyhow::Result;
-use chronik_runtime::run::Signals;
+use chronik_server_startup::Signals;
 
 use crate::cli::{Server, note, runtime};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use chronik_client::ClientError;
-use chronik_server::build_info::{IS_UNOPTIMISED, UNOPTIMISED_KEY, unoptimised_warning};
+use chronik_server_kafka::build_info::{IS_UNOPTIMISED, UNOPTIMISED_KEY, unoptimised_warning};
 
 use crate::cli::{Server, note};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Result, bail, ensure};
 use chronik_client::{Client, ClientError, ResponseError};
-use chronik_core::security::acl::{
+use chronik_logic_data::security::acl::{
     Acl, CLUSTER_NAME, Filter, Hosts, Operation, PatternFilter, PatternType, Permission, ResourceType,
     WILDCARD,
 };

@@ -18,7 +18,7 @@ use std::io::Write;
 
 use admin::AdminOptions;
 use anyhow::Result;
-use chronik_controller::Operation;
+use chronik_logic_controller::Operation;
 use clap::{Args, Subcommand};
 use maintenance::MaintenanceArgs;
 use members::{MemberArgs, Role};

@@ -88,7 +88,7 @@ impl ResourceArgs {
 }
 
 fn has_log_levels(resource: &dyn Configurable) -> bool {
-    resource.wire().0 == chronik_controller::resource_type::BROKER_LOGGER
+    resource.wire().0 == chronik_logic_controller::resource_type::BROKER_LOGGER
 }
 
 /// Runs `chronik configs`. Must not be called inside an async runtime, since it creates its own.
@@ -139,7 +139,7 @@ fn selected(resource: &dyn Configurable, mut settings: Vec<ConfigDetails>, all: 
 
 /// The keys of the broker's configuration, for `chronik config --json`.
 pub fn keys_as_json() -> String {
-    let keys = chronik_config::KEYS.iter().map(|key| {
+    let keys = chronik_node_config::KEYS.iter().map(|key| {
         json!({
             "name": key.name,
             "alias": key.alias,

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use chronik_client::{Position, Topic};
-use chronik_runtime::run::Signals;
+use chronik_server_startup::Signals;
 use clap::Args;
 
 use self::format::{Format, FormatPrinter};

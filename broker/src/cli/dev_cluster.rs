@@ -15,11 +15,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use chronik_client::Client;
-use chronik_config::{BrokerArgs, Config, HostPort, ProcessContext, default_data_dir};
-use chronik_runtime::run::Signals;
-use chronik_server::build_info::{IS_UNOPTIMISED, unoptimised_warning};
-use chronik_storage::directory::identity;
-use chronik_storage::directory::identity::IdentityError;
+use chronik_node_config::{BrokerArgs, Config, HostPort, ProcessContext, default_data_dir};
+use chronik_server_kafka::build_info::{IS_UNOPTIMISED, unoptimised_warning};
+use chronik_server_startup::Signals;
+use chronik_store_disk::directory::identity;
+use chronik_store_disk::directory::identity::IdentityError;
 use clap::{Args, Subcommand};
 
 use self::member::{Change, Member, RESTART};

@@ -7,9 +7,9 @@ mod show;
 use std::io::Write;
 
 use anyhow::{Result, ensure};
-use chronik_core::link::status::{LinkStatus, Preview, Selection};
-use chronik_core::link::{LinkSpec, check_name};
-use chronik_runtime::admin::Failure;
+use chronik_logic_data::link::status::{LinkStatus, Preview, Selection};
+use chronik_logic_data::link::{LinkSpec, check_name};
+use chronik_server_admin::Failure;
 use clap::{Args, Subcommand};
 use reqwest::{Method, StatusCode};
 use serde::Serialize;
@@ -246,7 +246,7 @@ async fn change_state(Scope { some, link }: Scope, action: &str, out: &mut impl 
 
 #[cfg(test)]
 mod tests {
-    use chronik_core::link::status::{Lag, State, TopicStatus};
+    use chronik_logic_data::link::status::{Lag, State, TopicStatus};
 
     use super::*;
 

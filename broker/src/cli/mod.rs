@@ -34,9 +34,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use chronik_client::{Client, ClientError, Position, Topic};
-pub use chronik_config::ClientConfig;
-use chronik_config::time;
-use chronik_controller::check_topic_name;
+use chronik_logic_controller::check_topic_name;
+pub use chronik_node_config::ClientConfig;
+use chronik_node_config::time;
 use clap::Args;
 
 pub use self::output::{DeferredErrorWriter, Table, count, is_closed_pipe, note, table};

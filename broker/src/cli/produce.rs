@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
+use chronik_base_clock::now_ms;
+use chronik_base_protocol::compression::Codec;
 use chronik_client::{Acks, BatchBuilder, Client, ClientError, Producer, Record};
-use chronik_protocol::compression::Codec;
-use chronik_runtime::run::Signals;
-use chronik_storage::clock::now_ms;
+use chronik_server_startup::Signals;
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use tokio::sync::mpsc::Receiver;

@@ -4,9 +4,9 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use chronik_controller::{Recovery, Survival};
-use chronik_protocol::ids::{BrokerId, TopicIdPartition};
-use chronik_quorum::{Dirs, DiskReport, Disks, RecoveryPlan, StoppedDisk};
+use chronik_base_protocol::ids::{BrokerId, TopicIdPartition};
+use chronik_cluster_quorum::{Dirs, DiskReport, Disks, RecoveryPlan, StoppedDisk};
+use chronik_logic_controller::{Recovery, Survival};
 use clap::{Args, Subcommand};
 use serde_json::json;
 

@@ -5,8 +5,8 @@ use std::io::{self, Write};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use chronik_client::readable;
-use chronik_core::security::quota::{Entity, Kind, Name};
-use chronik_service::units::rate;
+use chronik_logic_data::security::quota::{Entity, Kind, Name};
+use chronik_logic_data::units::rate;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 

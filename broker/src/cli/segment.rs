@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use chronik_protocol::compression::Codec;
-use chronik_protocol::ids::Offset;
-use chronik_protocol::record_batch::{BatchHeader, EndMarker, RecordIter};
-use chronik_storage::segments::{self, Extent, index};
+use chronik_base_protocol::compression::Codec;
+use chronik_base_protocol::ids::Offset;
+use chronik_base_protocol::record_batch::{BatchHeader, EndMarker, RecordIter};
+use chronik_store_disk::segments::{self, Extent, index};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -322,8 +322,8 @@ fn records_of(header: &BatchHeader, batch: &Bytes) -> Result<Bytes> {
 
 #[cfg(test)]
 mod tests {
-    use chronik_protocol::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
-    use chronik_protocol::record_batch::{BatchBuilder, patch_base};
+    use chronik_base_protocol::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
+    use chronik_base_protocol::record_batch::{BatchBuilder, patch_base};
 
     use super::*;
 

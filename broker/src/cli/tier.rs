@@ -8,7 +8,7 @@ mod verify;
 use std::io::Write;
 
 use anyhow::{Result, bail};
-use chronik_runtime::admin::{DeletedTopicView, Failure, ResumedCleanup, TierStatus, UndeleteRequest};
+use chronik_server_admin::{DeletedTopicView, Failure, ResumedCleanup, TierStatus, UndeleteRequest};
 use clap::{Args, Subcommand};
 use reqwest::Method;
 

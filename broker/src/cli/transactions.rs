@@ -3,8 +3,8 @@
 use std::io::Write;
 
 use anyhow::Result;
+use chronik_base_clock::now_ms;
 use chronik_client::{Client, Transaction};
-use chronik_storage::clock::now_ms;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 

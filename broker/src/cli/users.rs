@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use chronik_client::SaltedPassword;
-use chronik_config::sasl::{new_users, scram};
-use chronik_core::controller::users::Change;
-use chronik_core::security::users::{ITERATIONS, ScramMechanism};
+use chronik_logic_controller::security::users::Change;
+use chronik_logic_data::security::users::{ITERATIONS, ScramMechanism};
+use chronik_node_sasl::scram;
+use chronik_server_startup::new_users;
 use clap::{Args, Subcommand};
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 

@@ -5,17 +5,17 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use chronik_core::feature_level::FEATURE_LEVEL;
-use chronik_core::store::bypass_item::BypassItem;
-use chronik_core::wal::format::{BLOCK, EntryKind, FileHeader, Item};
-use chronik_core::wal::recovery::{Event, FoundGroup, PlantedBugs, Recovered, recover};
-use chronik_protocol::ids::{DiskUuid, WalPosition};
-use chronik_storage::directory::{durable, identity};
-use chronik_storage::logs;
-use chronik_storage::segments::{ROOTS, Segments};
-use chronik_storage::upkeep::checkpoints;
-use chronik_storage::upkeep::checkpoints::CHECKPOINT_FILE;
-use chronik_storage::wal::{DirMedia, Engine, EngineChoice, choice, files, header_backups, probe};
+use chronik_base_protocol::ids::{DiskUuid, WalPosition};
+use chronik_logic_data::feature_level::FEATURE_LEVEL;
+use chronik_logic_data::store::bypass_item::BypassItem;
+use chronik_logic_data::wal::format::{BLOCK, EntryKind, FileHeader, Item};
+use chronik_logic_data::wal::recovery::{Event, FoundGroup, PlantedBugs, Recovered, recover};
+use chronik_store_disk::directory::{durable, identity};
+use chronik_store_disk::logs;
+use chronik_store_disk::segments::{ROOTS, Segments};
+use chronik_store_disk::upkeep::checkpoints;
+use chronik_store_disk::upkeep::checkpoints::CHECKPOINT_FILE;
+use chronik_store_disk::wal::{DirMedia, Engine, EngineChoice, choice, files, header_backups, probe};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 

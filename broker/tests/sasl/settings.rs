@@ -1,8 +1,8 @@
 //! The keys for authentication.
 
 use chronik_broker::config::Config;
-use chronik_core::security::users::jaas;
-use chronik_core::security::users::mapping::MappingRules;
+use chronik_logic_data::security::users::jaas;
+use chronik_logic_data::security::users::mapping::MappingRules;
 
 use super::MODULE;
 

@@ -1,6 +1,6 @@
 //! Which certificates a truststore vouches for, on both ends of a connection.
 
-use chronik_tls::{Role, Settings, Tls};
+use chronik_base_tls::{Role, Settings, Tls};
 use rcgen::{BasicConstraints, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 
 use chronik_rig::system::{Missing, OPENSSL, skip};

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use chronik_client::{Client, ClientError, error_name};
-use chronik_config::ClientConfig;
+use chronik_node_config::ClientConfig;
 
 /// How long a call is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
+use chronik_base_clock::now_ms;
 use chronik_client::{
     Acks, BatchBuilder, Client, ClientError, NewRecord, NewTopic, Position, Producer, batches,
 };
-use chronik_storage::clock::now_ms;
 use chronik_workload::random::next;
 use tokio::task::JoinSet;
 

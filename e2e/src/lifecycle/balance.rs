@@ -12,7 +12,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 use chronik_client::{NewTopic, Resource, readable};
-use chronik_core::balance::{BalancePlan, DISK_LIMIT_PERCENT, DISK_TARGET_PERCENT};
+use chronik_logic_data::balance::{BalancePlan, DISK_LIMIT_PERCENT, DISK_TARGET_PERCENT};
 
 use self::disks::{CAPACITY_BYTES, Disks, Usage};
 use self::load::{BROKERS, BUSY, STAGE_SECONDS};

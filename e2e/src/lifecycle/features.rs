@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use chronik_base_clock::now_ms;
 use chronik_client::{
     Acks, BatchBuilder, Client, ClientError, NewRecord, NewTopic, Position, ShareMember, Verdict, batches,
 };
 use chronik_rig::process::{Run, Running};
 use chronik_rig::server::add_settings;
-use chronik_storage::clock::now_ms;
 use tokio::task::JoinSet;
 
 use crate::failover::PATIENCE;

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use chronik_client::compression::Codec;
 use chronik_client::{BatchBuilder, Cluster, Connection, NewRecord};
-use chronik_core::internal_topics::OFFSETS_TOPIC;
+use chronik_logic_data::internal_topics::OFFSETS_TOPIC;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,

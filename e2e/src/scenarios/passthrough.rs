@@ -1,7 +1,7 @@
 //! Ingresses, Routes and TLSRoutes follow their listener. No controller for them runs here, so the test goes where they point.
 
 use anyhow::{Result, ensure};
-use chronik_tls::{Role, Settings, Tls};
+use chronik_base_tls::{Role, Settings, Tls};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
+use chronik_base_tls::{Role, Settings, Tls};
 use chronik_client::{Client, Position};
-use chronik_tls::{Role, Settings, Tls};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Bytes;
-use chronik_core::balance::BalancePlan;
-use chronik_service::http_client::{self, HttpError};
+use chronik_base_net::http_client::{self, HttpError};
+use chronik_logic_data::balance::BalancePlan;
 pub use links::Links;
 pub use messages::*;
 use reqwest::header::CONTENT_TYPE;

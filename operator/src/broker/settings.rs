@@ -1,6 +1,6 @@
 //! Compares the values of settings as the brokers store them. Another spelling would otherwise be altered again and again.
 
-use chronik_core::metadata::config::table::{broker_setting, topic_setting};
+use chronik_logic_data::metadata::config::table::{broker_setting, topic_setting};
 
 /// Whether two values of a setting of topics or brokers mean the same.
 pub fn same_value(name: &str, one: &str, other: &str) -> bool {
@@ -25,7 +25,7 @@ fn stored_item(item: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use chronik_core::metadata::config::{BROKER_SETTINGS, TOPIC_SETTINGS};
+    use chronik_logic_data::metadata::config::{BROKER_SETTINGS, TOPIC_SETTINGS};
 
     use super::*;
 

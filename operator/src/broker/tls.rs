@@ -1,7 +1,7 @@
 //! The operator's end of TLS with the brokers of one cluster.
 
+use chronik_base_tls::{Role, Settings, Tls, TlsStream};
 use chronik_client::{Opening, Stream, Transport};
-use chronik_tls::{Role, Settings, Tls, TlsStream};
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use tokio::net::TcpStream;

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chronik_core::balance::BalancePlan;
-use chronik_core::feature_level::{BALANCE_LEVEL, MAINTENANCE_LEVEL};
+use chronik_logic_data::balance::BalancePlan;
+use chronik_logic_data::feature_level::{BALANCE_LEVEL, MAINTENANCE_LEVEL};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::jiff::Timestamp;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chronik_core::feature_level::MAINTENANCE_LEVEL;
+use chronik_logic_data::feature_level::MAINTENANCE_LEVEL;
 
 use super::desired::address;
 use super::names::{self, ADMIN_PORT_NAME, CONTAINER, DATA, HOSTNAME_LABEL, Names, PEER_PORT, WAL};

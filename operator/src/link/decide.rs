@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use chronik_core::link::LinkSpec;
-use chronik_core::link::status::{LinkStatus, Selection, State, TopicStatus, some_of};
+use chronik_logic_data::link::LinkSpec;
+use chronik_logic_data::link::status::{LinkStatus, Selection, State, TopicStatus, some_of};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use crate::crd::ChronikLink;

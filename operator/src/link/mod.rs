@@ -10,7 +10,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-use chronik_core::link::status::LinkStatus;
+use chronik_logic_data::link::status::LinkStatus;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;

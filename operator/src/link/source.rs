@@ -1,7 +1,7 @@
 //! Finds the address of a link's source, and makes the client properties for it from Secrets.
 
-use chronik_core::link::CREDENTIALS_DIR_KEY;
-use chronik_core::properties::{decode, parse};
+use chronik_logic_data::link::CREDENTIALS_DIR_KEY;
+use chronik_logic_data::properties::{decode, parse};
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, Client, ResourceExt};
 

@@ -1,6 +1,6 @@
 //! Computes the status of a ChronikLink.
 
-use chronik_core::link::status::{Lag, LinkStatus, State, TopicStatus};
+use chronik_logic_data::link::status::{Lag, LinkStatus, State, TopicStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use crate::context::truncate;

@@ -1,6 +1,6 @@
-use chronik_core::link::LinkSpec;
-use chronik_core::link::status::State::{self, *};
-use chronik_core::link::status::{Lag, LinkStatus, TopicStatus};
+use chronik_logic_data::link::LinkSpec;
+use chronik_logic_data::link::status::State::{self, *};
+use chronik_logic_data::link::status::{Lag, LinkStatus, TopicStatus};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;

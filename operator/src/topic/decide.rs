@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 
 use chronik_client::{Refusal, ResponseError};
-use chronik_core::balance::LEADER_RACKS;
-use chronik_core::metadata::config::{DELETION_PROTECTION, MIN_IN_SYNC};
+use chronik_logic_data::balance::LEADER_RACKS;
+use chronik_logic_data::metadata::config::{DELETION_PROTECTION, MIN_IN_SYNC};
 
 use super::facts::{
     Difference, Facts, PROFILE_SETTING, TopicFacts, differences, is_protected, topic_name, wanted_settings,

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_core::balance::LEADER_RACKS;
-use chronik_core::metadata::config::{DELETION_PROTECTION, MIN_IN_SYNC};
+use chronik_logic_data::balance::LEADER_RACKS;
+use chronik_logic_data::metadata::config::{DELETION_PROTECTION, MIN_IN_SYNC};
 use kube::ResourceExt;
 
 use crate::broker::kafka::Topic;
@@ -68,7 +68,8 @@ pub fn wanted_settings(object: &ChronikTopic) -> BTreeMap<String, String> {
         settings.insert(MIN_IN_SYNC.to_string(), count.to_string());
     }
     if let Some(is_tiered) = object.spec.tiered {
-        settings.insert(chronik_core::metadata::config::tier::ENABLE.to_string(), is_tiered.to_string());
+        settings
+            .insert(chronik_logic_data::metadata::config::tier::ENABLE.to_string(), is_tiered.to_string());
     }
     if let Some(racks) = object.spec.leader_racks.as_ref().filter(|racks| !racks.is_empty()) {
         settings.insert(LEADER_RACKS.to_string(), racks.join(","));

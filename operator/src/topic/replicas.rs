@@ -1,7 +1,7 @@
 //! Decides about the replicas of a topic, and when `min.insync.replicas` may be raised. No I/O here.
 
 use chronik_client::readable;
-use chronik_core::metadata::config::MIN_IN_SYNC;
+use chronik_logic_data::metadata::config::MIN_IN_SYNC;
 
 use super::facts::Difference;
 use crate::broker::kafka::{Moving, Replicas, Topic};

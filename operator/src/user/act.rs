@@ -1,8 +1,8 @@
 //! Carries out the actions that were decided, and reports each of them by an Event.
 
 use anyhow::Context as _;
-use chronik_core::security::acl::{Acl, PatternType, WILDCARD};
-use chronik_core::security::quota::Kind;
+use chronik_logic_data::security::acl::{Acl, PatternType, WILDCARD};
+use chronik_logic_data::security::quota::Kind;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::PostParams;
 use kube::runtime::events::EventType;

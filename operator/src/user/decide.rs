@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::security::acl::Acl;
-use chronik_core::security::quota::Kind;
-use chronik_core::security::users::ScramMechanism;
+use chronik_logic_data::security::acl::Acl;
+use chronik_logic_data::security::quota::Kind;
+use chronik_logic_data::security::users::ScramMechanism;
 use kube::ResourceExt;
 
 use super::facts::Facts;

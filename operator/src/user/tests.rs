@@ -1,8 +1,8 @@
 //! Decisions about users, against a small simulation of the brokers and Kubernetes.
 
-use chronik_core::security::acl::Acl;
-use chronik_core::security::quota::Kind;
-use chronik_core::security::users::ScramMechanism::{Sha256, Sha512};
+use chronik_logic_data::security::acl::Acl;
+use chronik_logic_data::security::quota::Kind;
+use chronik_logic_data::security::users::ScramMechanism::{Sha256, Sha512};
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::SignedDuration;
 use kube::ResourceExt;

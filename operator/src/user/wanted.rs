@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_core::security::acl::{
+use chronik_logic_data::security::acl::{
     Acl, CLUSTER_NAME, Hosts, Operation, PatternType, Permission, ResourceType, WILDCARD,
 };
-use chronik_core::security::quota::Kind;
-use chronik_core::security::users::ScramMechanism;
+use chronik_logic_data::security::quota::Kind;
+use chronik_logic_data::security::users::ScramMechanism;
 use kube::ResourceExt;
 
 use crate::broker::kafka::principal;

@@ -21,7 +21,11 @@ const PROGRAMS: [Program; 2] = [
     Program {
         prefix: "chronik_",
         document: "docs/reference/metrics.md",
-        sources: &["broker/common/src/metrics", "broker/storage/src/metrics"],
+        sources: &[
+            "broker/cluster-monitoring/src/metrics",
+            "broker/cluster-peer/src/metrics.rs",
+            "broker/store-disk/src/metrics",
+        ],
     },
     Program {
         prefix: "chronik_operator_",
@@ -308,8 +312,9 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let root = root.path();
         let source = "//! \"not_this\"\nregister(\"requests\", \"Requests\"); register(\"wal\", x);\n#[cfg(test)]\n\"late\"";
-        write(root, "broker/common/src/metrics/mod.rs", source);
-        write(root, "broker/storage/src/metrics/mod.rs", "");
+        write(root, "broker/cluster-monitoring/src/metrics/mod.rs", source);
+        write(root, "broker/cluster-peer/src/metrics.rs", "");
+        write(root, "broker/store-disk/src/metrics/mod.rs", "");
         write(root, "operator/src/metrics.rs", "register(\"leader\", \"Whether\")");
         write(root, "docs/reference/metrics.md", "| `requests_total` | counter |\n| `wal_info` | info |\n");
         write(root, "docs/kubernetes/clusters.md", "| `leader` | gauge |\nSee `chronik_requests_total`.\n");

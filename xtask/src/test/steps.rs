@@ -80,7 +80,7 @@ const fn step(
 pub const HARNESS: [&str; 6] =
     ["chronik-crash", "chronik-differential", "chronik-e2e", "chronik-rig", "chronik-suites", "xtask"];
 /// The fuzz targets, and the Rust client that the broker is tested with.
-const OTHER_WORKSPACES: [&str; 2] = ["broker/fuzz/Cargo.toml", "e2e/clients/rust/Cargo.toml"];
+const OTHER_WORKSPACES: [&str; 2] = ["broker/rigs/fuzz/Cargo.toml", "e2e/clients/rust/Cargo.toml"];
 
 /// This program again, with another task.
 fn xtask(shell: &Shell<'_>, args: &[&str]) -> Result<()> {

@@ -1,6 +1,6 @@
 //! The test cases, each for one aspect of compaction.
 
-use chronik_protocol::compression::Codec;
+use chronik_base_protocol::compression::Codec;
 
 use super::workload::{Batch, Case, Remaining, Round, Sent};
 

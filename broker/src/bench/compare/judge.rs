@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use chronik_base_protocol::compression::Codec;
 use chronik_client::Record;
-use chronik_protocol::compression::Codec;
 
 use super::cases::SHORT_RETENTION_MS;
 use super::side::{CompactedBatch, Log};

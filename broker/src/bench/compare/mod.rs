@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use chronik_storage::clock::now_ms;
+use chronik_base_clock::now_ms;
 use clap::Args;
 
 use self::cases::SHORT_RETENTION_MS;

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
+use chronik_base_clock::now_ms;
+use chronik_base_protocol::compression::Codec;
 use chronik_client::{
     Acks, Client, ClientError, NewTopic, Position, Producer, Record, Resource, batches, error_name,
 };
-use chronik_protocol::compression::Codec;
-use chronik_storage::clock::now_ms;
 
 use super::workload::{Batch, Case, acknowledged_at};
 use crate::bench::endurance::create;

@@ -4,8 +4,8 @@ use std::collections::{BTreeSet, HashMap};
 
 use anyhow::Result;
 use bytes::Bytes;
+use chronik_base_protocol::compression::Codec;
 use chronik_client::{BatchBuilder, NewRecord, Producer};
-use chronik_protocol::compression::Codec;
 
 /// A record to be sent.
 #[derive(Debug, Clone, Default)]

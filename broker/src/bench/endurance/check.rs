@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
+use chronik_base_clock::now_ms;
 use chronik_client::{Client, Position, Record, batch_header, batches};
-use chronik_storage::clock::now_ms;
 use chronik_workload::{Checker, Delivery, Fault};
 use serde::Serialize;
 

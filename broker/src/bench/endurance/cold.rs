@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use chronik_base_clock::now_ms;
 use chronik_client::{Acks, BatchBuilder, NewRecord, NewTopic, batches};
-use chronik_storage::clock::now_ms;
 use chronik_workload::Mark;
 use serde::Serialize;
 

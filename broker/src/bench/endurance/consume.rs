@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use chronik_base_threads::lock;
 use chronik_client::{ClientError, Position, Record, batches, error_name};
-use chronik_storage::lock;
 use chronik_workload::random::next;
 
 use super::produce::DUE;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use bytes::Bytes;
+use chronik_base_clock::now_ms;
 use chronik_client::{Acks, BatchBuilder, Client, NewRecord, Producer};
-use chronik_storage::clock::now_ms;
 use chronik_workload::random::next;
 
 use super::run::{Partition, Run};

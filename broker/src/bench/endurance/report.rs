@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use chronik_storage::lock;
+use chronik_base_threads::lock;
 use serde::Serialize;
 
 use super::check::ReadBack;

@@ -5,9 +5,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use chronik_base_clock::now_ms;
+use chronik_base_threads::lock;
 use chronik_client::Record;
-use chronik_storage::clock::now_ms;
-use chronik_storage::lock;
 use hdrhistogram::Histogram;
 
 use super::topics::{Place, Times};

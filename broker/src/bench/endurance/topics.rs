@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use chronik_base_protocol::compression::Codec;
 use chronik_client::{NewTopic, Record};
-use chronik_protocol::compression::Codec;
 use chronik_workload::random::next;
 use chronik_workload::{Id, Mark, VALUE_BYTES_MIN};
 

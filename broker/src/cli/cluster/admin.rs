@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
+use chronik_base_net::http_client::{self, HttpError};
 use chronik_client::{Broker, Client, Cluster};
-use chronik_runtime::admin::{Failure, read_token};
-use chronik_service::http_client::{self, HttpError};
+use chronik_server_admin::{Failure, read_token};
 use clap::Args;
 use reqwest::header::AUTHORIZATION;
 use reqwest::{Method, StatusCode};

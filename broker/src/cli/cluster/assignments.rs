@@ -4,7 +4,7 @@ use std::io::Write;
 
 use anyhow::Result;
 use chronik_client::Client;
-use chronik_runtime::admin::ManualAssignment;
+use chronik_server_admin::ManualAssignment;
 use clap::Args;
 use reqwest::Method;
 

@@ -5,8 +5,8 @@ use std::io::Write;
 
 use anyhow::{Result, ensure};
 use chronik_client::{Broker, Client, Partition};
-use chronik_core::internal_topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
-use chronik_runtime::admin::{GiveUpRequest, GiveUpResponse, PartitionName};
+use chronik_logic_data::internal_topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, TRANSACTIONS_TOPIC};
+use chronik_server_admin::{GiveUpRequest, GiveUpResponse, PartitionName};
 use clap::{ArgGroup, Args};
 
 use super::admin::{AdminOptions, AdminServer};

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use chronik_client::{Client, ClientError};
-use chronik_core::health::Problem;
-use chronik_service::units;
+use chronik_logic_data::health::Problem;
+use chronik_logic_data::units;
 use clap::Args;
 use serde_json::json;
 use tokio::time::{sleep, timeout};

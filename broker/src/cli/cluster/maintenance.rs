@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use chronik_client::{Client, readable};
-use chronik_controller::Operation;
-use chronik_runtime::admin::{AffectedPartition, LeaseHolder, LeaseResponse, Progress};
+use chronik_logic_controller::Operation;
+use chronik_server_admin::{AffectedPartition, LeaseHolder, LeaseResponse, Progress};
 use clap::Args;
 use reqwest::Method;
 

@@ -4,9 +4,9 @@ use std::io::Write;
 
 use anyhow::{Context, Result, ensure};
 use chronik_client::{Client, Resource};
-use chronik_controller::FEATURE_NAME;
-use chronik_core::feature_level::FEATURE_LEVEL;
-use chronik_core::metadata::config::UNCLEAN_ELECTION;
+use chronik_logic_controller::FEATURE_NAME;
+use chronik_logic_data::feature_level::FEATURE_LEVEL;
+use chronik_logic_data::metadata::config::UNCLEAN_ELECTION;
 use clap::Args;
 
 use crate::cli::count;

@@ -7,11 +7,11 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail, ensure};
+use chronik_base_protocol::ids::BrokerId;
 use chronik_client::{Client, Move, Placed, Placement, Plan, Resource, Shortage, Survey, readable};
-use chronik_core::internal_topics::INTERNAL_TOPICS;
-use chronik_core::replication::Throttle;
-use chronik_protocol::ids::BrokerId;
-use chronik_service::units;
+use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
+use chronik_logic_data::replication::Throttle;
+use chronik_logic_data::units;
 use clap::Args;
 
 use super::reassignments::wait;

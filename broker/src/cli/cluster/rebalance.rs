@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use chronik_client::{Client, Move, Resource, readable};
-use chronik_controller::FEATURE_NAME;
-use chronik_core::balance::{BalancePlan, BrokerBalance, BrokerLoad, MODE, PlannedMove};
-use chronik_core::feature_level::BALANCE_LEVEL;
+use chronik_logic_controller::FEATURE_NAME;
+use chronik_logic_data::balance::{BalancePlan, BrokerBalance, BrokerLoad, MODE, PlannedMove};
+use chronik_logic_data::feature_level::BALANCE_LEVEL;
 use clap::Args;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
@@ -317,8 +317,8 @@ async fn stop(client: &mut Client, is_dry_run: bool, out: &mut impl Write) -> Re
 
 #[cfg(test)]
 mod tests {
-    use chronik_core::balance::Goal;
-    use chronik_protocol::ids::BrokerId;
+    use chronik_base_protocol::ids::BrokerId;
+    use chronik_logic_data::balance::Goal;
 
     use super::*;
 

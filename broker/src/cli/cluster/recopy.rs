@@ -4,7 +4,7 @@ use std::io::Write;
 
 use anyhow::{Result, ensure};
 use chronik_client::Client;
-use chronik_runtime::admin::RecopyResponse;
+use chronik_server_admin::RecopyResponse;
 use clap::Args;
 
 use super::admin::AdminOptions;

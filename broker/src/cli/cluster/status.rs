@@ -8,11 +8,11 @@ use anyhow::Result;
 use chronik_client::{
     BrokerFacts, Client, ClientError, Members, Partition, Quorum, Resource, ResponseError, Topic, error_name,
 };
-use chronik_common::metrics::TierReport;
-use chronik_core::health::{ClusterFacts, Condition, Fault};
-use chronik_core::internal_topics::INTERNAL_TOPICS;
-use chronik_core::metadata::Impairment;
-use chronik_runtime::admin::{Cluster, ClusterBroker, TierStatus};
+use chronik_cluster_peer::message::monitoring::TierReport;
+use chronik_logic_data::health::{ClusterFacts, Condition, Fault};
+use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
+use chronik_logic_data::metadata::Impairment;
+use chronik_server_admin::{Cluster, ClusterBroker, TierStatus};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 

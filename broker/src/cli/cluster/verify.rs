@@ -13,9 +13,9 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use chronik_base_protocol::isolation::Isolation;
 use chronik_client::{Client, ClientError, Partition, Position, ReplicaFetched, Resource, Topic, readable};
-use chronik_protocol::isolation::Isolation;
-use chronik_service::units;
+use chronik_logic_data::units;
 use clap::Args;
 
 use self::compare::{Cleanup, Difference, Pair};

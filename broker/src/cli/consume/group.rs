@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use chronik_client::Client;
-use chronik_runtime::run::Signals;
+use chronik_server_startup::Signals;
 
 use super::member::Member;
 use super::poll::{Cursor, End, OffsetReset, Poller, Printer};

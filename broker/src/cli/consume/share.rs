@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use chronik_client::{Client, ClientError, ShareMember, Verdict};
-use chronik_runtime::run::Signals;
+use chronik_server_startup::Signals;
 
 use super::ConsumeArgs;
 use super::format::FormatPrinter;

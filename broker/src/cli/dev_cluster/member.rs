@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use chronik_client::Connection;
-use chronik_config::Config;
+use chronik_node_config::Config;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// The file that requests a broker's restart. It is removed when the broker is ready; if the start fails, it gets the reason.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use chronik_client::Client;
-use chronik_runtime::run::Signals;
+use chronik_server_startup::Signals;
 use clap::Args;
 
 use self::formatter::Formatter;

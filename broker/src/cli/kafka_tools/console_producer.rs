@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use chronik_base_protocol::compression::Codec;
 use chronik_client::Acks;
-use chronik_protocol::compression::Codec;
 use clap::Args;
 
 use super::CommandLine;

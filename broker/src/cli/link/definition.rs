@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-use chronik_core::link::LinkSpec;
-use chronik_service::units;
+use chronik_logic_data::link::LinkSpec;
+use chronik_logic_data::units;
 use clap::Args;
 
 #[derive(Debug, Args)]

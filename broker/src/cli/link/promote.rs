@@ -7,11 +7,11 @@ use std::io::{IsTerminal, Write};
 
 use anyhow::{Context, Result, anyhow, bail};
 use chronik_client::readable;
-use chronik_core::link::status::{Lag, LinkStatus, Selection, State, TopicStatus, some_of};
-use chronik_core::link::topic_filter;
-use chronik_runtime::admin::Failure;
-use chronik_runtime::run::Signals;
-use chronik_service::units;
+use chronik_logic_data::link::status::{Lag, LinkStatus, Selection, State, TopicStatus, some_of};
+use chronik_logic_data::link::topic_filter;
+use chronik_logic_data::units;
+use chronik_server_admin::Failure;
+use chronik_server_startup::Signals;
 use clap::Args;
 use regex::Regex;
 use reqwest::Method;

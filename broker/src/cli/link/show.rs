@@ -4,7 +4,7 @@ use std::io::Write;
 
 use anyhow::Result;
 use chronik_client::readable;
-use chronik_core::link::status::{Lag, LinkStatus, Preview, State};
+use chronik_logic_data::link::status::{Lag, LinkStatus, Preview, State};
 use serde_json::{Value, json};
 
 use crate::cli::cluster::progress::duration;

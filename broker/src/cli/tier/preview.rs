@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::io::Write;
 
 use anyhow::Result;
-use chronik_background::tier::backup_at;
-use chronik_core::metadata::{ConfigResource, MetadataImage, MetadataRecord};
-use chronik_core::tier::Backup;
-use chronik_tier::Store;
+use chronik_logic_data::metadata::{ConfigResource, MetadataImage, MetadataRecord};
+use chronik_logic_data::tier::Backup;
+use chronik_store_tier::Store;
+use chronik_task_tier::backup_at;
 
 use crate::cli::note;
 

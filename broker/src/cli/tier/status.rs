@@ -4,8 +4,8 @@ use std::io::Write;
 
 use anyhow::Result;
 use chronik_client::{Position, readable};
-use chronik_common::metrics::TierReport;
-use chronik_runtime::admin::{TierStatus, TieredPartition};
+use chronik_cluster_peer::message::monitoring::TierReport;
+use chronik_server_admin::{TierStatus, TieredPartition};
 use serde_json::{Value, json};
 
 use crate::cli::cluster::admin::AdminServer;

@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
-use chronik_background::tier::backup_at;
 use chronik_client::readable;
-use chronik_config::{BrokerArgs, Config, ProcessContext};
-use chronik_core::link::status::some_of;
-use chronik_core::metadata::MetadataImage;
-use chronik_core::tier::Backup;
-use chronik_tier::{Store, StoreMetrics};
+use chronik_logic_data::link::status::some_of;
+use chronik_logic_data::metadata::MetadataImage;
+use chronik_logic_data::tier::Backup;
+use chronik_node_config::{BrokerArgs, Config, ProcessContext};
+use chronik_store_tier::{Store, StoreMetrics};
+use chronik_task_tier::backup_at;
 use clap::Args;
 use serde_json::{Value, json};
 

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use chronik_client::readable;
-use chronik_core::tier::{ObjectId, TierState};
-use chronik_service::units;
-use chronik_tier::{Directory, Reader, TierError};
+use chronik_logic_data::tier::{ObjectId, TierState};
+use chronik_logic_data::units;
+use chronik_store_tier::{Directory, Reader, TierError};
 use clap::Args;
 use futures::{StreamExt, stream};
 use tokio::runtime::Handle;

@@ -4,8 +4,8 @@ use std::time::Instant;
 
 use anyhow::{Result, bail, ensure};
 use chronik_client::Client;
-use chronik_core::security::acl::{Acl, Filter};
-use chronik_core::security::quota::{Entity, Kind};
+use chronik_logic_data::security::acl::{Acl, Filter};
+use chronik_logic_data::security::quota::{Entity, Kind};
 use serde_json::{Value, json};
 
 use super::{ANY_HOST, NAMESPACE, TOPIC, addresses};

@@ -1,7 +1,7 @@
 //! The calls that manage links.
 
-use chronik_core::link::LinkSpec;
-use chronik_core::link::status::{LinkStatus, Selection};
+use chronik_logic_data::link::LinkSpec;
+use chronik_logic_data::link::status::{LinkStatus, Selection};
 use reqwest::{Method, StatusCode};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::json;

@@ -1,7 +1,7 @@
 //! The requests and responses of the admin API, as far as the operator needs them. Fields that older brokers lack are optional.
 
-use chronik_core::health::Condition;
-use chronik_core::internal_topics::INTERNAL_TOPICS;
+use chronik_logic_data::health::Condition;
+use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
 use serde::{Deserialize, Serialize};
 
 /// `GET /v1/identity`: ids, version and configuration of a broker.

@@ -1,7 +1,7 @@
 //! Changes the members of a cluster, and its feature level. Each call succeeds if there is nothing to change.
 
 use chronik_client::ResponseError;
-use chronik_core::controller::FEATURE_NAME;
+use chronik_logic_controller::FEATURE_NAME;
 
 use super::{CHANGE_TIMEOUT, Kafka, KafkaError, READ_TIMEOUT, call};
 

@@ -177,8 +177,8 @@ fn is_resizing(p: &Placed) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use chronik_core::controller::Host;
-    use chronik_protocol::ids::BrokerId;
+    use chronik_base_protocol::ids::BrokerId;
+    use chronik_logic_data::layout::Host;
     use proptest::prelude::*;
 
     use super::*;

@@ -5,9 +5,9 @@ use std::num::NonZeroU32;
 
 use aws_lc_rs::{digest, pbkdf2};
 use chronik_client::{ResponseError, SaltedPassword};
-use chronik_core::security::acl::{Acl, Filter, PatternFilter};
-use chronik_core::security::quota::{Entity, Kind};
-use chronik_core::security::users::{self, ScramMechanism};
+use chronik_logic_data::security::acl::{Acl, Filter, PatternFilter};
+use chronik_logic_data::security::quota::{Entity, Kind};
+use chronik_logic_data::security::users::{self, ScramMechanism};
 
 use super::{CHANGE_TIMEOUT, Kafka, KafkaError, READ_TIMEOUT, call};
 

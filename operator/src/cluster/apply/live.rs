@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chronik_client::{ConfigEntry, ConfigSource, Resource};
-use chronik_core::metadata::config::MIN_IN_SYNC;
+use chronik_logic_data::metadata::config::MIN_IN_SYNC;
 
 use crate::broker::kafka::{Kafka, KafkaError, OPERATOR_PORT};
 use crate::broker::settings::same_value;

@@ -5,7 +5,7 @@ pub mod restore;
 #[cfg(test)]
 pub mod testing;
 
-use chronik_core::metadata::config::tier::{ALL_TOPICS, RESTORE_FROM, URL};
+use chronik_logic_data::metadata::config::tier::{ALL_TOPICS, RESTORE_FROM, URL};
 
 use crate::cluster::names::{self, Names};
 use crate::cluster::observed::facts::{Facts, recorded_disk};

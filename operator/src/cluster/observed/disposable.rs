@@ -1,6 +1,6 @@
 //! The two ways in which a disposable disk is lost although its Node exists: the node is drained, or it has an empty disk.
 
-use chronik_core::empty_volumes;
+use chronik_logic_data::empty_volumes;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 

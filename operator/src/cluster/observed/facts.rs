@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use chronik_core::health::{BrokerFacts, Condition, Fault};
-use chronik_core::metadata::Impairment;
+use chronik_logic_data::health::{BrokerFacts, Condition, Fault};
+use chronik_logic_data::metadata::Impairment;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{
     ConfigMap, ContainerStatus, Node, PersistentVolume, PersistentVolumeClaim, Pod, Service, ServiceAccount,

@@ -1,7 +1,7 @@
 //! What the planner decides on.
 
 use chronik_client::Move;
-use chronik_core::balance::{BalancePlan, BrokerBalance};
+use chronik_logic_data::balance::{BalancePlan, BrokerBalance};
 use k8s_openapi::jiff::Timestamp;
 
 use crate::broker::admin::{ClusterBroker, PostRestart, Progress, SafetyCheck};

@@ -11,7 +11,7 @@
 mod share;
 mod space;
 
-use chronik_core::feature_level::MAINTENANCE_LEVEL;
+use chronik_logic_data::feature_level::MAINTENANCE_LEVEL;
 use k8s_openapi::jiff::SignedDuration;
 
 use super::waiting::{objections, pending, unsettled};

@@ -1,7 +1,7 @@
 //! Chooses the voters of the metadata quorum as the brokers would, but only among those with the role controller.
 
-use chronik_controller::{Member, next_voters};
-use chronik_protocol::ids::{BrokerId, DiskUuid};
+use chronik_base_protocol::ids::{BrokerId, DiskUuid};
+use chronik_logic_controller::{Member, next_voters};
 
 use super::{Action, Broker, Decision, Input, scale};
 use crate::crd::cluster::{OperationKind, Step};

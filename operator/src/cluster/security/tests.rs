@@ -1,4 +1,4 @@
-use chronik_tls::{Role, Settings, Tls};
+use chronik_base_tls::{Role, Settings, Tls};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};

@@ -1,7 +1,7 @@
 //! The condition Available: whether a new client can connect, and produce to all partitions. With replicas, it can while a broker
 //! is down.
 
-use chronik_core::health::Fault;
+use chronik_logic_data::health::Fault;
 
 use super::problems::producers_rejected;
 use super::{Input, Why};

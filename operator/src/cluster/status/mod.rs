@@ -9,7 +9,7 @@ mod stalled;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_core::health::Fault;
+use chronik_logic_data::health::Fault;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::ResourceExt;
 pub use problems::LASTING_BLOCKERS;

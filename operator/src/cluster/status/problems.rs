@@ -1,7 +1,7 @@
 //! Finds the problems of a cluster, each with its cause and the next step.
 
-use chronik_core::health::Fault;
-use chronik_core::metadata::Impairment;
+use chronik_logic_data::health::Fault;
+use chronik_logic_data::metadata::Impairment;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 

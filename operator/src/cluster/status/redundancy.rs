@@ -2,7 +2,7 @@
 //!
 //! Faults of the placement come first, since they last. Then come the brokers and replicas that are down now.
 
-use chronik_core::feature_level::BALANCE_LEVEL;
+use chronik_logic_data::feature_level::BALANCE_LEVEL;
 
 use super::problems::describe_node;
 use super::{Input, Why};

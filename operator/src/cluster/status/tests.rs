@@ -832,8 +832,8 @@ fn records_in_a_tier_that_the_spec_lacks_need_action() {
 
 #[test]
 fn a_broker_is_judged_as_the_commands_judge_it() {
-    use chronik_core::health::Condition;
-    use chronik_core::metadata::Impairment::{Outdated, Stalled};
+    use chronik_logic_data::health::Condition;
+    use chronik_logic_data::metadata::Impairment::{Outdated, Stalled};
 
     let well = Condition::default();
     for (condition, fault, degraded) in [

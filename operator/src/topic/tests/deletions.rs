@@ -1,6 +1,6 @@
 //! Decisions for objects that are being deleted: when the topic is deleted, when it is kept, and when to wait.
 
-use chronik_core::metadata::config::DELETION_PROTECTION;
+use chronik_logic_data::metadata::config::DELETION_PROTECTION;
 
 use super::*;
 use crate::dependent::ParentDeletion;

@@ -1,6 +1,6 @@
 //! `leaderRacks`.
 
-use chronik_core::balance::LEADER_RACKS;
+use chronik_logic_data::balance::LEADER_RACKS;
 use serde_json::{from_value, json};
 
 use super::*;

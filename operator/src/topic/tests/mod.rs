@@ -10,7 +10,7 @@ mod statuses;
 use std::collections::BTreeMap;
 
 use chronik_client::{ConfigEntry, ConfigSource};
-use chronik_core::metadata::config::MIN_IN_SYNC;
+use chronik_logic_data::metadata::config::MIN_IN_SYNC;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::Resource;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use chronik_storage::clock::now_ms;
+use chronik_base_clock::now_ms;
 
 use super::keys::Keys;
 use super::reader::{Bounds, Entry, Kind, Reader, Replicas, Retry, bounds};

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
+use chronik_base_protocol::isolation::Isolation;
 use chronik_client::{Batch, ClientError, Record, ReplicaFetched, ResponseError, batches};
-use chronik_protocol::isolation::Isolation;
 
 use crate::cli::aborted::Aborted;
 use crate::cli::is_refused;

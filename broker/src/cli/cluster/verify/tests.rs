@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use chronik_base_protocol::ids::{ProducerEpoch, ProducerId};
+use chronik_base_protocol::record_batch::BatchBuilder;
 use chronik_client::{Fetched, Refusal, ResponseError};
-use chronik_protocol::ids::{ProducerEpoch, ProducerId};
-use chronik_protocol::record_batch::BatchBuilder;
 
 use super::*;
 

@@ -5,7 +5,7 @@ use std::io::Write;
 
 use anyhow::{Context, Result, bail, ensure};
 use chronik_client::{Client, QuotaEntity, QuotaKind, QuotaName, SaltedPassword, ScramMechanism};
-use chronik_core::security::users::ITERATIONS;
+use chronik_logic_data::security::users::ITERATIONS;
 
 use super::{Change, Entity, EntityType};
 use crate::cli::users::salt;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::link::status::some_of;
+use chronik_logic_data::link::status::some_of;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 

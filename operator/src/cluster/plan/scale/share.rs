@@ -4,7 +4,7 @@
 //! claims of the new brokers.
 
 use chronik_client::Move;
-use chronik_core::balance::{BalancePlan, PlannedMove};
+use chronik_logic_data::balance::{BalancePlan, PlannedMove};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::SignedDuration;
 

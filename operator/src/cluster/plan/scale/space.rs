@@ -3,8 +3,8 @@
 //! Each check makes the active controller collect all sizes and plan. So a refusal is repeated from the status, and
 //! checked again only once a minute.
 
-use chronik_core::balance::{BrokerBalance, DISK_LIMIT_PERCENT, Disk};
-use chronik_core::units::readable;
+use chronik_logic_data::balance::{BrokerBalance, DISK_LIMIT_PERCENT, Disk};
+use chronik_logic_data::units::readable;
 
 use super::{down, takes_replicas};
 use crate::broker::admin::Maintenance;

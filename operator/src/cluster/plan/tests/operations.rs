@@ -1,7 +1,7 @@
 //! Single decisions that depend on the spec's policies, and what they tell the user.
 
-use chronik_core::balance::{BalancePlan, BrokerBalance, BrokerLoad, Goal, PlannedMove};
-use chronik_protocol::ids::BrokerId;
+use chronik_base_protocol::ids::BrokerId;
+use chronik_logic_data::balance::{BalancePlan, BrokerBalance, BrokerLoad, Goal, PlannedMove};
 
 use super::*;
 use crate::crd::cluster::Window;

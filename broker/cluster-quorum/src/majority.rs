@@ -1,0 +1,75 @@
+//! Asks the voters until a majority agrees.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chronik_cluster_peer::Peers;
+use chronik_cluster_peer::message::quorum::{QuorumRequest, QuorumResponse};
+use chronik_cluster_peer::message::raft::NodeId;
+use tokio::task::JoinSet;
+
+use super::network::send;
+
+/// One set, or the old and the new one during a change.
+pub type Voters = Vec<BTreeSet<NodeId>>;
+
+/// How long a voter has to answer.
+fn answer_limit(request: &QuorumRequest) -> Duration {
+    match request {
+        // It has to write the vote to its disk.
+        QuorumRequest::Vote(_) => Duration::from_millis(super::election::LEASE_MS),
+        _ => Duration::from_millis(super::election::HEARTBEAT_MS),
+    }
+}
+
+/// Whether a majority of each set of voters agrees to the request. This member agrees, which counts where it is a voter.
+pub async fn majority_agrees(
+    peers: Option<&Arc<Peers>>,
+    me: NodeId,
+    voters: &[BTreeSet<NodeId>],
+    request: QuorumRequest,
+    mut agrees: impl FnMut(QuorumResponse) -> bool,
+) -> bool {
+    let others: BTreeSet<NodeId> = voters.iter().flatten().copied().filter(|voter| *voter != me).collect();
+    let mut responses = JoinSet::new();
+    for voter in others {
+        let Some(peers) = peers.cloned() else { continue };
+        let limit = answer_limit(&request);
+        let request = request.clone();
+        responses.spawn(async move { (voter, send(&peers, voter, limit, request).await) });
+    }
+
+    let mut agreeing = BTreeSet::from([me]);
+    while !is_majority(voters, &agreeing)
+        && let Some(answer) = responses.join_next().await
+    {
+        if let Ok((voter, Ok(response))) = answer
+            && agrees(response)
+        {
+            agreeing.insert(voter);
+        }
+    }
+    is_majority(voters, &agreeing)
+}
+
+/// Whether these members can elect a leader.
+fn is_majority(voters: &[BTreeSet<NodeId>], members: &BTreeSet<NodeId>) -> bool {
+    voters.iter().all(|voters| voters.intersection(members).count() > voters.len() / 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_and_new_voters_have_to_agree() {
+        let voters = |ids: &[NodeId]| ids.iter().copied().collect::<BTreeSet<_>>();
+        let replacing = [voters(&[1, 2, 3]), voters(&[1, 2, 4])];
+        assert!(is_majority(&replacing, &voters(&[1, 2])), "neither the old disk nor the new one is needed");
+        assert!(!is_majority(&replacing, &voters(&[1, 3])));
+        let growing = [voters(&[1]), voters(&[1, 2, 3])];
+        assert!(!is_majority(&growing, &voters(&[2, 3])));
+        assert!(is_majority(&growing, &voters(&[1, 3])));
+    }
+}

@@ -1,0 +1,49 @@
+//! How the active controller resigns. openraft cannot step down, so it sends nothing for a while, and the others elect another.
+
+use std::sync::{Mutex, MutexGuard};
+
+use chronik_base_clock::steady_ms;
+use chronik_base_threads::lock;
+use chronik_logic_controller::Backoff;
+
+use super::election::LEASE_MS;
+
+/// How long the controller sends nothing: long enough for an election. The first message afterwards tells it who has won.
+const SILENCE_MS: i64 = 3 * LEASE_MS as i64;
+
+#[derive(Default)]
+pub struct Resignation(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    began_ms: Option<i64>,
+    backoff: Backoff,
+}
+
+impl Resignation {
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.0)
+    }
+
+    /// Resigns, unless the last time was too recent. Returns whether it does.
+    pub fn begin(&self) -> bool {
+        let mut state = self.state();
+        let now_ms = steady_ms();
+        let is_due = state.backoff.is_over(now_ms);
+        if is_due {
+            state.backoff.begin(now_ms);
+            state.began_ms = Some(now_ms);
+        }
+        is_due
+    }
+
+    pub fn is_silent(&self) -> bool {
+        self.state().began_ms.is_some_and(|began_ms| steady_ms() - began_ms < SILENCE_MS)
+    }
+
+    /// Whether other voters should go first in an election. As long as they cannot reach this voter, it cannot win anyway: it
+    /// lacks the entries of its successor.
+    pub fn is_recent(&self) -> bool {
+        !self.state().backoff.is_over(steady_ms())
+    }
+}

@@ -1,5 +1,0 @@
-//! Tests of `chronik-core` that need the controller's decisions.
-
-mod large_decisions;
-mod metadata;
-mod throttles;

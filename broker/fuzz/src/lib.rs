@@ -1,5 +1,0 @@
-//! Code that the fuzz targets share.
-
-#[path = "../../protocol/tests/every_request/mod.rs"]
-pub mod every_request;
-pub mod seeds;

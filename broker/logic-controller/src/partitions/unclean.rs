@@ -1,0 +1,316 @@
+//! Leaders that may lack committed records: by `unclean.leader.election.enable`, and for partitions that an
+//! administrator gives up.
+
+use chronik_base_protocol::ids::{BrokerId, TopicIdPartition};
+use chronik_logic_data::feature_level::SAFE_DEFAULTS_LEVEL;
+use chronik_logic_data::metadata::image::NO_LEADER;
+use chronik_logic_data::metadata::{EarlyAcks, Kept, MetadataImage, MetadataRecord, PartitionImage};
+use kafka_protocol::error::ResponseError;
+
+use super::isr::{decide_each, locate, reject};
+use crate::placement::layout;
+use crate::replicas::{
+    ENTRY_PARTITIONS_MAX, Located, NewEpoch, is_active, partition_change, unclean_election,
+    without_records_of,
+};
+use crate::{ControllerError, IsrResults, Layout};
+
+/// The replica that probably lacks the fewest records, among those that `may_lead`. A replica that is being added is
+/// assumed to have fewer than one that fell behind.
+pub(crate) fn best_replica(p: &PartitionImage, may_lead: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
+    let running = p.replicas.iter().copied().filter(|id| may_lead(*id));
+    running.min_by_key(|id| (!p.is_candidate(*id), !p.original().contains(id)))
+}
+
+/// The replicas that stay if a move ends early: one that it has added may have all records.
+fn kept_replicas(p: &PartitionImage) -> Vec<BrokerId> {
+    p.replicas.iter().copied().filter(|id| p.original().contains(id) || p.is_candidate(*id)).collect()
+}
+
+/// The records that make `leader` the only replica in sync, even if it lacks records. `p` may have new replicas.
+pub(crate) fn elect_uncleanly(
+    image: &MetadataImage,
+    (topic, number, current): Located<'_>,
+    mut p: PartitionImage,
+    leader: BrokerId,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    // If the leader may have lost records that were acknowledged early, a comparison finds the longest log instead.
+    let is_former_with_records = current.early_acks.former_with_records().any(|id| id == leader);
+    if is_former_with_records
+        && (current.is_candidate(leader) || current.reassignment.is_none())
+        && !current.is_eligible(leader)
+    {
+        let away = current.early_acks.former_with_records().filter(|id| !is_active(image, *id));
+        return compare_without(image, (topic, number, current), away);
+    }
+
+    // The move would count as complete, and delete the records that the leader lacks.
+    if !p.is_candidate(leader) && p.removing().any(|id| p.is_candidate(id)) {
+        let kept = kept_replicas(&p);
+        p.replicas.retain(|id| kept.contains(id) || *id == leader);
+        p.reassignment = None;
+    }
+
+    let unclean = unclean_election(image, (topic, number, current)).filter(|_| !current.is_candidate(leader));
+    let next =
+        PartitionImage { leader, isr: vec![leader], elr: Vec::new(), early_acks: EarlyAcks::default(), ..p };
+    Ok(unclean
+        .into_iter()
+        .chain(partition_change(topic, number, current, next, NewEpoch::IfNeeded)?)
+        .collect())
+}
+
+/// The records that let the logs be compared without waiting for the brokers that are `away`; none if a comparison is
+/// possible already.
+fn compare_without(
+    image: &MetadataImage,
+    located: Located<'_>,
+    away: impl IntoIterator<Item = BrokerId>,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let (topic, number, p) = located;
+    if can_compare(image, p) {
+        return Ok(Vec::new());
+    }
+    let mut next = away.into_iter().fold(p.clone(), without_records_of);
+    if !next.elr.iter().any(|id| is_active(image, *id)) {
+        // No candidate is running, so the other former members become candidates.
+        next.elr = next.early_acks.former_with_records().collect();
+        for id in &next.elr {
+            next.early_acks.reduce(*id, Kept::Flushed);
+        }
+    }
+    Ok(unclean_election(image, located)
+        .into_iter()
+        .chain(partition_change(topic, number, p, next, NewEpoch::IfNeeded)?)
+        .collect())
+}
+
+fn can_compare(image: &MetadataImage, p: &PartitionImage) -> bool {
+    p.awaits_comparison() && p.are_enough_to_compare(|id| is_active(image, id))
+}
+
+/// Elects a replica that `may_lead` for those of these partitions that have no leader, and whose topics allow it. To be
+/// called when no clean election is possible.
+pub(crate) fn elect_where_enabled<'a>(
+    image: &MetadataImage,
+    partitions: impl Iterator<Item = Located<'a>>,
+    may_lead: impl Fn(BrokerId) -> bool,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let mut records = Vec::new();
+    if image.feature_level() < SAFE_DEFAULTS_LEVEL {
+        return Ok(records);
+    }
+
+    let offline = partitions.filter(|(topic, _, p)| p.leader == NO_LEADER && topic.config.unclean_election);
+    // A replica that is being added may have next to nothing. Only an administrator may elect it.
+    let best = |p: &PartitionImage| best_replica(p, |id| may_lead(id) && kept_replicas(p).contains(&id));
+    let elected = offline.filter_map(|located| Some((located, best(located.2)?)));
+    for (located, leader) in
+        elected.filter(|(located, _)| !can_compare(image, located.2)).take(ENTRY_PARTITIONS_MAX / 2)
+    {
+        records.extend(elect_uncleanly(image, located, located.2.clone(), leader)?);
+    }
+    Ok(records)
+}
+
+/// Gives up the records that only stopped brokers have, or only the broker `lost`. Each of these partitions continues
+/// with a replica that runs, or else empty, on another broker. Returns one result per partition.
+pub fn give_up(
+    image: &MetadataImage,
+    partitions: &[TopicIdPartition],
+    lost: Option<BrokerId>,
+) -> (Vec<MetadataRecord>, IsrResults) {
+    let mut layout = layout(image).expecting([]);
+    decide_each(partitions, |id| *id, |id| give_up_one(image, &mut layout, *id, lost))
+}
+
+/// Lets an offline partition continue in the way that loses the fewest records: by a comparison of logs, with a replica that
+/// runs, or with an empty one on another broker. With `lost`, only that broker's records are given up; with `None`, those of
+/// all stopped brokers.
+fn give_up_one<'a>(
+    image: &'a MetadataImage,
+    layout: &mut Layout<'a>,
+    id: TopicIdPartition,
+    lost: Option<BrokerId>,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let (topic, _, p) = locate(image, id)?;
+    if p.leader != NO_LEADER {
+        return reject(
+            ResponseError::ElectionNotNeeded,
+            format!("The partition is not offline: broker {} leads it.", p.leader),
+        );
+    }
+
+    // Giving up one broker does not give up the records of others that are only stopped.
+    let is_awaited = |other: &BrokerId| lost.is_some_and(|lost| lost != *other) && !is_active(image, *other);
+    let refuse = |other: BrokerId, has: &str| {
+        let why = format!(
+            "Broker {other} {has}. Start it, or accept the loss with `chronik cluster give-up --topic NAME`."
+        );
+        reject(ResponseError::ElectionNotNeeded, why)
+    };
+    if let Some(other) = p.isr.iter().chain(&p.elr).copied().find(|id| is_awaited(id) && p.is_eligible(*id)) {
+        return refuse(other, "has all records of the partition");
+    }
+
+    let located = (topic, id.partition, p);
+
+    // If records were acknowledged early (before they were committed), no single replica may be known to have all of them.
+    // The longest of the other logs may still have them, so the logs are compared if enough of their brokers run.
+    if let Some(lost) = lost.filter(|lost| !is_active(image, *lost) && p.awaits_comparison()) {
+        let rest = without_records_of(p.clone(), lost);
+        if can_compare(image, &rest) {
+            return compare_without(image, located, [lost]);
+        }
+        if let Some(other) = rest.early_acks.former_with_records().find(is_awaited) {
+            return refuse(other, "may have acknowledged records, too");
+        }
+    }
+
+    if let Some(leader) = best_replica(p, |id| is_active(image, id)) {
+        return elect_uncleanly(image, located, p.clone(), leader);
+    }
+    continue_empty(image, layout, located, lost)
+}
+
+/// The records that replace one replica of a partition by an empty one, which leads.
+fn continue_empty<'a>(
+    image: &MetadataImage,
+    layout: &mut Layout<'a>,
+    located: Located<'a>,
+    lost: Option<BrokerId>,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let (topic, _, p) = located;
+
+    // A broker that loses its replica deletes it if it returns. The others keep their records.
+    let kept = kept_replicas(p);
+    let leaving = kept.iter().copied().min_by_key(|id| (Some(*id) != lost, p.is_candidate(*id)));
+    let replicas = leaving.and_then(|leaving| layout.replace(&topic.name, &kept, leaving));
+
+    let leader = replicas.iter().flatten().copied().find(|id| !kept.contains(id));
+    let Some((replicas, leader)) = replicas.zip(leader) else {
+        let why = "No other broker can take the partition: add or uncordon one.";
+        return reject(ResponseError::EligibleLeadersNotAvailable, why);
+    };
+    elect_uncleanly(image, located, PartitionImage { replicas, reassignment: None, ..p.clone() }, leader)
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_base_protocol::ids::{DiskUuid, Uuid};
+    use chronik_logic_data::internal_topics::TRANSACTIONS_TOPIC;
+    use chronik_logic_data::metadata::ConfigResource;
+    use chronik_logic_data::metadata::config::UNCLEAN_ELECTION;
+
+    use super::*;
+    use crate::testing::{
+        apply, brokers, founded_at, in_sync, partition, reassigned, registration, replicated, settled, shown,
+        stopped, with_setting,
+    };
+    use crate::{Registration, register_broker};
+
+    /// Only broker 1 has all records, and has stopped.
+    fn offline(cluster: &MetadataImage, replicas: &[i32]) -> MetadataImage {
+        settled(&stopped(&in_sync(&replicated(cluster, "t", replicas, 1), &[1]), 1))
+    }
+
+    fn given_up(image: &MetadataImage) -> Result<MetadataImage, ResponseError> {
+        given_up_for(image, None)
+    }
+
+    fn given_up_for(image: &MetadataImage, lost: Option<i32>) -> Result<MetadataImage, ResponseError> {
+        let id = TopicIdPartition { topic_id: image.topic("t").unwrap().id, partition: 0 };
+        let (records, mut results) = give_up(image, &[id], lost.map(BrokerId));
+        results.remove(0).map(|()| apply(image, &records)).map_err(|e| e.code)
+    }
+
+    #[test]
+    fn the_setting_of_a_topic_or_of_the_brokers_elects_a_replica_that_is_behind() {
+        let image = offline(&brokers(2), &[1, 2]);
+        assert_eq!(partition(&image).leader, NO_LEADER);
+        for resource in [ConfigResource::Topic("t".to_string()), ConfigResource::BrokerDefault] {
+            let after = settled(&with_setting(&image, resource, UNCLEAN_ELECTION, "true"));
+            assert_eq!(shown(&after), "on 12, in sync 2, led by 2");
+            assert_eq!(partition(&after).unclean_epoch, Some(partition(&after).leader_epoch));
+        }
+    }
+
+    #[test]
+    fn a_replica_that_has_fallen_behind_is_preferred_to_one_that_is_being_added() {
+        let image = reassigned(&offline(&brokers(3), &[1, 2]), &[3, 1]);
+        let image = settled(&with_setting(&image, ConfigResource::BrokerDefault, UNCLEAN_ELECTION, "true"));
+        assert_eq!(partition(&image).leader, BrokerId(2));
+    }
+
+    #[test]
+    fn no_unclean_election_completes_a_move_away_from_the_only_full_copy() {
+        let enabled =
+            |image| settled(&with_setting(image, ConfigResource::BrokerDefault, UNCLEAN_ELECTION, "true"));
+        let copying = reassigned(&offline(&brokers(2), &[1]), &[2]);
+        assert_eq!(partition(&enabled(&copying)).leader, NO_LEADER);
+        assert_eq!(shown(&settled(&given_up(&copying).unwrap())), "on 21, in sync 2, led by 2");
+        let shrinking = reassigned(&offline(&brokers(2), &[1, 2]), &[2]);
+        assert_eq!(shown(&enabled(&shrinking)), "on 21, in sync 2, led by 2");
+    }
+
+    #[test]
+    fn transactions_follow_only_their_own_setting() {
+        let image = with_setting(&brokers(2), ConfigResource::BrokerDefault, UNCLEAN_ELECTION, "true");
+        let image = replicated(&image, TRANSACTIONS_TOPIC, &[1, 2], 1);
+        let is_enabled =
+            |image: &MetadataImage| image.topic(TRANSACTIONS_TOPIC).unwrap().config.unclean_election;
+        assert!(!is_enabled(&image));
+        let own = ConfigResource::Topic(TRANSACTIONS_TOPIC.to_string());
+        assert!(is_enabled(&with_setting(&image, own, UNCLEAN_ELECTION, "true")));
+    }
+
+    #[test]
+    fn giving_up_one_broker_costs_no_other_its_replica() {
+        let image = stopped(&in_sync(&replicated(&brokers(3), "t", &[1, 2], 1), &[1]), 2);
+        let image = stopped(&image, 1);
+        assert_eq!(given_up_for(&image, Some(2)), Err(ResponseError::ElectionNotNeeded), "broker 1 has all");
+        assert_eq!(shown(&given_up_for(&image, Some(1)).unwrap()), "on 32, in sync 3, led by 3");
+        assert_eq!(shown(&given_up(&image).unwrap()), "on 13, in sync 3, led by 3");
+    }
+
+    #[test]
+    fn giving_up_during_a_move_keeps_an_added_replica_that_has_all_records() {
+        let moving = reassigned(&replicated(&brokers(4), "t", &[1], 1), &[2, 3]);
+        let image = [3, 1, 2].iter().fold(in_sync(&moving, &[1, 2]), |image, id| stopped(&image, *id));
+        assert!(partition(&image).is_candidate(BrokerId(2)));
+        assert_eq!(shown(&given_up(&image).unwrap()), "on 24, in sync 4, led by 4");
+        assert_eq!(shown(&given_up_for(&image, Some(2)).unwrap()), "on 41, in sync 4, led by 4");
+    }
+
+    #[test]
+    fn the_setting_has_no_effect_before_the_upgrade() {
+        let image = offline(&founded_at(SAFE_DEFAULTS_LEVEL - 1, &[(1, None), (2, None)]), &[1, 2]);
+        let image = settled(&with_setting(&image, ConfigResource::BrokerDefault, UNCLEAN_ELECTION, "true"));
+        assert_eq!(partition(&image).leader, NO_LEADER);
+        let raised = settled(&apply(&image, &[MetadataRecord::FeatureLevel { level: SAFE_DEFAULTS_LEVEL }]));
+        assert_eq!(partition(&raised).leader, BrokerId(2));
+    }
+
+    #[test]
+    fn a_partition_that_is_given_up_lets_its_broker_start_with_a_new_disk() {
+        let image = offline(&brokers(2), &[1]);
+        let disk_uuid = DiskUuid(Uuid::from_u128(77));
+        let new_disk = Registration {
+            disk_uuid,
+            wal_disk_uuid: disk_uuid,
+            incarnation: Uuid::from_u128(78),
+            ..registration(1)
+        };
+        register_broker(&image, &new_disk).unwrap_err();
+        let after = given_up(&image).unwrap();
+        assert_eq!(shown(&after), "on 2, in sync 2, led by 2");
+        register_broker(&after, &new_disk).unwrap();
+        assert_eq!(given_up(&after), Err(ResponseError::ElectionNotNeeded));
+    }
+
+    #[test]
+    fn a_partition_that_is_given_up_keeps_what_a_running_replica_has() {
+        assert_eq!(shown(&given_up(&offline(&brokers(3), &[1, 3])).unwrap()), "on 13, in sync 3, led by 3");
+        assert_eq!(given_up(&offline(&brokers(1), &[1])), Err(ResponseError::EligibleLeadersNotAvailable));
+    }
+}

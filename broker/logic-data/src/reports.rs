@@ -1,0 +1,97 @@
+//! What brokers tell the controller about their replicas, and each other about their latencies.
+
+use chronik_base_protocol::ids::{
+    BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionEpoch, TopicIdPartition,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::log::{EpochStart, PartitionLog};
+use crate::metadata::AckRule;
+
+/// The in-sync replicas that the leader of a partition proposes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IsrChange {
+    pub partition: TopicIdPartition,
+    /// The epochs of the state that the leader wants to change.
+    pub leader_epoch: LeaderEpoch,
+    pub partition_epoch: PartitionEpoch,
+    /// The proposed members, each with the broker epoch in which it has caught up: a later incarnation may have lost
+    /// records (KIP-903).
+    pub isr: Vec<(BrokerId, BrokerEpoch)>,
+    /// A change of the acknowledgement rule. Only proposed with an unchanged ISR.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acks: Option<AckChange>,
+}
+
+/// A leader reports that the ISR has flushed all records that were acknowledged by another rule, or with the help of
+/// former members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AckChange {
+    /// The rule from now on.
+    pub rule: AckRule,
+    /// Whether the records that were acknowledged earlier are committed, so that the ELR has flushed them, too.
+    pub are_committed: bool,
+}
+
+/// A broker's request to remove its replica from the ISR and ELR, because the replica may lack committed records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Withdrawal {
+    pub partition: TopicIdPartition,
+    /// The leader epoch that the broker knows. In any other epoch, the request is stale.
+    pub leader_epoch: LeaderEpoch,
+    /// From a leader: the follower that has committed records which the leader lacks.
+    pub successor: Option<(BrokerId, BrokerEpoch)>,
+}
+
+/// Describes the flushed log of a replica whose partition has no leader.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogReport {
+    pub broker_id: BrokerId,
+    pub broker_epoch: BrokerEpoch,
+    pub log_start: Offset,
+    pub end: Offset,
+    /// The log's leader epochs, starting at the epoch of the last record that is known to be committed.
+    pub epochs: Vec<EpochStart>,
+}
+
+impl LogReport {
+    pub fn of((broker_id, broker_epoch): (BrokerId, BrokerEpoch), log: &PartitionLog) -> LogReport {
+        let first = log.leader_epochs().epoch_for(log.high_watermark() - 1);
+        let end = log.log_end();
+        let is_needed = |entry: &&EpochStart| Some(entry.epoch) >= first && entry.start_offset < end;
+        let epochs = log.leader_epochs().entries().iter().filter(is_needed).copied().collect();
+        LogReport { broker_id, broker_epoch, log_start: log.log_start(), end, epochs }
+    }
+
+    /// The epoch of the record before `offset`.
+    pub fn epoch_before(&self, offset: Offset) -> Option<LeaderEpoch> {
+        self.epochs.iter().rfind(|entry| entry.start_offset < offset).map(|entry| entry.epoch)
+    }
+
+    /// Whether the other log is a prefix of this log.
+    pub fn contains(&self, other: &LogReport) -> bool {
+        other.end <= self.end && self.epoch_before(other.end) == other.epoch_before(other.end)
+    }
+}
+
+/// Where the log of a replica ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogEnd {
+    /// Committed records may be missing before its end.
+    pub is_damaged: bool,
+    /// Everything below this offset is known to have been committed.
+    pub committed: Offset,
+    /// The leader epoch of its last record.
+    pub epoch: Option<LeaderEpoch>,
+    pub end: Offset,
+}
+
+/// A bucket of a histogram: the number of values above `from` and up to `to`. Both are the same in the last
+/// bucket, which has no upper bound.
+#[derive(Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Bucket {
+    pub from: f64,
+    pub to: f64,
+    pub count: u64,
+}

@@ -1,0 +1,514 @@
+//! Rebuilds the partitions from the checkpoint and the write-ahead log after a restart.
+//!
+//! Replay skips what is in segments already, so the WAL may overlap with them. It adopts the segments that the items of
+//! [bypassed](crate::wal::bypass) runs vouch for, and verifies those runs. A partition that has lost records, or
+//! may have, is fenced: it is not served until an operator, or its other replicas, have resolved that.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use chronik_base_protocol::ids::{Offset, TopicIdPartition, WalPosition};
+use chronik_base_protocol::record_batch::{Batches, Crc, EndMarker, NO_TIMESTAMP};
+
+use super::bypass_item::BypassItem;
+use super::checkpoint::{Checkpoint, PartitionState, SegmentState};
+use crate::log::{
+    EndedTransactions, LeaderEpochs, ProducerBudget, ProducerStateMap, Recovered, Run, UndoLog, WalSpan,
+};
+use crate::wal::format::{EntryKind, Item};
+use crate::wal::recovery::{FoundGroup, Hole, Row};
+
+/// The files that hold the runs which have bypassed the WAL.
+pub trait SegmentFiles {
+    /// Reads a segment from a position up to its listed length, as far as the file reaches.
+    ///
+    /// # Errors
+    /// The reason why it cannot be read.
+    fn read(&mut self, id: TopicIdPartition, segment: &SegmentState, from: u64) -> Result<Vec<u8>, String>;
+
+    /// The batches of a segment that a reader would find in spite of damage, without those of its `earlier` state.
+    fn intact_batches(
+        &mut self,
+        id: TopicIdPartition,
+        segment: &SegmentState,
+        earlier: &SegmentState,
+    ) -> Vec<Bytes>;
+}
+
+/// One file in memory, for tests.
+impl SegmentFiles for &[u8] {
+    fn read(&mut self, _: TopicIdPartition, _: &SegmentState, from: u64) -> Result<Vec<u8>, String> {
+        Ok(self.get(from as usize..).unwrap_or_default().to_vec())
+    }
+
+    fn intact_batches(
+        &mut self,
+        _: TopicIdPartition,
+        _: &SegmentState,
+        earlier: &SegmentState,
+    ) -> Vec<Bytes> {
+        let added = self.get(earlier.bytes as usize..).unwrap_or_default();
+        Batches::new(added, Crc::Check).flatten().map(|(_, at)| Bytes::copy_from_slice(&added[at])).collect()
+    }
+}
+
+/// A partition after replay.
+#[derive(Clone, Debug)]
+pub struct Replayed {
+    /// The state in which the log continues. For a fenced partition it ends after everything that was found.
+    pub log: Recovered,
+    /// The offset below which records are certainly committed, if the partition has other replicas.
+    committed: Offset,
+    pub segments: Vec<SegmentState>,
+    /// The end of the segments in the checkpoint. Beyond it, only items of the WAL vouch for them.
+    pub checkpointed_end: Offset,
+    /// Everything below has been compacted.
+    pub cleaned_to: Offset,
+    /// The producer state at the end of the segments, from which the segment writer continues.
+    pub segment_producers: ProducerStateMap,
+    /// Why it must not be served.
+    pub fenced: Option<String>,
+    /// Whether records are missing that other replicas may have, if there are any.
+    pub is_incomplete: bool,
+    /// For a fenced partition: the runs found after its segments, possibly with gaps between them. They must be written
+    /// to segments before the log is written again.
+    pub salvaged: Vec<Run>,
+    /// The runs that have bypassed the WAL, and are missing or damaged in their segments.
+    pub damaged_runs: Vec<String>,
+}
+
+impl Replayed {
+    /// Lowers the high watermark for a partition with other replicas, whose log may not be fully committed.
+    pub fn with_other_replicas(mut self) -> Replayed {
+        self.log.high_watermark = self.committed;
+        self.log.has_other_replicas = true;
+        self
+    }
+}
+
+struct Partition {
+    /// As in the checkpoint, but with the segments that items vouch for.
+    state: PartitionState,
+    checkpointed_end: Offset,
+    segment_producers: ProducerStateMap,
+    producers: ProducerStateMap,
+    transactions: EndedTransactions,
+    undo: UndoLog,
+    epochs: LeaderEpochs,
+    runs: Vec<Run>,
+    log_start: Offset,
+    /// The expected offset of the next append.
+    next: Offset,
+    fenced: Option<String>,
+    /// A damaged part of the WAL may have held records of this partition, and no later entry has shown otherwise.
+    possible_loss: Option<String>,
+    damaged_runs: Vec<String>,
+}
+
+/// See the module documentation.
+pub struct Replay {
+    partitions: BTreeMap<TopicIdPartition, Partition>,
+    deleted: std::collections::BTreeSet<TopicIdPartition>,
+    /// Part of the WAL was lost, and it is unknown what it held.
+    unknown_loss: Option<String>,
+    max_producers: usize,
+    /// The runs whose bytes are in memory, oldest first: the partition, the index among its runs, and the size.
+    cached: VecDeque<(TopicIdPartition, usize, usize)>,
+    cached_bytes: usize,
+}
+
+impl Replay {
+    pub fn new(checkpoint: Checkpoint, max_producers: usize) -> Replay {
+        let open = |(id, state): (TopicIdPartition, PartitionState)| {
+            let producers = state.producers(max_producers);
+            (id, Partition::new(state, producers))
+        };
+        let partitions = checkpoint.partitions.into_iter().map(open).collect();
+        Replay {
+            partitions,
+            deleted: Default::default(),
+            unknown_loss: None,
+            max_producers,
+            cached: VecDeque::new(),
+            cached_bytes: 0,
+        }
+    }
+
+    /// Forgets the least recent producers if the partitions know too many.
+    pub fn limit_producers(&mut self, budget: ProducerBudget) {
+        let counts = self.partitions.values().map(|partition| partition.producers.len()).collect();
+        let Some(limit) = budget.limit(counts) else { return };
+        for partition in self.partitions.values_mut() {
+            partition.producers.keep_most_recent(limit);
+        }
+    }
+
+    fn partition(&mut self, id: TopicIdPartition) -> &mut Partition {
+        let unknown_loss = &self.unknown_loss;
+        let max_producers = self.max_producers;
+        self.partitions.entry(id).or_insert_with(|| {
+            let mut fresh =
+                Partition::new(PartitionState::default(), ProducerStateMap::new(0, max_producers));
+            fresh.possible_loss = unknown_loss.clone();
+            fresh
+        })
+    }
+
+    /// Forgets a partition, and ignores its later entries.
+    fn delete(&mut self, id: TopicIdPartition) {
+        self.partitions.remove(&id);
+        self.deleted.insert(id);
+    }
+
+    /// Applies a complete group. `keep` is called with the bytes of each run, and returns them if they are to stay in
+    /// memory, until [`Replay::evict`].
+    pub fn group(
+        &mut self,
+        group: &FoundGroup<'_>,
+        keep: &mut dyn FnMut(&[u8]) -> Option<Bytes>,
+        files: &mut dyn SegmentFiles,
+    ) {
+        for item in group.items {
+            if self.deleted.contains(&item.tp) {
+                continue;
+            }
+            match item.kind {
+                EntryKind::Append => {
+                    let body = group.body(item);
+                    let position = group.body_position(item);
+                    let partition = self.partition(item.tp);
+                    let index = partition.runs.len();
+                    partition.append(item, position, body, keep);
+                    if partition.runs.get(index).is_some_and(|run| run.bytes.is_some()) {
+                        self.cached.push_back((item.tp, index, body.len()));
+                        self.cached_bytes += body.len();
+                    }
+                }
+                EntryKind::SegmentAppend => {
+                    let position = group.body_position(item);
+                    self.partition(item.tp).append_in_segment(item, position, group.body(item), files);
+                }
+                EntryKind::LogStart => {
+                    self.partition(item.tp).start_at(item.first, group.body_position(item))
+                }
+                // The checkpoint says what was truncated.
+                EntryKind::Truncate => {}
+                // What was lost before a partition was created cannot have been its records.
+                EntryKind::PartitionCreated => {
+                    self.partition(item.tp).possible_loss = None;
+                }
+                EntryKind::PartitionDeleted => self.delete(item.tp),
+                // The metadata quorum has a log of its own.
+                EntryKind::QuorumEntry
+                | EntryKind::QuorumVote
+                | EntryKind::QuorumTruncate
+                | EntryKind::QuorumPurge => {}
+            }
+        }
+    }
+
+    /// Drops the bytes of the oldest runs, until at most `bytes_max` are in memory.
+    pub fn evict(&mut self, bytes_max: usize) {
+        while self.cached_bytes > bytes_max
+            && let Some((id, index, bytes)) = self.cached.pop_front()
+        {
+            self.cached_bytes -= bytes;
+            if let Some(run) =
+                self.partitions.get_mut(&id).and_then(|partition| partition.runs.get_mut(index))
+            {
+                run.bytes = None;
+            }
+        }
+    }
+
+    /// Handles a part of the log that was durable and is lost.
+    pub fn hole(&mut self, hole: &Hole) {
+        let place = match hole.place {
+            Some((slot, at)) => format!("WAL file {slot} at byte {at}"),
+            None => "a missing WAL file".to_string(),
+        };
+        match &hole.named {
+            Some(items) => self.lose_items(items, hole, &place),
+            None => self.lose_unknown(hole, &place),
+        }
+    }
+
+    /// Without a directory, any partition may have lost records, until a later entry of it continues without a gap.
+    fn lose_unknown(&mut self, hole: &Hole, place: &str) {
+        let why = format!(
+            "{place}: {} bytes from position {} are damaged, and it is unknown what they held",
+            hole.end.0 - hole.start.0,
+            hole.start
+        );
+        // Entries from before a partition's last truncation do not count.
+        for partition in
+            self.partitions.values_mut().filter(|partition| hole.end > partition.state.truncated_at)
+        {
+            partition.possible_loss.get_or_insert_with(|| why.clone());
+        }
+        self.unknown_loss.get_or_insert(why);
+    }
+
+    /// Fences the partitions that had records among the `items` of a damaged group.
+    fn lose_items(&mut self, items: &[Item], hole: &Hole, place: &str) {
+        for item in items {
+            if self.deleted.contains(&item.tp) {
+                continue;
+            }
+
+            let p = self.partition(item.tp);
+            match item.kind {
+                // What is in segments already is not lost.
+                EntryKind::Append | EntryKind::SegmentAppend
+                    if item.last >= p.next && hole.start >= p.state.truncated_at =>
+                {
+                    let why = lost(hole.row, place, item);
+                    p.fenced.get_or_insert(why);
+                    p.next = item.last + 1;
+                }
+                // A log start and a deletion are fully described by the directory, so they still apply.
+                EntryKind::LogStart => p.start_at(item.first, hole.end),
+                EntryKind::PartitionDeleted => self.delete(item.tp),
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns the partitions. The second value is set if an unidentified part of the WAL was lost: the reason why
+    /// partitions that are not in the map must be fenced as well.
+    pub fn finish(self) -> (BTreeMap<TopicIdPartition, Replayed>, Option<String>) {
+        let partitions = self.partitions.into_iter().map(|(id, p)| (id, p.finish())).collect();
+        (partitions, self.unknown_loss)
+    }
+}
+
+fn lost(row: Row, place: &str, item: &Item) -> String {
+    format!("{place}: offsets {} to {} were durable and are damaged ({row})", item.first, item.last)
+}
+
+impl Partition {
+    fn new(state: PartitionState, producers: ProducerStateMap) -> Partition {
+        // Epochs after the segments may have no durable records, or may have been truncated. The WAL's entries restore them.
+        let mut epochs = state.leader_epochs.clone();
+        epochs.truncate_from_end(state.segment_end);
+        Partition {
+            checkpointed_end: state.segment_end,
+            segment_producers: producers.clone(),
+            producers,
+            transactions: EndedTransactions::of(state.aborted.iter().copied())
+                .with_uncommitted(state.uncommitted.iter().copied()),
+            undo: state.undo.clone(),
+            epochs,
+            runs: Vec::new(),
+            log_start: state.log_start,
+            next: state.segment_end,
+            fenced: state.fenced.clone(),
+            possible_loss: None,
+            damaged_runs: Vec::new(),
+            state,
+        }
+    }
+
+    /// Applies a deletion, unless it is from before the last truncation: the log may have been replaced by another.
+    fn start_at(&mut self, offset: Offset, position: WalPosition) {
+        if position >= self.state.truncated_at {
+            self.log_start = self.log_start.max(offset.min(self.next));
+        }
+    }
+
+    /// Replays a run of batches whose `body` is at `position` in the WAL. A gap before the run fences the partition.
+    /// [`Replay::group`] explains `keep`.
+    fn append(
+        &mut self,
+        item: &Item,
+        position: WalPosition,
+        body: &[u8],
+        keep: &mut dyn FnMut(&[u8]) -> Option<Bytes>,
+    ) {
+        // The checkpoint has what is left of the entries from before the last truncation.
+        if position < self.state.truncated_at {
+            return;
+        }
+        if item.last < self.next {
+            // Deleted, or in segments already. The producer state may not cover deleted batches yet.
+            self.apply(body);
+            return;
+        }
+
+        let max_timestamp = self.continue_with(item, body);
+        self.runs.push(Run {
+            base_offset: item.first,
+            last_offset: item.last,
+            span: WalSpan { position, len: item.body_len },
+            max_timestamp,
+            bytes: keep(body),
+        });
+    }
+
+    /// Replays a run that has bypassed the WAL. Its segments count from now on even if the run is damaged, so that nothing
+    /// overwrites them.
+    fn append_in_segment(
+        &mut self,
+        item: &Item,
+        position: WalPosition,
+        body: &[u8],
+        files: &mut dyn SegmentFiles,
+    ) {
+        // The checkpoint has all that such an item says, and its files may have been replaced or deleted since.
+        if position < self.state.truncated_at || item.last < self.next {
+            return;
+        }
+        let described = match BypassItem::decode(body) {
+            Ok(described) => described,
+            Err(e) => return self.lose_run(item, &e.to_string()),
+        };
+
+        let newest_before = self.state.segments.last().cloned();
+        self.adopt(&described);
+        let run = files
+            .read(item.tp, &described.segment, described.position)
+            .and_then(|run| described.verify(&run).map(|()| run).map_err(|e| e.to_string()));
+        match run {
+            Ok(run) => _ = self.continue_with(item, &run),
+            Err(cause) => self.lose_run(item, &cause),
+        }
+        if self.fenced.is_some() {
+            self.apply_from_segments(item.tp, newest_before, files);
+        }
+
+        // The earlier runs were written to the segments before this one.
+        self.state.segment_end = self.next;
+        self.segment_producers = self.producers.clone().reaching(self.next);
+    }
+
+    fn lose_run(&mut self, item: &Item, cause: &str) {
+        let Item { first, last, .. } = item;
+        let why = format!(
+            "offsets {first} to {last} were durable in a segment, and are missing or damaged: {cause}"
+        );
+        self.fenced.get_or_insert_with(|| why.clone());
+        self.damaged_runs.push(why);
+        self.continue_with(item, &[]);
+    }
+
+    /// Rebuilds the state of producers and transactions from the segments that were just adopted. They may have intact batches
+    /// that replay has missed, and these are served once the loss is accepted. `newest_before` was the last file until then.
+    fn apply_from_segments(
+        &mut self,
+        id: TopicIdPartition,
+        newest_before: Option<SegmentState>,
+        files: &mut dyn SegmentFiles,
+    ) {
+        let start = self.state.segment_end;
+        self.producers = self.segment_producers.clone();
+        self.transactions.end_at(start);
+        self.undo = self.undo.below(start);
+
+        let applied = newest_before.filter(|file| file.end_offset <= start);
+        let grown: Vec<SegmentState> =
+            self.state.segments.iter().filter(|file| file.end_offset > start).cloned().collect();
+        for file in grown {
+            let earlier = applied.clone().filter(|earlier| earlier.base_offset == file.base_offset);
+            let earlier = earlier.unwrap_or_else(|| SegmentState::empty(file.base_offset));
+            for batch in files.intact_batches(id, &file, &earlier) {
+                self.apply(&batch);
+            }
+        }
+    }
+
+    /// Takes over the files of an item, except those of which the checkpoint knows as much.
+    fn adopt(&mut self, item: &BypassItem) {
+        let PartitionState { segments, segment_end, .. } = &mut self.state;
+        let known_end = segments.last().map_or(0, |last| last.end_offset).max(*segment_end);
+        for grown in item.earlier.iter().chain([&item.segment]).filter(|file| file.end_offset > known_end) {
+            segments.pop_if(|last| last.base_offset == grown.base_offset);
+            segments.push(grown.clone());
+        }
+    }
+
+    /// Adds the batches of an item to the log, and returns a bound of their timestamps. A gap before them fences the partition.
+    fn continue_with(&mut self, item: &Item, batches: &[u8]) -> i64 {
+        // `item.first` may be below `next`: the log start may lie within a run.
+        if item.first > self.next {
+            let why = self.possible_loss.take().unwrap_or_else(|| {
+                format!("offsets {} to {} are missing from the write-ahead log", self.next, item.first - 1)
+            });
+            self.fenced.get_or_insert(why);
+        }
+        // A possible loss is now resolved: either the offsets continue and nothing was lost, or the partition is fenced.
+        self.possible_loss = None;
+
+        // What a follower has appended may begin after a part that was compacted.
+        let first_batch = Batches::new(batches, Crc::Skip).flatten().next();
+        let begins = first_batch.map_or(item.first, |(header, _)| header.base_offset);
+        self.epochs.assign(item.leader_epoch, begins);
+
+        self.next = item.last + 1;
+        self.apply(batches)
+    }
+
+    /// Applies the batches to the producer state and returns a bound of their timestamps.
+    fn apply(&mut self, body: &[u8]) -> i64 {
+        let mut max_timestamp = NO_TIMESTAMP;
+        for (header, range) in Batches::new(body, Crc::Skip).flatten() {
+            max_timestamp = max_timestamp.max(header.timestamp_bound());
+            let marker = body.get(range).and_then(|batch| EndMarker::of(&header, batch));
+            self.undo.record(&self.producers, &header);
+            if let Some(ended) = self.producers.apply(&header, marker.as_ref(), header.max_timestamp) {
+                self.transactions.push(ended);
+            }
+        }
+        max_timestamp
+    }
+
+    /// The partition's state at the end of the WAL, as if it had no other replicas: all of its records count as committed.
+    /// [`Replayed::with_other_replicas`] corrects that.
+    fn finish(mut self) -> Replayed {
+        // These have reached the segments together with a later run that has bypassed the WAL.
+        self.runs.retain(|run| run.last_offset >= self.state.segment_end);
+
+        // A fence from the checkpoint is not new damage: the checkpoint says itself whether the log is incomplete.
+        let is_newly_fenced = self.fenced.is_some() && self.state.fenced.is_none();
+        let is_damaged = self.possible_loss.is_some() || is_newly_fenced;
+        let ends_below_committed = self.state.high_watermark.is_some_and(|committed| committed > self.next);
+        let fenced = self.fenced.or(self.possible_loss);
+
+        let log_start = self.log_start.min(self.next);
+        // `committed` is the high watermark for `with_other_replicas`. Without other replicas, it is the end of the log.
+        let checkpointed = self.state.high_watermark.unwrap_or(self.checkpointed_end);
+        let committed = checkpointed.min(self.next).max(log_start);
+
+        // A log's tail has no gaps. So the runs of a fenced partition go to segments first, and its log continues after them.
+        let is_fenced = fenced.is_some();
+        let (runs, salvaged) = if is_fenced { (Vec::new(), self.runs) } else { (self.runs, Vec::new()) };
+        let segment_end = if is_fenced { self.next } else { self.state.segment_end.max(log_start) };
+
+        // The producer state has to reach the end of the log, even if the last batches have had no producer.
+        let producers = self.producers.reaching(self.next);
+        Replayed {
+            log: Recovered {
+                log_start,
+                segment_end,
+                high_watermark: self.next,
+                has_other_replicas: false,
+                truncated_at: self.state.truncated_at,
+                log_end: self.next,
+                leader_epochs: self.epochs,
+                producers,
+                transactions: self.transactions,
+                undo: self.undo,
+                removals: self.state.removals,
+                runs,
+            },
+            committed,
+            segments: self.state.segments,
+            checkpointed_end: self.checkpointed_end,
+            cleaned_to: self.state.cleaned_to,
+            is_incomplete: is_damaged || ends_below_committed || self.state.incomplete,
+            segment_producers: self.segment_producers,
+            fenced,
+            salvaged,
+            damaged_runs: self.damaged_runs,
+        }
+    }
+}

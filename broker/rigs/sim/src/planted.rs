@@ -1,0 +1,120 @@
+//! The planted bugs: their names, and the features and faults that each needs to show.
+
+use chronik_logic_data::planted::Bug;
+
+use crate::mix::{Fault, Feature, Mix};
+
+/// Each of these needs so many things to happen at once that it takes dozens of seeds, or more than have been tried.
+const RARE: [Bug; 9] = [
+    Bug::DecidedOnOldMetadata,
+    Bug::QuorumOfOne,
+    Bug::MoveDeletesLostRecords,
+    Bug::DeleteBeforeLogged,
+    Bug::UnflushedEndsCounted,
+    Bug::StaleIncarnationInSync,
+    Bug::OldSnapshotKept,
+    Bug::CutAtDamage,
+    Bug::DeletedEpochsForgotten,
+];
+
+/// The bug of this name; `all`; or `common` for those that are not [`RARE`].
+pub fn by_name(name: &str) -> Result<Vec<Bug>, String> {
+    let is_meant =
+        |bug: &Bug| name == "all" || name == "common" && !RARE.contains(bug) || format!("{bug:?}") == name;
+    let bugs: Vec<Bug> = Bug::ALL.iter().copied().filter(is_meant).collect();
+    if bugs.is_empty() { Err(format!("expected all, common, or one of {:?}", Bug::ALL)) } else { Ok(bugs) }
+}
+
+/// With its own mix, the search for a bug begins at this seed, which is known to detect it. The lower ones come last.
+pub fn first_seed_for(bug: Bug) -> u64 {
+    match bug {
+        Bug::DropTombstonesEarly => 73,
+        Bug::EpochsBeforeDurable => 43,
+        Bug::TasksGrantedEarly => 20,
+        Bug::TruncationForgetsProducer => 19,
+        Bug::CrashedReplicaLeads | Bug::FirstLogLeads => 17,
+        Bug::LiveObjectSwept => 13,
+        Bug::RemovalsForgotten => 12,
+        Bug::CheckpointAheadOfItem => 11,
+        _ => 0,
+    }
+}
+
+pub fn mix_for(bug: Bug) -> Mix {
+    use Fault::*;
+    use Feature::*;
+    let (features, faults): (&[Feature], &[Fault]) = match bug {
+        Bug::AckBeforeFlush
+        | Bug::RecycleBeforeSync
+        | Bug::AnswerDuplicatesEarly
+        | Bug::SnapshotAheadOfLog => (&[SingleBroker, TinyLogs], &[PowerLoss, HungDisk]),
+        Bug::ItemBeforeSync | Bug::SegmentNameUnsynced | Bug::TornTailServed => {
+            (&[SingleBroker, Bypass], &[PowerLoss])
+        }
+        Bug::CheckpointAheadOfItem => (&[SingleBroker, Bypass, Compaction, Transactions], &[HungDisk]),
+        Bug::ParseStaleGroups | Bug::ServeUnflushed => (&[SingleBroker], &[PowerLoss, Kill]),
+        Bug::DropTombstonesEarly | Bug::SwapWithoutDirSync | Bug::DeleteBeforeLogged => {
+            (&[SingleBroker, Compaction], &[PowerLoss])
+        }
+        Bug::AnswerBeforeDurable => (&[SingleBroker, Offsets], &[PowerLoss]),
+        Bug::CompleteBeforeMarkers | Bug::MarkerGivenUp => (&[Transactions], &[PowerLoss, CutLinks]),
+        Bug::ZombieAccepted
+        | Bug::LsoIgnoresOngoing
+        | Bug::AbortIndexDropped
+        | Bug::OffsetsBeforeMarker
+        | Bug::MarkersForgotten => (&[SingleBroker, Transactions], &[PowerLoss]),
+        Bug::GenerationsForgotten | Bug::InstanceNotFenced => (&[SingleBroker, ClassicGroup], &[Kill]),
+        Bug::EpochsBeforeDurable
+        | Bug::RevocationAssumed
+        | Bug::StaleEpochAccepted
+        | Bug::AssignmentsForgotten => (&[SingleBroker, ConsumerGroup], &[PowerLoss, HungDisk]),
+        Bug::TasksGrantedEarly => (&[SingleBroker, StreamsGroup], &[PowerLoss]),
+        Bug::ClockBelieved => (&[SingleBroker, Offsets], &[ClockStep]),
+        Bug::ForeignClockBelieved => (&[Transactions], &[ClockStep, Kill]),
+        Bug::AcksAllAtLeadersFlush | Bug::DuplicatesNotCommitted | Bug::TruncationForgetsProducer => {
+            (&[], &[CutLinks])
+        }
+        Bug::UnflushedEndsCounted | Bug::TruncatedByHighWatermark => (&[], &[Blackout, PowerLoss, HungDisk]),
+        Bug::StaleIncarnationInSync => (&[], &[WipedDisk, CutLinks, Kill]),
+        Bug::DecidedOnOldMetadata => (&[Moves, RecreatedTopics], &[Kill, CutLinks]),
+        Bug::DepartingVoterNeverStands => (&[Moves, Decommissions], &[Kill]),
+        Bug::OldSnapshotKept => (&[TinyLogs, RecreatedTopics], &[FullDisk, Kill]),
+        Bug::StaleLeaseAccepted => (&[Drains], &[Pause]),
+        Bug::RemovalsForgotten => (&[Compaction, Transactions], &[LongAbsence]),
+        Bug::EpochStartsNotSent => (&[Compaction], &[CutLinks, Kill, WipedDisk]),
+        Bug::DeletionNotReplicated | Bug::DeletedEpochsForgotten => (&[DeleteRecords], &[CutLinks]),
+        Bug::StartStateDropped => (&[DeleteRecords, Moves], &[Kill]),
+        Bug::CutAtDamage => (&[TinyLogs], &[FlippedBit, CutLinks]),
+        Bug::LostWalFileUnnoticed => (&[], &[LostWalFile]),
+        Bug::RestoredDiskLeads => (&[], &[OldDisk]),
+        Bug::OffsetsOutliveTopic => (&[RecreatedTopics], &[PowerLoss, Pause]),
+        Bug::FullDiskIgnored => (&[], &[FullDisk]),
+        Bug::HungDiskIgnored => (&[], &[HungDisk]),
+        Bug::MoveDeletesLostRecords => (&[UncleanElections, Moves], &[CutLinks, LongAbsence, Kill]),
+        Bug::CrashedReplicaLeads | Bug::FirstLogLeads | Bug::QuorumOfOne => {
+            (&[QuorumAcks], &[Blackout, HungDisk])
+        }
+        Bug::AckBeforeReceipt => (&[ReplicatedAcks], &[CutLinks]),
+        Bug::DeletedBeforeUpload => (&[SingleBroker, Tier], &[FailingStore, Kill]),
+        Bug::AbortedFromLocalLog => (&[SingleBroker, Tier, Transactions], &[Kill]),
+        Bug::TieredReplicaWithoutProducers => (&[Tier, Moves], &[WipedDisk, Kill]),
+        Bug::LiveObjectSwept => (&[SingleBroker, Tier, DeleteRecords], &[Kill]),
+        Bug::TierEndIgnored => (&[SingleBroker, Tier, Restore], &[Kill]),
+        Bug::OldDisksUnfenced => (&[SingleBroker, Tier, Restore, OldDisks], &[Kill]),
+        Bug::PositionsAheadOfRecords => {
+            (&[SingleBroker, Tier, Restore, Offsets, Transactions], &[FailingStore])
+        }
+        Bug::DeletionAheadOfRecords => (&[SingleBroker, Tier, Restore, DeleteRecords], &[FailingStore]),
+        Bug::OneBrokerDropsBackups => (&[Tier, Restore, Offsets], &[MissingStoreUrl]),
+        Bug::SpanningAbortsForgotten => (&[Tier, Transactions, Moves, TinyLogs], &[WipedDisk]),
+        Bug::RecoveredProducerIdsKept => (&[Tier, Transactions, QuorumRecovery, OldDisks], &[Kill]),
+        Bug::CopiedProducersCount | Bug::CopiedTransactionsStayOpen => (&[SingleBroker, Links], &[Kill]),
+        Bug::ShareOffsetsUnclamped => (&[SingleBroker, Links, ShareGroup], &[Kill]),
+        Bug::ShareAckBeforeCommit => (&[SingleBroker, ShareGroup], &[PowerLoss, HungDisk]),
+        Bug::DeposedShareWriteAccepted => (&[ShareGroup], &[CutLinks, Pause]),
+        Bug::ShareHoleSkipped => (&[SingleBroker, ShareGroup], &[Kill]),
+        Bug::AbortedRecordShared => (&[SingleBroker, ShareGroup, Transactions], &[Kill]),
+        Bug::CheckpointBlocked => (&[SingleBroker, TinyLogs], &[UnwritableDirectory]),
+    };
+    Mix { features: features.iter().copied().collect(), faults: faults.iter().copied().collect() }
+}

@@ -1,0 +1,36 @@
+//! LeaveGroup (13): removes members from their group, from version 3 on several at once (KIP-345).
+
+use chronik_cluster_coordinators::coordinator;
+use chronik_logic_coordinators::group::{Answer, Call};
+use kafka_protocol::messages::{LeaveGroupRequest, LeaveGroupResponse};
+
+use crate::api::access::{Operation, Resource};
+use crate::api::{Api, ApiKey, Close, Reply, Request};
+
+pub const API: Api = Api { key: ApiKey::LeaveGroup, min: 0, max: 5, serve: crate::api::Serve::Call(serve) };
+
+fn serve(mut request: Request) -> Result<Reply, Close> {
+    let (body, access) = request.open::<LeaveGroupRequest>()?;
+    let version = request.head.version;
+    let group_id = body.group_id.clone();
+    let pending = match access.check(Operation::Read, Resource::Group(&group_id)) {
+        Ok(()) => request.broker.groups.call(&group_id, Call::LeaveGroup(body, version)),
+        Err(e) => coordinator::refused(e),
+    };
+
+    let broker = request.broker.clone();
+    request.later(async move {
+        let answered = coordinator::answer(pending, |answer| match answer {
+            Answer::LeaveGroup(response) => Some(response),
+            _ => None,
+        });
+        let response = answered.await;
+        let response = response.unwrap_or_else(|e| LeaveGroupResponse::default().with_error_code(e.code()));
+
+        broker.metrics.error(API.key as i16, response.error_code);
+        for member in &response.members {
+            broker.metrics.error(API.key as i16, member.error_code);
+        }
+        response
+    })
+}

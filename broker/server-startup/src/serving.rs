@@ -1,0 +1,50 @@
+//! The tasks that run for as long as a broker accepts clients.
+
+use std::sync::Arc;
+
+use anyhow::Result;
+use chronik_server_kafka::net::descriptors::DescriptorLimits;
+use chronik_server_kafka::net::listener::Connections;
+use chronik_store_disk::handle::Logs;
+use tokio::task::JoinSet;
+
+use super::open::Open;
+use super::{certificates, producers};
+use crate::placement;
+
+/// A broker that accepts clients. Its tasks end when this is dropped.
+pub(super) struct Serving {
+    /// The name and the address of each listener, for the log.
+    pub addresses: Vec<String>,
+    /// The listeners, and the periodic work that ends with them.
+    pub tasks: JoinSet<()>,
+    pub connections: Arc<Connections>,
+}
+
+impl Serving {
+    /// Begins to accept clients. Takes the listeners and the placement watcher out of `open`.
+    pub async fn start(open: &mut Open, descriptors: DescriptorLimits) -> Result<Serving> {
+        let Open { broker, logs, listeners, placement_watcher, .. } = open;
+        certificates::watch_listeners(broker).await;
+        let connections = Connections::new(broker.clone(), descriptors.clients);
+        descriptors.warn_if_short(&broker.metadata.image());
+
+        let mut tasks = JoinSet::new();
+        let mut addresses = Vec::new();
+        for (name, listener) in std::mem::take(listeners) {
+            addresses.push(format!("{name} {}", listener.local_addr()?));
+            tasks.spawn(connections.clone().accept(listener, name.into()));
+        }
+
+        tasks.spawn(connections.clone().sweep());
+        tasks.spawn(logs.repair());
+        tasks.spawn(broker.balance.clone().run());
+        tasks.spawn(producers::expire(logs.clone(), broker.clone()));
+        tasks.spawn(producers::limit(logs.clone(), broker.config.producer_memory_bytes));
+        tasks.spawn(logs.clock().clone().watch(broker.config.data_dir.clone()));
+        if let Some(watcher) = placement_watcher.take() {
+            tasks.spawn(placement::watch(watcher));
+        }
+        Ok(Serving { addresses, tasks, connections })
+    }
+}

@@ -1,0 +1,76 @@
+//! Answers another replica that repairs its segments.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use chronik_base_protocol::ids::Offset;
+use chronik_base_protocol::record_batch::{BatchRewriter, Batches, Crc};
+use chronik_logic_data::blob::Blob;
+use chronik_logic_data::compaction::Transactions;
+use chronik_logic_data::log::FirstBatch;
+use chronik_logic_data::replication::{RepairAnswer, RepairRequest};
+
+use crate::handle::PartitionHandle;
+use crate::partition::repair::source::SourceError;
+use crate::partition::{Partition, ReadBytes};
+
+/// The maximum size of an answer, unless its only batch is larger.
+const ANSWER_BYTES: usize = 1 << 20;
+
+/// Answers a damaged replica.
+///
+/// # Errors
+/// The reason why this replica does not have the records.
+pub async fn read_for_repair(
+    partition: Arc<Partition>,
+    request: RepairRequest,
+) -> Result<RepairAnswer, SourceError> {
+    let Range { start, end } = request.offsets;
+    let cleaned_before = check_source(&partition, &request).await?;
+
+    let read = if request.is_whole_copy {
+        partition.read_committed(start, end, ANSWER_BYTES, FirstBatch::Always)
+    } else {
+        partition.read(start, end, ANSWER_BYTES, FirstBatch::Always)
+    };
+    let read = read.await?;
+
+    // Records that were deleted meanwhile must not be mistaken for compacted ones.
+    let cleaned_after = check_source(&partition, &request).await?;
+
+    let batches = without_aborted_records(read)?;
+    Ok(RepairAnswer { batches: Blob(batches.into()), cleaned_to: (cleaned_before, cleaned_after) })
+}
+
+/// Checks that this replica can answer the request, and returns how far its log is compacted.
+async fn check_source(partition: &Arc<Partition>, request: &RepairRequest) -> Result<Offset, SourceError> {
+    let this = partition.clone();
+    let source = partition.disk.readers.run(move || Ok(this.repairing().source_state())).await?;
+
+    let offsets = partition.offsets();
+    let limit = if request.is_whole_copy { offsets.last_stable } else { offsets.high_watermark };
+    if !partition.is_whole() || request.is_whole_copy && source.has_damage {
+        Err(SourceError::Damaged)
+    } else if request.offsets.start < offsets.log_start || request.offsets.end > limit {
+        Err(SourceError::OutOfRange(offsets.log_start..limit))
+    } else {
+        Ok(source.cleaned_to)
+    }
+}
+
+/// Joins the batches. Of an aborted one, only the header stays, which has the producer's sequence.
+fn without_aborted_records(read: ReadBytes) -> Result<Vec<u8>, SourceError> {
+    let transactions = Transactions::new(read.aborted);
+    let mut batches = Vec::new();
+    for piece in read.pieces {
+        for batch in Batches::new(&piece, Crc::Skip) {
+            let (header, range) = batch?;
+            if !header.is_control() && transactions.is_aborted(&header) {
+                batches.extend(BatchRewriter::new(&header, None).finish(&[]));
+            } else {
+                batches.extend_from_slice(&piece.slice(range));
+            }
+        }
+    }
+    Ok(batches)
+}

@@ -1,0 +1,521 @@
+//! The partitions of this broker: recovered from disk at startup, and kept in sync with the metadata image.
+//!
+//! A partition is *closed* while it is not served. One reason is that it is *fenced*: it has lost records, or may have.
+//! Its log is *incomplete* if it may lack committed records that other replicas have; it is then replaced by the leader's.
+
+mod recovery;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use chronik_base_clock::now_ms;
+use chronik_base_protocol::ids::{
+    BrokerEpoch, BrokerId, ByPartition, LeaderEpoch, Offset, TopicId, TopicIdPartition,
+};
+use chronik_base_threads::lock;
+use chronik_logic_data::clock::Now;
+use chronik_logic_data::expired::Expired;
+use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
+use chronik_logic_data::log::{Closed, PartitionLog, ProducerBudget, ProducerStateMap, Run};
+use chronik_logic_data::metadata::{Changes, MetadataImage, TopicImage};
+use chronik_logic_data::store::replay::Replayed;
+use chronik_logic_data::wal::format::EntryKind;
+
+pub use self::recovery::{OpenError, Opened, RecoveredPartitions, ReplayMemory, damaged_runs, inspect, open};
+use crate::clock::SystemClock;
+use crate::handle::{Logs, PartitionHandle};
+use crate::partition::disk::live_settings::LiveSettings;
+use crate::partition::disk::{Disk, trash};
+use crate::partition::repair::source::Replicas;
+use crate::partition::replica::ReplicaQueues;
+use crate::partition::{OnDisk, Partition, PartitionMap, Settings};
+use crate::segments::{Chunk, Limits, ROOTS, Segments};
+use crate::upkeep::bypass;
+use crate::upkeep::cleaner::Cleaner;
+use crate::upkeep::scrub::Scrub;
+use crate::upkeep::segment_writer::SegmentWriter;
+use crate::wal::{Entry, LoggedRun, WalClient};
+
+/// The maximum number of idempotent producers tracked per partition.
+const PRODUCERS_MAX: usize = 100_000;
+
+/// Owns the partitions of this broker, and the threads that maintain them.
+pub struct LogManager {
+    broker_id: BrokerId,
+    /// The epoch of the broker's last incarnation, until this one has registered. Until then, the metadata's
+    /// leaderships are ignored.
+    last_epoch: Option<BrokerEpoch>,
+    pub queues: Arc<ReplicaQueues>,
+    pub disk: Arc<Disk>,
+    pub(super) partitions: Arc<PartitionMap>,
+
+    writer: Mutex<Option<std::thread::JoinHandle<()>>>,
+    /// The threads of the cleaners, the scrub and the trash.
+    upkeep: Mutex<Vec<std::thread::JoinHandle<()>>>,
+}
+
+impl LogManager {
+    /// Opens the partitions, and starts the threads that maintain their files.
+    pub fn start(
+        broker_id: BrokerId,
+        disk: Arc<Disk>,
+        recovered: RecoveredPartitions,
+        image: &MetadataImage,
+    ) -> Result<Arc<LogManager>, OpenError> {
+        let manager = LogManager::open(broker_id, disk.clone(), recovered, image)?;
+
+        let metrics = &disk.profiles.metrics;
+        let cleaner = |filter| {
+            Cleaner::start(disk.clone(), manager.partitions.clone(), metrics.cleaner.clone(), filter)
+        };
+        let upkeep = [
+            cleaner(|topic| !INTERNAL_TOPICS.contains(&topic)),
+            cleaner(|topic| INTERNAL_TOPICS.contains(&topic)),
+            Scrub::start(disk.clone(), manager.partitions.clone(), metrics.scrub.clone()),
+            trash::start(disk.clone()),
+        ];
+        *lock(&manager.upkeep) = upkeep.into_iter().collect::<io::Result<_>>().map_err(OpenError::Thread)?;
+
+        let writer = SegmentWriter::start(disk, manager.partitions.clone());
+        *lock(&manager.writer) = Some(writer.map_err(OpenError::Thread)?);
+        Ok(Arc::new(manager))
+    }
+
+    /// Opens the partitions that the image assigns to this broker, with the recovered data. Recovered partitions that are
+    /// not in the image were deleted; their files are removed. Replicas that have moved to other brokers are opened, too,
+    /// and discarded after this broker has registered with the controller. After an unclean election, they may have records
+    /// that no other replica has, and these are saved first.
+    pub(super) fn open(
+        broker_id: BrokerId,
+        disk: Arc<Disk>,
+        recovered: RecoveredPartitions,
+        image: &MetadataImage,
+    ) -> Result<LogManager, OpenError> {
+        let RecoveredPartitions { mut replayed, why_fence_missing } = recovered;
+        let manager = LogManager {
+            broker_id,
+            last_epoch: image.broker(broker_id).map(|broker| broker.broker_epoch),
+            queues: Arc::new(ReplicaQueues::new(broker_id)),
+            disk,
+            partitions: Arc::new(ArcSwap::default()),
+            writer: Mutex::new(None),
+            upkeep: Mutex::default(),
+        };
+        manager.update_settings(image);
+        manager.disk.bypass_threads.start(bypass::write_run);
+
+        let mut partitions = ByPartition::default();
+        for topic in image.topics() {
+            for id in partition_ids(topic) {
+                let found = replayed.remove(&id);
+                let partition = match found {
+                    Some(found) => manager.reopen(id, topic, found)?,
+                    None if !manager.has_replica(topic, id) => continue,
+                    // Nothing was recovered. If an unidentified part of the WAL was lost, it may have had the records.
+                    None => manager.create(id, topic, why_fence_missing.clone().map(Closed::Fenced)),
+                };
+                partition.set_tier(image.tier().states.get(&id).cloned());
+                // It gets its leader once this broker has registered, in a new epoch.
+                partitions.insert(id, partition);
+            }
+        }
+
+        // What is left belongs to deleted topics.
+        for id in replayed.keys() {
+            let mut deleted = Segments::of(&manager.disk.data_dir, *id, Vec::new());
+            if let Err(e) = deleted.remove(&|path| manager.disk.discard_file(path)) {
+                tracing::warn!(dir = %deleted.dir().display(), "cannot remove the files of a deleted topic: {e}");
+            }
+        }
+        manager.remove_deleted_topics(image);
+
+        // Replayed records that are only in the WAL still have to be written to segments.
+        for partition in partitions.values().filter(|p| p.segment_writing().oldest_needed().is_some()) {
+            partition.segment_writing().queue_for_writer();
+        }
+        manager.disk.cached_by_replay(partitions.values());
+        manager.partitions.store(Arc::new(partitions));
+        Ok(manager)
+    }
+
+    /// Removes directories of deleted topics that a crash has left behind.
+    fn remove_deleted_topics(&self, image: &MetadataImage) {
+        let roots = ROOTS.iter().filter_map(|root| std::fs::read_dir(self.disk.data_dir.join(root)).ok());
+        for entry in roots.flatten().flatten() {
+            let id = entry.file_name().to_str().and_then(|name| name.parse().ok()).map(TopicId);
+            if id.is_some_and(|id| image.topic_by_id(id).is_none())
+                && let Err(e) = std::fs::remove_dir_all(entry.path())
+            {
+                tracing::warn!(dir = %entry.path().display(), "cannot remove the files of a deleted topic: {e}");
+            }
+        }
+    }
+
+    fn has_replica(&self, topic: &TopicImage, id: TopicIdPartition) -> bool {
+        topic.partition(id.partition).is_some_and(|p| p.replicas.contains(&self.broker_id))
+    }
+
+    fn has_others(&self, topic: &TopicImage, id: TopicIdPartition) -> bool {
+        topic.partition(id.partition).is_some_and(|p| p.replicas != [self.broker_id])
+    }
+
+    fn settings(&self, topic: &TopicImage) -> Settings {
+        let config = &topic.config;
+        let (profile, changed) = self.disk.profiles.define(&config.wal_profile_name, &config.wal_profile);
+        if changed {
+            self.disk.wal.set_profiles(self.disk.profiles.definitions());
+        }
+        Settings { topic: config.clone(), profile }
+    }
+
+    /// A new, empty partition.
+    fn create(&self, id: TopicIdPartition, topic: &TopicImage, closed: Option<Closed>) -> Arc<Partition> {
+        let segments = Segments::of(&self.disk.data_dir, id, Vec::new());
+        let on_disk = OnDisk::new(segments, ProducerStateMap::new(0, PRODUCERS_MAX), 0);
+        let mut log = PartitionLog::empty(PRODUCERS_MAX);
+        if closed.is_some() && self.has_others(topic, id) {
+            log.set_commit_limit(0);
+            log.set_incomplete();
+        }
+        let settings = self.settings(topic);
+        Partition::new(id, topic.name.clone(), self.disk.clone(), settings, log, closed, on_disk)
+    }
+
+    /// Opens a partition from what replay has `found`. It is fenced, that is, not served, if replay says so, or if the check
+    /// of its segment files fails.
+    ///
+    /// # Errors
+    /// When the records of a fenced partition cannot be saved in segments, or the recovered offsets contradict each other.
+    fn reopen(
+        &self,
+        id: TopicIdPartition,
+        topic: &TopicImage,
+        found: Replayed,
+    ) -> Result<Arc<Partition>, OpenError> {
+        let has_others = self.has_others(topic, id);
+        // Replay counts all records as committed. With other replicas, the high watermark is lowered to what certainly is.
+        let found = if has_others { found.with_other_replicas() } else { found };
+        let mut is_incomplete = found.is_incomplete;
+        let mut segments = Segments::of(&self.disk.data_dir, id, found.segments);
+        segments.adopted_from(found.checkpointed_end);
+        let dir = segments.dir().to_path_buf();
+        let io = |source| OpenError::Io { path: dir.clone(), source };
+
+        // The segment writer continues from the producer state at the end of the segments.
+        let mut segment_producers = found.segment_producers;
+
+        // Damage in the write-ahead log or in a segment fences only this partition.
+        let why_fenced = if let Some(why) = found.fenced {
+            if !found.damaged_runs.is_empty() {
+                segments.seal();
+            }
+            self.save_salvaged(&found.salvaged, &mut segments, topic).map_err(io)?;
+            // The segments now reach the end of the log, so the producer state at that end applies.
+            segment_producers = found.log.producers.clone();
+            Some(why)
+        } else if let Err(e) = segments.check() {
+            // Nothing more is appended to a file that may be damaged.
+            segments.seal();
+            is_incomplete = true;
+            Some(format!("a segment is damaged: {e}"))
+        } else {
+            None
+        };
+        if let Some(why) = &why_fenced {
+            tracing::error!(
+                topic = &*topic.name,
+                partition = id.partition,
+                "the partition is fenced and not served (see `chronik wal fenced`): {why}"
+            );
+        }
+
+        let closed = why_fenced.map(Closed::Fenced);
+        let mut log = PartitionLog::new(found.log).map_err(|e| OpenError::Partition(id, e))?;
+        // An incomplete log lacks records that other replicas may have. It is replaced by the log of one, if there is any.
+        if has_others && is_incomplete {
+            log.set_incomplete();
+        }
+
+        let on_disk = OnDisk::new(segments, segment_producers, found.cleaned_to);
+        let settings = self.settings(topic);
+        Ok(Partition::new(id, topic.name.clone(), self.disk.clone(), settings, log, closed, on_disk))
+    }
+
+    /// Writes the records around a gap in the write-ahead log to segments, so that the log's files can be reused.
+    fn save_salvaged(&self, runs: &[Run], segments: &mut Segments, topic: &TopicImage) -> io::Result<()> {
+        for run in runs {
+            let Some(bytes) = self.disk.wal.read(run.span.position, run.span.len as usize)? else { continue };
+            let chunk = Chunk {
+                pieces: &[bytes],
+                first: run.base_offset,
+                next: run.last_offset + 1,
+                now_ms: now_ms(),
+            };
+            // A write that failed after it had closed a segment has left more there than the checkpoint counts.
+            segments.append_missing(&chunk, &Limits::of(&topic.config))?;
+        }
+        segments.sync()
+    }
+
+    /// Makes this broker the leader of a partition, a follower, or neither, according to the image.
+    fn update_leadership(&self, partition: &Partition, image: &MetadataImage) {
+        let has_registered =
+            image.broker(self.broker_id).map(|broker| broker.broker_epoch) != self.last_epoch;
+        let Some(topic) = image.topic_by_id(partition.id.topic_id).filter(|_| has_registered) else { return };
+
+        if let Err(e) = partition.replication().follow_metadata(&self.queues, topic) {
+            tracing::error!(partition = partition.name(), "cannot become leader: {e}");
+        }
+    }
+
+    /// Applies a change of the metadata. Called in order, whenever a change is applied.
+    pub fn apply(&self, image: &MetadataImage, changes: &Changes) {
+        let before = self.partitions.load_full();
+        let created = self.create_and_delete(&before, image, changes);
+        self.update_settings(image);
+
+        // Before any change of leadership, which depends on it.
+        let partitions = self.partitions.load();
+        for partition in changes.tiers_changed.iter().filter_map(|id| partitions.get(id)) {
+            partition.set_tier(image.tier().states.get(&partition.id).cloned());
+        }
+
+        // Only now that the partitions are in the map: a new role wakes tasks that look them up.
+        for partition in &created {
+            self.update_leadership(partition, image);
+        }
+        if changes.brokers_changed.contains(&self.broker_id) {
+            // This may be its registration, before which no partition has a role.
+            for partition in partitions.values() {
+                self.update_leadership(partition, image);
+            }
+        } else {
+            for partition in changes.partitions_changed.iter().filter_map(|id| partitions.get(id)) {
+                self.update_leadership(partition, image);
+            }
+        }
+
+        for topic in &changes.topic_configs_changed {
+            for partition in partition_ids(topic).filter_map(|id| partitions.get(&id)) {
+                partition.set_settings(self.settings(topic));
+                // `min.insync.replicas` may have changed.
+                self.update_leadership(partition, image);
+            }
+        }
+    }
+
+    /// Creates the partitions that are new on this broker, and closes those of deleted topics. Returns the new ones.
+    /// `before` is the map of this broker's partitions without these changes.
+    fn create_and_delete(
+        &self,
+        before: &ByPartition<Arc<Partition>>,
+        image: &MetadataImage,
+        changes: &Changes,
+    ) -> Vec<Arc<Partition>> {
+        // Most changes add and remove nothing, so the map is copied only when that happens.
+        let mut changed_map: Option<ByPartition<Arc<Partition>>> = None;
+
+        let mut created = Vec::new();
+        let of_new_topics = changes.topics_created.iter().flat_map(|topic| partition_ids(topic));
+        // A changed partition is new here if a reassignment has added a replica on this broker.
+        let others = changes.partitions_created.iter().chain(&changes.partitions_changed).copied();
+        for id in of_new_topics.chain(others).filter(|id| !before.contains_key(id)) {
+            if let Some(topic) = image.topic_by_id(id.topic_id).filter(|topic| self.has_replica(topic, id)) {
+                let partition = self.create(id, topic, None);
+                partition.set_tier(image.tier().states.get(&id).cloned());
+                self.log_event(&partition, EntryKind::PartitionCreated);
+                created.push(partition.clone());
+                changed_map.get_or_insert_with(|| before.clone()).insert(id, partition);
+            }
+        }
+
+        let mut removed = Vec::new();
+        for id in changes.topics_deleted.iter().flat_map(|topic| partition_ids(topic)) {
+            removed.extend(changed_map.get_or_insert_with(|| before.clone()).remove(&id));
+        }
+
+        // Closed first: a checkpoint releases the WAL files of partitions that are not in the map, and an open one may read them.
+        for partition in &removed {
+            partition.close(Closed::Deleted);
+        }
+        if let Some(map) = changed_map {
+            self.partitions.store(Arc::new(map));
+            self.disk.work.lock().partitions_changed = true;
+        }
+
+        for partition in &removed {
+            self.log_event(partition, EntryKind::PartitionDeleted);
+        }
+        if !removed.is_empty() {
+            self.disk.work.request(|tasks| tasks.removed.extend(removed));
+        }
+        created
+    }
+
+    fn update_settings(&self, image: &MetadataImage) {
+        self.queues.draining.store(Arc::new(image.draining()));
+        self.queues.feature_level.store(image.feature_level(), Ordering::Relaxed);
+        let live = LiveSettings::of(image);
+        if **self.disk.live.load() != live {
+            self.disk.set_live(live);
+            self.disk.work.lock().partitions_changed = true;
+        }
+    }
+
+    /// Records in the write-ahead log that a partition was created or deleted, so that replay knows of it.
+    fn log_event(&self, partition: &Arc<Partition>, kind: EntryKind) {
+        self.disk.wal.submit(Entry {
+            kind,
+            tp: partition.id,
+            first: 0,
+            last: 0,
+            leader_epoch: LeaderEpoch(-1),
+            records: 0,
+            patch: false,
+            body: Bytes::new(),
+            profile: partition.settings().profile.index,
+            is_from_leader: false,
+            is_quiet: false,
+            client: Arc::new(NoClient),
+        });
+    }
+
+    /// Lets repairs fetch from other replicas. To be called once, on a broker with a peer listener.
+    pub fn set_repair_sources(&self, replicas: Box<dyn Replicas>) {
+        let _ = self.disk.repairs.replicas.set(replicas);
+    }
+
+    /// Repairs damaged segments, until the future is dropped.
+    pub fn repair(&self) -> impl Future<Output = ()> + use<> {
+        crate::upkeep::repair::run(self.disk.clone(), self.partitions.clone())
+    }
+
+    /// The partition, if this broker has a replica of it, or the empty log of a replica that has moved away.
+    pub fn get(&self, id: TopicIdPartition) -> Option<Arc<Partition>> {
+        self.partitions.load().get(&id).cloned()
+    }
+
+    /// All partitions that [`LogManager::get`] finds.
+    pub fn all(&self) -> Vec<Arc<Partition>> {
+        self.partitions.load().values().cloned().collect()
+    }
+
+    /// Removes the state of idempotent producers that have sent nothing for `expiration_ms`.
+    pub fn expire_producers(&self, now: &Now, expiration_ms: i64) {
+        let mut producers = 0;
+        let mut of = Expired::new("idle producers forgotten in partitions");
+        for partition in self.partitions.load().values() {
+            let expired = partition.producer_states().expire(now, expiration_ms);
+            if expired > 0 {
+                producers += expired;
+                of.add(partition.name());
+            }
+        }
+        if producers > 0 {
+            tracing::info!(producers, "{of}");
+        }
+    }
+
+    /// Forgets the least recent producers if the partitions know too many. Returns the limit per partition, if any were
+    /// forgotten.
+    pub fn limit_producers(&self, budget: ProducerBudget) -> Option<usize> {
+        let all = self.all();
+        let limit =
+            budget.limit(all.iter().map(|partition| partition.producer_states().count()).collect())?;
+        let removed: usize =
+            all.iter().map(|partition| partition.producer_states().keep_most_recent(limit)).sum();
+        (removed > 0).then_some(limit)
+    }
+
+    /// The partitions whose replica here must not be in sync, because committed records may be missing in it. Partitions
+    /// without other replicas are not included.
+    pub fn damaged(&self) -> BTreeMap<TopicId, Vec<i32>> {
+        let mut damaged: BTreeMap<TopicId, Vec<i32>> = BTreeMap::new();
+        for partition in self.partitions.load().values() {
+            if partition.status().is_unfit() {
+                damaged.entry(partition.id.topic_id).or_default().push(partition.id.partition);
+            }
+        }
+        damaged
+    }
+
+    /// The partitions that are fenced, and why.
+    pub fn fenced(&self) -> Vec<(String, String)> {
+        let with_reason =
+            |partition: &Arc<Partition>| partition.status().fenced().map(|why| (partition.name(), why));
+        self.partitions.load().values().filter_map(with_reason).collect()
+    }
+
+    /// Stops all threads, and moves the records that are only in the write-ahead log into segments. Blocks.
+    pub fn stop(&self) {
+        self.disk.cleaner_stop.stop();
+        self.disk.scrub_stop.stop();
+        self.disk.trash.stop.stop();
+        for thread in std::mem::take(&mut *lock(&self.upkeep)) {
+            let _ = thread.join();
+        }
+        self.disk.bypass_threads.stop();
+        self.disk.wal.stop();
+        self.disk.work.request(|tasks| tasks.stop = true);
+        let writer = lock(&self.writer).take();
+        if let Some(writer) = writer {
+            let _ = writer.join();
+        }
+    }
+
+    /// Closes all partitions after [`LogManager::stop`]. Returns whether they have flushed all records that they ever had.
+    pub fn close(&self) -> bool {
+        let mut is_all_flushed = true;
+        for partition in self.partitions.load().values() {
+            is_all_flushed &= partition.close_after_stop();
+        }
+        is_all_flushed
+    }
+}
+
+fn partition_ids(topic: &TopicImage) -> impl Iterator<Item = TopicIdPartition> {
+    (0..).take(topic.partitions.len()).map(|partition| TopicIdPartition { topic_id: topic.id, partition })
+}
+
+/// The client of entries that nobody waits for.
+struct NoClient;
+
+impl WalClient for NoClient {
+    fn durable(self: Arc<Self>, _: LoggedRun) {}
+    fn failed(self: Arc<Self>) {}
+}
+
+impl Logs for LogManager {
+    fn partition(&self, id: TopicIdPartition) -> Option<Arc<dyn PartitionHandle>> {
+        Some(self.get(id)?)
+    }
+
+    fn clock(&self) -> &Arc<SystemClock> {
+        &self.disk.system_clock
+    }
+
+    fn replica_lag(&self) -> Offset {
+        self.partitions
+            .load()
+            .values()
+            .filter_map(|partition| partition.leader().replica_lag())
+            .max()
+            .unwrap_or(0)
+    }
+
+    fn partitions_fenced(&self) -> usize {
+        self.fenced().len()
+    }
+
+    fn is_disk_saturated(&self) -> bool {
+        self.disk.saturation.is_saturated()
+    }
+
+    fn refuses_produce(&self) -> Option<String> {
+        self.disk.space.refuses_produce()
+    }
+}

@@ -1,0 +1,133 @@
+//! The threads that write runs past the write-ahead log. Each partition is with one of them at a time. They are apart from the
+//! segment writer, so that no acknowledgement waits for a checkpoint or a deletion.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
+use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
+
+use chronik_base_threads::lock;
+
+use crate::partition::Partition;
+use crate::wal::progress::Progress;
+
+/// The file system can make the files of all of them durable at once. They are started when they are needed.
+const THREADS_MAX: usize = 16;
+
+/// Writes a partition's next run, and shows in `Progress` since when. Returns whether more entries wait.
+pub(crate) type WriteRun = fn(&Arc<Partition>, &Progress) -> bool;
+
+#[derive(Default)]
+struct State {
+    waiting: VecDeque<Arc<Partition>>,
+    threads: Vec<JoinHandle<()>>,
+    /// The threads that have a partition.
+    busy: usize,
+}
+
+#[derive(Default)]
+struct Shared {
+    state: Mutex<State>,
+    changed: Condvar,
+    /// Changes only under the lock.
+    is_stopped: AtomicBool,
+    progress: [Progress; THREADS_MAX],
+}
+
+#[derive(Default)]
+pub struct BypassThreads {
+    shared: Arc<Shared>,
+    write_run: OnceLock<WriteRun>,
+}
+
+impl BypassThreads {
+    /// To be called once. Until then, nothing can be scheduled.
+    pub(crate) fn start(&self, write_run: WriteRun) {
+        let _ = self.write_run.set(write_run);
+    }
+
+    /// Has a thread work on a partition until none of its entries waits. Returns false if there is no thread for that.
+    pub(crate) fn schedule(&self, partition: Arc<Partition>) -> bool {
+        let mut state = lock(&self.shared.state);
+        let Some(&write_run) = self.write_run.get().filter(|_| !self.is_stopped()) else { return false };
+
+        let count = state.threads.len();
+        if state.busy + state.waiting.len() >= count && count < THREADS_MAX {
+            let shared = self.shared.clone();
+            let thread =
+                Builder::new().name("wal-bypass".to_string()).spawn(move || shared.run(count, write_run));
+            // If the process gets no more threads, the others have to do.
+            state.threads.extend(thread.ok());
+        }
+        if state.threads.is_empty() {
+            return false;
+        }
+
+        state.waiting.push_back(partition);
+        drop(state);
+        self.shared.changed.notify_one();
+        true
+    }
+
+    /// Whether several partitions have runs to write.
+    pub(crate) fn is_contended(&self) -> bool {
+        let state = lock(&self.shared.state);
+        state.busy + state.waiting.len() > 1
+    }
+
+    /// The age of the oldest unfinished write.
+    pub fn write_age(&self) -> Duration {
+        self.shared.progress.iter().map(Progress::age).max().unwrap_or_default()
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.shared.is_stopped.load(Ordering::Relaxed)
+    }
+
+    /// Blocks until the runs that are being written have their items, and all other entries are in the queue of the log.
+    pub(crate) fn stop(&self) {
+        for thread in self.signal_stop() {
+            let _ = thread.join();
+        }
+    }
+
+    fn signal_stop(&self) -> Vec<JoinHandle<()>> {
+        let mut state = lock(&self.shared.state);
+        self.shared.is_stopped.store(true, Ordering::Relaxed);
+        self.shared.changed.notify_all();
+        std::mem::take(&mut state.threads)
+    }
+}
+
+impl Drop for BypassThreads {
+    fn drop(&mut self) {
+        // Without waiting, since one of the threads may have held the last reference.
+        self.signal_stop();
+    }
+}
+
+impl Shared {
+    fn run(&self, index: usize, write_run: WriteRun) {
+        while let Some(partition) = self.next_partition() {
+            let has_more = write_run(&partition, &self.progress[index]);
+            // It is dropped outside of the lock, which dropping the disk takes.
+            let again = has_more.then_some(partition);
+
+            let mut state = lock(&self.state);
+            state.busy -= 1;
+            state.waiting.extend(again);
+        }
+    }
+
+    /// `None` once the threads are stopped, and nothing waits.
+    fn next_partition(&self) -> Option<Arc<Partition>> {
+        let is_idle =
+            |state: &mut State| state.waiting.is_empty() && !self.is_stopped.load(Ordering::Relaxed);
+        let mut state =
+            self.changed.wait_while(lock(&self.state), is_idle).unwrap_or_else(PoisonError::into_inner);
+        let partition = state.waiting.pop_front()?;
+        state.busy += 1;
+        Some(partition)
+    }
+}

@@ -1,0 +1,148 @@
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+
+use chronik_base_protocol::ids::Uuid;
+use chronik_logic_data::wal::profile::{AckMode, WalProfile, built_in};
+use chronik_logic_data::wal::sizes::{GroupWritten, SizeEstimate};
+
+use super::*;
+use crate::testing::TestStorage;
+
+const MIB: u64 = 1 << 20;
+
+struct Rig {
+    storage: TestStorage,
+    disk: Arc<Disk>,
+}
+
+type Waiting<'a> = Pin<Box<dyn Future<Output = Reservation> + 'a>>;
+
+impl Rig {
+    fn new() -> Rig {
+        let mut storage = TestStorage::new();
+        let id = storage.create_topic("t");
+        storage.settle();
+        let disk = storage.partition(id).unwrap().disk.clone();
+        // Groups of 256 KiB, of which the device needs three.
+        let group = GroupWritten {
+            bytes: 4096,
+            flush_us: 2_000,
+            at_us: 2_000,
+            device_limit: None,
+            bypassed: Default::default(),
+        };
+        disk.profiles.resize_queues(SizeEstimate::default().written(group, 1).unwrap());
+        Rig { storage, disk }
+    }
+
+    fn profile(&self, name: &str) -> Arc<ProfileEntry> {
+        self.disk.profiles.define(name, &built_in()[name].0).0
+    }
+
+    fn reserve(
+        &self,
+        topic: u128,
+        is_quiet: bool,
+        profile: &Arc<ProfileEntry>,
+        records: u64,
+        bytes: u64,
+    ) -> Waiting<'_> {
+        let topic = TopicId(Uuid::from_u128(topic));
+        Box::pin(self.disk.admitting().reserve(topic, is_quiet, profile.clone(), Size { records, bytes }))
+    }
+
+    fn poll(&self, waiting: &mut Waiting<'_>) -> Option<Reservation> {
+        let _in_runtime = self.storage.runtime.enter();
+        match waiting.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(reservation) => Some(reservation),
+            Poll::Pending => None,
+        }
+    }
+
+    /// Returns the room that a busy topic holds after some batches, and its next one, which waits.
+    fn saturate(&self, profile: &Arc<ProfileEntry>) -> (Reservation, Waiting<'_>) {
+        let batch = || self.reserve(1, false, profile, 1, MIB);
+        drop(self.poll(&mut batch()).unwrap());
+        let held = self.poll(&mut batch()).unwrap();
+        let mut next = batch();
+        assert!(self.poll(&mut next).is_none());
+        (held, next)
+    }
+}
+
+#[test]
+fn a_quiet_topic_passes_a_busy_one_that_waits_for_the_device() {
+    let rig = Rig::new();
+    let high = rig.profile("high");
+    let (held, next) = rig.saturate(&high);
+    assert!(rig.disk.admitting().try_reserve(&high, Size { records: 1, bytes: 1 }).is_none(), "others wait");
+    assert!(rig.poll(&mut rig.reserve(2, true, &high, 1, 300)).is_some());
+
+    drop(held);
+    drop(rig.storage.runtime.block_on(next));
+    assert_eq!((high.queue.held(), rig.disk.queue.held()), ((0, 0), (0, 0)));
+    assert!(rig.disk.profiles.metrics.saturation.waited_for_wal.get() > 0.0);
+}
+
+#[test]
+fn a_quiet_topic_passes_a_busy_one_that_waits_at_the_brake() {
+    let rig = Rig::new();
+    let high = rig.profile("high");
+    drop(rig.saturate(&high));
+    rig.disk.brake().fix_at(Some(1.0));
+    drop(rig.poll(&mut rig.reserve(1, false, &high, 1, MIB)).unwrap());
+
+    let mut braked = rig.reserve(1, false, &high, 1, MIB);
+    assert!(rig.poll(&mut braked).is_none());
+    assert_eq!(high.queue.held(), (0, 0), "whoever waits holds no room");
+    assert!(rig.poll(&mut rig.reserve(2, true, &high, 1, 300)).is_some());
+
+    rig.disk.brake().fix_at(Some(1e9));
+    drop(rig.storage.runtime.block_on(braked));
+    assert!(rig.disk.profiles.metrics.saturation.waited_for_segments.get() > 0.0);
+}
+
+#[test]
+fn profiles_share_the_device_unless_they_acknowledge_before_the_flush() {
+    let rig = Rig::new();
+    let size = Size { records: 1, bytes: MIB };
+    let is_admitted = |profile: &ProfileEntry| rig.disk.admitting().try_reserve(profile, size);
+    let definition = WalProfile { ack: AckMode::Buffered, ..built_in()["high"].0.clone() };
+    let buffered = rig.disk.profiles.define("buffered", &definition).0;
+
+    let _long_queue = [(); 10].map(|()| is_admitted(&buffered).unwrap());
+    let _held = is_admitted(&rig.profile("high")).unwrap();
+    assert!(is_admitted(&rig.profile("low")).is_none() && is_admitted(&buffered).is_some());
+}
+
+#[test]
+fn a_batch_that_is_larger_than_its_queue_is_not_overtaken_for_ever() {
+    let rig = Rig::new();
+    let low = rig.profile("low");
+    let [most, little] =
+        [4_000, 10].map(|records| rig.poll(&mut rig.reserve(1, false, &low, records, 1)).unwrap());
+    let (mut large, mut small) = (rig.reserve(1, false, &low, 10_000, 1), rig.reserve(1, false, &low, 1, 1));
+    assert!(rig.poll(&mut large).is_none() && rig.poll(&mut small).is_none());
+
+    drop(most);
+    let large = rig.storage.runtime.block_on(large);
+    assert_eq!(low.queue.held().0, 10_010, "the queue need not be empty");
+    drop((large, little));
+    rig.storage.runtime.block_on(small);
+}
+
+#[test]
+fn a_cancelled_batch_keeps_no_room_and_another_one_admits_the_rest() {
+    let rig = Rig::new();
+    let high = rig.profile("high");
+    let (held, cancelled_early) = rig.saturate(&high);
+    let [mut cancelled_late, mut last] = [(); 2].map(|()| rig.reserve(1, false, &high, 1, MIB));
+    assert!(rig.poll(&mut cancelled_late).is_none() && rig.poll(&mut last).is_none());
+
+    drop((cancelled_early, held));
+    assert!(rig.poll(&mut cancelled_late).is_none(), "it has only just admitted itself");
+    assert_eq!(high.queue.held(), (1, MIB));
+    drop(cancelled_late);
+    drop(rig.storage.runtime.block_on(last));
+    assert_eq!(rig.disk.queue.held(), (0, 0));
+}

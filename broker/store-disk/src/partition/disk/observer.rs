@@ -1,0 +1,120 @@
+//! What happens after each commit group, apart from its partitions: queues are released, and metrics updated.
+
+use std::sync::Arc;
+
+use chronik_logic_data::wal::adaptive::Delay;
+use chronik_logic_data::wal::sizes::Sizes;
+use tokio::sync::watch;
+
+use super::admission::Admission;
+use super::fair_queue::Waiters;
+use super::profiles::ProfileTable;
+use super::work::Work;
+use crate::metrics::WalMetrics;
+use crate::wal::{GroupStats, WalObserver};
+
+/// At a high rate, records would leave the cache before the segment writer wakes up by itself.
+const WAKE_WRITER_BYTES: u64 = 16 << 20;
+
+/// Observes the data WAL: releases room in the queues, and updates metrics.
+pub struct DataObserver {
+    pub profiles: Arc<ProfileTable>,
+    pub queue: Arc<Admission>,
+    pub(super) waiters: Arc<Waiters>,
+    pub(crate) work: Arc<Work>,
+    metrics: WalMetrics,
+    failure: watch::Sender<Option<String>>,
+}
+
+impl DataObserver {
+    pub fn new(
+        profiles: Arc<ProfileTable>,
+        queue: Admission,
+        metrics: WalMetrics,
+        failure: watch::Sender<Option<String>>,
+    ) -> DataObserver {
+        DataObserver {
+            profiles,
+            queue: Arc::new(queue),
+            waiters: Arc::default(),
+            work: Arc::default(),
+            metrics,
+            failure,
+        }
+    }
+}
+
+impl WalObserver for DataObserver {
+    fn group(&self, stats: &GroupStats<'_>) {
+        let mut records = 0;
+        for tally in stats.tallies {
+            records += tally.records;
+            let queued_records = tally.records - tally.records_from_leaders;
+            let queued_bytes = tally.bytes - tally.bytes_from_leaders;
+            self.queue.release(queued_records, queued_bytes);
+            self.profiles.with(tally.profile, |profile| {
+                profile.queue.release(queued_records, queued_bytes);
+                let metrics = &profile.metrics;
+                metrics.appended_records.inc_by(tally.records);
+                metrics.appended_bytes.inc_by(tally.bytes);
+                metrics.group_records.observe(tally.records);
+                metrics.stages.queue.observe(stats.queued_us);
+                metrics.stages.flush.observe(stats.flush_us);
+                let (waiting_records, waiting_bytes) = profile.queue.held();
+                metrics.queue_records.set(waiting_records as i64);
+                metrics.queue_bytes.set(waiting_bytes as i64);
+            });
+        }
+        self.waiters.room_was_released();
+
+        if stats.end.0 % WAKE_WRITER_BYTES < stats.bytes as u64 {
+            self.work.request(|tasks| tasks.wal_has_grown = true);
+        }
+        observe_group(&self.metrics, stats, records);
+    }
+
+    fn resized(&self, sizes: Sizes) {
+        self.profiles.resize_queues(sizes);
+    }
+
+    fn pool_is_full(&self) {
+        let times = self.profiles.metrics.saturation.wal_full.inc() + 1;
+        // Less and less often, since a small log may be full several times a second.
+        if times.is_power_of_two() {
+            tracing::warn!(
+                times,
+                "the write-ahead log is full: nothing is acknowledged until its oldest records are in segments"
+            );
+        }
+        self.work.request(|tasks| tasks.urgent = true);
+    }
+
+    fn failed(&self, why: &str) {
+        self.failure.send_if_modified(|known| {
+            let first = known.is_none();
+            if first {
+                *known = Some(why.to_string());
+            }
+            first
+        });
+    }
+}
+
+/// Updates the metrics of the data or the metadata log for one group.
+pub fn observe_group(metrics: &WalMetrics, stats: &GroupStats<'_>, records: u64) {
+    metrics.groups.inc();
+    metrics.group_records.observe(records);
+    metrics.group_bytes.observe(stats.bytes as u64);
+    metrics.padding_bytes.inc_by(stats.padding as u64);
+    metrics.flush.observe(stats.flush_us);
+    if stats.used_io_uring {
+        metrics.io_uring_groups.inc();
+        metrics.io_uring_bytes.inc_by(stats.bytes as u64);
+    }
+    match stats.delay {
+        Some(Delay::BusyWorkers) => _ = metrics.delayed_for_workers.inc(),
+        Some(Delay::Producers { .. }) => _ = metrics.delayed_for_producers.inc(),
+        Some(Delay::Operations) => _ = metrics.delayed_for_operations.inc(),
+        None => {}
+    }
+}

@@ -1,0 +1,51 @@
+//! A replica's part in an election by the longest log (`logic-controller/partitions/comparison`).
+
+use chronik_base_protocol::ids::{BrokerEpoch, LeaderEpoch, Offset};
+use chronik_logic_data::metadata::image::NO_LEADER;
+use chronik_logic_data::reports::LogReport;
+
+use super::{Assignment, answer, is_flushed};
+use crate::partition::{Partition, State};
+
+/// Whether the log stays as it is until there is a leader, and is complete and flushed.
+fn is_final(assignment: &Assignment, state: &State, epoch: LeaderEpoch) -> bool {
+    let image = &assignment.image;
+    let log = &state.log;
+    let is_whole = state.closed().is_none() && !log.is_incomplete() && !log.is_truncating();
+    (image.leader, image.leader_epoch, log.epoch()) == (NO_LEADER, epoch, epoch)
+        && is_whole
+        && is_flushed(state)
+}
+
+/// Reports a replica's log for an election by the longest one.
+#[derive(Clone, Copy)]
+pub struct Comparison<'a> {
+    pub(in crate::partition) partition: &'a Partition,
+}
+
+impl Comparison<'_> {
+    pub fn awaits_comparison(self) -> bool {
+        self.partition.assignment().as_ref().is_some_and(|assignment| assignment.image.awaits_comparison())
+    }
+
+    /// `None` unless this broker knows that the partition has no leader in `epoch`, and its log is complete and flushed.
+    pub fn log_report(self, broker_epoch: BrokerEpoch, epoch: LeaderEpoch) -> Option<LogReport> {
+        let assignment = self.partition.assignment();
+        let assignment = assignment.as_ref()?;
+        let state = self.partition.state();
+        is_final(assignment, &state, epoch)
+            .then(|| LogReport::of((assignment.queues.me, broker_epoch), &state.log))
+    }
+
+    /// Advances the log start offset to that of the replicas that were compared in `epoch`. They knew the deletion to
+    /// be committed.
+    pub fn catch_up_on_deletion(self, epoch: LeaderEpoch, log_start: Offset) {
+        let assignment = self.partition.assignment();
+        let mut state = self.partition.state();
+        if assignment.as_ref().is_some_and(|assignment| is_final(assignment, &state, epoch)) {
+            state.set_commit_limit(log_start, answer);
+            // If the deletion fails, this replica is not elected.
+            let _ = self.partition.deleter().begin_deletion(&mut state, log_start);
+        }
+    }
+}

@@ -1,0 +1,278 @@
+//! With `unclean.leader.election.enable`, a replica that has records which its new leader lacks saves them in a file, and
+//! removes them without an administrator. A replica that is resynchronized because it is incomplete cannot tell which records
+//! these are, so after any unclean election it saves all intact ones. Nothing reads or removes these files.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use chronik_base_protocol::ids::{LeaderEpoch, Offset};
+use chronik_logic_data::log::PartitionLog;
+use chronik_logic_data::metadata::PartitionImage;
+use chronik_logic_data::wal::pacing::Pressure;
+use tokio::task::spawn_blocking;
+
+use super::Role;
+use crate::partition::Partition;
+use crate::partition::disk::free_space;
+use crate::partition::read::salvage::salvage;
+use crate::wal::files::sync_dir;
+
+/// The directory for these files, below the data directory.
+const DIRECTORY: &str = "set-aside";
+/// A topic's name is cut to this length, so that it fits into a directory name with partition, topic id and label.
+const TOPIC_CHARS_MAX: usize = 170;
+const FLUSH_POLL: Duration = Duration::from_millis(50);
+pub(super) const RETRY_AFTER: Duration = Duration::from_secs(30);
+
+/// Where a replica's log differs from that of the leader of an epoch.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Divergence {
+    pub epoch: LeaderEpoch,
+    /// The leader lacks the records from here on.
+    pub end: Offset,
+    /// The leader has the records before this offset. Whether it has those from here to `end` is not known yet.
+    pub common_end: Offset,
+}
+
+/// Why records are to be set aside.
+enum Pending {
+    Moved(PartitionImage),
+    Divergent(Divergence),
+}
+
+/// The records that were saved.
+struct Saved {
+    from: Offset,
+    path: PathBuf,
+    /// Whether the log can be truncated. Otherwise the replica has to be resynchronized.
+    is_cut: bool,
+    has_markers: bool,
+}
+
+/// What the records from an offset on contain.
+#[derive(Default)]
+struct Survey {
+    bytes: u64,
+    has_markers: bool,
+    is_damaged: bool,
+}
+
+/// Whether this log has records, and was not compared with a leader's since the last unclean election.
+pub(super) fn may_have_lost_records(
+    log: &PartitionLog,
+    matched_in: Option<LeaderEpoch>,
+    image: &PartitionImage,
+) -> bool {
+    let has_records = log.log_start() < log.log_end() && !log.awaits_replacement();
+    has_records && matched_in.max(log.last_epoch()) < image.unclean_epoch
+}
+
+/// Saves the records that the leader lacks, if this replica has found any, and lets it follow again. Until they are saved, it
+/// keeps them and does not follow.
+pub async fn set_aside_pending(partition: &Partition) {
+    let pending = match partition.assignment().as_ref() {
+        Some(assignment) if assignment.has_moved_away() => Some(Pending::Moved(assignment.image.clone())),
+        Some(assignment) => assignment.to_set_aside.map(Pending::Divergent),
+        None => None,
+    };
+
+    match pending {
+        Some(Pending::Moved(image)) => partition.removal().set_aside_moved(&image).await,
+        Some(Pending::Divergent(found)) => set_aside_divergent(partition, found).await,
+        None => {}
+    }
+}
+
+/// Saves the records that the leader lacks. Then the replica follows again, and is either truncated or resynchronized.
+async fn set_aside_divergent(partition: &Partition, found: Divergence) {
+    let saved = save(partition, found).await;
+
+    // In another epoch, the logs are compared again.
+    let mut assignment = partition.assignment();
+    let Some(assignment) = assignment.as_mut() else { return };
+    if assignment.to_set_aside.is_none_or(|pending| pending.epoch != found.epoch) {
+        return;
+    }
+
+    let saved = match saved {
+        Ok(saved) => saved,
+        Err(e) => {
+            tracing::error!(
+                partition = partition.name(),
+                "after an unclean election, the records from offset {} on cannot be set aside: {e}. This replica keeps them, \
+                 and retries. To discard them and resynchronize it from the leader, run `chronik cluster recopy`",
+                found.end
+            );
+            return assignment.queues.set_aside.add_after(partition.id, RETRY_AFTER);
+        }
+    };
+
+    assignment.to_set_aside = None;
+    if !saved.is_cut {
+        // The whole log is replaced, and need not be saved again before that.
+        assignment.matched_in = Some(found.epoch);
+        let log = &mut partition.state().log;
+        if !log.is_incomplete() {
+            log.withdraw();
+        }
+    }
+    log_saved(partition, &saved);
+
+    partition.replication().take_role(assignment);
+    if let Role::Follower { follower, .. } = &mut assignment.role {
+        follower.saved_from = Some(saved.from);
+    }
+}
+
+fn log_saved(partition: &Partition, Saved { from, path, is_cut, has_markers }: &Saved) {
+    let outcome =
+        if *is_cut { "removed from the log" } else { "this replica is resynchronized from the leader" };
+    let advice = if *has_markers {
+        ". They include transaction markers: check for hanging transactions with `kafka-transactions find-hanging`"
+    } else {
+        ""
+    };
+    tracing::warn!(
+        partition = partition.name(),
+        "after an unclean election, the leader may lack records of this replica. The records from offset {from} on are \
+         saved in {}, and {outcome}{advice}",
+        path.display()
+    );
+}
+
+/// Saves the records that the truncation or resynchronization will remove, unless the leader is known to have them. The file has
+/// Kafka's format.
+async fn save(partition: &Partition, found: Divergence) -> io::Result<Saved> {
+    let end = flushed_end(partition).await;
+    let mut survey = survey_of(partition, found.end, end).await?;
+
+    // If the log cannot be cut, it is replaced, and more of it has to be saved.
+    let this = partition.arc();
+    let is_cut = !survey.has_markers
+        && !survey.is_damaged
+        && spawn_blocking(move || prepare_cut(&this, found)).await?;
+    let from = if is_cut { found.end } else { found.common_end };
+    if from < found.end {
+        survey = survey_of(partition, from, end).await?;
+    }
+
+    let path = store(partition, from..end, survey.bytes, &format!("epoch-{}", found.epoch)).await?;
+    Ok(Saved { from, path, is_cut, has_markers: survey.has_markers })
+}
+
+pub(super) async fn save_whole(partition: &Partition, label: &str) -> io::Result<PathBuf> {
+    let end = flushed_end(partition).await;
+    let from = partition.log_start();
+    store(partition, from..end, partition.size_bytes(), label).await
+}
+
+pub(super) async fn save_from(partition: &Partition, from: Offset, label: &str) -> io::Result<PathBuf> {
+    let end = partition.state().log.durable_end();
+    store(partition, from..end, survey_of(partition, from, end).await?.bytes, label).await
+}
+
+async fn flushed_end(partition: &Partition) -> Offset {
+    let end = partition.state().log.log_end();
+    while !partition.follower().has_flushed(end) {
+        tokio::time::sleep(FLUSH_POLL).await;
+    }
+    end
+}
+
+/// Writes the records with these `offsets`, which take `bytes`, into a directory whose name ends with `label`.
+async fn store(
+    partition: &Partition,
+    offsets: Range<Offset>,
+    bytes: u64,
+    label: &str,
+) -> io::Result<PathBuf> {
+    let Range { start: from, end } = offsets;
+    // Filling the disk in each attempt would stop the producers of other topics.
+    if !partition.disk.space.has_room_for(bytes) {
+        return Err(io::Error::other(format!("not enough free disk space for {bytes} bytes")));
+    }
+
+    let name = partition.name();
+    let (topic, number) = name.rsplit_once('-').unwrap_or((&name, ""));
+    // The id tells topics of the same name apart.
+    let name = format!("{topic:.TOPIC_CHARS_MAX$}-{number}-{}-{label}", partition.id.topic_id);
+
+    let partition = partition.arc();
+    spawn_blocking(move || {
+        let path = unused_path(&partition.disk.data_dir.join(DIRECTORY), &name, from)?;
+
+        // The file gets its name only when it is complete.
+        let unfinished = path.with_extension("tmp");
+        write_intact(&partition, from..end, &unfinished).inspect_err(|_| _ = fs::remove_file(&unfinished))?;
+        fs::rename(unfinished, &path)?;
+
+        // Up to the data directory, since the directories in between may be new.
+        for dir in path.ancestors().skip(1).take(3) {
+            sync_dir(dir)?;
+        }
+        Ok(path)
+    })
+    .await?
+}
+
+/// A path for the records from `from` on. An earlier file is never replaced: it may be the only copy of other records.
+fn unused_path(root: &Path, dir_name: &str, from: Offset) -> io::Result<PathBuf> {
+    let file_name = format!("{from:020}.log");
+    let mut path = root.join(dir_name).join(&file_name);
+    let mut number = 1;
+    while path.try_exists()? {
+        number += 1;
+        path = root.join(format!("{dir_name}-{number}")).join(&file_name);
+    }
+    Ok(path)
+}
+
+/// Allows the truncation and returns true, unless compaction may have removed earlier values in favour of the truncated records.
+fn prepare_cut(partition: &Partition, found: Divergence) -> bool {
+    let is_compacted = partition.settings().topic.cleanup.compact;
+    // The cleaner reads only closed segments, and only what is committed. The lock keeps another segment from being closed.
+    let on_disk = partition.on_disk();
+    let is_closed = on_disk.segments.cleanable().iter().any(|segment| segment.end_offset > found.end);
+    let may_be_cleaned = (is_compacted && is_closed) || on_disk.cleaned_to > found.end;
+    let log = &mut partition.state().log;
+    !may_be_cleaned && !log.is_incomplete() && log.epoch() == found.epoch && log.uncommit_from(found.end)
+}
+
+async fn survey_of(partition: &Partition, from: Offset, end: Offset) -> io::Result<Survey> {
+    let this = partition.arc();
+    spawn_blocking(move || {
+        let mut survey = Survey::default();
+        survey.is_damaged = salvage(&this, from..end, &mut |header, batch| {
+            survey.bytes += batch.len() as u64;
+            survey.has_markers |= header.is_control();
+            Ok(())
+        })?;
+        Ok(survey)
+    })
+    .await?
+}
+
+/// Writes the intact batches with these offsets to a new file. Blocks.
+fn write_intact(partition: &Partition, offsets: Range<Offset>, path: &Path) -> io::Result<()> {
+    path.parent().map(fs::create_dir_all).transpose()?;
+    let file = File::create(path)?;
+    let mut writer = partition.disk.wal.pacer().writer(&file, &|| Pressure::NONE);
+    let is_damaged = salvage(partition, offsets, &mut |_, batch| {
+        if partition.disk.space.admits(batch.len() as u64) {
+            writer.write_all(batch)
+        } else {
+            Err(io::Error::other(free_space::REFUSED))
+        }
+    })?;
+
+    if is_damaged {
+        tracing::warn!(
+            partition = partition.name(),
+            "some of the records to set aside are damaged; only the intact ones are saved"
+        );
+    }
+    writer.flush()
+}

@@ -1,0 +1,139 @@
+//! Replicas that must not be elected any more leave the ISR through the controller
+//! (`logic-controller/partitions/withdrawal.rs`), and are resynchronized after that.
+
+use std::sync::atomic::Ordering;
+
+use chronik_base_protocol::ids::{BrokerId, Offset};
+use chronik_logic_data::feature_level::INTEGRITY_LEVEL;
+use chronik_logic_data::log::Closed;
+use chronik_logic_data::metadata::PartitionImage;
+use chronik_logic_data::reports::Withdrawal;
+use thiserror::Error;
+
+use super::Assignment;
+use super::set_aside::save_from;
+use crate::partition::{Partition, State};
+
+/// Why a replica cannot be resynchronized.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum ResyncRefused {
+    #[error("no other replica of the partition is in sync")]
+    NoOtherInSync,
+    #[error("resynchronizing a replica needs feature level {INTEGRITY_LEVEL}: run `chronik cluster upgrade`")]
+    FeatureLevel,
+}
+
+/// What becomes of records that the leader may lack after an unclean election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DivergentRecords {
+    SetAside,
+    /// An administrator has accepted their loss.
+    Discard,
+}
+
+/// Whether this replica has to ask the controller to exclude it from the ISR and from elections.
+pub(super) fn must_withdraw(state: &State, image: &PartitionImage, me: BrokerId) -> bool {
+    let is_unfit = state.log.is_incomplete() || matches!(state.closed(), Some(Closed::Fenced(_)));
+    if image.is_candidate(me) {
+        is_unfit && image.has_candidate_besides(me)
+    } else {
+        state.log.is_withdrawn_in(image.leader_epoch)
+    }
+}
+
+/// Takes a replica out of the ISR, and has it resynchronized.
+#[derive(Clone, Copy)]
+pub struct Withdrawing<'a> {
+    pub(in crate::partition) partition: &'a Partition,
+}
+
+impl Withdrawing<'_> {
+    /// Makes this replica leave the ISR, discard its log, and fetch it again from the leader.
+    ///
+    /// # Errors
+    /// See [`ResyncRefused`]; nothing has changed then.
+    pub fn resynchronize(self, divergent_records: DivergentRecords) -> Result<(), ResyncRefused> {
+        let mut assignment = self.partition.assignment();
+        let assignment = assignment.as_mut().ok_or(ResyncRefused::NoOtherInSync)?;
+        let Assignment { queues, image, .. } = &*assignment;
+        if queues.feature_level.load(Ordering::Relaxed) < INTEGRITY_LEVEL {
+            return Err(ResyncRefused::FeatureLevel);
+        }
+        if image.isr.iter().all(|id| *id == queues.me) {
+            return Err(ResyncRefused::NoOtherInSync);
+        }
+        if divergent_records == DivergentRecords::Discard {
+            assignment.matched_in = Some(image.leader_epoch);
+            assignment.to_set_aside = None;
+        }
+        self.partition.state().log.withdraw();
+        self.partition.replication().take_role(assignment);
+        Ok(())
+    }
+
+    /// Stops serving a damaged replica. It is resynchronized as soon as another replica leads.
+    pub(crate) fn fence_and_resynchronize(self, why: String) {
+        tracing::error!(
+            partition = self.partition.name(),
+            "this replica is fenced until it is resynchronized from another replica: {why}"
+        );
+        self.partition.state().log.withdraw();
+        self.partition.close(Closed::Fenced(why));
+        self.partition.replication().take_role_again();
+    }
+
+    /// Called when this leader cannot read the records that `follower` needs next. If they are uncommitted, nobody can
+    /// repair them, and no replica would ever be in sync again. So it sets them aside, and transfers leadership to that
+    /// follower, which has all committed records.
+    pub fn yield_to(self, follower: BrokerId, from: Offset) {
+        let is_stuck =
+            self.partition.assignment().as_ref().is_some_and(|Assignment { queues, image, .. }| {
+                let can_withdraw = queues.feature_level.load(Ordering::Relaxed) >= INTEGRITY_LEVEL;
+                can_withdraw && image.isr == [queues.me] && image.elr.contains(&follower)
+            });
+        if is_stuck && self.partition.is_open() && from >= self.partition.high_watermark() {
+            let why = format!("its uncommitted records at offset {from} are damaged");
+            self.partition.close(Closed::Fenced(why.clone()));
+            let partition = self.partition.arc();
+            tokio::spawn(async move { partition.withdrawing().set_aside_and_resynchronize(from, why).await });
+        }
+    }
+
+    /// The intact records after the damage may have been acknowledged, with `acks=1`.
+    async fn set_aside_and_resynchronize(self, from: Offset, why: String) {
+        match save_from(self.partition, from, "uncommitted").await {
+            Ok(path) => self.fence_and_resynchronize(format!(
+                "{why}. The intact records from that offset on are saved in {}",
+                path.display()
+            )),
+            Err(e) => {
+                tracing::error!(
+                    partition = self.partition.name(),
+                    "this replica is fenced and keeps its records: {why}, and the later ones cannot be set aside: {e}. \
+                     To discard them and resynchronize it from the leader, run `chronik cluster recopy`"
+                );
+                self.partition.replication().take_role_again();
+            }
+        }
+    }
+
+    /// The withdrawal to send to the controller for this replica, if one is needed.
+    pub fn withdrawal(self) -> Option<Withdrawal> {
+        let assignment = self.partition.assignment();
+        let Assignment { queues, image, successor, .. } = assignment.as_ref()?;
+        let successor = successor.filter(|_| image.leader == queues.me);
+        (successor.is_some() || must_withdraw(&self.partition.state(), image, queues.me)).then_some(
+            Withdrawal { partition: self.partition.id, leader_epoch: image.leader_epoch, successor },
+        )
+    }
+
+    /// The controller has accepted this withdrawal, and begun a new leader epoch.
+    pub fn withdrawn(self, withdrawal: &Withdrawal) {
+        if let Some(assignment) = self.partition.assignment().as_mut()
+            && assignment.successor.take_if(|successor| withdrawal.successor == Some(*successor)).is_some()
+            && assignment.image.leader_epoch > withdrawal.leader_epoch
+        {
+            self.partition.replication().take_role(assignment);
+        }
+    }
+}

@@ -1,0 +1,665 @@
+//! A partition's segment files, which store durable batches after they have left the write-ahead log.
+//!
+//! Batches are appended and synced before they count (`SegmentState::bytes`). Bytes after that are never read, and are
+//! overwritten by the next attempt. Batches are appended to the newest file only; all others are closed. Files that are no
+//! longer needed are *released*: since the current checkpoint may still refer to them, they are removed after the next one.
+//!
+//! If a partition cannot write to its directory, its new files go to a *fallback* directory, so that its records can leave the
+//! write-ahead log that all partitions share.
+
+mod bookmarks;
+mod chunk;
+mod find;
+mod health;
+pub mod index;
+mod read;
+mod recent;
+mod select;
+mod verify;
+mod walk;
+
+use std::collections::{BTreeMap, HashSet};
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+pub use bookmarks::Bookmarks;
+use chronik_base_protocol::ids::{Offset, TopicIdPartition};
+use chronik_base_protocol::record_batch::NO_TIMESTAMP;
+use chronik_logic_data::log::{FirstBatch, trim_run};
+use chronik_logic_data::metadata::TopicConfig;
+use chronik_logic_data::simulated_bug;
+use chronik_logic_data::store::checkpoint::SegmentState;
+pub use find::ReadPosition;
+pub use health::{Change, KnownDamage};
+pub use read::{read, records_of};
+pub use select::{Rest, Selected, Selection, select};
+pub use verify::{Damaged, Extent, UncachedFile, verify_file, verify_part};
+pub use walk::{Cursor, Damage, is_damage, walk, walk_from, walk_part};
+
+pub use self::chunk::Chunk;
+use self::health::Health;
+use self::index::{Entry, Indexed};
+use crate::directory::durable;
+use crate::wal::files::sync_dir;
+
+/// The directories below the data directory that have a subdirectory for each topic: the usual one, and the fallback.
+pub const ROOTS: [&str; 2] = ["topics", "fallback"];
+
+/// Removes a file, if it exists.
+pub type RemoveFile<'a> = &'a dyn Fn(&Path) -> io::Result<()>;
+
+fn file_name(base_offset: Offset, revision: u32) -> String {
+    match revision {
+        0 => format!("{base_offset:020}.log"),
+        _ => format!("{base_offset:020}.{revision}.log"),
+    }
+}
+
+/// The limits at which a new file is started.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// `segment.bytes`.
+    pub bytes: u64,
+    /// `segment.ms`: the maximum time between the timestamps of the first and the last batch.
+    pub age_ms: i64,
+}
+
+impl Limits {
+    pub fn of(config: &TopicConfig) -> Limits {
+        let bytes = u64::try_from(config.segment_bytes).unwrap_or(1 << 30);
+        Limits { bytes, age_ms: config.segment_ms }
+    }
+}
+
+struct Segment {
+    state: SegmentState,
+    /// The state of the index, which is complete up to the synced end. `None` if it has not been loaded yet.
+    indexed: Option<Indexed>,
+    health: Health,
+    bookmarks: Arc<Bookmarks>,
+}
+
+impl Segment {
+    fn new(state: SegmentState) -> Segment {
+        Segment { state, indexed: None, health: Health::default(), bookmarks: Arc::default() }
+    }
+}
+
+/// The state of the active file with the batches that are written but not synced yet.
+struct Unsynced {
+    state: SegmentState,
+    indexed: Option<Indexed>,
+    /// Index entries that are not written yet, and the number of the first.
+    entries: Vec<Entry>,
+    first_entry: u64,
+    /// Whether the file was flushed after the last append.
+    is_flushed: bool,
+}
+
+/// The segments of one partition.
+pub struct Segments {
+    dir: PathBuf,
+    fallback_dir: PathBuf,
+    /// Whether new files are created in `fallback_dir`. After a restart, `dir` is tried again.
+    uses_fallback: bool,
+    segments: BTreeMap<Offset, Segment>,
+    /// The file being written, and its base offset.
+    active: Option<(Offset, Arc<File>)>,
+    unsynced: Option<Unsynced>,
+    /// Whether the directory entry of the active file still has to be synced.
+    dir_dirty: bool,
+    /// The newest file is closed, too.
+    sealed: bool,
+    /// Files to be removed after the next checkpoint.
+    released: Vec<PathBuf>,
+    /// Files of which a truncation has left nothing, to be removed after the next checkpoint, too.
+    cut: Vec<PathBuf>,
+    /// The files that have grown since the last checkpoint, as they were appended to.
+    unrecorded: Vec<SegmentState>,
+    /// Whether a thread is writing new revisions of the files.
+    pub(super) is_claimed: bool,
+    /// The total size of all synced files.
+    bytes: u64,
+}
+
+impl Segments {
+    /// Opens the segments that a checkpoint and the items after it list. Other files and bytes are not touched here.
+    pub fn of(data_dir: &Path, id: TopicIdPartition, states: Vec<SegmentState>) -> Segments {
+        let [dir, fallback_dir] = ROOTS
+            .map(|root| data_dir.join(root).join(id.topic_id.to_string()).join(id.partition.to_string()));
+        let mut segments = Segments { fallback_dir, ..Segments::new(dir, states) };
+        simulated_bug!(TornTailServed => for Segment { state, .. } in segments.segments.values_mut() {
+            let file = std::fs::metadata(segments.dir.join(file_name(state.base_offset, state.revision)));
+            segments.bytes -= state.bytes;
+            state.bytes = file.map_or(state.bytes, |file| file.len());
+            segments.bytes += state.bytes;
+        });
+        segments
+    }
+
+    fn new(dir: PathBuf, states: Vec<SegmentState>) -> Segments {
+        // No read could reach batches that were appended after a damaged length.
+        let is_newest_suspect = states.last().is_some_and(|newest| newest.verified_ms == 0);
+        Segments {
+            fallback_dir: dir.join("fallback"),
+            uses_fallback: false,
+            dir,
+            bytes: states.iter().map(|s| s.bytes).sum(),
+            segments: states.into_iter().map(|state| (state.base_offset, Segment::new(state))).collect(),
+            active: None,
+            unsynced: None,
+            dir_dirty: false,
+            sealed: is_newest_suspect,
+            released: Vec::new(),
+            cut: Vec::new(),
+            unrecorded: Vec::new(),
+            is_claimed: false,
+        }
+    }
+
+    /// The file of a segment.
+    pub fn path_of(&self, state: &SegmentState) -> PathBuf {
+        self.dir_of(state).join(file_name(state.base_offset, state.revision))
+    }
+
+    /// The directory with the file of a segment.
+    pub fn dir_of(&self, state: &SegmentState) -> &Path {
+        if state.in_fallback { &self.fallback_dir } else { &self.dir }
+    }
+
+    /// The partition's usual directory.
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// All directories that may have files of the partition.
+    pub fn dirs(&self) -> [PathBuf; 2] {
+        [self.dir.clone(), self.fallback_dir.clone()]
+    }
+
+    /// Creates further files in the fallback directory. Returns that directory, unless it is in use already.
+    pub fn use_fallback(&mut self) -> Option<&Path> {
+        self.seal();
+        (!std::mem::replace(&mut self.uses_fallback, true)).then_some(&self.fallback_dir)
+    }
+
+    /// Closes the newest file: further batches are appended to a new one.
+    pub fn seal(&mut self) {
+        self.sealed = true;
+    }
+
+    /// Checks that the files are at least as long as listed.
+    pub fn check_lengths(&self) -> io::Result<()> {
+        for segment in self.segments.values() {
+            let path = self.path_of(&segment.state);
+            let len = std::fs::metadata(&path).map_err(|e| named(&path, e))?.len();
+            if len < segment.state.bytes {
+                let why = format!("the file has {len} bytes, but {} were synced", segment.state.bytes);
+                return Err(named(&path, io::Error::other(why)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fills files that are missing or too short with zeros, durably. Their lost batches then count as damaged ones.
+    pub fn restore_lengths(&self) -> io::Result<()> {
+        for Segment { state, .. } in self.segments.values() {
+            let (dir, path) = (self.dir_of(state), self.path_of(state));
+            if std::fs::metadata(&path).is_ok_and(|file| file.len() >= state.bytes) {
+                continue;
+            }
+
+            let restore = || {
+                durable::create_dir(dir)?;
+                let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
+                file.set_len(state.bytes)?;
+                file.sync_all()?;
+                sync_dir(dir)
+            };
+            restore().map_err(|e| named(&path, e))?;
+        }
+        Ok(())
+    }
+
+    /// Checks the lengths, and removes files that are not listed.
+    pub fn check(&self) -> io::Result<()> {
+        self.check_lengths()?;
+        self.remove_unlisted()
+    }
+
+    fn remove_unlisted(&self) -> io::Result<()> {
+        for dir in self.dirs().iter().filter(|dir| dir.is_dir()) {
+            let logs = self.segments.values().map(|s| self.path_of(&s.state));
+            let known: HashSet<PathBuf> = logs.flat_map(files_of).collect();
+            for entry in std::fs::read_dir(dir)? {
+                let path = entry?.path();
+                let is_ours = path.extension().is_some_and(|e| e == "log" || e == "index");
+                if is_ours && !known.contains(&path) {
+                    std::fs::remove_file(path)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The synced segments, oldest first.
+    pub fn states(&self) -> Vec<SegmentState> {
+        self.segments.values().map(|s| s.state.clone()).collect()
+    }
+
+    /// The offset after the last synced batch; 0 if there is none.
+    pub fn end(&self) -> Offset {
+        self.segments.values().next_back().map_or(0, |s| s.state.end_offset)
+    }
+
+    /// Bytes of all synced segments.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// The file to which batches are appended, if there is one.
+    fn active(&self) -> Option<&SegmentState> {
+        match &self.unsynced {
+            Some(unsynced) => Some(&unsynced.state),
+            None if self.sealed => None,
+            None => self.segments.values().next_back().map(|s| &s.state),
+        }
+    }
+
+    /// The base offset of the file to which batches are appended.
+    pub fn active_base(&self) -> Option<Offset> {
+        self.active().map(|state| state.base_offset)
+    }
+
+    /// The closed segments, oldest first.
+    pub fn closed(&self) -> Vec<SegmentState> {
+        let active = self.active_base();
+        let states = self.segments.values().map(|s| &s.state);
+        states.filter(|s| Some(s.base_offset) != active).cloned().collect()
+    }
+
+    /// When the newest file was written last, in ms since 1970.
+    pub fn written_ms(&self) -> Option<i64> {
+        self.segments.values().next_back().map(|newest| newest.state.written_ms)
+    }
+
+    /// Closes the newest file if it was started more than `age_ms` ago by the broker's clock, even if nothing is appended.
+    /// Also if it was started in the future: then the clock was set back, and the file would stay open until it has caught up.
+    pub fn close_old(&mut self, age_ms: i64, now_ms: i64) {
+        let Some(newest) = self.segments.values().next_back().filter(|_| self.unsynced.is_none()) else {
+            return;
+        };
+        let began = newest.state.begun_ms;
+        if began >= 0 && (now_ms.saturating_sub(began) > age_ms || began > now_ms) {
+            self.sealed = true;
+        }
+    }
+
+    /// Releases the files that end at or before `log_start`.
+    pub fn trim(&mut self, log_start: Offset) {
+        while let Some(oldest) = self.segments.first_entry() {
+            let state = &oldest.get().state;
+            let written_to = self.unsynced.as_ref().is_some_and(|u| u.state.base_offset == state.base_offset);
+            if state.end_offset > log_start || written_to {
+                return;
+            }
+            let state = oldest.remove().state;
+            self.bytes -= state.bytes;
+            if self.active.as_ref().is_some_and(|(base, _)| *base == state.base_offset) {
+                self.active = None;
+            }
+            self.released.extend(files_of(self.path_of(&state)));
+        }
+    }
+
+    /// The length that the file which contains `end` has without the batches from there on; `None` if no file has to be cut.
+    ///
+    /// # Errors
+    /// Unless intact batches show that one of them ends there.
+    pub fn find_cut(&mut self, end: Offset) -> io::Result<Option<u64>> {
+        let newest = self.segments.range(..end).next_back();
+        let Some((&base, _)) = newest.filter(|(_, segment)| segment.state.end_offset > end) else {
+            return Ok(None);
+        };
+
+        // Not from a recent mark: it may be the cut itself, which no batch would then confirm.
+        let place = self.place_by(base, |path, indexed| {
+            index::search_entries(path, indexed, &|entry| entry.offset <= end)
+        })?;
+        let Some(place) = place else { return Ok(None) };
+
+        let mut at = place.at;
+        let mut next = place.first;
+        let damage = walk_part(&place.path, place.cursor(), &mut |position, header, batch| {
+            if header.base_offset < end {
+                at = position + batch.len() as u64;
+                next = header.next_offset();
+            }
+            Ok::<_, io::Error>(header.next_offset() < end)
+        })?;
+
+        match damage {
+            _ if next == end => Ok(Some(at)),
+            Some(damage) => Err(damage.in_file(&place.path)),
+            None => Err(named(&place.path, io::Error::other(format!("no batch ends at offset {end}")))),
+        }
+    }
+
+    /// The log was truncated, and ends at `end`; `bytes` is from [`Segments::find_cut`]. The current checkpoint may
+    /// still refer to what was after it, so nothing there is overwritten, and no file with the same name is created,
+    /// before [`Segments::remove_cut`].
+    pub fn cut(&mut self, end: Offset, bytes: Option<u64>) {
+        self.abandon();
+        self.unrecorded.clear();
+        if let (Some((_, segment)), Some(bytes)) = (self.segments.range_mut(..end).next_back(), bytes) {
+            self.bytes -= segment.state.bytes - bytes;
+            segment.state.bytes = bytes;
+            segment.state.end_offset = end;
+            segment.indexed = None;
+            // What was damaged is verified again.
+            segment.health = Health::default();
+            // Replaced and not cleared, since a read that is under way may still add one.
+            segment.bookmarks = Arc::default();
+        }
+
+        for segment in self.segments.split_off(&end).into_values() {
+            self.bytes -= segment.state.bytes;
+            self.cut.extend(files_of(self.path_of(&segment.state)));
+        }
+        self.sealed = true;
+    }
+
+    /// Removes the files of which [`Segments::cut`] has left nothing.
+    pub fn remove_cut(&mut self, remove_file: RemoveFile<'_>) -> io::Result<()> {
+        while let Some(path) = self.cut.last() {
+            remove_file(path).map_err(|e| named(path, e))?;
+            self.cut.pop();
+        }
+        // A damaged log keeps all its files at the start, also those of a repair that no checkpoint has. Once it is
+        // discarded, nothing needs them.
+        if self.segments.is_empty() && self.unsynced.is_none() && !self.is_claimed {
+            self.remove_unlisted()?;
+        }
+        Ok(())
+    }
+
+    /// Whether this segment is still there, and unchanged.
+    pub fn has(&self, state: &SegmentState) -> bool {
+        let now = self.segments.get(&state.base_offset).map(|now| &now.state);
+        now.is_some_and(|now| (now.revision, now.bytes) == (state.revision, state.bytes))
+    }
+
+    /// Replaces segments by rewritten ones, which must be synced. Returns false and does nothing if the old segments have
+    /// changed meanwhile.
+    pub fn replace(&mut self, old: &[SegmentState], new: &[SegmentState]) -> bool {
+        let offsets = |states: &[SegmentState]| Some(states.first()?.base_offset..states.last()?.end_offset);
+        assert!(
+            new.is_empty() || offsets(new) == offsets(old),
+            "rewritten segments must cover the offsets of the old ones"
+        );
+
+        let written_to = self.unsynced.as_ref().map(|unsynced| unsynced.state.base_offset);
+        if !old.iter().all(|s| self.has(s)) || old.iter().any(|s| Some(s.base_offset) == written_to) {
+            return false;
+        }
+
+        // The newest file may be among them. Its new revision must not grow: an item would name it before a checkpoint does.
+        self.close();
+        self.sealed |= old.last().is_some_and(|last| last.end_offset == self.end());
+        for state in old {
+            self.segments.remove(&state.base_offset);
+            self.bytes -= state.bytes;
+            self.released.extend(files_of(self.path_of(state)));
+        }
+        for state in new {
+            self.bytes += state.bytes;
+            self.segments.insert(state.base_offset, Segment::new(state.clone()));
+        }
+        true
+    }
+
+    /// The files that an item of the write-ahead log has to list, oldest first.
+    pub fn unrecorded(&self) -> &[SegmentState] {
+        &self.unrecorded
+    }
+
+    /// Notes at a start that the checkpoint has the segments only up to `end`.
+    pub fn adopted_from(&mut self, end: Offset) {
+        self.unrecorded = self.states();
+        self.checkpointed(end);
+    }
+
+    /// Notes that a durable checkpoint has the segments up to `end`.
+    pub fn checkpointed(&mut self, end: Offset) {
+        self.unrecorded.retain(|file| file.end_offset > end);
+    }
+
+    /// Takes the list of files that can be removed after the next checkpoint.
+    pub fn take_released(&mut self) -> Vec<PathBuf> {
+        std::mem::take(&mut self.released)
+    }
+
+    /// Like [`Segments::append`], but leaves out the batches that are in synced segments already.
+    pub fn append_missing(&mut self, chunk: &Chunk<'_>, limits: &Limits) -> io::Result<()> {
+        let first = self.end();
+        if first <= chunk.first {
+            return self.append(chunk, limits);
+        }
+
+        let missing = chunk
+            .pieces
+            .iter()
+            .map(|piece| trim_run(piece, first, usize::MAX, FirstBatch::Always, chunk.next));
+        let pieces: Vec<_> = missing.filter(|piece| !piece.is_empty()).collect();
+        if pieces.is_empty() {
+            return Ok(());
+        }
+        self.append(&Chunk { pieces: &pieces, first, ..*chunk }, limits)
+    }
+
+    /// Appends complete batches. They are not durable, and [`Segments::end`] leaves them out, until [`Segments::sync`].
+    pub fn append(&mut self, chunk: &Chunk<'_>, limits: &Limits) -> io::Result<()> {
+        let Chunk { first, next, now_ms, .. } = *chunk;
+        let batches = chunk.batches();
+        let bytes = chunk.bytes();
+        let first_timestamp = batches.first().map_or(NO_TIMESTAMP, |(_, latest)| *latest);
+        let max_timestamp = batches.iter().map(|(_, latest)| *latest).fold(NO_TIMESTAMP, i64::max);
+
+        // A batch that does not fit by size or age begins a new file, after the current one is synced.
+        // Age is the distance between record timestamps, so a file without a first timestamp is never too old.
+        let is_young = |s: &SegmentState| {
+            s.first_timestamp < 0 || max_timestamp.saturating_sub(s.first_timestamp) <= limits.age_ms
+        };
+        let fits = |s: &SegmentState| s.bytes == 0 || (s.bytes + bytes <= limits.bytes && is_young(s));
+        let mut state = match self.active() {
+            Some(state) if fits(state) => state.clone(),
+            _ => {
+                self.sync()?;
+                let in_fallback = self.uses_fallback;
+                SegmentState {
+                    first_timestamp,
+                    begun_ms: now_ms,
+                    is_dense: true,
+                    in_fallback,
+                    ..SegmentState::empty(first)
+                }
+            }
+        };
+
+        let mut index = self.begin_indexing(&state);
+        let file = self.open_active(&state)?;
+        chunk.write_to(file, state.bytes)?;
+
+        // Index the batches. The file stays dense as long as there is no gap between its offsets.
+        for (header, latest) in batches {
+            index.entries.extend(index.indexed.as_mut().and_then(|indexed| indexed.note(&header, latest)));
+            state.is_dense &= header.base_offset == state.end_offset;
+            state.end_offset = header.next_offset();
+        }
+        state.is_dense &= state.end_offset == next;
+        state.bytes += bytes;
+        state.end_offset = next;
+        state.max_timestamp = state.max_timestamp.max(max_timestamp);
+        state.written_ms = now_ms;
+        self.unsynced = Some(Unsynced { state, is_flushed: false, ..index });
+        Ok(())
+    }
+
+    /// Continues the index of the file described by `state`.
+    fn begin_indexing(&mut self, state: &SegmentState) -> Unsynced {
+        if let Some(begun) = self.unsynced.take() {
+            return begun;
+        }
+        let path = self.path_of(state);
+        let indexed = match self.segments.get_mut(&state.base_offset) {
+            None => Some(Indexed::default()),
+            Some(segment) => indexed(segment, &path),
+        };
+        // After damage, nothing can be indexed.
+        let indexed = indexed.filter(|indexed| indexed.to() == state.bytes);
+        let first_entry = indexed.map_or(0, |indexed| indexed.entries());
+        Unsynced { state: state.clone(), indexed, entries: Vec::new(), first_entry, is_flushed: false }
+    }
+
+    fn open_active(&mut self, state: &SegmentState) -> io::Result<&File> {
+        let base = state.base_offset;
+        if self.active.as_ref().is_none_or(|(open, _)| *open != base) {
+            let dir = self.dir_of(state);
+            // That it exists does not make it durable: an earlier attempt may have ended before the flush.
+            if !self.segments.values().any(|segment| self.dir_of(&segment.state) == dir) || !dir.is_dir() {
+                std::fs::create_dir_all(dir)?;
+                // Up to the data directory.
+                for parent in dir.ancestors().skip(1).take(3) {
+                    sync_dir(parent)?;
+                }
+            }
+
+            let path = self.path_of(state);
+            // Unsynced bytes left by an earlier attempt are overwritten.
+            let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
+            // The name of a file that has been synced is durable.
+            self.dir_dirty |= !self.segments.contains_key(&base);
+            self.active = Some((base, Arc::new(file)));
+        }
+        match &self.active {
+            Some((_, file)) => Ok(file),
+            None => Err(io::Error::other("no active segment")),
+        }
+    }
+
+    /// The file with appended batches that are not flushed yet. The thread that appends can flush it without a lock,
+    /// and then calls [`Segments::mark_flushed`].
+    pub fn unflushed_file(&self) -> Option<Arc<File>> {
+        simulated_bug!(RecycleBeforeSync => return None);
+        let (unsynced, (_, file)) = self.unsynced.as_ref().zip(self.active.as_ref())?;
+        (!unsynced.is_flushed).then(|| file.clone())
+    }
+
+    /// Notes that the appended batches are flushed. They still do not count.
+    pub fn mark_flushed(&mut self) {
+        if let Some(unsynced) = &mut self.unsynced {
+            unsynced.is_flushed = true;
+        }
+    }
+
+    /// Makes the appended batches durable. From then on, they count.
+    pub fn sync(&mut self) -> io::Result<()> {
+        let Some(unsynced) = &self.unsynced else { return Ok(()) };
+        if let Some(file) = self.unflushed_file() {
+            file.sync_data()?;
+        }
+        simulated_bug!(SegmentNameUnsynced => self.dir_dirty = false);
+        if self.dir_dirty {
+            sync_dir(self.dir_of(&unsynced.state))?;
+            self.dir_dirty = false;
+        }
+
+        let Some(Unsynced { state, indexed, entries, first_entry, .. }) = self.unsynced.take() else {
+            return Ok(());
+        };
+        let written = index::write(&self.path_of(&state), first_entry, &entries);
+        // If writing failed, the index is completed when it is needed.
+        let indexed = indexed.filter(|_| written.is_ok());
+
+        let segment =
+            self.segments.entry(state.base_offset).or_insert_with(|| Segment::new(SegmentState::empty(0)));
+        self.bytes = self.bytes - segment.state.bytes + state.bytes;
+        // A read may have found damage since the append.
+        let verified_ms = segment.state.verified_ms;
+        segment.state = SegmentState { verified_ms, ..state };
+        segment.indexed = indexed;
+        self.sealed = std::mem::take(&mut segment.health.closes);
+
+        self.unrecorded.pop_if(|last| last.base_offset == segment.state.base_offset);
+        self.unrecorded.push(segment.state.clone());
+        Ok(())
+    }
+
+    /// Closes the file handle, so that thousands of partitions do not keep one open each.
+    pub fn close(&mut self) {
+        if self.unsynced.is_none() {
+            self.active = None;
+        }
+    }
+
+    /// Stores where the last batches are, for the first reads after the next start.
+    pub fn store_recent_marks(&self) {
+        if let Some(Segment { state, indexed: Some(indexed), .. }) = self.segments.values().next_back() {
+            // Without them, these reads only take longer.
+            let _ = index::write_recent(&self.path_of(state), indexed);
+        }
+    }
+
+    /// Discards what was appended since the last sync, after an error. It will be appended again.
+    pub fn abandon(&mut self) {
+        self.unsynced = None;
+        if let Some((base, file)) = self.active.take() {
+            // On a full disk, a failed write would keep the space that a checkpoint needs to release any files. If this fails,
+            // the bytes are overwritten later.
+            let synced = self.segments.get(&base).map_or(0, |segment| segment.state.bytes);
+            if file.metadata().is_ok_and(|known| known.len() > synced) {
+                let _ = file.set_len(synced);
+            }
+        }
+    }
+
+    /// Removes the partition's directories.
+    pub fn remove(&mut self, remove_file: RemoveFile<'_>) -> io::Result<()> {
+        self.abandon();
+        self.segments.clear();
+        // Also files that wait for their removal. After an error, a file is removed with its directory.
+        for file in self.dirs().iter().flat_map(std::fs::read_dir).flatten().flatten() {
+            let _ = remove_file(&file.path());
+        }
+        self.bytes = 0;
+        let [usual, fallback] = self.dirs().map(|dir| match std::fs::remove_dir_all(dir) {
+            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
+            _ => Ok(()),
+        });
+        usual.and(fallback)
+    }
+}
+
+/// Loads and completes the index of a segment. `None` if the file cannot be read; the read itself will report the error.
+fn indexed(segment: &mut Segment, path: &Path) -> Option<Indexed> {
+    if segment.indexed.is_none() {
+        segment.indexed = index::complete(path, segment.state.bytes).ok();
+    }
+    segment.indexed
+}
+
+/// All files of a segment, given the path of its log file.
+pub fn files_of(log: PathBuf) -> [PathBuf; 2] {
+    let index = index::path_of(&log);
+    [log, index]
+}
+
+/// Adds the path to an error.
+fn named(path: &Path, e: io::Error) -> io::Error {
+    io::Error::new(e.kind(), format!("{}: {e}", path.display()))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,250 @@
+//! Verifies a complete segment file, and continues after damage, to find out which parts can be read.
+
+#[cfg(test)]
+mod tests;
+
+use std::fs::File;
+use std::path::Path;
+use std::{fmt, io};
+
+use bytes::Bytes;
+use chronik_base_protocol::ids::Offset;
+use chronik_base_protocol::record_batch::{BatchHeader, Batches, Crc, HEADER_LEN, latest_timestamp};
+use chronik_logic_data::store::checkpoint::SegmentState;
+
+use super::index::{self, Entry, Indexed};
+use super::named;
+use super::walk::{Cursor, Damage, ReadAt, is_damage, may_be_long, walk_from};
+use crate::wal::files::{is_uncached, open_uncached, read_aligned};
+
+/// The maximum number of damaged parts that are distinguished in a file. The last one extends to its end.
+const DAMAGED_MAX: usize = 16;
+/// The maximum number of positions that are tried to find the next intact batch.
+const PROBES_MAX: usize = 256;
+
+/// A part of a segment file that cannot be read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Damaged {
+    pub at: u64,
+    /// The position of the next intact batch, or the end of the file.
+    pub to: u64,
+    /// The range of lost offsets, which may include some that compaction had removed before.
+    pub from_offset: Offset,
+    pub to_offset: Offset,
+    pub why: String,
+}
+
+impl fmt::Display for Damaged {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Damaged { at, to, from_offset, to_offset, why } = self;
+        write!(f, "bytes {at} to {to}: {why}: ")?;
+        match *to_offset {
+            Offset::MAX => write!(f, "offsets from {from_offset} on cannot be read"),
+            to => write!(f, "offsets {from_offset} to {} cannot be read", to - 1),
+        }
+    }
+}
+
+/// The expected contents of a file.
+#[derive(Clone, Copy, Debug)]
+pub struct Extent {
+    pub base_offset: Offset,
+    /// The synced length.
+    pub bytes: u64,
+    /// The offset after the last batch; `Offset::MAX` if it is not known.
+    pub end_offset: Offset,
+    /// Whether it is known to have no gaps between its offsets.
+    pub is_dense: bool,
+}
+
+impl Extent {
+    pub fn of(state: &SegmentState) -> Extent {
+        let SegmentState { base_offset, bytes, end_offset, is_dense, .. } = *state;
+        Extent { base_offset, bytes, end_offset, is_dense }
+    }
+
+    fn cursor(&self) -> Cursor {
+        let Extent { base_offset: next, bytes: end, end_offset, is_dense } = *self;
+        Cursor { at: 0, next, end, end_offset, is_dense }
+    }
+}
+
+/// The result of a verification.
+#[derive(Debug, Default)]
+pub struct Verified {
+    pub damaged: Vec<Damaged>,
+    /// The expected entries of the index. Only valid if nothing is damaged.
+    pub entries: Vec<Entry>,
+    /// All intact batches.
+    pub indexed: Indexed,
+}
+
+/// Reads a file without the page cache if possible, so that the device is really read, and no other data is evicted.
+pub struct UncachedFile {
+    file: File,
+    len: u64,
+    is_uncached: bool,
+}
+
+impl UncachedFile {
+    /// # Errors
+    /// When the file cannot be opened.
+    pub fn open(path: &Path) -> io::Result<UncachedFile> {
+        let file = open_uncached(path)?;
+        Ok(UncachedFile { len: file.metadata()?.len(), is_uncached: is_uncached(&file), file })
+    }
+
+    /// # Errors
+    /// When the device reports an error, or the file is too short.
+    pub fn read(&self, at: u64, len: usize) -> io::Result<Bytes> {
+        if at + len as u64 > self.len {
+            let why = format!("the file ends at byte {}", self.len);
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, why));
+        }
+        self.forget(at, len);
+        let (buf, lead) = read_aligned(&self.file, at, len)?;
+        self.forget(at, len);
+        Ok(buf.into_bytes().slice(lead..lead + len))
+    }
+
+    /// If the page cache cannot be bypassed, removes the range from it: before reading, so that the device is really read,
+    /// and afterwards, since the data is not needed again.
+    fn forget(&self, at: u64, len: usize) {
+        if !self.is_uncached {
+            let len = std::num::NonZeroU64::new(len as u64);
+            let _ = rustix::fs::fadvise(&self.file, at, len, rustix::fs::Advice::DontNeed);
+        }
+    }
+}
+
+/// Verifies a file from `cursor` on: all checksums, the order of offsets, and the length. After damage, it continues at the next
+/// intact batch, which it finds by the length of the damaged one or by the index. `each` is called with every intact batch.
+///
+/// # Errors
+/// When reading fails for another reason than damage, or `each` fails.
+fn verify<E: From<io::Error>>(
+    read: ReadAt<'_>,
+    known: &[Entry],
+    mut cursor: Cursor,
+    each: &mut dyn FnMut(&BatchHeader, &Bytes) -> Result<(), E>,
+) -> Result<Verified, E> {
+    let Cursor { end, end_offset, .. } = cursor;
+    let mut found = Verified::default();
+
+    loop {
+        let damage = walk_from(read, cursor, &mut |_, header, batch| {
+            found.entries.extend(found.indexed.note(header, latest_timestamp(header, batch)));
+            each(header, batch).map(|()| true)
+        })?;
+        let Some(damage) = damage else { return Ok(found) };
+
+        // With too many damaged parts, the rest of the file counts as one.
+        let resumed =
+            if found.damaged.len() + 1 < DAMAGED_MAX { resume(read, known, &damage, &cursor)? } else { None };
+        let (to, to_offset) = resumed.unwrap_or((end, end_offset));
+        let Damage { at, next, why, .. } = damage;
+        found.damaged.push(Damaged { at, to, from_offset: next, to_offset, why });
+
+        if resumed.is_none() {
+            return Ok(found);
+        }
+        cursor.at = to;
+        cursor.next = to_offset;
+    }
+}
+
+/// Finds the first intact batch after damage. Returns its position and offset.
+fn resume(
+    read: ReadAt<'_>,
+    known: &[Entry],
+    damage: &Damage,
+    cursor: &Cursor,
+) -> io::Result<Option<(u64, Offset)>> {
+    // Several batches in a row may be damaged. Follow their lengths as long as the headers are plausible.
+    let mut next = damage.next_at;
+    for _ in 0..PROBES_MAX {
+        let Some(at) = next else { break };
+        let Some(header) = header_at(read, at, damage.next, cursor)? else { break };
+        if is_intact(read, at, &header)? {
+            return Ok(Some((at, header.base_offset)));
+        }
+        next = Some(at + header.size_in_bytes() as u64);
+    }
+
+    // Otherwise, the index may know where a later batch begins.
+    for entry in known.iter().filter(|entry| entry.at > damage.at).take(PROBES_MAX) {
+        let header = header_at(read, entry.at, damage.next, cursor)?;
+        if let Some(header) = header.filter(|header| header.base_offset == entry.offset)
+            && is_intact(read, entry.at, &header)?
+        {
+            return Ok(Some((entry.at, entry.offset)));
+        }
+    }
+    Ok(None)
+}
+
+/// The header at a position, if it is plausible for a batch at or after the offset `next`.
+fn header_at(read: ReadAt<'_>, at: u64, next: Offset, cursor: &Cursor) -> io::Result<Option<BatchHeader>> {
+    let rest = cursor.end.saturating_sub(at);
+    if rest < HEADER_LEN as u64 {
+        return Ok(None);
+    }
+    let header = readable(read(at, HEADER_LEN))?.and_then(|bytes| BatchHeader::parse(&bytes).ok());
+    Ok(header.filter(|header| {
+        let fits = may_be_long(read, at, header.size_in_bytes(), cursor.end);
+        fits && header.base_offset >= next && header.next_offset() <= cursor.end_offset
+    }))
+}
+
+fn is_intact(read: ReadAt<'_>, at: u64, header: &BatchHeader) -> io::Result<bool> {
+    let batch = readable(read(at, header.size_in_bytes()))?;
+    Ok(batch.is_some_and(|batch| Batches::new(&batch, Crc::Check).next().is_some_and(|found| found.is_ok())))
+}
+
+/// Turns a read error that means damage into `None`.
+fn readable(read: io::Result<Bytes>) -> io::Result<Option<Bytes>> {
+    match read {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(e) if is_damage(&e) => Ok(None),
+        Err(e) => Err(e),
+    }
+}
+
+/// Verifies the file at `path`.
+///
+/// # Errors
+/// When the file cannot be opened or read for another reason than damage, or `each` fails.
+pub fn verify_file<E: From<io::Error>>(
+    path: &Path,
+    extent: &Extent,
+    each: &mut dyn FnMut(&BatchHeader, &Bytes) -> Result<(), E>,
+) -> Result<Verified, E> {
+    verify_part(path, extent.cursor(), each)
+}
+
+/// Like [`verify_file`], for a part of the file. Of the result, only the damage is valid unless the part begins at 0.
+///
+/// # Errors
+/// As [`verify_file`].
+pub fn verify_part<E: From<io::Error>>(
+    path: &Path,
+    part: Cursor,
+    each: &mut dyn FnMut(&BatchHeader, &Bytes) -> Result<(), E>,
+) -> Result<Verified, E> {
+    let known = index::entries(path);
+    let file = match UncachedFile::open(path) {
+        Ok(file) => file,
+        Err(e) if is_damage(&e) || e.kind() == io::ErrorKind::NotFound => {
+            let lost = Damaged {
+                at: part.at,
+                to: part.end,
+                from_offset: part.next,
+                to_offset: part.end_offset,
+                why: format!("the file cannot be opened: {e}"),
+            };
+            return Ok(Verified { damaged: vec![lost], ..Verified::default() });
+        }
+        Err(e) => return Err(named(path, e).into()),
+    };
+    verify(&mut |at, len| file.read(at, len), &known, part, each)
+}

@@ -1,0 +1,42 @@
+//! Keeps the brake (`logic-data/wal/brake`) up to date with the writer's backlog, and uses quiet times to add WAL files.
+
+use std::time::{Duration, Instant};
+
+use chronik_logic_data::wal::brake::Unwritten;
+
+use super::SegmentWriter;
+
+const ADD_FILE_EVERY: Duration = Duration::from_secs(1);
+
+impl SegmentWriter {
+    /// To be called after each turn, and regularly.
+    pub(super) fn update_brake(&mut self) {
+        self.planner.log_grew(self.disk.wal.delivered(), self.started.elapsed());
+        if self.planner.is_plan_due() {
+            self.planner.plan(self.backlog());
+        }
+        self.disk.brake().set(self.planner.brake());
+        self.disk.saturation.judge(Instant::now());
+    }
+
+    /// Leaves out the partitions that cannot be written: slower producers would not help them.
+    pub(super) fn backlog(&self) -> Vec<Unwritten> {
+        let unwritten = self.disk.work.lock().unwritten.clone();
+        let writable = unwritten.iter().filter(|partition| !self.failing.contains(&partition.id));
+        writable.filter_map(|partition| partition.segment_writing().unwritten()).collect()
+    }
+
+    /// The log needs more files as soon as the writer is behind, which is the worst time to fill them with zeros.
+    pub(super) fn add_wal_file_if_quiet(&mut self) {
+        if self.file_added_at.elapsed() < ADD_FILE_EVERY || !self.disk.wal.wants_file_ahead() {
+            return;
+        }
+        self.file_added_at = Instant::now();
+
+        let is_quiet = self.planner.is_quiet() && !self.is_behind();
+        // On a disk that is getting full, records need the space more.
+        if is_quiet && self.disk.space.has_room_for(2 * self.disk.wal.capacity()) {
+            self.disk.wal.add_file_ahead();
+        }
+    }
+}

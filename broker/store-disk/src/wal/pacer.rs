@@ -1,0 +1,265 @@
+//! The pacer of all background I/O beside one write-ahead log, by the rules of `logic-data/wal/pacing` and `logic-data/wal/device_limit`.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use chronik_base_threads::lock;
+use chronik_logic_data::wal::device_limit::DeviceLimit;
+use chronik_logic_data::wal::pacing::{PAUSE_MAX, Pressure, Rate, usual_flush_us};
+
+use super::transfers::{Transfer, Transfers};
+
+/// A log that has written nothing for this long needs no pauses.
+const IDLE_AFTER_US: u64 = 1_000_000;
+/// A run's journal entries and its item queue behind the bytes of other runs. If the device had all of them at once, all would
+/// end together, and it would be idle until their producers have sent more.
+const BYPASSING_PARTS: u64 = 3;
+
+pub struct Pacer {
+    origin: Instant,
+    flush_us: AtomicU64,
+    /// When the log counts as idle, in microseconds after `origin`.
+    idle_at_us: AtomicU64,
+    /// When the pauses for all pieces so far are over. Threads share it instead of taking turns with a lock, so that
+    /// one whose disk hangs, or which has a low priority, holds up no other.
+    rested_at: Mutex<Instant>,
+    /// The device limit in bytes, and until when a quiet topic counts as being written.
+    device_limit: AtomicU64,
+    quiet_until_us: AtomicU64,
+    /// Whether the device limit has limited any work since the log last asked.
+    has_held_back: AtomicBool,
+    reads: Transfers,
+    bypassing_writes: Transfers,
+    /// Whether records have come for which somebody waits, since [`Pacer::has_foreground`] last looked, and until when they count.
+    saw_foreground: AtomicBool,
+    foreground_until_us: AtomicU64,
+}
+
+impl Default for Pacer {
+    fn default() -> Pacer {
+        let origin = Instant::now();
+        let [flush_us, idle_at_us, quiet_until_us, foreground_until_us] = [0; 4].map(AtomicU64::new);
+        Pacer {
+            origin,
+            flush_us,
+            idle_at_us,
+            rested_at: Mutex::new(origin),
+            device_limit: AtomicU64::new(DeviceLimit::default().bytes()),
+            quiet_until_us,
+            has_held_back: AtomicBool::new(false),
+            reads: Transfers::default(),
+            bypassing_writes: Transfers::default(),
+            saw_foreground: AtomicBool::new(false),
+            foreground_until_us,
+        }
+    }
+}
+
+impl Pacer {
+    fn now_us(&self) -> u64 {
+        self.origin.elapsed().as_micros() as u64
+    }
+
+    /// Records the duration of a group's flush, and the device limit that applies for the next `quiet_for_us`. Only the WAL thread calls this.
+    pub(super) fn flushed(&self, flush_us: u64, device_limit: u64, quiet_for_us: u64) {
+        let now_us = self.now_us();
+        self.flush_us
+            .store(usual_flush_us(self.flush_us.load(Ordering::Relaxed), flush_us), Ordering::Relaxed);
+        self.idle_at_us.store(now_us + IDLE_AFTER_US, Ordering::Relaxed);
+        self.device_limit.store(device_limit, Ordering::Relaxed);
+        self.quiet_until_us.store(now_us + quiet_for_us, Ordering::Release);
+    }
+
+    pub(super) fn take_held_back(&self) -> bool {
+        self.has_held_back.swap(false, Ordering::Relaxed)
+    }
+
+    /// The bytes that one kind of work may give to the device at once; no limit unless a quiet topic is being written.
+    fn device_limit(&self) -> u64 {
+        let has_quiet = self.now_us() < self.quiet_until_us.load(Ordering::Acquire);
+        if has_quiet { self.device_limit.load(Ordering::Relaxed) } else { u64::MAX }
+    }
+
+    /// As much of the `wanted` bytes as the device limit allows.
+    pub fn within_limit(&self, wanted: usize) -> usize {
+        let limit = usize::try_from(self.device_limit()).unwrap_or(usize::MAX);
+        if limit < wanted {
+            self.has_held_back.store(true, Ordering::Relaxed);
+        }
+        wanted.min(limit)
+    }
+
+    /// The size of the next piece of work that has this rate.
+    pub fn piece_bytes(&self, rate: &Rate, pressure: Pressure) -> usize {
+        self.within_limit(
+            pressure.piece_bytes(rate, Duration::from_micros(self.flush_us.load(Ordering::Relaxed))),
+        )
+    }
+
+    /// Blocks until the device limit has room for a read of this size. The caller must hold no lock.
+    pub fn begin_read(&self, bytes: u64) -> Transfer<'_> {
+        self.begin(&self.reads, bytes, |_| self.device_limit())
+    }
+
+    /// Like [`Pacer::begin_read`], for a run that bypasses the log. Without a quiet topic, the device gets a part of all runs.
+    pub fn begin_bypassing_write(&self, bytes: u64) -> Transfer<'_> {
+        self.begin(&self.bypassing_writes, bytes, |all_bytes| {
+            let part = (all_bytes / BYPASSING_PARTS).max(self.device_limit.load(Ordering::Relaxed));
+            part.min(self.device_limit())
+        })
+    }
+
+    fn begin<'a>(&self, transfers: &'a Transfers, bytes: u64, limit: impl Fn(u64) -> u64) -> Transfer<'a> {
+        let (transfer, has_waited) = transfers.begin(bytes, limit);
+        if has_waited {
+            self.has_held_back.store(true, Ordering::Relaxed);
+        }
+        transfer
+    }
+
+    /// Notes records for which somebody waits: all but those of replicas that catch up.
+    #[inline]
+    pub fn note_foreground(&self) {
+        // A store for each batch would move the flag between the processors' caches.
+        if !self.saw_foreground.load(Ordering::Relaxed) {
+            self.saw_foreground.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether such records are being written. To be called often, since it also keeps the time of the last ones.
+    pub fn has_foreground(&self) -> bool {
+        let now_us = self.now_us();
+        if self.saw_foreground.swap(false, Ordering::Relaxed) {
+            self.foreground_until_us.store(now_us + IDLE_AFTER_US, Ordering::Relaxed);
+        }
+        now_us < self.foreground_until_us.load(Ordering::Relaxed)
+    }
+
+    /// Pauses after a piece of work that began at `started`.
+    pub fn rest(&self, started: Instant, pressure: Pressure) {
+        std::thread::sleep(self.pause_after(started.elapsed(), pressure));
+    }
+
+    /// The pause after a piece of work that has just ended, for a caller that must not block.
+    pub fn pause_after(&self, worked: Duration, pressure: Pressure) -> Duration {
+        if pressure.is_high() || self.now_us() >= self.idle_at_us.load(Ordering::Relaxed) {
+            return Duration::ZERO;
+        }
+        let now = Instant::now();
+        let mut rested_at = lock(&self.rested_at);
+        *rested_at = (now.max(*rested_at + worked) + pressure.pause(worked)).min(now + PAUSE_MAX);
+        rested_at.saturating_duration_since(now)
+    }
+
+    /// Writes to `file` from its current position on. `pressure` is asked for each piece.
+    pub fn writer<'a>(&'a self, file: &'a File, pressure: &'a dyn Fn() -> Pressure) -> PacedWriter<'a> {
+        let rate = Rate::default();
+        PacedWriter {
+            pacer: self,
+            file,
+            pressure,
+            piece_bytes: self.piece_bytes(&rate, pressure()),
+            rate,
+            piece: Vec::new(),
+        }
+    }
+}
+
+/// A buffered writer that makes each piece durable. [`Write::flush`] does so with the last one, and must be called.
+pub struct PacedWriter<'a> {
+    pacer: &'a Pacer,
+    file: &'a File,
+    pressure: &'a dyn Fn() -> Pressure,
+    rate: Rate,
+    piece: Vec<u8>,
+    piece_bytes: usize,
+}
+
+impl Write for PacedWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.piece.len() == self.piece_bytes {
+            let started = Instant::now();
+            self.flush()?;
+            self.rate.add(self.piece_bytes as u64, started.elapsed());
+            let pressure = (self.pressure)();
+            self.pacer.rest(started, pressure);
+            // Whole pages, so that none is written twice.
+            self.piece_bytes = self.pacer.piece_bytes(&self.rate, pressure).next_multiple_of(4096);
+        }
+        let taken = bytes.len().min(self.piece_bytes - self.piece.len());
+        self.piece.extend_from_slice(&bytes[..taken]);
+        Ok(taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.write_all(&self.piece)?;
+        self.piece.clear();
+        self.file.sync_data()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chronik_logic_data::wal::pacing::PIECE_BYTES_MIN;
+
+    use super::*;
+
+    #[test]
+    fn a_file_grows_by_pieces_and_is_whole_after_the_flush() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let bytes: Vec<u8> = (0..PIECE_BYTES_MIN * 5 / 2).map(|at| (at % 251) as u8).collect();
+        let pacer = Pacer::default();
+        let mut writer = pacer.writer(file.as_file(), &|| Pressure::NONE);
+        bytes.chunks(1000).for_each(|chunk| writer.write_all(chunk).unwrap());
+        assert_eq!(std::fs::read(file.path()).unwrap().len(), 2 * PIECE_BYTES_MIN);
+        writer.flush().unwrap();
+        assert!(std::fs::read(file.path()).unwrap() == bytes);
+    }
+
+    #[test]
+    fn pieces_that_ran_together_pause_as_if_they_had_taken_turns() {
+        let pacer = Pacer::default();
+        pacer.idle_at_us.store(u64::MAX, Ordering::Relaxed);
+        let worked = Duration::from_millis(10);
+        pacer.pause_after(worked, Pressure::NONE);
+        let first = *pacer.rested_at.lock().unwrap();
+        pacer.pause_after(worked, Pressure::NONE);
+        assert!(*pacer.rested_at.lock().unwrap() >= first + 4 * worked);
+    }
+
+    #[test]
+    fn pieces_keep_to_the_device_limit_only_while_a_quiet_topic_is_being_written() {
+        let pacer = Pacer::default();
+        let piece = |quiet_for_us| {
+            pacer.flushed(1_000, 1 << 20, quiet_for_us);
+            (pacer.piece_bytes(&Rate::default(), Pressure::FULL), pacer.take_held_back())
+        };
+        assert_eq!([piece(3_600_000_000), piece(0)], [(1 << 20, true), (4 << 20, false)]);
+    }
+
+    #[test]
+    fn bypassing_writes_keep_to_the_device_limit_without_a_quiet_topic() {
+        let pacer = Pacer::default();
+        pacer.flushed(1_000, 1 << 20, 0);
+        let _reads = [(); 2].map(|()| pacer.begin_read(1 << 20));
+        assert!(!pacer.take_held_back());
+        let _writes = [(); 2].map(|()| pacer.begin_bypassing_write(1 << 20));
+        assert!(pacer.take_held_back());
+    }
+
+    #[test]
+    fn only_a_log_in_use_gets_pauses() {
+        let pacer = Pacer::default();
+        let rests = |pressure| {
+            pacer.rest(Instant::now(), pressure);
+            *pacer.rested_at.lock().unwrap() > pacer.origin
+        };
+        assert!(!rests(Pressure::NONE));
+        pacer.idle_at_us.store(u64::MAX, Ordering::Relaxed);
+        assert!(!rests(Pressure::FULL));
+        assert!(rests(Pressure::NONE));
+    }
+}
