@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// It accepts connections until it is dropped.
 pub struct Proxy {
@@ -15,20 +15,6 @@ pub struct Proxy {
 impl Proxy {
     /// Delays each HTTP request.
     pub fn start(listener: TcpListener, server: &str, delay: Duration) -> io::Result<Proxy> {
-        Proxy::with(listener, server, delay, f64::INFINITY)
-    }
-
-    /// Limits the responses on each connection.
-    pub fn limited(listener: TcpListener, server: &str, bytes_per_second: f64) -> io::Result<Proxy> {
-        Proxy::with(listener, server, Duration::ZERO, bytes_per_second)
-    }
-
-    fn with(
-        listener: TcpListener,
-        server: &str,
-        delay: Duration,
-        bytes_per_second: f64,
-    ) -> io::Result<Proxy> {
         listener.set_nonblocking(true)?;
         let (address, server, is_used) =
             (listener.local_addr()?.to_string(), server.to_owned(), Arc::new(()));
@@ -36,7 +22,7 @@ impl Proxy {
         thread::spawn(move || {
             while watched.strong_count() > 0 {
                 match listener.accept() {
-                    Ok((client, _)) => _ = forward(client, &server, delay, bytes_per_second),
+                    Ok((client, _)) => _ = forward(client, &server, delay),
                     Err(_) => thread::sleep(Duration::from_millis(5)),
                 }
             }
@@ -45,25 +31,13 @@ impl Proxy {
     }
 }
 
-fn forward(client: TcpStream, server: &str, delay: Duration, bytes_per_second: f64) -> io::Result<()> {
+fn forward(client: TcpStream, server: &str, delay: Duration) -> io::Result<()> {
     let server = TcpStream::connect(server)?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     let (to_client, to_server) = (client.try_clone()?, server.try_clone()?);
     thread::spawn(move || (copy_requests(&client, &to_server, delay), to_server.shutdown(Shutdown::Both)));
-    thread::spawn(move || {
-        (copy_responses(&server, &to_client, bytes_per_second), to_client.shutdown(Shutdown::Both))
-    });
-    Ok(())
-}
-
-fn copy_responses(mut from: &TcpStream, mut to: &TcpStream, bytes_per_second: f64) -> io::Result<()> {
-    let mut buffer = vec![0; 64 << 10];
-    while let len @ 1.. = from.read(&mut buffer)? {
-        let next = Instant::now() + Duration::from_secs_f64(len as f64 / bytes_per_second);
-        to.write_all(&buffer[..len])?;
-        thread::sleep(next.saturating_duration_since(Instant::now()));
-    }
+    thread::spawn(move || (io::copy(&mut &server, &mut &to_client), to_client.shutdown(Shutdown::Both)));
     Ok(())
 }
 

@@ -10,12 +10,10 @@ pub mod cost;
 mod counts;
 mod disk;
 pub mod endurance;
-mod fetchers;
 pub mod figures;
 mod files;
 mod grid;
 pub(crate) mod host;
-mod large;
 mod latency;
 mod life;
 mod load;
@@ -113,26 +111,20 @@ pub struct Args {
     /// Count the instructions, system calls, allocations and wake-ups of a request; needs valgrind.
     #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "rows", "previous"])]
     counts: bool,
-    /// Measure replication by num.replica.fetchers, through proxies that limit each connection.
-    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "rows", "previous"])]
-    fetchers: bool,
-    /// Measure what a GiB costs with the buffers of a large machine; needs strace, and 16 GiB in /dev/shm.
-    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "rows"])]
-    large: bool,
     /// Measure brokers whose disks are the limit, on models of such disks; about an hour, as root.
-    #[arg(long, group = "modelled", conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "large", "rows"])]
+    #[arg(long, group = "modelled", conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "rows"])]
     disk: bool,
     /// Measure quiet topics while other work saturates a modelled disk; about 20 minutes, as root.
-    #[arg(long, group = "modelled", conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "large", "rows"])]
+    #[arg(long, group = "modelled", conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "rows"])]
     neighbours: bool,
     /// Measure a fast consumer and a fast producer beside slow ones; about two minutes.
-    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "large", "modelled", "rows"])]
+    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "modelled", "rows"])]
     slow_clients: bool,
     /// Measure a group of 500 members with 1,000 topics, and a producer beside it; about four minutes.
-    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "large", "modelled", "rows", "slow_clients"])]
+    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "modelled", "rows", "slow_clients"])]
     large_group: bool,
     /// Measure a streams group of 200 members with 2,000 tasks; about three minutes.
-    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "fetchers", "large", "modelled", "rows", "slow_clients", "large_group"])]
+    #[arg(long, conflicts_with_all = ["cluster", "security", "latency", "grid", "counts", "modelled", "rows", "slow_clients", "large_group"])]
     streams_group: bool,
     /// With --neighbours: only beside this work.
     #[arg(long, requires = "neighbours", value_delimiter = ',')]
@@ -176,14 +168,6 @@ pub fn run(root: &Path, args: &Args) -> Result<()> {
     if args.counts {
         let count = if args.check { counts::check } else { counts::run };
         count(&program, &dir, &args.place.set)?;
-        return Ok(fs::remove_dir_all(&dir)?);
-    }
-    if args.fetchers {
-        fetchers::run(&program, &dir, &args.place.set, args.duration.unwrap_or(8.0))?;
-        return Ok(fs::remove_dir_all(&dir)?);
-    }
-    if args.large {
-        large::run(&program, args.previous.as_deref(), &dir, &args.place.set)?;
         return Ok(fs::remove_dir_all(&dir)?);
     }
     if args.grid {

@@ -158,7 +158,7 @@ fn under_callgrind(program: &Path, dir: &Path, only: Option<&str>) -> Result<Pat
 }
 
 /// A script in `dir` that starts the program under `command`, in which `$here` is that directory.
-pub(super) fn wrapper_script(program: &Path, dir: &Path, command: &str) -> Result<PathBuf> {
+fn wrapper_script(program: &Path, dir: &Path, command: &str) -> Result<PathBuf> {
     fs::create_dir_all(dir)?;
     symlink(program, dir.join("chronik"))?;
     let script = dir.join("wrapper");
