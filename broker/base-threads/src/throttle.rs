@@ -41,11 +41,13 @@ pub struct Throttle {
     since: Instant,
 }
 
-impl Throttle {
-    pub fn new() -> Throttle {
+impl Default for Throttle {
+    fn default() -> Throttle {
         Throttle { bytes: 0, checked_at: 0, since: Instant::now() }
     }
+}
 
+impl Throttle {
     /// Counts bytes that were read or written. Returns true if [`wait`](Throttle::wait) should be called; this avoids
     /// reading the clock for every small batch.
     pub fn add(&mut self, bytes: u64) -> bool {
@@ -59,7 +61,7 @@ impl Throttle {
         let due = Duration::from_secs_f64(self.bytes as f64 / bytes_per_second.max(1) as f64);
         let stopped = stop.wait(due.saturating_sub(self.since.elapsed()));
         if self.since.elapsed() > Duration::from_secs(1) {
-            *self = Throttle::new();
+            *self = Throttle::default();
         }
         stopped
     }
@@ -72,7 +74,7 @@ mod tests {
     #[test]
     fn the_rate_is_limited_until_the_signal() {
         let stop = StopSignal::default();
-        let mut throttle = Throttle::new();
+        let mut throttle = Throttle::default();
         assert!(!throttle.add(1000), "too few bytes for a check");
         assert!(throttle.add(CHECK_EVERY_BYTES));
         let begun = Instant::now();

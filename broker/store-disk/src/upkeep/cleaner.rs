@@ -107,7 +107,7 @@ impl Cleaner {
             metrics,
             handles_topic: |_| true,
             failed: HashMap::new(),
-            throttle: Throttle::new(),
+            throttle: Throttle::default(),
             seed: random_id(),
         }
     }

@@ -77,7 +77,7 @@ impl Scrub {
             idle_time: CHECK_WHILE_OFF,
             failed: HashMap::new(),
             warned_slow: false,
-            throttle: Throttle::new(),
+            throttle: Throttle::default(),
             reading_since: Instant::now(),
         };
         std::thread::Builder::new().name("scrub".to_string()).spawn(move || scrub.run())

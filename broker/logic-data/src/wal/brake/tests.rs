@@ -248,7 +248,7 @@ fn check_settles(model: &mut Model, speed_before: f64, speed: f64) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 40, max_shrink_iters: 0, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: chronik_rig::level::cases(40), max_shrink_iters: 0, ..ProptestConfig::default() })]
 
     #[test]
     fn a_saturated_log_settles_at_the_rate_of_the_disk_also_when_that_drops_to_a_tenth_and_returns(setup in setups()) {
