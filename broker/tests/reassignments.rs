@@ -157,7 +157,7 @@ async fn balancing_respects_leader_racks_and_people() -> Result<()> {
     cluster.expect("configs alter --cluster --config chronik.balance=auto", "").await?;
     eventually(async || reassign(&cluster, Some(&[3])).await).await?;
     let refusal = cluster.shell.refusal("cluster rebalance", b"")?;
-    ensure!(refusal.contains("Broker 3 is not running"), "{refusal}");
+    ensure!(refusal.contains("Broker 3 has stopped"), "{refusal}");
     let preview = cluster.expect("cluster rebalance --stop --dry-run", "from auto to advise").await?;
     ensure!(preview.contains("1 reassignment would be cancelled"), "{preview}");
     let stopped = cluster.expect("cluster rebalance --stop", "start again by themselves").await?;

@@ -118,17 +118,19 @@ impl BrokerFacts {
 
     /// The worst first.
     pub fn faults(&self) -> Vec<Fault> {
+        let Condition { impairment, is_drained, fenced_partitions } = self.condition;
+        let lost_records = (fenced_partitions > 0).then_some(Fault::FencedPartitions(fenced_partitions));
         if self.is_down {
-            return vec![Fault::Down];
+            // The other faults end with the process, or do not matter without it.
+            return [Some(Fault::Down), lost_records].into_iter().flatten().collect();
         }
 
-        let Condition { impairment, is_drained, fenced_partitions } = self.condition;
         // A disk that hangs, or a broken network, explains the silence.
         let is_silent = !self.has_answered && !impairment.is_some_and(Impairment::drains);
         let faults = [
             is_silent.then_some(Fault::Silent),
             impairment.map(Fault::Impaired),
-            (fenced_partitions > 0).then_some(Fault::FencedPartitions(fenced_partitions)),
+            lost_records,
             is_drained.then_some(Fault::Drained),
         ];
         faults.into_iter().flatten().collect()

@@ -315,12 +315,17 @@ async fn every_call_responds_as_the_openapi_description_says() {
     let (address, _fixture) = with_broker().await;
     let (_, api) = call(address, "get", "/v1/openapi.json", "").await;
     let paths = api["paths"].as_object().unwrap();
-    assert_eq!(paths.len(), 29);
+    assert_eq!(paths.len(), 31);
     for (path, described) in paths {
         for method in ["get", "put", "post", "delete"] {
             let lease = call(address, "post", LEASE, HOLDER).await.1["number"].clone();
             let is_strict = path.starts_with("/v1/links") || path == "/v1/balance";
-            let query = if is_strict { String::new() } else { format!("?lease={lease}") };
+            let query = match path.as_str() {
+                "/v1/topic" => "?name=a".to_string(),
+                "/v1/group" => "?name=none".to_string(),
+                _ if is_strict => String::new(),
+                _ => format!("?lease={lease}"),
+            };
             let url = format!(
                 "{}{query}",
                 path.replace("{id}", "1")
@@ -342,8 +347,8 @@ async fn every_call_responds_as_the_openapi_description_says() {
             // The only broker cannot be decommissioned.
             let (expected, response) = if method == "put" && path.ends_with("decommission") {
                 (409, "default")
-            } else if path.starts_with("/v1/links") {
-                // Links need real logs, which this broker does not have.
+            } else if path.starts_with("/v1/links") || path == "/v1/group" {
+                // Links and groups need real logs, which this broker does not have.
                 (503, "default")
             } else if path.ends_with("recopy") || path.ends_with("undelete") || path.ends_with("{topic}") {
                 (404, "default")

@@ -185,7 +185,7 @@ fn nothing_starts_while_a_broker_is_down_or_the_lease_is_held() {
     let moves = balancer.next_moves(image, 0);
     let advising = with_setting(image, ConfigResource::BrokerDefault, MODE, "advise");
     for (later, obstacle) in [
-        (stopped(image, 3), Some("Broker 3 is not running")),
+        (stopped(image, 3), Some("Broker 3 has stopped")),
         (leased(image, "restart").unwrap().0, Some("holds the disruption lease")),
         (image.with_usage(Arc::default()), Some("Broker 1 has not reported")),
         (advising, None),

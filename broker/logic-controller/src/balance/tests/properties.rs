@@ -2,8 +2,8 @@
 
 use chronik_logic_data::balance::DISK_LIMIT_PERCENT;
 use chronik_logic_data::layout::Conflict;
-use chronik_logic_data::metadata::PartitionImage;
 use chronik_logic_data::metadata::config::CORDONED;
+use chronik_logic_data::metadata::{Impairment, PartitionImage};
 use proptest::prelude::*;
 
 use super::super::limits::Reason;
@@ -94,6 +94,11 @@ fn remove_reasons(model: &mut Model, Unmet { refusal, .. }: &Unmet) -> bool {
 fn check_reasons_are_given(model: &Model, plan: &BalancePlan) {
     let is_named = |words: String| plan.obstacles.iter().any(|why| why.contains(&words));
     for broker in &plan.brokers {
+        let impairment = model.image.broker(BrokerId(broker.id)).and_then(|broker| broker.impairment);
+        if impairment == Some(Impairment::Full) {
+            assert!(is_named(format!("Broker {} is impaired (disk-full)", broker.id)), "{plan:?}");
+            continue;
+        }
         let is_full = broker.after.disk_bytes * 100 > broker.capacity_bytes.unwrap() * DISK_LIMIT_PERCENT;
         assert_eq!(is_full, is_named(format!("The disk of broker {} stays", broker.id)), "{plan:?}");
     }
