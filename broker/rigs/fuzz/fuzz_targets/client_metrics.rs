@@ -3,8 +3,8 @@
 
 #![no_main]
 
-use chronik_logic_data::telemetry::otlp;
 use chronik_fuzz::seeds;
+use chronik_logic_data::telemetry::otlp;
 use libfuzzer_sys::fuzz_target;
 
 const BYTES_MAX: usize = 4096;

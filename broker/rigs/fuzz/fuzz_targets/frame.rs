@@ -4,10 +4,10 @@
 #![no_main]
 
 use bytes::BytesMut;
-use chronik_fuzz::every_request::Row;
-use chronik_fuzz::seeds;
 use chronik_base_protocol::wire::frame::{FrameSplitter, READ_BUFFER_MIN};
 use chronik_base_protocol::wire::guard;
+use chronik_fuzz::every_request::Row;
+use chronik_fuzz::seeds;
 use kafka_protocol::messages::RequestHeader;
 use kafka_protocol::protocol::{Encodable, StrBytes};
 use libfuzzer_sys::fuzz_target;

@@ -6,9 +6,9 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use chronik_base_protocol::wire::guard::{self, Limits};
 use chronik_fuzz::every_request::{self, Row};
 use chronik_fuzz::seeds;
-use chronik_base_protocol::wire::guard::{self, Limits};
 use libfuzzer_sys::fuzz_target;
 
 /// The rows by API key.

@@ -4,11 +4,14 @@
 #![no_main]
 
 use bytes::Bytes;
-use chronik_logic_data::log::{FirstBatch, find_timestamp, trim_run};
-use chronik_fuzz::seeds;
 use chronik_base_protocol::compression;
 use chronik_base_protocol::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
-use chronik_base_protocol::record_batch::{BatchBuilder, BatchLimits, Batches, Compression, Crc, Origin, RecordIter, RecordStream, TimestampType, check_produced, check_records};
+use chronik_base_protocol::record_batch::{
+    BatchBuilder, BatchLimits, Batches, Compression, Crc, Origin, RecordIter, RecordStream, TimestampType,
+    check_produced, check_records,
+};
+use chronik_fuzz::seeds;
+use chronik_logic_data::log::{FirstBatch, find_timestamp, trim_run};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(init: seeds::write_all(seeds()), |data| run(data));

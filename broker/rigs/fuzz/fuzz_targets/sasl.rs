@@ -3,10 +3,10 @@
 
 #![no_main]
 
+use chronik_fuzz::seeds;
 use chronik_logic_data::security::users::claims::Expected;
 use chronik_logic_data::security::users::jaas;
 use chronik_logic_data::security::users::messages::{self, ClientFinal, ClientFirst, ServerFirst};
-use chronik_fuzz::seeds;
 use libfuzzer_sys::fuzz_target;
 
 const SEEDS: [&str; 7] = [

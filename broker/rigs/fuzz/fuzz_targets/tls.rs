@@ -6,8 +6,8 @@
 use std::sync::LazyLock;
 
 use anyhow::Result;
-use chronik_fuzz::seeds;
 use chronik_base_tls::{HANDSHAKE_BYTE, Role, Settings, Tls};
+use chronik_fuzz::seeds;
 use libfuzzer_sys::fuzz_target;
 use tokio::io::{empty, join, sink};
 use tokio::runtime::{Builder, Runtime};

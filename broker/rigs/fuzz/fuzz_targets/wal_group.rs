@@ -3,14 +3,16 @@
 #![no_main]
 
 use bytes::Bytes;
-use chronik_logic_data::store::checkpoint::Checkpoint;
-use chronik_logic_data::store::replay::Replay;
-use chronik_logic_data::wal::format::{BLOCK, Entry, EntryKind, FileHeader, Layout, decode_end_directory, decode_group};
-use chronik_logic_data::wal::headers::HeaderBackups;
-use chronik_logic_data::wal::recovery::{Event, Media, PlantedBugs, Unreadable, recover};
-use chronik_fuzz::seeds;
 use chronik_base_protocol::ids::{DiskUuid, LeaderEpoch, TopicIdPartition, WalPosition};
 use chronik_base_protocol::record_batch::BatchBuilder;
+use chronik_fuzz::seeds;
+use chronik_logic_data::store::checkpoint::Checkpoint;
+use chronik_logic_data::store::replay::Replay;
+use chronik_logic_data::wal::format::{
+    BLOCK, Entry, EntryKind, FileHeader, Layout, decode_end_directory, decode_group,
+};
+use chronik_logic_data::wal::headers::HeaderBackups;
+use chronik_logic_data::wal::recovery::{Event, Media, PlantedBugs, Unreadable, recover};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(init: seeds::write_all(seeds()), |data| run(data));
