@@ -98,6 +98,8 @@ const UNORDERED: &[(&str, &[&str])] = &[
     ("ConsumerGroupDescribe.Groups.Members", &["MemberId"]),
     ("StreamsGroupDescribe.Groups", &["GroupId"]),
     ("StreamsGroupDescribe.Groups.Members", &["MemberId"]),
+    ("StreamsGroupHeartbeat.PartitionsByUserEndpoint.ActivePartitions", &["Topic"]),
+    ("StreamsGroupHeartbeat.PartitionsByUserEndpoint.StandbyPartitions", &["Topic"]),
     ("ShareGroupDescribe.Groups", &["GroupId"]),
     ("ShareGroupDescribe.Groups.Members", &["MemberId"]),
     ("DescribeShareGroupOffsets.Groups.Topics", &["TopicName"]),
