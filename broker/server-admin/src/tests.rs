@@ -347,10 +347,10 @@ async fn every_call_responds_as_the_openapi_description_says() {
             // The only broker cannot be decommissioned.
             let (expected, response) = if method == "put" && path.ends_with("decommission") {
                 (409, "default")
-            } else if path.starts_with("/v1/links") || path == "/v1/group" {
-                // Links and groups need real logs, which this broker does not have.
+            } else if path.starts_with("/v1/links") {
+                // Links need real logs, which this broker does not have.
                 (503, "default")
-            } else if path.ends_with("recopy") || path.ends_with("undelete") || path.ends_with("{topic}") {
+            } else if ["recopy", "undelete", "{topic}", "/v1/group"].iter().any(|end| path.ends_with(end)) {
                 (404, "default")
             } else {
                 (200, "200")
