@@ -290,7 +290,8 @@ fn conforms(api: &Value, schema: &Value, value: &Value) -> bool {
                 is("array") && items.iter().all(|item| conforms(api, &schema["items"], item))
             }
             Value::Object(members) => {
-                let of_map = schema["patternProperties"].as_object().and_then(|all| all.values().next());
+                let by_pattern = schema["patternProperties"].as_object().and_then(|all| all.values().next());
+                let of_map = by_pattern.or(schema.get("additionalProperties").filter(|any| any.is_object()));
                 let schema_of = |name: &str| of_map.unwrap_or(&schema["properties"][name]);
                 is("object")
                     && list("required").all(|name| members.contains_key(name.as_str().unwrap()))
