@@ -58,16 +58,19 @@ impl<'a> Window<'a> {
         self.buf.get(from..from + len)
     }
 
-    /// As [`Self::fill`], but does not try again where that has failed before.
+    /// As [`Self::fill`], but does not try again where that has failed before. A search that goes backwards gets earlier bytes, too.
     fn fill_ahead(&mut self, slot: u32, at: u64, len: usize) -> bool {
         let (failed_slot, failed) = &self.unreadable;
         if *failed_slot == slot && failed.contains(&at) {
             return false;
         }
 
-        let is_read = self.fill(slot, at, len);
+        let goes_back = self.slot == slot && at < self.start;
+        let from = if goes_back { at.saturating_sub(WINDOW as u64) } else { at };
+        let end = at + len as u64;
+        let is_read = self.fill(slot, from, (end - from) as usize);
         if !is_read {
-            self.unreadable = (slot, at..at + len as u64);
+            self.unreadable = (slot, from..end);
         }
         is_read
     }
@@ -298,5 +301,16 @@ mod tests {
         let lost: Vec<u64> = blocks.filter(|at| window.bytes(0, *at, BLOCK).is_none()).collect();
         assert_eq!(lost, [BAD_AT]);
         assert_eq!(media.requested_bytes, 5 * WINDOW);
+    }
+
+    /// As the search for the group of a checkpoint does, in a file whose beginning is zeroed.
+    #[test]
+    fn going_backwards_reads_each_block_only_a_few_times() {
+        let mut media = OneBadBlock::default();
+        let mut window = Window::new(&mut media);
+        let blocks = (0..8 * WINDOW).step_by(BLOCK).rev().map(|at| at as u64);
+        let lost: Vec<u64> = blocks.filter(|at| window.bytes(0, *at, BLOCK).is_none()).collect();
+        assert_eq!(lost, [BAD_AT]);
+        assert!(media.requested_bytes <= 3 * 8 * WINDOW, "{}", media.requested_bytes);
     }
 }
