@@ -125,6 +125,9 @@ async fn round(
     let bytes_max = response_bytes_max(copier);
     let have_ids = requested.iter().all(|(copy, _)| copy.source_id().is_some());
     let request = request(requested, bytes_max, limits);
+    for (copy, _) in requested {
+        copy.note_request();
+    }
     let call = connection
         .call_admitted(source::fetch_versions(have_ids), &request, |bytes| copier.memory.reserve(bytes));
     let (response, ()) = tokio::join!(call, before.wait_until_durable());

@@ -68,14 +68,25 @@ struct State {
     delete_below: Offset,
     source_end: Option<Offset>,
     bytes_per_offset: f64,
-    /// An end of the source that the copy has not reached yet, and when it was seen. These times are of the steady clock.
-    pending_end: Option<(Offset, i64)>,
+    /// When the last fetch was sent. This time and those below are of the steady clock.
+    requested_ms: i64,
+    /// An end of the source that the copy has not reached yet.
+    pending_end: Option<SourceEnd>,
     /// The latest time at which the source had no records that the copy still lacks, as seen by this leader.
     complete_ms: Option<i64>,
     /// When the newest copied record was written. It stands in for `complete_ms` until that is known.
     newest_ms: Option<i64>,
     /// The copy has all tombstones that were written before this time.
     up_to_date_ms: Option<i64>,
+}
+
+/// Where a response says that the source ends.
+#[derive(Clone, Copy)]
+struct SourceEnd {
+    offset: Offset,
+    /// The source may have answered at once, and this broker may have been stalled since.
+    requested_ms: i64,
+    seen_ms: i64,
 }
 
 /// Why the last batch of a copy cannot be read.

@@ -8,7 +8,7 @@ use chronik_base_threads::lock;
 use chronik_cluster_peer::message::link::PartitionProgress;
 use chronik_logic_data::link::status::Lag;
 
-use super::{PartitionCopy, State, steady};
+use super::{PartitionCopy, SourceEnd, State, steady};
 
 /// Shorter problems, such as the election of a leader, are not shown.
 const PROBLEM_SHOWN_AFTER: Duration = Duration::from_secs(2);
@@ -73,12 +73,12 @@ impl State {
 
     /// Updates the lag: the copy ends at `end`, and the source has just said that it ends at `source_end`.
     pub(super) fn observe_source_end(&mut self, end: Offset, source_end: Offset) {
-        let now = (source_end, steady_ms());
-        let earlier = self.pending_end.take_if(|(pending, _)| *pending <= end);
+        let now = SourceEnd { offset: source_end, requested_ms: self.requested_ms, seen_ms: steady_ms() };
+        let earlier = self.pending_end.take_if(|pending| pending.offset <= end);
         let reached = if source_end <= end { Some(now) } else { earlier };
-        if let Some((_, ms)) = reached {
-            self.complete_ms = Some(ms);
-            self.up_to_date_ms = Some(ms);
+        if let Some(reached) = reached {
+            self.complete_ms = Some(reached.seen_ms);
+            self.up_to_date_ms = Some(reached.requested_ms);
             self.warnings.clear();
         }
         if source_end > end {
@@ -89,5 +89,23 @@ impl State {
         self.problem = None;
         self.retry_at = None;
         self.shorter_since = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_response_shows_only_the_tombstones_from_before_its_request() {
+        let mut state = State { requested_ms: -60_000, ..State::default() };
+        state.observe_source_end(5, 5);
+        assert_eq!(state.up_to_date_ms, Some(-60_000));
+
+        state.requested_ms = -50_000;
+        state.observe_source_end(6, 8);
+        state.requested_ms = 0;
+        state.observe_source_end(8, 9);
+        assert_eq!(state.up_to_date_ms, Some(-50_000));
     }
 }

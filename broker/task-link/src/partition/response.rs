@@ -62,6 +62,11 @@ impl PartitionCopy {
         }
     }
 
+    /// Notes that a fetch is about to be sent.
+    pub fn note_request(&self) {
+        lock(&self.state).requested_ms = steady_ms();
+    }
+
     /// Notes that the source has sent no records, although it was this partition's turn. The others come first in the
     /// next request.
     pub fn note_empty_response(&self) {
@@ -173,7 +178,7 @@ impl PartitionCopy {
 
         // An empty copy has no records whose tombstones it could miss, and begins where the source does.
         if cursor.end == 0 {
-            state.up_to_date_ms = Some(steady_ms());
+            state.up_to_date_ms = Some(state.requested_ms);
         }
         if copier.follows_retention || cursor.end == 0 {
             state.delete_below =
