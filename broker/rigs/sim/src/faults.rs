@@ -274,14 +274,14 @@ fn damage(run: &Run, fault: Fault) {
     }
     let Some((path, attr)) = pick(files) else { return };
     let at = number(0..=attr.size.min(if one_in(3) { 60 } else { attr.size }) - 1);
-    // This topic commits records on one replica, and nobody could repair those.
-    let unclean = run.records.borrow().topic_ids.get(&Topic::Unclean).map(ToString::to_string);
+    let is_of = |topic: &Topic| {
+        let id = run.records.borrow().topic_ids.get(topic).map(ToString::to_string);
+        id.is_some_and(|id| path.iter().any(|part| *part == *id))
+    };
     let has_copy = |other: HostId| {
         other != id && files_of(other, disk, "").iter().any(|(it, copy)| *it == path && copy.size > at)
     };
-    if unclean.is_some_and(|topic| path.iter().any(|part| *part == *topic))
-        && !run.cluster.brokers().any(has_copy)
-    {
+    if with_single_copies(run).iter().any(is_of) && !run.cluster.brokers().any(has_copy) {
         return;
     }
     tracing::info!("broker {id}: {fault:?} at byte {at} of {}", path.display());
@@ -289,6 +289,15 @@ fn damage(run: &Run, fault: Fault) {
         (Fault::FlippedBit, files) => _ = files.flip(&path, at),
         (_, files) => files.faults_mut().unreadable = Some((attr.ino, at)),
     });
+}
+
+/// The topics whose acknowledged records may be on only one disk. Nobody could repair those, and only an administrator gives them up.
+fn with_single_copies(run: &Run) -> &'static [Topic] {
+    if run.mix.has(Feature::QuorumAcks) {
+        &[Topic::Unclean, Topic::Replicated, Topic::Plain, Topic::Mixed]
+    } else {
+        &[Topic::Unclean, Topic::Replicated]
+    }
 }
 
 /// Copies the disks of a stopped broker, lets it run while `meanwhile` does, and puts the copy back.
