@@ -158,7 +158,7 @@ async function contents(page) {
   chronik("groups reset-offsets accounting --topic invoices --to-offset 3500");
   const consumers = await Promise.all([consume("shipping", "orders"), consume("fraud-check", "payments")]);
   // A backfill shows the profiles apart, but would leave an unoptimised broker no time for the page.
-  const clicks = isUnoptimised ? "--rate 3000" : "--record-bytes 1024 --records-per-batch 256";
+  const clicks = isUnoptimised ? "--rate 3000" : "--rate 20000 --record-bytes 1024 --records-per-batch 256";
   const loads = [load("orders", "--rate 1500"), load("payments", "--rate 300"), load("clicks", clicks)];
 
   await page.reload();
