@@ -31,6 +31,8 @@ pub struct Spec {
     pub settings: Vec<String>,
     /// Start it with its test-only switch that leaves out every flush.
     pub no_flush: bool,
+    /// Otherwise the allocator keeps freed memory for ten seconds.
+    pub returns_memory_at_once: bool,
     /// Where its output goes, appended.
     pub log: PathBuf,
     /// Instead of all that: a shell command that starts another Kafka broker (with `exec`). `{data}` and `{port}` are
@@ -53,6 +55,7 @@ impl Spec {
             engine: "auto".into(),
             settings: Vec::new(),
             no_flush: false,
+            returns_memory_at_once: false,
             log: log.to_owned(),
             command: None,
             port,
@@ -109,7 +112,8 @@ impl Spec {
         command.args(["broker", "--listen", &self.address(), "--admin-listen", &self.admin_address()]);
         command.args(["--wal-engine", &self.engine, "--data-dir"]).arg(&self.data_dir);
         add_settings(&mut command, &self.settings)
-            .envs(self.no_flush.then_some(("CHRONIK_TEST_NO_FLUSH", "1")));
+            .envs(self.no_flush.then_some(("CHRONIK_TEST_NO_FLUSH", "1")))
+            .envs(self.returns_memory_at_once.then_some(("MIMALLOC_PURGE_DELAY", "0")));
         command
     }
 

@@ -29,6 +29,7 @@ use kafka_protocol::protocol::{Request, StrBytes};
 
 use crate::faults::{RESIDENT_MAX, TestEnv};
 use crate::kafka::Connection;
+use crate::process::Spec;
 use crate::transactors::{TOPIC, Transactors};
 
 const REQUESTS: u64 = 4000;
@@ -71,6 +72,8 @@ const REQUEST_KINDS: [SendRandom; 19] = [
 /// When the broker exits, panics, uses too much memory, sends an invalid response, or fails a normal client.
 pub fn send_random_requests(env: &TestEnv) -> Result<String> {
     let spec = env.on_disk()?.with("group.initial.rebalance.delay.ms", "0");
+    // What was freed lately depends on timing, and must not count as used.
+    let spec = Spec { returns_memory_at_once: true, ..spec };
     let mut running = spec.start()?;
     let address = spec.address();
     let mut client = Connection::open(&address)?;
