@@ -244,7 +244,9 @@ fn evicted_records_are_read_back_once_and_together() {
     storage.checkpoint(true).unwrap();
     let (bytes, calls) = reads_of_this_thread();
     assert!(calls - calls_before < 20, "{} reads for 150 runs", calls - calls_before);
-    assert!(bytes - bytes_before <= storage.delivered().0);
+    // The first look at the counters is a read of this thread, too.
+    let counters_bytes_max = 1_000;
+    assert!(bytes - bytes_before <= storage.delivered().0 + counters_bytes_max);
     assert!((150 * 300..=storage.delivered().0).contains(&read_back_bytes(&mut storage)));
 
     storage.restart();
