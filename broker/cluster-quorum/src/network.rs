@@ -28,8 +28,8 @@ pub struct Network {
     /// `None`: this broker has no peer listener, and therefore no peers.
     pub peers: Option<Arc<Peers>>,
     pub resignation: Arc<Resignation>,
-    /// Passes the vote of a newer leader to [`follow_newer_leaders`].
-    pub newer_leader: watch::Sender<Vote>,
+    /// Passes a member's newer vote to [`follow_newer_votes`].
+    pub newer_vote: watch::Sender<Vote>,
     pub log: LogStore,
 }
 
@@ -38,12 +38,10 @@ pub struct Remote {
     id: NodeId,
     peers: Option<Arc<Peers>>,
     resignation: Arc<Resignation>,
-    newer_leader: watch::Sender<Vote>,
+    newer_vote: watch::Sender<Vote>,
     log: LogStore,
     /// The last entry of the last message with entries, until that message is answered.
     unanswered: Option<LogId>,
-    /// The vote of the last candidate that this member has reported.
-    candidate: Option<Vote>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -54,24 +52,31 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             id: target,
             peers: self.peers.clone(),
             resignation: self.resignation.clone(),
-            newer_leader: self.newer_leader.clone(),
+            newer_vote: self.newer_vote.clone(),
             log: self.log.clone(),
             unanswered: None,
-            candidate: None,
         }
     }
 }
 
-/// Tells a deposed leader of its successor, by imitating the successor's heartbeat. Runs until the quorum stops.
+/// Deposes this leader when a member has reported a newer vote. Runs until the quorum stops.
 ///
-/// If openraft learns it from the answer of a member, it first ends its task for that member. Should it want to send a snapshot
-/// there before it has stepped down, it stops with a storage error, and the broker with it.
-pub async fn follow_newer_leaders(raft: Raft, mut votes: watch::Receiver<Vote>) {
+/// If openraft learns of the vote from the answer of a member, it first ends its task for that member. Should it want to send a
+/// snapshot there before it has stepped down, it stops with a storage error, and the broker with it. So it gets the vote as a
+/// message from its owner instead, which has the same effect on its state.
+pub async fn follow_newer_votes(raft: Raft, mut votes: watch::Receiver<Vote>) {
     while votes.changed().await.is_ok() {
         let vote = *votes.borrow_and_update();
-        let heartbeat =
-            AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-        if raft.append_entries(heartbeat).await.is_err() {
+        let sent = if vote.is_committed() {
+            let heartbeat =
+                AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+            raft.append_entries(heartbeat).await.map(drop)
+        } else {
+            // No log is longer, so it is not refused for that. The candidate's own request is still checked against its log.
+            let longest = LogId::new(vote.leader_id, u64::MAX);
+            raft.vote(VoteRequest::new(vote, Some(longest))).await.map(drop)
+        };
+        if sent.is_err() {
             return;
         }
     }
@@ -126,9 +131,9 @@ impl Remote {
         take(response).ok_or_else(|| wrong().into())
     }
 
-    /// Sends entries or a heartbeat. Answers that would depose this leader at once are turned into errors.
+    /// Sends entries or a heartbeat.
     async fn append(
-        &mut self,
+        &self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: &RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, RpcError> {
@@ -137,20 +142,19 @@ impl Remote {
             QuorumResponse::Append(response) => Some(response),
             _ => None,
         });
+        Ok(self.divert_newer_vote(me, response.await?)?)
+    }
 
-        match response.await? {
-            AppendEntriesResponse::HigherVote(vote)
-                if vote.is_committed() && vote.leader_id.node_id != me =>
-            {
-                self.newer_leader.send_replace(vote);
-                Err(unreachable("it follows a newer controller").into())
-            }
-            // By the next attempt, the candidate has usually won. See `follow_newer_leaders`.
-            AppendEntriesResponse::HigherVote(vote)
-                if !vote.is_committed() && self.candidate != Some(vote) =>
-            {
-                self.candidate = Some(vote);
-                Err(unreachable("it takes part in an election").into())
+    /// Passes another broker's newer vote to [`follow_newer_votes`], and reports the member as unreachable instead.
+    fn divert_newer_vote(
+        &self,
+        me: NodeId,
+        response: AppendEntriesResponse<NodeId>,
+    ) -> Result<AppendEntriesResponse<NodeId>, Unreachable> {
+        match response {
+            AppendEntriesResponse::HigherVote(vote) if vote.leader_id.node_id != me => {
+                self.newer_vote.send_replace(vote);
+                Err(unreachable("it has voted for a newer controller"))
             }
             response => Ok(response),
         }
@@ -247,6 +251,7 @@ mod tests {
     use openraft::{CommittedLeaderId, EntryPayload};
 
     use super::super::store::MetadataStore;
+    use super::super::testing::until;
     use super::super::wal::MemoryWal;
     use super::*;
 
@@ -266,11 +271,30 @@ mod tests {
     async fn a_deposed_leader_sends_no_entries() {
         let mut log = LogStore::recover(Arc::new(MemoryWal::default()), &[]).unwrap();
         log.save_vote(&Vote::new(3, 1)).await.unwrap();
-        let newer_leader = watch::channel(Vote::default()).0;
-        let mut network = Network { peers: None, resignation: Arc::default(), newer_leader, log };
+        let newer_vote = watch::channel(Vote::default()).0;
+        let mut network = Network { peers: None, resignation: Arc::default(), newer_vote, log };
         let mut remote = network.new_client(1, &Voter::default()).await;
         let sent = remote.append_entries(entry_100_after(None, 2), RPCOption::new(RETRY)).await;
         assert!(sent.unwrap_err().to_string().contains("no longer the active controller"));
+    }
+
+    #[tokio::test]
+    async fn a_newer_vote_deposes_the_leader_without_ending_its_replication() {
+        for vote in [Vote::new(9, 2), Vote::new_committed(9, 2)] {
+            let store = MetadataStore::in_memory(Arc::default(), "cluster").await.unwrap();
+            let (newer_vote, votes) = watch::channel(Vote::default());
+            tokio::spawn(follow_newer_votes(store.raft.clone(), votes));
+            let log = LogStore::recover(Arc::new(MemoryWal::default()), &[]).unwrap();
+            let mut network = Network { peers: None, resignation: Arc::default(), newer_vote, log };
+            let remote = network.new_client(2, &Voter::default()).await;
+
+            let me = store.raft.metrics().borrow().id;
+            until("it has the newer term", || {
+                assert!(remote.divert_newer_vote(me, AppendEntriesResponse::HigherVote(vote)).is_err());
+                store.raft.metrics().borrow().current_term >= 9
+            })
+            .await;
+        }
     }
 
     #[tokio::test]

@@ -24,7 +24,7 @@ use super::{MetadataStore, QuorumError, QuorumOptions, RETRY};
 use crate::joining::check_seeds;
 use crate::log::LogStore;
 use crate::machine::{Machine, Shared};
-use crate::network::{Network, follow_newer_leaders};
+use crate::network::{Network, follow_newer_votes};
 use crate::resignation::Resignation;
 use crate::snapshot::SnapshotDir;
 use crate::waiting::WaitLog;
@@ -228,12 +228,12 @@ impl MetadataStore {
         let shared = machine.shared();
         let config = raft_config(options)?;
         let resignation = Arc::new(Resignation::default());
-        // On this channel, the network passes the vote of a leader that has replaced this one to `follow_newer_leaders`.
-        let (newer_leader, newer_leaders) = tokio::sync::watch::channel(Vote::default());
+        // On this channel, the network passes the newer votes that members report to `follow_newer_votes`.
+        let (newer_vote, newer_votes) = tokio::sync::watch::channel(Vote::default());
         let network = Network {
             peers: options.peers.clone(),
             resignation: resignation.clone(),
-            newer_leader,
+            newer_vote,
             log: log.clone(),
         };
 
@@ -264,7 +264,7 @@ impl MetadataStore {
         });
 
         if let Some(peers) = &options.peers {
-            store.spawn(follow_newer_leaders(store.raft.clone(), newer_leaders));
+            store.spawn(follow_newer_votes(store.raft.clone(), newer_votes));
             // From here on the other members are answered, so that they can elect a leader.
             peers.services().register(Part::Metadata, &store);
         }
