@@ -16,6 +16,7 @@ use uuid::Uuid;
 use super::connection::{Connection, RequestVersion};
 use super::coordinators::Kind;
 use super::error::{ClientError, Refusal, check};
+use super::first_connection::connect_to_first;
 use super::retry::Policy;
 use super::transport::{Plaintext, Transport};
 
@@ -190,11 +191,11 @@ impl Client {
         })
     }
 
-    /// The timeout of each call.
     pub(super) fn transport(&self) -> Arc<dyn Transport> {
         self.transport.clone()
     }
 
+    /// The timeout of each call.
     pub(super) fn timeout(&self) -> Duration {
         self.timeout
     }
@@ -294,23 +295,11 @@ impl Client {
             return self.connection_to(&address).await;
         }
 
-        let mut result = Err(ClientError::Connect {
-            address: "the bootstrap servers".to_owned(),
-            source: std::io::Error::other("no address was given"),
-        });
-        for address in self.addresses_to_try() {
-            match Connection::connect_with(&address, self.timeout, &*self.transport).await {
-                Ok(connection) => {
-                    self.connections.insert(address.clone(), connection);
-                    self.preferred.clone_from(&address);
-                    return self.connection_to(&address).await;
-                }
-                // The other servers would refuse the password, too, and one that is down would hide that.
-                Err(error @ ClientError::Refused(_)) => return Err(error),
-                Err(error) => result = Err(error),
-            }
-        }
-        result
+        let connection = connect_to_first(&self.addresses_to_try(), self.timeout, &*self.transport).await?;
+        let address = connection.address().to_owned();
+        self.connections.insert(address.clone(), connection);
+        self.preferred.clone_from(&address);
+        self.connection_to(&address).await
     }
 
     /// The bootstrap servers and the known brokers, in the order in which to connect to them.

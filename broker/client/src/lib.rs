@@ -20,6 +20,7 @@ mod configs;
 mod connection;
 mod coordinators;
 mod error;
+mod first_connection;
 mod groups;
 mod health;
 mod plan;

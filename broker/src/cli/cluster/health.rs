@@ -1,10 +1,10 @@
 //! `chronik cluster health`: tells by its exit status whether a cluster is healthy, or waits until it is.
 
-use std::io::{ErrorKind, Write};
+use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use chronik_client::{Client, ClientError};
+use chronik_client::ClientError;
 use chronik_logic_data::health::Problem;
 use chronik_logic_data::units;
 use clap::Args;
@@ -17,8 +17,6 @@ use crate::cli::{Server, count};
 
 /// A broker that hangs must not keep a check waiting for the client's usual timeouts.
 const CHECK_LIMIT: Duration = Duration::from_secs(20);
-/// How long a bootstrap server may take before the next one is tried.
-const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 const CHECK_PAUSE: Duration = Duration::from_millis(250);
 /// The user learns what the command waits for after this time, and then each time that it has doubled.
 const FIRST_NOTE_AFTER: Duration = Duration::from_secs(3);
@@ -82,23 +80,9 @@ pub async fn run(server: &Server, args: &HealthArgs, out: &mut impl Write) -> Re
     Ok(())
 }
 
-/// Connects to the first bootstrap server that answers soon.
-async fn connect(server: &Server) -> Result<Client, ClientError> {
-    let mut addresses = server.bootstrap.split(',').peekable();
-    loop {
-        let address = addresses.next().unwrap_or_default().to_owned();
-        let one = Server { bootstrap: address.clone(), ..server.clone() };
-        let timed_out = |_| Err(ClientError::Connect { address, source: ErrorKind::TimedOut.into() });
-        match timeout(CONNECT_LIMIT, one.connect()).await.unwrap_or_else(timed_out) {
-            Err(error) if error.is_transient() && addresses.peek().is_some() => {}
-            result => return result,
-        }
-    }
-}
-
 /// Fails only for what waiting does not mend, such as a wrong password.
 async fn check(server: &Server, args: &HealthArgs) -> Result<Health, ClientError> {
-    let ask = async { Status::of(&mut connect(server).await?).await };
+    let ask = async { Status::of(&mut server.connect().await?).await };
     let status = match timeout(CHECK_LIMIT, ask).await {
         Ok(Ok(status)) => status,
         Ok(Err(error)) if error.is_transient() => {
