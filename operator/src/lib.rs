@@ -25,8 +25,6 @@ pub mod topic;
 pub mod unwatched;
 pub mod user;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 /// The first digits of the commit that this program was built from. Empty if it was built without git.
 const COMMIT: &str = env!("BUILT_FROM_COMMIT");
 
@@ -36,9 +34,4 @@ pub fn version() -> &'static str {
         "" => env!("CARGO_PKG_VERSION"),
         _ => concat!(env!("CARGO_PKG_VERSION"), "+", env!("BUILT_FROM_COMMIT")),
     }
-}
-
-/// Locks a mutex, even if a thread has panicked while holding it.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

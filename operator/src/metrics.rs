@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use chronik_base_threads::lock;
 use kube::ResourceExt;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -58,7 +59,7 @@ impl Default for Metrics {
 
 impl Metrics {
     fn register(&self) {
-        let mut registry = crate::lock(&self.registry);
+        let mut registry = lock(&self.registry);
         // Create all series with 0: `increase()` would miss the first deletion otherwise.
         for cause in Cause::ALL {
             drop(self.pods_deleted.get_or_create(&vec![("reason", cause.label())]));
@@ -103,7 +104,7 @@ impl Metrics {
     /// Publishes the state of these clusters, and forgets all others.
     pub fn clusters(&self, clusters: impl Iterator<Item = Arc<ChronikCluster>>) {
         // A scrape in between would miss a series, and its alert's `for` period would start again.
-        let _registry = crate::lock(&self.registry);
+        let _registry = lock(&self.registry);
         self.cluster_conditions.clear();
 
         let mut ready = 0;
@@ -165,7 +166,7 @@ impl Metrics {
     /// All metrics in the OpenMetrics text format.
     pub fn encode(&self) -> Result<String, std::fmt::Error> {
         let mut text = String::new();
-        let registry = crate::lock(&self.registry);
+        let registry = lock(&self.registry);
         prometheus_client::encoding::text::encode(&mut text, &registry)?;
         Ok(text)
     }

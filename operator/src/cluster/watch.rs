@@ -6,6 +6,7 @@ use std::fmt::Debug;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use chronik_base_threads::lock;
 use futures::StreamExt;
 use futures::channel::mpsc::{self, UnboundedSender};
 use futures::stream::select_all;
@@ -21,7 +22,7 @@ use tokio::task::JoinSet;
 
 use crate::context::{Context, scoped};
 use crate::crd::ChronikCluster;
-use crate::{decode, lock};
+use crate::decode;
 
 use super::names::CLUSTER_LABEL;
 use super::probe::Probe;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use chronik_base_threads::lock;
 use futures::StreamExt;
 use futures::future::join_all;
 use kube::api::ListParams;
@@ -86,7 +87,7 @@ struct Permits(Mutex<BTreeMap<String, Arc<Semaphore>>>);
 impl Permits {
     fn of(&self, object: &impl Dependent) -> Arc<Semaphore> {
         let key = format!("{}/{}", object.namespace().unwrap_or_default(), object.cluster());
-        let mut clusters = crate::lock(&self.0);
+        let mut clusters = lock(&self.0);
         // Remove semaphores that are not in use. They are created again when needed.
         clusters.retain(|_, permits| Arc::strong_count(permits) > 1);
         clusters.entry(key).or_insert_with(|| Arc::new(Semaphore::new(PER_CLUSTER))).clone()

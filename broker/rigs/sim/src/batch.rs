@@ -5,11 +5,12 @@ use std::fs::File;
 use std::ops::Range;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use anyhow::Result;
+use chronik_base_threads::lock;
 use chronik_logic_data::planted::Bug;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
@@ -78,12 +79,7 @@ fn on_all_processors<J, T: Send>(
     work: impl Fn(J) -> Result<T> + Sync,
 ) -> Result<Vec<T>> {
     let (jobs, has_failed) = (Mutex::new(jobs), AtomicBool::new(false));
-    let next = || {
-        jobs.lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .next()
-            .filter(|_| !has_failed.load(Ordering::Relaxed))
-    };
+    let next = || lock(&jobs).next().filter(|_| !has_failed.load(Ordering::Relaxed));
     let worker = |processor: usize| -> Result<Vec<T>> {
         let mut only = CpuSet::new();
         only.set(processor);

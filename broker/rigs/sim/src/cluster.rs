@@ -2,9 +2,10 @@
 
 use std::cell::{Cell, RefCell};
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use chronik_base_threads::lock;
 use chronik_logic_data::metadata::MetadataLimits;
 use chronik_node_config::Config;
 use chronik_server_startup::{run_until, runtime};
@@ -264,11 +265,11 @@ impl Cluster {
                 let (runtime, workers) = runtime(&config).expect("a runtime");
                 let result =
                     runtime.block_on(run_until(config, workers, Box::pin(async { _ = stopped.await })));
-                *reported.lock().unwrap_or_else(PoisonError::into_inner) = result.err();
+                *lock(&reported) = result.err();
                 os::exit_process();
             });
             wait_until_ended(id).await;
-            let failure = failure.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let failure = lock(&failure).take();
             failures = if failure.is_some() { failures + 1 } else { 0 };
             let is_damaged = self.has_damage && id == self.victim;
             if let Some(why) = failure {

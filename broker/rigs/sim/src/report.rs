@@ -1,9 +1,10 @@
 //! The result of one run. The process ends with it.
 
 use std::io::Write;
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{LazyLock, Mutex, MutexGuard};
 use std::time::Duration;
 
+use chronik_base_threads::lock;
 use serde::{Deserialize, Serialize};
 
 use crate::mix::{Fault, Feature, Mix};
@@ -30,7 +31,7 @@ pub const NO_PANIC: &str = "no panic";
 
 fn met() -> MutexGuard<'static, Mix> {
     static MET: LazyLock<Mutex<Mix>> = LazyLock::new(Mutex::default);
-    MET.lock().unwrap_or_else(PoisonError::into_inner)
+    lock(&MET)
 }
 
 pub fn count_feature(feature: Feature) {

@@ -25,7 +25,6 @@ pub struct GroupOptions {
 
 pub struct GroupConsumer {
     options: GroupOptions,
-    topics: Vec<String>,
     member: Member,
     /// Empty between two generations.
     cursors: Vec<Cursor>,
@@ -34,7 +33,7 @@ pub struct GroupConsumer {
 impl GroupConsumer {
     pub fn new(options: GroupOptions, topics: &[String], retry_limit: Duration) -> GroupConsumer {
         let member = Member::new(&options.id, topics, retry_limit);
-        GroupConsumer { options, topics: topics.to_vec(), member, cursors: Vec::new() }
+        GroupConsumer { options, member, cursors: Vec::new() }
     }
 
     /// Reads until the poller is done, or the member's partitions have reached their end. It may be cancelled, and is followed by
@@ -106,7 +105,7 @@ impl GroupConsumer {
 
     async fn count_partitions(&self, client: &mut Client) -> Result<usize> {
         let mut count = 0;
-        for topic in &self.topics {
+        for topic in self.member.topics() {
             count += client.topic(topic).await?.partitions.len();
         }
         Ok(count)

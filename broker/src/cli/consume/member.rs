@@ -56,6 +56,10 @@ impl Member {
         Member { group, topics, id: StrBytes::new(), generation: -1, coordinator: None, retry_limit }
     }
 
+    pub fn topics(&self) -> &[StrBytes] {
+        &self.topics
+    }
+
     /// Takes part in the next rebalance, and returns the partitions that it has got, in order.
     pub async fn join(&mut self, client: &mut Client) -> Result<Vec<(String, i32)>> {
         while !self.try_join(client).await? {}

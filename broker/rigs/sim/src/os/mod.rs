@@ -17,9 +17,10 @@ mod turn;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 
+use chronik_base_threads::lock;
 use chronik_faultfs::seed::Seed;
 use chronik_faultfs::state::CutMode;
 pub use files::Disk;
@@ -133,7 +134,7 @@ pub fn leave() {
 
 /// Reads or changes the world. `work` must not wait for anything.
 pub fn world<T>(work: impl FnOnce(&mut World) -> T) -> T {
-    outside(|| work(&mut WORLD.lock().unwrap_or_else(PoisonError::into_inner)))
+    outside(|| work(&mut lock(&WORLD)))
 }
 
 impl World {
