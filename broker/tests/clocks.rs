@@ -109,6 +109,7 @@ async fn prepare(broker: &Server) -> Result<Client> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_clock_that_steps_loses_nothing_and_blocks_nobody() -> Result<()> {
     let dir = tempfile::tempdir()?;
     set_clock(dir.path(), 0)?;

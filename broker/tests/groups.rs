@@ -237,6 +237,7 @@ impl Drop for SmallDisk {
 
 /// When producers fill the disk in a moment, much of it is still in the write-ahead log, and needs space in segments.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn offsets_are_committed_after_a_burst_has_filled_the_disk() -> Result<()> {
     const PRODUCERS: i32 = 4;
     /// So many that none of them has enough records to be copied into segments early.
@@ -385,6 +386,7 @@ async fn wait_until_balanced(members: &mut [Member], partitions: i32) -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_consumer_protocol_group_survives_a_kill() -> Result<()> {
     const PARTITIONS: i32 = 6;
     const COMMITS: i64 = 150;

@@ -76,6 +76,7 @@ async fn all_agree(cluster: &Cluster, fault: Option<Fault>) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn command_page_plan_and_operator_agree_on_each_state_of_a_broker() -> Result<()> {
     let mut cluster = Cluster::new(2, "")?;
     let disk = DataDisk::new(&cluster.dir(PATIENT))?;
@@ -120,6 +121,7 @@ async fn command_page_plan_and_operator_agree_on_each_state_of_a_broker() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_lost_majority_is_named_by_command_and_page() -> Result<()> {
     let mut cluster = Cluster::new(3, "")?;
     let controller = cluster.voters(&[1, 2, 3]).await?;

@@ -316,6 +316,7 @@ async fn records_that_replace_lost_ones_are_not_skipped() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_group_continues_when_its_coordinator_dies() -> Result<()> {
     let mut cluster = Cluster::new(3, "")?;
     cluster.voters(&[1, 2, 3]).await?;
@@ -341,6 +342,7 @@ async fn a_group_continues_when_its_coordinator_dies() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_group_notices_a_truncation_since_its_commit() -> Result<()> {
     let mut cluster = Cluster::new(3, "")?;
     cluster.voters(&[1, 2, 3]).await?;

@@ -85,6 +85,7 @@ async fn links_take_turns_if_their_batches_exceed_their_memory() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_move_keeps_offsets_and_waits_for_the_producers() -> Result<()> {
     let store = tempfile::tempdir()?;
     let (source, mut old, mut target) = start(3, &tier_settings(&store)).await?;

@@ -8,6 +8,7 @@ use crate::logs::segment_files;
 use crate::replication::Numbers;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn one_broker_grows_into_a_cluster_and_is_given_up() -> Result<()> {
     let settings = "offsets.topic.num.partitions: 2\nlog.retention.check.interval.ms: 1000";
     let mut cluster = Cluster::new(1, settings)?;
@@ -59,6 +60,7 @@ async fn one_broker_grows_into_a_cluster_and_is_given_up() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_drained_voter_gets_a_new_disk_and_the_old_one_is_refused() -> Result<()> {
     let mut cluster = Cluster::new(3, "")?;
     let id = cluster.voters(&[1, 2, 3]).await?;

@@ -54,6 +54,7 @@ async fn join_stuck_member(cluster: &Cluster) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn the_coordinator_reports_the_lag_of_partitions_that_others_lead() -> Result<()> {
     let cluster = Cluster::new(2, "offsets.topic.num.partitions: 1\n")?;
     cluster.expect("topics create t --partitions 2 --replication-factor 1", "").await?;

@@ -46,6 +46,7 @@ async fn advertised(broker: &Server) -> Result<(String, Option<String>)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_broker_waits_for_its_placement_and_follows_it() -> Result<()> {
     let (dir, placement) = dir()?;
     write(&placement, "bootstrap", "allowed")?;

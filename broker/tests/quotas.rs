@@ -53,6 +53,7 @@ async fn a_producer_that_does_not_wait_is_slowed_down_and_loses_nothing() -> Res
 }
 
 #[tokio::test]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_muted_connection_outlasts_the_idle_time_but_not_its_quota() -> Result<()> {
     let cluster = broker("connections.max.idle.ms: 6000\n").await?;
     cluster.expect("quotas set --user ANONYMOUS producer_byte_rate=1", "1 B/s").await?;

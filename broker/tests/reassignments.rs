@@ -253,6 +253,7 @@ async fn with_slow_moves() -> Result<Cluster> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn execute_stops_at_a_lost_target_and_the_next_run_needs_two_plans() -> Result<()> {
     let mut cluster = with_slow_moves().await?;
     let shell = Shell { server: cluster.shell.server.clone() };

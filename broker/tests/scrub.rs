@@ -132,6 +132,7 @@ async fn damage_is_found_without_a_reader() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_failed_read_makes_the_scrub_check_that_segment_first() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let file = create_segments(dir.path()).await?;

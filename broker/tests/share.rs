@@ -366,6 +366,7 @@ async fn an_unreadable_partition_does_not_starve_the_others() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn records_that_get_accepted_offsets_by_an_unclean_election_are_delivered() -> Result<()> {
     let mut cluster = start(3, "", "a", "").await?;
     cluster.voters(&[1, 2, 3]).await?;

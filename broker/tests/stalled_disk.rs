@@ -43,6 +43,7 @@ impl DataDisk {
 }
 
 #[test]
+#[ignore = "long: run by `cargo xtask test long`"]
 fn a_broker_alone_reports_a_stalled_disk_and_waits_for_it() -> Result<()> {
     let home = tempfile::tempdir()?;
     let disk = DataDisk::new(home.path())?;

@@ -138,6 +138,7 @@ async fn records_are_read_from_the_tier_by_offset_and_time_until_they_are_delete
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn the_tier_is_turned_off_only_on_purpose_and_a_deleted_topic_comes_back() -> Result<()> {
     let (store, cluster, mut client) = start(1, "").await?;
     write_to_tier(&mut client, 0..5, now_ms() - 1000).await?;
@@ -254,6 +255,7 @@ async fn a_rebuilt_replica_begins_at_the_end_of_the_tier_and_can_lead() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_new_cluster_has_all_of_the_old_one_and_deletes_none_of_it() -> Result<()> {
     let (store, old, mut client) = start(1, "chronik.tier.all.topics: true\nlog.retention.ms: -1").await?;
     old.expect("topics create keys --partitions 1 --config cleanup.policy=compact", "keys").await?;

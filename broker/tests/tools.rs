@@ -326,6 +326,7 @@ fn manual_and_completions(shell: &Shell, dir: &Path) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn tools_survive_the_restart_of_every_broker() -> Result<()> {
     let small = "offsets.topic.num.partitions: 1\nshare.coordinator.state.topic.num.partitions: 1\n\
         group.share.assignment.interval.ms: 0\n";

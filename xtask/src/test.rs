@@ -134,6 +134,7 @@ mod tests {
             "e2e",
             "clients",
             "unit",
+            "long",
             "lints",
             "sim",
             "deny",

@@ -332,6 +332,7 @@ async fn a_dry_run_counts_the_bytes_in_the_tier_of_the_source() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_source_with_few_replicas_is_awaited_and_one_with_another_history_is_named() -> Result<()> {
     let mut source = Cluster::new(3, &format!("{SMALL}log.cleaner.backoff.ms: 50"))?;
     source.voters(&[1, 2, 3]).await?;

@@ -41,6 +41,7 @@ async fn a_queue_continues_with_its_unfinished_jobs_and_its_settings() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn the_progress_of_a_queue_here_wins_until_the_group_is_deleted() -> Result<()> {
     let (source, target) = start(1).await?;
     target.expect(&create(&source), "mirroring").await?;
@@ -106,6 +107,7 @@ async fn the_progress_of_a_queue_that_is_deleted_on_the_source_is_deleted_here()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn consumer_groups_are_copied_while_the_share_coordinator_of_the_source_is_down() -> Result<()> {
     let unreplicated =
         "share.coordinator.state.topic.replication.factor: 1\nshare.coordinator.state.topic.min.isr: 1\n";

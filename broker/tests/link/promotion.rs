@@ -75,6 +75,7 @@ async fn a_copy_whose_fetches_get_no_response_is_not_promoted() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn after_a_forced_promotion_only_records_on_the_source_cause_a_warning() -> Result<()> {
     let (source, mut old, target) = start(1, "").await?;
     for name in ["back", "left"] {

@@ -34,6 +34,7 @@ fn start(dir: &Path, first_port: u16, id: u16, min_in_sync: u8) -> Result<Server
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn the_voters_form_one_cluster_and_never_a_second() -> Result<()> {
     let (dir, port) = (tempfile::tempdir()?, free_ports(9)?);
     let start = |id, min_in_sync| start(dir.path(), port, id, min_in_sync);

@@ -69,6 +69,7 @@ fn contains(text: Result<String>, words: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn one_of_three_continues_although_the_others_knew_more() -> Result<()> {
     let mut cluster = Cluster::new(3, "")?;
     cluster.voters(&[1, 2, 3]).await?;
@@ -117,6 +118,7 @@ async fn one_of_three_continues_although_the_others_knew_more() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn two_of_five_continue_with_the_records_of_both() -> Result<()> {
     let mut cluster = Cluster::new(5, "")?;
     cluster.voters(&[1, 2, 3, 4, 5]).await?;
@@ -169,6 +171,7 @@ async fn a_restored_backup_neither_votes_nor_leads_until_it_has_caught_up() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_backup_from_before_the_first_counted_start_is_recognized() -> Result<()> {
     restore_without(&["chronik.starts.json", "wal/chronik.starts.json", "metadata/chronik.starts.json"]).await
 }
@@ -199,6 +202,7 @@ async fn restore_without(files: &[&str]) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_survivor_that_is_behind_continues_with_what_the_tier_has() -> Result<()> {
     let store = tempfile::tempdir()?;
     let more = "chronik.tier.all.topics: true\nchronik.tier.grace.period.ms: 0";
@@ -239,6 +243,7 @@ async fn a_survivor_that_is_behind_continues_with_what_the_tier_has() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn transactions_continue_although_the_tier_has_newer_epochs_than_the_coordinator() -> Result<()> {
     let store = tempfile::tempdir()?;
     let more = "chronik.tier.all.topics: true\ntransaction.state.log.num.partitions: 1";
@@ -273,6 +278,7 @@ async fn transactions_continue_although_the_tier_has_newer_epochs_than_the_coord
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_second_recovery_of_the_same_disk_does_not_mix_with_the_first_in_the_tier() -> Result<()> {
     let store = tempfile::tempdir()?;
     let mut cluster = Cluster::new(2, &tier::settings(store.path(), "chronik.tier.all.topics: true"))?;

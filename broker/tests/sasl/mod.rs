@@ -101,6 +101,7 @@ async fn all_versions_work_and_nothing_else_is_served_before() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_thousand_connections_that_never_authenticate_are_closed_and_others_served() -> Result<()> {
     let limit = getrlimit(Nofile);
     setrlimit(Nofile, Rlimit { current: limit.maximum, ..limit })?;

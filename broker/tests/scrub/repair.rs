@@ -227,6 +227,7 @@ async fn a_replica_that_is_compacted_more_loses_no_deletion() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn the_last_replica_in_sync_gives_way_if_its_uncommitted_records_are_damaged() -> Result<()> {
     let mut cluster = Cluster::new(2, SETTINGS)?;
     topic(&mut cluster.client().await?, "t", &[("min.insync.replicas", "2")]).await?;

@@ -139,6 +139,7 @@ async fn a_restored_offset_is_not_ahead_of_the_output_of_its_application() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_broker_with_other_settings_is_named_and_drops_no_backup() -> Result<()> {
     let (store, mut old, mut client) = start(2, "chronik.tier.all.topics: true").await?;
     topic(&mut client, "keys", &[("cleanup.policy", "compact")]).await?;
@@ -167,6 +168,7 @@ async fn a_broker_with_other_settings_is_named_and_drops_no_backup() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_replica_that_begins_within_an_aborted_transaction_passes_its_outcome_on() -> Result<()> {
     let (_store, mut cluster, _) = start(3, "transaction.state.log.num.partitions: 1").await?;
     cluster.voters(&[1, 2, 3]).await?;

@@ -94,6 +94,7 @@ async fn a_clean_stop_backs_up_all_deletions() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_deletion_frees_a_full_disk_of_a_follower_and_of_the_leader_without_uploads() -> Result<()> {
     let Some(disk) = SmallDisk::mount(32)? else { return Ok(()) };
     let (store, mut cluster, mut client) = start(1, "log.segment.bytes: 1048576").await?;

@@ -22,6 +22,7 @@ pub fn start_on(cluster: &mut Cluster, id: u16, disk: &SmallDisk) -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_full_disk_gives_up_uploaded_segments_as_a_follower_and_as_the_leader() -> Result<()> {
     let Some(disk) = SmallDisk::mount(32)? else { return Ok(()) };
     let store = tempfile::tempdir()?;
@@ -65,6 +66,7 @@ async fn a_move_copies_all_records_if_the_store_is_lost() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn damage_is_repaired_from_the_tier_or_left_out_of_it() -> Result<()> {
     let (store, mut cluster, mut client) = start(1, "chronik.tier.all.topics: true").await?;
     for (name, policy) in [("plain", "delete"), ("keys", "compact"), ("both", "delete")] {

@@ -77,6 +77,7 @@ async fn check(broker: &Server, end: i64) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn stores_of_released_versions_are_restored_and_continue() -> Result<()> {
     for archive in std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tier/released"))? {
         let path = archive?.path();

@@ -35,6 +35,7 @@ pub async fn write(cluster: &Cluster, topic: &str, offsets: std::ops::Range<i64>
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_restore_to_an_earlier_time_undoes_a_deletion_and_outlives_its_source() -> Result<()> {
     let (store, old, mut client) = start(1, ALL).await?;
     topic(&mut client, "keys", &[("cleanup.policy", "compact")]).await?;
@@ -210,6 +211,7 @@ async fn a_committed_transaction_that_spans_the_end_of_the_tier_gets_its_marker(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn a_clean_stop_backs_up_all_records_offsets_and_defaults() -> Result<()> {
     for brokers in [1, 3] {
         let (store, mut old, mut client) =
@@ -255,6 +257,7 @@ async fn a_compacted_topic_that_grows_slowly_has_few_objects() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn an_adopted_cluster_loses_nothing_while_it_runs_and_leaves_nothing_behind() -> Result<()> {
     let (store, mut old, mut client) = start(1, ALL).await?;
     write_to_tier(&mut client, 0..1, now_ms() - 1000).await?;

@@ -38,6 +38,7 @@ fn start(ca: &Authority, more: &str) -> Result<Cluster> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: run by `cargo xtask test long`"]
 async fn only_clients_with_a_trusted_certificate_are_served() -> Result<()> {
     let (ca, foreign) = (Authority::new("ca"), Authority::new("foreign"));
     let cluster = start(&ca, &format!("ssl.client.auth: required\nssl.truststore.location: {}", ca.trust))?;

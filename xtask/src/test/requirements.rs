@@ -46,7 +46,7 @@ pub fn possible(steps: Vec<&'static Step>) -> Result<Vec<&'static Step>> {
 
 fn programs(step: &Step, level: Level) -> Vec<Program> {
     match step.name {
-        "unit" => vec![OPENSSL, KEYTOOL],
+        "unit" | "long" => vec![OPENSSL, KEYTOOL],
         "lints" => [JAVA, DOWNLOADS].concat(),
         name if WITH_KAFKA.contains(&name) => JAVA.to_vec(),
         "clients" if level == Level::Push => [&JAVA[..], &[OPENSSL]].concat(),

@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn clippy_does_not_take_the_lock_of_cargo_before_a_step_that_needs_it() {
         let named = |name| STEPS.iter().find(|step| step.name == name).unwrap();
-        for compiling in ["build", "harness", "unit"] {
+        for compiling in ["build", "harness", "unit", "long"] {
             let steps = [named(compiling), named("lints")];
             assert_eq!(next(&steps, &[Running, Pending]), None, "{compiling}");
             assert_eq!(next(&steps, &[Passed, Pending]), Some((1, Next::Start)), "{compiling}");

@@ -17,7 +17,7 @@ use crate::{cargo, programs};
 /// In the order in which they start. Kubernetes and Kafka's clients come last: their sessions and retries go by the clock, and by
 /// then the side lane is nearly done.
 #[rustfmt::skip]
-pub static STEPS: [Step; 31] = [
+pub static STEPS: [Step; 32] = [
     step("format", "rustfmt finds nothing to change", Push, Main, &[], format),
     step("build", "builds the programs without optimisation", Push, Main, &[], build),
     step("broker", "builds the optimised broker, simulator and crash tests", Full, Side, &[], broker),
@@ -42,9 +42,10 @@ pub static STEPS: [Step; 31] = [
     step("memory", "bursts of clients get no broker with 512 MiB killed", Nightly, Main, &["build", "broker"], memory),
 
     step("unit", "cargo test", Push, Side, &["build"], unit),
+    step("long", "the long tests of the real program, which cargo test leaves out", Push, Side, &["build"], long),
 
     // Clippy holds the lock of `target/debug` at the lowest priority, so it follows all steps that run cargo there.
-    step("lints", "clippy and actionlint find nothing; generated files are up to date", Push, Background, &["build", "harness", "unit"], lints),
+    step("lints", "clippy and actionlint find nothing; generated files are up to date", Push, Background, &["build", "harness", "unit", "long"], lints),
     step("fuzzers", "builds the fuzz targets", Full, Background, &[], fuzzers),
     step("sim", "the simulator: clusters with faults, by seed", Push, Background, &["build", "broker"], sim),
     step("deny", "licences, sources and bans of all dependencies", Push, Background, &[], deny),
@@ -176,6 +177,12 @@ fn versions(shell: &Shell<'_>) -> Result<()> {
 
 fn unit(shell: &Shell<'_>) -> Result<()> {
     shell.run(cargo().args(["test", "--no-fail-fast"]).env(level::VARIABLE, shell.level.name()))
+}
+
+fn long(shell: &Shell<'_>) -> Result<()> {
+    // `write_archive` is run by hand, with a released program. These tests keep the processors busy, so fewer run at a time.
+    let selection = ["--ignored", "--skip", "write_archive", "--test-threads", "4"];
+    shell.run(cargo().args(["test", "--test", "program", "--"]).args(selection))
 }
 
 fn harness(shell: &Shell<'_>) -> Result<()> {

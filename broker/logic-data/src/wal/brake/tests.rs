@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use chronik_rig::level::{self, Level};
 use proptest::prelude::*;
 
 use super::*;
@@ -213,7 +214,9 @@ impl Setup {
 
 fn setups() -> impl Strategy<Value = Setup> {
     let rates = prop::sample::select(&[10e6, 25e6, 125e6, 600e6, 3e9][..]);
-    let partitions = prop::sample::select(&[1, 6, 100, 1_000, 10_000][..]);
+    // A case with 10,000 partitions takes half a minute.
+    let most = if Level::current() == Level::Push { 2_000 } else { 10_000 };
+    let partitions = prop::sample::select(vec![1, 6, 100, 1_000, most]);
     let batches = prop::sample::select(&[8 << 10, 16 << 10, 256 << 10][..]);
     (rates, partitions, (16 << 10)..(128_u64 << 10), batches, any::<u64>()).prop_map(
         |(bytes_per_second, partitions, sync_bytes, batch_bytes, seed)| Setup {
@@ -248,7 +251,7 @@ fn check_settles(model: &mut Model, speed_before: f64, speed: f64) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: chronik_rig::level::cases(40), max_shrink_iters: 0, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: level::cases(40), max_shrink_iters: 0, ..ProptestConfig::default() })]
 
     #[test]
     fn a_saturated_log_settles_at_the_rate_of_the_disk_also_when_that_drops_to_a_tenth_and_returns(setup in setups()) {
