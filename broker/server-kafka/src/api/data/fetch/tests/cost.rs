@@ -10,6 +10,8 @@ use super::*;
 
 /// Each of the three places gets batches up to this many bytes, and a last one.
 const PLACE_BYTES: usize = 3 << 20;
+/// The most that a connection gets until it has shown how fast it reads. Those of these tests never do.
+const FIRST_RESPONSE_BYTES: usize = 4 << 20;
 /// A consumer stops after it has asked for this many partitions in all.
 const PARTITION_READS_MAX: usize = 3000;
 
@@ -161,7 +163,8 @@ impl Topic {
         );
 
         let first = self.backlogs(offsets).next().unwrap();
-        let fitting = bytes_that_fit(first, shape.partition_max_bytes.min(shape.max_bytes));
+        let limit = shape.partition_max_bytes.min(shape.max_bytes).min(FIRST_RESPONSE_BYTES);
+        let fitting = bytes_that_fit(first, limit);
         assert_eq!(partitions.iter().map(bytes).find(|bytes| *bytes > 0), Some(fitting), "across all places");
         assert!(sent <= shape.max_bytes.max(first[0]));
 
@@ -247,6 +250,11 @@ fn one_response_has_the_records_of_many_segments_and_flushes() {
 #[test]
 fn a_full_response_reads_no_further_batches() {
     assert_eq!(check(&Shape { max_bytes: 700_000, ..usual(6, 500_000, [6, 0, 0]) }), 6);
+}
+
+#[test]
+fn a_new_connection_gets_a_large_backlog_in_parts() {
+    assert_eq!(check(&Shape { partition_max_bytes: 8 << 20, ..usual(1, 500_000, [0, 6, 6]) }), 2);
 }
 
 #[test]
