@@ -171,6 +171,8 @@ fn bypassed_runs_do_not_push_unwritten_records_out_of_memory() {
     for _ in 0..20 {
         log.produce(&[LARGE]);
     }
+    // A run is acknowledged before it evicts older ones.
+    log.storage.settle();
     let cached = log.partition().state_for_test().log.tail().memory_bytes();
     assert!((LARGE..other.disk.tail_bytes_max()).contains(&cached), "{cached}");
     assert!(other.wal_only_bytes() > 0 && other.segment_writing().oldest_if_evicted().is_none());
