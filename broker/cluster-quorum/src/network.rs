@@ -62,8 +62,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 /// Deposes this leader when a member has reported a newer vote. Runs until the quorum stops.
 ///
 /// If openraft learns of the vote from the answer of a member, it first ends its task for that member. Should it want to send a
-/// snapshot there before it has stepped down, it stops with a storage error, and the broker with it. So it gets the vote as a
-/// message from its owner instead, which has the same effect on its state.
+/// snapshot there before it has stepped down, it stops with a storage error, and the broker with it. So this function imitates
+/// the new leader's heartbeat, or the candidate's request for a vote. Either makes openraft step down with that task still running.
 pub async fn follow_newer_votes(raft: Raft, mut votes: watch::Receiver<Vote>) {
     while votes.changed().await.is_ok() {
         let vote = *votes.borrow_and_update();
@@ -72,7 +72,7 @@ pub async fn follow_newer_votes(raft: Raft, mut votes: watch::Receiver<Vote>) {
                 AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
             raft.append_entries(heartbeat).await.map(drop)
         } else {
-            // No log is longer, so it is not refused for that. The candidate's own request is still checked against its log.
+            // Claims the longest possible log, or openraft could refuse. The candidate's real request is still checked.
             let longest = LogId::new(vote.leader_id, u64::MAX);
             raft.vote(VoteRequest::new(vote, Some(longest))).await.map(drop)
         };

@@ -180,7 +180,7 @@ fn unit(shell: &Shell<'_>) -> Result<()> {
 }
 
 fn long(shell: &Shell<'_>) -> Result<()> {
-    // `write_archive` is run by hand, with a released program. These tests keep the processors busy, so fewer run at a time.
+    // `write_archive` is run by hand, with a released program. Most of these tests start a cluster, so fewer run at a time.
     let selection = ["--ignored", "--skip", "write_archive", "--test-threads", "4"];
     shell.run(cargo().args(["test", "--test", "program", "--"]).args(selection))
 }
