@@ -177,6 +177,8 @@ bugs! {
     ShareHoleSkipped,
     /// A share group with `read_committed` gets aborted records.
     AbortedRecordShared,
+    /// After a power failure, each broker leaves the ISRs alone when it registers.
+    RestartedBrokersLeaveAlone,
 }
 
 impl Bug {

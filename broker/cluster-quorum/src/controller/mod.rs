@@ -19,7 +19,7 @@ use chronik_base_threads::BoxFuture;
 use chronik_base_threads::lock;
 use chronik_cluster_peer::{Part, PeerRequest, PeerResponse, Peers, Service, ServiceError};
 use chronik_logic_controller::{
-    ControllerError, DiskDelay, HEARTBEAT_MS, Heartbeat, HeartbeatAnswer, Phase, Sessions,
+    ControllerError, DiskDelay, HEARTBEAT_MS, Heartbeat, HeartbeatAnswer, Phase, Registration, Sessions,
 };
 use chronik_logic_data::feature_level::FEATURE_LEVEL;
 use chronik_logic_data::metadata::{Impairment, MetadataImage, MetadataRecord};
@@ -133,7 +133,7 @@ impl Controller {
     /// Lets registrations wait for what the sessions know, and tells the sessions of each change of the metadata.
     fn follow_metadata(self: &Arc<Self>) {
         let weak = Arc::downgrade(self);
-        self.metadata.delay_registrations(Box::new(move |id| weak.upgrade()?.in_doubt(id)));
+        self.metadata.delay_registrations(Box::new(move |request| weak.upgrade()?.in_doubt(request)));
 
         let weak = Arc::downgrade(self);
         self.metadata.subscribe(Box::new(move |image, changes| {
@@ -277,10 +277,11 @@ impl Controller {
         Ok(answer)
     }
 
-    /// A broker that must be known to be up or down before `restarted` may register again: see [`Sessions::in_doubt`].
-    pub fn in_doubt(&self, restarted: BrokerId) -> Option<BrokerId> {
+    /// A broker that must be heard or fenced before this one may register: see [`Sessions::in_doubt`].
+    pub fn in_doubt(&self, request: &Registration) -> Option<BrokerId> {
         let image = self.metadata.image();
-        self.with_sessions(|sessions| sessions.in_doubt(&image, restarted, steady_ms())).flatten()
+        let other = self.with_sessions(|sessions| sessions.in_doubt(&image, request, steady_ms())).flatten();
+        other.inspect(|_| self.due.notify_one())
     }
 
     /// As [`Sessions::feature_level`], on the active controller.

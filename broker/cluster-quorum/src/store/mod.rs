@@ -19,7 +19,7 @@ use chronik_base_protocol::ids::{BrokerId, DiskUuid};
 use chronik_base_threads::lock;
 use chronik_cluster_peer::Peers;
 use chronik_cluster_peer::message::raft::{NodeId, Raft, Vote, broker_id as broker_id_of};
-use chronik_logic_controller::{ControllerError, ProducerIdBlock};
+use chronik_logic_controller::{ControllerError, ProducerIdBlock, Registration};
 use chronik_logic_data::balance::Usage;
 use chronik_logic_data::metadata::tier::Restore;
 use chronik_logic_data::metadata::{LocalConfig, MetadataImage};
@@ -143,7 +143,7 @@ pub struct MetadataStore {
     usage: ArcSwap<Usage>,
 }
 
-type InDoubt = Box<dyn Fn(BrokerId) -> Option<BrokerId> + Send + Sync>;
+type InDoubt = Box<dyn Fn(&Registration) -> Option<BrokerId> + Send + Sync>;
 
 fn not_controller(why: impl Into<String>) -> ControllerError {
     ControllerError::new(ResponseError::NotController, why)

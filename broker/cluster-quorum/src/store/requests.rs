@@ -158,7 +158,7 @@ impl MetadataStore {
         // A restored disk goes first, or the others could leave it as the last one in sync.
         if !registration.is_restored
             && let Some(in_doubt) = self.in_doubt.get()
-            && let Some(other) = in_doubt(registration.broker_id)
+            && let Some(other) = in_doubt(registration)
         {
             return Err(not_controller(format!("It is not known yet whether broker {other} is running")));
         }
@@ -217,7 +217,7 @@ impl MetadataStore {
         added.map(drop).map_err(|e| not_controller(e.to_string()))
     }
 
-    /// Registrations wait while `in_doubt` names another broker of which it is not known yet whether it runs.
+    /// Registrations wait while `in_doubt` names another broker that has to be heard or fenced first.
     pub(crate) fn delay_registrations(&self, in_doubt: InDoubt) {
         let _ = self.in_doubt.set(in_doubt);
     }

@@ -2,7 +2,8 @@
 //! not in the log, and derives changes of the metadata: fencing and unfencing, leaders, and the next steps of reassignments,
 //! drains and decommissions.
 //!
-//! A broker that was silent for the session timeout is fenced, or sooner if nothing listens on its port any more. A new
+//! A broker that was silent for the session timeout is fenced, or sooner if nothing listens on its port any more, or its
+//! next process asks to register. Brokers that fail together leave the ISRs together, so that all stay eligible. A new
 //! controller has heard nobody yet, and begins with a full session for every broker that is not fenced. Apart from the sessions,
 //! the result of [`Sessions::next`] depends only on the image, so that a new controller finishes the work of the last one.
 //!
@@ -16,18 +17,20 @@ pub(crate) mod probes;
 pub(crate) mod reach;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use chronik_base_protocol::ids::{BrokerEpoch, BrokerId, TopicIdPartition};
 use chronik_logic_data::feature_level::INTEGRITY_LEVEL;
 use chronik_logic_data::metadata::config::settings;
 use chronik_logic_data::metadata::image::{NO_LEADER, PartitionImage};
 use chronik_logic_data::metadata::{BrokerRegistration, Changes, MetadataImage, MetadataRecord, TopicImage};
+use chronik_logic_data::simulated_bug;
 use fitness::{DiskDelay, Fitness};
 use reach::Reach;
 use serde::{Deserialize, Serialize};
 
 use super::ControllerError;
-use super::brokers::{check_epoch, fence_broker, unfence_broker};
+use super::brokers::{Registration, check_epoch, fence_broker, unfence_broker};
 use super::maintenance::without_drained;
 use super::replicas::{
     ENTRY_PARTITIONS_MAX, Located, NewEpoch, all_partitions, first_eligible, is_active, is_in_service,
@@ -281,8 +284,7 @@ impl Sessions {
 
     /// The newest feature level that the current process of a broker supports, if it runs.
     pub fn feature_level(&self, image: &MetadataImage, id: BrokerId) -> Option<u16> {
-        let session =
-            self.brokers.get(&id).filter(|session| !session.has_restarted && self.may_lead(image, id))?;
+        let session = self.brokers.get(&id).filter(|_| self.may_lead(image, id))?;
         let last = session.last.as_ref().filter(|last| check_epoch(image, id, last.broker_epoch).is_ok())?;
         Some(last.feature_level)
     }
@@ -295,17 +297,33 @@ impl Sessions {
     }
 
     /// A broker that has started again wants to register, and would leave its partitions to the others that are in sync.
-    /// Returns a silent broker that must first be heard or fenced: after a power failure, it could be the only one that
-    /// does not come back.
-    pub fn in_doubt(&mut self, image: &MetadataImage, restarted: BrokerId, now_ms: i64) -> Option<BrokerId> {
+    /// Returns another broker that must first be heard or fenced. After a power failure, it could be the only one that does
+    /// not come back, or come back with a damaged log.
+    pub fn in_doubt(
+        &mut self,
+        image: &MetadataImage,
+        request: &Registration,
+        now_ms: i64,
+    ) -> Option<BrokerId> {
         self.follow(image, now_ms);
-        image.broker(restarted).filter(|broker| !broker.fenced)?;
-        self.brokers.get_mut(&restarted)?.has_restarted = true;
-        let others = image.brokers().values().filter(|other| !other.fenced).map(|other| other.broker_id);
-        others.filter(|id| *id != restarted).find(|id| {
-            let session = self.brokers.get(id);
-            session.is_some_and(|session| !session.has_restarted && session.is_silent(now_ms))
-        })
+        let id = request.broker_id;
+        let before = image.broker(id).filter(|broker| broker.incarnation != request.incarnation)?;
+        if let Some(session) = self.brokers.get_mut(&id) {
+            session.has_restarted = true;
+        }
+
+        // A broker that is fenced already has left its ISRs. It only must not cause the election of a process that has ended.
+        let is_in_doubt = |session: &Session| {
+            let is_unknown = !before.fenced && session.is_silent(now_ms);
+            simulated_bug!(RestartedBrokersLeaveAlone => return is_unknown && !session.has_restarted);
+            is_unknown || session.has_restarted
+        };
+        self.unfenced(image).find(|(other, session)| *other != id && is_in_doubt(session)).map(|(id, _)| id)
+    }
+
+    fn unfenced(&self, image: &MetadataImage) -> impl Iterator<Item = (BrokerId, &Session)> {
+        let sessions = self.brokers.iter().map(|(id, session)| (*id, session));
+        sessions.filter(|(id, _)| image.broker(*id).is_some_and(|broker| !broker.fenced))
     }
 
     /// Records whether the port of a silent broker has refused a connection. Any other failure says nothing about the
@@ -405,33 +423,41 @@ impl Sessions {
         let is_gone = |(_, session): &(&BrokerId, &Session)| self.is_over(session, now_ms);
         let gone: Vec<BrokerId> = self.brokers.iter().filter(is_gone).map(|(id, _)| *id).collect();
 
-        // Brokers that fail together are noticed one after the other. If they were fenced one by one, only the last could lead
-        // again. So none is fenced until all are noticed.
-        let is_about_to_expire = |(id, session): (&BrokerId, &Session)| {
-            let is_soon_over = self.is_over(session, now_ms.saturating_add(HEARTBEAT_MS as i64));
-            let is_fenced = image.broker(*id).is_none_or(|broker| broker.fenced);
-            !is_fenced && !gone.contains(id) && (is_soon_over || session.refused_ms.is_some())
+        // A fencing in several entries that has begun is finished in any case.
+        let may_begin = self.are_all_failures_noticed(image, now_ms);
+        let is_due = |broker: &&Arc<BrokerRegistration>| {
+            !broker.fenced && (broker.leaving || (may_begin && gone.contains(&broker.broker_id)))
         };
-        let may_fence = !self.brokers.iter().any(is_about_to_expire);
+        if let Some(broker) = image.brokers().values().find(is_due) {
+            let (records, _completion) = fence_broker(image, broker.broker_id, broker.broker_epoch, &gone)?;
+            return Ok(Some(records));
+        }
 
-        for broker in image.brokers().values() {
+        for broker in image.brokers().values().filter(|broker| broker.fenced) {
             let id = broker.broker_id;
             let Some(session) = self.brokers.get(&id) else { continue };
-            let is_over = gone.contains(&id);
-            if may_fence && !broker.fenced && (is_over || broker.leaving) {
-                let (records, _completion) = fence_broker(image, id, broker.broker_epoch, &gone)?;
-                return Ok(Some(records));
-            }
-            if broker.fenced
-                && !is_over
-                && !session.fitness.is_unable()
-                && has_caught_up(image, broker, session)
-            {
+            if !gone.contains(&id) && !session.fitness.is_unable() && has_caught_up(image, broker, session) {
                 let (records, ()) = unfence_broker(image, id, broker.broker_epoch)?;
                 return Ok(Some(records));
             }
         }
         Ok(None)
+    }
+
+    /// Brokers that fail together are noticed one after the other. If they were fenced one by one, only the last could lead
+    /// again. So none is fenced until all are noticed.
+    fn are_all_failures_noticed(&self, image: &MetadataImage, now_ms: i64) -> bool {
+        // After a power failure, each broker is silent until it has recovered its logs, and then asks to register.
+        let may_be_power_failure = self.unfenced(image).all(|(_, session)| session.last.is_none())
+            || self.unfenced(image).any(|(_, session)| session.has_restarted);
+
+        let may_have_failed = |session: &Session| {
+            let is_soon_over = self.is_over(session, now_ms.saturating_add(HEARTBEAT_MS as i64));
+            is_soon_over
+                || session.refused_ms.is_some()
+                || (may_be_power_failure && session.is_silent(now_ms))
+        };
+        self.unfenced(image).all(|(_, session)| self.is_over(session, now_ms) || !may_have_failed(session))
     }
 
     /// Every [`BALANCE_MS`], gives partitions back to their preferred leaders.
@@ -617,7 +643,10 @@ impl Sessions {
     fn is_over(&self, session: &Session, now_ms: i64) -> bool {
         let since = |ms: i64| now_ms.saturating_sub(ms);
         let is_excused = self.reach.is_cut_off() && !session.has_missed_ping;
-        session.phase() == Phase::Stopped
+        let mut has_restarted = session.has_restarted;
+        simulated_bug!(RestartedBrokersLeaveAlone => has_restarted = false);
+        has_restarted
+            || session.phase() == Phase::Stopped
             || (since(session.heard_ms) >= self.timeout_ms && !is_excused)
             || session.refused_ms.is_some_and(|(first_ms, last_ms)| last_ms - first_ms >= REFUSED_MS)
     }
@@ -637,11 +666,13 @@ impl Sessions {
     }
 
     fn may_lead(&self, image: &MetadataImage, id: BrokerId) -> bool {
-        is_active(image, id) && !self.brokers.get(&id).is_some_and(Session::is_stopping)
+        let is_leaving = |session: &Session| session.is_stopping() || session.has_restarted;
+        is_active(image, id) && !self.brokers.get(&id).is_some_and(is_leaving)
     }
 
     fn should_lead(&self, image: &MetadataImage, id: BrokerId) -> bool {
         is_in_service(image, id)
+            && self.may_lead(image, id)
             && self
                 .brokers
                 .get(&id)

@@ -2,8 +2,8 @@ use chronik_base_protocol::ids::TopicIdPartition;
 use proptest::prelude::*;
 
 use super::super::testing::{
-    apply, apply_with_changes, brokers, cluster, founded_at, in_sync, registration, replicated, shown, topic,
-    try_in_sync, with_topics,
+    apply, apply_with_changes, brokers, cluster, founded_at, in_sync, registered, registration, replicated,
+    shown, topic, try_in_sync, with_topics,
 };
 use super::super::{IsrChange, NewTopic, change_isrs, register_broker};
 use super::*;
@@ -334,7 +334,7 @@ fn brokers_do_not_leave_their_partitions_to_one_that_does_not_come_back() {
         assert!(now_ms <= TIMEOUT_MS, "{waiting:?} cannot register");
         image = settle(&mut sessions, image, now_ms);
         waiting.retain(|id| {
-            let must_wait = sessions.in_doubt(&image, BrokerId(*id), now_ms).is_some();
+            let must_wait = sessions.in_doubt(&image, &registration(*id), now_ms).is_some();
             if !must_wait {
                 image = apply(&image, &register_broker(&image, &registration(*id)).unwrap().0);
             }
@@ -349,21 +349,81 @@ fn brokers_do_not_leave_their_partitions_to_one_that_does_not_come_back() {
     assert_eq!(leaders(&image), [1]);
 }
 
+/// The brokers ask to register in this order, until all are accepted. The others stay off, and refuse connections.
+fn start_after_power_failure(mut image: MetadataImage, requests: &[Registration]) -> MetadataImage {
+    let mut sessions = Sessions::new(TIMEOUT_MS, 0);
+    let mut waiting: Vec<&Registration> = requests.iter().collect();
+    let mut now_ms = 0;
+    while !waiting.is_empty() {
+        assert!(now_ms <= TIMEOUT_MS, "{waiting:?} cannot register");
+        for id in sessions.silent(&image, now_ms) {
+            sessions.connect_attempted(id, requests.iter().all(|request| request.broker_id != id), now_ms);
+        }
+        image = settle(&mut sessions, image, now_ms);
+
+        // Each takes a second longer to recover its logs.
+        waiting.retain(|request| {
+            let recovered_ms = 1_000 * requests.iter().position(|other| other == *request).unwrap() as i64;
+            let must_wait = now_ms < recovered_ms || sessions.in_doubt(&image, request, now_ms).is_some();
+            if !must_wait {
+                image = apply(&image, &register_broker(&image, request).unwrap().0);
+            }
+            must_wait
+        });
+        now_ms += 50;
+    }
+
+    for request in requests {
+        beat(&mut sessions, &image, request.broker_id.0, Phase::Serving, now_ms);
+    }
+    settle(&mut sessions, image, now_ms)
+}
+
+#[test]
+fn after_a_power_failure_the_intact_replica_leads_whoever_registers_first() {
+    for (min_isr, intact) in [1, 2].into_iter().flat_map(|min| (1..=3).map(move |id| (min, id))) {
+        let image = replicated(&brokers(3), "t", &[1, 2, 3], min_isr);
+        let damaged = BTreeMap::from([(image.topic("t").unwrap().id, vec![0])]);
+        let request = |id| Registration {
+            damaged: if id == intact { BTreeMap::new() } else { damaged.clone() },
+            ..registration(id)
+        };
+
+        let all_back = start_after_power_failure(image.clone(), &[1, 2, 3].map(request));
+        assert_eq!(leaders(&all_back), [intact], "min.insync.replicas={min_isr}");
+
+        let others: Vec<Registration> = (1..=3).filter(|id| *id != intact).map(request).collect();
+        let still_off = start_after_power_failure(image, &others);
+        let p = &still_off.topic("t").unwrap().partitions[0];
+        assert_eq!((p.leader, &p.elr), (NO_LEADER, &vec![BrokerId(intact)]), "min.insync.replicas={min_isr}");
+    }
+}
+
+#[test]
+fn a_registration_that_arrives_twice_does_not_fence_its_broker() {
+    let request = registration(1);
+    let image = registered(&three(), &request);
+    let mut sessions = Sessions::new(TIMEOUT_MS, 0);
+    for id in 1..=3 {
+        beat(&mut sessions, &image, id, Phase::Serving, 0);
+    }
+    assert_eq!(sessions.in_doubt(&image, &request, 0), None);
+    assert!(!is_fenced(&settle(&mut sessions, image, 0), 1));
+}
+
 #[test]
 fn a_broker_registers_at_once_if_all_others_are_there() {
     let image = three();
     let mut sessions = Sessions::new(TIMEOUT_MS, 0);
-    let mut in_doubt = |id, now_ms| sessions.in_doubt(&image, BrokerId(id), now_ms);
+    let mut in_doubt = |id, now_ms| sessions.in_doubt(&image, &registration(id), now_ms);
     assert_eq!(in_doubt(1, 0), Some(BrokerId(2)));
-    assert_eq!(in_doubt(2, 0), Some(BrokerId(3)));
-    assert_eq!(in_doubt(3, 0), None, "all have started again");
     assert_eq!(in_doubt(4, 0), None, "it has no partitions yet");
     let mut sessions = Sessions::new(TIMEOUT_MS, 0);
     for id in [2, 3] {
         beat(&mut sessions, &image, id, Phase::Serving, 0);
     }
-    assert_eq!(sessions.in_doubt(&image, BrokerId(1), OVERDUE_MS - 1), None);
-    assert_eq!(sessions.in_doubt(&image, BrokerId(1), OVERDUE_MS), Some(BrokerId(2)));
+    assert_eq!(sessions.in_doubt(&image, &registration(1), OVERDUE_MS - 1), None);
+    assert_eq!(sessions.in_doubt(&image, &registration(1), OVERDUE_MS), Some(BrokerId(2)));
 }
 
 /// Each entry of the log stays small, whoever writes the last one, and although leaders ask for the broker again.

@@ -114,6 +114,7 @@ pub fn mix_for(bug: Bug) -> Mix {
         Bug::DeposedShareWriteAccepted => (&[ShareGroup], &[CutLinks, Pause]),
         Bug::ShareHoleSkipped => (&[SingleBroker, ShareGroup], &[Kill]),
         Bug::AbortedRecordShared => (&[SingleBroker, ShareGroup, Transactions], &[Kill]),
+        Bug::RestartedBrokersLeaveAlone => (&[], &[Blackout]),
         Bug::CheckpointBlocked => (&[SingleBroker, TinyLogs], &[UnwritableDirectory]),
     };
     Mix { features: features.iter().copied().collect(), faults: faults.iter().copied().collect() }
