@@ -2,9 +2,13 @@
 //!
 //! A broker's *addresses* are those that it advertises, in its handshakes or in the metadata. Its *routes* are what is dialed:
 //! these addresses, and perhaps the IP address of its last connection. Its *process* is an id that is new with each start.
+//!
+//! The time limit of a request is for the other broker, not for the link: it is longer for a large request, and does not end
+//! while an answer is arriving. Otherwise a slow link would carry the beginning of the same message again and again.
 
 use std::collections::HashMap;
 use std::io;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -16,7 +20,7 @@ use futures::stream::FuturesUnordered;
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedMutexGuard, mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, JoinHandle};
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, timeout, timeout_at};
 
 use super::frame::{Frame, Messages, encode, send};
 use super::message::Numbered;
@@ -106,11 +110,9 @@ impl PeerClient {
     ) -> Result<PeerResponse, PeerError> {
         let timed_out =
             |_| PeerError::TimedOut { address: addresses.first().cloned().unwrap_or_default(), limit };
-        let call = async {
-            let connection = self.connection(peers, addresses).await?;
-            connection.call(request).await
-        };
-        timeout(limit, call).await.map_err(timed_out)?
+        let began = Instant::now();
+        let connection = timeout(limit, self.connection(peers, addresses)).await.map_err(timed_out)??;
+        connection.call(request, began, limit).await
     }
 
     /// Returns the open connection, or opens a new one. An attempt to connect continues if its caller is cancelled, since
@@ -202,14 +204,16 @@ pub fn ask<'a>(
     request: PeerRequest,
     limit: Duration,
 ) -> BoxFuture<'a, Result<(Introduction, PeerResponse), PeerError>> {
-    let call = async move {
-        let dialed = peers.dialer.connect(address, CONNECT_LIMIT).await;
-        let (connection, other) =
-            Connection::open(peers, address, dialed, None, Purpose::Single.into()).await?;
-        Ok((other, connection.call(request).await?))
-    };
-    let address = address.to_string();
-    Box::pin(async move { timeout(limit, call).await.unwrap_or(Err(PeerError::TimedOut { address, limit })) })
+    Box::pin(async move {
+        let began = Instant::now();
+        let opening = async {
+            let dialed = peers.dialer.connect(address, CONNECT_LIMIT).await;
+            Connection::open(peers, address, dialed, None, Purpose::Single.into()).await
+        };
+        let timed_out = |_| PeerError::TimedOut { address: address.to_string(), limit };
+        let (connection, other) = timeout(limit, opening).await.map_err(timed_out)??;
+        Ok((other, connection.call(request, began, limit).await?))
+    })
 }
 
 /// An open connection.
@@ -225,8 +229,10 @@ struct Connection {
 #[derive(Default)]
 struct Waiting {
     answers: HashMap<u64, oneshot::Sender<Result<PeerResponse, String>>, IdHasher>,
-    /// Since when requests have been waiting without any answer arriving.
+    /// Since when requests have been waiting without anything arriving. In the future while a large one may be on its way.
     silent_since: Option<Instant>,
+    /// When the last part of an incomplete answer has arrived.
+    part_arrived: Option<Instant>,
     /// Why the connection has ended.
     closed: Option<String>,
 }
@@ -293,12 +299,18 @@ impl Connection {
         lock(&self.waiting).closed.is_some()
     }
 
-    /// The caller has to limit the time.
-    async fn call(&self, request: PeerRequest) -> Result<PeerResponse, PeerError> {
+    /// Waits for the answer until `limit` has passed since the caller `began`. The module's documentation has the exceptions.
+    async fn call(
+        &self,
+        request: PeerRequest,
+        began: Instant,
+        limit: Duration,
+    ) -> Result<PeerResponse, PeerError> {
         let address = || self.address.clone();
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let frame = encode_request(id, request);
         let frame = frame.map_err(|e| PeerError::Failed { address: address(), why: e.to_string() })?;
+        let transfer_limit = frame.transfer_limit();
 
         let (answer, answered) = oneshot::channel();
         {
@@ -307,17 +319,27 @@ impl Connection {
                 return Err(PeerError::Closed { address: address(), why: why.clone() });
             }
             waiting.answers.insert(id, answer);
-            waiting.silent_since.get_or_insert_with(Instant::now);
+            *waiting.silent_since.get_or_insert(began) += transfer_limit;
         }
         let _pending = PendingRequest { connection: self, id };
 
-        // If this fails, the connection is closed, which ends the wait for the answer.
-        let _ = self.queue.send(frame).await;
-        match answered.await {
-            Ok(answer) => answer.map_err(|why| PeerError::Failed { address: address(), why }),
-            Err(_) => {
-                let why = lock(&self.waiting).closed.clone().unwrap_or_default();
-                Err(PeerError::Closed { address: address(), why })
+        let mut exchange = pin!(async {
+            // If this fails, the connection is closed, which ends the wait for the answer.
+            let _ = self.queue.send(frame).await;
+            answered.await
+        });
+        let mut deadline = began + limit + transfer_limit;
+        loop {
+            match timeout_at(deadline.into(), &mut exchange).await {
+                Ok(Ok(answer)) => return answer.map_err(|why| PeerError::Failed { address: address(), why }),
+                Ok(Err(_)) => {
+                    let why = lock(&self.waiting).closed.clone().unwrap_or_default();
+                    return Err(PeerError::Closed { address: address(), why });
+                }
+                Err(_) => match lock(&self.waiting).part_arrived.map(|at| at + limit) {
+                    Some(later) if later > deadline => deadline = later,
+                    _ => return Err(PeerError::TimedOut { address: address(), limit }),
+                },
             }
         }
     }
@@ -387,10 +409,17 @@ async fn write_requests(
 }
 
 async fn read_answers(mut messages: Messages, waiting: Arc<Mutex<Waiting>>) {
+    let on_part = || {
+        let mut waiting = lock(&waiting);
+        let now = Instant::now();
+        waiting.part_arrived = Some(now);
+        waiting.silent_since = waiting.silent_since.map(|since| since.max(now));
+    };
     let why = loop {
-        match messages.next::<Answer>().await {
+        match messages.next_with::<Answer>(&on_part).await {
             Ok(Some(Answer { id, body })) => {
                 let mut waiting = lock(&waiting);
+                waiting.part_arrived = None;
                 if let Some(answer) = waiting.answers.remove(&id) {
                     // Nobody may be waiting any more.
                     let _ = answer.send(body);

@@ -17,6 +17,8 @@ pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 pub const HANDSHAKE_BYTES_MAX: usize = 16 << 10;
 /// How long a connection may stall in the middle of a message.
 const STALL_LIMIT: Duration = Duration::from_secs(30);
+/// The slowest link on which large messages still arrive: about half a megabit a second.
+const BYTES_PER_SECOND_MIN: usize = 64 << 10;
 
 /// After a larger message, the connection gives up its buffer, which an idle one would keep for ever.
 const KEPT_BUFFER_BYTES: usize = 256 << 10;
@@ -77,6 +79,13 @@ pub struct Frame {
     pub bytes: usize,
 }
 
+impl Frame {
+    /// How long it may be on its way over a slow link, in whole seconds: nothing for a small message.
+    pub fn transfer_limit(&self) -> Duration {
+        Duration::from_secs((self.bytes / BYTES_PER_SECOND_MIN) as u64)
+    }
+}
+
 /// Encodes a message as a frame.
 pub fn encode(message: &impl Message) -> io::Result<Frame> {
     let mut head = Vec::with_capacity(HEAD_BYTES);
@@ -121,7 +130,7 @@ fn decode<T: Message>(frame: &Bytes) -> Result<T, DecodeError> {
 
 /// Sends a frame.
 pub async fn send(write: &mut Writer, mut frame: Frame) -> io::Result<()> {
-    timeout(STALL_LIMIT, write.write_all(&mut frame.pieces))
+    timeout(STALL_LIMIT + frame.transfer_limit(), write.write_all(&mut frame.pieces))
         .await
         .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
@@ -155,6 +164,11 @@ impl Messages {
     /// # Errors
     /// Of the kind `InvalidData` if the other side has sent something that is not a valid message.
     pub async fn next<T: Message>(&mut self) -> io::Result<Option<T>> {
+        self.next_with(&|| {}).await
+    }
+
+    /// Like [`Messages::next`]. Calls `on_part` each time that a part of the message has arrived, but not all of it.
+    pub async fn next_with<T: Message>(&mut self, on_part: &(dyn Fn() + Sync)) -> io::Result<Option<T>> {
         let wrong = |e: FrameError| match e {
             FrameError::TooLarge { size, max } => {
                 invalid(format!("a message of {size} bytes is over the limit of {max}"))
@@ -185,6 +199,7 @@ impl Messages {
             let in_message = !self.buffer.is_empty();
             let reading = self.read.read_buf(&mut self.buffer);
             let bytes_read = if in_message {
+                on_part();
                 let stalled = |_| invalid("timed out waiting for the rest of a message");
                 timeout(STALL_LIMIT, reading).await.map_err(stalled)??
             } else {

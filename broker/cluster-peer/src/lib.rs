@@ -26,6 +26,8 @@ pub mod message;
 pub mod metrics;
 mod server;
 mod services;
+#[cfg(any(test, feature = "testing"))]
+pub mod slow_link;
 mod stream;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};

@@ -4,6 +4,8 @@ use std::io::{Read, Write};
 use std::sync::atomic::Ordering;
 
 use chronik_base_protocol::ids::{DiskUuid, Uuid};
+use chronik_logic_controller::BrokerRequest;
+use chronik_logic_data::blob::Blob;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
@@ -104,6 +106,41 @@ async fn a_new_broker_of_another_cluster_is_not_taken_for_one_of_this() {
     assert!(matches!(ping().await, Err(PeerError::Closed { .. })));
     new.peers.introduce(|me| me.configured_cluster_id = me.cluster_id.take());
     assert!(matches!(ping().await, Err(PeerError::Refused { reason: Reason::OtherCluster, .. })));
+}
+
+/// Answers a request for a part of a snapshot with as many bytes as its offset says.
+struct Zeros;
+
+impl Service for Zeros {
+    fn serve(
+        self: Arc<Self>,
+        _: BrokerId,
+        request: PeerRequest,
+    ) -> futures::future::BoxFuture<'static, Result<PeerResponse, ServiceError>> {
+        let bytes = if let PeerRequest::Snapshot { offset, .. } = request { offset } else { 0 };
+        Box::pin(async move { Ok(PeerResponse::Snapshot(Blob(vec![0; bytes].into()))) })
+    }
+}
+
+#[tokio::test]
+async fn large_messages_on_a_slow_link_outlast_their_limit() {
+    const BYTES_PER_SECOND: usize = 150_000;
+    const LIMIT: Duration = Duration::from_secs(1);
+    let (a, b, service) = (one(1, 1).await, one(2, 2).await, Arc::new(Zeros));
+    b.peers.services().register(Part::Metadata, &service);
+    let link = slow_link::SlowLink::to(b.address.parse().unwrap(), BYTES_PER_SECOND).await;
+    b.peers.introduce(|me| me.address = link.address.to_string());
+    a.peers.learn(BrokerId(2), &link.address.to_string());
+
+    let call = |request| a.peers.call_within(LIMIT, BrokerId(2), request);
+    let large_answer = call(PeerRequest::Snapshot { index: 0, offset: 2 * BYTES_PER_SECOND });
+    let name = "x".repeat(7 * BYTES_PER_SECOND);
+    let large_request = call(PeerRequest::Controller(BrokerRequest::CreateInternalTopic { name }));
+    // These wait behind the large request, for longer than a connection may be silent.
+    let pings = async { while call(PeerRequest::Ping).await.is_err() {} };
+
+    let (large_answer, large_request, ()) = tokio::join!(large_answer, large_request, pings);
+    assert_eq!((large_answer.err(), large_request.err()), (None, None));
 }
 
 #[tokio::test]

@@ -19,7 +19,7 @@ use super::snapshot::{self, SnapshotDir};
 use super::store::{MetadataStore, QuorumError, QuorumOptions};
 use super::waiting::WaitLog;
 
-const PART_BYTES: usize = 4 << 20;
+const PART_BYTES: usize = 1 << 20;
 /// The pause after all brokers were asked.
 const RETRY: Duration = Duration::from_millis(500);
 
