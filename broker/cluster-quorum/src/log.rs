@@ -24,8 +24,8 @@ use super::wal::{MetaEntry, MetaEntryKind, MetaWal, Replayed};
 /// The first byte of each entry's body: the version of its encoding.
 const BODY_VERSION: u8 = 1;
 
-/// Followers get entries in messages of up to this size, so that each can be answered within a heartbeat. A single
-/// entry may be larger.
+/// Followers get entries in messages of up to this size, since their heartbeats wait behind them. A single entry may be
+/// larger.
 const SENT_BYTES_MAX: usize = 512 << 10;
 
 /// Why a replayed log is invalid.

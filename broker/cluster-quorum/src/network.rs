@@ -42,6 +42,8 @@ pub struct Remote {
     log: LogStore,
     /// The last entry of the last message with entries, until that message is answered.
     unanswered: Option<LogId>,
+    /// The last entry that the member has confirmed to have.
+    confirmed: Option<LogId>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -55,6 +57,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             newer_vote: self.newer_vote.clone(),
             log: self.log.clone(),
             unanswered: None,
+            confirmed: None,
         }
     }
 }
@@ -133,16 +136,32 @@ impl Remote {
 
     /// Sends entries or a heartbeat.
     async fn append(
-        &self,
+        &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: &RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, RpcError> {
         let me = rpc.vote.leader_id.node_id;
+        let end = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
         let response = self.send(option, QuorumRequest::Append(rpc), |response| match response {
             QuorumResponse::Append(response) => Some(response),
             _ => None,
         });
-        Ok(self.divert_newer_vote(me, response.await?)?)
+
+        let response = self.divert_newer_vote(me, response.await?)?;
+        self.confirmed = end.filter(|_| response.is_success());
+        Ok(response)
+    }
+
+    /// Asks whether the member has an entry: a message without entries succeeds only if it has the one that is named as previous.
+    async fn probe(
+        &mut self,
+        entry: Option<LogId>,
+        rpc: &AppendEntriesRequest<TypeConfig>,
+        option: &RPCOption,
+    ) -> Result<AppendEntriesResponse<NodeId>, RpcError> {
+        let &AppendEntriesRequest { vote, leader_commit, .. } = rpc;
+        let probe = AppendEntriesRequest { vote, prev_log_id: entry, entries: Vec::new(), leader_commit };
+        self.append(probe, option).await
     }
 
     /// Passes another broker's newer vote to [`follow_newer_votes`], and reports the member as unreachable instead.
@@ -164,9 +183,9 @@ impl Remote {
 impl RaftNetwork<TypeConfig> for Remote {
     /// Sends log entries to the member, or a heartbeat, which has none.
     ///
-    /// A slow member may take longer for a message than openraft waits, and would do so for each repetition as well. So before
-    /// unanswered entries are sent again, the member is asked whether it has them by now. If it has, nothing is sent, and the
-    /// result is `Success`, or `PartialSuccess` if `rpc` has further entries.
+    /// On a slow link or disk, entries take longer than openraft waits, and would do so for each repetition as well. So no decision
+    /// depends on their answer, and small messages ask instead: before, whether the member can take the entries, and after a
+    /// timeout, whether it has them by now. If it has, the result is `Success`, or `PartialSuccess` if `rpc` has further entries.
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
@@ -182,14 +201,7 @@ impl RaftNetwork<TypeConfig> for Remote {
         // The message is a repetition if the last unanswered entry is one of its entries.
         let repeated = self.unanswered.filter(|end| Some(*end) > rpc.prev_log_id && Some(*end) <= last);
         if let Some(end) = repeated {
-            // A message without entries succeeds only if the member has the entry that it names as the previous one.
-            let probe = AppendEntriesRequest {
-                vote: rpc.vote,
-                prev_log_id: Some(end),
-                entries: Vec::new(),
-                leader_commit: rpc.leader_commit,
-            };
-            match self.append(probe, &option).await? {
+            match self.probe(Some(end), &rpc, &option).await? {
                 AppendEntriesResponse::Success => {
                     self.unanswered = None;
                     return Ok(if Some(end) == last {
@@ -199,8 +211,15 @@ impl RaftNetwork<TypeConfig> for Remote {
                     });
                 }
                 // It lacks them, so they are sent again.
-                AppendEntriesResponse::Conflict => {}
+                AppendEntriesResponse::Conflict => self.unanswered = None,
                 other => return Ok(other),
+            }
+        }
+
+        if last.is_some() && rpc.prev_log_id != self.confirmed {
+            let answer = self.probe(rpc.prev_log_id, &rpc, &option).await?;
+            if !answer.is_success() {
+                return Ok(answer);
             }
         }
 

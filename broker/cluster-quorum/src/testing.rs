@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use chronik_base_protocol::ids::{BrokerId, DiskUuid, Uuid};
 use chronik_cluster_peer::metrics::PeerMetrics;
+use chronik_cluster_peer::slow_link::SlowLink;
 use chronik_cluster_peer::{Introduction, PEER_LISTENER, Peers};
 use chronik_logic_controller::{BrokerAnswer, BrokerRequest, Join, Registration};
 use chronik_logic_data::feature_level::FEATURE_LEVEL;
@@ -28,10 +29,14 @@ pub struct Node {
     pub(crate) disk: u128,
     pub(crate) generation: u32,
     pub(crate) session_ms: i64,
+    pub(crate) snapshot_every: u64,
     pub(crate) seeds: Vec<String>,
     pub(crate) wal: MemoryWal,
     pub(crate) dir: tempfile::TempDir,
     pub(crate) running: Option<Running>,
+    /// If set, the others reach it over a `link` of this rate.
+    pub(crate) link_bytes_per_second: Option<usize>,
+    pub(crate) link: Option<SlowLink>,
 }
 
 pub(crate) struct Running {
@@ -58,10 +63,13 @@ impl Node {
             disk,
             generation: 0,
             session_ms: SESSION_MS,
+            snapshot_every: 20,
             seeds: Vec::new(),
             wal: MemoryWal::default(),
             dir,
             running: None,
+            link_bytes_per_second: None,
+            link: None,
         }
     }
 
@@ -80,7 +88,10 @@ impl Node {
     /// Starts the broker on a new port. With an empty disk, it joins the cluster of `seed`, or founds one.
     pub async fn start(&mut self, seed: Option<&Node>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
+        let mut address = listener.local_addr().unwrap();
+        if let Some(rate) = self.link_bytes_per_second {
+            address = self.link.insert(SlowLink::to(address, rate).await).address;
+        }
         let disk_uuid = DiskUuid(Uuid::from_u128(self.disk));
         let broker_id = BrokerId(self.id);
         let is_new = self.wal.replay().is_empty();
@@ -114,7 +125,7 @@ impl Node {
             local: Arc::new(LocalConfig { broker_id, ..LocalConfig::default() }),
             snapshot_dir: Path::join(self.dir.path(), "snapshots"),
             bootstrap: is_new,
-            snapshot_every: 20,
+            snapshot_every: self.snapshot_every,
             peers: Some(peers.clone()),
             seeds: self.seeds.clone(),
         };

@@ -8,7 +8,7 @@ use chronik_base_protocol::ids::{BrokerId, DiskUuid, TopicId, Uuid};
 use chronik_cluster_peer::Introduction;
 use chronik_logic_controller::{BrokerAnswer, BrokerRequest, ControllerError, DiskDelay, Join, VoterChange};
 use chronik_logic_data::feature_level::FEATURE_LEVEL;
-use chronik_logic_data::metadata::{MetadataImage, MetadataRecord};
+use chronik_logic_data::metadata::{ConfigResource, MetadataImage, MetadataRecord};
 use kafka_protocol::error::ResponseError;
 use openraft::ChangeMembers;
 
@@ -353,6 +353,30 @@ async fn a_member_that_is_slow_with_each_message_catches_up() {
         })
     };
     until("the leader knows that it has all entries", is_known).await;
+}
+
+/// The entries take longer than openraft waits for their answer.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_broker_on_a_slow_link_gets_its_metadata_once() {
+    const ENTRIES: usize = 30;
+    const ENTRY_BYTES: usize = 10_000;
+    let cluster_id = Uuid::new_v4().to_string();
+    let node = |id| Node { snapshot_every: 10_000, ..Node::new(&cluster_id, id, id as u128) };
+    let mut first = node(1);
+    first.start(None).await;
+    for _ in 0..ENTRIES {
+        let resource = ConfigResource::Broker(BrokerId(9));
+        let large = MetadataRecord::Config { resource, name: "x".repeat(ENTRY_BYTES), value: None };
+        first.store().change(|_| Ok((vec![large.clone()], ()))).await.unwrap();
+    }
+
+    let mut second = Node { link_bytes_per_second: Some(250_000), ..node(2) };
+    let started = tokio::time::timeout(Duration::from_secs(30), second.start(Some(&first))).await;
+    let carried_bytes = second.link.unwrap().carried_bytes();
+    assert!(
+        started.is_ok() && carried_bytes < 2 * ENTRIES * ENTRY_BYTES,
+        "{started:?}, {carried_bytes} bytes"
+    );
 }
 
 /// Until the change is complete, the quorum stops without its old voter.
