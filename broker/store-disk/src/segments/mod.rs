@@ -1,8 +1,9 @@
 //! A partition's segment files, which store durable batches after they have left the write-ahead log.
 //!
 //! Batches are appended and synced before they count (`SegmentState::bytes`). Bytes after that are never read, and are
-//! overwritten by the next attempt. Batches are appended to the newest file only; all others are closed. Files that are no
-//! longer needed are *released*: since the current checkpoint may still refer to them, they are removed after the next one.
+//! cut off: after a failed write, after a truncation, and at a start. Batches are appended to the newest file only; all others
+//! are closed. Files that are no longer needed are *released*: since the current checkpoint may still refer to them, they are
+//! removed after the next one.
 //!
 //! If a partition cannot write to its directory, its new files go to a *fallback* directory, so that its records can leave the
 //! write-ahead log that all partitions share.
@@ -12,13 +13,14 @@ mod chunk;
 mod find;
 mod health;
 pub mod index;
+mod listed;
 mod read;
 mod recent;
 mod select;
 mod verify;
 mod walk;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -41,7 +43,6 @@ pub use walk::{Cursor, Damage, is_damage, walk, walk_from, walk_part};
 pub use self::chunk::Chunk;
 use self::health::Health;
 use self::index::{Entry, Indexed};
-use crate::directory::durable;
 use crate::wal::files::sync_dir;
 
 /// The directories below the data directory that have a subdirectory for each topic: the usual one, and the fallback.
@@ -190,60 +191,6 @@ impl Segments {
         self.sealed = true;
     }
 
-    /// Checks that the files are at least as long as listed.
-    pub fn check_lengths(&self) -> io::Result<()> {
-        for segment in self.segments.values() {
-            let path = self.path_of(&segment.state);
-            let len = std::fs::metadata(&path).map_err(|e| named(&path, e))?.len();
-            if len < segment.state.bytes {
-                let why = format!("the file has {len} bytes, but {} were synced", segment.state.bytes);
-                return Err(named(&path, io::Error::other(why)));
-            }
-        }
-        Ok(())
-    }
-
-    /// Fills files that are missing or too short with zeros, durably. Their lost batches then count as damaged ones.
-    pub fn restore_lengths(&self) -> io::Result<()> {
-        for Segment { state, .. } in self.segments.values() {
-            let (dir, path) = (self.dir_of(state), self.path_of(state));
-            if std::fs::metadata(&path).is_ok_and(|file| file.len() >= state.bytes) {
-                continue;
-            }
-
-            let restore = || {
-                durable::create_dir(dir)?;
-                let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
-                file.set_len(state.bytes)?;
-                file.sync_all()?;
-                sync_dir(dir)
-            };
-            restore().map_err(|e| named(&path, e))?;
-        }
-        Ok(())
-    }
-
-    /// Checks the lengths, and removes files that are not listed.
-    pub fn check(&self) -> io::Result<()> {
-        self.check_lengths()?;
-        self.remove_unlisted()
-    }
-
-    fn remove_unlisted(&self) -> io::Result<()> {
-        for dir in self.dirs().iter().filter(|dir| dir.is_dir()) {
-            let logs = self.segments.values().map(|s| self.path_of(&s.state));
-            let known: HashSet<PathBuf> = logs.flat_map(files_of).collect();
-            for entry in std::fs::read_dir(dir)? {
-                let path = entry?.path();
-                let is_ours = path.extension().is_some_and(|e| e == "log" || e == "index");
-                if is_ours && !known.contains(&path) {
-                    std::fs::remove_file(path)?;
-                }
-            }
-        }
-        Ok(())
-    }
-
     /// The synced segments, oldest first.
     pub fn states(&self) -> Vec<SegmentState> {
         self.segments.values().map(|s| s.state.clone()).collect()
@@ -371,12 +318,16 @@ impl Segments {
         self.sealed = true;
     }
 
-    /// Removes the files of which [`Segments::cut`] has left nothing.
+    /// Removes the files of which [`Segments::cut`] has left nothing, and the end of the one that it has shortened.
     pub fn remove_cut(&mut self, remove_file: RemoveFile<'_>) -> io::Result<()> {
         while let Some(path) = self.cut.last() {
             remove_file(path).map_err(|e| named(path, e))?;
             self.cut.pop();
         }
+        if let Some(newest) = self.segments.values().next_back().filter(|_| self.unsynced.is_none()) {
+            self.cut_to_length(&newest.state);
+        }
+
         // A damaged log keeps all its files at the start, also those of a repair that no checkpoint has. Once it is
         // discarded, nothing needs them.
         if self.segments.is_empty() && self.unsynced.is_none() && !self.is_claimed {

@@ -61,6 +61,39 @@ fn an_abandoned_append_gives_its_space_back() {
     assert_eq!(std::fs::metadata(segments.path_of(&newest)).unwrap().len(), newest.bytes);
 }
 
+fn assert_files_have_listed_lengths(segments: &Segments) {
+    for state in segments.states() {
+        assert_eq!(std::fs::metadata(segments.path_of(&state)).unwrap().len(), state.bytes, "{state:?}");
+    }
+}
+
+#[test]
+fn a_torn_run_does_not_stay_in_a_closed_segment() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut killed = filled(dir.path());
+    append(&mut killed, 100, 50_000);
+
+    let mut segments = Segments::new(killed.dir().to_path_buf(), killed.states());
+    segments.check().unwrap();
+    append(&mut segments, 100, 10);
+    append(&mut segments, 101, 99_000);
+    segments.sync().unwrap();
+    assert_files_have_listed_lengths(&segments);
+}
+
+#[test]
+fn a_truncation_shortens_its_file_only_after_the_checkpoint() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut segments = filled(dir.path());
+    let checkpointed = Segments::new(segments.dir().to_path_buf(), segments.states());
+    let kept_bytes = segments.find_cut(50).unwrap();
+    segments.cut(50, kept_bytes);
+    assert_files_have_listed_lengths(&checkpointed);
+
+    segments.remove_cut(&|path| std::fs::remove_file(path).or(Ok(()))).unwrap();
+    assert_files_have_listed_lengths(&segments);
+}
+
 #[test]
 fn batches_that_the_segments_have_are_not_appended_again() {
     let dir = tempfile::tempdir().unwrap();
