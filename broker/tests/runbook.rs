@@ -164,6 +164,8 @@ async fn the_procedures_do_what_the_page_says() -> Result<()> {
     ensure!(admin.run("wal inspect")?.lines().filter(|line| *line == "failed").count() == 1);
     admin.cluster.start(1)?;
     ensure!(admin.cluster.log(1).contains("the partition is fenced"));
+    ensure!(admin.run("cluster status")?.contains("No other replica has an intact copy"));
+    ensure!(admin.run("--from")?.ends_with("failed\n"), "there is no other replica");
     admin.succeed("--accept-loss")?;
     admin.cluster.expect("consume --topic unwritten", "<later>").await?;
 
@@ -184,6 +186,62 @@ async fn the_procedures_do_what_the_page_says() -> Result<()> {
 
     ensure!(admin.blocks.next().is_none(), "the page has a further procedure");
     Ok(())
+}
+
+/// Three brokers, of which the first and the second have the records of `orders`. The second has left the ISR when the first
+/// crashes, and loses its WAL.
+async fn with_a_fenced_leader() -> Result<Administrator> {
+    let steps = blocks().filter(|block| block.contains("cluster status") || block.contains("--from"));
+    let mut admin = Administrator::new(Cluster::new(3, "")?, steps);
+    admin.cluster.voters(&[1, 2, 3]).await?;
+    topic(&mut admin.cluster.client().await?, "orders", &[("min.insync.replicas", "1")]).await?;
+    admin.cluster.move_to("orders", 0, &[1, 2]).await?;
+    admin.write("<first>").await?;
+    admin.write("<second>").await?;
+
+    admin.cluster.running.remove(&2).unwrap().stop()?;
+    eventually(async || {
+        let isr = admin.cluster.client().await?.topic("orders").await?.partitions.remove(0).isr;
+        ensure!(isr == [1], "{isr:?}");
+        Ok(())
+    })
+    .await?;
+    admin.cluster.kill(1);
+    admin.shell(r#"rm "$DATA"/wal/*.wal"#)?;
+    Ok(admin)
+}
+
+/// Steps 1 and 3, after which both replicas have all records.
+async fn let_the_intact_replica_lead(mut admin: Administrator) -> Result<()> {
+    const COMMAND: &str = "chronik cluster recopy --topic orders --partition 0 --broker 1 --from 2";
+    admin.cluster.expect("cluster status", "whose log ends at offset 2").await?;
+    ensure!(admin.run("cluster status")?.contains(COMMAND));
+    admin.succeed(COMMAND)?;
+
+    admin.cluster.expect("cluster status", "all in sync").await?;
+    admin.expect_records(&["<first>", "<second>"]).await?;
+    admin.cluster.move_to("orders", 0, &[1, 2]).await?;
+    admin.expect_records(&["<first>", "<second>"]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fenced_partition_continues_with_the_intact_replica_that_is_running() -> Result<()> {
+    let mut admin = with_a_fenced_leader().await?;
+    admin.cluster.start(2)?;
+    admin.cluster.start(1)?;
+    let_the_intact_replica_lead(admin).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fenced_partition_names_the_intact_replica_that_is_down() -> Result<()> {
+    let words = "They may be on broker 2, from which there is no answer: check that first";
+    let mut admin = with_a_fenced_leader().await?;
+    admin.cluster.start(1)?;
+    admin.cluster.expect("cluster status", words).await?;
+    ensure!(PAGE.contains(words));
+
+    admin.cluster.start(2)?;
+    let_the_intact_replica_lead(admin).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chronik_logic_data::fence_report::{FENCES_TAG, FenceReport};
 use chronik_logic_data::health::{BrokerFacts, CONDITION_TAG, Condition, ConditionReport};
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::cluster::Client;
+use super::cluster::{Broker, Client};
 use super::connection::Connection;
 use super::quorum::Members;
 
@@ -61,5 +62,27 @@ impl Client {
             condition: answers.get(&broker.id).copied().unwrap_or_default(),
         });
         facts.collect()
+    }
+
+    /// What keeps the first of a broker's partitions fenced. Empty if it does not answer, or is of an older version.
+    pub async fn fence_reports(&mut self, broker: &Broker) -> Vec<FenceReport> {
+        let request = DescribeClusterRequest::default().with_unknown_tagged_field(FENCES_TAG, Bytes::new());
+        let reports_in = |response: DescribeClusterResponse| {
+            let mut reports = FenceReport::decode_all(response.unknown_tagged_fields.get(&FENCES_TAG)?);
+            reports.retain(|report| report.broker.0 == broker.id);
+            Some(reports).filter(|reports| !reports.is_empty())
+        };
+        // In a container, the first server may be out of reach at the address that it advertises.
+        if let Some(reports) = self.call_any(&request).await.ok().and_then(reports_in) {
+            return reports;
+        }
+
+        let transport = self.transport();
+        let asking = async {
+            let mut connection =
+                Connection::connect_with(&broker.address, ANSWER_LIMIT, &*transport).await.ok()?;
+            reports_in(connection.call(&request).await.ok()?)
+        };
+        timeout(ANSWER_LIMIT, asking).await.ok().flatten().unwrap_or_default()
     }
 }

@@ -49,6 +49,7 @@ pub use batch::{
 };
 pub use chronik_base_protocol::compression;
 pub use chronik_base_protocol::ids::BrokerId;
+pub use chronik_logic_data::fence_report::FenceReport;
 pub use chronik_logic_data::health::{BrokerFacts, Condition, Fault};
 pub use chronik_logic_data::last_rebalance::LastRebalance;
 pub use chronik_logic_data::layout::{Host, Layout};

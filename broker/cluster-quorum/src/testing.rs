@@ -147,6 +147,7 @@ impl Node {
             }],
             rack: None,
             damaged: Default::default(),
+            losses: Default::default(),
             log_dir: None,
             start: None,
             is_restored: false,

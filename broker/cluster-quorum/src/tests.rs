@@ -374,6 +374,24 @@ async fn the_change_of_a_cancelled_caller_is_completed() {
     store.shutdown().await;
 }
 
+fn registration(id: i32) -> Registration {
+    Registration {
+        cluster_id: "c".to_string(),
+        broker_id: BrokerId(id),
+        incarnation: Uuid::from_u128(1),
+        disk_uuid: DISK,
+        wal_disk_uuid: DISK,
+        listeners: Vec::new(),
+        rack: None,
+        damaged: Default::default(),
+        losses: Default::default(),
+        log_dir: None,
+        start: None,
+        is_restored: false,
+        clean_stop: None,
+    }
+}
+
 #[tokio::test]
 async fn producer_ids_are_never_allocated_twice() {
     let dir = tempfile::tempdir().unwrap();
@@ -385,20 +403,7 @@ async fn producer_ids_are_never_allocated_twice() {
             let e = store.allocate_producer_id().await.unwrap_err();
             assert_eq!(e.code, ResponseError::BrokerIdNotRegistered);
         }
-        let request = Registration {
-            cluster_id: "c".to_string(),
-            broker_id: BrokerId(1),
-            incarnation: Uuid::from_u128(1),
-            disk_uuid: DISK,
-            wal_disk_uuid: DISK,
-            listeners: Vec::new(),
-            rack: None,
-            damaged: Default::default(),
-            log_dir: None,
-            start: None,
-            is_restored: false,
-            clean_stop: None,
-        };
+        let request = registration(1);
         store.change(|image| register_broker(image, &request)).await.unwrap();
         for _ in 0..1_500 {
             given.push(store.allocate_producer_id().await.unwrap().0);

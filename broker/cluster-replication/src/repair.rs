@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 
 use chronik_base_protocol::ids::{BrokerId, TopicIdPartition};
 use chronik_cluster_peer::{PeerError, PeerRequest, PeerResponse};
+use chronik_logic_controller::is_active;
 use chronik_logic_data::feature_level::MAINTENANCE_LEVEL;
 use chronik_logic_data::replication::{RepairAnswer, RepairRequest};
 use chronik_store_disk::partition::repair::source::{OtherReplica, Replicas};
@@ -34,7 +35,11 @@ impl Replicas for Remote {
         };
         let others = partition.replicas.iter().copied().filter(|id| *id != replication.logs.queues.me);
         let mut others: Vec<_> = others
-            .map(|broker| OtherReplica { broker, is_in_sync: partition.isr.contains(&broker) })
+            .map(|broker| OtherReplica {
+                broker,
+                is_in_sync: partition.isr.contains(&broker),
+                is_running: is_active(&image, broker),
+            })
             .collect();
         others.sort_by_key(|other| (!other.is_in_sync, other.broker != partition.leader));
         others

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use chronik_base_protocol::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicIdPartition};
-use chronik_logic_data::feature_level::{BALANCE_LEVEL, INTEGRITY_LEVEL};
+use chronik_logic_data::feature_level::{BALANCE_LEVEL, INTEGRITY_LEVEL, LOSSES_LEVEL};
 use chronik_logic_data::metadata::image::{NO_LEADER, PartitionImage};
 use chronik_logic_data::metadata::{Kept, MetadataImage, MetadataRecord, TopicImage};
 use kafka_protocol::error::ResponseError;
@@ -157,14 +157,25 @@ fn assert_valid_change((topic, number, p): Located<'_>, next: &PartitionImage, l
     }
 }
 
-/// The record that says that the next leader of a partition may lack committed records, if the feature level allows it. Replicas
-/// that have them then keep them until an administrator decides.
+/// Why a leader is elected that may lack committed records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Unclean {
+    /// An administrator has decided how a partition with a damaged replica continues. The others save what the leader lacks.
+    AcceptedLoss,
+    /// Replicas that have the records keep them until an administrator decides, unless the topic allows unclean elections.
+    Other,
+}
+
+/// The record that says that the next leader of a partition may lack committed records, if the feature level allows it.
 pub(super) fn unclean_election(
     image: &MetadataImage,
     (topic, partition, p): Located<'_>,
+    cause: Unclean,
 ) -> Option<MetadataRecord> {
     let leader_epoch = LeaderEpoch(p.leader_epoch.0.saturating_add(1));
-    let record = MetadataRecord::UncleanElection { topic_id: topic.id, partition, leader_epoch };
+    let is_loss_accepted = cause == Unclean::AcceptedLoss && image.feature_level() >= LOSSES_LEVEL;
+    let record =
+        MetadataRecord::UncleanElection { topic_id: topic.id, partition, leader_epoch, is_loss_accepted };
     (image.feature_level() >= INTEGRITY_LEVEL).then_some(record)
 }
 

@@ -15,6 +15,7 @@ use super::{
     incremental_alter_configs, join, maintain, register_broker, release_lease, resume_cleanup,
     undelete_topic, withdraw,
 };
+use crate::partitions::unclean::replace_damaged;
 use crate::security::users::Change;
 use crate::topics::dead_letter_topic;
 use crate::topics::reassignments::release_manual_assignments;
@@ -53,6 +54,12 @@ pub enum BrokerRequest {
     GiveUp {
         partitions: Vec<TopicIdPartition>,
         lost: Option<BrokerId>,
+    },
+    /// Lets another replica lead instead of the broker's damaged one, at an administrator's request. From feature level 14 on.
+    ReplaceDamaged {
+        partition: TopicIdPartition,
+        broker_id: BrokerId,
+        successor: BrokerId,
     },
     /// Elects the replicas with the longest logs. From feature level 7 on.
     ElectLongest(Vec<Comparison>),
@@ -171,6 +178,9 @@ pub fn decide(
         BrokerRequest::GiveUp { partitions, lost } => {
             let (records, results) = give_up(image, partitions, *lost);
             Ok((records, BrokerAnswer::Isrs(results)))
+        }
+        BrokerRequest::ReplaceDamaged { partition, broker_id, successor } => {
+            Ok((replace_damaged(image, *partition, *broker_id, *successor)?, BrokerAnswer::Done))
         }
         BrokerRequest::ElectLongest(comparisons) => {
             let (records, results) = elect_longest(image, comparisons);

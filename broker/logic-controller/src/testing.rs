@@ -26,6 +26,7 @@ pub fn registration(id: i32) -> Registration {
         listeners: Vec::new(),
         rack: None,
         damaged: Default::default(),
+        losses: Default::default(),
         log_dir: None,
         start: None,
         is_restored: false,

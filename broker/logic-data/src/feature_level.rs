@@ -1,7 +1,7 @@
 //! The feature levels, and the metadata records, formats and peer requests that each of them allows.
 
 /// The newest feature level that this version can run at, and the one a new cluster begins with.
-pub const FEATURE_LEVEL: u16 = 13;
+pub const FEATURE_LEVEL: u16 = 14;
 
 /// From this feature level on, `MetadataRecord::KafkaPlacement` may occur. Clusters that were founded at
 /// level 1 keep their level, so that the program that founded them can still open them.
@@ -95,3 +95,7 @@ pub const STREAMS_GROUPS_LEVEL: u16 = 13;
 
 /// From this feature level on, brokers describe single topics and groups to each other, and plan with a proposed throttle.
 pub const DETAILS_LEVEL: u16 = 13;
+
+/// From this feature level on, a damaged replica asks the others and the transaction coordinators about the records that it
+/// has lost, and the metadata records that a loss was accepted (ADR 0021).
+pub const LOSSES_LEVEL: u16 = 14;

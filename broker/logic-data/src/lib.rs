@@ -15,6 +15,7 @@ pub mod controller_error;
 pub mod empty_volumes;
 pub mod expired;
 pub mod feature_level;
+pub mod fence_report;
 pub mod health;
 pub mod internal_topics;
 pub mod last_rebalance;

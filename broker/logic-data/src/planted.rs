@@ -179,6 +179,10 @@ bugs! {
     AbortedRecordShared,
     /// After a power failure, each broker leaves the ISRs alone when it registers.
     RestartedBrokersLeaveAlone,
+    /// Records that return to a fenced log do not count for its producers and transactions.
+    StateNotRebuilt,
+    /// A fenced log drops the runs that the WAL has, in favour of their damaged copies in a segment.
+    ReplayedRunsDiscarded,
 }
 
 impl Bug {

@@ -1,7 +1,9 @@
 //! What brokers tell the controller about their replicas, and each other about their latencies.
 
+use std::collections::BTreeMap;
+
 use chronik_base_protocol::ids::{
-    BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionEpoch, TopicIdPartition,
+    BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionEpoch, TopicId, TopicIdPartition,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -42,6 +44,21 @@ pub struct Withdrawal {
     pub leader_epoch: LeaderEpoch,
     /// From a leader: the follower that has committed records which the leader lacks.
     pub successor: Option<(BrokerId, BrokerEpoch)>,
+}
+
+/// The partitions of a broker that are fenced until their logs are rebuilt.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Losses {
+    /// These are not served unless all their records are found.
+    pub unresolved: BTreeMap<TopicId, Vec<i32>>,
+    /// These continue without the lost records.
+    pub accepted: BTreeMap<TopicId, Vec<i32>>,
+}
+
+impl Losses {
+    pub fn is_empty(&self) -> bool {
+        self.unresolved.is_empty() && self.accepted.is_empty()
+    }
 }
 
 /// Describes the flushed log of a replica whose partition has no leader.

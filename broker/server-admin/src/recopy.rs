@@ -4,11 +4,15 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, State};
-use axum::http::{Method, StatusCode};
+use axum::http::{Method, StatusCode, Uri};
+use chronik_base_protocol::ids::BrokerId;
+use chronik_logic_controller::{BrokerRequest, require_level};
+use chronik_logic_data::feature_level::LOSSES_LEVEL;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Admin, Failure};
+use super::maintenance::ask;
+use super::{Admin, Failure, query};
 
 /// The state of a replica.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -20,9 +24,16 @@ pub struct RecopyResponse {
     pub log_end_offset: i64,
 }
 
+#[derive(Deserialize)]
+struct Parameters {
+    /// The broker that becomes the leader first, although it is not in sync.
+    from: Option<BrokerId>,
+}
+
 pub async fn recopy(
     State(admin): State<Arc<Admin>>,
     method: Method,
+    uri: Uri,
     Path((name, index)): Path<(String, String)>,
 ) -> Result<Json<RecopyResponse>, Failure> {
     let broker = admin.started()?;
@@ -34,7 +45,20 @@ pub async fn recopy(
     let found = image.topic(&name).zip(index.parse().ok());
     let id = found.and_then(|(topic, index)| broker.local_replica(topic, index).ok()).ok_or_else(missing)?.id;
 
-    if method == Method::POST {
+    let Parameters { from } = query(&uri)?;
+    if let Some(successor) = from.filter(|_| method == Method::POST) {
+        require_level(&image, LOSSES_LEVEL, "Letting a replica lead instead of a fenced one")?;
+        if !broker.logs.partition(id).ok_or_else(missing)?.is_fenced() {
+            let why = format!(
+                "the replica of {name}-{index} on broker {me} is not fenced, so it needs no other leader"
+            );
+            return Err(Failure::new(StatusCode::CONFLICT, why));
+        }
+        ask(broker, BrokerRequest::ReplaceDamaged { partition: id, broker_id: me, successor }).await?;
+        tracing::warn!(
+            "broker {successor} leads {name}-{index} instead of this fenced replica, at an administrator's request"
+        );
+    } else if method == Method::POST {
         let started = broker.logs.partition(id).ok_or_else(missing)?.resynchronize();
         started.map_err(|why| Failure::new(StatusCode::CONFLICT, why.to_string()))?;
         tracing::warn!(

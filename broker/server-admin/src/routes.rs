@@ -138,9 +138,12 @@ fn add_repairs(api: &mut Routes) {
         (GET, "Check whether this broker's replica is in sync"),
         (POST, "Resynchronize this broker's replica from its leader"),
     ] {
-        let call = api.add::<RecopyResponse, _>(method, RECOPY, recopy, summary);
-        call["parameters"] =
-            json!([path_parameter("topic", "string"), path_parameter("partition", "integer")]);
+        let mut parameters = vec![path_parameter("topic", "string"), path_parameter("partition", "integer")];
+        if method == POST {
+            let description = "For a fenced replica that no other can replace: the broker that leads instead";
+            parameters.push(query_parameter("from", "integer", description));
+        }
+        api.add::<RecopyResponse, _>(method, RECOPY, recopy, summary)["parameters"] = json!(parameters);
     }
 
     let partitions = api.content::<GiveUpRequest>();

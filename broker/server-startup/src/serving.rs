@@ -1,16 +1,22 @@
 //! The tasks that run for as long as a broker accepts clients.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Result;
 use chronik_server_kafka::net::descriptors::DescriptorLimits;
 use chronik_server_kafka::net::listener::Connections;
 use chronik_store_disk::handle::Logs;
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::open::Open;
 use super::{certificates, producers};
 use crate::placement;
+
+/// How long clients are kept waiting while fenced logs are rebuilt.
+const REBUILD_WAIT: Duration = Duration::from_secs(2);
 
 /// A broker that accepts clients. Its tasks end when this is dropped.
 pub(super) struct Serving {
@@ -30,6 +36,15 @@ impl Serving {
         descriptors.warn_if_short(&broker.metadata.image());
 
         let mut tasks = JoinSet::new();
+        tasks.spawn(logs.clone().inquire(broker.txn.clone()));
+
+        // Clients that connect now would get errors from partitions that are served a moment later.
+        let (on_settled, settled) = oneshot::channel();
+        tasks.spawn(logs.rebuilder(broker.txn.clone()).run(move || _ = on_settled.send(())));
+        if !logs.fenced().is_empty() {
+            let _ = timeout(REBUILD_WAIT, settled).await;
+        }
+
         let mut addresses = Vec::new();
         for (name, listener) in std::mem::take(listeners) {
             addresses.push(format!("{name} {}", listener.local_addr()?));

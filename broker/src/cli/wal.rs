@@ -5,16 +5,15 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use chronik_base_protocol::ids::{DiskUuid, WalPosition};
-use chronik_logic_data::feature_level::FEATURE_LEVEL;
+use chronik_base_protocol::ids::{DiskUuid, TopicIdPartition, WalPosition};
 use chronik_logic_data::store::bypass_item::BypassItem;
 use chronik_logic_data::wal::format::{BLOCK, EntryKind, FileHeader, Item};
 use chronik_logic_data::wal::recovery::{Event, FoundGroup, PlantedBugs, Recovered, recover};
-use chronik_store_disk::directory::{durable, identity};
+use chronik_store_disk::directory::identity;
 use chronik_store_disk::logs;
-use chronik_store_disk::segments::{ROOTS, Segments};
+use chronik_store_disk::logs::acceptance::{Fenced, accept_losses};
+use chronik_store_disk::segments::ROOTS;
 use chronik_store_disk::upkeep::checkpoints;
-use chronik_store_disk::upkeep::checkpoints::CHECKPOINT_FILE;
 use chronik_store_disk::wal::{DirMedia, Engine, EngineChoice, choice, files, header_backups, probe};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -251,45 +250,18 @@ fn inspect_as_json(dir: &Path, detail: Detail, out: &mut impl Write) -> Result<(
     Ok(writeln!(out, "{log:#}")?)
 }
 
-/// A partition that its broker does not serve, because records were lost.
-struct Fenced {
-    id: String,
-    reason: String,
-    is_loss_accepted: bool,
-}
-
-/// Lists the fenced partitions of a stopped broker, and lifts the fence of those in `accept_loss`.
+/// Lists the fenced partitions of a stopped broker, and accepts the loss in those of `accept_loss`.
 fn fenced(data_dir: &Path, accept_loss: &[String], json: bool, out: &mut impl Write) -> Result<()> {
     if !data_dir.is_dir() {
         bail!("{}: no such directory", data_dir.display());
     }
-    // A running broker would overwrite the checkpoint.
     let _lock = identity::lock(data_dir)?;
-    let Some(mut checkpoint) = checkpoints::read(data_dir)? else {
-        bail!("{}: there is no checkpoint; start and stop the broker once to write one", data_dir.display());
-    };
-
-    let mut fenced = Vec::new();
-    for (partition, state) in &mut checkpoint.partitions {
-        let Some(reason) = state.fenced.clone() else { continue };
-        let id = partition.to_string();
-        let is_loss_accepted = accept_loss.iter().any(|name| name == "all" || *name == id);
-        if is_loss_accepted {
-            // A file that is too short would fence the partition again.
-            Segments::of(data_dir, *partition, state.segments.clone()).restore_lengths()?;
-            state.accept_loss();
-        }
-        fenced.push(Fenced { id, reason, is_loss_accepted });
-    }
-
-    let has_changed = fenced.iter().any(|partition| partition.is_loss_accepted);
-    if has_changed {
-        // The newest feature level is safe here: the checkpoint contains only what the cluster's level has allowed.
-        durable::replace(data_dir, CHECKPOINT_FILE, &checkpoint.encode(FEATURE_LEVEL))?;
-    }
+    let is_selected =
+        |id: TopicIdPartition| accept_loss.iter().any(|name| name == "all" || *name == id.to_string());
+    let fenced = accept_losses(data_dir, is_selected)?;
 
     print_fenced(&fenced, json, out)?;
-    if !has_changed && !accept_loss.is_empty() {
+    if !accept_loss.is_empty() && !fenced.iter().any(|partition| is_selected(partition.id)) {
         bail!("none of the selected partitions is fenced");
     }
     Ok(())
@@ -299,7 +271,8 @@ fn print_fenced(fenced: &[Fenced], json: bool, out: &mut impl Write) -> Result<(
     if json {
         let mut partitions = Vec::new();
         for Fenced { id, reason, is_loss_accepted } in fenced {
-            partitions.push(json!({ "partition": id, "accepted": is_loss_accepted, "reason": reason }));
+            partitions
+                .push(json!({ "partition": id.to_string(), "accepted": is_loss_accepted, "reason": reason }));
         }
         return Ok(writeln!(out, "{:#}", Value::from(partitions))?);
     }

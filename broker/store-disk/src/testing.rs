@@ -109,6 +109,8 @@ pub struct TestStorage {
     metrics: Arc<StorageMetrics>,
     running: Option<Running>,
     pub runtime: Runtime,
+    /// The test damages a partition that has no other replica.
+    pub may_be_fenced: bool,
 }
 
 impl Default for TestStorage {
@@ -144,6 +146,7 @@ impl TestStorage {
             metrics: Arc::default(),
             running: None,
             runtime,
+            may_be_fenced: false,
         };
         let founding =
             [MetadataRecord::Cluster { cluster_id: "c".to_string() }, MetadataRecord::FeatureLevel { level }];
@@ -486,11 +489,17 @@ impl TestStorage {
 
     /// A clean stop, and a start.
     pub fn restart(&mut self) {
+        self.restart_after(|_| {});
+    }
+
+    /// The same, with an offline tool on the data directory in between.
+    pub fn restart_after(&mut self, tool: impl FnOnce(&Path)) {
         let mut running = self.running.take().unwrap();
         running.logs.stop();
         running.writer.checkpoint(CheckpointKind::WithSegments).unwrap();
         let dir = running.dir.clone();
         drop(running);
+        tool(&dir.join("data"));
         self.open(dir);
     }
 
@@ -560,7 +569,7 @@ impl TestStorage {
         disk.clock = Box::new(move || clock.load(Ordering::Relaxed).into());
         let disk = Arc::new(disk);
         let logs = LogManager::open(BROKER, disk.clone(), recovered, &self.image).unwrap();
-        assert_eq!(logs.fenced().len(), logs.damaged().len(), "only tests with replicas damage anything");
+        assert!(self.may_be_fenced || logs.fenced().len() == logs.damaged().len(), "{:?}", logs.fenced());
         let writer = SegmentWriter::new(disk.clone(), logs.partitions.clone());
         let cleaner = Cleaner::new(disk.clone(), logs.partitions.clone(), self.metrics.cleaner.clone());
         self.running = Some(Running { dir, logs, disk, writer, cleaner, failure });
@@ -574,6 +583,7 @@ impl TestStorage {
             listeners: Vec::new(),
             rack: None,
             damaged: Default::default(),
+            losses: Default::default(),
             log_dir: None,
             start: None,
             is_restored: false,

@@ -96,8 +96,8 @@ pub async fn committed(
     reader: &Arc<dyn PartitionHandle>,
     is_needed: impl Fn() -> bool,
 ) -> Result<Offset, ReadError> {
-    // A log that has to continue at the end of the tier does not know its own end yet.
-    while reader.awaits_tier() {
+    // A log that has to continue at the end of the tier, or to replace lost markers, does not know its own end yet.
+    while reader.awaits_tier() || reader.awaits_coordinators() {
         if !is_needed() {
             return Err(ReadError::NotLeader);
         }

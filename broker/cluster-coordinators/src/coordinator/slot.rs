@@ -39,6 +39,7 @@ use super::{Answered, Machine, Origin, Outcome, Parts, Record, Term, Transaction
 
 /// How long to wait before another attempt to load a partition.
 const RETRY_LOAD_AFTER: Duration = Duration::from_secs(5);
+const FENCE_CHECKED_EVERY: Duration = Duration::from_millis(100);
 /// How long to wait before a partition is loaded again after a failed write.
 const RELOAD_AFTER: Duration = Duration::from_millis(100);
 /// The maximum size of a record in a batch in addition to its key and value: lengths, timestamp, offset.
@@ -169,9 +170,20 @@ impl<M: Machine> Slot<M> {
                         "cannot load {}, retrying: {why}",
                         M::MANAGES
                     );
-                    tokio::time::sleep(RETRY_LOAD_AFTER).await;
+                    self.wait_to_retry().await;
                 }
             }
+        }
+    }
+
+    /// A fenced log is often rebuilt within moments, and can be loaded then.
+    async fn wait_to_retry(&self) {
+        let deadline = tokio::time::Instant::now() + RETRY_LOAD_AFTER;
+        if !self.log.is_fenced() {
+            return tokio::time::sleep_until(deadline).await;
+        }
+        while self.log.is_fenced() && tokio::time::Instant::now() < deadline {
+            tokio::time::sleep(FENCE_CHECKED_EVERY).await;
         }
     }
 

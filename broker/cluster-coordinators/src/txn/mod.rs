@@ -9,6 +9,7 @@ mod answers;
 pub mod backoff;
 pub mod batches;
 pub mod end_marker;
+mod inquiry;
 mod markers;
 pub mod remote;
 pub mod verifier;
@@ -413,6 +414,11 @@ impl Machine for Shard {
         value: Option<&[u8]>,
     ) -> Result<(), RecordError> {
         Shard::replay_at(self, at_ms, key, value)
+    }
+
+    fn metadata(&mut self, _: Now, image: Arc<MetadataImage>) -> Outcome<Shard> {
+        self.set_feature_level(image.feature_level());
+        Outcome::default()
     }
 
     fn loaded(&mut self, now: Now) -> Outcome<Shard> {

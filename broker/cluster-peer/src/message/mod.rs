@@ -31,7 +31,7 @@ use self::quorum::{QuorumRequest, QuorumResponse};
 use self::raft::NodeId;
 use self::replication::{CatchUpRequest, ReplicateRequest, ReplicateResponse};
 use self::share::ShareRequest;
-use self::transactions::{TransactionAnswers, TransactionBatch};
+use self::transactions::{Inquiry, InquiryAnswer, TransactionAnswers, TransactionBatch};
 use super::{Channel, Part, Purpose};
 
 /// A request with the number that its answer will have.
@@ -64,6 +64,8 @@ pub enum PeerRequest {
     CatchUp(CatchUpRequest),
     /// For coordinators of transactional ids, and leaders of partitions.
     Transactions(TransactionBatch),
+    /// For coordinators of transactional ids, after a loss was accepted. From feature level 14 on.
+    Inquiry(Inquiry),
     /// Asks for the sizes of the broker's replicas. From feature level 3 on.
     Sizes(Vec<TopicIdPartition>),
     /// A damaged replica asks for records. From feature level 3 on.
@@ -110,6 +112,7 @@ pub enum PeerResponse {
     Voters(Quorum),
     Heartbeat(Result<HeartbeatAnswer, ControllerError>),
     Transactions(TransactionAnswers),
+    Inquiry(InquiryAnswer),
     Replicated(ReplicateResponse),
     /// In bytes, in the order of the request.
     Sizes(Vec<u64>),
@@ -144,6 +147,7 @@ impl PeerRequest {
             Heartbeat(_) => Some(Part::Controller),
             Replicate(_) | CatchUp(_) | Repair(_) | LogReports(_) => Some(Part::Replication),
             Transactions(_)
+            | Inquiry(_)
             | Sizes(_)
             | Unread(_)
             | Report
@@ -181,9 +185,8 @@ impl PeerRequest {
             PeerRequest::Transactions(_) | PeerRequest::Relay(_) | PeerRequest::Sizes(_) => Purpose::Clients,
             PeerRequest::Unread(_) | PeerRequest::Report | PeerRequest::LogReports(_) => Purpose::Clients,
             PeerRequest::UploadLag { .. } | PeerRequest::Link(_) | PeerRequest::Share(_) => Purpose::Clients,
-            PeerRequest::Balance(_) | PeerRequest::FilteredReport(_) | PeerRequest::Group { .. } => {
-                Purpose::Clients
-            }
+            PeerRequest::Balance(_) | PeerRequest::FilteredReport(_) => Purpose::Clients,
+            PeerRequest::Group { .. } | PeerRequest::Inquiry(_) => Purpose::Clients,
             PeerRequest::Ping | PeerRequest::Voters | PeerRequest::Controller(_) | PeerRequest::Join(_) => {
                 Purpose::Control
             }

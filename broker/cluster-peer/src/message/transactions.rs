@@ -4,7 +4,7 @@
 use chronik_base_protocol::ids::{LeaderEpoch, TopicId, Uuid};
 use chronik_logic_coordinators::txn::Producer;
 use chronik_logic_data::feature_level::INTEGRITY_LEVEL;
-use chronik_logic_data::log::EndMarker;
+use chronik_logic_data::log::{EndMarker, NotAborted, Transactor};
 use chronik_logic_data::metadata::MetadataImage;
 use serde::{Deserialize, Serialize};
 
@@ -97,4 +97,23 @@ pub enum TransactionAnswer {
     Include(Result<Vec<bool>, i16>),
     /// Success if the marker is committed.
     End(Result<(), i16>),
+}
+
+/// Asks a broker's coordinator about transactions whose markers a partition may have lost.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Inquiry {
+    pub topic: String,
+    pub partition: i32,
+    pub producers: Vec<Transactor>,
+    /// The partitions of `__transaction_state` to ask. Any may have a producer, since only its transactional id tells which.
+    pub shards: Vec<i32>,
+}
+
+/// The answer to an [`Inquiry`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InquiryAnswer {
+    /// The producers that a shard has. With `None`, a transaction may have been aborted.
+    pub known: Vec<(Transactor, Option<NotAborted>)>,
+    /// The shards that have not answered.
+    pub silent: Vec<i32>,
 }

@@ -22,14 +22,15 @@ use chronik_logic_data::metadata::{
     BrokerRegistration, ConfigResource, DiskStart, EarlyAcks, Kept, Listener, LogDir, MetadataImage,
     MetadataRecord,
 };
+use chronik_logic_data::reports::Losses;
 use chronik_logic_data::simulated_bug;
 use kafka_protocol::error::ResponseError;
 use serde::{Deserialize, Serialize};
 
 use super::ControllerError;
 use super::replicas::{
-    ENTRY_PARTITIONS_MAX, Located, NewEpoch, all_partitions, elect_missing, is_active, partition_changes,
-    unclean_election, with_isr, with_leader, without_records_of,
+    ENTRY_PARTITIONS_MAX, Located, NewEpoch, Unclean, all_partitions, elect_missing, is_active,
+    partition_changes, unclean_election, with_isr, with_leader, without_records_of,
 };
 
 /// The registration request of a broker that has started and has recovered its logs.
@@ -47,6 +48,10 @@ pub struct Registration {
     /// Partitions whose logs have lost records here. Their other replicas are to lead them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub damaged: BTreeMap<TopicId, Vec<i32>>,
+    /// From [`LOSSES_LEVEL`](chronik_logic_data::feature_level::LOSSES_LEVEL) on: its fenced partitions, also those without
+    /// other replicas.
+    #[serde(default, skip_serializing_if = "Losses::is_empty")]
+    pub losses: Losses,
     #[serde(default)]
     pub log_dir: Option<LogDir>,
     #[serde(default)]
@@ -215,7 +220,11 @@ impl Restart<'_> {
             next.early_acks.reduce(id, Kept::Flushed);
         }
 
-        let is_damaged = request.damaged.get(&topic.id).is_some_and(|numbers| numbers.contains(&number));
+        let is_among = |partitions: &BTreeMap<TopicId, Vec<i32>>| {
+            partitions.get(&topic.id).is_some_and(|numbers| numbers.contains(&number))
+        };
+        let is_accepted = is_among(&request.losses.accepted);
+        let is_damaged = is_accepted || is_among(&request.damaged);
         // A damaged log is given up unless it is the last one that may be elected.
         let is_dispensable = next.has_candidate_besides(id) || !p.is_candidate(id);
         // A disk that was restored from a backup yields to any other replica: even one that was out of sync may have more.
@@ -226,12 +235,13 @@ impl Restart<'_> {
             || (request.is_restored && has_other_replicas())
         {
             next = without_records_of(next, id);
-        } else if is_damaged {
-            // No other replica may be elected, so the partition continues with this log. Forgetting the early
-            // acknowledgements makes the replica eligible although it may lack some of their records.
+        } else if is_damaged && !is_among(&request.losses.unresolved) {
+            // No other replica may be elected, so the partition continues with this log. (While it is fenced, it may still get
+            // its records back.) Forgetting the early acknowledgements makes the replica eligible although it may lack some.
             next.early_acks = EarlyAcks::default();
             // Replicas that were out of sync may have the records that this one has lost.
-            unclean_elections.extend(unclean_election(image, (topic, number, p)));
+            let cause = if is_accepted { Unclean::AcceptedLoss } else { Unclean::Other };
+            unclean_elections.extend(unclean_election(image, (topic, number, p), cause));
         }
 
         let may_lead = |other| if other == id { is_alone } else { is_active(image, other) };

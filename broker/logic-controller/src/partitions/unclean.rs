@@ -10,7 +10,7 @@ use kafka_protocol::error::ResponseError;
 use super::isr::{decide_each, locate, reject};
 use crate::placement::layout;
 use crate::replicas::{
-    ENTRY_PARTITIONS_MAX, Located, NewEpoch, is_active, partition_change, unclean_election,
+    ENTRY_PARTITIONS_MAX, Located, NewEpoch, Unclean, is_active, partition_change, unclean_election,
     without_records_of,
 };
 use crate::{ControllerError, IsrResults, Layout};
@@ -31,7 +31,7 @@ fn kept_replicas(p: &PartitionImage) -> Vec<BrokerId> {
 pub(crate) fn elect_uncleanly(
     image: &MetadataImage,
     (topic, number, current): Located<'_>,
-    mut p: PartitionImage,
+    p: PartitionImage,
     leader: BrokerId,
 ) -> Result<Vec<MetadataRecord>, ControllerError> {
     // If the leader may have lost records that were acknowledged early, a comparison finds the longest log instead.
@@ -43,7 +43,17 @@ pub(crate) fn elect_uncleanly(
         let away = current.early_acks.former_with_records().filter(|id| !is_active(image, *id));
         return compare_without(image, (topic, number, current), away);
     }
+    make_only_member(image, (topic, number, current), p, leader, Unclean::Other)
+}
 
+/// The records that make `leader` the only member of the ISR, with nobody else eligible.
+fn make_only_member(
+    image: &MetadataImage,
+    (topic, number, current): Located<'_>,
+    mut p: PartitionImage,
+    leader: BrokerId,
+    cause: Unclean,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
     // The move would count as complete, and delete the records that the leader lacks.
     if !p.is_candidate(leader) && p.removing().any(|id| p.is_candidate(id)) {
         let kept = kept_replicas(&p);
@@ -51,7 +61,8 @@ pub(crate) fn elect_uncleanly(
         p.reassignment = None;
     }
 
-    let unclean = unclean_election(image, (topic, number, current)).filter(|_| !current.is_candidate(leader));
+    let unclean =
+        unclean_election(image, (topic, number, current), cause).filter(|_| !current.is_candidate(leader));
     let next =
         PartitionImage { leader, isr: vec![leader], elr: Vec::new(), early_acks: EarlyAcks::default(), ..p };
     Ok(unclean
@@ -79,7 +90,7 @@ fn compare_without(
             next.early_acks.reduce(*id, Kept::Flushed);
         }
     }
-    Ok(unclean_election(image, located)
+    Ok(unclean_election(image, located, Unclean::Other)
         .into_iter()
         .chain(partition_change(topic, number, p, next, NewEpoch::IfNeeded)?)
         .collect())
@@ -111,6 +122,35 @@ pub(crate) fn elect_where_enabled<'a>(
         records.extend(elect_uncleanly(image, located, located.2.clone(), leader)?);
     }
     Ok(records)
+}
+
+/// Lets `successor` lead a partition of which the damaged replica on broker `damaged` is the last candidate.
+///
+/// # Errors
+/// If it is not the last one, or the successor is no running replica.
+pub fn replace_damaged(
+    image: &MetadataImage,
+    id: TopicIdPartition,
+    damaged: BrokerId,
+    successor: BrokerId,
+) -> Result<Vec<MetadataRecord>, ControllerError> {
+    let located @ (.., p) = locate(image, id)?;
+    if !p.is_candidate(damaged) || p.has_candidate_besides(damaged) {
+        let why =
+            format!("The partition does not wait for broker {damaged}: another replica leads, or will lead.");
+        return reject(ResponseError::ElectionNotNeeded, why);
+    }
+    if successor == damaged || !p.replicas.contains(&successor) {
+        let why = format!("Broker {successor} has no other replica of the partition.");
+        return reject(ResponseError::InvalidRequest, why);
+    }
+    if !is_active(image, successor) {
+        return reject(
+            ResponseError::EligibleLeadersNotAvailable,
+            format!("Broker {successor} is not running."),
+        );
+    }
+    make_only_member(image, located, p.clone(), successor, Unclean::AcceptedLoss)
 }
 
 /// Gives up the records that only stopped brokers have, or only the broker `lost`. Each of these partitions continues
@@ -197,15 +237,18 @@ fn continue_empty<'a>(
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use chronik_base_protocol::ids::{DiskUuid, Uuid};
     use chronik_logic_data::internal_topics::TRANSACTIONS_TOPIC;
     use chronik_logic_data::metadata::ConfigResource;
     use chronik_logic_data::metadata::config::UNCLEAN_ELECTION;
+    use chronik_logic_data::reports::Losses;
 
     use super::*;
     use crate::testing::{
-        apply, brokers, founded_at, in_sync, partition, reassigned, registration, replicated, settled, shown,
-        stopped, with_setting,
+        apply, brokers, founded_at, in_sync, partition, reassigned, registered, registration, replicated,
+        settled, shown, stopped, with_setting,
     };
     use crate::{Registration, register_broker};
 
@@ -233,6 +276,38 @@ mod tests {
             assert_eq!(shown(&after), "on 12, in sync 2, led by 2");
             assert_eq!(partition(&after).unclean_epoch, Some(partition(&after).leader_epoch));
         }
+    }
+
+    #[test]
+    fn a_damaged_last_replica_has_an_unclean_election_only_when_its_loss_is_accepted() {
+        let image = offline(&brokers(2), &[1, 2]);
+        let damaged = BTreeMap::from([(image.topic("t").unwrap().id, vec![0])]);
+        let restarted = |losses| {
+            let request = Registration { damaged: damaged.clone(), losses, ..registration(1) };
+            let after = settled(&registered(&image, &request));
+            (partition(&after).unclean_epoch.is_some(), partition(&after).is_loss_accepted)
+        };
+        assert_eq!(restarted(Losses { unresolved: damaged.clone(), ..Losses::default() }), (false, false));
+        assert_eq!(restarted(Losses { accepted: damaged.clone(), ..Losses::default() }), (true, true));
+        assert_eq!(restarted(Losses::default()), (true, false), "below the feature level");
+    }
+
+    #[test]
+    fn only_the_last_candidate_is_replaced_and_only_by_a_running_replica() {
+        let all_in_sync = replicated(&brokers(4), "t", &[1, 2, 3], 1);
+        let alone = stopped(&in_sync(&all_in_sync, &[1]), 3);
+        let id = TopicIdPartition { topic_id: alone.topic("t").unwrap().id, partition: 0 };
+        let replaced = |image: &MetadataImage, successor| {
+            let records = replace_damaged(image, id, BrokerId(1), BrokerId(successor)).map_err(|e| e.code)?;
+            Ok(apply(image, &records))
+        };
+
+        assert_eq!(replaced(&all_in_sync, 2).err(), Some(ResponseError::ElectionNotNeeded));
+        assert_eq!(replaced(&alone, 3).err(), Some(ResponseError::EligibleLeadersNotAvailable));
+        assert_eq!(replaced(&alone, 4).err(), Some(ResponseError::InvalidRequest));
+        let after = replaced(&alone, 2).unwrap();
+        assert_eq!(shown(&after), "on 123, in sync 2, led by 2");
+        assert!(partition(&after).is_loss_accepted);
     }
 
     #[test]

@@ -101,6 +101,7 @@ fn check_can_register(image: &MetadataImage, request: &Join) -> Result<(), Contr
         listeners: Vec::new(),
         rack: None,
         damaged: Default::default(),
+        losses: Default::default(),
         log_dir: None,
         start: None,
         is_restored: false,

@@ -79,6 +79,7 @@ fn decide(image: &MetadataImage, op: &Op, fresh: &mut dyn FnMut() -> TopicId) ->
                 }],
                 rack: (*id > 1).then(|| "r".to_string()),
                 damaged: Default::default(),
+                losses: Default::default(),
                 log_dir: None,
                 start: None,
                 is_restored: false,

@@ -12,7 +12,7 @@ use super::transaction::{State, Transaction};
 use super::{Markers, Record, Step, Timers, Transactions, TxnConfig, record};
 use crate::coordinator::{for_log, own};
 
-/// How much the record may still grow until the transaction is complete: by a next producer id.
+/// How much the record may still grow until the transaction is complete: by a next producer id, and two epochs.
 const GROWTH_BYTES: usize = 32;
 
 pub(super) struct Context<'a> {
@@ -37,8 +37,9 @@ impl Context<'_> {
         &mut self,
         transactions: &mut Transactions,
         id: &StrBytes,
-        transaction: Transaction,
+        mut transaction: Transaction,
     ) -> Result<(), ResponseError> {
+        transaction.not_aborted_since.take_if(|_| !self.config.tracks_aborts);
         let record = Record { key: record::key(id), value: Some(transaction.encode()) };
         let may_grow = matches!(transaction.state, State::Empty | State::Ongoing);
         if may_grow && record.size() + GROWTH_BYTES > self.config.max_batch_bytes {

@@ -79,8 +79,12 @@ pub(super) fn init_producer_id(
         Err(fenced) => return Some(Err(fenced)),
     };
 
+    // A retry gets an epoch that may have been used already.
+    let same_id_since = transaction.not_aborted_since.filter(|_| producer.id == transaction.producer.id);
+    let not_aborted_since = same_id_since.or((producer != transaction.producer).then_some(producer.epoch));
     let renewed = Transaction {
         producer,
+        not_aborted_since,
         previous_id: transaction.producer.id,
         last_epoch,
         timeout_ms,

@@ -21,6 +21,8 @@ mod transaction;
 use chronik_base_protocol::ids::{ProducerEpoch, ProducerId};
 use chronik_logic_data::clock::Now;
 use chronik_logic_data::expired::Expired;
+use chronik_logic_data::feature_level::LOSSES_LEVEL;
+use chronik_logic_data::log::{NotAborted, Transactor};
 use context::Context;
 use expiry::Timer;
 use kafka_protocol::error::ResponseError;
@@ -51,6 +53,8 @@ pub struct TxnConfig {
     pub max_batch_bytes: usize,
     /// See [`Limits::has_room`].
     pub has_room: bool,
+    /// Whether the feature level allows the records to say since when a producer has aborted nothing.
+    pub tracks_aborts: bool,
 }
 
 impl Default for TxnConfig {
@@ -62,6 +66,7 @@ impl Default for TxnConfig {
             remove_expired_interval_ms: 3_600_000,
             max_batch_bytes: 1_048_576,
             has_room: true,
+            tracks_aborts: false,
         }
     }
 }
@@ -134,6 +139,11 @@ pub enum Call {
         /// Only transactions that have been running for longer than this, unless negative (KIP-994).
         duration_ms: i64,
     },
+    /// Asks about the transactions of these producers in a partition that may have lost their markers.
+    Inquire {
+        producers: Vec<Transactor>,
+        partition: (TopicName, i32),
+    },
     /// The markers returned by a step are durable in all of its partitions that still exist.
     MarkersWritten {
         transactional_id: StrBytes,
@@ -154,6 +164,8 @@ pub enum Answer {
     NeedsProducerId,
     Describe(Described),
     List(Vec<Listed>),
+    /// The producers that this shard has. With `None`, a transaction may have been aborted.
+    Inquire(Vec<(Transactor, Option<NotAborted>)>),
     MarkersWritten,
 }
 
@@ -216,6 +228,10 @@ impl Shard {
     pub fn set_limits(&mut self, limits: Limits) {
         self.config.max_batch_bytes = limits.batch_bytes_max;
         self.config.has_room = limits.has_room;
+    }
+
+    pub fn set_feature_level(&mut self, level: u16) {
+        self.config.tracks_aborts = level >= LOSSES_LEVEL;
     }
 
     /// About how much memory the transactional ids take, without the partitions of open transactions.
@@ -311,6 +327,9 @@ impl Shard {
             Call::Describe(id) => Answer::Describe(describe::describe(transactions, id)),
             Call::List { states, producer_ids, duration_ms } => {
                 Answer::List(describe::list(transactions, &states, &producer_ids, duration_ms, &ctx.now))
+            }
+            Call::Inquire { producers, partition } => {
+                Answer::Inquire(describe::inquire(transactions, &producers, &partition))
             }
 
             // This comes from the coordinator itself, when all partitions have committed their markers.

@@ -23,6 +23,8 @@ const NEXT_PRODUCER_ID: u32 = 1;
 const CLIENT_TRANSACTION_VERSION: u32 = 2;
 /// Chronik's own. Kafka and older versions skip it, and then take a producer with this epoch for a fenced one.
 const LAST_PRODUCER_EPOCH: u32 = 10_000;
+/// Chronik's own, too. A version that skips it also drops it, so it is never outdated.
+const NOT_ABORTED_SINCE: u32 = 10_001;
 
 /// The value for missing ids and times.
 const NONE: i64 = -1;
@@ -70,6 +72,7 @@ impl Transaction {
         let next = self.next_id.map_or(NONE, |id| id.0).to_be_bytes();
         let version = self.version.0.to_be_bytes();
         let last_epoch = self.last_epoch.map(|epoch| epoch.0.to_be_bytes());
+        let not_aborted_since = self.not_aborted_since.map(|epoch| epoch.0.to_be_bytes());
         let mut tagged: Vec<(u32, &[u8])> = vec![(PREVIOUS_PRODUCER_ID, &previous)];
         if self.next_id.is_some() {
             tagged.push((NEXT_PRODUCER_ID, &next));
@@ -79,6 +82,9 @@ impl Transaction {
         }
         if let Some(last_epoch) = &last_epoch {
             tagged.push((LAST_PRODUCER_EPOCH, last_epoch));
+        }
+        if let Some(epoch) = &not_aborted_since {
+            tagged.push((NOT_ABORTED_SINCE, epoch));
         }
         writer.tagged(&tagged);
         writer.finish()
@@ -101,12 +107,14 @@ impl Transaction {
         let mut next = NONE;
         let mut version = 0;
         let mut last_epoch = None;
+        let mut not_aborted_since = None;
         reader.tagged(|tag, field| {
             match tag {
                 PREVIOUS_PRODUCER_ID => previous = field.i64()?,
                 NEXT_PRODUCER_ID => next = field.i64()?,
                 CLIENT_TRANSACTION_VERSION => version = field.i16()?,
                 LAST_PRODUCER_EPOCH => last_epoch = Some(ProducerEpoch(field.i16()?)),
+                NOT_ABORTED_SINCE => not_aborted_since = Some(ProducerEpoch(field.i16()?)),
                 _ => {}
             }
             Ok(())
@@ -123,6 +131,7 @@ impl Transaction {
             started_ms,
             updated_ms,
             version: TransactionVersion(version),
+            not_aborted_since,
         })
     }
 }

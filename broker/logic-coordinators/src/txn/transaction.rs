@@ -130,6 +130,9 @@ pub(super) struct Transaction {
     pub started_ms: Option<i64>,
     pub updated_ms: i64,
     pub version: TransactionVersion,
+    /// No transaction of this producer id was aborted from this epoch on; `None` if that is not known of any. It decides
+    /// transactions whose markers a partition has lost.
+    pub not_aborted_since: Option<ProducerEpoch>,
 }
 
 impl Transaction {
@@ -146,6 +149,7 @@ impl Transaction {
             started_ms: None,
             updated_ms: now_ms,
             version: TransactionVersion::V0,
+            not_aborted_since: None,
         }
     }
 
@@ -161,9 +165,13 @@ impl Transaction {
         next_id: Option<ProducerId>,
         now_ms: i64,
     ) {
+        if !commit {
+            self.not_aborted_since = None;
+        }
         if version.bumps_epoch() {
             self.last_epoch = Some(self.producer.epoch.min(ProducerEpoch(LAST_EPOCH)));
             self.producer.epoch = next_epoch(self.producer.epoch);
+            self.not_aborted_since.get_or_insert(self.producer.epoch);
         }
         if self.state != State::Ongoing {
             // An empty transaction: it starts and ends now.
@@ -202,7 +210,9 @@ impl Transaction {
     pub fn complete(&mut self, commit: bool, now_ms: i64) {
         self.previous_id = self.producer.id;
         self.producer = self.producer_after_completion();
-        self.next_id = None;
+        if self.next_id.take().is_some() {
+            self.not_aborted_since = Some(self.producer.epoch);
+        }
         self.state = State::completed(commit);
         self.partitions = Partitions::default();
         self.updated_ms = now_ms;

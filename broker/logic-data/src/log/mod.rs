@@ -8,18 +8,20 @@
 //! 1. Basic types: `codec`, `writers`, `removals`, `early`, `stretch`.
 //! 2. Where records are: [`tail`], `sealed`, [`read`], `tiered`.
 //! 3. What is known about them: [`leader_epochs`], `transactions`, [`producer_state`], `producer_snapshot`,
-//!    `producer_budget`, `undo`, `truncation`.
+//!    `producer_budget`, `undo`, `truncation`, `loss`, `rebuild`.
 //! 4. [`partition_log`]: the [`PartitionLog`], which is made of these parts.
 //! 5. The work around a log: `segment_write`, [`retention`], and [`replica`] with the requests that wait.
 
 mod codec;
 mod early;
 pub mod leader_epochs;
+mod loss;
 pub mod partition_log;
 mod producer_budget;
 mod producer_snapshot;
 pub mod producer_state;
 pub mod read;
+mod rebuild;
 mod removals;
 pub mod replica;
 pub mod retention;
@@ -39,6 +41,7 @@ pub use chronik_base_protocol::record_batch::EndMarker;
 pub use codec::SnapshotError;
 pub use early::EarlyLimit;
 pub use leader_epochs::{EpochStart, LeaderEpochs};
+pub use loss::{Hole, Loss, SegmentsEnd};
 pub use partition_log::{
     Advanced, AppendError, Appended, LogError, PartitionLog, Recovered, Replicated, ReplicationError,
 };
@@ -48,6 +51,7 @@ pub use read::{
     FirstBatch, OffsetOutOfRange, ReadPlan, ReadRequest, ReadUpTo, TimestampAndOffset, TimestampPlan,
     find_timestamp,
 };
+pub use rebuild::{Hidden, NotAborted, Rebuild, Transactor};
 pub use removals::Removals;
 pub use replica::{Closed, Effect, Replica, Until};
 pub use segment_write::{SegmentBatches, SegmentWriteProgress};

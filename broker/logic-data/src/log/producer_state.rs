@@ -308,6 +308,11 @@ impl ProducerStateMap {
         self.producers.get(&id).is_some_and(|known| known.ongoing.is_some() && known.epoch == epoch)
     }
 
+    /// The first offset of a producer's ongoing transaction.
+    pub(super) fn transaction_start(&self, id: ProducerId) -> Option<Offset> {
+        self.producers.get(&id)?.ongoing
+    }
+
     /// The offset of a producer's last marker; -1 for none.
     pub fn marker_offset(&self, id: ProducerId) -> Offset {
         self.producers.get(&id).map_or(-1, |known| known.marker_offset)

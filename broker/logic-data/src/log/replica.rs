@@ -28,8 +28,8 @@ pub enum Until {
 /// Why a partition is not served.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Closed {
-    /// Records were lost because of damage. The partition is not served until an administrator accepts the loss, or the log
-    /// was replaced by that of another replica.
+    /// Records were lost because of damage. The partition is not served until they are found, an administrator accepts the
+    /// loss, or the log was replaced by that of another replica.
     Fenced(String),
     Deleted,
     /// The write-ahead log has failed, and the broker is shutting down.
@@ -490,6 +490,12 @@ impl<W> Replica<W> {
         {
             self.closed = None;
         }
+    }
+
+    /// Serves a fenced partition again, now that a checkpoint has its [rebuilt](PartitionLog::is_rebuilt) log.
+    pub fn lift_fence(&mut self) {
+        self.log.rebuild_checkpointed();
+        self.closed.take_if(|closed| matches!(closed, Closed::Fenced(_)));
     }
 
     /// Stops serving the partition. All requests that wait are dropped.

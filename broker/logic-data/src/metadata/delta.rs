@@ -197,8 +197,11 @@ impl<'a> MetadataDelta<'a> {
             R::WantedReplicas { topic_id, count } => self.set_wanted_replicas(*topic_id, *count)?,
             R::Partition { .. } => self.add_partition(record)?,
             R::PartitionChange { .. } => self.change_partition(record)?,
-            R::UncleanElection { topic_id, partition, leader_epoch } => {
-                self.edit_partition(*topic_id, *partition, |p| p.unclean_epoch = Some(*leader_epoch))?;
+            R::UncleanElection { topic_id, partition, leader_epoch, is_loss_accepted } => {
+                self.edit_partition(*topic_id, *partition, |p| {
+                    p.unclean_epoch = Some(*leader_epoch);
+                    p.is_loss_accepted = *is_loss_accepted;
+                })?;
             }
             R::LastLeader { topic_id, partition, broker_id } => {
                 self.edit_partition(*topic_id, *partition, |p| p.last_leader = Some(*broker_id))?;
@@ -505,6 +508,7 @@ impl MetadataDelta<'_> {
             leader_epoch: *leader_epoch,
             partition_epoch: *partition_epoch,
             unclean_epoch: None,
+            is_loss_accepted: false,
             is_manual: false,
         };
 

@@ -92,6 +92,9 @@ pub struct PartitionImage {
     pub partition_epoch: PartitionEpoch,
     /// The epoch of the last [unclean election](MetadataRecord::UncleanElection).
     pub unclean_epoch: Option<LeaderEpoch>,
+    /// That election has ended the fence of a damaged replica, at an administrator's request. The other replicas then set aside
+    /// what the leader lacks, whatever `unclean.leader.election.enable` is.
+    pub is_loss_accepted: bool,
     /// See [`MetadataRecord::ManualAssignment`].
     pub is_manual: bool,
 }
@@ -609,7 +612,13 @@ impl MetadataImage {
                     records.push(MetadataRecord::ManualAssignment { topic_id, partition, is_manual: true });
                 }
                 if let Some(leader_epoch) = p.unclean_epoch {
-                    records.push(MetadataRecord::UncleanElection { topic_id, partition, leader_epoch });
+                    let is_loss_accepted = p.is_loss_accepted;
+                    records.push(MetadataRecord::UncleanElection {
+                        topic_id,
+                        partition,
+                        leader_epoch,
+                        is_loss_accepted,
+                    });
                 }
             }
         }

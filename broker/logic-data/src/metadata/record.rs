@@ -330,6 +330,10 @@ pub enum MetadataRecord {
         topic_id: TopicId,
         partition: i32,
         leader_epoch: LeaderEpoch,
+        /// See [`PartitionImage::is_loss_accepted`](super::PartitionImage::is_loss_accepted). From
+        /// [`crate::feature_level::LOSSES_LEVEL`] on.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_loss_accepted: bool,
     },
     /// The broker that led a partition before it had no leader. Only in snapshots, from
     /// [`crate::feature_level::SAFE_DEFAULTS_LEVEL`] on.

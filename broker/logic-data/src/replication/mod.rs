@@ -29,7 +29,7 @@ pub use credit::Credit;
 pub use fetcher::{FETCHERS_MAX, Fetcher};
 pub use follower::{FollowError, Follower, Step};
 pub use leader::{IsrProposal, Leader};
-pub use repair::{RepairAnswer, RepairRequest};
+pub use repair::{RepairAnswer, RepairRequest, SourceLog};
 use serde::{Deserialize, Serialize};
 pub use throttle::{Throttle, Throttles};
 pub use window::Window;

@@ -2,18 +2,22 @@
 
 use std::ops::Range;
 
-use chronik_base_protocol::ids::{Offset, TopicIdPartition};
+use chronik_base_protocol::ids::{LeaderEpoch, Offset, TopicIdPartition};
 use serde::{Deserialize, Serialize};
 
 use crate::blob::Blob;
 
-/// Asks a leader or a follower for the first batches in a range of committed offsets.
+/// Asks a leader or a follower for the first batches in a range of offsets.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RepairRequest {
     pub partition: TopicIdPartition,
     pub offsets: Range<Offset>,
     /// The requester replaces its whole log. The source must have no damage, and the range no undecided transactions.
     pub is_whole_copy: bool,
+    /// The requester is fenced, and verifies the leader epoch of each batch. So the source also sends records that it does not
+    /// know to be committed, and answers although it is damaged itself. From [`crate::feature_level::LOSSES_LEVEL`] on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_fenced: bool,
 }
 
 /// The answer to a [`RepairRequest`].
@@ -24,4 +28,17 @@ pub struct RepairAnswer {
     pub batches: Blob,
     /// How far the log was compacted before and after they were read.
     pub cleaned_to: (Offset, Offset),
+    /// Only for a requester that [is fenced](RepairRequest::is_fenced).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<SourceLog>,
+}
+
+/// The log of a replica that was asked for records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SourceLog {
+    pub end: Offset,
+    /// The leader epoch of the first offset that was asked for.
+    pub epoch: Option<LeaderEpoch>,
+    /// It may lack records before its end, too.
+    pub is_damaged: bool,
 }

@@ -30,6 +30,7 @@ fn image(leader_epoch: i32, partition_epoch: i32, isr: &[i32]) -> PartitionImage
         partition_epoch: PartitionEpoch(partition_epoch),
         last_leader: None,
         unclean_epoch: None,
+        is_loss_accepted: false,
         is_manual: false,
     }
 }

@@ -17,7 +17,8 @@ use thiserror::Error;
 use crate::compaction::ClosedSegment;
 use crate::log::retention::Stretch;
 use crate::log::{
-    AbortedTransaction, Ended, LeaderEpochs, PartitionLog, ProducerStateMap, Removals, SnapshotError, UndoLog,
+    AbortedTransaction, Ended, LeaderEpochs, Loss, PartitionLog, ProducerStateMap, Removals, SegmentsEnd,
+    SnapshotError, UndoLog,
 };
 use crate::simulated_bug;
 
@@ -84,6 +85,15 @@ impl SegmentState {
         }
     }
 
+    /// The end of the last of these files that has nothing from `offset` on.
+    pub fn end_before(files: &[SegmentState], offset: Offset) -> SegmentsEnd {
+        let last = files.iter().rfind(|file| file.end_offset <= offset);
+        last.map_or_else(SegmentsEnd::default, |file| SegmentsEnd {
+            offset: file.end_offset,
+            bytes: file.bytes,
+        })
+    }
+
     /// The time from which its age is counted. Records with an unknown timestamp are as old as the last write.
     fn newest_ms(&self) -> i64 {
         if self.has_all_timestamps { self.max_timestamp } else { self.max_timestamp.max(self.written_ms) }
@@ -145,6 +155,8 @@ pub struct PartitionState {
     pub cleaned_to: Offset,
     /// Why the partition must not be served: records are known to be lost.
     pub fenced: Option<String>,
+    /// What a fenced partition lacks, if a start has found the damage.
+    pub loss: Option<Loss>,
     /// [`PartitionLog::is_incomplete`]
     pub incomplete: bool,
     /// `None` for a partition with one replica: everything in its log is committed.
@@ -229,6 +241,8 @@ struct Row {
     cleaned_to: Offset,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     fenced: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    loss: Option<Loss<String>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     high_watermark: Option<Offset>,
     /// As `aborted`, then the producer's epoch before the marker, and whether it committed the transaction.
@@ -379,6 +393,10 @@ impl Row {
     ) -> Result<PartitionState, CheckpointError> {
         let undo = from_hex(&self.undo).ok_or(CheckpointError::Hex(id))?;
         let producers = self.decode_producers(id, base)?;
+        let loss = match &self.loss {
+            Some(loss) => Some(loss.with_producers(producers_from_hex(id, &loss.producers)?)),
+            None => None,
+        };
 
         let mut leader_epochs = LeaderEpochs::default();
         for (epoch, start) in self.leader_epochs {
@@ -398,6 +416,7 @@ impl Row {
             aborted: self.aborted.into_iter().map(aborted).collect(),
             cleaned_to: self.cleaned_to,
             fenced: self.fenced,
+            loss,
             high_watermark: self.high_watermark,
             uncommitted: self.uncommitted.into_iter().map(uncommitted).collect(),
             truncated_at: WalPosition(self.truncated_at),
@@ -413,12 +432,10 @@ impl Row {
         id: TopicIdPartition,
         base: Option<PartitionState>,
     ) -> Result<Option<ProducerStateMap>, CheckpointError> {
-        let bytes = from_hex(&self.producers).ok_or(CheckpointError::Hex(id))?;
-        if bytes.is_empty() {
+        if self.producers.is_empty() {
             return Ok(None);
         }
-        let stored =
-            ProducerStateMap::decode(&bytes, usize::MAX).map_err(|e| CheckpointError::Producers(id, e))?;
+        let stored = producers_from_hex(id, &self.producers)?;
         let Some(gone) = &self.producers_gone else { return Ok(Some(stored)) };
 
         let before = base.and_then(|base| base.producers);
@@ -455,6 +472,10 @@ impl Row {
                 .collect(),
             cleaned_to: p.cleaned_to,
             fenced: p.fenced.clone(),
+            loss: p
+                .loss
+                .as_ref()
+                .map(|loss| loss.with_producers(to_hex(&loss.producers.encode(feature_level)))),
             high_watermark: p.high_watermark,
             uncommitted: p.uncommitted.iter().map(uncommitted_row).collect(),
             truncated_at: p.truncated_at.0,
@@ -487,6 +508,7 @@ impl PartitionState {
             aborted,
             cleaned_to,
             fenced: None,
+            loss: log.loss().cloned(),
             // A truncation that this checkpoint completes replaces it.
             incomplete: log.is_incomplete() && !log.is_being_replaced(),
             high_watermark: log.has_other_replicas().then(|| log.high_watermark()),
@@ -499,7 +521,11 @@ impl PartitionState {
 
     /// Serves the partition again, without the records that are lost. Other replicas may have them.
     pub fn accept_loss(&mut self) {
-        self.fenced = None;
+        match &mut self.loss {
+            // The broker lifts the fence when it has rebuilt the log.
+            Some(loss) => loss.is_accepted = true,
+            None => self.fenced = None,
+        }
         self.incomplete |= self.high_watermark.is_some();
 
         // The damage may be in the newest segment, so it is verified, and new records get another one.
@@ -513,6 +539,11 @@ impl PartitionState {
         let none = || ProducerStateMap::new(self.segment_end, max_producers);
         self.producers.clone().map_or_else(none, |producers| producers.with_limit(max_producers))
     }
+}
+
+fn producers_from_hex(id: TopicIdPartition, text: &str) -> Result<ProducerStateMap, CheckpointError> {
+    let bytes = from_hex(text).ok_or(CheckpointError::Hex(id))?;
+    ProducerStateMap::decode(&bytes, usize::MAX).map_err(|e| CheckpointError::Producers(id, e))
 }
 
 fn aborted(row: (ProducerId, Offset, Offset, Offset)) -> AbortedTransaction {

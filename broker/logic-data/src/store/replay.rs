@@ -2,9 +2,10 @@
 //!
 //! Replay skips what is in segments already, so the WAL may overlap with them. It adopts the segments that the items of
 //! [bypassed](crate::wal::bypass) runs vouch for, and verifies those runs. A partition that has lost records, or
-//! may have, is fenced: it is not served until an operator, or its other replicas, have resolved that.
+//! may have, is fenced: it is not served until its [`Loss`] is resolved.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use bytes::Bytes;
 use chronik_base_protocol::ids::{Offset, TopicIdPartition, WalPosition};
@@ -13,8 +14,10 @@ use chronik_base_protocol::record_batch::{Batches, Crc, EndMarker, NO_TIMESTAMP}
 use super::bypass_item::BypassItem;
 use super::checkpoint::{Checkpoint, PartitionState, SegmentState};
 use crate::log::{
-    EndedTransactions, LeaderEpochs, ProducerBudget, ProducerStateMap, Recovered, Run, UndoLog, WalSpan,
+    self, EndedTransactions, LeaderEpochs, Loss, ProducerBudget, ProducerStateMap, Recovered, Run,
+    SegmentsEnd, UndoLog, WalSpan,
 };
+use crate::simulated_bug;
 use crate::wal::format::{EntryKind, Item};
 use crate::wal::recovery::{FoundGroup, Hole, Row};
 
@@ -26,13 +29,16 @@ pub trait SegmentFiles {
     /// The reason why it cannot be read.
     fn read(&mut self, id: TopicIdPartition, segment: &SegmentState, from: u64) -> Result<Vec<u8>, String>;
 
-    /// The batches of a segment that a reader would find in spite of damage, without those of its `earlier` state.
-    fn intact_batches(
+    /// Verifies the batches that a segment has got since its `earlier` state.
+    ///
+    /// # Errors
+    /// What is damaged.
+    fn verify(
         &mut self,
         id: TopicIdPartition,
         segment: &SegmentState,
         earlier: &SegmentState,
-    ) -> Vec<Bytes>;
+    ) -> Result<(), String>;
 }
 
 /// One file in memory, for tests.
@@ -41,14 +47,15 @@ impl SegmentFiles for &[u8] {
         Ok(self.get(from as usize..).unwrap_or_default().to_vec())
     }
 
-    fn intact_batches(
+    fn verify(
         &mut self,
         _: TopicIdPartition,
-        _: &SegmentState,
+        segment: &SegmentState,
         earlier: &SegmentState,
-    ) -> Vec<Bytes> {
-        let added = self.get(earlier.bytes as usize..).unwrap_or_default();
-        Batches::new(added, Crc::Check).flatten().map(|(_, at)| Bytes::copy_from_slice(&added[at])).collect()
+    ) -> Result<(), String> {
+        let added =
+            self.get(earlier.bytes as usize..segment.bytes as usize).ok_or("the file is too short")?;
+        Batches::new(added, Crc::Check).find_map(Result::err).map_or(Ok(()), |e| Err(e.to_string()))
     }
 }
 
@@ -68,11 +75,16 @@ pub struct Replayed {
     pub segment_producers: ProducerStateMap,
     /// Why it must not be served.
     pub fenced: Option<String>,
+    /// What it lacks. `None` also if it is fenced for another reason, or an earlier version has fenced it.
+    pub loss: Option<Loss>,
     /// Whether records are missing that other replicas may have, if there are any.
     pub is_incomplete: bool,
     /// For a fenced partition: the runs found after its segments, possibly with gaps between them. They must be written
     /// to segments before the log is written again.
     pub salvaged: Vec<Run>,
+    /// For a fenced partition: the runs of the WAL that the damaged end of its segments should have, too. They must be saved
+    /// as well, since these segments may be unreadable.
+    pub second_copies: Vec<Run>,
     /// The runs that have bypassed the WAL, and are missing or damaged in their segments.
     pub damaged_runs: Vec<String>,
 }
@@ -83,6 +95,24 @@ impl Replayed {
         self.log.high_watermark = self.committed;
         self.log.has_other_replicas = true;
         self
+    }
+
+    /// Fences the partition because of a file that the checkpoint lists, unless it is fenced already.
+    pub fn fence(&mut self, why: String) {
+        if self.fenced.is_none() {
+            let intact = SegmentState::end_before(&self.segments, self.log.segment_end);
+            let producers = self.segment_producers.clone().reaching(self.log.segment_end);
+            self.loss = Some(Loss { is_end_unknown: self.is_incomplete, ..Loss::after(intact, producers) });
+            self.is_incomplete = true;
+            self.stop_serving(why);
+        }
+    }
+
+    /// A log's tail has no gaps. So the runs of a fenced partition go to segments first, and its log continues after them.
+    fn stop_serving(&mut self, why: String) {
+        self.fenced = Some(why);
+        self.salvaged = std::mem::take(&mut self.log.runs);
+        self.log.segment_end = self.log.log_end;
     }
 }
 
@@ -102,6 +132,10 @@ struct Partition {
     fenced: Option<String>,
     /// A damaged part of the WAL may have held records of this partition, and no later entry has shown otherwise.
     possible_loss: Option<String>,
+    /// The intact part and the holes so far. Without damage, the intact part grows with the segments.
+    loss: Loss,
+    /// Whether this replay has found damage.
+    is_damaged: bool,
     damaged_runs: Vec<String>,
 }
 
@@ -262,9 +296,7 @@ impl Replay {
                 EntryKind::Append | EntryKind::SegmentAppend
                     if item.last >= p.next && hole.start >= p.state.truncated_at =>
                 {
-                    let why = lost(hole.row, place, item);
-                    p.fenced.get_or_insert(why);
-                    p.next = item.last + 1;
+                    p.lose_run(item, lost(hole.row, place, item));
                 }
                 // A log start and a deletion are fully described by the directory, so they still apply.
                 EntryKind::LogStart => p.start_at(item.first, hole.end),
@@ -291,7 +323,10 @@ impl Partition {
         // Epochs after the segments may have no durable records, or may have been truncated. The WAL's entries restore them.
         let mut epochs = state.leader_epochs.clone();
         epochs.truncate_from_end(state.segment_end);
+        let intact = SegmentState::end_before(&state.segments, state.segment_end);
         Partition {
+            loss: Loss::after(intact, producers.clone().reaching(state.segment_end)),
+            is_damaged: false,
             checkpointed_end: state.segment_end,
             segment_producers: producers.clone(),
             producers,
@@ -330,7 +365,9 @@ impl Partition {
             return;
         }
         if item.last < self.next {
-            // Deleted, or in segments already. The producer state may not cover deleted batches yet.
+            // Deleted, or in segments already, like all that an earlier hole had. The producer state may not cover deleted
+            // batches yet.
+            self.possible_loss = None;
             self.apply(body);
             return;
         }
@@ -354,66 +391,100 @@ impl Partition {
         body: &[u8],
         files: &mut dyn SegmentFiles,
     ) {
+        if position < self.state.truncated_at {
+            return;
+        }
         // The checkpoint has all that such an item says, and its files may have been replaced or deleted since.
-        if position < self.state.truncated_at || item.last < self.next {
+        if item.last < self.next {
+            self.possible_loss = None;
             return;
         }
         let described = match BypassItem::decode(body) {
             Ok(described) => described,
-            Err(e) => return self.lose_run(item, &e.to_string()),
+            Err(e) => return self.lose_bypassed_run(item, &e.to_string()),
         };
 
         let newest_before = self.state.segments.last().cloned();
+        let follows_hole =
+            self.loss.holes.last().is_some_and(|hole| hole.offsets.end >= self.state.segment_end);
         self.adopt(&described);
         let run = files
             .read(item.tp, &described.segment, described.position)
             .and_then(|run| described.verify(&run).map(|()| run).map_err(|e| e.to_string()));
         match run {
             Ok(run) => _ = self.continue_with(item, &run),
-            Err(cause) => self.lose_run(item, &cause),
-        }
-        if self.fenced.is_some() {
-            self.apply_from_segments(item.tp, newest_before, files);
+            Err(cause) => self.lose_bypassed_run(item, &cause),
         }
 
-        // The earlier runs were written to the segments before this one.
+        // The earlier runs were written to the segments before this one. These copies now take the place of those in the WAL.
+        let copies = self.verify_copies(item.tp, newest_before, described.position, files);
+        if follows_hole || copies.is_err() {
+            self.loss.run_starts.push(SegmentsEnd { offset: item.first, bytes: described.position });
+        }
+        if let Err(cause) = copies {
+            self.found_damage(format!("a segment is damaged before offset {}: {cause}", item.first));
+        }
+
         self.state.segment_end = self.next;
         self.segment_producers = self.producers.clone().reaching(self.next);
+        if !self.is_damaged {
+            let intact = SegmentState::end_before(&self.state.segments, self.next);
+            self.loss = Loss::after(intact, self.segment_producers.clone());
+        }
     }
 
-    fn lose_run(&mut self, item: &Item, cause: &str) {
+    /// Verifies what the segments have between `newest_before`, their last file until now, and the run at `run_position` of
+    /// the newest file.
+    fn verify_copies(
+        &self,
+        id: TopicIdPartition,
+        newest_before: Option<SegmentState>,
+        run_position: u64,
+        files: &mut dyn SegmentFiles,
+    ) -> Result<(), String> {
+        let known_end = newest_before.as_ref().map_or(0, |file| file.end_offset);
+        let grown = self.state.segments.iter().rev().take_while(|file| file.end_offset > known_end);
+        for (age, file) in grown.enumerate() {
+            let copied =
+                SegmentState { bytes: if age == 0 { run_position } else { file.bytes }, ..file.clone() };
+            let earlier = newest_before.clone().filter(|earlier| earlier.base_offset == file.base_offset);
+            let earlier = earlier.unwrap_or_else(|| SegmentState::empty(file.base_offset));
+            if earlier.bytes < copied.bytes {
+                files.verify(id, &copied, &earlier)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn lose_bypassed_run(&mut self, item: &Item, cause: &str) {
         let Item { first, last, .. } = item;
         let why = format!(
             "offsets {first} to {last} were durable in a segment, and are missing or damaged: {cause}"
         );
-        self.fenced.get_or_insert_with(|| why.clone());
-        self.damaged_runs.push(why);
-        self.continue_with(item, &[]);
+        self.damaged_runs.push(why.clone());
+        self.lose_run(item, why);
     }
 
-    /// Rebuilds the state of producers and transactions from the segments that were just adopted. They may have intact batches
-    /// that replay has missed, and these are served once the loss is accepted. `newest_before` was the last file until then.
-    fn apply_from_segments(
-        &mut self,
-        id: TopicIdPartition,
-        newest_before: Option<SegmentState>,
-        files: &mut dyn SegmentFiles,
-    ) {
-        let start = self.state.segment_end;
-        self.producers = self.segment_producers.clone();
-        self.transactions.end_at(start);
-        self.undo = self.undo.below(start);
+    /// Continues after a run of which only the item is left.
+    fn lose_run(&mut self, item: &Item, why: String) {
+        let offsets = item.first.max(self.next)..item.last + 1;
+        self.continue_with(item, &[]);
+        self.loss.holes.push(log::Hole { offsets, has_epoch: true });
+        self.found_damage(why);
+    }
 
-        let applied = newest_before.filter(|file| file.end_offset <= start);
-        let grown: Vec<SegmentState> =
-            self.state.segments.iter().filter(|file| file.end_offset > start).cloned().collect();
-        for file in grown {
-            let earlier = applied.clone().filter(|earlier| earlier.base_offset == file.base_offset);
-            let earlier = earlier.unwrap_or_else(|| SegmentState::empty(file.base_offset));
-            for batch in files.intact_batches(id, &file, &earlier) {
-                self.apply(&batch);
-            }
-        }
+    /// Notes offsets of which not even an item is left.
+    fn lose_offsets(&mut self, offsets: Range<Offset>) {
+        let why = self.possible_loss.take().unwrap_or_else(|| {
+            format!("offsets {} to {} are missing from the write-ahead log", offsets.start, offsets.end - 1)
+        });
+        self.loss.holes.push(log::Hole { offsets, has_epoch: false });
+        self.found_damage(why);
+    }
+
+    fn found_damage(&mut self, why: String) {
+        self.fenced.get_or_insert(why);
+        self.is_damaged = true;
     }
 
     /// Takes over the files of an item, except those of which the checkpoint knows as much.
@@ -430,10 +501,7 @@ impl Partition {
     fn continue_with(&mut self, item: &Item, batches: &[u8]) -> i64 {
         // `item.first` may be below `next`: the log start may lie within a run.
         if item.first > self.next {
-            let why = self.possible_loss.take().unwrap_or_else(|| {
-                format!("offsets {} to {} are missing from the write-ahead log", self.next, item.first - 1)
-            });
-            self.fenced.get_or_insert(why);
+            self.lose_offsets(self.next..item.first);
         }
         // A possible loss is now resolved: either the offsets continue and nothing was lost, or the partition is fenced.
         self.possible_loss = None;
@@ -461,34 +529,52 @@ impl Partition {
         max_timestamp
     }
 
+    /// What the log lacks. A partition is not written while it is fenced, so no later start knows more than the first.
+    fn loss(&self) -> Option<Loss> {
+        if let Some(stored) = &self.state.loss {
+            let limit = self.producers.limit();
+            return Some(stored.with_producers(stored.producers.clone().with_limit(limit)));
+        }
+
+        let was_in_doubt = self.state.incomplete || self.state.fenced.is_some();
+        let is_end_unknown = self.possible_loss.is_some() || self.ends_below_committed() || was_in_doubt;
+        (self.is_damaged || self.possible_loss.is_some())
+            .then(|| Loss { is_end_unknown, ..self.loss.clone() })
+    }
+
+    fn ends_below_committed(&self) -> bool {
+        self.state.high_watermark.is_some_and(|committed| committed > self.next)
+    }
+
     /// The partition's state at the end of the WAL, as if it had no other replicas: all of its records count as committed.
     /// [`Replayed::with_other_replicas`] corrects that.
     fn finish(mut self) -> Replayed {
+        let loss = self.loss();
+
         // These have reached the segments together with a later run that has bypassed the WAL.
-        self.runs.retain(|run| run.last_offset >= self.state.segment_end);
+        let in_segments = self.runs.partition_point(|run| run.last_offset < self.state.segment_end);
+        let mut second_copies: Vec<Run> = self.runs.drain(..in_segments).collect();
+        second_copies.retain(|run| loss.as_ref().is_some_and(|loss| run.last_offset >= loss.intact.offset));
+        simulated_bug!(ReplayedRunsDiscarded => second_copies.clear());
 
         // A fence from the checkpoint is not new damage: the checkpoint says itself whether the log is incomplete.
-        let is_newly_fenced = self.fenced.is_some() && self.state.fenced.is_none();
-        let is_damaged = self.possible_loss.is_some() || is_newly_fenced;
-        let ends_below_committed = self.state.high_watermark.is_some_and(|committed| committed > self.next);
-        let fenced = self.fenced.or(self.possible_loss);
+        let is_newly_fenced = self.is_damaged && self.state.fenced.is_none();
+        let is_incomplete = self.possible_loss.is_some()
+            || is_newly_fenced
+            || self.ends_below_committed()
+            || self.state.incomplete;
 
         let log_start = self.log_start.min(self.next);
         // `committed` is the high watermark for `with_other_replicas`. Without other replicas, it is the end of the log.
         let checkpointed = self.state.high_watermark.unwrap_or(self.checkpointed_end);
         let committed = checkpointed.min(self.next).max(log_start);
 
-        // A log's tail has no gaps. So the runs of a fenced partition go to segments first, and its log continues after them.
-        let is_fenced = fenced.is_some();
-        let (runs, salvaged) = if is_fenced { (Vec::new(), self.runs) } else { (self.runs, Vec::new()) };
-        let segment_end = if is_fenced { self.next } else { self.state.segment_end.max(log_start) };
-
         // The producer state has to reach the end of the log, even if the last batches have had no producer.
         let producers = self.producers.reaching(self.next);
-        Replayed {
+        let mut replayed = Replayed {
             log: Recovered {
                 log_start,
-                segment_end,
+                segment_end: self.state.segment_end.max(log_start),
                 high_watermark: self.next,
                 has_other_replicas: false,
                 truncated_at: self.state.truncated_at,
@@ -498,17 +584,23 @@ impl Partition {
                 transactions: self.transactions,
                 undo: self.undo,
                 removals: self.state.removals,
-                runs,
+                runs: self.runs,
             },
             committed,
             segments: self.state.segments,
             checkpointed_end: self.checkpointed_end,
             cleaned_to: self.state.cleaned_to,
-            is_incomplete: is_damaged || ends_below_committed || self.state.incomplete,
+            is_incomplete,
             segment_producers: self.segment_producers,
-            fenced,
-            salvaged,
+            fenced: None,
+            loss,
+            salvaged: Vec::new(),
+            second_copies,
             damaged_runs: self.damaged_runs,
+        };
+        if let Some(why) = self.fenced.or(self.possible_loss) {
+            replayed.stop_serving(why);
         }
+        replayed
     }
 }

@@ -45,6 +45,10 @@ fn a_checkpoint_reads_back_and_damage_is_noticed() {
     if let Some(p) = c.partitions.get_mut(&tp(0)) {
         p.producers = Some(crate::log::ProducerStateMap::new(3, usize::MAX));
         p.fenced = Some("why".to_string());
+        let intact = crate::log::SegmentsEnd { offset: 2, bytes: 70 };
+        let mut loss = crate::log::Loss::after(intact, crate::log::ProducerStateMap::new(2, usize::MAX));
+        loss.holes.push(crate::log::Hole { offsets: 2..3, has_epoch: true });
+        p.loss = Some(loss);
         p.aborted = vec![aborted(5, 0, 2, 1), aborted(6, 1, 4, 5)];
     }
     let bytes = c.encode(FEATURE_LEVEL);
@@ -351,7 +355,7 @@ fn a_checkpoint_of_a_newer_version_is_named_whatever_its_structure() {
 
 /// The item of offset 3 is lost, and that of offset 4 vouches for both.
 #[test]
-fn batches_that_a_later_item_vouches_for_count_for_their_producers() {
+fn batches_that_a_later_item_vouches_for_are_left_to_the_rebuild() {
     let batch = |offset: i64| {
         let producer = ProducerId(100 + offset);
         let builder = BatchBuilder::new().at(offset, LeaderEpoch(3)).producer(producer, ProducerEpoch(0), 0);
@@ -373,5 +377,8 @@ fn batches_that_a_later_item_vouches_for_count_for_their_producers() {
         0,
         "only a checkpoint says what is committed"
     );
-    assert_eq!((found.segments, found.log.log_end, found.log.producers.len()), (vec![segment], 5, 5));
+    assert_eq!((found.segments, found.log.log_end), (vec![segment], 5));
+    let loss = found.loss.unwrap();
+    let holes: Vec<_> = loss.holes.into_iter().map(|hole| (hole.offsets, hole.has_epoch)).collect();
+    assert_eq!((loss.intact.offset, loss.producers.len(), holes), (0, 0, vec![(0..3, false), (3..4, true)]));
 }

@@ -115,6 +115,7 @@ pub fn mix_for(bug: Bug) -> Mix {
         Bug::ShareHoleSkipped => (&[SingleBroker, ShareGroup], &[Kill]),
         Bug::AbortedRecordShared => (&[SingleBroker, ShareGroup, Transactions], &[Kill]),
         Bug::RestartedBrokersLeaveAlone => (&[], &[Blackout]),
+        Bug::StateNotRebuilt | Bug::ReplayedRunsDiscarded => (&[SingleBroker, Bypass], &[Kill]),
         Bug::CheckpointBlocked => (&[SingleBroker, TinyLogs], &[UnwritableDirectory]),
     };
     Mix { features: features.iter().copied().collect(), faults: faults.iter().copied().collect() }

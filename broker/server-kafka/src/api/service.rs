@@ -31,6 +31,7 @@ async fn answer(
         PeerRequest::Transactions(batch) => {
             PeerResponse::Transactions(broker.txn.serve(caller, batch).await.map_err(ServiceError::refused)?)
         }
+        PeerRequest::Inquiry(inquiry) => PeerResponse::Inquiry(broker.txn.answer_inquiry(inquiry).await),
         PeerRequest::Sizes(partitions) => PeerResponse::Sizes(progress::local_sizes(&broker, &partitions)),
         PeerRequest::Unread(requests) => PeerResponse::Unread(lag::answer(&broker, &requests).await),
         PeerRequest::Report => PeerResponse::Report(Box::new(report::own(&broker, &Filter::All).await)),

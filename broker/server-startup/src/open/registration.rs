@@ -11,9 +11,10 @@ use chronik_cluster_monitoring::health::Health;
 use chronik_cluster_quorum::MetadataStore;
 use chronik_cluster_quorum::controller::Controller;
 use chronik_logic_controller::{BrokerAnswer, BrokerRequest, Registration};
-use chronik_logic_data::feature_level::BALANCE_LEVEL;
+use chronik_logic_data::feature_level::{BALANCE_LEVEL, LOSSES_LEVEL};
 use chronik_logic_data::metadata::config::CORDONED;
 use chronik_logic_data::metadata::{Listener as AdvertisedListener, LogDir};
+use chronik_logic_data::reports::Losses;
 use chronik_node_config::Config;
 use chronik_store_disk::handle::Logs;
 use chronik_store_disk::logs::LogManager;
@@ -119,6 +120,11 @@ impl Startup<'_> {
             listeners,
             rack,
             damaged: logs.damaged(),
+            losses: if metadata.image().feature_level() >= LOSSES_LEVEL {
+                logs.losses()
+            } else {
+                Losses::default()
+            },
             log_dir: Some(log_dir(config, metadata.image().feature_level())),
         };
         // Everything is recovered and may be served, as soon as the active controller knows that.

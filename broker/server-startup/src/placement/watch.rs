@@ -353,6 +353,7 @@ mod tests {
             listeners: Vec::new(),
             rack: None,
             damaged: Default::default(),
+            losses: Default::default(),
             log_dir: None,
             start: None,
             is_restored: false,

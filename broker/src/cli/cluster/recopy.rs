@@ -27,19 +27,30 @@ pub struct RecopyArgs {
     /// Broker whose replica is discarded and resynchronized
     #[arg(long, value_name = "ID")]
     broker: i32,
+    /// For a fenced replica that no other can replace: the broker that leads instead, although it may lack records
+    #[arg(long, value_name = "ID")]
+    from: Option<i32>,
     #[command(flatten)]
     admin: AdminOptions,
 }
 
 pub async fn run(mut client: Client, args: &RecopyArgs, out: &mut impl Write) -> Result<()> {
-    let RecopyArgs { topic, partition, broker, admin } = args;
+    let RecopyArgs { topic, partition, broker, from, admin } = args;
     let known = find_topic(&mut client, topic).await?.partitions;
     let has_replica = known.iter().any(|known| known.index == *partition && known.replicas.contains(broker));
     ensure!(has_replica, "broker {broker} has no replica of {topic}-{partition}");
 
     let mut server = admin.connect_to(client, *broker).await?;
     let path = format!("/v1/replicas/{topic}/{partition}/recopy");
-    let mut state: Result<RecopyResponse> = Ok(server.post_once(&path, Vec::new()).await?);
+    let query = from.map(|leader| format!("?from={leader}")).unwrap_or_default();
+    let mut state: Result<RecopyResponse> =
+        Ok(server.post_once(&format!("{path}{query}"), Vec::new()).await?);
+    if let Some(leader) = from {
+        writeln!(
+            out,
+            "Broker {leader} leads {topic}-{partition}. Records that it lacks are saved in set-aside/."
+        )?;
+    }
     writeln!(out, "Broker {broker} is resynchronizing {topic}-{partition} from the leader.")?;
 
     let mut meter = Meter::new();

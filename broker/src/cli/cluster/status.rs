@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use chronik_client::{
-    BrokerFacts, Client, ClientError, Members, Partition, Quorum, Resource, ResponseError, Topic, error_name,
+    BrokerFacts, Client, ClientError, FenceReport, Members, Partition, Quorum, Resource, ResponseError,
+    Topic, error_name,
 };
 use chronik_cluster_peer::message::monitoring::TierReport;
+use chronik_logic_data::fence_report::REPORTS_MAX;
 use chronik_logic_data::health::{ClusterFacts, Condition, Fault};
 use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
 use chronik_logic_data::metadata::Impairment;
@@ -27,6 +29,7 @@ const TIER_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub async fn run(mut client: Client, admin: &AdminOptions, json: bool, out: &mut impl Write) -> Result<()> {
     let mut status = Status::of(&mut client).await?;
+    status.ask_about_fences(&mut client).await;
     let details = async {
         let mut admin = admin.connect(client).await.ok()?;
         status.details = Some(admin.get("/v1/cluster").await.ok()?);
@@ -48,6 +51,8 @@ pub(super) struct Status {
     members: Members,
     /// What each of the members says of itself.
     brokers: Vec<BrokerFacts>,
+    /// What the brokers say of their fenced partitions.
+    fences: Vec<FenceReport>,
     /// An error if there is no active controller, or it cannot be reached. The rest of the status is still shown then.
     pub quorum: Result<Quorum, ClientError>,
     /// Details that Kafka's protocol does not provide; `None` if no admin server can be reached.
@@ -88,6 +93,7 @@ impl Status {
         let mut status = Status {
             members,
             brokers,
+            fences: Vec::new(),
             quorum,
             details: None,
             tier: BTreeMap::new(),
@@ -102,6 +108,15 @@ impl Status {
             status.add(topic, min_isr(client, topic).await?);
         }
         Ok(status)
+    }
+
+    async fn ask_about_fences(&mut self, client: &mut Client) {
+        for ((broker, _), facts) in self.members.brokers.iter().zip(&self.brokers) {
+            if facts.condition.fenced_partitions > 0 {
+                self.fences.extend(client.fence_reports(broker).await);
+            }
+        }
+        self.fences.sort_by_key(|report| !report.needs_administrator());
     }
 
     fn add(&mut self, topic: &Topic, min_isr: usize) {
@@ -199,6 +214,7 @@ impl Status {
     fn problems(&self) -> Vec<String> {
         let of_brokers = self.facts().brokers.into_iter().flat_map(|facts| facts.problems());
         let mut problems: Vec<String> = of_brokers.map(|problem| problem.message).collect();
+        problems.extend(self.fences.iter().take(REPORTS_MAX).map(FenceReport::to_string));
 
         if let Some((id, error)) = self.tier.iter().find_map(|(id, tier)| Some((id, tier.error.as_ref()?))) {
             problems.push(format!("tier: broker {id} {error}"));
@@ -414,6 +430,7 @@ mod tests {
             address: Some(format!("host:919{id}")),
         };
         let mut status = Status {
+            fences: Vec::new(),
             members: Members {
                 cluster_id: "c".to_owned(),
                 controller: Some(1),

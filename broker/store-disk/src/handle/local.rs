@@ -59,6 +59,10 @@ impl PartitionHandle for Partition {
         self.status().awaits_tier()
     }
 
+    fn awaits_coordinators(&self) -> bool {
+        self.replication().awaits_coordinators()
+    }
+
     fn is_fenced(&self) -> bool {
         self.status().fenced().is_some()
     }

@@ -14,6 +14,7 @@ use chronik_base_protocol::ids::{
 };
 use chronik_base_protocol::record_batch::{BatchSummary, FirstSequence, Verified};
 use chronik_base_threads::BoxFuture;
+use chronik_logic_data::fence_report::FenceReport;
 use chronik_logic_data::log::{ActiveProducer, FirstBatch};
 use chronik_logic_data::metadata::TopicConfig;
 
@@ -37,6 +38,10 @@ pub trait Logs: Send + Sync {
     /// How many partitions are not served because records were lost.
     fn partitions_fenced(&self) -> usize {
         0
+    }
+    /// What keeps the first of those partitions fenced.
+    fn fence_reports(&self) -> Vec<FenceReport> {
+        Vec::new()
     }
     /// Whether producers or followers wait for the disk for much of the time.
     fn is_disk_saturated(&self) -> bool {
@@ -125,6 +130,11 @@ pub trait PartitionHandle: Send + Sync {
 
     /// Whether the log lacks records that are in the tier. Until it has them, nobody may read it, even at its leader.
     fn awaits_tier(&self) -> bool {
+        false
+    }
+
+    /// Whether its elected leader may still add markers that were lost, before it leads.
+    fn awaits_coordinators(&self) -> bool {
         false
     }
 

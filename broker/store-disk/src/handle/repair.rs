@@ -8,7 +8,7 @@ use chronik_base_protocol::record_batch::{BatchRewriter, Batches, Crc};
 use chronik_logic_data::blob::Blob;
 use chronik_logic_data::compaction::Transactions;
 use chronik_logic_data::log::FirstBatch;
-use chronik_logic_data::replication::{RepairAnswer, RepairRequest};
+use chronik_logic_data::replication::{RepairAnswer, RepairRequest, SourceLog};
 
 use crate::handle::PartitionHandle;
 use crate::partition::repair::source::SourceError;
@@ -25,6 +25,10 @@ pub async fn read_for_repair(
     partition: Arc<Partition>,
     request: RepairRequest,
 ) -> Result<RepairAnswer, SourceError> {
+    if request.is_fenced {
+        return read_for_fenced(partition, request.offsets).await;
+    }
+
     let Range { start, end } = request.offsets;
     let cleaned_before = check_source(&partition, &request).await?;
 
@@ -39,7 +43,40 @@ pub async fn read_for_repair(
     let cleaned_after = check_source(&partition, &request).await?;
 
     let batches = without_aborted_records(read)?;
-    Ok(RepairAnswer { batches: Blob(batches.into()), cleaned_to: (cleaned_before, cleaned_after) })
+    Ok(RepairAnswer { batches: Blob(batches.into()), cleaned_to: (cleaned_before, cleaned_after), log: None })
+}
+
+/// Answers a fenced replica with whatever this one can read. An error means that it is worth asking again.
+async fn read_for_fenced(
+    partition: Arc<Partition>,
+    offsets: Range<Offset>,
+) -> Result<RepairAnswer, SourceError> {
+    let truncated_at = partition.repairing().truncated_at();
+    let end = partition.repairing().durable_end();
+    let epoch = partition.status().epoch_at(offsets.start);
+
+    let wanted = offsets.start..offsets.end.min(end);
+    let mut read = ReadBytes::default();
+    if !wanted.is_empty() {
+        match partition.reader().read_even_if_fenced(wanted.start, wanted.end, ANSWER_BYTES).await {
+            Ok(found) => read = found,
+            Err(e) => tracing::debug!(partition = partition.name(), "a fenced replica gets no records: {e}"),
+        }
+    }
+
+    let this = partition.clone();
+    let source = partition.disk.readers.run(move || Ok(this.repairing().source_state())).await?;
+    // The batches get their epochs from the log, which must be the one that they were read from.
+    if partition.status().is_truncating() || partition.repairing().truncated_at() != truncated_at {
+        return Err(SourceError::Truncating);
+    }
+
+    let is_damaged = !source.is_healthy || partition.status().is_incomplete() || !partition.is_open();
+    Ok(RepairAnswer {
+        batches: Blob(read.pieces.concat().into()),
+        cleaned_to: (source.cleaned_to, source.cleaned_to),
+        log: Some(SourceLog { end, epoch, is_damaged }),
+    })
 }
 
 /// Checks that this replica can answer the request, and returns how far its log is compacted.

@@ -3,10 +3,11 @@
 //! A partition is *closed* while it is not served. One reason is that it is *fenced*: it has lost records, or may have.
 //! Its log is *incomplete* if it may lack committed records that other replicas have; it is then replaced by the leader's.
 
+pub mod acceptance;
+mod fenced;
 mod recovery;
 
-use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, Write};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
@@ -19,8 +20,11 @@ use chronik_base_protocol::ids::{
 use chronik_base_threads::lock;
 use chronik_logic_data::clock::Now;
 use chronik_logic_data::expired::Expired;
+use chronik_logic_data::fence_report::FenceReport;
 use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
-use chronik_logic_data::log::{Closed, PartitionLog, ProducerBudget, ProducerStateMap, Run};
+use chronik_logic_data::log::{
+    Closed, Loss, PartitionLog, ProducerBudget, ProducerStateMap, Run, SegmentsEnd,
+};
 use chronik_logic_data::metadata::{Changes, MetadataImage, TopicImage};
 use chronik_logic_data::store::replay::Replayed;
 use chronik_logic_data::wal::format::EntryKind;
@@ -33,11 +37,12 @@ use crate::partition::disk::{Disk, trash};
 use crate::partition::repair::source::Replicas;
 use crate::partition::replica::ReplicaQueues;
 use crate::partition::{OnDisk, Partition, PartitionMap, Settings};
-use crate::segments::{Chunk, Limits, ROOTS, Segments};
+use crate::segments::{Chunk, Limits, Loose, ROOTS, Segments};
 use crate::upkeep::bypass;
 use crate::upkeep::cleaner::Cleaner;
 use crate::upkeep::scrub::Scrub;
 use crate::upkeep::segment_writer::SegmentWriter;
+use crate::wal::files::sync_dir;
 use crate::wal::{Entry, LoggedRun, WalClient};
 
 /// The maximum number of idempotent producers tracked per partition.
@@ -181,6 +186,10 @@ impl LogManager {
             log.set_commit_limit(0);
             log.set_incomplete();
         }
+        if closed.is_some() {
+            let nothing = Loss::after(SegmentsEnd::default(), log.producers().clone());
+            log.set_loss(Loss { is_end_unknown: true, ..nothing });
+        }
         let settings = self.settings(topic);
         Partition::new(id, topic.name.clone(), self.disk.clone(), settings, log, closed, on_disk)
     }
@@ -198,34 +207,24 @@ impl LogManager {
     ) -> Result<Arc<Partition>, OpenError> {
         let has_others = self.has_others(topic, id);
         // Replay counts all records as committed. With other replicas, the high watermark is lowered to what certainly is.
-        let found = if has_others { found.with_other_replicas() } else { found };
-        let mut is_incomplete = found.is_incomplete;
-        let mut segments = Segments::of(&self.disk.data_dir, id, found.segments);
+        let mut found = if has_others { found.with_other_replicas() } else { found };
+        let mut segments = Segments::of(&self.disk.data_dir, id, found.segments.clone());
         segments.adopted_from(found.checkpointed_end);
-        let dir = segments.dir().to_path_buf();
-        let io = |source| OpenError::Io { path: dir.clone(), source };
-
-        // The segment writer continues from the producer state at the end of the segments.
-        let mut segment_producers = found.segment_producers;
 
         // Damage in the write-ahead log or in a segment fences only this partition.
-        let why_fenced = if let Some(why) = found.fenced {
-            if !found.damaged_runs.is_empty() {
-                segments.seal();
-            }
-            self.save_salvaged(&found.salvaged, &mut segments, topic).map_err(io)?;
+        if found.fenced.is_none()
+            && let Err(e) = segments.check()
+        {
+            found.fence(format!("a segment is damaged: {e}"));
+        }
+
+        // The segment writer continues from the producer state at the end of the segments.
+        let mut segment_producers = found.segment_producers.clone();
+        if let Some(why) = &found.fenced {
+            let saved = self.save_replayed(&found, &mut segments, topic);
+            saved.map_err(|source| OpenError::Io { path: segments.dir().to_path_buf(), source })?;
             // The segments now reach the end of the log, so the producer state at that end applies.
             segment_producers = found.log.producers.clone();
-            Some(why)
-        } else if let Err(e) = segments.check() {
-            // Nothing more is appended to a file that may be damaged.
-            segments.seal();
-            is_incomplete = true;
-            Some(format!("a segment is damaged: {e}"))
-        } else {
-            None
-        };
-        if let Some(why) = &why_fenced {
             tracing::error!(
                 topic = &*topic.name,
                 partition = id.partition,
@@ -233,11 +232,14 @@ impl LogManager {
             );
         }
 
-        let closed = why_fenced.map(Closed::Fenced);
+        let closed = found.fenced.map(Closed::Fenced);
         let mut log = PartitionLog::new(found.log).map_err(|e| OpenError::Partition(id, e))?;
         // An incomplete log lacks records that other replicas may have. It is replaced by the log of one, if there is any.
-        if has_others && is_incomplete {
+        if has_others && found.is_incomplete {
             log.set_incomplete();
+        }
+        if let Some(loss) = found.loss {
+            log.set_loss(loss);
         }
 
         let on_disk = OnDisk::new(segments, segment_producers, found.cleaned_to);
@@ -245,10 +247,22 @@ impl LogManager {
         Ok(Partition::new(id, topic.name.clone(), self.disk.clone(), settings, log, closed, on_disk))
     }
 
-    /// Writes the records around a gap in the write-ahead log to segments, so that the log's files can be reused.
-    fn save_salvaged(&self, runs: &[Run], segments: &mut Segments, topic: &TopicImage) -> io::Result<()> {
-        for run in runs {
-            let Some(bytes) = self.disk.wal.read(run.span.position, run.span.len as usize)? else { continue };
+    /// Saves what the write-ahead log has of a fenced partition, so that the log's files can be reused.
+    fn save_replayed(&self, found: &Replayed, segments: &mut Segments, topic: &TopicImage) -> io::Result<()> {
+        let read = |run: &Run| self.disk.wal.read(run.span.position, run.span.len as usize);
+        if let Some(first) = found.second_copies.first() {
+            let (_, mut copies) = segments.create_loose(Loose::Replayed, first.base_offset)?;
+            for run in &found.second_copies {
+                copies.write_all(&read(run)?.unwrap_or_default())?;
+            }
+            copies.sync_all()?;
+            sync_dir(segments.dir())?;
+        }
+
+        // The newest file may be damaged, or have acknowledged records after its listed length.
+        segments.seal();
+        for run in &found.salvaged {
+            let Some(bytes) = read(run)? else { continue };
             let chunk = Chunk {
                 pieces: &[bytes],
                 first: run.base_offset,
@@ -431,25 +445,6 @@ impl LogManager {
         (removed > 0).then_some(limit)
     }
 
-    /// The partitions whose replica here must not be in sync, because committed records may be missing in it. Partitions
-    /// without other replicas are not included.
-    pub fn damaged(&self) -> BTreeMap<TopicId, Vec<i32>> {
-        let mut damaged: BTreeMap<TopicId, Vec<i32>> = BTreeMap::new();
-        for partition in self.partitions.load().values() {
-            if partition.status().is_unfit() {
-                damaged.entry(partition.id.topic_id).or_default().push(partition.id.partition);
-            }
-        }
-        damaged
-    }
-
-    /// The partitions that are fenced, and why.
-    pub fn fenced(&self) -> Vec<(String, String)> {
-        let with_reason =
-            |partition: &Arc<Partition>| partition.status().fenced().map(|why| (partition.name(), why));
-        self.partitions.load().values().filter_map(with_reason).collect()
-    }
-
     /// Stops all threads, and moves the records that are only in the write-ahead log into segments. Blocks.
     pub fn stop(&self) {
         self.disk.cleaner_stop.stop();
@@ -509,6 +504,10 @@ impl Logs for LogManager {
 
     fn partitions_fenced(&self) -> usize {
         self.fenced().len()
+    }
+
+    fn fence_reports(&self) -> Vec<FenceReport> {
+        LogManager::fence_reports(self)
     }
 
     fn is_disk_saturated(&self) -> bool {

@@ -16,7 +16,7 @@ use chronik_logic_data::wal::recovery::{Event, Recovered};
 use thiserror::Error;
 
 use crate::logs::PRODUCERS_MAX;
-use crate::segments::{Cursor, Segments, verify_part};
+use crate::segments::{Cursor, Segments, walk_part};
 use crate::upkeep::checkpoints;
 use crate::upkeep::checkpoints::{CHECKPOINT_FILE, ReadCheckpointError};
 use crate::wal::{self, Recovering, WalError, WalOptions};
@@ -132,23 +132,19 @@ impl SegmentFiles for DataFiles<'_> {
         read().map_err(|e: io::Error| format!("{}: {e}", path.display()))
     }
 
-    fn intact_batches(
+    fn verify(
         &mut self,
         id: TopicIdPartition,
         segment: &SegmentState,
         earlier: &SegmentState,
-    ) -> Vec<Bytes> {
-        self.read_bytes += segment.bytes.saturating_sub(earlier.bytes);
+    ) -> Result<(), String> {
+        let path = self.path_of(id, segment);
         let added = Cursor { at: earlier.bytes, next: earlier.end_offset, ..Cursor::of(segment) };
-        let mut batches = Vec::new();
-        let verified = verify_part(&self.path_of(id, segment), added, &mut |_, batch| {
-            batches.push(batch.clone());
-            io::Result::Ok(())
-        });
-        if let Err(e) = verified {
-            tracing::error!(partition = %id, "the state of its producers may be incomplete: {e}");
+        match walk_part(&path, added, &mut |_, _, _| io::Result::Ok(true)) {
+            Ok(None) => Ok(()),
+            Ok(Some(damage)) => Err(damage.in_file(&path).to_string()),
+            Err(e) => Err(e.to_string()),
         }
-        batches
     }
 }
 
@@ -216,45 +212,5 @@ pub struct RecoveredPartitions {
 impl Opened {
     pub fn split(self) -> (Recovering, RecoveredPartitions) {
         (self.wal, self.partitions)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use chronik_base_protocol::ids::{ProducerEpoch, ProducerId, Uuid};
-    use chronik_base_protocol::record_batch::BatchBuilder;
-
-    use super::*;
-    use crate::partition::Acknowledge;
-    use crate::segments::index::INDEX_EVERY;
-    use crate::testing::TestStorage;
-
-    #[test]
-    fn batches_after_a_damaged_length_count_for_their_producers() {
-        const SMALL: usize = INDEX_EVERY as usize;
-        const LENGTH_AT: u64 = 8;
-        let mut storage = TestStorage::with_sizes(4 << 20, 8 << 20);
-        storage.bypass_from(2 * SMALL);
-        let id = storage.create_topic("t");
-        let partition = storage.partition(id).unwrap();
-        for (producer, bytes) in (0..).zip([SMALL, SMALL, 2 * SMALL]) {
-            let batch = BatchBuilder::new().producer(ProducerId(producer), ProducerEpoch(0), 0);
-            let batch = batch.record(0, None, Some(&vec![7; bytes])).build();
-            let (_, accepted) = storage.append(&partition, &batch.into()).unwrap();
-            let Acknowledge::When(durable) = accepted.acknowledge else { panic!("not durable yet") };
-            storage.wait(durable);
-        }
-
-        // Only the batch in the middle stays intact, and only the index says where it begins.
-        let path = partition.on_disk_for_test().segments.path_of(&SegmentState::empty(0));
-        let segment = File::options().write(true).open(path).unwrap();
-        segment.write_all_at(&[0x7f], LENGTH_AT).unwrap();
-        segment.write_all_at(&[8], 3 * SMALL as u64).unwrap();
-
-        let data_dir = &partition.disk.data_dir;
-        let found = replay_stopped(data_dir, &data_dir.join("../wal"), DiskUuid(Uuid::from_u128(7))).unwrap();
-        let found = &found.replayed[&id];
-        assert!(found.fenced.is_some());
-        assert_eq!(found.log.producers.len(), 1);
     }
 }

@@ -9,7 +9,9 @@ use super::deletion::Deleter;
 use super::producers::ProducerStates;
 use super::read::Reader;
 use super::read::search::TimeSearch;
-use super::replica::{Comparison, Following, Leading, Linked, Removal, Replication, Takeover, Withdrawing};
+use super::replica::{
+    Comparison, Following, Leading, Linked, Rebuilding, Removal, Replication, Takeover, Withdrawing,
+};
 use super::status::Status;
 use super::tier::{Retention, TieredReader, Uploader};
 use super::upkeep::{Checkpointing, Compaction, Integrity, Repairing, SegmentFiles, SegmentWriting};
@@ -128,6 +130,11 @@ impl Partition {
     /// What a repair needs from a partition.
     pub(crate) fn repairing(&self) -> Repairing<'_> {
         Repairing { partition: self }
+    }
+
+    /// What the rebuild of a fenced log needs from a partition.
+    pub(crate) fn rebuilding(&self) -> Rebuilding<'_> {
+        Rebuilding { partition: self }
     }
 
     /// Lets the replica that was elected in `epoch` continue at the end of the tier.

@@ -147,6 +147,11 @@ impl Status<'_> {
         state.log.is_incomplete() || (is_fenced && state.log.has_other_replicas())
     }
 
+    /// `None` unless the log waits to be rebuilt.
+    pub(crate) fn is_loss_accepted(self) -> Option<bool> {
+        self.partition.state().log.loss().map(|loss| loss.is_accepted)
+    }
+
     /// Why the partition is fenced, if it is.
     pub(crate) fn fenced(self) -> Option<String> {
         match self.partition.state().closed() {

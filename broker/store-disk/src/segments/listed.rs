@@ -1,17 +1,61 @@
 //! Makes the files in a partition's directories agree with the list of its segments.
 
-use std::collections::HashSet;
-use std::fs::OpenOptions;
+use std::collections::BTreeSet;
+use std::fs::{File, OpenOptions};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use chronik_base_protocol::ids::Offset;
 use chronik_logic_data::store::checkpoint::SegmentState;
 
 use super::{Segment, Segments, files_of, named};
 use crate::directory::durable;
 use crate::wal::files::sync_dir;
 
+/// A file with batches that is no segment. Only a fenced partition has such files, until its log is rebuilt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loose {
+    /// Runs of the WAL whose copies in a segment may be damaged.
+    Replayed,
+    /// Batches of another replica, or of the tier.
+    Fetched,
+    /// A segment that is not listed, perhaps only because its item is lost.
+    Unlisted,
+}
+
+impl Loose {
+    const ALL: [Loose; 3] = [Loose::Replayed, Loose::Fetched, Loose::Unlisted];
+
+    fn extension(self) -> &'static str {
+        match self {
+            Loose::Replayed => "replayed",
+            Loose::Fetched => "fetched",
+            Loose::Unlisted => "log",
+        }
+    }
+
+    fn of(path: &Path) -> Option<Loose> {
+        Loose::ALL
+            .into_iter()
+            .find(|kind| path.extension().is_some_and(|extension| extension == kind.extension()))
+    }
+}
+
 impl Segments {
+    /// Creates a loose file for the batches from `first` on.
+    pub fn create_loose(&self, kind: Loose, first: Offset) -> io::Result<(PathBuf, File)> {
+        let path = self.dir.join(format!("{first:020}.{}", kind.extension()));
+        let file =
+            durable::create_dir(&self.dir).and_then(|()| File::create(&path)).map_err(|e| named(&path, e))?;
+        Ok((path, file))
+    }
+
+    /// All loose files, in the order of their names.
+    pub fn loose(&self) -> io::Result<Vec<(PathBuf, Loose)>> {
+        let with_kind = |path: PathBuf| Loose::of(&path).map(|kind| (path, kind));
+        Ok(self.unlisted()?.into_iter().filter_map(with_kind).collect())
+    }
+
     /// Checks that the files are at least as long as listed.
     pub fn check_lengths(&self) -> io::Result<()> {
         for segment in self.segments.values() {
@@ -68,17 +112,24 @@ impl Segments {
     }
 
     pub(super) fn remove_unlisted(&self) -> io::Result<()> {
-        for dir in self.dirs().iter().filter(|dir| dir.is_dir()) {
-            let logs = self.segments.values().map(|s| self.path_of(&s.state));
-            let known: HashSet<PathBuf> = logs.flat_map(files_of).collect();
-            for entry in std::fs::read_dir(dir)? {
-                let path = entry?.path();
-                let is_ours = path.extension().is_some_and(|e| e == "log" || e == "index");
-                if is_ours && !known.contains(&path) {
-                    std::fs::remove_file(path)?;
-                }
+        for path in self.unlisted()? {
+            if Loose::of(&path).is_some() || path.extension().is_some_and(|extension| extension == "index") {
+                std::fs::remove_file(path)?;
             }
         }
         Ok(())
+    }
+
+    fn unlisted(&self) -> io::Result<BTreeSet<PathBuf>> {
+        let mut files = BTreeSet::new();
+        for dir in self.dirs().iter().filter(|dir| dir.is_dir()) {
+            for entry in std::fs::read_dir(dir).map_err(|e| named(dir, e))? {
+                files.insert(entry?.path());
+            }
+        }
+        for listed in self.segments.values().flat_map(|segment| files_of(self.path_of(&segment.state))) {
+            files.remove(&listed);
+        }
+        Ok(files)
     }
 }

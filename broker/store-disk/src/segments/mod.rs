@@ -29,12 +29,13 @@ use std::sync::Arc;
 pub use bookmarks::Bookmarks;
 use chronik_base_protocol::ids::{Offset, TopicIdPartition};
 use chronik_base_protocol::record_batch::NO_TIMESTAMP;
-use chronik_logic_data::log::{FirstBatch, trim_run};
+use chronik_logic_data::log::{FirstBatch, SegmentsEnd, trim_run};
 use chronik_logic_data::metadata::TopicConfig;
 use chronik_logic_data::simulated_bug;
 use chronik_logic_data::store::checkpoint::SegmentState;
 pub use find::ReadPosition;
 pub use health::{Change, KnownDamage};
+pub use listed::Loose;
 pub use read::{read, records_of};
 pub use select::{Rest, Selected, Selection, select};
 pub use verify::{Damaged, Extent, UncachedFile, verify_file, verify_part};
@@ -336,6 +337,19 @@ impl Segments {
         Ok(())
     }
 
+    /// Replaces all that follows `kept` by a `new` file, which must be synced.
+    pub fn replace_end(&mut self, kept: SegmentsEnd, new: Option<SegmentState>) {
+        let last_kept = self.segments.range(..kept.offset).next_back();
+        let has_grown = last_kept.is_some_and(|(_, segment)| segment.state.end_offset > kept.offset);
+        self.cut(kept.offset, has_grown.then_some(kept.bytes));
+        self.released.append(&mut self.cut);
+
+        if let Some(state) = new {
+            self.bytes += state.bytes;
+            self.segments.insert(state.base_offset, Segment::new(state));
+        }
+    }
+
     /// Whether this segment is still there, and unchanged.
     pub fn has(&self, state: &SegmentState) -> bool {
         let now = self.segments.get(&state.base_offset).map(|now| &now.state);
@@ -608,7 +622,7 @@ pub fn files_of(log: PathBuf) -> [PathBuf; 2] {
 }
 
 /// Adds the path to an error.
-fn named(path: &Path, e: io::Error) -> io::Error {
+pub(crate) fn named(path: &Path, e: io::Error) -> io::Error {
     io::Error::new(e.kind(), format!("{}: {e}", path.display()))
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod bypass;
 pub mod checkpoints;
 pub(crate) mod cleaner;
+pub mod rebuild;
 pub mod repair;
 pub(crate) mod scrub;
 pub(crate) mod segment_writer;

@@ -66,3 +66,40 @@ fn kafkas_states_are_known_by_name() {
     }
     assert!(!State::is_name("empty"));
 }
+
+fn inquire(fixture: &mut Fixture, producer: Producer) -> Option<NotAborted> {
+    let partition = named(&[("t", 0)]).remove(0);
+    match fixture.call(Call::Inquire { producers: vec![(producer.id, producer.epoch)], partition }) {
+        Answer::Inquire(answers) => answers[0].1,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_coordinator_vouches_for_a_producer_from_its_last_abort_on() {
+    let mut fixture = Fixture::with(TxnConfig { tracks_aborts: true, ..TxnConfig::default() });
+    let committed = fixture.init();
+    let aborted = fixture.transact(committed, true);
+    assert_eq!(inquire(&mut fixture, committed), Some(NotAborted::Committed));
+
+    let open = fixture.transact(aborted, false);
+    fixture.add(open, &[("t", 0)]).unwrap();
+    fixture.restart();
+    let answers = [committed, aborted, open].map(|producer| inquire(&mut fixture, producer));
+    assert_eq!(answers, [None, None, Some(NotAborted::Open)]);
+
+    fixture.advance(70_000);
+    assert_eq!(inquire(&mut fixture, open), None, "it has timed out");
+}
+
+#[test]
+fn with_the_old_protocol_a_commit_says_nothing_about_the_earlier_transactions_of_its_epoch() {
+    let mut fixture = Fixture::with(TxnConfig { tracks_aborts: true, ..TxnConfig::default() });
+    let producer = fixture.init();
+    for (commit, expected) in [(true, Some(NotAborted::Committed)), (false, None), (true, None)] {
+        fixture.add_as(ID, producer, &[("t", 0)], V0).unwrap();
+        fixture.end_as(ID, producer, commit, V0).unwrap();
+        fixture.write_markers();
+        assert_eq!(inquire(&mut fixture, producer), expected);
+    }
+}

@@ -10,6 +10,7 @@ fn transaction() -> Transaction {
         partitions.insert(&text(topic), partition);
     }
     Transaction {
+        not_aborted_since: None,
         producer: Producer::new(258, 7),
         previous_id: ProducerId(257),
         next_id: Some(ProducerId(259)),

@@ -20,6 +20,7 @@ use thiserror::Error;
 use super::{LogError, NO_EPOCH, PartitionLog};
 use crate::log::codec::SnapshotError;
 use crate::log::leader_epochs::{EpochStart, LeaderEpochs};
+use crate::log::loss::Damage;
 use crate::log::producer_state::ProducerStateMap;
 use crate::log::removals::Removals;
 use crate::log::tail::Tail;
@@ -252,6 +253,7 @@ impl PartitionLog {
         self.removals = removals;
         self.producers = producers;
         self.undo = UndoLog::default();
+        self.damage = Damage::None;
         self.transactions = EndedTransactions::default();
         self.assert_order();
     }

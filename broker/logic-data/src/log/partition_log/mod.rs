@@ -9,12 +9,14 @@
 //! 4. `following`: appending the leader's batches, and truncation.
 //! 5. `linked`: appending the batches of another cluster.
 //! 6. `tiered`: the older records in the tier.
+//! 7. `rebuilding`: continuing after damage that a start has found.
 
 mod compaction;
 mod following;
 mod leading;
 mod linked;
 mod read;
+mod rebuilding;
 mod tiered;
 
 use std::sync::Arc;
@@ -27,6 +29,7 @@ use thiserror::Error;
 pub use self::following::{Replicated, ReplicationError};
 use super::early::Early;
 use super::leader_epochs::LeaderEpochs;
+use super::loss::Damage;
 use super::producer_state::{Checked, KnownCrc, ProducerError, ProducerStateMap};
 use super::removals::Removals;
 use super::sealed::Sealed;
@@ -175,6 +178,7 @@ pub struct PartitionLog {
     leads: bool,
     /// See [`PartitionLog::is_incomplete`].
     incomplete: bool,
+    damage: Damage,
     /// See [`PartitionLog::withdraw`].
     withdrawn_in: Option<LeaderEpoch>,
     /// The empty log that replaces this one when its `Truncate` entry is durable.
@@ -244,6 +248,7 @@ impl PartitionLog {
             epoch,
             leads: false,
             incomplete: false,
+            damage: Damage::None,
             withdrawn_in: None,
             replacement: None,
             truncation: None,
@@ -280,6 +285,7 @@ impl PartitionLog {
             epoch: NO_EPOCH,
             leads: false,
             incomplete: false,
+            damage: Damage::None,
             withdrawn_in: None,
             replacement: None,
             truncation: None,

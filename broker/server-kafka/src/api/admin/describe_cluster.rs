@@ -1,6 +1,7 @@
 //! DescribeCluster (60): returns the brokers and the controller, and to Chronik's tools also this broker's condition.
 
 use chronik_logic_controller::ControllerError;
+use chronik_logic_data::fence_report::{FENCES_TAG, FenceReport};
 use chronik_logic_data::health::{CONDITION_TAG, ConditionReport};
 use chronik_logic_data::metadata::MetadataImage;
 use kafka_protocol::error::ResponseError;
@@ -50,6 +51,13 @@ fn serve(mut request: Request) -> Result<Reply, Close> {
         let broker = &request.broker;
         let report = ConditionReport { broker: broker.config.broker_id.0, condition: broker.condition() };
         response.unknown_tagged_fields.insert(CONDITION_TAG, report.encode().into());
+    }
+    if body.unknown_tagged_fields.contains_key(&FENCES_TAG)
+        && access.allows(Operation::Describe, Resource::Cluster)
+    {
+        let mut reports = request.broker.logs.fence_reports();
+        reports.retain(|report| access.allows(Operation::Describe, Resource::Topic(&report.topic)));
+        response.unknown_tagged_fields.insert(FENCES_TAG, FenceReport::encode_all(&reports).into());
     }
     request.reply(&response)
 }

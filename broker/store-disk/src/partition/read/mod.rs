@@ -115,8 +115,8 @@ impl Reader<'_> {
         self.read_checked(Selection { from, to, max_bytes, first_batch }, check_readable).await
     }
 
-    /// For saving the records of a replica, not for serving them.
-    async fn read_even_if_fenced(
+    /// For saving the records of a replica, and for another one that has lost them. Not for clients.
+    pub(crate) async fn read_even_if_fenced(
         self,
         from: Offset,
         to: Offset,

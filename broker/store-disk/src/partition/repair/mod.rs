@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use chronik_base_protocol::ids::TopicIdPartition;
 use chronik_base_threads::lock;
+use chronik_logic_data::fence_report::FenceState;
 
 use self::source::{Replicas, Source};
 use super::changed::ChangedPartitions;
@@ -28,9 +29,15 @@ pub(crate) struct Repairs {
     pub replicas: OnceLock<Box<dyn Replicas>>,
     pub due: Arc<ChangedPartitions>,
     failures: Mutex<HashMap<TopicIdPartition, RepairFailure>>,
+    /// What the last attempt to rebuild each fenced log has found.
+    fences: Mutex<HashMap<TopicIdPartition, FenceState>>,
 }
 
 impl Repairs {
+    pub fn fences(&self) -> MutexGuard<'_, HashMap<TopicIdPartition, FenceState>> {
+        lock(&self.fences)
+    }
+
     pub fn failures(&self) -> MutexGuard<'_, HashMap<TopicIdPartition, RepairFailure>> {
         lock(&self.failures)
     }

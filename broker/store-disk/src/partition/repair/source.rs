@@ -32,6 +32,8 @@ pub trait Replicas: Send + Sync {
 pub struct OtherReplica {
     pub broker: BrokerId,
     pub is_in_sync: bool,
+    /// Whether its broker runs, as far as the metadata knows.
+    pub is_running: bool,
 }
 
 /// Where intact records may be.
@@ -68,7 +70,7 @@ impl Source {
         let task =
             tokio::spawn(async move { partition.tiered_reader().read_uploaded(request.offsets).await });
         let read = Handle::current().block_on(task)?;
-        Ok(RepairAnswer { batches: Blob(read.map_err(io::Error::other)?), cleaned_to: (0, 0) })
+        Ok(RepairAnswer { batches: Blob(read.map_err(io::Error::other)?), cleaned_to: (0, 0), log: None })
     }
 }
 
@@ -86,6 +88,8 @@ impl fmt::Display for Source {
 pub enum SourceError {
     #[error("its replica is damaged or incomplete, too")]
     Damaged,
+    #[error("its log is being truncated")]
+    Truncating,
     #[error("it can serve only offsets from {} up to, but not including, {}", .0.start, .0.end)]
     OutOfRange(Range<Offset>),
     #[error(transparent)]

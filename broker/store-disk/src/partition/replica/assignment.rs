@@ -11,6 +11,7 @@ use chronik_logic_data::metadata::image::NO_LEADER;
 use chronik_logic_data::replication::{Follower, Leader};
 
 use super::fetchers::FetcherQueues;
+use super::inquiry::Answers;
 use super::set_aside::Divergence;
 use super::{ReplicaQueues, not_leader, stop_committing};
 use crate::partition::State;
@@ -44,6 +45,7 @@ pub(in crate::partition) struct Assignment {
     /// The last epoch in which this replica had no records that the leader lacks: it led, its log matched, or it set them aside
     /// or discarded them.
     pub(super) matched_in: Option<LeaderEpoch>,
+    pub(super) answers: Answers,
     /// The queues of the brokers that are notified when records become durable.
     pub(super) subscribers: Vec<Arc<FetcherQueues>>,
 }
@@ -71,6 +73,7 @@ impl Assignment {
             return Ok(());
         }
 
+        let has_to_inquire = !self.to_inquire(state).is_empty();
         match &mut self.role {
             // Within an epoch, a role only learns what else has changed, such as the ISR.
             Role::Leader { leader, .. } if leader.epoch() == epoch => {
@@ -84,7 +87,7 @@ impl Assignment {
                 self.subscribers = vec![self.queues.fetcher(self.image.leader, *is_behind)];
                 Ok(())
             }
-            _ if is_elected && state.log.awaits_tier() => self.await_tier(state),
+            _ if is_elected && (has_to_inquire || state.log.awaits_tier()) => self.wait_to_lead(state),
             _ if is_elected => self.lead(state),
             _ if state.log.epoch() < epoch || self.image.leader != NO_LEADER => self.follow(state),
             _ => Ok(()),
@@ -121,8 +124,8 @@ impl Assignment {
         Ok(())
     }
 
-    /// Lets an elected replica take over the tier's records like a follower, before it leads.
-    fn await_tier(&mut self, state: &mut State) -> Result<(), LogError> {
+    /// Lets an elected replica wait for the coordinators, or take over the tier's records like a follower, before it leads.
+    fn wait_to_lead(&mut self, state: &mut State) -> Result<(), LogError> {
         self.end_role();
 
         // The tier's batches are of earlier epochs.

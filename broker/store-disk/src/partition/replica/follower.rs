@@ -13,6 +13,7 @@ use chronik_base_protocol::record_batch::{Batches, Crc};
 use chronik_logic_data::feature_level::SAFE_DEFAULTS_LEVEL;
 use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
 use chronik_logic_data::log::{Closed, Until};
+use chronik_logic_data::metadata::PartitionImage;
 use chronik_logic_data::replication::{
     Answer, Fetch, FetchResult, FollowError, Follower, RestartReason, Step, Window,
 };
@@ -269,7 +270,7 @@ impl Following<'_> {
                 }
                 Ok(if has_records { Appended::Records } else { Appended::NothingToWaitFor })
             }
-            Err(FollowError::UncleanElection { end, .. }) if self.may_set_aside(queues) => {
+            Err(FollowError::UncleanElection { end, .. }) if self.may_set_aside(queues, image) => {
                 let common_end = Follower::common_end(&answer.found, end, &state.log);
                 assignment.begin_set_aside(partition.id, end, common_end);
                 Ok(Appended::Mismatch)
@@ -287,9 +288,9 @@ impl Following<'_> {
     }
 
     /// Whether records that an unclean election has lost may be removed without an administrator, once they are saved.
-    fn may_set_aside(self, queues: &ReplicaQueues) -> bool {
-        self.partition.settings().topic.unclean_election
-            && queues.feature_level.load(Ordering::Relaxed) >= SAFE_DEFAULTS_LEVEL
+    fn may_set_aside(self, queues: &ReplicaQueues, image: &PartitionImage) -> bool {
+        let is_allowed = self.partition.settings().topic.unclean_election || image.is_loss_accepted;
+        is_allowed && queues.feature_level.load(Ordering::Relaxed) >= SAFE_DEFAULTS_LEVEL
     }
 
     /// No lock may be held.

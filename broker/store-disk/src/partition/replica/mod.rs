@@ -7,10 +7,12 @@ mod assignment;
 mod comparison;
 pub mod fetchers;
 mod follower;
+mod inquiry;
 mod leader;
 mod linked;
 mod moved_away;
 mod queues;
+mod rebuilding;
 mod set_aside;
 mod takeover;
 pub(crate) mod truncation;
@@ -28,10 +30,13 @@ use self::assignment::Role;
 pub use self::comparison::Comparison;
 use self::fetchers::FetcherQueues;
 pub use self::follower::{AppendRefused, Appended, FetchedBy, Following};
+use self::inquiry::Answers;
+pub use self::inquiry::inquire_pending;
 pub use self::leader::Leading;
 pub use self::linked::{CopiedLog, Linked};
 pub(crate) use self::moved_away::Removal;
 pub use self::queues::ReplicaQueues;
+pub(crate) use self::rebuilding::{DamagedLog, Files, Rebuilding};
 pub use self::set_aside::set_aside_pending;
 pub use self::takeover::Takeover;
 pub use self::withdrawal::{DivergentRecords, ResyncRefused, Withdrawing};
@@ -108,6 +113,7 @@ impl<'a> Replication<'a> {
             successor: None,
             to_set_aside: None,
             matched_in: None,
+            answers: Answers::new(),
             subscribers: Vec::new(),
         };
 
@@ -119,6 +125,10 @@ impl<'a> Replication<'a> {
             next.to_set_aside = last
                 .to_set_aside
                 .filter(|found| found.epoch == image.leader_epoch && image.replicas.contains(&queues.me));
+
+            if last.image.leader_epoch == image.leader_epoch {
+                next.answers = last.answers;
+            }
 
             next.role = last.role;
             next.subscribers = last.subscribers;
@@ -151,7 +161,7 @@ impl<'a> Replication<'a> {
 
         let previous_subscribers = assignment.subscribers.clone();
         let mut state = partition.state();
-        self.queue_controller_requests(assignment, &state);
+        self.queue_requests(assignment, &state);
 
         // A closed replica can at most be resynchronized from another one.
         let has_other_leader = ![assignment.queues.me, NO_LEADER].contains(&assignment.image.leader);
@@ -172,6 +182,7 @@ impl<'a> Replication<'a> {
         }
 
         self.update_ack_rule(assignment, &state);
+        assignment.end_inquired_transactions(partition, &mut state);
         partition.linked().abort_copied_transactions(&mut state);
         partition.leader().commit(&mut state, &assignment.role, &assignment.subscribers);
         drop(state);
@@ -182,14 +193,17 @@ impl<'a> Replication<'a> {
         notify(&assignment.subscribers, partition.id);
     }
 
-    /// Queues the partition for the tasks that withdraw replicas and compare logs, if it needs them.
-    fn queue_controller_requests(self, assignment: &Assignment, state: &State) {
+    /// Queues the partition for the tasks that withdraw replicas, compare logs and ask coordinators, if it needs them.
+    fn queue_requests(self, assignment: &Assignment, state: &State) {
         let Assignment { queues, image, successor, .. } = assignment;
         if successor.is_some() || withdrawal::must_withdraw(state, image, queues.me) {
             queues.controller.add(self.partition.id);
         }
         if image.awaits_comparison() {
             queues.comparisons.add(self.partition.id);
+        }
+        if state.closed().is_none() && !assignment.to_inquire(state).is_empty() {
+            queues.inquiries.add(self.partition.id);
         }
     }
 
@@ -202,6 +216,12 @@ impl<'a> Replication<'a> {
         if leader.may_change_ack_rule() {
             queues.controller.add(self.partition.id);
         }
+    }
+
+    /// Whether this replica is elected, and may still get markers from its [inquiry](inquire_pending).
+    pub(crate) fn awaits_coordinators(self) -> bool {
+        let is_waiting = |assignment: &Assignment| !assignment.to_inquire(&self.partition.state()).is_empty();
+        self.partition.assignment().as_ref().is_some_and(is_waiting)
     }
 
     fn take_role_again(self) {

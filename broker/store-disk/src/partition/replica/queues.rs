@@ -29,6 +29,8 @@ pub struct ReplicaQueues {
     pub set_aside: Arc<ChangedPartitions>,
     /// Partitions whose logs have to be [compared](super::Comparison::log_report) to find a leader.
     pub comparisons: Arc<ChangedPartitions>,
+    /// Partitions that have to [ask the transaction coordinators](super::inquire_pending) before they are led.
+    pub inquiries: Arc<ChangedPartitions>,
     /// Brokers that are being drained. Their replicas are not proposed for the ISR, unless they are needed.
     pub draining: ArcSwap<BTreeSet<BrokerId>>,
     /// The cluster's feature level.

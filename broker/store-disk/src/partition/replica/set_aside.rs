@@ -1,6 +1,7 @@
-//! With `unclean.leader.election.enable`, a replica that has records which its new leader lacks saves them in a file, and
-//! removes them without an administrator. A replica that is resynchronized because it is incomplete cannot tell which records
-//! these are, so after any unclean election it saves all intact ones. Nothing reads or removes these files.
+//! With `unclean.leader.election.enable`, and after a loss was accepted, a replica that has records which its new leader lacks
+//! saves them in a file, and removes them without an administrator. A replica that is resynchronized because it is incomplete
+//! cannot tell which records these are, so after any unclean election it saves all intact ones. Nothing reads or removes these
+//! files.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -133,6 +133,7 @@ impl Takeover<'_> {
                 &mut state,
                 markers.into_iter().map(|abort| EndMarker { commit: commits(abort.producer_id), ..abort }),
             );
+            assignment.end_inquired_transactions(self.partition, &mut state);
             self.partition.linked().abort_copied_transactions(&mut state);
         }
 
@@ -141,7 +142,8 @@ impl Takeover<'_> {
     }
 }
 
-/// Locks role and state, if this replica is the elected leader in `epoch`, and neither leads nor truncates its log.
+/// Locks role and state, if this replica is the elected leader in `epoch`, has the answers of the coordinators, and
+/// neither leads nor truncates its log.
 fn lock_if_elected(
     partition: &Partition,
     epoch: LeaderEpoch,
@@ -149,8 +151,8 @@ fn lock_if_elected(
     let assignment = partition.assignment();
     let state = partition.state();
 
-    let is_elected = assignment.as_ref().is_some_and(|Assignment { image, queues, .. }| {
-        image.leader == queues.me && image.leader_epoch == epoch
+    let is_elected = assignment.as_ref().is_some_and(|assignment @ Assignment { image, queues, .. }| {
+        image.leader == queues.me && image.leader_epoch == epoch && assignment.to_inquire(&state).is_empty()
     });
     let log = &state.log;
     let is_idle = state.closed().is_none() && log.leading().is_none() && !log.is_truncating();

@@ -83,6 +83,7 @@ fn follow(partition: &Partition) -> PartitionImage {
         partition_epoch: PartitionEpoch(9),
         last_leader: None,
         unclean_epoch: None,
+        is_loss_accepted: false,
         is_manual: false,
     };
     partition.replication().apply_assignment(&Arc::new(ReplicaQueues::new(BrokerId(1))), &image, 1);

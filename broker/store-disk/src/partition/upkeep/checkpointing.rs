@@ -18,8 +18,11 @@ pub(crate) struct Checkpointing<'a> {
 impl Checkpointing<'_> {
     /// Releases the segments whose records are all deleted.
     pub fn release_deleted(self) {
-        let log_start = self.partition.log_start();
-        self.partition.on_disk().segments.trim(log_start);
+        // A rebuild needs deleted batches, too, for the state of their producers.
+        if self.partition.status().is_loss_accepted().is_none() {
+            let log_start = self.partition.log_start();
+            self.partition.on_disk().segments.trim(log_start);
+        }
     }
 
     /// Takes the list of files that can be removed after the next checkpoint.
@@ -48,8 +51,10 @@ impl Checkpointing<'_> {
         };
 
         let fenced = match state.closed() {
-            // Unless this checkpoint completes its replacement.
-            Some(Closed::Fenced(why)) if !state.log.is_being_replaced() => Some(why.clone()),
+            // Unless this checkpoint completes its replacement or its rebuild.
+            Some(Closed::Fenced(why)) if !state.log.is_being_replaced() && !state.log.is_rebuilt() => {
+                Some(why.clone())
+            }
             _ => None,
         };
         let mut stored =
@@ -61,5 +66,8 @@ impl Checkpointing<'_> {
     /// Notes that a checkpoint with this state is durable.
     pub fn stored(self, state: &PartitionState) {
         self.partition.on_disk().segments.checkpointed(state.segment_end);
+        if state.fenced.is_none() {
+            self.partition.rebuilding().lift_fence();
+        }
     }
 }

@@ -11,6 +11,8 @@ use crate::partition::Partition;
 /// The segments of a replica from which another one wants to repair its own.
 pub(crate) struct SourceState {
     pub has_damage: bool,
+    /// No segment is damaged, and no read has failed since its last verification.
+    pub is_healthy: bool,
     /// Everything below this offset has been compacted.
     pub cleaned_to: Offset,
 }
@@ -24,12 +26,21 @@ pub(crate) struct Repairing<'a> {
 impl Repairing<'_> {
     pub fn source_state(self) -> SourceState {
         let on_disk = self.partition.on_disk();
-        SourceState { has_damage: on_disk.segments.damaged() > 0, cleaned_to: on_disk.cleaned_to }
+        SourceState {
+            has_damage: on_disk.segments.damaged() > 0,
+            is_healthy: on_disk.segments.is_healthy(),
+            cleaned_to: on_disk.cleaned_to,
+        }
     }
 
     /// Changes when the log is truncated or discarded.
     pub fn truncated_at(self) -> WalPosition {
         self.partition.state().log.truncated_at()
+    }
+
+    /// The end of the flushed records.
+    pub fn durable_end(self) -> Offset {
+        self.partition.state().log.durable_end()
     }
 
     /// Closes the newest segment, and returns all that have no undecided records.

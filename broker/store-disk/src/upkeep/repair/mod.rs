@@ -3,6 +3,7 @@
 //! A read, the cleaner or the scrub reports a partition. Its suspect segments are verified, and the damaged ones are
 //! [rewritten](rewrite) with batches from a [`Source`]. One partition is repaired at a time.
 
+pub(super) mod new_files;
 mod rewrite;
 
 use std::io;
@@ -119,6 +120,16 @@ fn repair(partition: &Partition, metrics: &ScrubMetrics) -> io::Result<()> {
     result
 }
 
+/// Repairs one closed segment of a fenced partition, whose other damage has to stay where it is.
+pub(super) fn repair_fenced(partition: &Partition, base: Offset) -> io::Result<()> {
+    let metrics = &partition.disk.profiles.metrics.scrub;
+    verify_segment(partition, base, metrics, &mut |_| check_running(partition))?;
+
+    let _claim = partition.segment_files().claim().ok_or_else(|| io::Error::other("its files are in use"))?;
+    let damage = partition.integrity().damage().into_iter().find(|(state, _)| state.base_offset == base);
+    damage.map_or(Ok(()), |(state, damaged)| Rewrite::new(partition, metrics).repair(&state, &damaged))
+}
+
 fn verify_suspect(partition: &Partition, base: Offset, metrics: &ScrubMetrics) -> io::Result<()> {
     let change = verify_segment(partition, base, metrics, &mut |_| check_running(partition))?;
     if change == Change::None && !partition.integrity().is_damaged(base) {
@@ -128,7 +139,7 @@ fn verify_suspect(partition: &Partition, base: Offset, metrics: &ScrubMetrics) -
     Ok(())
 }
 
-fn check_running(partition: &Partition) -> io::Result<()> {
+pub(super) fn check_running(partition: &Partition) -> io::Result<()> {
     if partition.disk.scrub_stop.wait(Duration::ZERO) {
         Err(io::Error::other("the broker is shutting down"))
     } else {

@@ -6,30 +6,22 @@
 //! segments are replaced by the log of one replica.
 
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Instant;
 
 use chronik_base_protocol::ids::{Offset, WalPosition};
-use chronik_base_protocol::record_batch::{BatchHeader, Batches, Crc, latest_timestamp};
+use chronik_base_protocol::record_batch::{Batches, Crc};
 use chronik_logic_data::replication::RepairRequest;
 use chronik_logic_data::scrub::Patch;
 use chronik_logic_data::store::checkpoint::SegmentState;
-use chronik_logic_data::wal::pacing::Pressure;
 
+use super::new_files::{EachBatch, NewFiles};
 use super::{Source, check_running};
 use crate::metrics::ScrubMetrics;
 use crate::partition::Partition;
-use crate::partition::disk::free_space;
-use crate::segments::{Cursor, Damaged, UncachedFile, files_of, index, walk_from};
-use crate::wal::files::sync_dir;
-
-/// How often a repair checks whether it is still needed.
-const CHECK_EVERY_BYTES: u64 = 4 << 20;
-
-type EachBatch<'a> = &'a mut dyn FnMut(&BatchHeader, &[u8]) -> io::Result<()>;
+use crate::segments::{Cursor, Damaged, UncachedFile, walk_from};
 
 /// How much a repair takes from its source.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,27 +37,19 @@ pub struct Rewrite<'a> {
     metrics: &'a ScrubMetrics,
     /// Changes when the log is truncated or discarded.
     truncated_at: WalPosition,
-    /// New files that are not in use.
-    created: Vec<PathBuf>,
-}
-
-impl Drop for Rewrite<'_> {
-    fn drop(&mut self) {
-        for path in self.created.drain(..).flat_map(files_of) {
-            // If it cannot be removed now, the next start removes it.
-            let _ = std::fs::remove_file(path);
-        }
-    }
 }
 
 impl<'a> Rewrite<'a> {
     pub fn new(partition: &'a Partition, metrics: &'a ScrubMetrics) -> Self {
         let truncated_at = partition.repairing().truncated_at();
-        Rewrite { partition, metrics, truncated_at, created: Vec::new() }
+        Rewrite { partition, metrics, truncated_at }
     }
 
-    pub fn repair(mut self, old: &SegmentState, damaged: &[Damaged]) -> io::Result<()> {
-        if damaged.iter().any(|part| part.to_offset > self.partition.high_watermark()) {
+    pub fn repair(self, old: &SegmentState, damaged: &[Damaged]) -> io::Result<()> {
+        // A fenced replica cannot learn what is committed. The leader epochs identify its records.
+        if self.partition.is_open()
+            && damaged.iter().any(|part| part.to_offset > self.partition.high_watermark())
+        {
             return Err(io::Error::other("the damaged records are not known to be committed"));
         }
 
@@ -73,18 +57,14 @@ impl<'a> Rewrite<'a> {
         let find = |part| {
             self.try_sources(Scope::DamagedParts, |source| self.fetch_part(source, part, &mut |_, _| Ok(())))
         };
-        let sources =
-            match damaged.iter().map(find).collect::<io::Result<Vec<Source>>>() {
-                Ok(sources) => self.patch(old, damaged, &sources).map(|()| sources)?,
-                // Only compaction explains why no source has the same batches.
-                Err(e) if self.cleaned_to().is_none() => return Err(e),
-                Err(_) => {
-                    let attempt = || Rewrite::new(self.partition, self.metrics);
-                    vec![self.try_sources(Scope::WholeLog, |source| {
-                        attempt().replace_all(source, old.end_offset)
-                    })?]
-                }
-            };
+        let sources = match damaged.iter().map(find).collect::<io::Result<Vec<Source>>>() {
+            Ok(sources) => self.patch(old, damaged, &sources).map(|()| sources)?,
+            // Only compaction explains why no source has the same batches.
+            Err(e) if self.cleaned_to().is_none() => return Err(e),
+            Err(_) => {
+                vec![self.try_sources(Scope::WholeLog, |source| self.replace_all(source, old.end_offset))?]
+            }
+        };
 
         let sources: BTreeSet<String> = sources.iter().map(Source::to_string).collect();
         let damage: Vec<String> =
@@ -145,7 +125,9 @@ impl<'a> Rewrite<'a> {
             }
 
             let is_whole_copy = scope == Scope::WholeLog;
-            let request = RepairRequest { partition: self.partition.id, offsets: rest, is_whole_copy };
+            let is_fenced = self.partition.status().fenced().is_some();
+            let request =
+                RepairRequest { partition: self.partition.id, offsets: rest, is_whole_copy, is_fenced };
             let answer = source.read(self.partition, request)?;
             cleaned_to.extend([answer.cleaned_to.0, answer.cleaned_to.1]);
             let bytes = answer.batches.0;
@@ -189,18 +171,19 @@ impl<'a> Rewrite<'a> {
     }
 
     /// Replaces a segment by its intact parts, and the others from their `sources`.
-    fn patch(&mut self, old: &SegmentState, damaged: &[Damaged], sources: &[Source]) -> io::Result<()> {
-        let new = self.write(old, |this, each| {
+    fn patch(&self, old: &SegmentState, damaged: &[Damaged], sources: &[Source]) -> io::Result<()> {
+        let mut files = NewFiles::of(self.partition);
+        let new = files.write(old, |each| {
             let mut rest = Cursor::of(old);
             for (part, source) in damaged.iter().zip(sources) {
-                this.read_intact(old, Cursor { end: part.at, ..rest }, each)?;
-                this.fetch_part(*source, part, each)?;
+                self.read_intact(old, Cursor { end: part.at, ..rest }, each)?;
+                self.fetch_part(*source, part, each)?;
                 rest.at = part.to;
                 rest.next = part.to_offset;
             }
-            this.read_intact(old, rest, each)
+            self.read_intact(old, rest, each)
         })?;
-        self.replace(std::slice::from_ref(old), &[new], None)
+        self.replace(files, std::slice::from_ref(old), &[new], None)
     }
 
     fn read_intact(&self, old: &SegmentState, range: Cursor, each: EachBatch<'_>) -> io::Result<()> {
@@ -217,7 +200,7 @@ impl<'a> Rewrite<'a> {
     }
 
     /// Replaces all segments without undecided records by the log of another replica, at least those below `needed`.
-    fn replace_all(&mut self, source: Source, needed: Offset) -> io::Result<()> {
+    fn replace_all(&self, source: Source, needed: Offset) -> io::Result<()> {
         let old = self.partition.repairing().close_decided();
         let end = old.last().map_or(0, |segment| segment.end_offset);
         if end < needed || Some(end) < self.cleaned_to() {
@@ -227,16 +210,16 @@ impl<'a> Rewrite<'a> {
         let began = Instant::now();
         let revision = old.iter().map(|segment| segment.revision).max().unwrap_or(0);
         let mut source_cleaned_to = BTreeSet::new();
+        let mut files = NewFiles::of(self.partition);
         let mut new: Vec<SegmentState> = Vec::new();
         for segment in &old {
             // Where compaction has removed a segment here, the other log may still have a tombstone or marker that it needs.
             let base_offset = new.last().map_or(segment.base_offset, |previous| previous.end_offset);
             let offsets = base_offset..segment.end_offset;
-            let copy =
-                self.write(&SegmentState { base_offset, revision, ..segment.clone() }, |this, each| {
-                    source_cleaned_to.extend(this.fetch(source, offsets, Scope::WholeLog, each)?);
-                    Ok(())
-                })?;
+            let copy = files.write(&SegmentState { base_offset, revision, ..segment.clone() }, |each| {
+                source_cleaned_to.extend(self.fetch(source, offsets, Scope::WholeLog, each)?);
+                Ok(())
+            })?;
             new.push(copy);
         }
 
@@ -250,69 +233,19 @@ impl<'a> Rewrite<'a> {
             ));
         }
 
-        self.replace(&old, &new, Some(end))
-    }
-
-    /// Writes and syncs the next revision of a segment, with the batches from `fill`.
-    fn write(
-        &mut self,
-        old: &SegmentState,
-        fill: impl FnOnce(&Self, EachBatch<'_>) -> io::Result<()>,
-    ) -> io::Result<SegmentState> {
-        let disk = &self.partition.disk;
-        let mut new = SegmentState { bytes: 0, verified_ms: disk.now_ms(), ..old.clone() };
-        let (path, file) = self.create_next_revision(&mut new)?;
-        self.created.push(path.clone());
-
-        let mut next = old.base_offset;
-        let mut out = disk.wal.pacer().writer(&file, &|| Pressure::NONE);
-        let mut checked = 0;
-        fill(self, &mut |header, batch| {
-            if !disk.space.admits(batch.len() as u64) {
-                return Err(io::Error::other(free_space::REFUSED));
-            }
-            out.write_all(batch)?;
-
-            new.is_dense &= std::mem::replace(&mut next, header.next_offset()) == header.base_offset;
-            new.bytes += batch.len() as u64;
-            new.max_timestamp = new.max_timestamp.max(latest_timestamp(header, batch));
-
-            if new.bytes >= checked + CHECK_EVERY_BYTES {
-                checked = new.bytes;
-                check_running(self.partition)?;
-            }
-            Ok(())
-        })?;
-
-        // The file and its name must be durable before a checkpoint refers to them.
-        out.flush()?;
-        path.parent().map_or(Ok(()), sync_dir)?;
-        index::rebuild(&path, new.bytes)?;
-        Ok(new)
-    }
-
-    /// Raises the revision of a segment, and creates its file. A file with the next name may be waiting for its removal.
-    fn create_next_revision(&self, segment: &mut SegmentState) -> io::Result<(PathBuf, File)> {
-        loop {
-            segment.revision =
-                segment.revision.checked_add(1).ok_or_else(|| io::Error::other("no revisions are left"))?;
-            let path = self.path_of(segment);
-            match File::create_new(&path) {
-                Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
-                created => return Ok((path, created?)),
-            }
-        }
+        self.replace(files, &old, &new, Some(end))
     }
 
     /// Puts the new files to use. With `replaced_to`, the log below that offset is another replica's.
     fn replace(
-        &mut self,
+        &self,
+        files: NewFiles<'_>,
         old: &[SegmentState],
         new: &[SegmentState],
         replaced_to: Option<Offset>,
     ) -> io::Result<()> {
         let repaired = self.partition.repairing().replace(self.truncated_at, old, new, replaced_to)?;
-        self.created.clear();
+        files.keep();
 
         self.metrics.repaired_segments.inc_by(repaired as u64);
         self.partition.disk.work.request(|tasks| tasks.checkpoint_soon = true);
