@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use chronik_base_protocol::ids::{BrokerId, DiskUuid, TopicId, Uuid};
 use chronik_cluster_peer::message::raft::{Applied, Entry, SnapshotMeta, StorageError, TypeConfig};
-use chronik_logic_controller::{ControllerError, Registration, register_broker};
+use chronik_logic_controller::{BrokerRequest, ControllerError, Registration, register_broker};
 use chronik_logic_data::feature_level::FEATURE_LEVEL;
 use chronik_logic_data::metadata::{LocalConfig, MetadataImage, MetadataLimits, MetadataRecord};
 use chronik_store_disk::metrics::StorageMetrics;
@@ -390,6 +390,17 @@ fn registration(id: i32) -> Registration {
         is_restored: false,
         clean_stop: None,
     }
+}
+
+/// It could not know which brokers have restarted, and would leave their partitions to processes that have ended.
+#[tokio::test]
+async fn a_controller_without_sessions_lets_no_broker_register_beside_others() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(options(dir.path()), &MemoryWal::default()).await.unwrap();
+    store.answer_broker(&BrokerRequest::Register(registration(1))).await.unwrap();
+
+    let refused = store.answer_broker(&BrokerRequest::Register(registration(2))).await.unwrap_err();
+    assert_eq!(refused.code, ResponseError::NotController, "{refused:?}");
 }
 
 #[tokio::test]

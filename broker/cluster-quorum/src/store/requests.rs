@@ -156,13 +156,25 @@ impl MetadataStore {
         self.check_not_running(registration.broker_id, registration.disk_uuid).await?;
 
         // A restored disk goes first, or the others could leave it as the last one in sync.
-        if !registration.is_restored
-            && let Some(in_doubt) = self.in_doubt.get()
-            && let Some(other) = in_doubt(registration)
-        {
-            return Err(not_controller(format!("It is not known yet whether broker {other} is running")));
+        if registration.is_restored {
+            return Ok(());
         }
-        Ok(())
+
+        // A member may be elected before it keeps sessions. It then knows nothing about the other brokers.
+        let Some(in_doubt) = self.in_doubt.get() else {
+            let is_alone = self.image().brokers().keys().all(|id| *id == registration.broker_id);
+            return if is_alone {
+                Ok(())
+            } else {
+                Err(not_controller("The active controller is still starting"))
+            };
+        };
+        match in_doubt(registration) {
+            Some(other) => {
+                Err(not_controller(format!("It is not known yet whether broker {other} is running")))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Checks that no other broker runs with the id of one that wants to join with this disk.
