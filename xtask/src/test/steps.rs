@@ -194,12 +194,13 @@ fn harness(shell: &Shell<'_>) -> Result<()> {
 fn sim(shell: &Shell<'_>) -> Result<()> {
     let simulator = binary(shell, "chronik-sim")?;
     let simulate = |args: &[&str]| shell.run(Command::new(&simulator).args(args));
-    match shell.level {
-        Push => return simulate(&["--from", "1", "--seeds", "3"]),
-        Full => simulate(&["--seeds", "100"])?,
-        Nightly => simulate(&["--seeds", "1000"])?,
-    }
-    simulate(&["--planted", "common", "--aimed"])
+    let (seeds, planted): (&[&str], _) = match shell.level {
+        Push => (&["--from", "1", "--seeds", "3"], "damage"),
+        Full => (&["--seeds", "100"], "common"),
+        Nightly => (&["--seeds", "1000"], "common"),
+    };
+    simulate(seeds)?;
+    simulate(&["--planted", planted, "--aimed"])
 }
 
 fn crash(shell: &Shell<'_>) -> Result<()> {

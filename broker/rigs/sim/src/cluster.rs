@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::ops::RangeInclusive;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -11,9 +12,7 @@ use chronik_node_config::Config;
 use chronik_server_startup::{run_until, runtime};
 use kafka_protocol::messages::describe_quorum_request::{PartitionData, TopicData};
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
-use kafka_protocol::messages::{
-    DescribeQuorumRequest, DescribeQuorumResponse, MetadataRequest, MetadataResponse, TopicName,
-};
+use kafka_protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse, MetadataResponse, TopicName};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -357,10 +356,10 @@ impl Cluster {
         }
     }
 
-    async fn check_health(&self) -> Result<MetadataResponse, String> {
+    pub async fn check_health(&self) -> Result<MetadataResponse, String> {
         let mut metadata = MetadataResponse::default();
         for id in self.brokers() {
-            let answer = Route::to(id).call(12, &MetadataRequest::default().with_topics(None)).await;
+            let answer = Route::to(id).metadata().await;
             metadata = answer.ok_or_else(|| format!("broker {id} does not answer"))?;
             if metadata.brokers.len() < self.brokers.len() {
                 return Err(format!("broker {id} lists {} brokers", metadata.brokers.len()));
@@ -420,6 +419,18 @@ pub async fn wait_until_ended(id: HostId) {
     while world(|world| world.hosts[id].is_running()) {
         sleep(Duration::from_millis(100)).await;
     }
+}
+
+/// Runs an offline tool on the data directory of a stopped broker.
+pub async fn run_tool<T: Send + 'static>(id: HostId, tool: impl FnOnce(&Path) -> T + Send + 'static) -> T {
+    let result = Arc::new(Mutex::new(None));
+    let reported = result.clone();
+    os::spawn_process(id, move || {
+        let output = tool(&Path::new("/0").join(DATA_DIR));
+        *lock(&reported) = Some(output);
+    });
+    wait_until_ended(id).await;
+    lock(&result).take().expect("the tool has ended")
 }
 
 /// Gives a stopped broker empty disks, fast or slow ones.

@@ -8,12 +8,12 @@ use chronik_logic_data::wal::format::{BLOCK, FileHeader};
 use crate::os::{HostId, world};
 use crate::random::{number, one_in, pick};
 
-struct WalFile {
-    disk: usize,
-    path: PathBuf,
-    attr: Attr,
-    generation: u64,
-    content: Vec<u8>,
+pub struct WalFile {
+    pub disk: usize,
+    pub path: PathBuf,
+    pub attr: Attr,
+    pub generation: u64,
+    pub content: Vec<u8>,
 }
 
 /// Destroys all or a part of one file, mostly of the newest one of the data log. The broker must be down.
@@ -40,7 +40,7 @@ pub fn destroy_one(id: HostId) {
 }
 
 /// The used files in the directories with this name.
-fn files_of_log(id: HostId, dir_name: &str) -> Vec<WalFile> {
+pub fn files_of_log(id: HostId, dir_name: &str) -> Vec<WalFile> {
     let mut files = Vec::new();
     world(|world| {
         for (index, disk) in world.hosts[id].disks.iter_mut().enumerate() {

@@ -7,6 +7,7 @@
 mod batch;
 mod clients;
 mod cluster;
+mod damage;
 mod faults;
 mod lost_wal_file;
 mod mix;
@@ -46,7 +47,7 @@ struct Args {
     /// Print the logs of brokers and clients, with a filter as in CHRONIK_LOG
     #[arg(long, requires = "seed", num_args = 0..=1, default_missing_value = "info,openraft=off,chronik_sim=debug", value_name = "FILTER")]
     trace: Option<String>,
-    /// Plant this bug, or each of `all` or `common` in turn, and search for a seed that detects it
+    /// Plant this bug, or each of `all`, `common` or `damage` in turn, and search for a seed that detects it
     #[arg(long, value_name = "BUG", value_parser = planted::by_name)]
     planted: Option<std::vec::Vec<Bug>>,
     /// Give each planted bug only the features and faults that it needs, so that it is found sooner

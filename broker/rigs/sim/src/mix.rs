@@ -153,7 +153,10 @@ impl Fault {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Mix {
     pub features: BTreeSet<Feature>,
+    /// Without any, a run has only its rounds of damage.
     pub faults: BTreeSet<Fault>,
+    /// The number of rounds of [`crate::damage`].
+    pub damage_rounds: u32,
 }
 
 impl Mix {
@@ -170,6 +173,7 @@ impl Mix {
         let mut mix = Mix {
             features: Feature::ALL.iter().copied().filter(is_drawn).collect(),
             faults: BTreeSet::new(),
+            damage_rounds: 3,
         };
         let has_tier = mix.has(Feature::Tier);
         for feature in Feature::ALL {

@@ -17,12 +17,24 @@ const RARE: [Bug; 9] = [
     Bug::DeletedEpochsForgotten,
 ];
 
-/// The bug of this name; `all`; or `common` for those that are not [`RARE`].
+/// These show in the rounds of [`crate::damage`], which take only seconds.
+const OF_DAMAGE: [Bug; 3] =
+    [Bug::RestartedBrokersLeaveAlone, Bug::StateNotRebuilt, Bug::ReplayedRunsDiscarded];
+
+/// The bug of this name; `all`; `common` for those that are not [`RARE`]; or `damage`.
 pub fn by_name(name: &str) -> Result<Vec<Bug>, String> {
-    let is_meant =
-        |bug: &Bug| name == "all" || name == "common" && !RARE.contains(bug) || format!("{bug:?}") == name;
+    let is_meant = |bug: &Bug| match name {
+        "all" => true,
+        "common" => !RARE.contains(bug),
+        "damage" => OF_DAMAGE.contains(bug),
+        name => format!("{bug:?}") == name,
+    };
     let bugs: Vec<Bug> = Bug::ALL.iter().copied().filter(is_meant).collect();
-    if bugs.is_empty() { Err(format!("expected all, common, or one of {:?}", Bug::ALL)) } else { Ok(bugs) }
+    if bugs.is_empty() {
+        Err(format!("expected all, common, damage, or one of {:?}", Bug::ALL))
+    } else {
+        Ok(bugs)
+    }
 }
 
 /// With its own mix, the search for a bug begins at this seed, which is known to detect it. The lower ones come last.
@@ -36,6 +48,7 @@ pub fn first_seed_for(bug: Bug) -> u64 {
         Bug::LiveObjectSwept => 13,
         Bug::RemovalsForgotten => 12,
         Bug::CheckpointAheadOfItem => 11,
+        Bug::RestartedBrokersLeaveAlone => 5,
         _ => 0,
     }
 }
@@ -114,9 +127,14 @@ pub fn mix_for(bug: Bug) -> Mix {
         Bug::DeposedShareWriteAccepted => (&[ShareGroup], &[CutLinks, Pause]),
         Bug::ShareHoleSkipped => (&[SingleBroker, ShareGroup], &[Kill]),
         Bug::AbortedRecordShared => (&[SingleBroker, ShareGroup, Transactions], &[Kill]),
-        Bug::RestartedBrokersLeaveAlone => (&[], &[Blackout]),
-        Bug::StateNotRebuilt | Bug::ReplayedRunsDiscarded => (&[SingleBroker, Bypass], &[Kill]),
+        Bug::RestartedBrokersLeaveAlone => (&[], &[]),
+        Bug::StateNotRebuilt | Bug::ReplayedRunsDiscarded => (&[SingleBroker], &[]),
         Bug::CheckpointBlocked => (&[SingleBroker, TinyLogs], &[UnwritableDirectory]),
     };
-    Mix { features: features.iter().copied().collect(), faults: faults.iter().copied().collect() }
+    let damage_rounds = if faults.is_empty() { 8 } else { 0 };
+    Mix {
+        features: features.iter().copied().collect(),
+        faults: faults.iter().copied().collect(),
+        damage_rounds,
+    }
 }

@@ -1,4 +1,4 @@
-//! One run: start a cluster, let clients work while faults happen, end the faults, and check what is left.
+//! One run: start a cluster, let clients work while faults happen, end the faults, and check what is left. Rounds of [damage] follow.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ use crate::oracle::{Groups, Queue, Records};
 use crate::random::one_in;
 use crate::report::{self, NO_PANIC, ensure};
 use crate::store::Store;
-use crate::{clients, faults, os, planted, recovery, restore, source};
+use crate::{clients, damage, faults, os, planted, recovery, restore, source};
 
 /// How long anything may take while there is no fault.
 pub const PATIENCE: Duration = Duration::from_secs(120);
@@ -127,6 +127,14 @@ async fn simulate(mix: Mix) {
     }
     run.cluster.wait_until_well().await;
     run.cluster.wait_for_voters().await;
+
+    if !run.mix.faults.is_empty() {
+        suffer_faults(run.clone()).await;
+    }
+    damage::run_rounds(&run).await;
+}
+
+async fn suffer_faults(run: Rc<Run>) {
     if run.mix.has(Feature::Decommissions) {
         let changed = timeout(10 * PATIENCE, clients::voters::interrupt_changes(&run)).await;
         ensure!(changed.is_ok(), "progress", "the changes of the voters do not finish");

@@ -118,7 +118,7 @@ async fn read(
         last_stable,
         high_watermark,
     };
-    if partition.0 != Topic::Unclean {
+    if !matches!(partition.0, Topic::Unclean | Topic::Damaged) {
         let mut known = run.records.borrow_mut();
         known.check_read(partition, &read);
         for (batch, _) in Batches::new(&data.records.unwrap_or_default(), Crc::Skip).map_while(Result::ok) {
@@ -142,6 +142,21 @@ pub async fn consume(run: &Run) {
         let from = end.saturating_sub(number(0..=if one_in(2) { 10 } else { end + 10 })) as i64;
         let _ = read(run, route, partition, from, one_in(2)).await;
         pause(20..=300).await;
+    }
+}
+
+/// The record at an offset, even if it is aborted.
+pub async fn stored_at(run: &Run, partition: Partition, offset: i64) -> Option<RecordId> {
+    let mut route = Route::new(run);
+    route.fetch_wait_ms = 2000;
+    loop {
+        match read(run, &mut route, partition, offset, false).await {
+            Ok(read) if read.next > offset || read.high_watermark <= offset => {
+                return read.records.get(&offset).copied();
+            }
+            Err(why) if why == "OffsetOutOfRange" => return None,
+            _ => route.move_on().await,
+        }
     }
 }
 
@@ -244,7 +259,7 @@ async fn check_epoch_ends(run: &Run, broker: HostId, partition: Partition) {
     }
 }
 
-async fn read_when_equal(run: &Run, partition: Partition, end: impl Fn() -> i64) -> Vec<Read> {
+pub async fn read_when_equal(run: &Run, partition: Partition, end: impl Fn() -> i64) -> Vec<Read> {
     let deadline = now() + PATIENCE;
     let reads = loop {
         match read_replicas(run, partition, end()).await {

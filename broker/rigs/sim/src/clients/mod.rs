@@ -4,6 +4,7 @@ mod admin;
 pub mod alerts;
 pub mod balance;
 mod consumer;
+pub mod damaged;
 mod link;
 mod markers;
 mod member;
@@ -64,11 +65,7 @@ pub async fn start(run: &Rc<Run>) {
         let id = admin::create_topic(&mut route, admin::definition(run, topic)).await;
         run.records.borrow_mut().topic_ids.insert(topic, id);
     }
-    // Creates the coordinators' topics.
-    for kind in [0, 1] {
-        let request = FindCoordinatorRequest::default().with_key_type(kind).with_key(text("any"));
-        route.retry(3, &request, |response| response.error_code).await;
-    }
+    create_coordinators_topics(&mut route).await;
     if run.mix.has(Feature::ShareGroup) {
         share::create_group(run, &mut route).await;
     }
@@ -131,6 +128,13 @@ pub async fn start(run: &Rc<Run>) {
             }
             _ => {}
         }
+    }
+}
+
+async fn create_coordinators_topics(route: &mut Route) {
+    for kind in [0, 1] {
+        let request = FindCoordinatorRequest::default().with_key_type(kind).with_key(text("any"));
+        route.retry(3, &request, |response| response.error_code).await;
     }
 }
 

@@ -128,7 +128,7 @@ impl Batch {
     }
 }
 
-async fn new_producer(route: &mut Route) -> Producer {
+pub async fn new_producer(route: &mut Route) -> Producer {
     let request = InitProducerIdRequest::default().with_transactional_id(None);
     let Answer { response, error, .. } = route.retry(4, &request, |response| response.error_code).await;
     ensure!(error.is_none(), "retries succeed", "no producer id: {error:?}");

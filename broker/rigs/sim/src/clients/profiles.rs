@@ -37,13 +37,16 @@ async fn set_ack(route: &mut Route, profile: &str, ack: &str) {
 }
 
 async fn set(route: &mut Route, profile: &str, field: &str, value: &str) {
-    let name = text(&format!("chronik.wal.profile.{profile}.{field}"));
-    let config = AlterableConfig::default().with_name(name).with_value(Some(text(value)));
+    set_for_brokers(route, &format!("chronik.wal.profile.{profile}.{field}"), value).await;
+}
+
+pub async fn set_for_brokers(route: &mut Route, name: &str, value: &str) {
+    let config = AlterableConfig::default().with_name(text(name)).with_value(Some(text(value)));
     let resource = AlterConfigsResource::default().with_resource_type(BROKER).with_configs(vec![config]);
     let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
     let answer = route.retry(1, &request, |response| response.responses[0].error_code).await;
     ensure!(answer.error.is_none(), "retries succeed", "{:?}", answer.response);
-    tracing::debug!("the profile {profile} has {field}={value}");
+    tracing::debug!("the brokers have {name}={value}");
 }
 
 pub async fn change_weights(run: &Run) {

@@ -30,7 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 const OLD_PRODUCE: i16 = 11;
 
 /// One incarnation of a transactional id.
-struct Transactor<'a> {
+pub(super) struct Transactor<'a> {
     run: &'a Run,
     id: TransactionalId,
     /// Whether it uses KIP-890, and gets a new epoch with each transaction.
@@ -40,7 +40,7 @@ struct Transactor<'a> {
     coordinator: Route,
     others: Route,
     /// A request without an answer may arrive during the next transaction, unless the epoch is raised.
-    needs_epoch: bool,
+    pub needs_epoch: bool,
     /// When its transaction began. `None` if an InitProducerId without an answer may still fence it.
     begun: Option<Duration>,
 }
@@ -91,13 +91,13 @@ pub async fn transact(run: &Run, number: usize) {
 }
 
 /// Why a transactor cannot continue.
-enum Stopped {
+pub(super) enum Stopped {
     Refused,
     Abandoned,
 }
 
 impl<'a> Transactor<'a> {
-    async fn begin(run: &'a Run, id: TransactionalId) -> Transactor<'a> {
+    pub async fn begin(run: &'a Run, id: TransactionalId) -> Transactor<'a> {
         let mut coordinator = Route::new(run);
         let request = InitProducerIdRequest::default()
             .with_transactional_id(Some(id.clone()))
@@ -119,6 +119,11 @@ impl<'a> Transactor<'a> {
             needs_epoch: false,
             begun: (unanswered == 0).then(now),
         }
+    }
+
+    /// For transactions that stay open while brokers are down, and so may be refused at any time.
+    pub fn through_outages(self) -> Transactor<'a> {
+        Transactor { begun: None, ..self }
     }
 
     fn check<T>(&mut self, answer: Answer<T>) -> Result<T, Stopped> {
@@ -160,7 +165,7 @@ impl<'a> Transactor<'a> {
         self.end(transaction, commits).await.map(|()| commits)
     }
 
-    async fn add(&mut self, partition: Partition) -> Result<(), Stopped> {
+    pub async fn add(&mut self, partition: Partition) -> Result<(), Stopped> {
         if self.is_new {
             return Ok(());
         }
@@ -181,7 +186,7 @@ impl<'a> Transactor<'a> {
         self.check(answer).map(drop)
     }
 
-    async fn write(&mut self, partition: Partition, transaction: TransactionId) -> Result<(), Stopped> {
+    pub async fn write(&mut self, partition: Partition, transaction: TransactionId) -> Result<(), Stopped> {
         let sequence = self.sequences.entry(partition).or_default();
         let mut batch = Batch::new(self.run, partition, self.producer, sequence, Some(transaction));
         batch.request.transactional_id = Some(self.id.clone());
@@ -238,7 +243,7 @@ impl<'a> Transactor<'a> {
         if self.is_new { 5 } else { 3 }
     }
 
-    async fn end(&mut self, transaction: TransactionId, commits: bool) -> Result<(), Stopped> {
+    pub async fn end(&mut self, transaction: TransactionId, commits: bool) -> Result<(), Stopped> {
         let decide =
             |run: &Run, outcome| commits.then(|| run.records.borrow_mut().decide(transaction, outcome));
         decide(self.run, Outcome::InDoubt);

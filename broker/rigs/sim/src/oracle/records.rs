@@ -25,6 +25,8 @@ pub enum Topic {
     Unclean,
     /// May lose records that no consumer has seen, if several brokers crash.
     Replicated,
+    /// Is created for each round of [`crate::damage`].
+    Damaged,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,12 +42,13 @@ impl Topic {
             Topic::Mixed => "mixed",
             Topic::Unclean => "unclean",
             Topic::Replicated => "replicated",
+            Topic::Damaged => "damaged",
         }
     }
 
     /// Whether a producer may find that its earlier batches are gone.
     pub fn may_lose_records(self) -> bool {
-        matches!(self, Topic::Unclean | Topic::Replicated)
+        matches!(self, Topic::Unclean | Topic::Replicated | Topic::Damaged)
     }
 
     pub fn partitions(self) -> impl Iterator<Item = Partition> {
@@ -118,6 +121,8 @@ pub struct Records {
     transactions: Vec<Outcome>,
     /// The acknowledged records of the unclean topic, whose offsets may be used again.
     pub unclean: BTreeSet<RecordId>,
+    /// The acknowledged records of the damaged topic, with their offsets.
+    pub damaged: BTreeMap<RecordId, i64>,
     /// The acknowledged records of the replicated topic that no read has shown to be committed yet, with their offsets.
     unflushed: Vec<(RecordId, i64)>,
     /// Those whose offsets were committed before several brokers had crashed.
@@ -164,6 +169,10 @@ impl Records {
     /// Decides the transactions that are still in doubt, after the plain topic was read: each one has a record there.
     pub fn abort_unseen(&mut self) {
         (0..self.transactions.len()).for_each(|transaction| self.decide(transaction, Outcome::Uncommitted));
+    }
+
+    pub fn transaction_of(&self, id: RecordId) -> Option<TransactionId> {
+        self.records[id].transaction
     }
 
     pub fn outcome_of(&self, id: RecordId) -> Outcome {
@@ -222,6 +231,7 @@ impl Records {
     pub fn acknowledged(&mut self, partition: Partition, ids: &[RecordId], base_offset: i64) {
         match partition.0 {
             Topic::Unclean => self.unclean.extend(ids),
+            Topic::Damaged => self.damaged.extend(ids.iter().copied().zip(base_offset..)),
             Topic::Replicated => self.unflushed.extend(ids.iter().copied().zip(base_offset..)),
             _ => ids.iter().zip(base_offset..).for_each(|(id, offset)| self.locate(partition, *id, offset)),
         }

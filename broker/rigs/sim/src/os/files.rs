@@ -18,6 +18,8 @@ pub struct Disk {
     pub files: FileSystem,
     /// No operation ends while this is set.
     pub is_hung: bool,
+    /// This file cannot be opened.
+    pub unopenable: Option<Ino>,
     flush_time: Nanos,
     /// With a limited bandwidth: when all bytes so far have been transferred.
     busy_until: Duration,
@@ -36,6 +38,7 @@ impl Disk {
         Disk {
             files: FileSystem::new(false),
             is_hung: false,
+            unopenable: None,
             flush_time,
             busy_until: Duration::ZERO,
             unwritable: None,
@@ -260,6 +263,9 @@ pub(super) fn open(place: &Place, flags: i32) -> Result<i32, Errno> {
         found => found?,
     };
     let fd = world(|world| {
+        if world.disk(place.disk).unopenable == Some(attr.ino) {
+            return Err(libc::EACCES);
+        }
         let handle = world.disk(place.disk).files.open(attr.ino)?;
         let file = OpenFile { disk: place.disk, dir: place.dir, ino: attr.ino, handle, flags, position: 0 };
         Ok::<_, Errno>(world.add_descriptor(Object::File(file)))

@@ -1,0 +1,194 @@
+//! Damages what a stopped broker has written to a partition since its last checkpoint. A start reads all of that.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use chronik_base_protocol::ids::TopicIdPartition;
+use chronik_base_protocol::record_batch::{Batches, Crc};
+use chronik_faultfs::state::Attr;
+use chronik_logic_data::wal::format::{BLOCK, EntryKind, GroupHeader, Item, decode_group};
+use chronik_store_disk::upkeep::checkpoints;
+
+use crate::cluster::{DATA_DIR, run_tool};
+use crate::lost_wal_file::{WalFile, files_of_log};
+use crate::os::{HostId, world};
+use crate::random::{number, one_in, pick};
+
+/// A batch's first offset, its length, its epoch and its format. With damage there, the rest of its run may not be found either.
+const FRAME_BYTES: u64 = 17;
+
+#[derive(Debug)]
+pub enum Harm {
+    /// The records at these offsets may be gone. The WAL still has their items.
+    WithItem(Range<i64>),
+    /// A whole group of the WAL is gone.
+    WithoutItem,
+    /// A segment's copy of records that are intact in the WAL.
+    SecondCopy,
+    /// A segment cannot be read until [`end_passing`].
+    Passing,
+}
+
+impl Harm {
+    pub fn is_passing(&self) -> bool {
+        matches!(self, Harm::Passing)
+    }
+
+    pub fn costs_nothing(&self) -> bool {
+        matches!(self, Harm::SecondCopy | Harm::Passing)
+    }
+
+    pub fn may_cost(&self, offset: i64) -> bool {
+        match self {
+            Harm::WithItem(offsets) => offsets.contains(&offset),
+            harm => !harm.costs_nothing(),
+        }
+    }
+
+    /// Whether it may cost anything from this offset on.
+    pub fn reaches(&self, offset: i64) -> bool {
+        match self {
+            Harm::WithItem(offsets) => offsets.end > offset,
+            harm => !harm.costs_nothing(),
+        }
+    }
+}
+
+/// A group of the WAL with records of the partition.
+struct Group<'a> {
+    file: &'a WalFile,
+    at: usize,
+    header: GroupHeader,
+    items: Vec<Item>,
+}
+
+/// A batch in a segment.
+struct Stored {
+    path: PathBuf,
+    file: Attr,
+    bytes: Range<u64>,
+    offsets: Range<i64>,
+    is_marker: bool,
+}
+
+/// `None` if the broker has nothing that could be damaged.
+pub async fn inflict(id: HostId, partition: TopicIdPartition, may_be_wide: bool) -> Option<Harm> {
+    let checkpointed = run_tool(id, move |data_dir| {
+        let checkpoint = checkpoints::read(data_dir).ok().flatten();
+        checkpoint.and_then(|mut it| it.partitions.remove(&partition)).map_or(0, |state| state.segment_end)
+    });
+    let from = checkpointed.await;
+
+    let files = files_of_log(id, "wal");
+    let groups = groups_of(&files);
+    let durable = groups.iter().map(|group| group.header.durable).max();
+    let is_new = |item: &Item| item.tp == partition && item.kind.adds_records() && item.first >= from;
+    let is_own = |group: &&Group<'_>| {
+        !group.items.is_empty() && group.items.iter().all(is_new) && Some(group.header.position) < durable
+    };
+    let own: Vec<&Group<'_>> = groups.iter().filter(is_own).collect();
+
+    let mut stored = stored_batches(id, partition, from);
+    if one_in(2) && stored.iter().any(|batch| batch.is_marker) {
+        stored.retain(|batch| batch.is_marker);
+    }
+
+    let harm = match pick(stored).filter(|_| own.is_empty() || !one_in(3)) {
+        Some(batch) if one_in(3) => make_unreadable(id, &batch),
+        Some(batch) => {
+            let items = groups.iter().flat_map(|group| &group.items).filter(|item| is_new(item));
+            flip_in_segment(id, &batch, items.filter(|item| item.kind == EntryKind::SegmentAppend))
+        }
+        None if may_be_wide && one_in(2) => zero_group(id, pick(own)?),
+        None => flip_in_group(id, pick(own)?)?,
+    };
+    Some(harm)
+}
+
+pub fn end_passing(id: HostId) {
+    world(|world| {
+        let disk = &mut world.hosts[id].disks[0];
+        (disk.unopenable, disk.files.faults_mut().unreadable) = (None, None);
+    });
+}
+
+fn groups_of(files: &[WalFile]) -> Vec<Group<'_>> {
+    let mut groups = Vec::new();
+    for file in files {
+        for at in (0..file.content.len()).step_by(BLOCK) {
+            if let Ok((header, items)) = decode_group(&file.content[at..])
+                && header.generation == file.generation
+            {
+                groups.push(Group { file, at, header, items });
+            }
+        }
+    }
+    groups
+}
+
+/// The batches from the offset `from` on.
+fn stored_batches(id: HostId, partition: TopicIdPartition, from: i64) -> Vec<Stored> {
+    let dir = Path::new(DATA_DIR).join("topics").join(partition.topic_id.0.to_string());
+    let mut stored = Vec::new();
+    for (path, file) in world(|world| world.hosts[id].disks[0].walk(&dir)) {
+        let is_segment = path.extension().is_some_and(|extension| extension == "log");
+        let content = world(|world| world.hosts[id].disks[0].content(&file)).filter(|_| is_segment);
+        for (header, bytes) in Batches::new(&content.unwrap_or_default(), Crc::Check).map_while(Result::ok) {
+            stored.push(Stored {
+                path: path.clone(),
+                file,
+                bytes: bytes.start as u64..bytes.end as u64,
+                offsets: header.base_offset..header.next_offset(),
+                is_marker: header.is_control(),
+            });
+        }
+    }
+    stored.retain(|batch| batch.offsets.start >= from);
+    stored
+}
+
+fn make_unreadable(id: HostId, batch: &Stored) -> Harm {
+    let is_whole_file = one_in(2);
+    tracing::info!(
+        is_whole_file,
+        "broker {id}: {:?} of {} is unreadable",
+        batch.offsets,
+        batch.path.display()
+    );
+    world(|world| match &mut world.hosts[id].disks[0] {
+        disk if is_whole_file => disk.unopenable = Some(batch.file.ino),
+        disk => disk.files.faults_mut().unreadable = Some((batch.file.ino, batch.bytes.start)),
+    });
+    Harm::Passing
+}
+
+/// `bypassed` are the items of the runs that are only in the segments.
+fn flip_in_segment<'a>(id: HostId, batch: &Stored, mut bypassed: impl Iterator<Item = &'a Item>) -> Harm {
+    let at = number(batch.bytes.start..=batch.bytes.end - 1);
+    tracing::info!("broker {id}: byte {at} of {} is flipped, in {:?}", batch.path.display(), batch.offsets);
+    let _ = world(|world| world.hosts[id].disks[0].files.flip(&batch.path, at));
+
+    let Some(run) = bypassed.find(|item| (item.first..=item.last).contains(&batch.offsets.start)) else {
+        return Harm::SecondCopy;
+    };
+    let end = if at < batch.bytes.start + FRAME_BYTES { run.last + 1 } else { batch.offsets.end };
+    Harm::WithItem(batch.offsets.start..end)
+}
+
+fn flip_in_group(id: HostId, group: &Group<'_>) -> Option<Harm> {
+    let item = pick(&group.items)?;
+    let at = group.at as u64 + u64::from(item.body_at) + number(0..=u64::from(item.body_len) - 1);
+    let offsets = group.items.first()?.first..group.items.last()?.last + 1;
+    tracing::info!("broker {id}: byte {at} of {} is flipped, in {offsets:?}", group.file.path.display());
+    let _ = world(|world| world.hosts[id].disks[group.file.disk].files.flip(&group.file.path, at));
+    Some(Harm::WithItem(offsets))
+}
+
+fn zero_group(id: HostId, group: &Group<'_>) -> Harm {
+    let WalFile { disk, path, attr, content, .. } = group.file;
+    let mut content = content.clone();
+    content[group.at..group.at + group.header.group_len as usize].fill(0);
+    tracing::info!("broker {id}: a group of {} is zeroed: {:?}", path.display(), group.items);
+    let _ = world(|world| world.hosts[id].disks[*disk].set_content(attr, &content));
+    Harm::WithoutItem
+}

@@ -1,0 +1,208 @@
+//! The last part of a run: any set of brokers crashes, and any of their replicas of a new topic is damaged, also the last one
+//! (invariant 41).
+//!
+//! What another replica can replace must be served again without an administrator. Otherwise a simulated [`administrator`] follows
+//! the runbook, which must lose no record that an intact replica has.
+
+mod administrator;
+mod harm;
+
+use std::collections::BTreeMap;
+
+use tokio::time::timeout;
+
+use self::administrator::Administrator;
+use self::harm::Harm;
+use crate::clients::damaged::{Expected, Load};
+use crate::cluster::wait_until_ended;
+use crate::os::{HostId, world};
+use crate::random::{number, one_in, pause, pick};
+use crate::report::ensure;
+use crate::run::{PATIENCE, Run};
+
+/// A broker is started at most so long after it has ended, unless it stays down.
+const RESTART_MS: u64 = 2200;
+
+/// One replica of the damaged topic, after the crash.
+#[derive(Debug)]
+struct Replica {
+    /// It had all records below this offset.
+    end: i64,
+    is_in_sync: bool,
+    harm: Option<Harm>,
+}
+
+/// What a round has done to the cluster.
+#[derive(Debug)]
+struct Accident {
+    replicas: BTreeMap<HostId, Replica>,
+    /// The offset after the last acknowledged record.
+    end: i64,
+    /// The brokers that are down.
+    down: Vec<HostId>,
+    /// All brokers have crashed together.
+    is_blackout: bool,
+}
+
+pub async fn run_rounds(run: &Run) {
+    if run.mix.damage_rounds > 0 && run.mix.destroys_data() {
+        settle_victim(run).await;
+    }
+
+    // A coordinator cannot vouch for a transaction after it has lost records itself.
+    let mut are_coordinators_intact = !run.cluster.had_disaster.get();
+    for _ in 0..run.mix.damage_rounds {
+        let round = timeout(10 * PATIENCE, round(run, &mut are_coordinators_intact)).await;
+        ensure!(round.is_ok(), "progress", "the round with damage does not finish");
+    }
+}
+
+/// Lets the earlier faults have their effect, so that the victim counts as intact.
+async fn settle_victim(run: &Run) {
+    let victim = run.cluster.victim;
+    world(|world| {
+        world.hosts[victim].disks.iter_mut().for_each(|disk| disk.files.faults_mut().unreadable = None);
+        world.kill(victim);
+    });
+    pause(RESTART_MS..=RESTART_MS).await;
+}
+
+async fn round(run: &Run, are_coordinators_intact: &mut bool) {
+    run.cluster.wait_until_well().await;
+    let mut load = Load::begin(run).await;
+    let accident = cause_accident(run, &mut load).await;
+    tracing::info!("{accident:?}");
+
+    let mut administrator = Administrator::new(run, accident.is_repaired_automatically());
+    restart(run, &accident).await;
+    administrator.follow_runbook().await;
+    *are_coordinators_intact &= !administrator.has_decided_for_coordinators;
+
+    let kept_below = if administrator.has_decided { accident.intact_end() } else { accident.end };
+    let expected = Expected {
+        kept_below,
+        may_hide: administrator.has_decided,
+        are_coordinators_intact: *are_coordinators_intact,
+    };
+    load.finish(expected).await;
+}
+
+/// Writes records, perhaps without one replica, and then crashes brokers and damages their disks.
+async fn cause_accident(run: &Run, load: &mut Load<'_>) -> Accident {
+    load.write().await;
+    let lagging = pick(load.replicas.clone()).filter(|_| load.can_spare_a_replica && one_in(3));
+    let lagging_end = load.end();
+    if let Some(id) = lagging {
+        crash(run, id);
+        load.write().await;
+    }
+    // Only a later group shows that the last one was durable. Without it, damage looks like a torn write.
+    pause(150..=400).await;
+
+    let is_blackout = lagging.is_none() && one_in(2);
+    let certain = pick(load.replicas.iter().copied().filter(|id| Some(*id) != lagging));
+    let is_down = |id: &HostId| is_blackout || [lagging, certain].contains(&Some(*id)) || !one_in(3);
+    let down: Vec<HostId> = run.cluster.brokers().filter(is_down).collect();
+    down.iter().for_each(|id| crash(run, *id));
+    pause(RESTART_MS..=RESTART_MS).await;
+
+    let mut replicas: BTreeMap<HostId, Replica> = BTreeMap::new();
+    let harms_several = one_in(2);
+    for id in load.replicas.clone() {
+        // Damage without an item fences all partitions of its broker. Their other replicas are left intact.
+        let may_be_wide = (id == run.cluster.victim || !run.mix.destroys_data())
+            && !replicas.values().any(Replica::has_wide_harm);
+        let is_harmed = Some(id) == certain || harms_several && down.contains(&id) && !one_in(3);
+        let harm = if is_harmed { harm::inflict(id, load.partition, may_be_wide).await } else { None };
+        let is_in_sync = Some(id) != lagging;
+        replicas
+            .insert(id, Replica { end: if is_in_sync { load.end() } else { lagging_end }, is_in_sync, harm });
+    }
+    Accident { replicas, end: load.end(), down, is_blackout }
+}
+
+fn crash(run: &Run, id: HostId) {
+    run.cluster.broker(id).stays_down.set(true);
+    let is_killed = one_in(4);
+    world(|world| if is_killed { world.kill(id) } else { world.cut_power(id) });
+}
+
+/// Starts the brokers in any order. One may stay down, until the administrator needs it.
+async fn restart(run: &Run, accident: &Accident) {
+    let start = |id: HostId| run.cluster.broker(id).stays_down.set(false);
+    if let Some([damaged, intact]) = accident.restarting_together() {
+        // They have a quorum only with each other, so the controller knows that both have restarted.
+        start(damaged);
+        pause(1000..=1000).await;
+        start(intact);
+        pause(5000..=5000).await;
+    }
+
+    let is_passing = |id: &HostId| {
+        accident.replicas.get(id).is_some_and(|replica| replica.harm.as_ref().is_some_and(Harm::is_passing))
+    };
+    let mut waiting = accident.down.clone();
+    while !waiting.is_empty() {
+        let id = waiting.swap_remove(number(0..=waiting.len() as u64 - 1) as usize);
+        if !waiting.is_empty() || is_passing(&id) || one_in(2) {
+            start(id);
+            pause(0..=if one_in(2) { 100 } else { 8000 }).await;
+        }
+    }
+
+    // Files that are unreadable for one start.
+    for id in accident.down.iter().copied().filter(is_passing) {
+        pause(1000..=8000).await;
+        run.cluster.broker(id).stays_down.set(true);
+        if one_in(2) {
+            run.cluster.stop(id);
+            let _ = timeout(PATIENCE / 10, wait_until_ended(id)).await;
+        }
+        crash(run, id);
+        harm::end_passing(id);
+        run.cluster.broker(id).stays_down.set(false);
+    }
+}
+
+impl Replica {
+    fn has_wide_harm(&self) -> bool {
+        matches!(self.harm, Some(Harm::WithoutItem))
+    }
+
+    fn has(&self, offset: i64) -> bool {
+        offset < self.end && !self.harm.as_ref().is_some_and(|harm| harm.may_cost(offset))
+    }
+}
+
+impl Accident {
+    /// The end of the longest log that is not damaged for good.
+    fn intact_end(&self) -> i64 {
+        let intact =
+            self.replicas.values().filter(|replica| replica.harm.as_ref().is_none_or(Harm::costs_nothing));
+        intact.map(|replica| replica.end).max().unwrap_or(0)
+    }
+
+    fn is_repaired_automatically(&self) -> bool {
+        let replicas = || self.replicas.values();
+        if !replicas().any(Replica::has_wide_harm) {
+            // The items identify the lost records. Markers may follow the last acknowledged record.
+            let is_somewhere = |offset| replicas().any(|replica| replica.has(offset));
+            let keeps_markers = |replica: &Replica| {
+                replica.is_in_sync && !replica.harm.as_ref().is_some_and(|harm| harm.reaches(self.end))
+            };
+            return (0..self.end).all(is_somewhere) && replicas().any(keeps_markers);
+        }
+
+        self.restarting_together().is_some()
+    }
+
+    /// A replica whose damage no item names, and an intact one, if those are sure to restart together. The intact one then
+    /// stays eligible, since no leader could have committed without it.
+    fn restarting_together(&self) -> Option<[HostId; 2]> {
+        let (harmed, intact): (Vec<_>, Vec<_>) =
+            self.replicas.iter().partition(|(_, replica)| replica.harm.is_some());
+        let [(damaged, replica)] = harmed[..] else { return None };
+        let applies = self.is_blackout && self.down.len() == 3 && replica.has_wide_harm();
+        intact.first().filter(|_| applies).map(|(intact, _)| [*damaged, **intact])
+    }
+}
