@@ -26,11 +26,19 @@ impl Transactions {
             return InquiryAnswer { known: Vec::new(), silent: shards };
         }
 
-        let call =
-            Call::Inquire { producers, partition: (TopicName(StrBytes::from_string(topic)), partition) };
+        let image = self.metadata.image();
+        let call = |shard: i32| {
+            // After an unclean election, a shard may have lost an abort itself.
+            let own = image.topic(TRANSACTIONS_TOPIC).and_then(|topic| topic.partition(shard));
+            Call::Inquire {
+                producers: producers.clone(),
+                partition: (TopicName(StrBytes::from_string(topic.clone())), partition),
+                is_reliable: own.is_some_and(|own| own.unclean_epoch.is_none()),
+            }
+        };
         let called: Vec<_> = shards
             .into_iter()
-            .map(|shard| (shard, self.coordinator.call_partition(shard, call.clone())))
+            .map(|shard| (shard, self.coordinator.call_partition(shard, call(shard))))
             .collect();
 
         let mut all = InquiryAnswer::default();
@@ -58,13 +66,12 @@ impl Transactions {
         InquiryAnswer { known: Vec::new(), silent }
     }
 
-    /// The shards by their leaders. One that has had an unclean election is left out: it may have lost an abort itself.
-    fn reliable_shards(&self) -> BTreeMap<BrokerId, Vec<i32>> {
+    fn shards_by_leader(&self) -> BTreeMap<BrokerId, Vec<i32>> {
         let image = self.metadata.image();
         let partitions =
             image.topic(TRANSACTIONS_TOPIC).into_iter().flat_map(|topic| (0..).zip(&topic.partitions));
         let mut shards: BTreeMap<BrokerId, Vec<i32>> = BTreeMap::new();
-        for (shard, partition) in partitions.filter(|(_, partition)| partition.unclean_epoch.is_none()) {
+        for (shard, partition) in partitions {
             shards.entry(partition.leader).or_default().push(shard);
         }
         shards
@@ -81,7 +88,7 @@ impl Coordinators for Transactions {
         Box::pin(async move {
             let mut known = BTreeMap::new();
             let mut silent = Vec::new();
-            for (leader, shards) in self.reliable_shards() {
+            for (leader, shards) in self.shards_by_leader() {
                 let inquiry =
                     Inquiry { topic: topic.to_string(), partition, producers: producers.clone(), shards };
                 let answer = self.inquire_at(leader, inquiry).await;

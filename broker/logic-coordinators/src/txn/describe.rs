@@ -1,14 +1,13 @@
-//! DescribeTransactions, ListTransactions, and the inquiry of a partition that has lost records.
+//! DescribeTransactions and ListTransactions.
 
 use chronik_logic_data::clock::Now;
-use chronik_logic_data::log::{NotAborted, Transactor};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_transactions_response::{TopicData, TransactionState as Described};
 use kafka_protocol::messages::list_transactions_response::TransactionState as Listed;
 use kafka_protocol::messages::{ProducerId, TopicName, TransactionalId};
 use kafka_protocol::protocol::StrBytes;
 
-use super::{State, Transactions};
+use super::Transactions;
 
 pub(super) fn describe(transactions: &Transactions, id: StrBytes) -> Described {
     let if_unknown =
@@ -58,25 +57,4 @@ pub(super) fn list(
         }
     }
     listed
-}
-
-pub(super) fn inquire(
-    transactions: &Transactions,
-    producers: &[Transactor],
-    (topic, partition): &(TopicName, i32),
-) -> Vec<(Transactor, Option<NotAborted>)> {
-    let mut answers = Vec::new();
-    for known in transactions.values() {
-        for &(id, epoch) in producers.iter().filter(|(id, _)| *id == known.producer.id) {
-            // The last outcome alone would not do: with the old protocol, an epoch has many transactions.
-            let is_clean =
-                known.not_aborted_since.is_some_and(|since| (since..=known.producer.epoch).contains(&epoch));
-            let is_open = known.state == State::Ongoing
-                && known.producer.epoch == epoch
-                && known.partitions.contains(topic, *partition);
-            let answer = if is_open { NotAborted::Open } else { NotAborted::Committed };
-            answers.push(((id, epoch), is_clean.then_some(answer)));
-        }
-    }
-    answers
 }

@@ -111,12 +111,17 @@ fn check_v2(known: &Transaction, request: Request) -> Result<EndAction, Response
     }
 }
 
-/// The transaction has timed out, and is aborted. Its producer cannot commit it any more, but may begin the next one.
-pub(super) fn abort_timed_out(ctx: &mut Context<'_>, transactions: &mut Transactions, id: &StrBytes) {
+/// Aborts a transaction, and counts it in the log under `what`. Its producer cannot commit it any more, but may begin the next one.
+pub(super) fn abort_ongoing(
+    ctx: &mut Context<'_>,
+    transactions: &mut Transactions,
+    id: &StrBytes,
+    what: &'static str,
+) {
     let Some(mut transaction) = transactions.get(id).filter(|t| t.state == State::Ongoing).cloned() else {
         return;
     };
-    ctx.expired("transactions aborted that exceeded their timeout", id);
+    ctx.expired(what, id);
     transaction.abort_for_producer(ctx.now_ms);
     // Cannot fail: the size limit does not apply to prepared transactions.
     let _ = ctx.put(transactions, id, transaction);

@@ -11,6 +11,7 @@ mod describe;
 mod end;
 mod expiry;
 mod init;
+mod inquiry;
 mod partitions;
 mod record;
 mod subjects;
@@ -143,6 +144,8 @@ pub enum Call {
     Inquire {
         producers: Vec<Transactor>,
         partition: (TopicName, i32),
+        /// False if this shard has had an unclean election.
+        is_reliable: bool,
     },
     /// The markers returned by a step are durable in all of its partitions that still exist.
     MarkersWritten {
@@ -328,8 +331,8 @@ impl Shard {
             Call::List { states, producer_ids, duration_ms } => {
                 Answer::List(describe::list(transactions, &states, &producer_ids, duration_ms, &ctx.now))
             }
-            Call::Inquire { producers, partition } => {
-                Answer::Inquire(describe::inquire(transactions, &producers, &partition))
+            Call::Inquire { producers, partition, is_reliable } => {
+                Answer::Inquire(inquiry::inquire(&mut ctx, transactions, &producers, &partition, is_reliable))
             }
 
             // This comes from the coordinator itself, when all partitions have committed their markers.
@@ -348,7 +351,12 @@ impl Shard {
         let (transactions, mut ctx) = self.context(now.into());
         while let Some(timer) = ctx.timers.pop(ctx.now.steady_ms) {
             match timer {
-                Timer::Abort(id) => end::abort_timed_out(&mut ctx, transactions, &id),
+                Timer::Abort(id) => end::abort_ongoing(
+                    &mut ctx,
+                    transactions,
+                    &id,
+                    "transactions aborted that exceeded their timeout",
+                ),
                 Timer::Expire(id) => expiry::expire(&mut ctx, transactions, &id),
             }
         }

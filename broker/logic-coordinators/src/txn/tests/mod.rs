@@ -5,6 +5,7 @@ mod describe;
 mod end;
 mod fixture;
 mod init;
+mod inquiry;
 mod loading;
 mod model;
 mod partitions;

@@ -48,6 +48,8 @@ struct Application<'a> {
     transactor: Transactor<'a>,
     may_abort: bool,
     transactions: Vec<TransactionId>,
+    /// How many of these had ended when the brokers crashed.
+    ended_before_damage: usize,
     is_open: bool,
     is_refused: bool,
 }
@@ -78,6 +80,7 @@ impl<'a> Load<'a> {
                 transactor,
                 may_abort,
                 transactions,
+                ended_before_damage: 0,
                 is_open: false,
                 is_refused: false,
             });
@@ -123,6 +126,8 @@ impl<'a> Load<'a> {
         }
         // A later commit would also expose the records of an earlier transaction whose abort is forgotten.
         for application in &mut self.applications {
+            application.ended_before_damage =
+                application.transactions.len() - usize::from(application.is_open);
             application.end(!application.may_abort || one_in(2)).await;
             application.write(self.run).await;
             application.end(true).await;
@@ -174,9 +179,11 @@ impl<'a> Load<'a> {
         let Some(transaction) = records.transaction_of(id).filter(|_| expected.may_hide) else {
             return false;
         };
-        let own = self.applications.iter().filter(|it| it.transactions.contains(&transaction));
-        let has_aborted =
-            own.flat_map(|it| &it.transactions).any(|it| records.outcome(*it) != Outcome::Committed);
+        // A later commit must fail instead.
+        let has_ended =
+            |it: &&Application<'_>| it.transactions[..it.ended_before_damage].contains(&transaction);
+        let Some(own) = self.applications.iter().find(has_ended) else { return false };
+        let has_aborted = own.transactions.iter().any(|it| records.outcome(*it) != Outcome::Committed);
         has_aborted || !expected.are_coordinators_intact
     }
 }

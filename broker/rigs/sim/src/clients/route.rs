@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::{MetadataRequest, MetadataResponse, RequestHeader, ResponseHeader};
+use kafka_protocol::messages::{RequestHeader, ResponseHeader};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -53,11 +53,6 @@ impl Route {
     /// One attempt. `None` if there is no answer.
     pub async fn call<R: Request>(&mut self, version: i16, request: &R) -> Option<R::Response> {
         self.attempt(version, request).await.flatten()
-    }
-
-    /// That of all topics.
-    pub async fn metadata(&mut self) -> Option<MetadataResponse> {
-        self.call(12, &MetadataRequest::default().with_topics(None)).await
     }
 
     /// The outer `None`: nothing was sent.
