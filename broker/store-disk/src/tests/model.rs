@@ -225,6 +225,19 @@ impl Log {
         }
     }
 
+    /// The marker for a transaction that the producer of this new batch has left open in an earlier epoch.
+    pub fn abort_before(&self, header: &BatchHeader) -> Option<EndMarker> {
+        let producer_id = header.producer_id;
+        let producer_epoch = self.epoch_of(producer_id).filter(|epoch| *epoch < header.producer_epoch)?;
+        let coordinator_epoch = self.coordinator_of(producer_id.0).unwrap_or(-1);
+        self.is_open(producer_id).then_some(EndMarker {
+            producer_id,
+            producer_epoch,
+            coordinator_epoch,
+            commit: false,
+        })
+    }
+
     /// Whether a producer has an open transaction.
     fn is_open(&self, id: ProducerId) -> bool {
         let last = self.all_of(id).rev().find(|sent| sent.header.is_transactional());

@@ -280,6 +280,11 @@ impl ModelRun {
         };
         match accepted.queued {
             true => {
+                if let Some(abort) = log.abort_before(&batch.header) {
+                    let mut marker = abort.batch(self.storage.now_ms());
+                    patch_base(&mut marker, log.end(), epoch).unwrap();
+                    log.append(&marker.into());
+                }
                 assert_eq!((expected, accepted.base_offset), (Expected::New, log.end()));
                 let mut stored = bytes.to_vec();
                 batch.patch(&mut stored, accepted.base_offset, epoch).unwrap();

@@ -1,7 +1,8 @@
-//! A fenced log takes over the state of its [rebuilt](Rebuild) end.
+//! What a log does about lost records: it takes over the state of its [rebuilt](Rebuild) end, and finds the transactions that
+//! lack their markers.
 
 use chronik_base_protocol::ids::{LeaderEpoch, Offset};
-use chronik_base_protocol::record_batch::EndMarker;
+use chronik_base_protocol::record_batch::{BatchHeader, BatchSummary, EndMarker, Verified};
 
 use super::PartitionLog;
 use crate::log::loss::{Damage, Loss};
@@ -42,6 +43,19 @@ impl PartitionLog {
             (is_own && self.leader_epochs.epoch_for(start) < Some(epoch)).then_some((abort, start))
         };
         self.abort_markers(Offset::MAX).into_iter().filter_map(with_start).collect()
+    }
+
+    /// The marker for a transaction that is still open, although this batch begins one in a later epoch of its producer. A
+    /// coordinator allows that only if it has lost the earlier one, which the next commit would otherwise include.
+    pub fn abort_before(&self, batch: &BatchSummary) -> Option<EndMarker> {
+        let BatchHeader { producer_id, producer_epoch, .. } = batch.header;
+        let begins_transaction =
+            matches!(batch.verified, Verified::Since { .. }) && batch.header.is_transactional();
+        let start = begins_transaction.then(|| self.producers.transaction_start(producer_id)).flatten()?;
+        let is_abandoned =
+            |abort: &EndMarker| abort.producer_id == producer_id && abort.producer_epoch < producer_epoch;
+        let abort = self.abort_markers(start + 1).into_iter().find(is_abandoned)?;
+        self.check_append(batch).is_ok().then_some(abort)
     }
 
     /// Begins to rebuild what follows this state of the producers. The log does not change.

@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use chronik_base_clock::now_ms;
 use chronik_base_protocol::ids::{LeaderEpoch, Offset};
-use chronik_base_protocol::record_batch::{EndMarker, patch_base};
+use chronik_base_protocol::record_batch::{BatchSummary, EndMarker, Verified, patch_base};
 use chronik_logic_data::log::{Appended, Replicated};
 use chronik_logic_data::wal::format::EntryKind;
 
@@ -105,14 +105,40 @@ impl Appender<'_> {
     ) {
         let now_ms = now_ms();
         for marker in markers {
-            let mut batch = marker.batch(now_ms);
-            if let Ok(summary) = check_own(&batch, now_ms)
-                && let Ok(Appended::New { base_offset, leader_epoch, .. }) = state.append(&summary, now_ms)
-            {
-                // It was just checked, so it has a header.
-                let _ = patch_base(&mut batch, base_offset, leader_epoch);
-                self.submit(EntryKind::Append, base_offset..base_offset, leader_epoch, 1, batch.into());
-            }
+            self.append_marker(state, marker, now_ms);
+        }
+    }
+
+    /// Aborts the transaction that a producer has left open in an earlier epoch, if there is one. Returns the `batch` then,
+    /// with a verification that this marker has not ended.
+    pub(super) fn abort_abandoned(
+        self,
+        state: &mut State,
+        batch: &BatchSummary,
+        now_ms: i64,
+    ) -> Option<BatchSummary> {
+        let abort = state.log.abort_before(batch)?;
+        let Verified::Since { first_sequence, .. } = batch.verified else { return None };
+        tracing::warn!(
+            partition = self.partition.name(),
+            "aborting a transaction of producer {} that its coordinator has not ended before the producer's next epoch",
+            abort.producer_id
+        );
+        self.append_marker(state, abort, now_ms);
+
+        let verified =
+            state.log.verification(abort.producer_id, batch.header.producer_epoch, first_sequence)?;
+        Some(BatchSummary { verified, ..*batch })
+    }
+
+    fn append_marker(self, state: &mut State, marker: EndMarker, now_ms: i64) {
+        let mut batch = marker.batch(now_ms);
+        if let Ok(summary) = check_own(&batch, now_ms)
+            && let Ok(Appended::New { base_offset, leader_epoch, .. }) = state.append(&summary, now_ms)
+        {
+            // It was just checked, so it has a header.
+            let _ = patch_base(&mut batch, base_offset, leader_epoch);
+            self.submit(EntryKind::Append, base_offset..base_offset, leader_epoch, 1, batch.into());
         }
     }
 }

@@ -111,7 +111,8 @@ impl Appender<'_> {
         check_writable(&state)?;
         let log_start = state.log.first_offset();
 
-        match state.append(batch, now_ms)? {
+        let after_abort = self.abort_abandoned(&mut state, batch, now_ms);
+        match state.append(after_abort.as_ref().unwrap_or(batch), now_ms)? {
             Appended::Duplicate { base_offset, last_offset, append_time_ms, crc } => {
                 simulated_bug!(DuplicatesNotCommitted => until = Some(Until::Durable));
                 simulated_bug!(AnswerDuplicatesEarly => until = None);
