@@ -24,8 +24,8 @@ pub struct Found {
     pub kept: SegmentsEnd,
     /// The end of the segments, if they have the whole damaged end intact. Then they all stay.
     pub intact_end: Option<SegmentsEnd>,
-    /// The offsets of the kept files that are missing or too short.
-    pub short_files: Vec<Range<Offset>>,
+    /// The kept files that are missing or too short: the offsets that they lack, by their base offsets.
+    pub short_files: BTreeMap<Offset, Range<Offset>>,
     /// The offsets after `kept` for which there is no batch.
     pub missing: Offsets,
     /// By their first offsets.
@@ -91,7 +91,7 @@ impl Found {
         let mut found = Found {
             kept: intact,
             intact_end: None,
-            short_files: Vec::new(),
+            short_files: BTreeMap::new(),
             missing: Offsets::default(),
             pieces: BTreeMap::new(),
         };
@@ -103,7 +103,7 @@ impl Found {
                     found.kept = SegmentState::end_before(&states, state.base_offset);
                 }
             } else if length_of(path)? < state.bytes {
-                found.short_files.push(state.base_offset..state.end_offset);
+                found.short_files.insert(state.base_offset, intact_end_of(state, path)?..state.end_offset);
             }
         }
 
@@ -242,6 +242,19 @@ fn has_recorded_epoch(damaged: &DamagedLog, header: &BatchHeader) -> bool {
     let recorded = damaged.epochs.epoch_for(header.base_offset);
     !damaged.loss.knows_epoch_at(header.base_offset)
         || recorded.is_none_or(|epoch| epoch == header.leader_epoch)
+}
+
+/// The offset after the batches at the start of a segment that is too short.
+fn intact_end_of(state: &SegmentState, path: &Path) -> io::Result<Offset> {
+    let mut end = state.base_offset;
+    let left = Cursor { end: length_of(path)?, ..Cursor::of(state) };
+    if left.end > 0 {
+        walk_part(path, left, &mut |_, header, _| {
+            end = header.next_offset();
+            io::Result::Ok(true)
+        })?;
+    }
+    Ok(end)
 }
 
 /// 0 for a missing file.

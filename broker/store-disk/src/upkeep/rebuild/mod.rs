@@ -140,11 +140,11 @@ impl Pending {
         };
 
         if may_ask {
-            found.short_files.retain(|file| repair_fenced(partition, file.start).is_err());
+            found.short_files.retain(|base, _| repair_fenced(partition, *base).is_err());
         }
         let fetched = fetch::fetch_missing(partition, damaged, found, may_ask);
 
-        let offsets: Vec<_> = found.short_files.iter().cloned().chain(found.missing.ranges()).collect();
+        let offsets: Vec<_> = found.short_files.values().cloned().chain(found.missing.ranges()).collect();
         let is_complete = offsets.is_empty() && !loss.is_end_unknown;
         if !is_complete && !loss.is_accepted {
             let mut missing = Missing {

@@ -97,7 +97,7 @@ impl Fixture {
         let mut fixture = Fixture::new();
         for (sequence, value) in [(0, "<aborted>"), (1, "<committed>")] {
             fixture.write(transactional(sequence, value));
-            fixture.end(value == "<committed>");
+            fixture.end(TRANSACTOR, value == "<committed>");
         }
         fixture.write(idempotent("<once>"));
         fixture
@@ -112,8 +112,7 @@ impl Fixture {
         self.wait_until_durable();
     }
 
-    fn end(&mut self, commit: bool) {
-        let (producer_id, producer_epoch) = TRANSACTOR;
+    fn end(&mut self, (producer_id, producer_epoch): Transactor, commit: bool) {
         let marker = EndMarker { producer_id, producer_epoch, coordinator_epoch: 0, commit };
         let now_ms = self.storage.now_ms();
         self.partition().appender().append_own(marker.batch(now_ms).into(), now_ms).unwrap();
@@ -327,4 +326,25 @@ fn a_rebuild_without_its_checkpoint_is_repeated() {
     assert_eq!(fixture.rebuild(Ok(None)), None);
     assert_eq!(fixture.committed(), ["<once>"]);
     assert_eq!(fixture.storage.files().len(), 2, "only the new segment and its index are left");
+}
+
+#[test]
+fn a_transaction_that_its_coordinator_has_lost_is_not_committed_with_the_next_one() {
+    let mut fixture = Fixture::new();
+    fixture.write(transactional(0, "<never committed>"));
+
+    let (id, next_epoch) = (TRANSACTOR.0, ProducerEpoch(1));
+    fixture.write(large(BatchBuilder::new().producer(id, next_epoch, 0).transactional(), "<committed>"));
+    fixture.end((id, next_epoch), true);
+    assert_eq!(fixture.committed(), ["<committed>"]);
+}
+
+#[test]
+fn a_short_file_lacks_only_what_follows_its_end() {
+    let mut fixture = Fixture::with_transactions();
+    fixture.storage.restart();
+    fixture.edit_segment(|content| content.truncate(content.len() - 1));
+    fixture.storage.restart();
+    let report = fixture.rebuild(Ok(None)).unwrap();
+    assert!(report.contains("lacks the records at offsets 4 to 4."), "{report}");
 }

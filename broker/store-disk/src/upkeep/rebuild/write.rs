@@ -135,8 +135,8 @@ fn log_outcome(partition: &Partition, damaged: &DamagedLog, found: &Found, hidde
     if damaged.loss.is_end_unknown {
         let end = damaged.log_end;
         tracing::warn!(partition, "the loss was accepted: offsets from {end} on may be used a second time");
-    } else if holes.is_empty() {
-        tracing::warn!(partition, "the damaged end of the log was rebuilt, and no record is lost there");
+    } else if holes.is_empty() && !damaged.loss.is_accepted {
+        tracing::warn!(partition, "the damaged end of the log was rebuilt, and no record is lost");
     }
 
     for hidden in hidden {
