@@ -196,6 +196,8 @@ async fn with_a_fenced_leader() -> Result<Administrator> {
     admin.cluster.voters(&[1, 2, 3]).await?;
     topic(&mut admin.cluster.client().await?, "orders", &[("min.insync.replicas", "1")]).await?;
     admin.cluster.move_to("orders", 0, &[1, 2]).await?;
+    // The status has room for fewer, and these come first by their name.
+    admin.cluster.expect("topics create a --partitions 90 --replication-factor 1", "").await?;
     admin.write("<first>").await?;
     admin.write("<second>").await?;
 
@@ -215,8 +217,10 @@ async fn with_a_fenced_leader() -> Result<Administrator> {
 async fn let_the_intact_replica_lead(mut admin: Administrator) -> Result<()> {
     const COMMAND: &str = "chronik cluster recopy --topic orders --partition 0 --broker 1 --from 2";
     admin.cluster.expect("cluster status", "whose log ends at offset 2").await?;
-    ensure!(admin.run("cluster status")?.contains(COMMAND));
+    let status = admin.run("cluster status")?;
+    ensure!(status.contains(COMMAND) && status.contains("more replicas are fenced"), "{status}");
     admin.succeed(COMMAND)?;
+    admin.cluster.expect("topics delete a", "").await?;
 
     admin.cluster.expect("cluster status", "all in sync").await?;
     admin.expect_records(&["<first>", "<second>"]).await?;

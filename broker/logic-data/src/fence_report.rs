@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::Range;
 
-use chronik_base_protocol::ids::{BrokerId, Offset};
+use chronik_base_protocol::ids::{BrokerId, Offset, TopicIdPartition};
 use serde::{Deserialize, Serialize};
 
 use crate::link::status::some_of;
@@ -11,15 +11,15 @@ use crate::link::status::some_of;
 /// The tagged field by which DescribeCluster asks for the broker's [`FenceReport`]s, and in which the response has them.
 pub const FENCES_TAG: i32 = 10_001;
 
-/// A broker reports so many, and first those that need an administrator.
-pub const REPORTS_MAX: usize = 20;
+/// A broker reports so many, in the order of [`FenceReport::rank`].
+pub const REPORTS_MAX: usize = 10_000;
 
 /// A fenced replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FenceReport {
     pub broker: BrokerId,
     pub topic: String,
-    pub partition: i32,
+    pub id: TopicIdPartition,
     pub state: FenceState,
 }
 
@@ -34,7 +34,7 @@ pub enum FenceState {
     Blocked(String),
     /// The broker is looking for the records, or is rebuilding the log.
     Rebuilding,
-    /// These brokers have all committed records. The replica is resynchronized as soon as one of them leads.
+    /// These brokers are in sync or eligible. The replica is resynchronized as soon as one of them leads.
     Awaits(Vec<BrokerId>),
 }
 
@@ -74,10 +74,17 @@ impl FenceReport {
         matches!(self.state, FenceState::Lacks(_) | FenceState::Other(_) | FenceState::Blocked(_))
     }
 
-    /// The step that loses least comes first, and the acceptance of the loss last.
+    /// Those whose records may be saved come first, so that nobody accepts their loss together with that of others.
+    pub fn rank(&self) -> (bool, bool, &str, i32) {
+        let has_holders = matches!(&self.state, FenceState::Lacks(missing) if !missing.holders.is_empty());
+        (!has_holders, !self.needs_administrator(), &self.topic, self.id.partition)
+    }
+
+    /// The steps that may save the records come first, and the acceptance of the loss last.
     fn advice(&self, missing: &Missing) -> String {
-        let FenceReport { broker, topic, partition, .. } = self;
-        let accept = "accept the loss with `chronik wal fenced --accept-loss`";
+        let FenceReport { broker, topic, id, .. } = self;
+        let partition = id.partition;
+        let accept = format!("accept the loss with `chronik wal fenced DIR --accept-loss {id}`");
         let silent: Vec<BrokerId> = missing
             .holders
             .iter()
@@ -95,14 +102,20 @@ impl FenceReport {
         }
         if let Some((Holder { broker: other, is_damaged, .. }, end)) = best {
             let damage = if *is_damaged { ", but is damaged, too" } else { "" };
+            let cost = if end < missing.log_end {
+                format!(", without offsets {end} to {}", missing.log_end - 1)
+            } else {
+                String::new()
+            };
             steps.push(format!(
-                "They may be on broker {other}, whose log ends at offset {end}{damage} (this one at {}). To let it lead: \
-                 `chronik cluster recopy --topic {topic} --partition {partition} --broker {broker} --from {other}`",
-                missing.log_end
+                "They may be on broker {other}, whose log ends at offset {end}{damage}. To let it lead{cost}: \
+                 `chronik cluster recopy --topic {topic} --partition {partition} --broker {broker} --from {other}`"
             ));
         }
         steps.push(if steps.is_empty() {
-            format!("No other replica has an intact copy. Restore the file, or {accept}")
+            format!(
+                "No other replica has an intact copy. Restore the segment if you have a backup, or {accept}"
+            )
         } else {
             format!("Only otherwise, {accept}")
         });
@@ -117,14 +130,14 @@ fn brokers(ids: &[BrokerId]) -> String {
 
 impl fmt::Display for FenceReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{} on broker {} ", self.topic, self.partition, self.broker)?;
+        write!(f, "{}-{} on broker {} ", self.topic, self.id.partition, self.broker)?;
         match &self.state {
             FenceState::Lacks(missing) => write!(f, "{missing}. {}", self.advice(missing)),
             FenceState::Other(why) => write!(f, "is fenced: {why}"),
             FenceState::Blocked(why) => write!(f, "cannot be rebuilt yet: {why}"),
             FenceState::Rebuilding => f.write_str("is being rebuilt"),
             FenceState::Awaits(others) => {
-                write!(f, "is copied again when {} leads, which has all committed records", brokers(others))
+                write!(f, "is copied again from {}, as soon as that serves the partition", brokers(others))
             }
         }
     }

@@ -39,6 +39,7 @@ impl From<ControllerError> for Failure {
             BrokerIdNotRegistered | ResourceNotFound | UnknownTopicId => StatusCode::NOT_FOUND,
             TopicAlreadyExists | InvalidReplicationFactor => StatusCode::CONFLICT,
             OperationNotAttempted | PolicyViolation | UnsupportedVersion => StatusCode::CONFLICT,
+            ElectionNotNeeded | EligibleLeadersNotAvailable => StatusCode::CONFLICT,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
         Failure::new(status, e.message)

@@ -12,7 +12,9 @@ use chronik_node_config::Config;
 use chronik_server_startup::{run_until, runtime};
 use kafka_protocol::messages::describe_quorum_request::{PartitionData, TopicData};
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
-use kafka_protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse, MetadataResponse, TopicName};
+use kafka_protocol::messages::{
+    DescribeQuorumRequest, DescribeQuorumResponse, MetadataRequest, MetadataResponse, TopicName,
+};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -359,7 +361,7 @@ impl Cluster {
     pub async fn check_health(&self) -> Result<MetadataResponse, String> {
         let mut metadata = MetadataResponse::default();
         for id in self.brokers() {
-            let answer = Route::to(id).metadata().await;
+            let answer = Route::to(id).call(12, &MetadataRequest::default().with_topics(None)).await;
             metadata = answer.ok_or_else(|| format!("broker {id} does not answer"))?;
             if metadata.brokers.len() < self.brokers.len() {
                 return Err(format!("broker {id} lists {} brokers", metadata.brokers.len()));

@@ -10,7 +10,6 @@ use chronik_client::{
     Topic, error_name,
 };
 use chronik_cluster_peer::message::monitoring::TierReport;
-use chronik_logic_data::fence_report::REPORTS_MAX;
 use chronik_logic_data::health::{ClusterFacts, Condition, Fault};
 use chronik_logic_data::internal_topics::INTERNAL_TOPICS;
 use chronik_logic_data::metadata::Impairment;
@@ -26,6 +25,8 @@ use crate::cli::{Table, is_refused};
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer than [`ADMIN_TIMEOUT`], because the admin server asks all other brokers for the state of the tier.
 const TIER_TIMEOUT: Duration = Duration::from_secs(4);
+/// So many fenced replicas are listed among the problems.
+const FENCES_SHOWN: usize = 20;
 
 pub async fn run(mut client: Client, admin: &AdminOptions, json: bool, out: &mut impl Write) -> Result<()> {
     let mut status = Status::of(&mut client).await?;
@@ -116,7 +117,7 @@ impl Status {
                 self.fences.extend(client.fence_reports(broker).await);
             }
         }
-        self.fences.sort_by_key(|report| !report.needs_administrator());
+        self.fences.sort_by(|a, b| a.rank().cmp(&b.rank()));
     }
 
     fn add(&mut self, topic: &Topic, min_isr: usize) {
@@ -214,7 +215,12 @@ impl Status {
     fn problems(&self) -> Vec<String> {
         let of_brokers = self.facts().brokers.into_iter().flat_map(|facts| facts.problems());
         let mut problems: Vec<String> = of_brokers.map(|problem| problem.message).collect();
-        problems.extend(self.fences.iter().take(REPORTS_MAX).map(FenceReport::to_string));
+        problems.extend(self.fences.iter().take(FENCES_SHOWN).map(FenceReport::to_string));
+        if let more @ 1.. = self.fences.len().saturating_sub(FENCES_SHOWN) {
+            problems.push(format!(
+                "{more} more replicas are fenced: see `fenced_replicas` in the output of --json"
+            ));
+        }
 
         if let Some((id, error)) = self.tier.iter().find_map(|(id, tier)| Some((id, tier.error.as_ref()?))) {
             problems.push(format!("tier: broker {id} {error}"));
@@ -297,6 +303,7 @@ impl Status {
             "cluster": self.members.cluster_id,
             "controller": self.controller(),
             "problems": self.problems(),
+            "fenced_replicas": Vec::from_iter(self.fences.iter().map(FenceReport::to_string)),
             "risks": self.risks(),
             // Scripts depend on these names.
             "nodes": self.brokers("NODE").json(),

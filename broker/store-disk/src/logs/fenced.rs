@@ -46,9 +46,7 @@ impl LogManager {
         let all = self.partitions.load();
         let mut reports: Vec<FenceReport> =
             all.values().filter_map(|partition| partition.rebuilding().report(self.broker_id)).collect();
-        reports.sort_by_cached_key(|report| {
-            (!report.needs_administrator(), report.topic.clone(), report.partition)
-        });
+        reports.sort_by(|a, b| a.rank().cmp(&b.rank()));
         reports.truncate(REPORTS_MAX);
         reports
     }

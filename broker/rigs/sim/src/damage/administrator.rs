@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use chronik_base_protocol::ids::TopicIdPartition;
 use chronik_logic_data::fence_report::{FENCES_TAG, FenceReport, FenceState, Holder};
 use chronik_logic_data::internal_topics::TRANSACTIONS_TOPIC;
 use chronik_store_disk::logs::acceptance::accept_losses;
@@ -13,6 +14,7 @@ use tokio::time::sleep;
 
 use crate::clients::{Operator, Route};
 use crate::cluster::{run_tool, wait_until_ended};
+use crate::oracle::Topic;
 use crate::os::{HostId, now};
 use crate::report::{ensure, fail};
 use crate::run::{PATIENCE, Run};
@@ -25,9 +27,9 @@ const START_ALL_AFTER: Duration = Duration::from_secs(12);
 
 pub struct Administrator<'a> {
     run: &'a Run,
-    /// The cluster must not ask for anything but the start of its brokers.
+    /// The damaged topic must need nothing but the start of its brokers.
     is_unneeded: bool,
-    /// Whether a loss was accepted, or a replica that was out of sync was made the leader.
+    /// Whether a loss was accepted in that topic, or a replica that was out of sync was made the leader.
     pub has_decided: bool,
     /// Whether that was done for a partition of the transaction coordinators.
     pub has_decided_for_coordinators: bool,
@@ -95,8 +97,10 @@ impl<'a> Administrator<'a> {
     }
 
     fn decide(&mut self, report: &FenceReport) {
-        ensure!(!self.is_unneeded, "repair without an administrator", "{report}");
-        self.has_decided = true;
+        if report.topic == Topic::Damaged.name() {
+            ensure!(!self.is_unneeded, "repair without an administrator", "{report}");
+            self.has_decided = true;
+        }
         self.has_decided_for_coordinators |= report.topic == TRANSACTIONS_TOPIC;
     }
 
@@ -105,7 +109,7 @@ impl<'a> Administrator<'a> {
         self.decide(report);
         let mut operator = Operator::new(self.run);
         operator.hosts = report.broker.0 as HostId..=report.broker.0 as HostId;
-        let path = format!("replicas/{}/{}/recopy?from={}", report.topic, report.partition, holder.broker);
+        let path = format!("replicas/{}/{}/recopy?from={}", report.topic, report.id.partition, holder.broker);
         let answer = operator.attempt(Method::POST, &path, &Value::Null).await;
         tracing::info!("the administrator has called {path}: {answer:?}");
     }
@@ -113,23 +117,14 @@ impl<'a> Administrator<'a> {
     /// `chronik wal fenced --accept-loss`, while the broker is stopped.
     async fn accept_losses(&mut self, id: HostId, reports: &[&FenceReport]) {
         reports.iter().for_each(|report| self.decide(report));
-        let Some(metadata) = Route::to(id).metadata().await else { return };
-        let id_of = |report: &&FenceReport| {
-            let topic = metadata
-                .topics
-                .iter()
-                .find(|it| it.name.as_ref().is_some_and(|name| ***name == *report.topic))?;
-            Some((topic.topic_id, report.partition))
-        };
-        let selected: Vec<_> = reports.iter().filter_map(id_of).collect();
+        let selected: Vec<TopicIdPartition> = reports.iter().map(|report| report.id).collect();
 
         let broker = self.run.cluster.broker(id);
         broker.stays_down.set(true);
         self.run.cluster.stop(id);
         wait_until_ended(id).await;
-        let accepting = run_tool(id, move |data_dir| {
-            accept_losses(data_dir, |id| selected.contains(&(id.topic_id.0, id.partition))).map(drop)
-        });
+        let accepting =
+            run_tool(id, move |data_dir| accept_losses(data_dir, |id| selected.contains(&id)).map(drop));
         accepting.await.unwrap_or_else(|e| fail("recovery", format!("the loss cannot be accepted: {e}")));
         tracing::info!("the administrator has accepted the loss on broker {id}");
         broker.stays_down.set(false);

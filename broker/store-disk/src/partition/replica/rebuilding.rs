@@ -173,11 +173,6 @@ impl Rebuilding<'_> {
         } else {
             FenceState::Other(why)
         };
-        Some(FenceReport {
-            broker,
-            topic: partition.topic.to_string(),
-            partition: partition.id.partition,
-            state,
-        })
+        Some(FenceReport { broker, topic: partition.topic.to_string(), id: partition.id, state })
     }
 }
