@@ -153,7 +153,7 @@ impl Node {
             is_restored: false,
             clean_stop: None,
         };
-        let registered = store.request(BrokerRequest::Register(registration)).await.unwrap();
+        let registered = store.request(BrokerRequest::Register(Box::new(registration))).await.unwrap();
         let BrokerAnswer::Registered(epoch) = registered else { panic!("{registered:?}") };
         assert_eq!(store.image().broker(broker_id).unwrap().broker_epoch, epoch, "it sees its own change");
         peers.introduce(|me| me.broker_epoch = Some(epoch));

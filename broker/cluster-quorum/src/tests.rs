@@ -397,9 +397,9 @@ fn registration(id: i32) -> Registration {
 async fn a_controller_without_sessions_lets_no_broker_register_beside_others() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(options(dir.path()), &MemoryWal::default()).await.unwrap();
-    store.answer_broker(&BrokerRequest::Register(registration(1))).await.unwrap();
+    store.answer_broker(&BrokerRequest::Register(Box::new(registration(1)))).await.unwrap();
 
-    let refused = store.answer_broker(&BrokerRequest::Register(registration(2))).await.unwrap_err();
+    let refused = store.answer_broker(&BrokerRequest::Register(Box::new(registration(2)))).await.unwrap_err();
     assert_eq!(refused.code, ResponseError::NotController, "{refused:?}");
 }
 

@@ -26,7 +26,7 @@ pub enum BrokerRequest {
     /// Changes nothing. The answer comes with the controller's metadata offset.
     CatchUp,
     Join(Join),
-    Register(Registration),
+    Register(Box<Registration>),
     /// The broker's address or rack has changed.
     ChangeRegistration {
         broker_id: BrokerId,
@@ -310,7 +310,7 @@ mod tests {
             BrokerRequest::ChangeIsrs { broker_id: BrokerId(1), broker_epoch: epoch, changes: vec![change] },
             BrokerRequest::CreateInternalTopic { name: OFFSETS_TOPIC.to_string() },
             BrokerRequest::SetWalProfiles { fields },
-            BrokerRequest::Register(registration(1)),
+            BrokerRequest::Register(Box::new(registration(1))),
         ] {
             for _ in 0..2 {
                 let json = serde_json::to_string(&request).unwrap();

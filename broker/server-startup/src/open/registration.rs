@@ -159,7 +159,7 @@ async fn request_registration(
     seeds: &[String],
     registration: Registration,
 ) -> Result<BrokerEpoch> {
-    match metadata.request_with_retries(&BrokerRequest::Register(registration), seeds).await? {
+    match metadata.request_with_retries(&BrokerRequest::Register(Box::new(registration)), seeds).await? {
         BrokerAnswer::Registered(epoch) => Ok(epoch),
         other => bail!("unexpected response from the active controller: {other:?}"),
     }
