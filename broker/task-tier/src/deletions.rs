@@ -151,10 +151,10 @@ impl PartitionLeader {
             && self
                 .partition
                 .uploader()
-                .damaged_offsets()
+                .damage()
                 .await?
                 .iter()
-                .any(|part| part.start < to && part.end > from))
+                .any(|part| part.from_offset < to && part.to_offset > from))
     }
 
     async fn complete_deletion(&self, offset: Offset) -> Result<(), Failure> {

@@ -2,29 +2,32 @@
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use chronik_base_protocol::ids::Offset;
 use chronik_logic_data::feature_level::BACKUP_DETAILS_LEVEL;
 use chronik_logic_data::tier::{Head, ObjectId, TierOp, TierState};
 use chronik_store_disk::partition::tier::Uploadable;
+use tokio::time::Instant;
 
 use super::Failure;
 use super::leaders::PartitionLeader;
 
+/// Bytes that cannot be read may be readable again after a restart. Once they are skipped, their segment would be deleted.
+const UNREADABLE_WAIT: Duration = Duration::from_secs(3600);
+
 impl PartitionLeader {
-    /// Lets uploads continue after the records at `base`, if these are damaged. Returns whether they are.
+    /// Lets uploads continue after the records at `base`, if these are damaged. Returns whether it has done so.
     pub(super) async fn skip_damage(&self, base: Offset) -> Result<bool, Failure> {
-        let Some(damaged) = self
-            .partition
-            .uploader()
-            .damaged_offsets()
-            .await?
-            .into_iter()
-            .find(|range| range.contains(&base))
-        else {
+        let damage = self.partition.uploader().damage().await?;
+        let Some(part) = damage.iter().find(|part| (part.from_offset..part.to_offset).contains(&base)) else {
             return Ok(false);
         };
+        if part.is_unreadable && self.unreadable_since.get_or_init(Instant::now).elapsed() < UNREADABLE_WAIT {
+            return Ok(false);
+        }
 
+        let damaged = part.from_offset..part.to_offset;
         self.record_gap(base..damaged.end).await?;
         tracing::error!(
             partition = self.partition.name(),

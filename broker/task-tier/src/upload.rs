@@ -319,7 +319,7 @@ impl PartitionLeader {
         let is_wasteful = state.bytes() > BACKUP_GROWTH_MAX * size || is_due && objects >= objects_max;
 
         // If the log has damaged records, an upload of all of it would fail at them, and hold back the new records.
-        Ok(is_wasteful && self.partition.uploader().damaged_offsets().await?.is_empty())
+        Ok(is_wasteful && self.partition.uploader().damage().await?.is_empty())
     }
 
     /// Uploads and commits the next object, which begins with `offsets` and may end before they do. For group offsets, it

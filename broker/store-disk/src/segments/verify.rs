@@ -32,11 +32,13 @@ pub struct Damaged {
     pub from_offset: Offset,
     pub to_offset: Offset,
     pub why: String,
+    /// The bytes could not be read, and may be intact.
+    pub is_unreadable: bool,
 }
 
 impl fmt::Display for Damaged {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Damaged { at, to, from_offset, to_offset, why } = self;
+        let Damaged { at, to, from_offset, to_offset, why, .. } = self;
         write!(f, "bytes {at} to {to}: {why}: ")?;
         match *to_offset {
             Offset::MAX => write!(f, "offsets from {from_offset} on cannot be read"),
@@ -142,8 +144,8 @@ fn verify<E: From<io::Error>>(
         let resumed =
             if found.damaged.len() + 1 < DAMAGED_MAX { resume(read, known, &damage, &cursor)? } else { None };
         let (to, to_offset) = resumed.unwrap_or((end, end_offset));
-        let Damage { at, next, why, .. } = damage;
-        found.damaged.push(Damaged { at, to, from_offset: next, to_offset, why });
+        let Damage { at, next, why, is_unreadable, .. } = damage;
+        found.damaged.push(Damaged { at, to, from_offset: next, to_offset, why, is_unreadable });
 
         if resumed.is_none() {
             return Ok(found);
@@ -238,6 +240,7 @@ pub fn verify_part<E: From<io::Error>>(
             let lost = Damaged {
                 at: part.at,
                 to: part.end,
+                is_unreadable: true,
                 from_offset: part.next,
                 to_offset: part.end_offset,
                 why: format!("the file cannot be opened: {e}"),

@@ -29,11 +29,13 @@ pub struct Damage {
     pub next: Offset,
     /// The position of the next batch, if the length in the damaged one is correct.
     pub next_at: Option<u64>,
+    /// The bytes could not be read, and may be intact.
+    pub is_unreadable: bool,
 }
 
 impl Damage {
     pub(super) fn new(at: u64, next: Offset, next_at: Option<u64>, why: impl ToString) -> Damage {
-        Damage { at, why: why.to_string(), next, next_at }
+        Damage { at, why: why.to_string(), next, next_at, is_unreadable: false }
     }
 
     /// Converts the damage into an I/O error for the file at `path`.
@@ -141,7 +143,8 @@ pub fn walk_from<E: From<io::Error>>(
             Err(e) if is_damage(&e) => {
                 // Even the smallest read fails. Where the next batch begins is known only if this one's size is.
                 let next_at = (batch_bytes > 0).then_some(at + batch_bytes as u64);
-                return Ok(Some(Damage::new(at, order.next, next_at, e)));
+                let is_unreadable = e.raw_os_error().is_some();
+                return Ok(Some(Damage { is_unreadable, ..Damage::new(at, order.next, next_at, e) }));
             }
             Err(e) => return Err(e.into()),
         };

@@ -1,6 +1,5 @@
 //! The offsets, batches and state that a leader reads from its log for uploads.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -12,6 +11,7 @@ use chronik_logic_data::log::{
 
 use crate::partition::read::results::end_of_batches;
 use crate::partition::{Partition, ReadError};
+use crate::segments::Damaged;
 
 /// Each object has a snapshot of the producers. A large snapshot omits producers that have been idle for this long, which
 /// is far longer than clients retry.
@@ -90,14 +90,14 @@ impl Uploader<'_> {
         Ok(marked)
     }
 
-    /// The offsets that are known to be damaged in this replica.
+    /// The parts of this replica that are known to be damaged.
     ///
     /// # Errors
     /// When no thread is available.
-    pub async fn damaged_offsets(self) -> Result<Vec<Range<Offset>>, ReadError> {
+    pub async fn damage(self) -> Result<Vec<Damaged>, ReadError> {
         let this = self.partition.arc();
         let damage = self.partition.disk.readers.run(move || Ok(this.on_disk().segments.damage())).await?;
-        Ok(damage.iter().flat_map(|(_, parts)| parts).map(|part| part.from_offset..part.to_offset).collect())
+        Ok(damage.into_iter().flat_map(|(_, parts)| parts).collect())
     }
 
     /// The aborted transactions and the log's state, for the footer of an object with these offsets.

@@ -254,7 +254,8 @@ fn damaged_segments_are_verified_first_after_a_restart() {
     assert_eq!((seen(&segments), seen(&restarted(&segments))), ((1000, false), (1000, false)));
     segments.suspect(77);
     assert_eq!((seen(&segments), seen(&restarted(&segments))), ((0, true), (0, true)));
-    let lost = Damaged { at: 0, to: 10, from_offset: 0, to_offset: 1, why: "rot".to_string() };
+    let lost =
+        Damaged { at: 0, to: 10, from_offset: 0, to_offset: 1, why: "rot".to_string(), is_unreadable: false };
     assert_eq!(segments.verified(&state, vec![lost], 2000), Change::Damaged);
     assert_eq!((seen(&segments), seen(&restarted(&segments))), ((2000, false), (0, true)));
     assert_eq!(segments.verified(&state, Vec::new(), 3000), Change::Repaired);
