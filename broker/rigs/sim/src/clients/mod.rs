@@ -30,7 +30,7 @@ use chronik_logic_data::metadata::MetadataImage;
 use kafka_protocol::messages::{FindCoordinatorRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use member::Protocol;
-pub use operator::Operator;
+pub use operator::{Operator, undo_all_decommissions};
 use reqwest::Method;
 pub use route::Route;
 use serde_json::json;

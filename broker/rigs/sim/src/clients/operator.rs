@@ -51,6 +51,15 @@ pub async fn decommission_brokers(run: &Run) {
     }
 }
 
+/// Metadata that is recovered from an old disk may have a decommission that was undone since.
+pub async fn undo_all_decommissions(run: &Run) {
+    let operator = Operator::new(run);
+    for broker in run.cluster.brokers() {
+        let operation = Uuid::new_v4();
+        operator.undo_decommission(broker, operation, operator.lease(operation).await).await;
+    }
+}
+
 impl Operator<'_> {
     pub fn new(run: &Run) -> Operator<'_> {
         let http =

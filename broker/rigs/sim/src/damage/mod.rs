@@ -14,7 +14,9 @@ use tokio::time::timeout;
 use self::administrator::Administrator;
 use self::harm::Harm;
 use crate::clients::damaged::{Expected, Load};
+use crate::clients::undo_all_decommissions;
 use crate::cluster::wait_until_ended;
+use crate::mix::Feature;
 use crate::os::{HostId, world};
 use crate::random::{number, one_in, pause, pick};
 use crate::report::ensure;
@@ -47,6 +49,10 @@ struct Accident {
 pub async fn run_rounds(run: &Run) {
     if run.mix.damage_rounds > 0 && run.mix.destroys_data() {
         settle_victim(run).await;
+    }
+    if run.cluster.had_disaster.get() && run.mix.has(Feature::Decommissions) {
+        let undone = timeout(PATIENCE, undo_all_decommissions(run)).await;
+        ensure!(undone.is_ok(), "progress", "the decommissions are not undone");
     }
 
     // A coordinator cannot vouch for a transaction after it has lost records itself.
