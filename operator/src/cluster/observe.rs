@@ -21,7 +21,8 @@ use super::desired::{address, storage, template};
 use super::names::{self, DISK_UUID, LOST_WITH, NEEDS_SHARE, Names};
 use super::observed::facts::{Answer, Facts, PodFacts, update_revision};
 use super::observed::members::Members;
-use super::observed::{disposable, fetch, nodes};
+use super::observed::next_pod::NextPod;
+use super::observed::{disposable, fetch, nodes, successor};
 use super::plan::{Broker, Claim, Lease, Loss, LostDisk, Space, Spread, Wanted};
 use crate::broker::admin::{Admin, Maintenance, TierStatus};
 use crate::broker::kafka::{Kafka, KafkaError};
@@ -133,8 +134,7 @@ impl Observed<'_> {
             .iter()
             .find_map(|listener| address::advertised(names, facts, listener, pool, id, node?).err());
         // The current pod keeps other brokers off its node, but its replacement will not.
-        let will_share_node =
-            facts.pods.get(&pod_name).is_some_and(|pod| nodes::has_obsolete_anti_affinity(names, pool, pod));
+        let will_share_node = self.next_pod(pool, id).drops_anti_affinity();
         let claims =
             names.claims(pool, id).iter().filter_map(|name| facts.claims.get(name)).map(claim).collect();
 
@@ -143,7 +143,7 @@ impl Observed<'_> {
             no_address: why_no_address,
             is_node_cordoned: node.is_some_and(|node| nodes::is_cordoned(facts, &node.name_any())),
             is_node_down: node.is_some_and(|node| !nodes::is_ready(node)),
-            displaced_by: nodes::displaced_by(self.cluster, names, facts, pool, id),
+            displaced_by: self.next_pod(pool, id).displaced_by(),
             will_share_node,
             pod,
             pod_name,
@@ -180,9 +180,14 @@ impl Observed<'_> {
             loss,
             // If the status has no time for the loss yet, it was noticed just now.
             since: nodes::lost_since(self.cluster, id).map_or_else(Timestamp::now, |time| time.0),
-            gets_new_volumes: disposable::gets_new_volumes(names, facts, pool, id),
-            why_no_other_node: nodes::why_no_other_node(names, facts, pool, id),
+            gets_new_volumes: successor::is_provisioned(&self.next_pod(pool, id)),
+            why_no_other_node: successor::why_none(&self.next_pod(pool, id)),
+            is_searching: facts.searching.contains(&id),
         })
+    }
+
+    fn next_pod<'a>(&'a self, pool: &'a Pool, broker: i32) -> NextPod<'a> {
+        NextPod { cluster: self.cluster, names: self.names, facts: self.facts, pool, broker }
     }
 
     /// The copy to a new disk, as far as it has come. Only queried while a broker catches up after a replacement.

@@ -25,7 +25,8 @@ use super::observed::facts::{Facts, PodFacts};
 use super::observed::foreign_claims::VOLUME_CONFLICT;
 use super::observed::members::Members;
 use super::observed::peer_tls::PeerTls;
-use super::observed::{disposable, fetch, members, replacement, shared_nodes, warnings};
+use super::observed::search::Searches;
+use super::observed::{disposable, fetch, inventory, members, replacement, shared_nodes, warnings};
 use super::plan::{self, ConfigVerdict, Decision, Lease};
 use super::probe::Probe;
 use super::{copy, security, status, validate};
@@ -102,7 +103,13 @@ struct Outcome {
     disk_copy: Option<DiskCopy>,
 }
 
-pub async fn reconcile(ctx: &Context, namespace: &str, name: &str) -> Result<Requeue, ReconcileError> {
+/// `searches` is all that one reconciliation of a cluster leaves to the next.
+pub async fn reconcile(
+    ctx: &Context,
+    namespace: &str,
+    name: &str,
+    searches: &mut Searches,
+) -> Result<Requeue, ReconcileError> {
     let clusters: Api<ChronikCluster> = Api::namespaced(ctx.client.clone(), namespace);
     let Some(cluster) = clusters.get_opt(name).await? else { return Ok(Requeue::Never) };
     if cluster.metadata.deletion_timestamp.is_some() {
@@ -115,7 +122,7 @@ pub async fn reconcile(ctx: &Context, namespace: &str, name: &str) -> Result<Req
             .await
             .map(|()| Requeue::After(POLL_INTERVAL))
             .map_err(Into::into),
-        None => reconcile_cluster(ctx, &clusters, cluster.clone(), names).await,
+        None => reconcile_cluster(ctx, &clusters, cluster.clone(), names, searches).await,
     };
     match reconciled {
         Err(ReconcileError::Kubernetes(e)) if is_permanent(&e) => {
@@ -131,11 +138,14 @@ async fn reconcile_cluster(
     clusters: &Api<ChronikCluster>,
     mut cluster: ChronikCluster,
     names: Names,
+    searches: &mut Searches,
 ) -> Result<Requeue, ReconcileError> {
     let read_at = Instant::now();
     cluster.spec.paused |= cluster.annotations().contains_key(names::RECOVERING);
     let mut facts = fetch::objects(ctx, &cluster, &names).await?;
     let members = members::resolve(&mut cluster, &names, &facts);
+    inventory::read(&ctx.client, &mut facts).await?;
+    searches.advance(&ctx.client, &cluster, &names, &mut facts).await?;
     let security = secrets::maintain(ctx, &cluster, &names, &mut facts).await?;
     let outcome = Outcome { security, ..Outcome::default() };
     let mut reconciler = Reconciler { ctx, cluster, members, names, facts, read_at, outcome };

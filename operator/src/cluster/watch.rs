@@ -25,6 +25,7 @@ use crate::crd::ChronikCluster;
 use crate::decode;
 
 use super::names::CLUSTER_LABEL;
+use super::observed::search::Searches;
 use super::probe::Probe;
 use super::reconcile::{ReconcileError, Requeue, reconcile};
 
@@ -40,6 +41,8 @@ struct State {
     failures: Mutex<BTreeMap<String, u32>>,
     /// The tasks that watch the brokers of settled clusters. They end when they are dropped.
     probes: Mutex<BTreeMap<String, JoinSet<()>>>,
+    /// The searches for other nodes that are in progress, by cluster.
+    searches: Mutex<BTreeMap<String, Searches>>,
     /// Where the probes report a change.
     changed: UnboundedSender<ObjectRef<ChronikCluster>>,
 }
@@ -54,7 +57,13 @@ pub async fn run(ctx: Arc<Context>) {
     let mut streams = Vec::new();
     for scope in scopes {
         let (changed, changes) = mpsc::unbounded();
-        let state = State { ctx: ctx.clone(), failures: Mutex::default(), probes: Mutex::default(), changed };
+        let state = State {
+            ctx: ctx.clone(),
+            failures: Mutex::default(),
+            probes: Mutex::default(),
+            searches: Mutex::default(),
+            changed,
+        };
         let controller = controller_of(&ctx, scope).reconcile_on(changes);
         stores.push(controller.store());
         streams.push(controller.run(reconcile_object, on_error, Arc::new(state)).boxed());
@@ -120,7 +129,13 @@ async fn reconcile_object(cluster: Arc<ChronikCluster>, state: Arc<State>) -> Re
     let began = Instant::now();
     lock(&state.probes).remove(&key(&cluster));
 
-    let outcome = tokio::time::timeout(RECONCILE_TIMEOUT, reconcile(&state.ctx, &namespace, &name)).await;
+    let mut searches = lock(&state.searches).remove(&key(&cluster)).unwrap_or_default();
+    let reconciled = reconcile(&state.ctx, &namespace, &name, &mut searches);
+    let outcome = tokio::time::timeout(RECONCILE_TIMEOUT, reconciled).await;
+    if !searches.is_empty() && !matches!(outcome, Ok(Ok(Requeue::Never))) {
+        lock(&state.searches).insert(key(&cluster), searches);
+    }
+
     let outcome = outcome.unwrap_or(Err(ReconcileError::Timeout(RECONCILE_TIMEOUT)));
     let result = match &outcome {
         Ok(Requeue::After(_)) => "waiting",

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 
 use crate::cluster::names;
 use crate::cluster::names::{CLUSTER_LABEL, DATA, DISK_UUID, Names, RETIRED, WAL};
 use crate::cluster::observed::facts::Facts;
+use crate::cluster::observed::successor::is_default;
 use crate::cluster::quantity::millis;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::{MinimumSize, Pool, Volume};
@@ -161,10 +161,6 @@ pub fn missing_class(cluster: &ChronikCluster, facts: &Facts) -> Option<String> 
             }),
         }
     })
-}
-
-pub fn is_default(class: &StorageClass) -> bool {
-    class.annotations().get("storageclass.kubernetes.io/is-default-class").is_some_and(|is| is == "true")
 }
 
 /// Why a broker's records would be lost with its pod: one of its claims is marked for deletion, which Kubernetes delays

@@ -24,14 +24,6 @@ pub fn emptied_node(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> O
     (pool.storage.disposable && recorded.is_some_and(|recorded| *recorded == found)).then_some(node)
 }
 
-/// Whether new claims of a broker would get new volumes, without a person.
-pub fn gets_new_volumes(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> bool {
-    names.claims(pool, broker).iter().all(|name| {
-        let class = facts.claims.get(name).and_then(|claim| claim.spec.as_ref()?.storage_class_name.as_ref());
-        class.and_then(|class| nodes::is_provisioned(facts, class)) == Some(true)
-    })
-}
-
 /// Why the empty volumes of a broker do not prove that its disk is gone.
 pub fn why_not_mounted(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> Option<String> {
     let EmptyVolumes { node, found, recorded } = empty_volumes(names, facts, pool, broker)?;

@@ -1,6 +1,6 @@
 //! The observed state: Kubernetes objects, the responses of the brokers' admin API, and what they say about a pod.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chronik_logic_data::health::{BrokerFacts, Condition, Fault};
@@ -39,10 +39,12 @@ pub struct Facts {
     pub network_policy: Option<NetworkPolicy>,
     pub service_account: Option<ServiceAccount>,
     pub tls_routes: TlsRoutes,
-    /// The nodes that the pods run on; all of them whenever there are `volumes`.
+    /// The nodes of the pods, claims and volumes, and those that a search has found.
     pub nodes: BTreeMap<String, Node>,
-    /// All PersistentVolumes. Only read while the node of a broker may be lost.
+    /// The PersistentVolumes of the claims, and the free ones that a search has found.
     pub volumes: BTreeMap<String, PersistentVolume>,
+    /// The brokers for which the search for a new node has not seen all nodes yet.
+    pub searching: BTreeSet<i32>,
     /// `None` if the operator has no permission to read them.
     pub storage_classes: Option<BTreeMap<String, StorageClass>>,
     /// The admin token.

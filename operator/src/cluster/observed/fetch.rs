@@ -7,27 +7,25 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{
-    ConfigMap, Node, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service, ServiceAccount,
-};
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret, Service, ServiceAccount};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{Api, ListParams};
 use kube::{Client, Error, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
-use super::facts::{Answers, Facts, NotRunning, PodFacts};
-use super::{foreign_claims, nodes};
+use super::facts::{Answers, Facts, PodFacts};
+use super::foreign_claims;
 use crate::broker::admin::{Admin, Readiness};
 use crate::broker::tls::OperatorTls;
 use crate::cluster::names::{CLUSTER_LABEL, Names, TOKEN_KEY};
 use crate::cluster::{gateway, names};
 use crate::context::Context;
 use crate::crd::ChronikCluster;
-use crate::crd::cluster::Pool;
 use crate::metrics::Metrics;
 
-/// Reads the Kubernetes objects that a reconciliation of this cluster decides on. The brokers' answers are missing yet.
+/// Reads the Kubernetes objects that a reconciliation of this cluster decides on. Nodes, volumes and the brokers' answers
+/// are missing yet.
 pub async fn objects(ctx: &Context, cluster: &ChronikCluster, names: &Names) -> Result<Facts, Error> {
     let client = &ctx.client;
     let (stateful_sets, pods, claims, services, config_map, network_policy, secret, storage_classes) = tokio::try_join!(
@@ -61,34 +59,9 @@ pub async fn objects(ctx: &Context, cluster: &ChronikCluster, names: &Names) -> 
     // Claims of another cluster are taken out of `facts.claims`, so that nothing annotates, resizes or deletes them.
     facts.claim_conflicts = foreign_claims::remove(cluster, names, &mut facts);
 
-    facts.nodes = nodes(client, facts.pods.values()).await?;
     facts.service_account = api::<ServiceAccount>(client, names).get_opt(&names.brokers()).await?;
     facts.tls_routes = gateway::fetch(client, cluster, names, &facts.services).await?;
-
-    // Listing all nodes and volumes is expensive, and only needed to tell whether the node of a broker is lost.
-    // Without the permission to list both, the facts keep only the nodes of the pods.
-    let brokers = names::brokers(cluster);
-    if brokers.into_iter().any(|(broker, pool)| may_be_stranded(cluster, names, &facts, pool, broker))
-        && let (Some(nodes), Some(volumes)) =
-            tokio::try_join!(all::<Node>(client), all::<PersistentVolume>(client))?
-    {
-        facts.nodes = nodes;
-        facts.volumes = volumes;
-    }
     Ok(facts)
-}
-
-/// Whether a broker has a volume, and may be unable to run where that volume is.
-fn may_be_stranded(cluster: &ChronikCluster, names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> bool {
-    let is_bound = |claim: &String| facts.claims.get(claim).and_then(nodes::volume_name).is_some();
-    let is_suspect = |pod: PodFacts| match &pod.node {
-        Some(node) => facts.nodes.get(node).is_none_or(nodes::is_shut_down),
-        None => matches!(pod.not_running, Some(NotRunning::Unschedulable(_))),
-    };
-
-    let pod = facts.pods.get(&names.pod(&pool.name, broker)).map(PodFacts::of);
-    (pod.is_some_and(is_suspect) || nodes::lost_since(cluster, broker).is_some())
-        && names.claims(pool, broker).iter().any(is_bound)
 }
 
 pub fn api<K>(client: &Client, names: &Names) -> Api<K>
@@ -140,20 +113,6 @@ where
         Err(Error::Api(status)) if status.is_forbidden() => Ok(None),
         Err(e) => Err(e),
     }
-}
-
-async fn nodes<'a>(
-    client: &Client,
-    pods: impl Iterator<Item = &'a Pod>,
-) -> Result<BTreeMap<String, Node>, Error> {
-    let api = Api::<Node>::all(client.clone());
-    let mut nodes = BTreeMap::new();
-    for name in pods.filter_map(|pod| PodFacts::of(pod).node) {
-        if let Some(node) = api.get_opt(&name).await? {
-            nodes.insert(name, node);
-        }
-    }
-    Ok(nodes)
 }
 
 fn admin_token(secret: &Secret) -> Option<String> {

@@ -1,17 +1,32 @@
-//! The state that a reconciliation finds. `fetch` reads Kubernetes objects and the brokers' reports into `facts`, and `warnings`
-//! the Events that explain a long wait. `replacement` and `quotas` check whether pods can be created. The other modules
-//! interpret the facts: which brokers run (`members`), which nodes are lost (`nodes`), which disks are (`disposable`), which
-//! nodes have several brokers (`shared_nodes`), and the stage of TLS between brokers (`peer_tls`). `foreign_claims` keeps the
-//! claims of other clusters out of the facts. Nothing here changes the cluster.
+//! The state that a reconciliation finds. Nothing here changes the cluster.
+//!
+//! | module | job |
+//! |---|---|
+//! | `facts` | holds the state |
+//! | `fetch`, `inventory` | read the cluster's objects and the brokers' reports; its nodes and volumes |
+//! | `search` | looks for another node, and for free volumes there |
+//! | `warnings` | reads the Events that explain a long wait |
+//! | `replacement`, `quotas` | check whether pods can be created |
+//! | `next_pod`, `selectors`, `successor` | tell where a pod can run, and whether new claims would get volumes |
+//! | `members` | tells which brokers run |
+//! | `nodes`, `disposable` | tell which nodes and which disks are lost |
+//! | `shared_nodes` | finds the nodes with several brokers |
+//! | `peer_tls` | tells the stage of TLS between brokers |
+//! | `foreign_claims` | keeps the claims of other clusters out of the facts |
 
 pub(crate) mod disposable;
 pub(crate) mod facts;
 pub(crate) mod fetch;
 pub(crate) mod foreign_claims;
+pub(crate) mod inventory;
 pub(crate) mod members;
+pub(crate) mod next_pod;
 pub(crate) mod nodes;
 pub(crate) mod peer_tls;
 mod quotas;
 pub(crate) mod replacement;
+pub(crate) mod search;
+mod selectors;
 pub(crate) mod shared_nodes;
+pub(crate) mod successor;
 pub(crate) mod warnings;

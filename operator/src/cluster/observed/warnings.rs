@@ -14,6 +14,8 @@ use crate::crd::ChronikCluster;
 
 /// Earlier warnings are often about what has only not been created yet.
 const WAIT_MIN: SignedDuration = SignedDuration::from_mins(1);
+/// Objects that wait together usually have the same reason.
+const OBJECTS_MAX: usize = 8;
 
 /// `None` while the cluster has not waited for long, and if the operator may not read Events.
 pub async fn last(
@@ -26,11 +28,30 @@ pub async fn last(
     if since.is_none_or(|since| Timestamp::now().duration_since(since.0) < WAIT_MIN) {
         return Ok(None);
     }
-    match fetch::api::<Event>(client, names).list(&ListParams::default().fields("type=Warning")).await {
-        Ok(events) => Ok(last_of(&events.items, facts)),
-        Err(Error::Api(status)) if status.is_forbidden() => Ok(None),
-        Err(e) => Err(e),
+
+    // A namespace may have the warnings of thousands of other objects.
+    let mut events = Vec::new();
+    for uid in waiting_objects(facts).into_iter().take(OBJECTS_MAX) {
+        let of_object = ListParams::default().fields(&format!("type=Warning,involvedObject.uid={uid}"));
+        match fetch::api::<Event>(client, names).list(&of_object).await {
+            Ok(found) => events.extend(found.items),
+            Err(Error::Api(status)) if status.is_forbidden() => return Ok(None),
+            Err(e) => return Err(e),
+        }
     }
+    Ok(last_of(&events, facts))
+}
+
+/// The UIDs of the pods, claims and Services that wait.
+fn waiting_objects(facts: &Facts) -> Vec<String> {
+    let pods =
+        facts.pods.values().map(PodFacts::of).filter(|pod| pod.not_running.is_some() || pod.terminating);
+    let claims = facts.claims.values().filter(|claim| nodes::volume_name(claim).is_none());
+    let services = facts.services.values().filter(|service| lacks_load_balancer(service));
+    pods.map(|pod| pod.uid)
+        .chain(claims.filter_map(ResourceExt::uid))
+        .chain(services.filter_map(ResourceExt::uid))
+        .collect()
 }
 
 fn last_of(events: &[Event], facts: &Facts) -> Option<String> {

@@ -156,6 +156,9 @@ fn check_new_pod(broker: &Broker, lost: &LostDisk) -> Result<(), Obstacle> {
     }
     // An autoscaler adds a node only for a pod that is not tied to the old volumes.
     let no_node = lost.why_no_other_node.as_ref().filter(|_| !broker.is_disposable);
+    if no_node.is_some() && lost.is_searching {
+        return lost.pending("the operator is looking for another node");
+    }
     // `refused` says why Kubernetes would not create a new pod for the broker.
     no_node.or(broker.refused.as_ref()).map_or(Ok(()), |why| lost.blocked(why))
 }

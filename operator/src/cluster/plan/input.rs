@@ -143,6 +143,8 @@ pub struct LostDisk {
     pub gets_new_volumes: bool,
     /// Why no other node can take the broker.
     pub why_no_other_node: Option<String>,
+    /// Whether not all nodes have been looked at yet.
+    pub is_searching: bool,
 }
 
 /// The disruption lease of the metadata quorum.

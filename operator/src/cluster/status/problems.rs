@@ -9,13 +9,14 @@ use super::{GROWING, Input, POD_REFUSED, Why};
 use crate::cluster::apply::live;
 use crate::cluster::blocker::Blocker;
 use crate::cluster::desired::storage;
-use crate::cluster::desired::storage::is_default;
 use crate::cluster::desired::tier::{guard, restore};
 use crate::cluster::names;
 use crate::cluster::observed::facts::{
     NotRunning, PodFacts, SharedNode, recorded_disk, sidecar_unready_since,
 };
 use crate::cluster::observed::foreign_claims::VOLUME_CONFLICT;
+use crate::cluster::observed::next_pod::NextPod;
+use crate::cluster::observed::successor::is_default;
 use crate::cluster::observed::{disposable, nodes, replacement};
 use crate::cluster::plan::{ConfigVerdict, why_not_stop};
 use crate::crd::cluster::{BrokerStatus, OperationKind, Pool, Step};
@@ -426,7 +427,8 @@ fn unready_sidecar(input: &Input<'_>, pod: &Pod) -> Option<Problem> {
 fn taken_by(input: &Input<'_>, id: i32) -> Option<i32> {
     let pool = names::brokers(input.cluster).remove(&id)?;
     recorded_disk(input.names, input.facts, pool, id)?;
-    let [other] = nodes::displaced_by(input.cluster, input.names, input.facts, pool, id)[..] else {
+    let pod = NextPod { cluster: input.cluster, names: input.names, facts: input.facts, pool, broker: id };
+    let [other] = pod.displaced_by()[..] else {
         return None;
     };
     let is_removable = other > id || names::broker_ids(pool).all(|own| own != other);
@@ -480,8 +482,6 @@ fn why_claim_pending(input: &Input<'_>, name: &str, claim: &PersistentVolumeClai
     if class.volume_binding_mode.as_deref() != Some("WaitForFirstConsumer") {
         return Some(("VolumePending", format!("PersistentVolumeClaim {name} is not bound to a volume yet")));
     }
-    let node = kube::ResourceExt::annotations(claim)
-        .get("volume.kubernetes.io/selected-node")
-        .filter(|node| !node.is_empty())?;
+    let node = nodes::selected_node(claim)?;
     Some(("VolumePending", format!("PersistentVolumeClaim {name} is waiting for a volume on node {node}")))
 }

@@ -15,7 +15,7 @@ fn after(loss: Loss) -> [Broker; 3] {
         ..pod(0, "new")
     };
     let why_no_other_node = Some("no node".into());
-    let lost = LostDisk { node: "n7".into(), loss, since: now(), gets_new_volumes: false, why_no_other_node };
+    let lost = LostDisk { node: "n7".into(), loss, since: now(), why_no_other_node, ..LostDisk::default() };
     let member = Some(ClusterBroker { fenced: true, ..ClusterBroker::default() });
     [Broker { pod: Some(pod), lost: Some(lost), member, ..disposable(0) }, disposable(1), disposable(2)]
 }

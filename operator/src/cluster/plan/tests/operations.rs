@@ -275,6 +275,7 @@ fn a_lost_disk_is_given_up_only_as_the_spec_allows() {
             gets_new_volumes: false,
             since: now() - SignedDuration::from_mins(minutes),
             why_no_other_node: why_no_other_node.map(Into::into),
+            is_searching: false,
         }),
         disk_loss: Some(Ok(safe())),
         ..broker(0)

@@ -312,7 +312,7 @@ impl World {
                 loss: slot.loss,
                 gets_new_volumes: false,
                 since,
-                why_no_other_node: None,
+                ..LostDisk::default()
             }),
             ..usual
         }

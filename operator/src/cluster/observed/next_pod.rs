@@ -1,0 +1,187 @@
+//! Where the scheduler would place the next pod of a broker, as far as the facts tell. The pods of others are not known, and so
+//! neither are free CPU and memory.
+
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::ResourceExt;
+
+use super::facts::{Facts, NotRunning, PodFacts};
+use super::nodes;
+use super::selectors::{is_selected, selects, untolerated_taint};
+use crate::cluster::names::{self, Names};
+use crate::crd::ChronikCluster;
+use crate::crd::cluster::Pool;
+
+/// The pod that a broker would get from the current spec.
+#[derive(Clone, Copy)]
+pub struct NextPod<'a> {
+    pub cluster: &'a ChronikCluster,
+    pub names: &'a Names,
+    pub facts: &'a Facts,
+    pub pool: &'a Pool,
+    pub broker: i32,
+}
+
+impl NextPod<'_> {
+    /// Whether the pod could run on this node, apart from its volumes.
+    pub fn fits(&self, node: &Node) -> bool {
+        self.is_accepted_by(node) && self.has_room_on(node)
+    }
+
+    /// The brokers that prevent the pod from being scheduled, by occupying the nodes that have its volumes and fit its pool: one
+    /// broker for each such node. Empty if the pod is not unschedulable, or if the cause may be another one.
+    pub fn displaced_by(&self) -> Vec<i32> {
+        let not_running = self.current().and_then(|pod| PodFacts::of(pod).not_running);
+        if !matches!(not_running, Some(NotRunning::Unschedulable(_))) {
+            return Vec::new();
+        }
+
+        // Without an anti-affinity or a limit per node, brokers only compete for CPU and memory, as every other pod does. Then a
+        // broker is only named if the pod has nowhere else to go.
+        let is_limited = !self.pool.shares_nodes() || self.pool.brokers_per_node.is_some();
+        if !is_limited && !self.has_local_volume() {
+            return Vec::new();
+        }
+
+        let mut others = Vec::new();
+        for node in
+            self.facts.nodes.values().filter(|node| self.is_accepted_by(node) && self.reaches_volumes(node))
+        {
+            // The highest id is named: a pool that shrinks loses that one first.
+            match self.competitors_on(node).last() {
+                Some(last) if !is_limited || !self.has_room_on(node) => others.push(*last),
+                // This node has room, so something else keeps the pod from being scheduled.
+                _ => return Vec::new(),
+            }
+        }
+        others
+    }
+
+    /// Whether the current pod keeps other brokers from its node, and the next one will not.
+    pub fn drops_anti_affinity(&self) -> bool {
+        let apart =
+            self.current().and_then(|pod| pod.spec.as_ref()?.affinity.as_ref()?.pod_anti_affinity.as_ref());
+        let mut rules = apart
+            .into_iter()
+            .flat_map(|apart| apart.required_during_scheduling_ignored_during_execution.iter().flatten());
+        self.pool.shares_nodes()
+            && rules.any(|rule| {
+                rule.label_selector.as_ref().is_some_and(|of| of.match_labels == Some(self.names.selector()))
+            })
+    }
+
+    fn current(&self) -> Option<&Pod> {
+        self.facts.pods.get(&self.names.pod(&self.pool.name, self.broker))
+    }
+
+    fn is_accepted_by(&self, node: &Node) -> bool {
+        nodes::is_ready(node) && is_selected(node, self.pool) && untolerated_taint(node, self.pool).is_none()
+    }
+
+    fn has_room_on(&self, node: &Node) -> bool {
+        match self.pool.brokers_per_node {
+            Some(limit) => self.competitors_on(node).len() < usize::try_from(limit).unwrap_or(0),
+            None => self.pool.shares_nodes() || self.competitors_on(node).is_empty(),
+        }
+    }
+
+    /// The other brokers that take up room on a node, in the order of their ids.
+    fn competitors_on(&self, node: &Node) -> Vec<i32> {
+        let name = node.name_any();
+        let is_there =
+            |pod: &Pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.as_ref() == Some(&name));
+        // `brokersPerNode` limits only the brokers of the same pool, and the anti-affinity those of all pools.
+        let competes = |pool: &Pool| self.pool.brokers_per_node.is_none() || pool.name == self.pool.name;
+
+        let others = names::brokers(self.cluster)
+            .into_iter()
+            .filter(|(id, pool)| *id != self.broker && competes(pool));
+        others
+            .filter(|(id, pool)| self.facts.pods.get(&self.names.pod(&pool.name, id)).is_some_and(is_there))
+            .map(|(id, _)| id)
+            .collect()
+    }
+
+    /// Whether the volumes of all claims can be mounted on a node.
+    fn reaches_volumes(&self, node: &Node) -> bool {
+        self.names.claims(self.pool, self.broker).iter().all(|claim| {
+            let volume = self
+                .facts
+                .claims
+                .get(claim)
+                .and_then(|claim| self.facts.volumes.get(nodes::volume_name(claim)?));
+            volume
+                .is_some_and(|volume| nodes::affinity(volume).is_none_or(|selector| selects(selector, node)))
+        })
+    }
+
+    fn has_local_volume(&self) -> bool {
+        self.names.claims(self.pool, self.broker).iter().any(|claim| {
+            let volume = self
+                .facts
+                .claims
+                .get(claim)
+                .and_then(|claim| self.facts.volumes.get(nodes::volume_name(claim)?));
+            volume.is_some_and(nodes::is_local)
+        })
+    }
+}
+
+#[cfg(test)]
+pub mod testing {
+    use super::*;
+
+    /// Calls `check` with the next pod of broker 0.
+    pub fn with_first<T>(
+        cluster: &ChronikCluster,
+        facts: &Facts,
+        check: impl FnOnce(&NextPod<'_>) -> T,
+    ) -> T {
+        let names = Names::of(cluster, "cluster.local");
+        check(&NextPod { cluster, names: &names, facts, pool: &cluster.spec.pools[0], broker: 0 })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::testing::with_first;
+    use super::*;
+    use crate::cluster::build::tests::small;
+    use crate::cluster::observed::facts::testing::{container, pod};
+    use crate::cluster::observed::nodes::testing::{HOST, facts, node, volume};
+
+    fn unschedulable() -> Pod {
+        let condition = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable"});
+        from_value(json!({"status": {"conditions": [condition]}})).unwrap()
+    }
+
+    #[test]
+    fn a_broker_is_displaced_only_by_one_on_a_node_that_it_could_use() {
+        let mut cluster = small();
+        cluster.spec.pools[0].replicas = 2;
+        let found = |host: &str, taint| {
+            let mut facts = facts(volume(HOST, host, "10Gi"), Some(node("True", taint)));
+            facts.pods.insert("demo-main-0".into(), unschedulable());
+            facts.pods.insert("demo-main-1".into(), pod(container(json!({"running": {}}))));
+            with_first(&cluster, &facts, |pod| pod.displaced_by())
+        };
+        assert_eq!(found("n1", None), [1]);
+        assert!(found("n2", None).is_empty());
+        assert!(found("n1", Some("node.kubernetes.io/unschedulable")).is_empty());
+    }
+
+    #[test]
+    fn only_a_full_node_displaces_a_broker_of_a_pool_with_a_limit() {
+        let mut cluster = small();
+        (cluster.spec.pools[0].replicas, cluster.spec.pools[0].brokers_per_node) = (3, Some(2));
+        let (names, pool) = (Names::of(&cluster, "cluster.local"), &cluster.spec.pools[0]);
+        let mut facts = facts(volume(HOST, "n1", "10Gi"), Some(node("True", None)));
+        facts.pods.insert("demo-main-0".into(), unschedulable());
+        assert_eq!(nodes::home(&names, &facts, pool, 0).as_deref(), Some("n1"));
+        for (id, expected) in [(1, vec![]), (2, vec![2])] {
+            facts.pods.insert(format!("demo-main-{id}"), pod(container(json!({"running": {}}))));
+            assert_eq!(with_first(&cluster, &facts, |pod| pod.displaced_by()), expected);
+        }
+    }
+}
