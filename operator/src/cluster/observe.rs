@@ -141,7 +141,7 @@ impl Observed<'_> {
         Broker {
             id,
             no_address: why_no_address,
-            is_node_cordoned: node.is_some_and(|node| nodes::is_cordoned(facts, &node.name_any())),
+            no_return: self.next_pod(pool, id).why_no_return(),
             is_node_down: node.is_some_and(|node| !nodes::is_ready(node)),
             displaced_by: self.next_pod(pool, id).displaced_by(),
             will_share_node,

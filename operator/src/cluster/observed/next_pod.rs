@@ -1,13 +1,17 @@
 //! Where the scheduler would place the next pod of a broker, as far as the facts tell. The pods of others are not known, and so
 //! neither are free CPU and memory.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 
 use super::facts::{Facts, NotRunning, PodFacts};
 use super::nodes;
 use super::selectors::{is_selected, selects, untolerated_taint};
 use crate::cluster::names::{self, Names};
+use crate::cluster::quantity::millis;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::Pool;
 
@@ -25,6 +29,56 @@ impl NextPod<'_> {
     /// Whether the pod could run on this node, apart from its volumes.
     pub fn fits(&self, node: &Node) -> bool {
         self.is_accepted_by(node) && self.has_room_on(node)
+    }
+
+    /// Why the broker could not start again if its pod were deleted, with the remedy. `None` if that pod has no node.
+    pub fn why_no_return(&self) -> Option<String> {
+        let node = self.facts.nodes.get(self.current()?.spec.as_ref()?.node_name.as_ref()?)?;
+        let name = node.name_any();
+        let taint = untolerated_taint(node, self.pool);
+        if taint.is_some() && nodes::is_cordoned(self.facts, &name) {
+            return Some(format!(
+                "its node is cordoned, so its pod could not return: run `kubectl uncordon {name}`, or drain the node"
+            ));
+        }
+
+        // The taints of a node that is down end when it returns. With other volumes, the pod can go to another node.
+        if !nodes::is_ready(node) || !self.has_local_volume() {
+            return None;
+        }
+        let why = match taint {
+            Some(taint) => format!("it has the taint {taint}: remove that, or add a toleration"),
+            None => self.why_spec_excludes(node)?,
+        };
+        let or_move = if self.pool.storage.disposable { "drain the node" } else { "add another pool" };
+        Some(format!(
+            "its next pod could not run on node {name}, which has its volume: {why}. To move the broker, {or_move}"
+        ))
+    }
+
+    fn why_spec_excludes(&self, node: &Node) -> Option<String> {
+        if !is_selected(node, self.pool) {
+            Some("it does not match the pool's nodeSelector or affinity".to_string())
+        } else if !self.has_room_on(node) {
+            Some("antiAffinity or brokersPerNode does not allow the other brokers there".to_string())
+        } else {
+            let resource = self.lacking_resource(node)?;
+            Some(format!("it has less {resource} than the pool requests"))
+        }
+    }
+
+    /// A resource of which the broker requests more than the whole node has.
+    fn lacking_resource(&self, node: &Node) -> Option<&String> {
+        let allocatable = node.status.as_ref()?.allocatable.as_ref()?;
+        let resources = self.pool.resources.as_ref()?;
+        // Without a request, Kubernetes takes the limit as one.
+        let mut requests: BTreeMap<&String, &Quantity> = resources.limits.iter().flatten().collect();
+        requests.extend(resources.requests.iter().flatten());
+
+        let is_lacking = |name: &String, amount: &Quantity| {
+            millis(amount).unwrap_or(0) > allocatable.get(name).and_then(millis).unwrap_or(0)
+        };
+        requests.into_iter().find(|(name, amount)| is_lacking(name, amount)).map(|(name, _)| name)
     }
 
     /// The brokers that prevent the pod from being scheduled, by occupying the nodes that have its volumes and fit its pool: one
@@ -169,6 +223,34 @@ mod tests {
         assert_eq!(found("n1", None), [1]);
         assert!(found("n2", None).is_empty());
         assert!(found("n1", Some("node.kubernetes.io/unschedulable")).is_empty());
+    }
+
+    #[test]
+    fn a_pod_returns_only_if_the_node_of_its_volume_takes_it() {
+        let why = |key: &str, taint, change: fn(&mut Pool)| {
+            let mut cluster = small();
+            change(&mut cluster.spec.pools[0]);
+            let mut node = node("True", taint);
+            node.status.as_mut().unwrap().allocatable =
+                from_value(json!({"cpu": "4", "memory": "8Gi"})).unwrap();
+            let mut facts = facts(volume(key, "n1", "10Gi"), Some(node));
+            facts.pods.insert("demo-main-0".into(), pod(container(json!({"running": {}}))));
+            with_first(&cluster, &facts, |pod| pod.why_no_return()).unwrap_or_default()
+        };
+        let elsewhere = |pool: &mut Pool| pool.node_selector = [("disk".into(), "nvme".into())].into();
+        let large =
+            |pool: &mut Pool| pool.resources = from_value(json!({"limits": {"memory": "9Gi"}})).unwrap();
+        let tolerant =
+            |pool: &mut Pool| pool.tolerations = from_value(json!([{"operator": "Exists"}])).unwrap();
+        let cordon = Some("karpenter.sh/disrupted");
+
+        assert_eq!(why(HOST, None, |_| ()), "");
+        assert!(why(HOST, cordon, |_| ()).contains("kubectl uncordon n1"));
+        assert_eq!(why(HOST, cordon, tolerant), "");
+        assert!(why(HOST, Some("dedicated"), |_| ()).contains("the taint dedicated"));
+        assert!(why(HOST, None, elsewhere).contains("nodeSelector"));
+        assert!(why(HOST, None, large).contains("less memory"));
+        assert_eq!(why("topology.kubernetes.io/zone", None, elsewhere), "");
     }
 
     #[test]

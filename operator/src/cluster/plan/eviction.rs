@@ -26,7 +26,7 @@ pub fn protects_unready(brokers: &[Broker]) -> bool {
 }
 
 /// Why the cluster may not be able to do without the disposable disk of a broker.
-pub fn why_disk_needed(broker: &Broker) -> Option<String> {
+fn why_disk_needed(broker: &Broker) -> Option<String> {
     if !broker.is_disposable || !broker.has_disk {
         return None;
     }

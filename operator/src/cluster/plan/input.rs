@@ -30,8 +30,8 @@ pub struct Broker {
     pub no_address: Option<String>,
     /// Whether the node of its pod is not ready.
     pub is_node_down: bool,
-    /// Whether that node takes no new pods.
-    pub is_node_cordoned: bool,
+    /// Why its next pod could not return to that node. Then its pod is kept, unless the restart is forced.
+    pub no_return: Option<String>,
     /// While its pod cannot be scheduled: the brokers that occupy the nodes where it could run.
     pub displaced_by: Vec<i32>,
     /// Whether its next pod shares its node with other brokers, unlike the current one.

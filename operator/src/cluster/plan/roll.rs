@@ -7,11 +7,11 @@
 //! - Any other pod has to wait until all other brokers are ready and have caught up, the new configuration is known to
 //!   be valid, and the brokers report that the restart takes no partition offline unnecessarily. Then its broker is drained.
 //! - No running broker is restarted while a pod waits for a node: that pod would take the broker's.
+//! - No pod is deleted whose successor could not return to the node, unless the restart is forced.
 //! - Volumes are never deleted.
 
 use k8s_openapi::jiff::Timestamp;
 
-use super::eviction::why_disk_needed;
 use super::waiting::{list_partitions, objections, pending, unsettled};
 use super::{Action, Broker, ConfigVerdict, Decision, Input, Lease, Wanted, window};
 use crate::broker::admin::Maintenance;
@@ -73,6 +73,9 @@ pub fn decide(input: &Input<'_>) -> Decision {
     if let Some(begin) = next.next_window(input) {
         return input.wait(kind, id, Step::Scheduled, vec![format!("the maintenance window at {begin}")]);
     }
+    if let Some(why) = &next.broker.no_return {
+        return input.wait(kind, id, Step::Blocked, vec![why.clone()]);
+    }
     match obstacle_among_others(input, next, &others) {
         Some(waits_for) => input.wait(kind, id, Step::PreRestart, waits_for),
         None => next.restart(input),
@@ -92,7 +95,9 @@ fn broken_candidate<'c, 'a>(input: &Input<'_>, candidates: &'c [Candidate<'a>]) 
             && requested(input, c.broker.id, c.pod).is_none()
     };
 
-    candidates.iter().find(|candidate| candidate.broken && !is_spared(candidate))
+    candidates
+        .iter()
+        .find(|candidate| candidate.broken && candidate.broker.no_return.is_none() && !is_spared(candidate))
 }
 
 /// The wait for the broker that was restarted last, until it is ready and has caught up.
@@ -103,13 +108,22 @@ fn wait_for_last_restart(input: &Input<'_>, others: &[&Broker]) -> Option<Decisi
     Some(input.wait(last.kind, broker.id, broker.step, broker.waits_for))
 }
 
-/// Forced restarts come first, then pods that are not ready, a drain that has begun, and restarts that need not wait for
-/// a window. The active controller comes last, so that it changes only once.
+/// Forced restarts come first, then pods that are not ready, those that can return, a drain that has begun, and restarts that
+/// need not wait for a window. The active controller comes last, so that it changes only once.
 fn next_candidate<'c, 'a>(input: &Input<'_>, candidates: &'c [Candidate<'a>]) -> Option<&'c Candidate<'a>> {
     candidates.iter().min_by_key(|c| {
         let is_due = c.next_window(input).is_none();
         let is_ready = c.pod.ready && c.pod.unready_sidecar.is_none();
-        (!c.forced(input), is_ready, !c.broker.is_draining(), !is_due, c.broker.controller, c.broker.id)
+        let is_blocked = c.broker.no_return.is_some();
+        (
+            !c.forced(input),
+            is_ready,
+            is_blocked,
+            !c.broker.is_draining(),
+            !is_due,
+            c.broker.controller,
+            c.broker.id,
+        )
     })
 }
 
@@ -317,10 +331,7 @@ impl Candidate<'_> {
         let kind = self.cause.operation_type();
         let id = self.broker.id;
         let forced = urgency == Urgency::Forced;
-        // The pod could not return to a cordoned node, so this would complete the drain that the budget holds back.
-        let needed = why_disk_needed(self.broker).filter(|_| self.broker.is_node_cordoned);
-        let needed = needed.map(|why| format!("its node is cordoned, and {why}"));
-        let at_risk = self.broker.at_risk.clone().or(needed).filter(|_| !forced);
+        let at_risk = self.broker.at_risk.clone().filter(|_| !forced);
         if let Some(why) = self.broker.refused.clone().or(at_risk) {
             return input.wait(kind, id, Step::PreRestart, vec![why]);
         }

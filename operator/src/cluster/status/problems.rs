@@ -19,7 +19,7 @@ use crate::cluster::observed::next_pod::NextPod;
 use crate::cluster::observed::successor::is_default;
 use crate::cluster::observed::{disposable, nodes, replacement};
 use crate::cluster::plan::{ConfigVerdict, why_not_stop};
-use crate::crd::cluster::{BrokerStatus, OperationKind, Pool, Step};
+use crate::crd::cluster::{BrokerStatus, Operation, OperationKind, Pool, Step};
 
 /// How long a volume may grow until this counts as a problem.
 const GROWTH_MAX: SignedDuration = SignedDuration::from_mins(5);
@@ -58,14 +58,7 @@ impl Problem {
 pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
     let mut problems = spec_problems(input);
     if let Some(operation) = input.decision.operation().filter(|operation| operation.is_blocked()) {
-        let reason = if operation.is_scaling() {
-            "ScaleDownBlocked"
-        } else if is_drained_or_emptied(input, operation.broker_id) {
-            "ReplacementBlocked"
-        } else {
-            "NodeLost"
-        };
-        problems.push(Problem::severe(reason, describe(operation)));
+        problems.push(Problem::severe(blocked_reason(input, operation), describe(operation)));
     }
     problems.extend(input.facts.shared_nodes.iter().filter_map(|node| blocked_drain(input, node, brokers)));
     problems.extend(held_drain(input, brokers));
@@ -89,6 +82,17 @@ pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
     let pending = routes.pending(input.cluster, input.names);
     problems.extend(pending.map(|why| Problem::transient("RoutePending", why)));
     problems
+}
+
+fn blocked_reason(input: &Input<'_>, operation: &Operation) -> &'static str {
+    match operation.kind {
+        OperationKind::Roll | OperationKind::Restart | OperationKind::Recreate => "RestartBlocked",
+        OperationKind::ReplaceDisk if is_drained_or_emptied(input, operation.broker_id) => {
+            "ReplacementBlocked"
+        }
+        OperationKind::ReplaceDisk => "NodeLost",
+        _ => "ScaleDownBlocked",
+    }
 }
 
 /// The reasons of the [`Blocker`]s that last until a user does something.
@@ -345,7 +349,7 @@ fn in_progress(input: &Input<'_>, brokers: &[BrokerStatus]) -> Option<Problem> {
     }
 }
 
-pub fn describe(operation: &crate::crd::cluster::Operation) -> String {
+pub fn describe(operation: &Operation) -> String {
     let waits = operation.blocked_by.join("; ");
     let colon = if waits.is_empty() { "" } else { ": " };
     format!("{} of broker {}, step {}{colon}{waits}", operation.kind, operation.broker_id, operation.step)

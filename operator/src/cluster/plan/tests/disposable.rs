@@ -89,12 +89,22 @@ fn an_eviction_waits_until_all_is_in_sync_and_never_takes_the_only_copy() {
 }
 
 #[test]
-fn a_restart_does_not_complete_the_drain_that_the_budget_holds_back() {
+fn a_restart_waits_while_the_pod_could_not_return_and_lets_a_drain_proceed() {
     let mut brokers = [0, 1, 2].map(disposable);
-    (brokers[0].pod, brokers[0].disk_loss) = (Some(pod(0, "old")), only_copy());
-    assert!(decide(&input(&brokers, &ConfigVerdict::Valid)).is_step());
-    brokers[0].is_node_cordoned = true;
-    assert!(blocked_by(&input(&brokers, &ConfigVerdict::Valid)).starts_with("its node is cordoned"));
+    (brokers[0].pod, brokers[0].no_return) = (Some(pod(0, "old")), Some("its node is cordoned".into()));
+    let decision = decide(&input(&brokers, &ConfigVerdict::Valid));
+    assert_eq!(
+        (waited(&decision).step, &waited(&decision).blocked_by[0][..]),
+        (Step::Blocked, "its node is cordoned")
+    );
+    assert!(disruptable(&brokers, &decision, Unavoidable::Proceed));
+
+    brokers[2].pod = Some(pod(2, "old"));
+    assert_eq!(deleted(&decide(&input(&brokers, &ConfigVerdict::Valid))).pod, "demo-main-2");
+
+    let restart = Restart { requested_at: Time(now()), broker_ids: vec![0], force: true };
+    let forced = Input { restart: Some(&restart), ..input(&brokers, &ConfigVerdict::Valid) };
+    assert_eq!(deleted(&decide(&forced)).pod, "demo-main-0");
 }
 
 #[test]
