@@ -30,8 +30,12 @@ pub const MOUNTS: &str = "chronik.io/mounts";
 pub const NEEDS_SHARE: &str = "chronik.io/needs-share";
 /// On the claim of a data volume: its broker has no replicas left, and is being removed.
 pub const RETIRED: &str = "chronik.io/retired";
-/// On the claims of a lost node, before the first one is deleted: the UIDs of all of them.
+/// On the claims of a lost disk, before the first one is deleted: the UIDs of all of them.
+pub const REPLACED_WITH: &str = "chronik.io/replaced-with";
+/// The same from older operators, which never removed it. So it says nothing about the present.
 pub const LOST_WITH: &str = "chronik.io/lost-with";
+/// On the claim of a data volume, until the next pod has a node: the UID of the pod that the operator has deleted.
+pub const STOPPED_POD: &str = "chronik.io/stopped-pod";
 /// On the pod template: the hash of what the user has chosen, and the version of what the operator adds. See `template`.
 pub const SPEC_HASH: &str = "chronik.io/spec-hash";
 pub const TEMPLATE_VERSION: &str = "chronik.io/template-version";

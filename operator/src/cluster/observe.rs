@@ -18,11 +18,11 @@ use kube::ResourceExt;
 use super::apply::live;
 use super::copy;
 use super::desired::{address, storage, template};
-use super::names::{self, DISK_UUID, LOST_WITH, NEEDS_SHARE, Names};
+use super::names::{self, DISK_UUID, NEEDS_SHARE, Names};
 use super::observed::facts::{Answer, Facts, PodFacts, update_revision};
 use super::observed::members::Members;
 use super::observed::next_pod::NextPod;
-use super::observed::{disposable, fetch, nodes, successor};
+use super::observed::{disposable, fetch, marks, nodes, successor};
 use super::plan::{Broker, Claim, Lease, Loss, LostDisk, Space, Spread, Wanted};
 use crate::broker::admin::{Admin, Maintenance, TierStatus};
 use crate::broker::kafka::{Kafka, KafkaError};
@@ -135,13 +135,15 @@ impl Observed<'_> {
             .find_map(|listener| address::advertised(names, facts, listener, pool, id, node?).err());
         // The current pod keeps other brokers off its node, but its replacement will not.
         let will_share_node = self.next_pod(pool, id).drops_anti_affinity();
+        let has_outlived_claim = storage::has_outlived_claim(names, facts, pool, id);
         let claims =
             names.claims(pool, id).iter().filter_map(|name| facts.claims.get(name)).map(claim).collect();
 
         Broker {
             id,
             no_address: why_no_address,
-            no_return: self.next_pod(pool, id).why_no_return(),
+            no_return: self.next_pod(pool, id).why_no_return().filter(|_| !has_outlived_claim),
+            has_outlived_claim,
             is_node_down: node.is_some_and(|node| !nodes::is_ready(node)),
             displaced_by: self.next_pod(pool, id).displaced_by(),
             will_share_node,
@@ -172,9 +174,11 @@ impl Observed<'_> {
 
     fn lost_disk(&self, pool: &Pool, id: i32) -> Option<LostDisk> {
         let Observed { names, facts, .. } = *self;
-        let (loss, node) = (nodes::lost(names, facts, pool, id).map(|node| (Loss::NodeLost, node)))
-            .or_else(|| Some((Loss::Drained, disposable::drained_node(names, facts, pool, id)?)))
-            .or_else(|| Some((Loss::Emptied, disposable::emptied_node(names, facts, pool, id)?)))?;
+        let (loss, node) = (marks::is_half_replaced(names, facts, pool, id)
+            .then(|| (Loss::HalfReplaced, String::new())))
+        .or_else(|| Some((Loss::NodeLost, nodes::lost(names, facts, pool, id)?)))
+        .or_else(|| Some((Loss::Drained, disposable::drained_node(names, facts, pool, id)?)))
+        .or_else(|| Some((Loss::Emptied, disposable::emptied_node(names, facts, pool, id)?)))?;
         Some(LostDisk {
             node,
             loss,
@@ -334,14 +338,11 @@ async fn fetch_progress_and_safety(admin: &Admin, broker: &mut Broker) {
 }
 
 fn claim(claim: &PersistentVolumeClaim) -> Claim {
-    let uid = claim.uid().unwrap_or_default();
-    // A copy of a claim, such as one from a backup, has its annotations but not its UID.
-    let lost_with = claim.annotations().get(LOST_WITH).filter(|uids| uids.contains(&uid));
     Claim {
         name: claim.name_any(),
-        uid,
+        uid: claim.uid().unwrap_or_default(),
         deleting: claim.metadata.deletion_timestamp.is_some(),
-        lost_with: lost_with.iter().flat_map(|uids| uids.split(',')).map(str::to_string).collect(),
+        replaced_with: marks::replaced_with(claim),
     }
 }
 

@@ -26,7 +26,7 @@ use super::observed::foreign_claims::VOLUME_CONFLICT;
 use super::observed::members::Members;
 use super::observed::peer_tls::PeerTls;
 use super::observed::search::Searches;
-use super::observed::{disposable, fetch, inventory, members, replacement, shared_nodes, warnings};
+use super::observed::{disposable, fetch, inventory, marks, members, replacement, shared_nodes, warnings};
 use super::plan::{self, ConfigVerdict, Decision, Lease};
 use super::probe::Probe;
 use super::{copy, security, status, validate};
@@ -89,6 +89,8 @@ struct Outcome {
     applied: apply::Outcome,
     cannot_grow: Vec<String>,
     decision: Option<Decision>,
+    /// The broker for which a step was attempted.
+    stepped_broker: Option<i32>,
     lease: Option<LeaseStatus>,
     revision_unknown: bool,
     live: live::Outcome,
@@ -165,6 +167,7 @@ async fn reconcile_cluster(
     if reconciler.outcome.blocker.is_some() || reconciler.cluster.spec.paused {
         reconciler.update_budget().await;
     }
+    reconciler.remove_ended_marks().await?;
     reconciler.facts.last_warning =
         warnings::last(&ctx.client, &reconciler.cluster, &reconciler.names, &reconciler.facts).await?;
     reconciler.write_status(clusters).await
@@ -263,6 +266,17 @@ impl Reconciler<'_> {
         for (claim, mounts) in disposable::unrecorded_mounts(&self.cluster, &self.names, &self.facts) {
             let uid = claim.uid().unwrap_or_default();
             apply::annotate(&claims, &claim.name_any(), &uid, json!({names::MOUNTS: mounts})).await?;
+        }
+        Ok(())
+    }
+
+    /// This continues while a cluster is paused. The facts do not show the marks that a step has just renewed.
+    async fn remove_ended_marks(&self) -> Result<(), ReconcileError> {
+        let claims: Api<PersistentVolumeClaim> = fetch::api(&self.ctx.client, &self.names);
+        let ended = marks::ended(&self.cluster, &self.names, &self.facts);
+        for mark in ended.into_iter().filter(|mark| Some(mark.broker) != self.outcome.stepped_broker) {
+            let uid = mark.claim.uid().unwrap_or_default();
+            apply::annotate(&claims, &mark.claim.name_any(), &uid, json!({mark.name: null})).await?;
         }
         Ok(())
     }
@@ -434,6 +448,8 @@ impl Reconciler<'_> {
             apply::retry_pods(&self.ctx.client, &self.names, &objects.stateful_sets).await?;
         }
 
+        self.outcome.stepped_broker =
+            decision.operation().filter(|_| decision.is_step()).map(|step| step.broker_id);
         let mut actor = Actor::new(self.ctx, self.observed(), lease);
         let decision = actor.carry_out(decision, self.read_at).await;
         self.outcome.lease = actor.lease_status();

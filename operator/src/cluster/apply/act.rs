@@ -9,14 +9,13 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::runtime::events::EventType;
 use kube::{Api, Resource, ResourceExt};
 use reqwest::StatusCode;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::broker::admin::{Admin, AdminError, LeaseHolder, Maintenance};
 use crate::cluster::apply;
-use crate::cluster::names::{DISK_UUID, LOST_WITH, NEEDS_SHARE, RETIRED};
 use crate::cluster::observe::Observed;
 use crate::cluster::observed::fetch;
-use crate::cluster::plan::{Action, Claim, Decision, Delete, Lease};
+use crate::cluster::plan::{Action, Decision, Delete, Lease, Write};
 use crate::context::{Context, REPORTER};
 use crate::crd::cluster::{LeaseStatus, Operation, Step};
 
@@ -75,9 +74,14 @@ impl<'a> Actor<'a> {
         ensure!(read_at.elapsed() <= FACTS_AGE_MAX, "the observed state is too old: reading it again");
 
         match decision {
-            Decision::Delete(delete) => self.delete(delete).await?,
+            Decision::Delete(delete) => {
+                if self.write(decision).await? {
+                    self.report_deletion(delete).await;
+                }
+            }
             Decision::Act(action, operation) => {
-                self.act(action, operation.broker_id).await?;
+                self.call_brokers(action, operation.broker_id).await?;
+                self.write(decision).await?;
                 let (reason, note) = action.describe(operation.broker_id);
                 let is_loss = matches!(action, Action::ReplaceDisk { .. } | Action::AcceptEmptyDisk { .. });
                 let kind = if is_loss { EventType::Warning } else { EventType::Normal };
@@ -88,8 +92,7 @@ impl<'a> Actor<'a> {
         Ok(())
     }
 
-    /// Makes the calls to Kubernetes or the brokers that an action consists of.
-    async fn act(&mut self, action: &Action, broker: i32) -> Result<()> {
+    async fn call_brokers(&mut self, action: &Action, broker: i32) -> Result<()> {
         match action {
             Action::AcquireLease => self.acquire_lease().await?,
             Action::Begin(what) | Action::Undo(what) => {
@@ -100,52 +103,43 @@ impl<'a> Actor<'a> {
                 };
                 self.admin()?.maintain(broker, *what, matches!(action, Action::Begin(_)), lease).await?;
             }
-            Action::Retire(claim) => {
-                self.annotate(std::slice::from_ref(claim), json!({RETIRED: "true"})).await?
-            }
-            Action::FinishJoining { claims, .. } => self.annotate(claims, json!({NEEDS_SHARE: null})).await?,
-            Action::DeleteClaims(claims) => self.delete_claims(claims).await?,
-            Action::ReplaceDisk { claims, pod, .. } => self.replace_disk(claims, pod.as_ref()).await?,
-            Action::AcceptEmptyDisk { claim, pod, .. } => {
-                self.annotate(std::slice::from_ref(claim), json!({DISK_UUID: null})).await?;
-                self.delete_pod(pod.as_ref()).await?;
-            }
             Action::Unregister => self.observed.kafka().await?.unregister(broker).await?,
             Action::RaiseFeatureLevel(level) => {
                 self.observed.kafka().await?.raise_feature_level(*level).await?
             }
-            Action::Rebalance(moves) => self.observed.kafka().await?.reassign(moves).await?,
-            Action::FollowPlan { moves, claims, plans_used } => {
-                self.observed.kafka().await?.reassign(moves).await?;
-                self.annotate(claims, json!({NEEDS_SHARE: plans_used.to_string()})).await?;
+            Action::Rebalance(moves) | Action::FollowPlan { moves, .. } => {
+                self.observed.kafka().await?.reassign(moves).await?
             }
             Action::SetVoter(votes) => self.observed.kafka().await?.set_voter(broker, *votes).await?,
+            Action::Retire(_)
+            | Action::FinishJoining { .. }
+            | Action::DeleteClaims(_)
+            | Action::ReplaceDisk { .. }
+            | Action::AcceptEmptyDisk { .. } => (),
         }
         Ok(())
     }
 
-    /// Deletes the claims of a lost disk, and then the pod that waits for them, given by name and UID.
-    async fn replace_disk(&self, claims: &[Claim], pod: Option<&(String, String)>) -> Result<()> {
-        // If the operator stops between two deletions, this tells it that the remaining claims have to go, too.
-        if claims.len() > 1 {
-            let uids: Vec<&str> = claims.iter().map(|claim| claim.uid.as_str()).collect();
-            self.annotate(claims, json!({LOST_WITH: uids.join(",")})).await?;
+    /// Makes the writes of a step, up to the first that fails. Returns whether they have deleted a pod.
+    async fn write(&self, decision: &Decision) -> Result<bool> {
+        let mut has_deleted_pod = false;
+        for write in decision.writes() {
+            match write {
+                Write::Annotate { claim, name, value } => {
+                    apply::annotate(&self.claims(), &claim.name, &claim.uid, json!({name: value})).await?
+                }
+                Write::DeleteClaim(claim) => {
+                    _ = apply::delete(&self.claims(), &claim.name, &claim.uid).await?
+                }
+                Write::DeletePod { name, uid } => {
+                    has_deleted_pod = apply::delete(&self.pods(), name, uid).await?
+                }
+            }
         }
-        self.delete_claims(claims).await?;
-        self.delete_pod(pod).await
+        Ok(has_deleted_pod)
     }
 
-    async fn delete_pod(&self, pod: Option<&(String, String)>) -> Result<()> {
-        if let Some((name, uid)) = pod {
-            apply::delete(&self.pods(), name, uid).await?;
-        }
-        Ok(())
-    }
-
-    async fn delete(&self, delete: &Delete) -> Result<()> {
-        if !apply::delete(&self.pods(), &delete.pod, &delete.uid).await? {
-            return Ok(());
-        }
+    async fn report_deletion(&self, delete: &Delete) {
         self.ctx.metrics.pod_deleted(delete.cause.label());
         let forced = if delete.forced { " (forced)" } else { "" };
         let kind = if delete.forced { EventType::Warning } else { EventType::Normal };
@@ -158,21 +152,6 @@ impl<'a> Actor<'a> {
             );
             self.event(EventType::Normal, "Unavoidable", note).await;
         }
-        Ok(())
-    }
-
-    async fn annotate(&self, claims: &[Claim], annotations: Value) -> Result<()> {
-        for claim in claims {
-            apply::annotate(&self.claims(), &claim.name, &claim.uid, annotations.clone()).await?;
-        }
-        Ok(())
-    }
-
-    async fn delete_claims(&self, claims: &[Claim]) -> Result<()> {
-        for claim in claims {
-            apply::delete(&self.claims(), &claim.name, &claim.uid).await?;
-        }
-        Ok(())
     }
 
     /// The holder is always the same, so an operator that is restarted gets the lease of its predecessor.

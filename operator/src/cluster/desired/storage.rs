@@ -12,7 +12,8 @@ use kube::ResourceExt;
 
 use crate::cluster::names;
 use crate::cluster::names::{CLUSTER_LABEL, DATA, DISK_UUID, Names, RETIRED, WAL};
-use crate::cluster::observed::facts::Facts;
+use crate::cluster::observed::facts::{Facts, NotRunning, PodFacts};
+use crate::cluster::observed::nodes;
 use crate::cluster::observed::successor::is_default;
 use crate::cluster::quantity::millis;
 use crate::crd::ChronikCluster;
@@ -175,6 +176,15 @@ pub fn at_risk(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> Option
          them, first set the reclaim policy of PersistentVolume {volume} to Retain",
         claim.name_any()
     ))
+}
+
+/// Whether a pod was scheduled with a claim that has been deleted since. The scheduler binds all claims before it assigns a node,
+/// and binds no later one for this pod.
+pub fn has_outlived_claim(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> bool {
+    let pod = facts.pods.get(&names.pod(&pool.name, broker)).map(PodFacts::of);
+    let is_unbound = |name: &String| facts.claims.get(name).and_then(nodes::volume_name).is_none();
+    pod.is_some_and(|pod| pod.node.is_some() && matches!(pod.not_running, Some(NotRunning::Waiting(_))))
+        && names.claims(pool, broker).iter().any(is_unbound)
 }
 
 /// The volumes that are smaller than both their claims and the spec ask for, with what their provisioner says.

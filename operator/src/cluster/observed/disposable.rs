@@ -5,15 +5,17 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
 use super::facts::{Facts, NotRunning, PodFacts, recorded_disk};
-use super::nodes;
+use super::{marks, nodes};
 use crate::cluster::names::{self, MOUNTS, Names};
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::Pool;
 
-/// The cordoned node to which the pod of a broker cannot return, although its volume is there.
+/// The cordoned node to which the pod of a broker cannot return, although its volume is there. Only somebody else's eviction
+/// is a drain: the operator's own restart shows no wish to give up the node.
 pub fn drained_node(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> Option<String> {
     let pod = PodFacts::of(facts.pods.get(&names.pod(&pool.name, broker))?);
-    let is_evicted = matches!(pod.not_running, Some(NotRunning::Unschedulable(_)));
+    let is_evicted = matches!(pod.not_running, Some(NotRunning::Unschedulable(_)))
+        && !marks::is_stopped_by_operator(names, facts, pool, broker);
     nodes::of_volumes(names, facts, pool, broker)
         .filter(|node| pool.storage.disposable && is_evicted && nodes::is_cordoned(facts, node))
 }

@@ -28,9 +28,10 @@ use crate::metrics::Metrics;
 /// are missing yet.
 pub async fn objects(ctx: &Context, cluster: &ChronikCluster, names: &Names) -> Result<Facts, Error> {
     let client = &ctx.client;
-    let (stateful_sets, pods, claims, services, config_map, network_policy, secret, storage_classes) = tokio::try_join!(
+    // The claims are read after the pods, so that those of a pod with a node are seen bound.
+    let pods = labelled::<Pod>(client, names).await?;
+    let (stateful_sets, claims, services, config_map, network_policy, secret, storage_classes) = tokio::try_join!(
         labelled::<StatefulSet>(client, names),
-        labelled::<Pod>(client, names),
         volume_claims(client, cluster, names),
         labelled::<Service>(client, names),
         async { api::<ConfigMap>(client, names).get_opt(&names.config()).await },

@@ -10,6 +10,7 @@
 //! | `next_pod`, `selectors`, `successor` | tell where a pod can run, and whether new claims would get volumes |
 //! | `members` | tells which brokers run |
 //! | `nodes`, `disposable` | tell which nodes and which disks are lost |
+//! | `marks` | tells what the operator has recorded on the claims, and when that has ended |
 //! | `shared_nodes` | finds the nodes with several brokers |
 //! | `peer_tls` | tells the stage of TLS between brokers |
 //! | `foreign_claims` | keeps the claims of other clusters out of the facts |
@@ -19,6 +20,7 @@ pub(crate) mod facts;
 pub(crate) mod fetch;
 pub(crate) mod foreign_claims;
 pub(crate) mod inventory;
+pub(crate) mod marks;
 pub(crate) mod members;
 pub(crate) mod next_pod;
 pub(crate) mod nodes;

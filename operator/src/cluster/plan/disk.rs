@@ -13,45 +13,37 @@ use crate::crd::cluster::{OperationKind, Step};
 pub fn decide(input: &Input<'_>) -> Decision {
     // A broker that leaves needs no new disk.
     let staying = input.brokers.iter().filter(|b| !b.leaving);
-    let decisions = staying.filter_map(|broker| {
-        if let Some(claims) = interrupted(broker) {
-            let why = format!("the other volumes of broker {} are deleted", broker.id);
-            return Some(act(input, broker, Action::ReplaceDisk { claims, pod: pod_of(broker), why }));
-        }
-        let lost = broker.lost.as_ref()?;
-        let claims: Vec<Claim> = broker.claims.iter().filter(|claim| !claim.deleting).cloned().collect();
-        let first = claims.first()?.clone();
-        let (pod, why) = (pod_of(broker), lost.loss.describe(&lost.node));
-        Some(match check(input, broker, lost) {
-            // A provisioner has to prepare the new disk. Without one, new claims would get no volumes.
-            Ok(()) if lost.loss == Loss::Emptied && !lost.gets_new_volumes => {
-                act(input, broker, Action::AcceptEmptyDisk { claim: first, pod, why })
-            }
-            Ok(()) => act(input, broker, Action::ReplaceDisk { claims, pod, why }),
-            Err(Obstacle { step, waits_for }) => {
-                input.wait(OperationKind::ReplaceDisk, broker.id, step, waits_for)
-            }
-        })
-    });
+    let decisions = staying.filter_map(|broker| replace(input, broker, broker.lost.as_ref()?));
     decisions.min_by_key(|decision| !decision.is_step()).unwrap_or(Decision::Nothing)
 }
 
-/// The claims that are left because the operator stopped between two deletions. No broker can start with them.
-fn interrupted(broker: &Broker) -> Option<Vec<Claim>> {
-    let existing = || broker.claims.iter().filter(|claim| !claim.deleting);
-    let left = existing()
-        .filter(|claim| claim.lost_with.iter().any(|uid| existing().all(|other| other.uid != *uid)));
-    let is_down = broker.pod.as_ref().is_none_or(|pod| pod.not_running.is_some());
-    let left: Vec<Claim> = left.cloned().collect();
-    (!left.is_empty() && is_down).then_some(left)
+/// The next step for a lost disk, or what it waits for. `None` if only Kubernetes has something left to do.
+fn replace(input: &Input<'_>, broker: &Broker, lost: &LostDisk) -> Option<Decision> {
+    let is_resumed = lost.loss == Loss::HalfReplaced;
+    let is_old = |claim: &&Claim| !claim.deleting && (!is_resumed || !claim.replaced_with.is_empty());
+    let claims: Vec<Claim> = broker.claims.iter().filter(is_old).cloned().collect();
+    // Kubernetes keeps a deleted claim as long as a pod on a node uses it.
+    let holding_pod = broker.pod.as_ref().filter(|pod| is_resumed && pod.node.is_some() && !pod.terminating);
+    if claims.is_empty() && holding_pod.is_none() {
+        return None;
+    }
+
+    if let Err(Obstacle { step, waits_for }) = check(input, broker, lost) {
+        return Some(input.wait(OperationKind::ReplaceDisk, broker.id, step, waits_for));
+    }
+    let (pod, why) = (pod_of(broker), lost.loss.describe(&lost.node));
+    let action = match claims.first() {
+        // A provisioner has to prepare the new disk. Without one, new claims would get no volumes.
+        Some(first) if lost.loss == Loss::Emptied && !lost.gets_new_volumes => {
+            Action::AcceptEmptyDisk { claim: first.clone(), pod, why }
+        }
+        _ => Action::ReplaceDisk { claims, pod, why },
+    };
+    Some(input.act(OperationKind::ReplaceDisk, broker.id, Step::Starting, action))
 }
 
 fn pod_of(broker: &Broker) -> Option<(String, String)> {
     broker.pod.as_ref().map(|pod| (pod.name.clone(), pod.uid.clone()))
-}
-
-fn act(input: &Input<'_>, broker: &Broker, action: Action) -> Decision {
-    input.act(OperationKind::ReplaceDisk, broker.id, Step::Starting, action)
 }
 
 /// Why the volumes cannot be replaced now.
@@ -89,6 +81,7 @@ impl LostDisk {
             Loss::NodeLost => "bring the node back",
             Loss::Drained => "uncordon the node before it is deleted",
             Loss::Emptied => "mount the old disk",
+            Loss::HalfReplaced => "bind the old volumes again",
         }
     }
 }
@@ -120,11 +113,14 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostDisk) -> Result<(), Obst
     // accepts its old disk again, so waiting for the node is of no use. Without a quorum, the list of registered brokers
     // may be out of date.
     let is_unregistered = input.has_quorum && broker.has_disk && broker.member.is_none();
-    if !is_unregistered && !broker.is_disposable {
-        check_time(input, lost)?;
+    // A replacement that has begun is past these checks, and its disk cannot be used any more.
+    if lost.loss != Loss::HalfReplaced {
+        if !is_unregistered && !broker.is_disposable {
+            check_time(input, lost)?;
+        }
+        check_new_pod(broker, lost)?;
+        check_other_brokers(input, lost)?;
     }
-    check_new_pod(broker, lost)?;
-    check_other_brokers(input, lost)?;
 
     // The others need not be asked if there are none, or if the broker is not a member of their cluster. `joining` is
     // only reliable if some broker responds, which a known feature level shows.
@@ -196,8 +192,7 @@ fn has_lost_majority(input: &Input<'_>) -> bool {
 fn check_other_brokers(input: &Input<'_>, lost: &LostDisk) -> Result<(), Obstacle> {
     // Until the replaced broker has started, the room that it will take on another node still looks free.
     let is_replaced = |other: &&Broker| {
-        let are_deleted = !other.claims.is_empty() && other.claims.iter().all(|claim| claim.deleting);
-        other.lost.is_some() && !other.leaving && are_deleted
+        !other.leaving && other.lost.as_ref().is_some_and(|lost| lost.loss == Loss::HalfReplaced)
     };
     if let Some(other) = input.brokers.iter().find(is_replaced) {
         return lost.pending(&format!("broker {} gets its new volumes first", other.id));

@@ -26,6 +26,8 @@ pub struct Broker {
     pub refused: Option<String>,
     /// Why its records would be lost with its pod. Then its pod is kept, unless the restart is forced.
     pub at_risk: Option<String>,
+    /// Whether its pod was scheduled with a claim that has been deleted since. Such a pod never starts.
+    pub has_outlived_claim: bool,
     /// Why its next pod would have to wait for the address of a listener.
     pub no_address: Option<String>,
     /// Whether the node of its pod is not ready.
@@ -96,6 +98,12 @@ impl Broker {
         self.member.as_ref().is_some_and(|member| member.decommissioning)
     }
 
+    /// The claim on which the deletion of its pod is recorded. A pod without a node leaves none.
+    pub fn claim_to_mark(&self) -> Option<Claim> {
+        self.pod.as_ref()?.node.as_ref()?;
+        self.claims.first().cloned()
+    }
+
     pub fn is_voter(&self) -> bool {
         self.member.as_ref().is_some_and(|member| member.voter)
     }
@@ -108,7 +116,7 @@ pub struct Claim {
     pub uid: String,
     pub deleting: bool,
     /// The UIDs of the claims that the operator was about to delete together with this one.
-    pub lost_with: Vec<String>,
+    pub replaced_with: Vec<String>,
 }
 
 /// Why a broker cannot use its volumes any more.
@@ -121,6 +129,8 @@ pub enum Loss {
     Drained,
     /// They are disposable, and were found mounted and empty.
     Emptied,
+    /// The operator has deleted one of their claims, and others are left.
+    HalfReplaced,
 }
 
 impl Loss {
@@ -129,6 +139,7 @@ impl Loss {
             Loss::NodeLost => format!("node {node} is lost"),
             Loss::Drained => format!("node {node} is drained"),
             Loss::Emptied => format!("node {node} has an empty disk"),
+            Loss::HalfReplaced => "the replacement of its volumes is not complete".to_string(),
         }
     }
 }
@@ -136,6 +147,7 @@ impl Loss {
 /// The volumes that a broker cannot use any more.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LostDisk {
+    /// Empty if that is no longer known.
     pub node: String,
     pub loss: Loss,
     pub since: Timestamp,

@@ -3,7 +3,7 @@
 //! Each kind of operation has a file (`roll`, `scale`, `disk`, `voters`), which checks for itself that no other one is
 //! in its way. `waiting` and `window` tell why an operation has to wait. Its progress is read from the brokers'
 //! metadata and the annotations of the claims, so the operator may be killed after any step. `eviction` decides on the
-//! disruption budget.
+//! disruption budget, and `writes` says how a step changes Kubernetes.
 
 mod disk;
 mod eviction;
@@ -13,6 +13,7 @@ mod scale;
 mod voters;
 mod waiting;
 mod window;
+mod writes;
 
 #[cfg(test)]
 pub(super) mod tests;
@@ -23,6 +24,7 @@ pub use input::{Broker, Claim, ConfigVerdict, Input, Lease, Loss, LostDisk, Spac
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 pub use roll::Delete;
 pub use waiting::list_partitions;
+pub use writes::Write;
 
 use crate::broker::admin::Maintenance;
 use crate::crd::cluster::{Operation, OperationKind, Step};
@@ -99,6 +101,9 @@ impl Action {
             Action::Unregister => ("Unregistered", format!("removing broker {id} from the cluster")),
             Action::DeleteClaims(claims) => {
                 ("ClaimsDeleted", format!("deleting {}: broker {id} has left", names(claims)))
+            }
+            Action::ReplaceDisk { claims, why, .. } if claims.is_empty() => {
+                ("DiskLost", format!("deleting the pod of broker {id}: {why}"))
             }
             Action::ReplaceDisk { claims, why, .. } => {
                 ("DiskLost", format!("deleting {}: {why}", names(claims)))

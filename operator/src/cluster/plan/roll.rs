@@ -13,7 +13,7 @@
 use k8s_openapi::jiff::Timestamp;
 
 use super::waiting::{list_partitions, objections, pending, unsettled};
-use super::{Action, Broker, ConfigVerdict, Decision, Input, Lease, Wanted, window};
+use super::{Action, Broker, Claim, ConfigVerdict, Decision, Input, Lease, Wanted, window};
 use crate::broker::admin::Maintenance;
 use crate::cluster::observed::facts::{NotRunning, PodFacts};
 use crate::crd::cluster::{Operation, OperationKind, Step, Unavoidable};
@@ -24,6 +24,8 @@ pub struct Delete {
     pub pod: String,
     /// Precondition of the deletion, so that a new pod with the same name is not deleted.
     pub uid: String,
+    /// Records that the operator has taken the pod from its node, so that this does not count as a drain.
+    pub claim: Option<Claim>,
     pub cause: Cause,
     /// The reason, for users.
     pub why: String,
@@ -197,6 +199,9 @@ fn candidate<'a>(input: &Input<'_>, broker: &'a Broker) -> Option<Candidate<'a>>
     let (cause, why) = match (outdated, requested) {
         (Some(found), _) => found,
         (None, Some(why)) => (Cause::Requested, why),
+        (None, None) if broker.has_outlived_claim => {
+            (Cause::Broken, "one of its claims was deleted after it was scheduled".to_string())
+        }
         (None, None) => return None,
     };
 
@@ -340,6 +345,7 @@ impl Candidate<'_> {
         Decision::Delete(Delete {
             pod: self.pod.name.clone(),
             uid: self.pod.uid.clone(),
+            claim: self.broker.claim_to_mark(),
             cause: self.cause,
             why: self.why.clone(),
             unavoidable: unavoidable.to_vec(),

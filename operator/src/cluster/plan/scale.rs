@@ -178,6 +178,7 @@ fn free_node(input: &Input<'_>, broker: &Broker, kind: OperationKind, cause: Cau
         Decision::Delete(Delete {
             pod: pod.name.clone(),
             uid: pod.uid.clone(),
+            claim: broker.claim_to_mark(),
             cause,
             why: format!("broker {} needs its node", displaced.id),
             unavoidable: Vec::new(),

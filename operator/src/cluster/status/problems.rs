@@ -17,7 +17,7 @@ use crate::cluster::observed::facts::{
 use crate::cluster::observed::foreign_claims::VOLUME_CONFLICT;
 use crate::cluster::observed::next_pod::NextPod;
 use crate::cluster::observed::successor::is_default;
-use crate::cluster::observed::{disposable, nodes, replacement};
+use crate::cluster::observed::{disposable, marks, nodes, replacement};
 use crate::cluster::plan::{ConfigVerdict, why_not_stop};
 use crate::crd::cluster::{BrokerStatus, Operation, OperationKind, Pool, Step};
 
@@ -87,9 +87,7 @@ pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
 fn blocked_reason(input: &Input<'_>, operation: &Operation) -> &'static str {
     match operation.kind {
         OperationKind::Roll | OperationKind::Restart | OperationKind::Recreate => "RestartBlocked",
-        OperationKind::ReplaceDisk if is_drained_or_emptied(input, operation.broker_id) => {
-            "ReplacementBlocked"
-        }
+        OperationKind::ReplaceDisk if has_unusable_disk(input, operation.broker_id) => "ReplacementBlocked",
         OperationKind::ReplaceDisk => "NodeLost",
         _ => "ScaleDownBlocked",
     }
@@ -129,8 +127,7 @@ fn spec_problems(input: &Input<'_>) -> Vec<Problem> {
 /// Why the pod of a broker is missing, does not run or is not ready, or could not be replaced.
 fn pod_problems(input: &Input<'_>, pool: &Pool, id: i32) -> Vec<Problem> {
     let mut problems = Vec::new();
-    let is_lost =
-        nodes::lost(input.names, input.facts, pool, id).is_some() || is_drained_or_emptied(input, id);
+    let is_lost = nodes::lost(input.names, input.facts, pool, id).is_some() || has_unusable_disk(input, id);
     if is_lost && input.decision.operation().is_some() {
         // The operation's message is more useful than the scheduler's or the broker's.
         return problems;
@@ -158,12 +155,14 @@ fn pod_problems(input: &Input<'_>, pool: &Pool, id: i32) -> Vec<Problem> {
     problems
 }
 
-fn is_drained_or_emptied(input: &Input<'_>, id: i32) -> bool {
+/// Whether the disk of a broker is drained, emptied or half replaced, rather than lost with its node.
+fn has_unusable_disk(input: &Input<'_>, id: i32) -> bool {
     let Input { names, facts, .. } = *input;
     names::brokers(input.cluster).remove(&id).is_some_and(|pool| {
         let node = disposable::drained_node(names, facts, pool, id)
             .or(disposable::emptied_node(names, facts, pool, id));
-        node.is_some() && nodes::lost(names, facts, pool, id).is_none()
+        marks::is_half_replaced(names, facts, pool, id)
+            || (node.is_some() && nodes::lost(names, facts, pool, id).is_none())
     })
 }
 

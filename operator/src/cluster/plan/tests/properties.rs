@@ -215,7 +215,7 @@ fn planted_bugs_are_caught() {
                 *lease = Lease::Ours(1);
             }
         }),
-        ("never ends", |b, _| b.claims.iter_mut().for_each(|claim| claim.lost_with.clear())),
+        ("never ends", |b, _| b.claims.iter_mut().for_each(|claim| claim.replaced_with.clear())),
     ];
     for (harm, bug) in bugs {
         // The search ends at the first failure, which for some bugs takes hundreds of histories.

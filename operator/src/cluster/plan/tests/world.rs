@@ -281,6 +281,10 @@ impl World {
         let done = self.held_by(id).all(|p| !is_decommissioning && !p.in_sync.contains(&id));
         let caught_up = self.held_by(id).all(|p| p.in_sync.contains(&id));
         let usual = broker(id as i32);
+        let claims = || slot.claims.iter().flatten().map(|(claim, _)| claim);
+        let is_gone = |uid: &String| claims().all(|claim| claim.uid != *uid);
+        let half_replaced = (claims().flat_map(|claim| &claim.replaced_with).any(is_gone))
+            .then(|| LostDisk { loss: Loss::HalfReplaced, ..LostDisk::default() });
         // Nothing but its registration is known of a broker that has neither a place in the StatefulSet nor a disk.
         let is_known = !retired || slot.retired;
         Broker {
@@ -307,13 +311,15 @@ impl World {
                 .filter(|_| is_known)
                 .map(|(claim, _)| claim.clone())
                 .collect(),
-            lost: slot.lost.filter(|_| slot.phase == Phase::Unscheduled).map(|since| LostDisk {
-                node: "n".into(),
-                loss: slot.loss,
-                gets_new_volumes: false,
-                since,
-                ..LostDisk::default()
-            }),
+            lost: half_replaced.or(slot.lost.filter(|_| slot.phase == Phase::Unscheduled).map(|since| {
+                LostDisk {
+                    node: "n".into(),
+                    loss: slot.loss,
+                    gets_new_volumes: false,
+                    since,
+                    ..LostDisk::default()
+                }
+            })),
             ..usual
         }
     }
@@ -407,7 +413,7 @@ impl World {
             }
             Action::ReplaceDisk { claims, .. } => {
                 for (claim, _) in slot.claims.iter_mut().flatten().filter(|_| claims.len() > 1) {
-                    claim.lost_with = claims.iter().map(|claim| claim.uid.clone()).collect();
+                    claim.replaced_with = claims.iter().map(|claim| claim.uid.clone()).collect();
                 }
                 let is_drained = slot.lost.is_some() && slot.loss == Loss::Drained;
                 check(!is_drained || self.under_min_isr() == 0, "a drained disk given up below min ISR")?;

@@ -1,0 +1,124 @@
+//! A *mark* is an annotation of a claim, in which the operator has recorded what it is doing to that broker. Each ends with its
+//! cause, so that it cannot justify a later step.
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt;
+
+use super::facts::{Facts, PodFacts};
+use crate::cluster::names::{self, LOST_WITH, Names, REPLACED_WITH, STOPPED_POD};
+use crate::crd::ChronikCluster;
+use crate::crd::cluster::Pool;
+
+/// A mark to remove.
+pub struct Ended<'a> {
+    pub broker: i32,
+    pub claim: &'a PersistentVolumeClaim,
+    pub name: &'static str,
+}
+
+/// The marks whose cause has ended.
+pub fn ended<'a>(cluster: &ChronikCluster, names: &Names, facts: &'a Facts) -> Vec<Ended<'a>> {
+    let mut ended = Vec::new();
+    for (broker, pool) in names::brokers(cluster) {
+        let pod = facts.pods.get(&names.pod(&pool.name, broker)).map(PodFacts::of);
+        // Either the deletion of the pod has failed, or the next pod has a node.
+        let has_node = pod.is_some_and(|pod| pod.node.is_some() && !pod.terminating);
+        let marks = [
+            (STOPPED_POD, has_node),
+            (REPLACED_WITH, !is_half_replaced(names, facts, pool, broker)),
+            (LOST_WITH, true),
+        ];
+
+        for claim in
+            claims(names, facts, pool, broker).filter(|claim| claim.metadata.deletion_timestamp.is_none())
+        {
+            let own = marks
+                .iter()
+                .filter(|(name, has_ended)| *has_ended && claim.annotations().contains_key(*name));
+            ended.extend(own.map(|(name, _)| Ended { broker, claim, name }));
+        }
+    }
+    ended
+}
+
+/// Whether it was the operator that took the last pod of a broker from its node.
+pub fn is_stopped_by_operator(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> bool {
+    let data = facts.claims.get(&names.data_claim(&pool.name, broker));
+    data.is_some_and(|claim| claim.annotations().contains_key(STOPPED_POD))
+}
+
+/// The UIDs of the claims that the operator was about to delete together, if this is one of them.
+pub fn replaced_with(claim: &PersistentVolumeClaim) -> Vec<String> {
+    let Some(mark) = claim.annotations().get(REPLACED_WITH) else { return Vec::new() };
+    let uids: Vec<String> = mark.split(',').map(str::to_string).collect();
+    // A copy of a claim, such as one from a backup, has its annotations but not its UID.
+    if claim.uid().is_some_and(|own| uids.contains(&own)) { uids } else { Vec::new() }
+}
+
+/// Whether the operator has deleted a claim of a broker, and some of the old claims are still there. No broker can start with them.
+pub fn is_half_replaced(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> bool {
+    let is_kept = |uid: &String| {
+        claims(names, facts, pool, broker).any(|claim| {
+            claim.metadata.uid.as_ref() == Some(uid) && claim.metadata.deletion_timestamp.is_none()
+        })
+    };
+    let is_ready =
+        || facts.pods.get(&names.pod(&pool.name, broker)).is_some_and(|pod| PodFacts::of(pod).ready);
+    claims(names, facts, pool, broker).flat_map(replaced_with).any(|uid| !is_kept(&uid)) && !is_ready()
+}
+
+fn claims<'a>(
+    names: &Names,
+    facts: &'a Facts,
+    pool: &Pool,
+    broker: i32,
+) -> impl Iterator<Item = &'a PersistentVolumeClaim> + use<'a> {
+    names.claims(pool, broker).into_iter().filter_map(|name| facts.claims.get(&name))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+    use crate::cluster::build::tests::small;
+    use crate::cluster::observed::facts::testing::{container, pod};
+    use crate::crd::cluster::Volume;
+
+    /// Whether the broker is half replaced, and the marks that have ended. Its data claim has the UID `d`.
+    fn judge(annotations: Value, wal_uid: &str, is_scheduled: bool) -> (bool, Vec<&'static str>) {
+        let mut cluster = small();
+        cluster.spec.pools[0].storage.wal_volume = Some(Volume::default());
+        let names = Names::of(&cluster, "cluster.local");
+        let claim = |metadata| from_value(json!({"metadata": metadata})).unwrap();
+        let mut facts = Facts::default();
+        facts
+            .claims
+            .insert("data-demo-main-0".into(), claim(json!({"uid": "d", "annotations": annotations})));
+        facts.claims.insert("wal-demo-main-0".into(), claim(json!({"uid": wal_uid})));
+        facts
+            .pods
+            .extend(is_scheduled.then(|| ("demo-main-0".into(), pod(container(json!({"waiting": {}}))))));
+
+        let ended = ended(&cluster, &names, &facts).iter().map(|mark| mark.name).collect();
+        (is_half_replaced(&names, &facts, &cluster.spec.pools[0], 0), ended)
+    }
+
+    #[test]
+    fn the_mark_of_a_replacement_lasts_only_if_a_claim_was_deleted() {
+        assert_eq!(judge(json!({REPLACED_WITH: "d,w"}), "w", false), (false, vec![REPLACED_WITH]));
+        assert_eq!(judge(json!({REPLACED_WITH: "d,w"}), "new", false), (true, vec![]));
+        assert_eq!(judge(json!({REPLACED_WITH: "original,w"}), "new", false), (false, vec![REPLACED_WITH]));
+    }
+
+    #[test]
+    fn the_mark_of_an_older_operator_justifies_nothing() {
+        assert_eq!(judge(json!({LOST_WITH: "d,w"}), "new", false), (false, vec![LOST_WITH]));
+    }
+
+    #[test]
+    fn the_mark_of_a_restart_lasts_until_a_pod_has_a_node() {
+        assert_eq!(judge(json!({STOPPED_POD: "p"}), "w", false).1, [] as [&str; 0]);
+        assert_eq!(judge(json!({STOPPED_POD: "p"}), "w", true).1, [STOPPED_POD]);
+    }
+}
