@@ -11,7 +11,7 @@ use super::facts::Facts;
 use super::inventory::{self, Inventory, Query};
 use super::next_pod::NextPod;
 use super::successor::{self, FreeVolume};
-use super::{nodes, selectors};
+use super::{disposable, nodes, selectors};
 use crate::cluster::names::{self, Names};
 use crate::crd::ChronikCluster;
 
@@ -85,7 +85,10 @@ impl Searches {
 /// Whether the replacement of a broker's volumes depends on another node.
 fn needs_search(pod: &NextPod<'_>) -> bool {
     let NextPod { names, facts, pool, broker, .. } = *pod;
-    nodes::lost(names, facts, pool, broker).is_some() && !pool.storage.disposable
+    if nodes::lost(names, facts, pool, broker).is_some() {
+        return !pool.storage.disposable;
+    }
+    disposable::drained_node(names, facts, pool, broker).is_some() && !successor::is_provisioned(pod)
 }
 
 impl Search {

@@ -76,12 +76,12 @@ impl LostDisk {
     }
 
     /// How a user gets the old disk back.
-    fn remedy(&self) -> &'static str {
+    fn remedy(&self) -> String {
         match self.loss {
-            Loss::NodeLost => "bring the node back",
-            Loss::Drained => "uncordon the node before it is deleted",
-            Loss::Emptied => "mount the old disk",
-            Loss::HalfReplaced => "bind the old volumes again",
+            Loss::NodeLost => "bring the node back".to_string(),
+            Loss::Drained => format!("run `kubectl uncordon {}` before the node is deleted", self.node),
+            Loss::Emptied => "mount the old disk".to_string(),
+            Loss::HalfReplaced => "bind the old volumes again".to_string(),
         }
     }
 }
@@ -150,13 +150,20 @@ fn check_new_pod(broker: &Broker, lost: &LostDisk) -> Result<(), Obstacle> {
     if let Some(pod) = broker.pod.as_ref().filter(|pod| pod.node.is_some() && lost.loss != Loss::Emptied) {
         return lost.pending(&format!("Kubernetes has not removed pod {} from it yet", pod.name));
     }
-    // An autoscaler adds a node only for a pod that is not tied to the old volumes.
-    let no_node = lost.why_no_other_node.as_ref().filter(|_| !broker.is_disposable);
-    if no_node.is_some() && lost.is_searching {
-        return lost.pending("the operator is looking for another node");
-    }
     // `refused` says why Kubernetes would not create a new pod for the broker.
-    no_node.or(broker.refused.as_ref()).map_or(Ok(()), |why| lost.blocked(why))
+    if let Some(why) = &broker.refused {
+        return lost.blocked(why);
+    }
+
+    // An autoscaler adds a node only for a pod that is not tied to the old volumes, so a disposable disk does not wait for one.
+    // But a disk that still exists is kept as long as there could be no other.
+    let is_kept = lost.loss == Loss::Drained && !lost.gets_new_volumes;
+    match lost.why_no_other_node.as_ref().filter(|_| !broker.is_disposable || is_kept) {
+        None => Ok(()),
+        Some(_) if lost.is_searching => lost.pending("the operator is looking for another node"),
+        Some(why) if is_kept => lost.blocked(&format!("{why}, or {}", lost.remedy())),
+        Some(why) => lost.blocked(why),
+    }
 }
 
 /// The disk of a drained node still exists, and is the quickest way back to accepting `acks=all`.

@@ -37,6 +37,7 @@ fn blocked_by(input: &Input<'_>) -> String {
 fn proof_replaces_the_wait_and_the_free_node() {
     for loss in [Loss::NodeLost, Loss::Drained, Loss::Emptied] {
         let mut brokers = after(loss);
+        brokers[0].lost.as_mut().unwrap().gets_new_volumes = loss == Loss::Drained;
         match decide(&input(&brokers, &ConfigVerdict::Valid)) {
             Decision::Act(Action::AcceptEmptyDisk { .. }, _) => assert_eq!(loss, Loss::Emptied),
             Decision::Act(Action::ReplaceDisk { .. }, _) => assert_ne!(loss, Loss::Emptied),
@@ -55,8 +56,22 @@ fn proof_replaces_the_wait_and_the_free_node() {
 }
 
 #[test]
+fn a_drained_disk_is_kept_while_no_other_could_come() {
+    let mut brokers = after(Loss::Drained);
+    let decision = decide(&input(&brokers, &ConfigVerdict::Valid));
+    let why = "node n7 is drained; no node, or run `kubectl uncordon n7` before the node is deleted";
+    assert_eq!((waited(&decision).step, &waited(&decision).blocked_by[0][..]), (Step::Blocked, why));
+
+    brokers[0].lost.as_mut().unwrap().is_searching = true;
+    assert_eq!(waited(&decide(&input(&brokers, &ConfigVerdict::Valid))).step, Step::Pending);
+    brokers[0].lost.as_mut().unwrap().why_no_other_node = None;
+    assert!(decide(&input(&brokers, &ConfigVerdict::Valid)).is_step());
+}
+
+#[test]
 fn a_drained_disk_is_kept_while_it_could_restore_min_isr() {
     let [mut drained, lost] = [Loss::Drained, Loss::NodeLost].map(after);
+    drained[0].lost.as_mut().unwrap().gets_new_volumes = true;
     let below = |brokers| Input { under_min_isr: 4, ..input(brokers, &ConfigVerdict::Valid) };
     assert!(blocked_by(&below(&drained)).contains("4 partitions have fewer than min.insync.replicas"));
     assert!(decide(&below(&lost)).is_step());
