@@ -36,6 +36,8 @@ pub const REPLACED_WITH: &str = "chronik.io/replaced-with";
 pub const LOST_WITH: &str = "chronik.io/lost-with";
 /// On the claim of a data volume, until the next pod has a node: the UID of the pod that the operator has deleted.
 pub const STOPPED_POD: &str = "chronik.io/stopped-pod";
+/// On the claim of a data volume: its broker has started on it after losing its disk, and has not caught up yet.
+pub const COPYING: &str = "chronik.io/copying";
 /// On the pod template: the hash of what the user has chosen, and the version of what the operator adds. See `template`.
 pub const SPEC_HASH: &str = "chronik.io/spec-hash";
 pub const TEMPLATE_VERSION: &str = "chronik.io/template-version";

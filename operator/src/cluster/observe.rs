@@ -18,12 +18,12 @@ use kube::ResourceExt;
 use super::apply::live;
 use super::copy;
 use super::desired::{address, storage, template};
-use super::names::{self, DISK_UUID, NEEDS_SHARE, Names};
+use super::names::{self, COPYING, DISK_UUID, NEEDS_SHARE, Names};
 use super::observed::facts::{Answer, Facts, PodFacts, update_revision};
 use super::observed::members::Members;
 use super::observed::next_pod::NextPod;
 use super::observed::{disposable, fetch, marks, nodes, successor};
-use super::plan::{Broker, Claim, Lease, Loss, LostDisk, Space, Spread, Wanted};
+use super::plan::{Broker, Claim, ConfigVerdict, Input, Lease, Loss, LostDisk, Space, Spread, Wanted};
 use crate::broker::admin::{Admin, Maintenance, TierStatus};
 use crate::broker::kafka::{Kafka, KafkaError};
 use crate::context::REPORTER;
@@ -45,6 +45,7 @@ const INTERNAL_TOPICS: [(&str, &str); 3] = [
 /// A cluster, as one reconciliation has found it.
 #[derive(Clone, Copy)]
 pub struct Observed<'a> {
+    pub now: Timestamp,
     pub metrics: &'a Arc<Metrics>,
     pub cluster: &'a ChronikCluster,
     pub names: &'a Names,
@@ -52,7 +53,7 @@ pub struct Observed<'a> {
     pub members: &'a Members,
 }
 
-impl Observed<'_> {
+impl<'a> Observed<'a> {
     /// The admin API of the broker with the newest metadata.
     pub fn admin(&self) -> Option<Admin> {
         let (id, _) = self.facts.newest_view()?;
@@ -68,8 +69,44 @@ impl Observed<'_> {
         Kafka::connect(self.metrics, &address, id, tls).await
     }
 
+    /// The input of the planner, without the answers that are only asked for when an operation needs them.
+    pub fn input(&self, brokers: &'a [Broker], config_verdict: &'a ConfigVerdict, lease: Lease) -> Input<'a> {
+        let spec = &self.cluster.spec;
+        Input {
+            now: self.now,
+            brokers,
+            restart: spec.restart.as_ref(),
+            unavoidable: spec.rollout.unavoidable,
+            config_verdict,
+            last: self.cluster.status.as_ref().and_then(|status| status.operation.as_ref()),
+            windows: &spec.rollout.maintenance_windows,
+            on_node_lost: &spec.on_node_lost,
+            lease,
+            feature_level: self.facts.view().map(|view| view.feature_level),
+            has_quorum: self.facts.has_quorum(),
+            under_min_isr: self.facts.view().map_or(0, |view| view.partitions.under_min_isr),
+            widest_topic: None,
+            spread: None,
+            space: None,
+        }
+    }
+
     /// All brokers that run, or that still have claims or a registration, in the order of their ids.
     pub async fn brokers(
+        &self,
+        image: &str,
+        config_hash: &str,
+        refused: &BTreeMap<i32, String>,
+    ) -> Vec<Broker> {
+        let mut brokers = self.brokers_from_facts(image, config_hash, refused);
+        if let Some(admin) = self.admin() {
+            join_all(brokers.iter_mut().map(|broker| fetch_progress_and_safety(&admin, broker))).await;
+        }
+        brokers
+    }
+
+    /// The same without `progress` and `disk_loss`, for which a broker has to be asked.
+    pub fn brokers_from_facts(
         &self,
         image: &str,
         config_hash: &str,
@@ -94,10 +131,6 @@ impl Observed<'_> {
         for (id, pool) in &self.members.retired {
             all.insert(*id, Broker { leaving: true, retired: true, ..self.broker(pool, *id) });
         }
-
-        if let Some(admin) = self.admin() {
-            join_all(all.values_mut().map(|broker| fetch_progress_and_safety(&admin, broker))).await;
-        }
         all.into_values().collect()
     }
 
@@ -110,7 +143,7 @@ impl Observed<'_> {
         }
     }
 
-    /// What the planner needs to know about one broker, as far as the facts tell. [`Self::brokers`] fills in the fields
+    /// What the planner needs to know about one broker, as far as the facts tell. The callers fill in the fields
     /// that are left at their defaults here.
     fn broker(&self, pool: &Pool, id: i32) -> Broker {
         let Observed { names, facts, .. } = *self;
@@ -160,6 +193,8 @@ impl Observed<'_> {
             member: facts.member(id).cloned(),
             joining: !is_marked(DISK_UUID) && facts.member(id).is_none(),
             has_disk: is_marked(DISK_UUID),
+            awaits_new_disk: marks::awaits_new_disk(names, facts, pool, id),
+            is_copying: is_marked(COPYING),
             needs_share: is_marked(NEEDS_SHARE),
             plans_used,
             leaving: !self.members.wanted.contains(&id),
@@ -183,14 +218,14 @@ impl Observed<'_> {
             node,
             loss,
             // If the status has no time for the loss yet, it was noticed just now.
-            since: nodes::lost_since(self.cluster, id).map_or_else(Timestamp::now, |time| time.0),
+            since: nodes::lost_since(self.cluster, id).map_or(self.now, |time| time.0),
             gets_new_volumes: successor::is_provisioned(&self.next_pod(pool, id)),
             why_no_other_node: successor::why_none(&self.next_pod(pool, id)),
             is_searching: facts.searching.contains(&id),
         })
     }
 
-    fn next_pod<'a>(&'a self, pool: &'a Pool, broker: i32) -> NextPod<'a> {
+    fn next_pod<'b>(&'b self, pool: &'b Pool, broker: i32) -> NextPod<'b> {
         NextPod { cluster: self.cluster, names: self.names, facts: self.facts, pool, broker }
     }
 
@@ -369,6 +404,7 @@ mod tests {
         let names = Names::of(&cluster, "cluster.local");
         let members = members::resolve(&mut cluster, &names, &facts);
         let observed = Observed {
+            now: Timestamp::now(),
             metrics: &Arc::default(),
             cluster: &cluster,
             names: &names,

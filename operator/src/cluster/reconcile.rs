@@ -19,7 +19,7 @@ use super::blocker::Blocker;
 use super::build::{self, Objects, old_listeners};
 use super::desired::tier::{guard, restore};
 use super::desired::{ip_families, placement, settings, storage, template};
-use super::names::{self, DISK_UUID, NEEDS_SHARE, Names, without_config_file};
+use super::names::{self, Names, without_config_file};
 use super::observe::Observed;
 use super::observed::facts::{Facts, PodFacts};
 use super::observed::foreign_claims::VOLUME_CONFLICT;
@@ -27,7 +27,7 @@ use super::observed::members::Members;
 use super::observed::peer_tls::PeerTls;
 use super::observed::search::Searches;
 use super::observed::{disposable, fetch, inventory, marks, members, replacement, shared_nodes, warnings};
-use super::plan::{self, ConfigVerdict, Decision, Lease};
+use super::plan::{self, ConfigVerdict, Decision, Lease, Plan};
 use super::probe::Probe;
 use super::{copy, security, status, validate};
 use crate::context::{Context, merge_params};
@@ -89,6 +89,8 @@ struct Outcome {
     applied: apply::Outcome,
     cannot_grow: Vec<String>,
     decision: Option<Decision>,
+    /// The operations that wait beside that of the decision.
+    other_waits: Vec<Operation>,
     /// The broker for which a step was attempted.
     stepped_broker: Option<i32>,
     lease: Option<LeaseStatus>,
@@ -127,7 +129,7 @@ pub async fn reconcile(
         None => reconcile_cluster(ctx, &clusters, cluster.clone(), names, searches).await,
     };
     match reconciled {
-        Err(ReconcileError::Kubernetes(e)) if is_permanent(&e) => {
+        Err(ReconcileError::Kubernetes(e)) if apply::is_permanent(&e) => {
             report_failure(&clusters, &cluster, &e).await;
             Err(ReconcileError::Kubernetes(e))
         }
@@ -171,11 +173,6 @@ async fn reconcile_cluster(
     reconciler.facts.last_warning =
         warnings::last(&ctx.client, &reconciler.cluster, &reconciler.names, &reconciler.facts).await?;
     reconciler.write_status(clusters).await
-}
-
-/// Whether the API server rejected a request in a way that a retry alone does not solve.
-fn is_permanent(e: &kube::Error) -> bool {
-    matches!(e, kube::Error::Api(status) if matches!(status.code, 400 | 401 | 403 | 405 | 422))
 }
 
 /// Reports in the conditions that the cluster cannot be reconciled: its earlier conditions may no longer be true.
@@ -249,8 +246,7 @@ impl Reconciler<'_> {
             shared_nodes::ask(&self.ctx.metrics, &self.cluster, &self.names, &self.facts).await;
         for disk in placement::new_disks(&self.cluster, &self.names, &self.facts) {
             let claims: Api<PersistentVolumeClaim> = fetch::api(&self.ctx.client, &self.names);
-            let mut annotations = BTreeMap::from([(DISK_UUID.to_string(), disk.uuid)]);
-            annotations.extend(disk.needs_share.then(|| (NEEDS_SHARE.to_string(), "true".to_string())));
+            let annotations = disk.annotations();
             apply::annotate(&claims, &disk.claim, &disk.claim_uid, json!(annotations)).await?;
             self.facts
                 .claims
@@ -420,7 +416,7 @@ impl Reconciler<'_> {
         self.note_needed_disks(&mut brokers);
         // `wanted`, what a pod should run, is unknown until the StatefulSet controller has processed the latest template.
         self.outcome.revision_unknown = brokers.iter().any(|b| b.wanted.is_none() && !b.retired);
-        let decision = self.decide(&brokers, lease.clone()).await;
+        let Plan { decision, other_waits } = self.plan(&brokers, lease.clone()).await;
         if self.cluster.spec.paused {
             // A step that was only decided on is not in progress: it does not happen while the cluster is paused.
             let in_progress = matches!(&decision, Decision::Wait(operation) if operation.has_begun());
@@ -459,6 +455,7 @@ impl Reconciler<'_> {
             self.apply_live_settings().await;
         }
         self.outcome.decision = Some(decision);
+        self.outcome.other_waits = other_waits;
         Ok(())
     }
 
@@ -554,35 +551,22 @@ impl Reconciler<'_> {
         was_refused && self.outcome.refused.is_empty() && brokers.iter().any(|broker| broker.pod.is_none())
     }
 
-    async fn decide(&self, brokers: &[plan::Broker], lease: Lease) -> Decision {
+    async fn plan(&self, brokers: &[plan::Broker], lease: Lease) -> Plan {
         let observed = self.observed();
-        let spec = &self.cluster.spec;
         let mut input = plan::Input {
             widest_topic: observed.widest_topic(brokers).await,
             spread: observed.spread(brokers).await,
-            space: None,
-            now: Timestamp::now(),
-            brokers,
-            restart: spec.restart.as_ref(),
-            unavoidable: spec.rollout.unavoidable,
-            config_verdict: &self.outcome.config_verdict,
-            last: self.cluster.status.as_ref().and_then(|status| status.operation.as_ref()),
-            windows: &spec.rollout.maintenance_windows,
-            on_node_lost: &spec.on_node_lost,
-            lease,
-            feature_level: self.facts.view().map(|view| view.feature_level),
-            has_quorum: self.facts.has_quorum(),
-            under_min_isr: self.facts.view().map_or(0, |view| view.partitions.under_min_isr),
+            ..observed.input(brokers, &self.outcome.config_verdict, lease)
         };
-        if !spec.paused && input.needs_space_check() {
+        if !self.cluster.spec.paused && input.needs_space_check() {
             input.space = Some(observed.space(brokers).await);
         }
-        plan::decide(&input)
+        plan::plan(&input)
     }
 
     fn observed(&self) -> Observed<'_> {
         let Reconciler { ctx, cluster, names, facts, members, .. } = self;
-        Observed { metrics: &ctx.metrics, cluster, names, facts, members }
+        Observed { now: Timestamp::now(), metrics: &ctx.metrics, cluster, names, facts, members }
     }
 
     fn apply(&self) -> Apply<'_> {
@@ -735,6 +719,7 @@ impl Reconciler<'_> {
             applied: &outcome.applied,
             cannot_grow: &outcome.cannot_grow,
             decision: &decision,
+            other_waits: &outcome.other_waits,
             lease: outcome.lease.as_ref(),
             security: outcome.security.status.as_ref(),
             members: &self.members,

@@ -225,7 +225,7 @@ impl<'a> Actor<'a> {
     }
 }
 
-/// The wait after a step has failed. Repeating a decommission that the brokers have refused is of no use.
+/// The wait after a step has failed. A policy that forbids the step needs a person. Repeating a decommission that the brokers have refused is of no use.
 fn after_failure(decision: &Decision, operation: &Operation, e: &anyhow::Error) -> Decision {
     if let Decision::Act(Action::Begin(Maintenance::Decommission), _) = decision
         && let Some(AdminError::Refused { path, status, text }) = e.downcast_ref::<AdminError>()
@@ -235,7 +235,8 @@ fn after_failure(decision: &Decision, operation: &Operation, e: &anyhow::Error) 
         return Decision::refused(operation, text.trim_end_matches('.').to_string());
     }
     let why = e.downcast_ref().map_or_else(|| e.to_string(), apply::error_message);
-    Decision::Wait(Operation { step: Step::Pending, blocked_by: vec![why], ..operation.clone() })
+    let step = if e.downcast_ref().is_some_and(apply::is_permanent) { Step::Blocked } else { Step::Pending };
+    Decision::Wait(Operation { step, blocked_by: vec![why], ..operation.clone() })
 }
 
 #[cfg(test)]

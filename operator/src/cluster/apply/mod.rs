@@ -79,6 +79,11 @@ pub fn error_message(e: &Error) -> String {
     }
 }
 
+/// Whether the API server rejected a request in a way that a retry alone does not solve.
+pub fn is_permanent(e: &Error) -> bool {
+    matches!(e, Error::Api(status) if matches!(status.code, 400 | 401 | 403 | 405 | 422))
+}
+
 /// Applies all objects of a cluster.
 pub struct Apply<'a> {
     pub client: &'a Client,

@@ -14,7 +14,8 @@ use super::address;
 use crate::broker::kafka::{OPERATOR_LISTENER, OPERATOR_PORT};
 use crate::cluster::names;
 use crate::cluster::names::{
-    ADVERTISED, BOOTSTRAP, CLUSTER_LABEL, DISK_UUID, EXPECTED_BROKERS, Names, PEER_PORT, PEERS, RACK,
+    ADVERTISED, BOOTSTRAP, CLUSTER_LABEL, COPYING, DISK_UUID, EXPECTED_BROKERS, NEEDS_SHARE, Names,
+    PEER_PORT, PEERS, RACK,
 };
 use crate::cluster::observed::facts::{Facts, PodFacts, recorded_disk};
 use crate::crd::ChronikCluster;
@@ -32,6 +33,18 @@ pub struct NewDisk {
     /// Whether its broker is new in a cluster of several. A broker that has lost its disk gets its old replicas back instead,
     /// and needs a rebalance only if its new node has other brokers, which may have the same partitions.
     pub needs_share: bool,
+    /// Whether its broker has to copy its old replicas.
+    pub is_replacement: bool,
+}
+
+impl NewDisk {
+    /// What to record on its claim.
+    pub fn annotations(&self) -> BTreeMap<String, String> {
+        let marks = [(NEEDS_SHARE, self.needs_share), (COPYING, self.is_replacement)];
+        let marks =
+            marks.into_iter().filter(|(_, is)| *is).map(|(name, _)| (name.to_string(), "true".to_string()));
+        marks.chain([(DISK_UUID.to_string(), self.uuid.clone())]).collect()
+    }
 }
 
 /// Disks that brokers report and that have not been recorded yet.
@@ -50,6 +63,7 @@ pub fn new_disks(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Vec<
             claim_uid: claim.uid().unwrap_or_default(),
             uuid,
             needs_share,
+            is_replacement: had_replicas && names::brokers(cluster).len() > 1,
         })
     });
     found.collect()
@@ -334,6 +348,7 @@ mod tests {
         let identity = Identity { disk_uuid: "d1".into(), ..Identity::default() };
         facts.answers.insert(0, Answers { identity: Some(identity), ..Answers::default() });
         let disk = NewDisk {
+            is_replacement: false,
             claim: "data-demo-main-0".into(),
             claim_uid: "c1".into(),
             uuid: "d1".into(),

@@ -5,7 +5,9 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
 use super::facts::{Facts, PodFacts};
-use crate::cluster::names::{self, LOST_WITH, Names, REPLACED_WITH, STOPPED_POD};
+use crate::cluster::names::{
+    self, CLUSTER_LABEL, COPYING, DISK_UUID, LOST_WITH, Names, REPLACED_WITH, STOPPED_POD,
+};
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::Pool;
 
@@ -23,7 +25,9 @@ pub fn ended<'a>(cluster: &ChronikCluster, names: &Names, facts: &'a Facts) -> V
         let pod = facts.pods.get(&names.pod(&pool.name, broker)).map(PodFacts::of);
         // Either the deletion of the pod has failed, or the next pod has a node.
         let has_node = pod.is_some_and(|pod| pod.node.is_some() && !pod.terminating);
+        let post_restart = facts.answers.get(&broker).and_then(|answers| answers.post_restart.as_ref());
         let marks = [
+            (COPYING, matches!(post_restart, Some(Ok(answer)) if answer.caught_up)),
             (STOPPED_POD, has_node),
             (REPLACED_WITH, !is_half_replaced(names, facts, pool, broker)),
             (LOST_WITH, true),
@@ -65,6 +69,16 @@ pub fn is_half_replaced(names: &Names, facts: &Facts, pool: &Pool, broker: i32) 
     let is_ready =
         || facts.pods.get(&names.pod(&pool.name, broker)).is_some_and(|pod| PodFacts::of(pod).ready);
     claims(names, facts, pool, broker).flat_map(replaced_with).any(|uid| !is_kept(&uid)) && !is_ready()
+}
+
+/// Whether a broker that the cluster counts on has lost its data claim, and has yet to start on the new one.
+pub fn awaits_new_disk(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> bool {
+    // A claim without the label was made by a user, for an old volume.
+    let is_new = |claim: &PersistentVolumeClaim| {
+        claim.labels().contains_key(CLUSTER_LABEL) && !claim.annotations().contains_key(DISK_UUID)
+    };
+    let is_needed = facts.member(broker).is_some_and(|member| member.voter || member.replicas > Some(0));
+    is_needed && facts.claims.get(&names.data_claim(&pool.name, broker)).is_none_or(is_new)
 }
 
 fn claims<'a>(

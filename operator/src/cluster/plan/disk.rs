@@ -4,17 +4,48 @@
 //! The lost node of an ordinary pool may return, and gets time for that. With disposable disks, the brokers' proof that the
 //! records are elsewhere replaces that wait.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::jiff::SignedDuration;
 
-use super::waiting::{objections, unsettled};
+use super::waiting::{Unsettled, objections, unsettled};
 use super::{Action, Broker, Claim, Decision, Input, Loss, LostDisk};
 use crate::crd::cluster::{OperationKind, Step};
 
-pub fn decide(input: &Input<'_>) -> Decision {
+/// A decision for each broker whose disk is lost or being replaced. Those that need a person come first, then those in progress.
+pub fn decide(input: &Input<'_>) -> Vec<Decision> {
     // A broker that leaves needs no new disk.
-    let staying = input.brokers.iter().filter(|b| !b.leaving);
-    let decisions = staying.filter_map(|broker| replace(input, broker, broker.lost.as_ref()?));
-    decisions.min_by_key(|decision| !decision.is_step()).unwrap_or(Decision::Nothing)
+    let staying = || input.brokers.iter().filter(|b| !b.leaving);
+    let mut decisions: Vec<Decision> =
+        staying().filter_map(|broker| replace(input, broker, broker.lost.as_ref()?)).collect();
+    decisions.extend(staying().filter_map(|broker| wait_for_new_disk(input, broker)));
+
+    decisions.sort_by_key(|decision| decision.operation().map(|one| (!one.is_blocked(), !one.has_begun())));
+    decisions
+}
+
+/// The wait for a broker whose old claims are deleted, until it has caught up. It does not depend on the last operation, so
+/// that the loss of a second disk does not make the operator forget the first.
+fn wait_for_new_disk(input: &Input<'_>, broker: &Broker) -> Option<Decision> {
+    if !is_being_replaced(broker) {
+        return None;
+    }
+    let wait = |step, why| Some(input.wait(OperationKind::ReplaceDisk, broker.id, step, why));
+    // Where a disk is lost now, that broker reports it.
+    let is_reported = input.brokers.iter().any(|other| other.lost.is_some() && !other.leaving);
+    if has_lost_majority(input) && !is_reported {
+        return wait(Step::Blocked, vec![no_majority(input)]);
+    }
+
+    let Unsettled { step, waits_for, .. } = unsettled(input, broker)?;
+    wait(step, waits_for)
+}
+
+fn is_being_replaced(broker: &Broker) -> bool {
+    match &broker.lost {
+        Some(lost) => lost.loss == Loss::HalfReplaced || broker.claims.iter().all(|claim| claim.deleting),
+        None => broker.awaits_new_disk || broker.is_copying,
+    }
 }
 
 /// The next step for a lost disk, or what it waits for. `None` if only Kubernetes has something left to do.
@@ -63,16 +94,14 @@ impl LostDisk {
         Err(self.obstacle(Step::Blocked, why))
     }
 
-    fn obstacle(&self, step: Step, why: &str) -> Obstacle {
-        Obstacle { step, waits_for: vec![format!("{}; {why}", self.loss.describe(&self.node))] }
+    /// Fails with an obstacle that may end when a broker has started with its records. If that one fails, it is reported itself.
+    fn unless_starting(&self, input: &Input<'_>, why: &str) -> Result<(), Obstacle> {
+        let may_end = input.brokers.iter().any(|other| other.has_disk && other.is_starting());
+        if may_end { self.pending(why) } else { self.blocked(why) }
     }
 
-    fn no_majority(&self) -> Result<(), Obstacle> {
-        let first =
-            if self.loss == Loss::Drained { "uncordon the nodes" } else { "bring nodes or brokers back" };
-        self.blocked(&format!(
-            "the metadata quorum has no majority: {first} or, if their disks are gone, run `kubectl chronik recover`"
-        ))
+    fn obstacle(&self, step: Step, why: &str) -> Obstacle {
+        Obstacle { step, waits_for: vec![format!("{}; {why}", self.loss.describe(&self.node))] }
     }
 
     /// How a user gets the old disk back.
@@ -86,15 +115,54 @@ impl LostDisk {
     }
 }
 
-/// Checks that the volumes of `broker` can be replaced now. The error is the first obstacle: `pending` if it goes away by
-/// itself, `blocked` if a user has to act.
+/// Checks that the volumes of `broker` can be replaced now. The error is an obstacle that a user has to remove, if there is one.
 fn check(input: &Input<'_>, broker: &Broker, lost: &LostDisk) -> Result<(), Obstacle> {
+    // Brokers that are `joining` have never been part of the cluster, so they have no copies of its records.
+    let is_alone = input.brokers.iter().all(|other| other.id == broker.id || other.joining);
+    check_policy(input, lost, is_alone)?;
+    // If the broker is alone, the user has accepted the loss of everything, so no majority of the voters has to survive.
+    if !is_alone && has_lost_majority(input) {
+        return lost.blocked(&no_majority(input));
+    }
+
+    // A broker that has run (`has_disk`) but is not registered was removed by a recovery or a person. The cluster never
+    // accepts its old disk again, so waiting for the node is of no use. Without a quorum, the list of registered brokers
+    // may be out of date.
+    let is_unregistered = input.has_quorum && broker.has_disk && broker.member.is_none();
+    let mut checks = Vec::new();
+    // A replacement that has begun is past these checks, and its disk cannot be used any more.
+    if lost.loss != Loss::HalfReplaced {
+        if !is_unregistered && !broker.is_disposable {
+            checks.push(check_time(input, lost));
+        }
+        checks.extend([
+            check_old_pod(broker, lost),
+            check_new_pod(broker, lost),
+            check_other_brokers(input, lost),
+        ]);
+    }
+
+    // The others need not be asked if there are none, or if the broker is not a member of their cluster. `joining` is
+    // only reliable if some broker responds, which a known feature level shows.
+    if !(is_alone || is_unregistered || (broker.joining && input.feature_level.is_some())) {
+        if lost.loss == Loss::Drained {
+            checks.push(check_min_isr(input, broker, lost));
+        }
+        checks.push(check_records_survive(input, broker, lost));
+    }
+
+    // Of the obstacles for a user, the later ones are the graver.
+    let (mut blocked, pending): (Vec<Obstacle>, Vec<Obstacle>) =
+        checks.into_iter().filter_map(Result::err).partition(|obstacle| obstacle.step == Step::Blocked);
+    blocked.pop().or(pending.into_iter().next()).map_or(Ok(()), Err)
+}
+
+/// The spec has to allow the replacement.
+fn check_policy(input: &Input<'_>, lost: &LostDisk, is_alone: bool) -> Result<(), Obstacle> {
     let policy = input.on_node_lost;
     if !policy.replace {
         return lost.blocked(&format!("{}, or set onNodeLost.replace to true", lost.remedy()));
     }
-    // Brokers that are `joining` have never been part of the cluster, so they have no copies of its records.
-    let is_alone = input.brokers.iter().all(|other| other.id == broker.id || other.joining);
     if is_alone && lost.loss == Loss::Drained {
         return lost.blocked(&format!("no other broker has its records: {}", lost.remedy()));
     }
@@ -103,33 +171,6 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostDisk) -> Result<(), Obst
             "no other broker has its records: {}, or accept their loss with onNodeLost.allowUnreplicatedLoss",
             lost.remedy()
         ));
-    }
-    // If the broker is alone, the user has accepted the loss of everything, so no majority of the voters has to survive.
-    if !is_alone && has_lost_majority(input) {
-        return lost.no_majority();
-    }
-
-    // A broker that has run (`has_disk`) but is not registered was removed by a recovery or a person. The cluster never
-    // accepts its old disk again, so waiting for the node is of no use. Without a quorum, the list of registered brokers
-    // may be out of date.
-    let is_unregistered = input.has_quorum && broker.has_disk && broker.member.is_none();
-    // A replacement that has begun is past these checks, and its disk cannot be used any more.
-    if lost.loss != Loss::HalfReplaced {
-        if !is_unregistered && !broker.is_disposable {
-            check_time(input, lost)?;
-        }
-        check_new_pod(broker, lost)?;
-        check_other_brokers(input, lost)?;
-    }
-
-    // The others need not be asked if there are none, or if the broker is not a member of their cluster. `joining` is
-    // only reliable if some broker responds, which a known feature level shows.
-    if is_alone || is_unregistered || (broker.joining && input.feature_level.is_some()) {
-        return Ok(());
-    }
-    check_records_survive(input, broker, lost)?;
-    if lost.loss == Loss::Drained {
-        check_min_isr(input, broker, lost)?;
     }
     Ok(())
 }
@@ -145,11 +186,15 @@ fn check_time(input: &Input<'_>, lost: &LostDisk) -> Result<(), Obstacle> {
     }
 }
 
+fn check_old_pod(broker: &Broker, lost: &LostDisk) -> Result<(), Obstacle> {
+    match broker.pod.as_ref().filter(|pod| pod.node.is_some() && lost.loss != Loss::Emptied) {
+        Some(pod) => lost.pending(&format!("Kubernetes has not removed pod {} from it yet", pod.name)),
+        None => Ok(()),
+    }
+}
+
 /// The broker must be able to start again.
 fn check_new_pod(broker: &Broker, lost: &LostDisk) -> Result<(), Obstacle> {
-    if let Some(pod) = broker.pod.as_ref().filter(|pod| pod.node.is_some() && lost.loss != Loss::Emptied) {
-        return lost.pending(&format!("Kubernetes has not removed pod {} from it yet", pod.name));
-    }
     // `refused` says why Kubernetes would not create a new pod for the broker.
     if let Some(why) = &broker.refused {
         return lost.blocked(why);
@@ -178,41 +223,54 @@ fn check_min_isr(input: &Input<'_>, broker: &Broker, lost: &LostDisk) -> Result<
     }
     match input.under_min_isr {
         0 => Ok(()),
-        count => lost.blocked(&format!(
-            "{count} partitions have fewer than min.insync.replicas in sync on the other brokers: {}",
-            lost.remedy()
-        )),
+        count => lost.unless_starting(
+            input,
+            &format!(
+                "{count} partitions have fewer than min.insync.replicas in sync on the other brokers: {}",
+                lost.remedy()
+            ),
+        ),
     }
 }
 
-/// Whether at least half of the voters have lost their disks.
+/// Whether at least half of the voters have lost their disks. One with new claims counts until it has started on them.
 fn has_lost_majority(input: &Input<'_>) -> bool {
     // A survivor that has restarted without a majority cannot say who votes.
     let votes =
         |b: &&Broker| if input.feature_level.is_some() { b.is_voter() } else { b.may_vote && b.has_disk };
     let voters = || input.brokers.iter().filter(votes);
-    let lost_voters = voters().filter(|voter| voter.lost.is_some()).count();
+    let lost_voters = voters().filter(|voter| voter.lost.is_some() || voter.awaits_new_disk).count();
     lost_voters > 0 && lost_voters * 2 >= voters().count()
 }
 
-/// Disks are replaced one at a time, and not while another broker is starting or catching up.
-fn check_other_brokers(input: &Input<'_>, lost: &LostDisk) -> Result<(), Obstacle> {
-    // Until the replaced broker has started, the room that it will take on another node still looks free.
-    let is_replaced = |other: &&Broker| {
-        !other.leaving && other.lost.as_ref().is_some_and(|lost| lost.loss == Loss::HalfReplaced)
+fn no_majority(input: &Input<'_>) -> String {
+    let lost = input.brokers.iter().filter_map(|broker| broker.lost.as_ref());
+    let drained: BTreeSet<&str> =
+        lost.filter(|lost| lost.loss == Loss::Drained).map(|lost| &*lost.node).collect();
+    let first = if drained.is_empty() {
+        "bring nodes or brokers back".to_string()
+    } else {
+        format!("run `kubectl uncordon {}`", drained.into_iter().collect::<Vec<_>>().join(" "))
     };
-    if let Some(other) = input.brokers.iter().find(is_replaced) {
-        return lost.pending(&format!("broker {} gets its new volumes first", other.id));
-    }
+    format!(
+        "the metadata quorum has no majority: {first} or, if their disks are gone, run `kubectl chronik recover`"
+    )
+}
 
+/// Disks are replaced one at a time, and not while another broker is starting or catching up. Until a replaced broker has started,
+/// the room that it will take on another node still looks free.
+fn check_other_brokers(input: &Input<'_>, lost: &LostDisk) -> Result<(), Obstacle> {
     let is_busy = |other: &&Broker| {
         let is_ours = input.last.is_some_and(|last| last.broker_id == other.id && last.has_begun());
-        let is_awaited =
-            other.lost.is_none() && !other.joining && !other.leaving && !input.is_displaced(other);
-        is_awaited && (is_ours || !other.has_disk)
+        let is_starting = other.lost.is_none() && !other.joining && (is_ours || !other.has_disk);
+        (is_starting || is_being_replaced(other)) && !other.leaving && !input.is_displaced(other)
     };
     if let Some(other) = input.brokers.iter().filter(is_busy).find_map(|other| unsettled(input, other)) {
-        return Err(Obstacle { step: Step::Pending, waits_for: other.waits_for });
+        return lost.pending(&format!(
+            "broker {} has to be in service first: {}",
+            other.id,
+            other.waits_for.join("; ")
+        ));
     }
     Ok(())
 }
@@ -220,21 +278,24 @@ fn check_other_brokers(input: &Input<'_>, lost: &LostDisk) -> Result<(), Obstacl
 /// The other brokers must confirm that no records are lost with this disk.
 fn check_records_survive(input: &Input<'_>, broker: &Broker, lost: &LostDisk) -> Result<(), Obstacle> {
     if input.feature_level.is_none() {
-        return lost.no_majority();
+        return lost.unless_starting(input, &no_majority(input));
     }
+    let answer = match &broker.disk_loss {
+        Some(Ok(answer)) => answer,
+        Some(Err(why)) => return lost.pending(why),
+        None => return lost.pending("no broker can check whether others have its records"),
+    };
 
-    match &broker.disk_loss {
-        Some(Ok(answer)) => match objections(answer) {
-            None => Ok(()),
-            Some(reasons) => lost.blocked(&format!(
-                "the broker's disk cannot be replaced safely ({}): {}, start the other brokers, or see \
-                 which records would be lost with `chronik cluster give-up --broker {}`",
-                reasons.join("; "),
-                lost.remedy(),
-                broker.id
-            )),
-        },
-        Some(Err(why)) => lost.pending(why),
-        None => lost.pending("no broker can check whether others have its records"),
-    }
+    let Some(reasons) = objections(answer) else { return Ok(()) };
+    let why = format!(
+        "the broker's disk cannot be replaced safely ({}): {}, start the other brokers, or see which records would \
+         be lost with `chronik cluster give-up --broker {}`",
+        reasons.join("; "),
+        lost.remedy(),
+        broker.id
+    );
+    // A broker with a new disk can restore the quorum, but has no records that the others lack.
+    let is_quorum_recovering = answer.blocking.is_empty()
+        && input.brokers.iter().any(|other| other.is_copying || other.is_starting());
+    if is_quorum_recovering { lost.pending(&why) } else { lost.unless_starting(input, &why) }
 }

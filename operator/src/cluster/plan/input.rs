@@ -5,7 +5,7 @@ use chronik_logic_data::balance::{BalancePlan, BrokerBalance};
 use k8s_openapi::jiff::Timestamp;
 
 use crate::broker::admin::{ClusterBroker, PostRestart, Progress, SafetyCheck};
-use crate::cluster::observed::facts::{Answer, PodFacts};
+use crate::cluster::observed::facts::{Answer, NotRunning, PodFacts};
 use crate::crd::cluster::{OnNodeLost, Operation, Restart, Unavoidable, Window};
 
 /// The state of one broker.
@@ -60,6 +60,10 @@ pub struct Broker {
     pub claims: Vec<Claim>,
     /// Whether a broker has started on the data volume.
     pub has_disk: bool,
+    /// Whether it has lost its data claim, and has yet to start on the new one.
+    pub awaits_new_disk: bool,
+    /// Whether it has started on a new disk, and has not caught up since.
+    pub is_copying: bool,
     /// Whether its pool declares that disks end with their nodes.
     pub is_disposable: bool,
     /// Why the operator would not give it a new disk now, whatever the state of the brokers.
@@ -79,6 +83,13 @@ impl Broker {
     /// Whether it has a pod without a node, or is about to get one. That pod takes any node that becomes free.
     pub fn waits_for_node(&self) -> bool {
         !self.retired && self.pod.as_ref().is_none_or(|pod| pod.node.is_none() || pod.terminating)
+    }
+
+    /// Whether it is on its way to being ready, without a known obstacle.
+    pub fn is_starting(&self) -> bool {
+        let can_start = |pod: &PodFacts| matches!(pod.not_running, None | Some(NotRunning::Waiting(_)));
+        let has_obstacle = self.lost.is_some() || self.is_node_down || self.refused.is_some() || self.retired;
+        !self.is_ready() && !has_obstacle && self.pod.as_ref().is_none_or(can_start)
     }
 
     /// The other brokers notice a dead node long before Kubernetes does.

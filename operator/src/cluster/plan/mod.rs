@@ -167,14 +167,39 @@ impl Decision {
     }
 }
 
-/// The next step of the most urgent operation, or else the most important reason to wait.
-pub fn decide(input: &Input<'_>) -> Decision {
-    // Repairs and forced restarts come first: they have to work without a quorum.
-    let roll = roll::decide(input);
-    if roll.is_step() && !roll.needs_lease() {
-        return roll;
-    }
+/// The result of planning.
+pub struct Plan {
+    /// The next step of the most urgent operation, or else the most important reason to wait.
+    pub decision: Decision,
+    /// The other operations that wait. They are for the status: one wait must not hide another that needs a person.
+    pub other_waits: Vec<Operation>,
+}
 
+pub fn plan(input: &Input<'_>) -> Plan {
+    // An operation that waits must not hold up another one, which may be what it is waiting for.
+    let rank = |decision: &Decision| match decision {
+        // Repairs and forced restarts come first: they have to work without a quorum.
+        Decision::Delete(delete) if !decision.needs_lease() && !delete.operation.is_scaling() => 0,
+        Decision::Delete(_) | Decision::Act(..) => 1,
+        Decision::Wait(operation) if operation.kind == OperationKind::ReplaceDisk => 2,
+        Decision::Wait(operation) if operation.has_begun() && operation.kind != OperationKind::ScaleUp => 3,
+        Decision::Wait(operation) if !operation.is_scheduled() => 4,
+        Decision::Wait(_) => 5,
+        Decision::Nothing => 6,
+    };
+    let mut candidates = candidates(input);
+    candidates.sort_by_key(rank);
+
+    let mut candidates = candidates.into_iter();
+    let decision = with_lease(input, candidates.next().unwrap_or(Decision::Nothing));
+    let other_waits =
+        candidates.filter(|other| !other.is_step()).filter_map(|other| other.operation().cloned()).collect();
+    Plan { decision, other_waits }
+}
+
+/// What each kind of operation would do. Of those with the same rank, the first one is chosen.
+fn candidates(input: &Input<'_>) -> Vec<Decision> {
+    let roll = roll::decide(input);
     let mut up = scale::up(input);
     if let (Decision::Wait(up), Decision::Wait(roll)) = (&mut up, &roll) {
         // New brokers may be waiting for the blocked restart.
@@ -185,27 +210,10 @@ pub fn decide(input: &Input<'_>) -> Decision {
         ));
     }
 
-    // Of those with the same rank, the first one is chosen.
-    let candidates = [
-        scale::evict_joining(input),
-        roll::undrain(input, &roll),
-        disk::decide(input),
-        scale::feature_level(input),
-        scale::down(input),
-        roll,
-        voters::decide(input),
-        up,
-    ];
-    // An operation that waits must not hold up another one, which may be what it is waiting for.
-    let rank = |decision: &Decision| match decision {
-        Decision::Delete(_) | Decision::Act(..) => 0,
-        Decision::Wait(operation) if operation.kind == OperationKind::ReplaceDisk => 1,
-        Decision::Wait(operation) if operation.has_begun() && operation.kind != OperationKind::ScaleUp => 2,
-        Decision::Wait(operation) if !operation.is_scheduled() => 3,
-        Decision::Wait(_) => 4,
-        Decision::Nothing => 5,
-    };
-    with_lease(input, candidates.into_iter().min_by_key(rank).unwrap_or(Decision::Nothing))
+    let mut candidates = vec![scale::evict_joining(input), roll::undrain(input, &roll)];
+    candidates.extend(disk::decide(input));
+    candidates.extend([scale::feature_level(input), scale::down(input), roll, voters::decide(input), up]);
+    candidates
 }
 
 /// Taking the lease is a step of its own, so that the next one is decided on facts that were read under it.

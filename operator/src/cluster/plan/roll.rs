@@ -115,7 +115,7 @@ fn wait_for_last_restart(input: &Input<'_>, others: &[&Broker]) -> Option<Decisi
 fn next_candidate<'c, 'a>(input: &Input<'_>, candidates: &'c [Candidate<'a>]) -> Option<&'c Candidate<'a>> {
     candidates.iter().min_by_key(|c| {
         let is_due = c.next_window(input).is_none();
-        let is_ready = c.pod.ready && c.pod.unready_sidecar.is_none();
+        let is_ready = c.pod.ready && c.pod.unready_sidecar.is_none() && !c.broker.is_copying;
         let is_blocked = c.broker.no_return.is_some();
         (
             !c.forced(input),
@@ -132,7 +132,9 @@ fn next_candidate<'c, 'a>(input: &Input<'_>, candidates: &'c [Candidate<'a>]) ->
 /// What the restart of `next` has to wait for at the other brokers.
 fn obstacle_among_others(input: &Input<'_>, next: &Candidate<'_>, others: &[&Broker]) -> Option<Vec<String>> {
     // A new broker may be waiting for this very restart.
-    if let Some(broker) = others.iter().filter(|b| !b.joining).find_map(|b| unsettled(input, b)) {
+    let copying = input.brokers.iter().filter(|b| b.is_copying && b.id != next.broker.id && next.pod.ready);
+    let mut awaited = others.iter().copied().filter(|b| !b.joining).chain(copying);
+    if let Some(broker) = awaited.find_map(|b| unsettled(input, b)) {
         return Some(broker.waits_for);
     }
 

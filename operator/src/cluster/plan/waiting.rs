@@ -104,8 +104,8 @@ pub fn unsettled(input: &Input<'_>, broker: &Broker) -> Option<Unsettled> {
         );
     }
 
-    // Only a broker that was restarted by the operator has to catch up. Others may lag behind for other reasons.
-    if !is_being_restarted(input, broker) {
+    // Only a broker with a new disk, or that the operator has restarted, has to catch up. Others may lag for other reasons.
+    if !broker.is_copying && !is_being_restarted(input, broker) {
         return None;
     }
     let waits_for = match &broker.post_restart {

@@ -26,8 +26,8 @@ use super::observed::members::Members;
 use super::observed::nodes;
 use super::plan::{ConfigVerdict, Decision};
 use crate::crd::cluster::{
-    BrokerStatus, ChronikClusterStatus, DiskCopy, Engine, LeaseStatus, Listener, ListenerStatus, Pool,
-    SecurityStatus,
+    BrokerStatus, ChronikClusterStatus, DiskCopy, Engine, LeaseStatus, Listener, ListenerStatus, Operation,
+    Pool, SecurityStatus,
 };
 use crate::crd::{ChronikCluster, conditions};
 
@@ -47,6 +47,8 @@ pub struct Input<'a> {
     /// Why some volumes cannot grow.
     pub cannot_grow: &'a [String],
     pub decision: &'a Decision,
+    /// The operations that wait beside that of the decision.
+    pub other_waits: &'a [Operation],
     pub lease: Option<&'a LeaseStatus>,
     pub security: Option<&'a SecurityStatus>,
     pub members: &'a Members,
@@ -59,6 +61,13 @@ pub struct Input<'a> {
     pub disks_stay: Option<&'a str>,
     /// `None` if nothing new is known about it.
     pub disk_copy: Option<&'a DiskCopy>,
+}
+
+impl Input<'_> {
+    /// All operations, that of the decision first.
+    fn operations(&self) -> impl Iterator<Item = &Operation> {
+        self.decision.operation().into_iter().chain(self.other_waits)
+    }
 }
 
 /// The reason of the condition Ready while Kubernetes does not create the pods of the spec.

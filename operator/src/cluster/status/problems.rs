@@ -57,7 +57,7 @@ impl Problem {
 /// All problems, the most severe one first.
 pub fn problems(input: &Input<'_>, brokers: &[BrokerStatus]) -> Vec<Problem> {
     let mut problems = spec_problems(input);
-    if let Some(operation) = input.decision.operation().filter(|operation| operation.is_blocked()) {
+    for operation in input.operations().filter(|operation| operation.is_blocked()) {
         problems.push(Problem::severe(blocked_reason(input, operation), describe(operation)));
     }
     problems.extend(input.facts.shared_nodes.iter().filter_map(|node| blocked_drain(input, node, brokers)));
@@ -89,7 +89,8 @@ fn blocked_reason(input: &Input<'_>, operation: &Operation) -> &'static str {
         OperationKind::Roll | OperationKind::Restart | OperationKind::Recreate => "RestartBlocked",
         OperationKind::ReplaceDisk if has_unusable_disk(input, operation.broker_id) => "ReplacementBlocked",
         OperationKind::ReplaceDisk => "NodeLost",
-        _ => "ScaleDownBlocked",
+        OperationKind::ScaleDown => "ScaleDownBlocked",
+        OperationKind::ScaleUp | OperationKind::ChangeVoters | OperationKind::Unknown => "ApplyRefused",
     }
 }
 
@@ -216,12 +217,13 @@ fn held_drain(input: &Input<'_>, brokers: &[BrokerStatus]) -> Option<Problem> {
     Some(Problem::latent("DrainBlocked", format!("node {node} cannot be drained: {why}")))
 }
 
-/// The broker with new disposable volumes that has yet to start. It may take an autoscaler minutes to add its node.
-pub fn awaits_new_node(input: &Input<'_>) -> Option<i32> {
-    let operation = input.decision.operation()?;
-    let pool = names::brokers(input.cluster).remove(&operation.broker_id)?;
-    let is_starting = (operation.kind, operation.step) == (OperationKind::ReplaceDisk, Step::Starting);
-    (is_starting && pool.storage.disposable).then_some(operation.broker_id)
+/// Whether a broker with new disposable volumes has yet to start. It may take an autoscaler minutes to add its node.
+pub fn awaits_new_node(input: &Input<'_>, id: i32) -> bool {
+    let is_starting = |one: &Operation| {
+        (one.kind, one.broker_id, one.step) == (OperationKind::ReplaceDisk, id, Step::Starting)
+    };
+    input.operations().any(is_starting)
+        && names::brokers(input.cluster).get(&id).is_some_and(|pool| pool.storage.disposable)
 }
 
 pub fn describe_node(node: &SharedNode) -> String {
@@ -308,7 +310,7 @@ fn in_progress(input: &Input<'_>, brokers: &[BrokerStatus]) -> Option<Problem> {
             _ if operation.is_scaling() => "Scaling",
             _ => "Rolling",
         };
-        return Some(Problem::transient(reason, describe(operation)));
+        return Some(Problem::transient(reason, describe_waits(input, operation)));
     }
 
     if !input.applied.waiting.is_empty() {
@@ -348,6 +350,24 @@ fn in_progress(input: &Input<'_>, brokers: &[BrokerStatus]) -> Option<Problem> {
     }
 }
 
+/// The operation of the decision, what ends its wait for a node, and the scale-down that waits beside it.
+fn describe_waits(input: &Input<'_>, operation: &Operation) -> String {
+    let mut message = describe(operation);
+    let id = operation.broker_id;
+    if let Some(pool) = names::brokers(input.cluster).remove(&id).filter(|_| awaits_new_node(input, id)) {
+        let pod = input.facts.pods.get(&input.names.pod(&pool.name, id)).map(PodFacts::of);
+        if matches!(pod.and_then(|pod| pod.not_running), Some(NotRunning::Unschedulable(_))) {
+            message
+                .push_str("; unless an autoscaler does, add a node that fits the pod and can get a volume");
+        }
+    }
+
+    for other in input.other_waits.iter().filter(|other| other.kind == OperationKind::ScaleDown) {
+        message = format!("{message}; {}", describe(other));
+    }
+    message
+}
+
 pub fn describe(operation: &Operation) -> String {
     let waits = operation.blocked_by.join("; ");
     let colon = if waits.is_empty() { "" } else { ": " };
@@ -375,7 +395,9 @@ fn why_not_running(input: &Input<'_>, id: i32, pod: &PodFacts) -> Option<Problem
         NotRunning::Image(why) => Some(Problem::severe("ImagePull", format!("{name}: {why}"))),
         NotRunning::Failing(why) => Some(Problem::severe("BrokerFailing", format!("{name}: {why}"))),
         NotRunning::Unschedulable(why) if awaits_new_claim(input, pod, why) => None,
-        NotRunning::Unschedulable(_) if awaits_new_node(input) == Some(id) => None,
+        NotRunning::Unschedulable(_) if awaits_new_node(input, id) => {
+            volume().filter(|problem| problem.needs_action)
+        }
         NotRunning::Unschedulable(why) => Some(volume().unwrap_or_else(|| {
             // The scheduler's words for volumes that are only bound once their pod has a node.
             let no_volume = ["persistent volumes to bind", "enough free storage"];

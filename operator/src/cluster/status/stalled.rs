@@ -21,7 +21,8 @@ pub fn apply_deadline(input: &Input<'_>, problems: &mut [Problem]) -> Option<Tim
 
     // The warning is only read once the cluster has waited for a while.
     let warning = input.facts.last_warning.as_ref().filter(|_| since != input.now);
-    let is_explained = warning.is_some() && awaits_new_node(input).is_none();
+    let is_explained =
+        warning.is_some() && !input.operations().any(|one| awaits_new_node(input, one.broker_id));
     if is_explained || input.now.0.duration_since(since.0) >= deadline(input) {
         let cause = warning.map(|warning| format!("; last warning of {warning}")).unwrap_or_default();
         problem.message = format!("{}{NO_PROGRESS}{:.0}{cause}", problem.message, since.0);

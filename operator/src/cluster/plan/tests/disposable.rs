@@ -127,5 +127,33 @@ fn drained_voters_are_uncordoned_before_anything_is_recovered() {
     let mut brokers = after(Loss::Drained);
     brokers[1] = Broker { id: 1, ..brokers[0].clone() };
     brokers.iter_mut().flat_map(|broker| &mut broker.member).for_each(|member| member.voter = true);
-    assert!(blocked_by(&input(&brokers, &ConfigVerdict::Valid)).contains("no majority: uncordon the nodes"));
+    assert!(
+        blocked_by(&input(&brokers, &ConfigVerdict::Valid))
+            .contains("no majority: run `kubectl uncordon n7`")
+    );
+}
+
+#[test]
+fn a_voter_with_new_claims_counts_as_lost_until_it_has_started() {
+    let mut brokers = after(Loss::Drained);
+    let pod = brokers[0].pod.clone();
+    brokers[1] = Broker { pod, has_disk: false, awaits_new_disk: true, ..disposable(1) };
+    brokers.iter_mut().flat_map(|broker| &mut broker.member).for_each(|member| member.voter = true);
+    let why = blocked_by(&input(&brokers, &ConfigVerdict::Valid));
+    assert!(why.contains("`kubectl uncordon n7`") && why.contains("`kubectl chronik recover`"), "{why}");
+
+    brokers[0] = Broker { id: 0, ..brokers[1].clone() };
+    assert!(blocked_by(&input(&brokers, &ConfigVerdict::Valid)).contains("`kubectl chronik recover`"));
+}
+
+#[test]
+fn a_copy_is_waited_for_whatever_the_last_operation_was() {
+    let mut brokers = after(Loss::NodeLost);
+    (brokers[1].is_copying, brokers[1].post_restart) = (true, Some(Ok(PostRestart::default())));
+    let Plan { decision, other_waits } = plan(&input(&brokers, &ConfigVerdict::Valid));
+    assert_eq!((waited(&decision).broker_id, waited(&decision).step), (1, Step::CatchingUp));
+    assert_eq!((other_waits[0].broker_id, other_waits[0].step), (0, Step::Pending));
+
+    brokers[0].disk_loss = only_copy();
+    assert_eq!(waited(&decide(&input(&brokers, &ConfigVerdict::Valid))).step, Step::Blocked);
 }

@@ -90,6 +90,10 @@ fn input<'a>(brokers: &'a [Broker], config_verdict: &'a ConfigVerdict) -> Input<
     }
 }
 
+fn decide(input: &Input<'_>) -> Decision {
+    plan(input).decision
+}
+
 fn deleted(decision: &Decision) -> &Delete {
     match decision {
         Decision::Delete(delete) => delete,

@@ -128,9 +128,10 @@ fn the_brokers_of_a_lost_node_are_replaced_one_after_the_other() {
 
     brokers[0].claims[0].deleting = true;
     let deleting = step(&brokers, first.operation());
-    assert!(waited(&deleting).blocked_by[0].ends_with("broker 0 gets its new volumes first"), "{deleting:?}");
+    assert_eq!((waited(&deleting).broker_id, waited(&deleting).step), (0, Step::Starting));
 
     (brokers[0].lost, brokers[0].has_disk, brokers[0].claims) = (None, false, vec![Claim::default()]);
+    brokers[0].awaits_new_disk = true;
     let starting = step(&brokers, deleting.operation());
     assert!(waited(&starting).blocked_by[0].starts_with("pod demo-main-0"), "{starting:?}");
 

@@ -88,3 +88,16 @@ fn an_autoscaler_gets_five_minutes_to_add_a_node() {
     assert_eq!(reason(&scenario.after(4), "Degraded").0, "False");
     assert_eq!(reason(&scenario.after(1), "Degraded"), ("True", "Stalled"));
 }
+
+#[test]
+fn a_wait_hides_no_other_operation() {
+    let mut scenario = healthy();
+    let operation =
+        |kind, step| Operation { kind, step, blocked_by: vec!["why".into()], ..Operation::default() };
+    scenario.decision = Decision::Wait(operation(OperationKind::ReplaceDisk, Step::Starting));
+    scenario.other_waits = vec![operation(OperationKind::ScaleDown, Step::Pending)];
+    assert!(condition(&scenario.status(), "Ready").2.ends_with("; ScaleDown of broker 0, step Pending: why"));
+
+    scenario.other_waits = vec![operation(OperationKind::Roll, Step::Blocked)];
+    assert_eq!(reason(&scenario.status(), "Degraded"), ("True", "RestartBlocked"));
+}
