@@ -155,14 +155,12 @@ impl NextPod<'_> {
             .collect()
     }
 
-    /// Whether the volumes of all claims can be mounted on a node.
+    /// Whether the volumes of the claims can be mounted on a node. A claim without a volume may get one anywhere.
     fn reaches_volumes(&self, node: &Node) -> bool {
-        self.names.claims(self.pool, self.broker).iter().all(|claim| {
-            let volume = self
-                .facts
-                .claims
-                .get(claim)
-                .and_then(|claim| self.facts.volumes.get(nodes::volume_name(claim)?));
+        let claims = self.names.claims(self.pool, self.broker);
+        let mut bound = claims.iter().filter_map(|claim| nodes::volume_name(self.facts.claims.get(claim)?));
+        bound.all(|name| {
+            let volume = self.facts.volumes.get(name);
             volume
                 .is_some_and(|volume| nodes::affinity(volume).is_none_or(|selector| selects(selector, node)))
         })
@@ -223,6 +221,17 @@ mod tests {
         assert_eq!(found("n1", None), [1]);
         assert!(found("n2", None).is_empty());
         assert!(found("n1", Some("node.kubernetes.io/unschedulable")).is_empty());
+    }
+
+    #[test]
+    fn a_broker_without_a_volume_is_displaced_from_any_node() {
+        let mut cluster = small();
+        cluster.spec.pools[0].replicas = 2;
+        let mut facts = facts(volume(HOST, "gone", "10Gi"), Some(node("True", None)));
+        facts.claims.insert("data-demo-main-0".into(), Default::default());
+        facts.pods.insert("demo-main-0".into(), unschedulable());
+        facts.pods.insert("demo-main-1".into(), pod(container(json!({"running": {}}))));
+        assert_eq!(with_first(&cluster, &facts, |pod| pod.displaced_by()), [1]);
     }
 
     #[test]
