@@ -168,8 +168,9 @@ pub fn missing_class(cluster: &ChronikCluster, facts: &Facts) -> Option<String> 
 /// only as long as a pod uses it.
 pub fn at_risk(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> Option<String> {
     facts.pods.get(&names.pod(&pool.name, broker))?;
-    let claims = names.claims(pool, broker).into_iter().filter_map(|name| facts.claims.get(&name));
-    let claim = claims.into_iter().find(|claim| claim.metadata.deletion_timestamp.is_some())?;
+    let mut claims = names.claims(pool, broker).into_iter().filter_map(|name| facts.claims.get(&name));
+    let claim = claims
+        .find(|claim| claim.metadata.deletion_timestamp.is_some() && nodes::volume_name(claim).is_some())?;
     let volume = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default();
     Some(format!(
         "PersistentVolumeClaim {} is marked for deletion: it and the records are gone as soon as the pod stops. To keep \

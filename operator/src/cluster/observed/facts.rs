@@ -260,9 +260,13 @@ fn first_unready_sidecar(pod: &Pod) -> Option<&ContainerStatus> {
 /// Since when a running sidecar has kept its pod from being ready.
 pub fn sidecar_unready_since(pod: &Pod) -> Option<Timestamp> {
     let started = first_unready_sidecar(pod)?.state.as_ref()?.running.as_ref()?.started_at.as_ref();
-    let ready = pod.status.as_ref()?.conditions.iter().flatten().find(|c| c.type_ == "Ready");
-    let changed = ready.and_then(|ready| ready.last_transition_time.as_ref());
-    started.into_iter().chain(changed).map(|time| time.0).max()
+    started.map(|time| time.0).max(readiness_changed(pod))
+}
+
+/// When the condition Ready of a pod last changed.
+pub fn readiness_changed(pod: &Pod) -> Option<Timestamp> {
+    let ready = pod.status.as_ref()?.conditions.iter().flatten().find(|c| c.type_ == "Ready")?;
+    Some(ready.last_transition_time.as_ref()?.0)
 }
 
 fn unready_sidecar(pod: &Pod) -> Option<NotRunning> {

@@ -3,6 +3,7 @@
 
 use k8s_openapi::api::core::v1::{Node, NodeSelector, PersistentVolume, PersistentVolumeClaim, Taint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 
 use super::facts::{Facts, PodFacts};
@@ -123,6 +124,13 @@ pub fn affinity(volume: &PersistentVolume) -> Option<&NodeSelector> {
 pub fn is_ready(node: &Node) -> bool {
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+}
+
+/// When the condition Ready of a node last changed.
+pub fn readiness_changed(node: &Node) -> Option<Timestamp> {
+    let ready =
+        node.status.as_ref()?.conditions.iter().flatten().find(|condition| condition.type_ == "Ready")?;
+    Some(ready.last_transition_time.as_ref()?.0)
 }
 
 fn taints(node: &Node) -> impl Iterator<Item = &Taint> {

@@ -12,7 +12,7 @@ use crate::cluster::desired::storage;
 use crate::cluster::desired::tier::{guard, restore};
 use crate::cluster::names;
 use crate::cluster::observed::facts::{
-    NotRunning, PodFacts, SharedNode, recorded_disk, sidecar_unready_since,
+    NotRunning, PodFacts, SharedNode, readiness_changed, recorded_disk, sidecar_unready_since,
 };
 use crate::cluster::observed::foreign_claims::VOLUME_CONFLICT;
 use crate::cluster::observed::next_pod::NextPod;
@@ -23,7 +23,7 @@ use crate::crd::cluster::{BrokerStatus, Operation, OperationKind, Pool, Step};
 
 /// How long a volume may grow until this counts as a problem.
 const GROWTH_MAX: SignedDuration = SignedDuration::from_mins(5);
-/// How long a running sidecar may be unready, or a new pod without its claims, until a user has to look at it.
+/// How long a running sidecar may be unready, or a new pod without its claims or its seccomp profile, until a user has to look at it.
 const SETTLING_MAX: SignedDuration = SignedDuration::from_mins(1);
 
 /// One problem, for the conditions Ready and Degraded.
@@ -235,7 +235,9 @@ pub fn describe_node(node: &SharedNode) -> String {
 fn record_losses(input: &Input<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (id, pool) in names::brokers(input.cluster) {
-        let at_risk = storage::at_risk(input.names, input.facts, pool, id);
+        // The operator's own deletion of a claim is no mistake.
+        let at_risk = storage::at_risk(input.names, input.facts, pool, id)
+            .filter(|_| !marks::is_half_replaced(input.names, input.facts, pool, id));
         problems.extend(at_risk.map(|why| Problem::latent("VolumeDeleted", why)));
         let Some(answers) = input.facts.answers.get(&id) else { continue };
         let now = answers.identity.as_ref().map(|identity| &identity.disk_uuid);
@@ -393,6 +395,7 @@ fn why_not_running(input: &Input<'_>, id: i32, pod: &PodFacts) -> Option<Problem
 
     match not_running {
         NotRunning::Image(why) => Some(Problem::severe("ImagePull", format!("{name}: {why}"))),
+        NotRunning::Failing(why) if awaits_seccomp_profile(input, pod, why) => None,
         NotRunning::Failing(why) => Some(Problem::severe("BrokerFailing", format!("{name}: {why}"))),
         NotRunning::Unschedulable(why) if awaits_new_claim(input, pod, why) => None,
         NotRunning::Unschedulable(_) if awaits_new_node(input, id) => {
@@ -412,7 +415,23 @@ fn why_not_running(input: &Input<'_>, id: i32, pod: &PodFacts) -> Option<Problem
 /// The scheduler may learn of a new pod before its claims.
 fn awaits_new_claim(input: &Input<'_>, pod: &PodFacts, message: &str) -> bool {
     let is_new = pod.created.is_some_and(|created| input.now.0.duration_since(created) <= SETTLING_MAX);
-    is_new && message.contains("persistentvolumeclaim") && message.contains("not found")
+    let is_replaced = message.contains("not found") || message.contains("is being deleted");
+    is_new && message.contains("persistentvolumeclaim") && is_replaced
+}
+
+/// On a node that has just started, a pod may be there before the installer of its seccomp profile has run.
+fn awaits_seccomp_profile(input: &Input<'_>, pod: &PodFacts, message: &str) -> bool {
+    if !message.starts_with("CreateContainerError") || !message.contains("seccomp") {
+        return false;
+    }
+    let node = pod.node.as_ref().and_then(|name| input.facts.nodes.get(name));
+    let since = input
+        .facts
+        .pods
+        .get(&pod.name)
+        .and_then(readiness_changed)
+        .max(node.and_then(nodes::readiness_changed));
+    since.is_some_and(|since| input.now.0.duration_since(since) <= SETTLING_MAX)
 }
 
 /// The next step for a pod that cannot be scheduled, to be appended to the scheduler's message. Empty if none is known.

@@ -101,3 +101,26 @@ fn a_wait_hides_no_other_operation() {
     scenario.other_waits = vec![operation(OperationKind::Roll, Step::Blocked)];
     assert_eq!(reason(&scenario.status(), "Degraded"), ("True", "RestartBlocked"));
 }
+
+#[test]
+fn a_node_that_has_started_gets_a_minute_for_its_seccomp_profile() {
+    let message = "cannot load seccomp profile \"chronik/io-uring.json\": no such file or directory";
+    let mut scenario =
+        Scenario::not_running(json!({"waiting": {"reason": "CreateContainerError", "message": message}}));
+    let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": scenario.now});
+    scenario
+        .facts
+        .nodes
+        .insert("n1".into(), serde_json::from_value(json!({"status": {"conditions": [ready]}})).unwrap());
+    assert_eq!(reason(&scenario.after(0), "Degraded").0, "False");
+    assert_eq!(reason(&scenario.after(2), "Degraded"), ("True", "BrokerFailing"));
+}
+
+#[test]
+fn a_claim_that_the_operator_has_deleted_needs_no_person() {
+    let mut scenario = creating();
+    let metadata =
+        json!({"uid": "d", "deletionTimestamp": scenario.now, "annotations": {names::REPLACED_WITH: "d"}});
+    scenario.claim(json!({"metadata": metadata, "spec": {"volumeName": "v"}, "status": {"phase": "Bound"}}));
+    assert_eq!(reason(&scenario.status(), "Degraded").0, "False");
+}
