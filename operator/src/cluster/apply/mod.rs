@@ -405,7 +405,7 @@ impl Apply<'_> {
         let api = api::<PersistentVolumeClaim>(self.client, self.names);
         for claim in plan.replace.iter().filter_map(|name| self.facts.claims.get(name)) {
             let label = format!(
-                "PersistentVolumeClaim {}, which waited for a volume of another size",
+                "PersistentVolumeClaim {}, which waited for a volume of another size, or on a lost node",
                 claim.name_any()
             );
             // It may have got its volume since it was read.

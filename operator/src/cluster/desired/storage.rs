@@ -26,8 +26,8 @@ pub struct Plan {
     pub grow: Vec<Grow>,
     /// StatefulSets whose volumeClaimTemplates have another size, by name.
     pub recreate: BTreeMap<String, Recreate>,
-    /// Claims that wait for a volume of another size. They cannot be changed, so they are deleted, and the StatefulSet creates
-    /// them again.
+    /// Claims that wait for a volume of another size, or on a node that their pod cannot use any more. They cannot be changed, so
+    /// they are deleted, and the StatefulSet creates them again.
     pub replace: Vec<String>,
     /// Why some volumes cannot grow.
     pub refused: Vec<String>,
@@ -75,7 +75,9 @@ fn plan_pool(plan: &mut Plan, names: &Names, facts: &Facts, pool: &Pool) {
             let name = format!("{template}-{}", names.pod(&pool.name, id));
             let Some(claim) = facts.claims.get(&name) else { continue };
             if is_unused(names, facts, pool, id, claim) {
-                if request(claim).and_then(millis) != millis(&volume.size) {
+                if has_lost_its_node(facts, claim) {
+                    plan.replace.push(name);
+                } else if request(claim).and_then(millis) != millis(&volume.size) {
                     replace.push(name);
                 }
                 continue;
@@ -119,6 +121,11 @@ fn is_unused(names: &Names, facts: &Facts, pool: &Pool, broker: i32, claim: &Per
         && claim.labels().get(CLUSTER_LABEL) == Some(&names.cluster)
         && claim.metadata.deletion_timestamp.is_none()
         && data.is_none_or(|data| !data.annotations().contains_key(DISK_UUID))
+}
+
+/// Whether a claim waits for a volume on a node that takes no pod any more. Not every provisioner gives that node up by itself.
+fn has_lost_its_node(facts: &Facts, claim: &PersistentVolumeClaim) -> bool {
+    nodes::selected_node(claim).is_some_and(|name| facts.nodes.get(name).is_none_or(nodes::is_shut_down))
 }
 
 /// How far the sizes of each pool can be lowered: to its smallest volume. Larger volumes stay as they are.
@@ -420,6 +427,16 @@ mod tests {
             facts.claims.values_mut().for_each(change);
             assert_eq!(planned(&small(), &facts), Plan::default());
         }
+    }
+
+    #[test]
+    fn a_claim_that_waits_on_a_deleted_node_is_replaced() {
+        let mut facts = with_claim("10Gi", json!({"phase": "Pending"}));
+        let claim = facts.claims.get_mut("data-demo-main-0").unwrap();
+        claim.annotations_mut().insert("volume.kubernetes.io/selected-node".into(), "n1".into());
+        assert_eq!(planned(&small(), &facts).replace, ["data-demo-main-0"]);
+        facts.nodes.insert("n1".into(), Default::default());
+        assert_eq!(planned(&small(), &facts), Plan::default());
     }
 
     #[test]
