@@ -20,6 +20,6 @@ spec:
       tolerations:
         - {key: chronik.io/nvme, operator: Exists, effect: NoSchedule}
       topologySpreadConstraints:
-        - {topologyKey: topology.kubernetes.io/zone, maxSkew: 1, whenUnsatisfiable: DoNotSchedule}
+        - {topologyKey: topology.kubernetes.io/zone, maxSkew: 1, minDomains: 3, whenUnsatisfiable: DoNotSchedule}
   io:
     seccompProfile: {type: Localhost, localhostProfile: chronik/io-uring.json}

@@ -41,6 +41,8 @@ pub const COPYING: &str = "chronik.io/copying";
 /// On the pod template: the hash of what the user has chosen, and the version of what the operator adds. See `template`.
 pub const SPEC_HASH: &str = "chronik.io/spec-hash";
 pub const TEMPLATE_VERSION: &str = "chronik.io/template-version";
+/// On the pod template: the `minDomains` that the operator has added to the pool's constraint for racks.
+pub const MIN_DOMAINS: &str = "chronik.io/min-domains";
 /// On the pod template: the broker's image as the operator has asked for it. A webhook may rewrite the one in the container.
 pub const IMAGE: &str = "chronik.io/image";
 /// On the pod template: the container that `kubectl logs` and `kubectl exec` choose. A webhook may put another one first.

@@ -26,7 +26,9 @@ use super::observed::foreign_claims::VOLUME_CONFLICT;
 use super::observed::members::Members;
 use super::observed::peer_tls::PeerTls;
 use super::observed::search::Searches;
-use super::observed::{disposable, fetch, inventory, marks, members, replacement, shared_nodes, warnings};
+use super::observed::{
+    disposable, fetch, inventory, marks, members, replacement, shared_nodes, spread, warnings,
+};
 use super::plan::{self, ConfigVerdict, Decision, Lease, Plan};
 use super::probe::Probe;
 use super::{copy, security, status, validate};
@@ -149,6 +151,7 @@ async fn reconcile_cluster(
     let mut facts = fetch::objects(ctx, &cluster, &names).await?;
     let members = members::resolve(&mut cluster, &names, &facts);
     inventory::read(&ctx.client, &mut facts).await?;
+    spread::read_empty_domains(&ctx.client, &cluster, &names, &mut facts).await?;
     searches.advance(&ctx.client, &cluster, &names, &mut facts).await?;
     let security = secrets::maintain(ctx, &cluster, &names, &mut facts).await?;
     let outcome = Outcome { security, ..Outcome::default() };

@@ -21,10 +21,11 @@ use crate::certificates::brokers_secret;
 use crate::cluster::desired::{settings, template, tier};
 use crate::cluster::names::{
     ACCOUNT_HASH, ADMIN_PORT_NAME, ADVERTISED, BOOTSTRAP, CONFIG_DIR, CONFIG_FILE, CONFIG_HASH, CONTAINER,
-    DATA, DEFAULT_CONTAINER, EXPECTED_BROKERS, IMAGE, ISSUER_TOKEN_DIR, LINKS_DIR, LINKS_VOLUME,
+    DATA, DEFAULT_CONTAINER, EXPECTED_BROKERS, IMAGE, ISSUER_TOKEN_DIR, LINKS_DIR, LINKS_VOLUME, MIN_DOMAINS,
     PEER_ADDRESS, PEER_PORT, PEER_TLS, PEERS, RACK, SPEC_HASH, TEMPLATE_VERSION, TLS_DIR, TOKEN_KEY, WAL,
     has_peer_port,
 };
+use crate::cluster::observed::racks;
 use crate::crd::cluster::{PodTemplate, Pool, ProbeTiming, Role, SeccompType};
 
 /// The user and group of the broker's image.
@@ -63,7 +64,7 @@ pub fn template(input: &Input<'_>, pool: &Pool, config_hash: &str) -> PodTemplat
             tolerations: Some(pool.tolerations.clone()).filter(|tolerations| !tolerations.is_empty()),
             priority_class_name: pool.priority_class_name.clone(),
             affinity: Some(scheduling::affinity(input.names, pool)),
-            topology_spread_constraints: scheduling::spread(input.names, pool),
+            topology_spread_constraints: scheduling::spread(input.cluster, input.names, pool),
             security_context: Some(pod_security(input, &custom)),
             init_containers: sidecars::containers(&custom),
             containers: vec![container(input, pool, &custom)],
@@ -94,6 +95,9 @@ fn metadata(input: &Input<'_>, pool: &Pool, config_hash: &str) -> ObjectMeta {
         template::account_hash(&input.cluster.spec.service_account_annotations),
     );
     annotations.insert(TEMPLATE_VERSION.to_string(), template::VERSION.to_string());
+    if let Some(count) = racks::added_min_domains(input.cluster, pool) {
+        annotations.insert(MIN_DOMAINS.to_string(), count.to_string());
+    }
     if input.peer_tls.is_on() {
         annotations.insert(PEER_TLS.to_string(), input.peer_tls.name().to_string());
     }

@@ -6,6 +6,8 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use crate::cluster::names::{HOSTNAME_LABEL, Names};
+use crate::cluster::observed::racks::{self, DO_NOT_SCHEDULE};
+use crate::crd::ChronikCluster;
 use crate::crd::cluster::Pool;
 
 /// More nodes than any Kubernetes cluster has.
@@ -34,16 +36,16 @@ pub fn affinity(names: &Names, pool: &Pool) -> Affinity {
 }
 
 /// The pool's constraints, and its limit for each node.
-pub fn spread(names: &Names, pool: &Pool) -> Option<Vec<TopologySpreadConstraint>> {
+pub fn spread(cluster: &ChronikCluster, names: &Names, pool: &Pool) -> Option<Vec<TopologySpreadConstraint>> {
     let own =
         || LabelSelector { match_labels: Some(names.pool_selector(&pool.name)), ..LabelSelector::default() };
-    let mut constraints = pool.topology_spread_constraints.clone();
+    let mut constraints = racks::constraints(cluster, pool);
     // With fewer nodes than `minDomains`, the scheduler measures the skew against an empty node, which makes it a limit.
     constraints.extend(pool.brokers_per_node.map(|limit| TopologySpreadConstraint {
         topology_key: HOSTNAME_LABEL.to_string(),
         max_skew: limit,
         min_domains: Some(NODES_NEVER_REACHED),
-        when_unsatisfiable: "DoNotSchedule".to_string(),
+        when_unsatisfiable: DO_NOT_SCHEDULE.to_string(),
         ..TopologySpreadConstraint::default()
     }));
     for constraint in &mut constraints {

@@ -18,6 +18,7 @@ use crate::cluster::names::{
     PEER_PORT, PEERS, RACK,
 };
 use crate::cluster::observed::facts::{Facts, PodFacts, recorded_disk};
+use crate::cluster::observed::racks;
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::{Listener, Pool};
 
@@ -156,8 +157,7 @@ fn annotations(
         addresses.push(format!("{}://{host}:{OPERATOR_PORT}", OPERATOR_LISTENER.to_uppercase()));
     }
 
-    let label = cluster.spec.rack_label.as_deref().unwrap_or("topology.kubernetes.io/zone");
-    let rack = node.labels().get(label).cloned().unwrap_or_default();
+    let rack = node.labels().get(racks::label(cluster)).cloned().unwrap_or_default();
     let bootstrap = bootstrap(cluster, names, facts, pool, broker)?;
     // Only the broker that bootstraps the cluster needs this number: topics that are created before the others have joined
     // get their replicas afterwards.

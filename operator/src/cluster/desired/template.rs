@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use super::placement::Change;
 use crate::cluster::names;
 use crate::cluster::names::{
-    ACCOUNT_HASH, CONTAINER, DEFAULT_CONTAINER, IMAGE, Names, PEER_ADDRESS, PEER_PORT, PEER_TLS, SPEC_HASH,
-    TEMPLATE_VERSION,
+    ACCOUNT_HASH, CONTAINER, DEFAULT_CONTAINER, IMAGE, MIN_DOMAINS, Names, PEER_ADDRESS, PEER_PORT, PEER_TLS,
+    SPEC_HASH, TEMPLATE_VERSION,
 };
 use crate::cluster::observed::facts::{Facts, PodFacts, update_revision};
 use crate::cluster::quantity::same_quantities;
@@ -53,7 +53,7 @@ fn annotation<'a>(set: &'a StatefulSet, name: &str) -> Option<&'a String> {
     set.spec.as_ref()?.template.metadata.as_ref()?.annotations.as_ref()?.get(name)
 }
 
-/// Whether a running pod differs from its StatefulSet only by the version of the operator, and can do its job as it is.
+/// Whether a pod differs from its StatefulSet only by what the operator adds, and can do its job as it is.
 pub fn is_kept(cluster: &ChronikCluster, set: &StatefulSet, pod: &Pod) -> bool {
     let is_same = |name: &str| pod.annotations().get(name) == annotation(set, name);
     // Older operators did not write this hash.
@@ -61,13 +61,20 @@ pub fn is_kept(cluster: &ChronikCluster, set: &StatefulSet, pod: &Pod) -> bool {
     let broker = pod.spec.iter().flat_map(|spec| &spec.containers).filter(|c| c.name == CONTAINER);
     let accepts_peers =
         broker.flat_map(|c| c.ports.iter().flatten()).any(|port| port.container_port == PEER_PORT);
-    !is_same(TEMPLATE_VERSION)
+    let found = PodFacts::of(pod);
+    let can_stay = if is_same(TEMPLATE_VERSION) {
+        // That number only matters to the scheduler.
+        !is_same(MIN_DOMAINS) && found.node.is_some()
+    } else {
+        found.not_running.is_none()
+    };
+
+    can_stay
         && is_same(SPEC_HASH)
         && accounts.is_none_or(|(has, wanted)| has == wanted)
         && is_same(RESTARTED_AT)
         && is_same(PEER_TLS)
         && !has_other_peer_address(set, pod)
-        && PodFacts::of(pod).not_running.is_none()
         && (accepts_peers || names::brokers(cluster).len() == 1)
 }
 
@@ -191,6 +198,7 @@ mod tests {
     use super::*;
     use crate::cluster::build::tests::{large, objects_of, small};
     use crate::cluster::observed::facts::testing::{container, pod};
+    use crate::cluster::observed::racks::testing::spread_over;
 
     /// Whether the pod that the first release made for `large` is kept with this spec.
     fn is_kept_with(change: impl Fn(&mut ChronikCluster)) -> bool {
@@ -233,6 +241,17 @@ mod tests {
         }
         assert_eq!(pod, complete);
         assert_eq!(pod.annotations()[DEFAULT_CONTAINER], CONTAINER);
+    }
+
+    #[test]
+    fn a_new_number_of_racks_restarts_no_broker() {
+        let set = |zones: &[&str]| objects_of(&spread_over(zones)).stateful_sets.remove(0);
+        let template = set(&["a", "a", "a"]).spec.unwrap().template;
+        let mut pod = Pod { metadata: template.metadata.unwrap(), spec: template.spec, status: None };
+        let zones = ["a", "b", "c"];
+        assert!(!is_kept(&spread_over(&zones), &set(&zones), &pod), "a pod without a node needs the number");
+        pod.spec.as_mut().unwrap().node_name = Some("n1".into());
+        assert!(is_kept(&spread_over(&zones), &set(&zones), &pod));
     }
 
     fn with_role(role: Option<&str>) -> ChronikCluster {

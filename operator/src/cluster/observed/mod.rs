@@ -7,11 +7,12 @@
 //! | `search` | looks for another node, and for free volumes there |
 //! | `warnings` | reads the Events that explain a long wait |
 //! | `replacement`, `quotas` | check whether pods can be created |
-//! | `next_pod`, `selectors`, `successor` | tell where a pod can run, and whether new claims would get volumes |
+//! | `next_pod`, `selectors`, `spread`, `successor` | tell where a pod can run, and whether new claims would get volumes |
 //! | `members` | tells which brokers run |
 //! | `nodes`, `disposable` | tell which nodes and which disks are lost |
 //! | `marks` | tells what the operator has recorded on the claims, and when that has ended |
-//! | `shared_nodes` | finds the nodes with several brokers |
+//! | `shared_nodes` | finds the nodes and racks with several brokers |
+//! | `racks` | tells how many racks a pool has to stay in |
 //! | `peer_tls` | tells the stage of TLS between brokers |
 //! | `foreign_claims` | keeps the claims of other clusters out of the facts |
 
@@ -26,9 +27,11 @@ pub(crate) mod next_pod;
 pub(crate) mod nodes;
 pub(crate) mod peer_tls;
 mod quotas;
+pub(crate) mod racks;
 pub(crate) mod replacement;
 pub(crate) mod search;
 mod selectors;
 pub(crate) mod shared_nodes;
+pub(crate) mod spread;
 pub(crate) mod successor;
 pub(crate) mod warnings;

@@ -8,8 +8,8 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 
 use super::facts::{Facts, NotRunning, PodFacts};
-use super::nodes;
 use super::selectors::{is_selected, selects, untolerated_taint};
+use super::{nodes, spread};
 use crate::cluster::names::{self, Names};
 use crate::cluster::quantity::millis;
 use crate::crd::ChronikCluster;
@@ -28,7 +28,7 @@ pub struct NextPod<'a> {
 impl NextPod<'_> {
     /// Whether the pod could run on this node, apart from its volumes.
     pub fn fits(&self, node: &Node) -> bool {
-        self.is_accepted_by(node) && self.has_room_on(node)
+        self.is_accepted_by(node) && self.has_room_on(node) && self.violated_spread(node).is_none()
     }
 
     /// Why the broker could not start again if its pod were deleted, with the remedy. `None` if that pod has no node.
@@ -61,6 +61,8 @@ impl NextPod<'_> {
             Some("it does not match the pool's nodeSelector or affinity".to_string())
         } else if !self.has_room_on(node) {
             Some("antiAffinity or brokersPerNode does not allow the other brokers there".to_string())
+        } else if let Some(key) = self.violated_spread(node) {
+            Some(format!("the pool's topologySpreadConstraint for {key} does not allow it"))
         } else {
             let resource = self.lacking_resource(node)?;
             Some(format!("it has less {resource} than the pool requests"))
@@ -136,6 +138,13 @@ impl NextPod<'_> {
             Some(limit) => self.competitors_on(node).len() < usize::try_from(limit).unwrap_or(0),
             None => self.pool.shares_nodes() || self.competitors_on(node).is_empty(),
         }
+    }
+
+    /// The label of a constraint that keeps the pod from a node.
+    fn violated_spread(&self, node: &Node) -> Option<String> {
+        let pod = self.names.pod(&self.pool.name, self.broker);
+        let constraints = spread::constraints(self.cluster, self.names, self.pool);
+        constraints.iter().find(|one| !one.allows(self.facts, &pod, node)).map(|one| one.key().to_string())
     }
 
     /// The other brokers that take up room on a node, in the order of their ids.

@@ -197,7 +197,11 @@ fn broker(input: &Input<'_>, pool: &Pool, id: i32) -> BrokerStatus {
 
     BrokerStatus {
         id,
-        rack: member.and_then(|member| member.rack.clone()),
+        rack: match input.facts.view() {
+            Some(_) => member.and_then(|member| member.rack.clone()),
+            // The pod template depends on the racks, also while no broker responds.
+            None => last_rack(input.cluster, id),
+        },
         quorum: quorum.map(str::to_string),
         partitions: member.and_then(|member| member.replicas),
         // The time at which the loss was first noticed is carried over from the previous status.
@@ -217,6 +221,10 @@ fn broker(input: &Input<'_>, pool: &Pool, id: i32) -> BrokerStatus {
             .and_then(|a| Some(a.cluster.as_ref()?.partitions.under_replicated)),
         config_hash: identity.map(|identity| identity.config_hash.clone()),
     }
+}
+
+fn last_rack(cluster: &ChronikCluster, id: i32) -> Option<String> {
+    cluster.status.as_ref()?.brokers.iter().find(|known| known.id == id)?.rack.clone()
 }
 
 /// The phase of a broker whose node is not lost, and the reason for it.

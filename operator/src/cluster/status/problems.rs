@@ -17,7 +17,7 @@ use crate::cluster::observed::facts::{
 use crate::cluster::observed::foreign_claims::VOLUME_CONFLICT;
 use crate::cluster::observed::next_pod::NextPod;
 use crate::cluster::observed::successor::is_default;
-use crate::cluster::observed::{disposable, marks, nodes, replacement};
+use crate::cluster::observed::{disposable, marks, nodes, racks, replacement};
 use crate::cluster::plan::{ConfigVerdict, why_not_stop};
 use crate::crd::cluster::{BrokerStatus, Operation, OperationKind, Pool, Step};
 
@@ -361,6 +361,11 @@ fn describe_waits(input: &Input<'_>, operation: &Operation) -> String {
         if matches!(pod.and_then(|pod| pod.not_running), Some(NotRunning::Unschedulable(_))) {
             message
                 .push_str("; unless an autoscaler does, add a node that fits the pod and can get a volume");
+            if racks::added_min_domains(input.cluster, pool).is_some() {
+                message.push_str(
+                    ", in the broker's rack. To give that rack up, set minDomains in the pool's constraint",
+                );
+            }
         }
     }
 
