@@ -247,6 +247,8 @@ impl Reconciler<'_> {
             fetch::ask_brokers(&self.ctx.metrics, &self.cluster, &self.names, &self.facts).await;
         self.facts.shared_nodes =
             shared_nodes::ask(&self.ctx.metrics, &self.cluster, &self.names, &self.facts).await;
+        self.facts.shared_racks =
+            shared_nodes::ask_racks(&self.ctx.metrics, &self.cluster, &self.names, &self.facts).await;
         for disk in placement::new_disks(&self.cluster, &self.names, &self.facts) {
             let claims: Api<PersistentVolumeClaim> = fetch::api(&self.ctx.client, &self.names);
             let annotations = disk.annotations();

@@ -57,6 +57,8 @@ pub struct Facts {
     pub answers: BTreeMap<i32, Answers>,
     /// The nodes that have several brokers.
     pub shared_nodes: Vec<SharedNode>,
+    /// The same for racks, if there is more than one.
+    pub shared_racks: Vec<SharedNode>,
     /// The users' topics that have records in the tier. Only queried if the brokers would lose their store, or have lost it.
     pub topics_in_tier: Answer<Vec<String>>,
     /// Kubernetes' last warning about an object that the cluster waits for. Only read once that has lasted a while.
@@ -73,7 +75,7 @@ pub struct Answers {
     pub post_restart: Answer<PostRestart>,
 }
 
-/// A node with several brokers of the cluster.
+/// A node or rack with several brokers of the cluster.
 #[derive(Clone, Debug, Default)]
 pub struct SharedNode {
     pub name: String,

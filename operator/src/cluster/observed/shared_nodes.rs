@@ -1,4 +1,4 @@
-//! Finds the nodes with several brokers, and asks whether the cluster can do without each of them.
+//! Finds the nodes and racks with several brokers, and asks whether the cluster can do without each of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +30,44 @@ pub async fn ask(
     names: &Names,
     facts: &Facts,
 ) -> Vec<SharedNode> {
-    let shared = brokers_by_node(cluster, names, facts).into_iter().filter(|(_, brokers)| brokers.len() > 1);
+    ask_each(metrics, cluster, names, facts, brokers_by_node(cluster, names, facts)).await
+}
+
+/// The racks with several brokers, if there is more than one rack. The facts must have the shared nodes.
+pub async fn ask_racks(
+    metrics: &Arc<Metrics>,
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
+) -> Vec<SharedNode> {
+    let mut racks = brokers_by_rack(facts);
+    if racks.len() < 2 {
+        return Vec::new();
+    }
+    // Racks may be named after the nodes.
+    racks.retain(|_, brokers| facts.shared_nodes.iter().all(|node| node.brokers != *brokers));
+    ask_each(metrics, cluster, names, facts, racks).await
+}
+
+/// The registered brokers of each rack.
+pub fn brokers_by_rack(facts: &Facts) -> BTreeMap<String, Vec<i32>> {
+    let mut by_rack = BTreeMap::<String, Vec<i32>>::new();
+    for broker in facts.view().iter().flat_map(|view| &view.brokers) {
+        if let Some(rack) = &broker.rack {
+            by_rack.entry(rack.clone()).or_default().push(broker.id);
+        }
+    }
+    by_rack
+}
+
+async fn ask_each(
+    metrics: &Arc<Metrics>,
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
+    groups: BTreeMap<String, Vec<i32>>,
+) -> Vec<SharedNode> {
+    let shared = groups.into_iter().filter(|(_, brokers)| brokers.len() > 1);
     let calls = shared.map(|(name, brokers)| async move {
         let pre_restart = pre_restart(metrics, cluster, names, facts, &brokers).await;
         SharedNode { name, brokers, pre_restart }

@@ -1,4 +1,5 @@
-//! The condition Redundant: whether everything would survive the loss of one more broker, or of one node with all its brokers.
+//! The condition Redundant: whether everything would survive the loss of one more broker, or of one node or rack with all its
+//! brokers.
 //!
 //! Faults of the placement come first, since they last. Then come the brokers and replicas that are down now.
 
@@ -8,7 +9,7 @@ use super::problems::describe_node;
 use super::{Input, Why};
 use crate::broker::admin::{Cluster, ClusterBroker};
 use crate::cluster::observed::facts::{Facts, SharedNode};
-use crate::cluster::observed::shared_nodes::brokers_by_node;
+use crate::cluster::observed::shared_nodes::{brokers_by_node, brokers_by_rack};
 use crate::cluster::plan::list_partitions;
 use crate::crd::conditions;
 
@@ -47,9 +48,28 @@ pub fn condition(input: &Input<'_>) -> Option<(bool, Why)> {
                 describe_node(node)
             ),
         ),
-        (None, None) => return Some(current_state(input.facts, cluster)),
+        (None, None) => match risk_of_one_rack(input.facts, cluster) {
+            Some(why) => why,
+            None => return Some(current_state(input.facts, cluster)),
+        },
     };
     Some((false, why))
+}
+
+/// A cluster in a single rack has not been set up to survive its loss, and is not judged by that.
+fn risk_of_one_rack(facts: &Facts, cluster: &Cluster) -> Option<Why> {
+    let (rack, what) =
+        facts.shared_racks.iter().find_map(|rack| Some((rack, what_depends_on(cluster, rack)?)))?;
+    let ids: Vec<String> = rack.brokers.iter().map(i32::to_string).collect();
+    let remedy = if brokers_by_rack(facts).len() < 3 {
+        "The brokers need at least three racks"
+    } else {
+        "Run `chronik cluster rebalance --execute`, and have a broker with the role controller in three racks"
+    };
+    Some((
+        "SharedRack",
+        format!("rack {} has brokers {}; its loss would stop {what}. {remedy}", rack.name, ids.join(", ")),
+    ))
 }
 
 /// The condition of a cluster whose placement has no known fault.
@@ -61,10 +81,11 @@ fn current_state(facts: &Facts, cluster: &Cluster) -> (bool, Why) {
     match risk_from_brokers(facts, cluster).or_else(|| risk_from_replicas(facts, cluster)).or(unchecked_node)
     {
         Some(why) => (false, why),
-        None => (
-            true,
-            ("Redundant", "all topics and the quorum survive the loss of one broker or node".to_string()),
-        ),
+        None => {
+            let what =
+                if brokers_by_rack(facts).len() > 1 { "broker, node or rack" } else { "broker or node" };
+            (true, ("Redundant", format!("all topics and the quorum survive the loss of one {what}")))
+        }
     }
 }
 
@@ -78,7 +99,8 @@ fn risk_from_brokers(facts: &Facts, cluster: &Cluster) -> Option<Why> {
         voters.partition(|voter| is_down(facts, voter));
     let votes_on =
         |node: &SharedNode| running.iter().filter(|voter| node.brokers.contains(&voter.id)).count();
-    let lost_at_once = facts.shared_nodes.iter().map(votes_on).max().unwrap_or(0).max(1);
+    let lost_at_once =
+        facts.shared_nodes.iter().chain(&facts.shared_racks).map(votes_on).max().unwrap_or(0).max(1);
     let all = down.len() + running.len();
     if let Some(voter) = down.first()
         && running.len().saturating_sub(lost_at_once) * 2 <= all
@@ -96,7 +118,7 @@ fn risk_from_brokers(facts: &Facts, cluster: &Cluster) -> Option<Why> {
 /// The partitions that have no replica to spare, because others are down or behind.
 fn risk_from_replicas(facts: &Facts, cluster: &Cluster) -> Option<Why> {
     let of_brokers = facts.answers.values().map(|answers| &answers.pre_restart);
-    let of_nodes = facts.shared_nodes.iter().map(|node| &node.pre_restart);
+    let of_nodes = facts.shared_nodes.iter().chain(&facts.shared_racks).map(|node| &node.pre_restart);
     let mut checks = of_brokers.chain(of_nodes).filter_map(|answer| answer.as_ref()?.as_ref().ok());
 
     let has_failed_check = facts.answers.values().any(|answers| matches!(answers.pre_restart, Some(Err(_))));
@@ -138,7 +160,7 @@ fn risk_of_one_broker(cluster: &Cluster, topics: &[String]) -> Option<Why> {
     }
 }
 
-/// What the loss of this node would stop, as far as that is known.
+/// What the loss of this node or rack would stop, as far as that is known.
 fn what_depends_on(cluster: &Cluster, node: &SharedNode) -> Option<String> {
     let voters = || cluster.brokers.iter().filter(|broker| broker.voter);
     let own = voters().filter(|voter| node.brokers.contains(&voter.id)).count();

@@ -574,6 +574,22 @@ fn what_would_not_survive_the_loss_of_a_node_is_named() {
 }
 
 #[test]
+fn a_rack_that_the_cluster_cannot_do_without_is_not_redundant() {
+    let mut scenario = sharing_a_node(&["n1", "n2", "n3"], &[]);
+    scenario.facts.shared_nodes.clear();
+    for view in scenario.facts.answers.values_mut().filter_map(|answers| answers.cluster.as_mut()) {
+        for (broker, rack) in view.brokers.iter_mut().zip(["b", "b", "c"]) {
+            (broker.rack, broker.voter) = (Some(rack.into()), true);
+        }
+    }
+    scenario.facts.shared_racks =
+        vec![SharedNode { name: "b".into(), brokers: vec![0, 1], pre_restart: None }];
+    let message = "rack b has brokers 0, 1; its loss would stop the metadata quorum (2 of 3 voters). \
+                   The brokers need at least three racks";
+    assert_eq!(condition(&scenario.status(), "Redundant"), ("False", "SharedRack", message));
+}
+
+#[test]
 fn a_drain_that_cannot_go_on_names_the_node_and_the_partitions() {
     let ready_after_eviction = |blocking: &[&str]| {
         let mut scenario = sharing_a_node(&["n1", "n1", "n2", "n3"], blocking);
