@@ -46,8 +46,8 @@ pool:
   affinity: {}
   # -- How the broker pods are spread, for example over zones. Without a `labelSelector`, the pods of this pool count.
   topologySpreadConstraints: []
-  # -- Additions to the broker pods: `env`, `volumes`, `volumeMounts`, `sidecars`, `securityContext`, `containerSecurityContext`, and
-  # the timing of `livenessProbe` and `readinessProbe`. On OpenShift, set `securityContext: {}`.
+  # -- Additions to the broker pods: `env`, `volumes`, `volumeMounts`, `sidecars`, `initContainers`, `dnsPolicy`, `dnsConfig`,
+  # `schedulerName`, `securityContext`, `containerSecurityContext`, and the timing of `livenessProbe` and `readinessProbe`. On OpenShift, set `securityContext: {}`.
   podTemplate: {}
   # -- PriorityClass of the broker pods.
   priorityClassName: ""

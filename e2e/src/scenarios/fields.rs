@@ -11,7 +11,7 @@ use crate::client::smoke::produce_consume;
 use crate::stage::api::{condition, text};
 use crate::stage::cluster::{Cluster, LIMIT};
 use crate::stage::wait::{s, until};
-use crate::stage::{Stage, kafka, manifest};
+use crate::stage::{BROKER_IMAGE, Stage, kafka, manifest};
 
 const NAMESPACE: &str = "e2e-fields";
 const CLUSTER: &str = "fitted";
@@ -39,6 +39,10 @@ fn fitted() -> Value {
                 "name": "agent", "image": "localhost/pause:1", "ports": [{"containerPort": 9100}],
                 "volumeMounts": [{"name": "data", "mountPath": "/data", "readOnly": true}],
             }],
+            "initContainers": [{"name": "prepare", "image": BROKER_IMAGE, "command": ["chronik", "--version"]}],
+            "dnsPolicy": "ClusterFirst",
+            "dnsConfig": {"options": [{"name": "attempts", "value": "4"}]},
+            "schedulerName": "default-scheduler",
             "securityContext": {"runAsNonRoot": true, "runAsUser": USER, "runAsGroup": USER, "fsGroup": USER},
             "livenessProbe": {"failureThreshold": 12},
         },
@@ -61,7 +65,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     stage.api.get("pdb", NAMESPACE, &brokers).await?;
     cluster.patch(json!({"disruptionBudget": {"enabled": false}})).await?;
     stage.wait_deleted(NAMESPACE, "pdb", &brokers, LIMIT).await?;
-    figures.add("the brokers run with the user, environment, volume, sidecar and log level of the spec");
+    figures.add("the brokers run with the user, environment, volume, containers, DNS options and log level of the spec");
     stage.delete_namespace(NAMESPACE).await
 }
 
@@ -103,7 +107,8 @@ async fn check_pod(cluster: Cluster<'_>, name: &str) -> Result<()> {
     let (requests, probe) = (&container["resources"]["requests"], &container["livenessProbe"]);
     ensure!(*requests == json!({"cpu": "250m", "memory": "1Gi"}), "the default requests are {requests}");
     ensure!(probe["failureThreshold"] == 12, "the liveness probe is {probe}");
-    let sidecar = &pod["status"]["initContainerStatuses"][0];
+    let [prepare, sidecar] = [0, 1].map(|index| &pod["status"]["initContainerStatuses"][index]);
+    ensure!(prepare["state"]["terminated"]["exitCode"] == 0, "the init container's status is {prepare}");
     ensure!(sidecar["state"]["running"].is_object(), "the sidecar's status is {sidecar}");
     let log = cluster.kubectl(&["logs", name]).await?;
     ensure!(!log.contains(" INFO "), "the log level is not warn:\n{log}");
@@ -112,6 +117,8 @@ async fn check_pod(cluster: Cluster<'_>, name: &str) -> Result<()> {
     let processes = cluster.stage.kubernetes.processes_of_pod(text(&pod, "/metadata/uid"));
     let process = PathBuf::from(format!("/proc/{}", processes.first().context("no process")?));
     ensure!(process.metadata()?.uid() == USER, "it runs as another user");
+    let resolver = std::fs::read_to_string(process.join("root/etc/resolv.conf"))?;
+    ensure!(resolver.contains("attempts:4"), "its resolv.conf is {resolver}");
     ensure!(std::fs::read_to_string(process.join("environ"))?.contains("TEAM=kafka"), "TEAM is not set");
     ensure!(
         std::fs::read_to_string(process.join("mounts"))?.contains(" /scratch "),

@@ -28,6 +28,7 @@ pub fn problems(cluster: &ChronikCluster) -> Vec<String> {
         problems.extend(invalid_amounts(pool));
         problems.extend(second_limit_per_node(pool));
         problems.extend(invalid_sidecars(pool, &spec.listeners));
+        problems.extend(invalid_init_containers(pool));
         for id in names::broker_ids(pool) {
             if !ids.insert(id) {
                 problems
@@ -150,12 +151,35 @@ fn invalid_sidecars(pool: &Pool, listeners: &[Listener]) -> Vec<String> {
     problems
 }
 
+fn invalid_init_containers(pool: &Pool) -> Vec<String> {
+    let Some(custom) = &pool.pod_template else { return Vec::new() };
+    let mut problems = Vec::new();
+    for container in &custom.init_containers {
+        let mut report = |why: &str| {
+            problems.push(format!("init container {} of pool {}: {why}", container.name, pool.name))
+        };
+        if container.name == CONTAINER || custom.sidecars.iter().any(|sidecar| sidecar.name == container.name)
+        {
+            report("the broker or a sidecar has this name: choose another one");
+        }
+        // It would run beside the broker, without the limits of a sidecar.
+        if container.restart_policy.is_some() {
+            report("it cannot have a restartPolicy: put a container that keeps running into sidecars");
+        }
+    }
+    problems
+}
+
 /// Finds invalid quantities. Kubernetes' own error would quote a regular expression, and lack the name of the field.
 fn invalid_amounts(pool: &Pool) -> Vec<String> {
     let mut amounts = Vec::new();
-    let sidecars = pool.pod_template.iter().flat_map(|custom| &custom.sidecars);
-    let sidecars = sidecars.map(|sidecar| (format!(" of sidecar {}", sidecar.name), &sidecar.resources));
-    for (of, resources) in std::iter::once((String::new(), &pool.resources)).chain(sidecars) {
+    let mut containers = vec![(String::new(), &pool.resources)];
+    if let Some(custom) = &pool.pod_template {
+        for (kind, all) in [("sidecar", &custom.sidecars), ("init container", &custom.init_containers)] {
+            containers.extend(all.iter().map(|one| (format!(" of {kind} {}", one.name), &one.resources)));
+        }
+    }
+    for (of, resources) in containers {
         let Some(resources) = resources else { continue };
         for (kind, all) in [("requests", &resources.requests), ("limits", &resources.limits)] {
             amounts
@@ -231,6 +255,25 @@ mod tests {
             "the size of volume scratch of pool main cannot be 1 Gi",
         ];
         assert_eq!(fields, expected);
+    }
+
+    #[test]
+    fn an_init_container_cannot_run_beside_the_broker() {
+        let problems_with = |container: serde_json::Value| {
+            let mut cluster = small();
+            let template =
+                json!({"initContainers": [container], "sidecars": [{"name": "agent", "image": "a"}]});
+            cluster.spec.pools[0].pod_template = Some(serde_json::from_value(template).unwrap());
+            problems(&cluster).join("; ")
+        };
+        assert_eq!(
+            problems_with(json!({"name": "a", "volumeMounts": [{"name": "data", "mountPath": "/d"}]})),
+            ""
+        );
+        assert!(problems_with(json!({"name": "agent"})).contains("a sidecar has this name"));
+        assert!(problems_with(json!({"name": "a", "restartPolicy": "Always"})).contains("into sidecars"));
+        let found = problems_with(json!({"name": "a", "resources": {"limits": {"memory": "2GB"}}}));
+        assert!(found.contains("memory of init container a"), "{found}");
     }
 
     #[test]

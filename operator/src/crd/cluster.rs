@@ -18,7 +18,7 @@ use kube::{CustomResource, KubeSchema};
 pub use listener::{Listener, ListenerType, ParentRef};
 pub use operation::{Operation, OperationKind, Step};
 pub use operations::{Day, DisruptionBudget, OnNodeLost, Restart, Rollout, Unavoidable, Window};
-pub use pool::{AntiAffinity, PodTemplate, Pool, ProbeTiming, Role, Storage, Volume};
+pub use pool::{AntiAffinity, DnsPolicy, PodTemplate, Pool, ProbeTiming, Role, Storage, Volume};
 use schemars::transform::{RecursiveTransform, Transform};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 pub use security::{

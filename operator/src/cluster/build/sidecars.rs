@@ -1,4 +1,4 @@
-//! The user's containers beside the broker.
+//! The user's containers before and beside the broker.
 
 use k8s_openapi::api::core::v1::{Container, ContainerPort};
 
@@ -6,16 +6,22 @@ use super::pod::container_security;
 use crate::crd::ChronikClusterSpec;
 use crate::crd::cluster::PodTemplate;
 
-/// The pod's `initContainers`. With `restartPolicy: Always`, they start before the broker and run until it has stopped.
+/// The pod's `initContainers`: the user's, and then the sidecars. With `restartPolicy: Always`, those start before the broker and
+/// run until it has stopped.
 pub fn containers(custom: &PodTemplate) -> Option<Vec<Container>> {
-    let complete = |sidecar: &Container| {
-        let mut sidecar = sidecar.clone();
-        sidecar.restart_policy = Some("Always".to_string());
-        sidecar.security_context = Some(container_security(sidecar.security_context.as_ref()));
-        sidecar.termination_message_policy.get_or_insert_with(|| "FallbackToLogsOnError".to_string());
-        sidecar
-    };
-    (!custom.sidecars.is_empty()).then(|| custom.sidecars.iter().map(complete).collect())
+    let sidecars = custom
+        .sidecars
+        .iter()
+        .map(|sidecar| Container { restart_policy: Some("Always".to_string()), ..with_defaults(sidecar) });
+    let all: Vec<Container> = custom.init_containers.iter().map(with_defaults).chain(sidecars).collect();
+    Some(all).filter(|all| !all.is_empty())
+}
+
+fn with_defaults(container: &Container) -> Container {
+    let mut container = container.clone();
+    container.security_context = Some(container_security(container.security_context.as_ref()));
+    container.termination_message_policy.get_or_insert_with(|| "FallbackToLogsOnError".to_string());
+    container
 }
 
 /// The ports that the sidecars of all pools declare.

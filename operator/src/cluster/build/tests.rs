@@ -415,3 +415,24 @@ fn pods_are_restricted() {
         }
     }
 }
+
+#[test]
+fn the_pod_template_passes_on_init_containers_dns_and_the_scheduler() {
+    let mut cluster = small();
+    let dns_config = json!({"options": [{"name": "ndots", "value": "2"}]});
+    let template = json!({
+        "sidecars": [{"name": "agent", "image": "a"}], "initContainers": [{"name": "prepare", "image": "p"}],
+        "dnsPolicy": "ClusterFirst", "dnsConfig": dns_config, "schedulerName": "stork",
+    });
+    cluster.spec.pools[0].pod_template = Some(serde_json::from_value(template).unwrap());
+    let pod = json!(objects_of(&cluster).stateful_sets.remove(0).spec.unwrap().template.spec);
+
+    let fields = json!([pod["dnsPolicy"], pod["dnsConfig"], pod["schedulerName"]]);
+    assert_eq!(fields, json!(["ClusterFirst", dns_config, "stork"]));
+    let [prepare, agent] = [0, 1].map(|index| &pod["initContainers"][index]);
+    assert_eq!(
+        json!([prepare["name"], prepare["restartPolicy"], agent["restartPolicy"]]),
+        json!(["prepare", null, "Always"])
+    );
+    assert_eq!(prepare["securityContext"], agent["securityContext"]);
+}

@@ -302,6 +302,7 @@ fn not_running(pod: &Pod) -> Option<NotRunning> {
 
 /// Why the status of a pod says nothing about the broker's container.
 fn why_no_container(pod: &Pod) -> NotRunning {
+    let scheduler = pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_ref());
     if let Some(status) = &pod.status
         && status.phase.as_deref() == Some("Failed")
     {
@@ -311,6 +312,8 @@ fn why_no_container(pod: &Pod) -> NotRunning {
         NotRunning::Failing(reason_and_message(reason, message))
     } else if pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some()) {
         NotRunning::Waiting("the node has not started the pod yet".to_string())
+    } else if let Some(scheduler) = scheduler.filter(|name| *name != "default-scheduler") {
+        NotRunning::Waiting(format!("the scheduler {scheduler} has not scheduled the pod yet"))
     } else {
         NotRunning::Waiting("the pod has not been scheduled yet".to_string())
     }

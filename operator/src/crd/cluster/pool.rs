@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
-    self as core, Affinity, Container, EnvVar, PodSecurityContext, ResourceRequirements, SecurityContext,
-    Toleration, TopologySpreadConstraint, VolumeMount,
+    self as core, Affinity, Container, EnvVar, PodDNSConfig, PodSecurityContext, ResourceRequirements,
+    SecurityContext, Toleration, TopologySpreadConstraint, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::KubeSchema;
@@ -151,8 +151,24 @@ pub struct PodTemplate {
     /// Containers that start before the broker and stop after it. They may mount `volumes`, and `data` and `wal` read-only.
     /// Their `securityContext` overrides fields of the broker's default one.
     #[serde(default, deserialize_with = "resources::read_containers", skip_serializing_if = "Vec::is_empty")]
-    #[schemars(schema_with = "sidecars_schema")]
+    #[schemars(schema_with = "containers_schema")]
     pub sidecars: Vec<Container>,
+    /// Containers that run to completion, one after the other, before the sidecars and the broker start. They may mount `volumes`,
+    /// `data` and `wal`. Their `securityContext` overrides fields of the broker's default one.
+    #[serde(default, deserialize_with = "resources::read_containers", skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "containers_schema")]
+    pub init_containers: Vec<Container>,
+    /// DNS policy of the pod. Its name servers must resolve the names of Services. Default: ClusterFirst.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dns_policy: Option<DnsPolicy>,
+    /// Name servers, search domains and options, in addition to those of `dnsPolicy`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "without_descriptions::<PodDNSConfig>")]
+    pub dns_config: Option<PodDNSConfig>,
+    /// The scheduler of the pod. Default: that of Kubernetes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub scheduler_name: Option<String>,
     /// Security context of the pod. It replaces the default user, group and fsGroup 10001; with `{}`, OpenShift assigns them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "without_descriptions::<PodSecurityContext>")]
@@ -169,7 +185,26 @@ pub struct PodTemplate {
     pub readiness_probe: Option<ProbeTiming>,
 }
 
-fn sidecars_schema(generator: &mut SchemaGenerator) -> Schema {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum DnsPolicy {
+    ClusterFirst,
+    ClusterFirstWithHostNet,
+    Default,
+    None,
+}
+
+impl DnsPolicy {
+    pub fn name(self) -> &'static str {
+        match self {
+            DnsPolicy::ClusterFirst => "ClusterFirst",
+            DnsPolicy::ClusterFirstWithHostNet => "ClusterFirstWithHostNet",
+            DnsPolicy::Default => "Default",
+            DnsPolicy::None => "None",
+        }
+    }
+}
+
+fn containers_schema(generator: &mut SchemaGenerator) -> Schema {
     let mut container = without_descriptions::<Container>(generator);
     container.insert("required".to_string(), json!(["image", "name"]));
     // The port of a probe could have more than 32 bits. One object that cannot be read would keep the operator from listing
