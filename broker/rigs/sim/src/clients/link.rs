@@ -96,8 +96,17 @@ pub async fn copy_and_promote(run: &Run) {
         compare(run, &copy, &original, is_read_committed, is_forced);
         // A clock that is set back by less than the copy's absence makes that seem shorter.
         let must_warn = source.removes_tombstones && !run.mix.faults.contains(&Fault::ClockStep);
-        if is_read_committed && must_warn && has_deleted_key(&copy, &original) {
-            admin.expect_alert("chronik_link_warnings", &["it may have keys"]).await;
+        let deleted = deleted_records(&copy, &original);
+        if is_read_committed && must_warn && !deleted.is_empty() {
+            // The read may have got a record from a deposed leader, or before a compaction, and then missed its tombstone.
+            while !run.is_ending.get() {
+                pause(100..=100).await;
+            }
+            run.cluster.wait_until_well().await;
+            let (_, again) = read(&mut route, topic_id, true, 0..last + 1).await;
+            if deleted.iter().any(|offset| again.contains_key(offset)) {
+                admin.expect_alert("chronik_link_warnings", &["it may have keys"]).await;
+            }
         }
         if original.range(end..).next().is_some() {
             admin.expect_alert("chronik_link_warnings", &["uncopied records"]).await;
@@ -303,10 +312,11 @@ fn compare(run: &Run, copy: &Records, original: &Records, is_read_committed: boo
     }
 }
 
-/// Whether the copy's last record of a key is a value that the source no longer has.
-fn has_deleted_key(copy: &Records, original: &Records) -> bool {
+/// The offsets at which the copy's last record of a key is a value that the source no longer has.
+fn deleted_records(copy: &Records, original: &Records) -> Vec<i64> {
     let last: BTreeMap<_, _> = copy.iter().map(|(offset, id)| (key_of(*id), (offset, *id))).collect();
-    last.values().any(|(offset, id)| !is_tombstone(*id) && !original.contains_key(offset))
+    let deleted = last.values().filter(|(offset, id)| !is_tombstone(*id) && !original.contains_key(offset));
+    deleted.map(|(offset, _)| **offset).collect()
 }
 
 async fn committed_offset(route: &mut Route) -> i64 {
