@@ -61,6 +61,8 @@ pub struct Rebuild {
     pub(super) log_end: Offset,
     /// Transactions that begin before this offset were copied from another cluster. No coordinator here knows them.
     pub(super) own_start: Offset,
+    /// Transactions that begin before this offset, the end of the tier, have had their markers.
+    pub(super) decided_end: Offset,
     /// Whether markers may take offsets after the end. Not if a link or the tier continues the log.
     pub(super) may_grow: bool,
     pub(super) decisions: Decisions,
@@ -75,6 +77,8 @@ pub(super) struct Decisions {
     in_doubt: BTreeSet<Transactor>,
     /// The markers for which the lost offsets were too few.
     unplaced: BTreeMap<ProducerId, EndMarker>,
+    /// The producers whose decided transaction was open at a hole. Their records after it may belong to the next one.
+    past_hole: BTreeSet<ProducerId>,
     hidden: Vec<Hidden>,
     now_ms: i64,
 }
@@ -132,9 +136,13 @@ impl Rebuild {
         for marker in markers {
             match free.next() {
                 Some(offset) => _ = placed.insert(offset, Some(marker)),
+                // At a later place, this commit would include a transaction that is still open.
+                None if self.is_still_writing(marker) => {}
                 None => _ = self.decisions.unplaced.insert(marker.producer_id, marker),
             }
         }
+        let decided: Vec<ProducerId> = self.open_but_decided().map(|producer| producer.id).collect();
+        self.decisions.past_hole.extend(decided);
 
         // An epoch must begin with a batch, and a reader must be able to reach the end of the log.
         placed.entry(offsets.start).or_default();
@@ -150,7 +158,17 @@ impl Rebuild {
     /// Ends the log. With `is_end_unknown`, records after it may be lost.
     pub fn end(&mut self, is_end_unknown: bool) -> Vec<Bytes> {
         self.producers = self.producers.clone().reaching(self.log_end);
-        let markers = if is_end_unknown { self.decide_open_transactions() } else { self.unplaced_markers() };
+        let mut markers =
+            if is_end_unknown { self.decide_open_transactions() } else { self.unplaced_markers() };
+
+        // The leader commits what the tier has as committed, if it is still open. That would include the records after the hole.
+        for producer in
+            self.open_but_decided().filter(|producer| self.decisions.past_hole.contains(&producer.id))
+        {
+            if markers.iter().all(|marker| marker.producer_id != producer.id) {
+                markers.push(marker_of(&producer, false));
+            }
+        }
         if !self.may_grow {
             return Vec::new();
         }
@@ -172,11 +190,25 @@ impl Rebuild {
         self.producers.active().filter_map(marker_for).collect()
     }
 
-    /// The markers for the transactions that are in doubt here. Aborts come first, since they need their place most.
+    /// The producers whose open transaction has had a marker.
+    fn open_but_decided(&self) -> impl Iterator<Item = ActiveProducer> {
+        self.producers
+            .active()
+            .filter(|producer| producer.transaction_start.is_some_and(|start| start < self.decided_end))
+    }
+
+    /// Whether this is a commit for a producer whose coordinator has a later transaction of the same epoch open.
+    fn is_still_writing(&self, marker: EndMarker) -> bool {
+        let answer = self.decisions.answers.get(&(marker.producer_id, marker.producer_epoch));
+        marker.commit && answer == Some(&NotAborted::Open)
+    }
+
+    /// The markers for the transactions that are in doubt here, in the order in which they need their place: the commits of decided
+    /// transactions, which can have no other, then the aborts.
     fn decide_open_transactions(&mut self) -> Vec<EndMarker> {
         let mut markers = Vec::new();
         if self.producers.first_undecided().is_none() {
-            return markers;
+            return Vec::new();
         }
 
         for producer in self.producers.active() {
@@ -191,17 +223,16 @@ impl Rebuild {
             if self.decisions.unplaced.get(&producer.id).is_some_and(|marker| !marker.commit) {
                 answer = None;
             }
-            if answer != Some(NotAborted::Open) {
-                markers.push(EndMarker {
-                    producer_id: producer.id,
-                    producer_epoch: producer.epoch,
-                    coordinator_epoch: producer.coordinator_epoch,
-                    commit: answer == Some(NotAborted::Committed),
-                });
+
+            // A decided transaction is not the one that its coordinator has open.
+            let is_decided = start < self.decided_end && !self.decisions.past_hole.contains(&producer.id);
+            if answer != Some(NotAborted::Open) || is_decided {
+                let marker = marker_of(&producer, answer.is_some());
+                markers.push(((!(is_decided && marker.commit), marker.commit), marker));
             }
         }
-        markers.sort_by_key(|marker| marker.commit);
-        markers
+        markers.sort_by_key(|(rank, _)| *rank);
+        markers.into_iter().map(|(_, marker)| marker).collect()
     }
 
     fn add_marker(&mut self, marker: EndMarker, offset: Offset) -> Bytes {
@@ -238,6 +269,15 @@ impl Rebuild {
     }
 }
 
+fn marker_of(producer: &ActiveProducer, commit: bool) -> EndMarker {
+    EndMarker {
+        producer_id: producer.id,
+        producer_epoch: producer.epoch,
+        coordinator_epoch: producer.coordinator_epoch,
+        commit,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use chronik_base_protocol::record_batch::BatchBuilder;
@@ -255,6 +295,7 @@ mod tests {
             epochs: LeaderEpochs::default(),
             log_end,
             own_start: 0,
+            decided_end: 0,
             may_grow: true,
             decisions: Decisions::default(),
         };
@@ -302,6 +343,31 @@ mod tests {
         assert_eq!(header.leader_epoch, LeaderEpoch(1));
         assert!(rebuild.end(false).is_empty());
         assert_eq!(hidden(&rebuild), [(1, 0..2), (2, 1..4)]);
+    }
+
+    /// The tier has the records of two transactions. Producer 2 has begun another one after a hole of one offset.
+    fn with_decided_transactions(first: Option<NotAborted>) -> (Rebuild, Vec<Bytes>) {
+        let mut rebuild = Rebuild { decided_end: 2, ..accepted(4) };
+        let answers = [(1, first), (2, Some(NotAborted::Open))];
+        rebuild.decisions.answers =
+            answers.into_iter().filter_map(|(id, answer)| Some(((ProducerId(id), EPOCH), answer?))).collect();
+        feed(&mut rebuild, record_of(1, 0), 0);
+        feed(&mut rebuild, record_of(2, 0), 1);
+        rebuild.hole(2..3);
+        feed(&mut rebuild, record_of(2, 1), 3);
+        let at_end = rebuild.end(false);
+        (rebuild, at_end)
+    }
+
+    #[test]
+    fn a_transaction_in_the_tier_does_not_stay_open_with_the_next_one() {
+        let (rebuild, _) = with_decided_transactions(None);
+        assert_eq!(rebuild.producers().transaction_start(ProducerId(2)), Some(3));
+        assert_eq!(hidden(&rebuild), [(1, 0..4)]);
+
+        let (rebuild, at_end) = with_decided_transactions(Some(NotAborted::Open));
+        assert_eq!((at_end.len(), rebuild.producers().first_undecided()), (1, None));
+        assert_eq!(hidden(&rebuild), [(2, 1..4)]);
     }
 
     #[test]

@@ -74,6 +74,7 @@ impl PartitionLog {
             epochs,
             log_end: self.log_end,
             own_start: if is_copy { Offset::MAX } else { self.own_start() },
+            decided_end: self.tier.as_ref().map_or(0, |tier| tier.end()),
             may_grow: !is_copy && self.tier.as_ref().is_none_or(|tier| tier.used_end() <= self.log_end),
             decisions: Decisions::default(),
         }
