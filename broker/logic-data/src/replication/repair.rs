@@ -34,11 +34,13 @@ pub struct RepairAnswer {
 }
 
 /// The log of a replica that was asked for records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceLog {
     pub end: Offset,
     /// The leader epoch of the first offset that was asked for.
     pub epoch: Option<LeaderEpoch>,
     /// It may lack records before its end, too.
     pub is_damaged: bool,
+    /// The records that it is known to lack.
+    pub holes: Vec<Range<Offset>>,
 }

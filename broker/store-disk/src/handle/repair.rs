@@ -75,7 +75,7 @@ async fn read_for_fenced(
     Ok(RepairAnswer {
         batches: Blob(read.pieces.concat().into()),
         cleaned_to: (source.cleaned_to, source.cleaned_to),
-        log: Some(SourceLog { end, epoch, is_damaged }),
+        log: Some(SourceLog { end, epoch, is_damaged, holes: partition.repairing().holes() }),
     })
 }
 

@@ -1,6 +1,7 @@
 //! A partition's part in a repair: of its own segments, or as the source for another replica.
 
 use std::io;
+use std::ops::Range;
 
 use chronik_base_protocol::ids::{Offset, WalPosition};
 use chronik_logic_data::store::checkpoint::SegmentState;
@@ -41,6 +42,12 @@ impl Repairing<'_> {
     /// The end of the flushed records.
     pub fn durable_end(self) -> Offset {
         self.partition.state().log.durable_end()
+    }
+
+    /// The records that a fenced log has lost.
+    pub fn holes(self) -> Vec<Range<Offset>> {
+        let state = self.partition.state();
+        state.log.loss().iter().flat_map(|loss| &loss.holes).map(|hole| hole.offsets.clone()).collect()
     }
 
     /// Closes the newest segment, and returns all that have no undecided records.

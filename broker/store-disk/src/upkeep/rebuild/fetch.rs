@@ -7,10 +7,11 @@ use std::ops::Range;
 use chronik_base_protocol::ids::Offset;
 use chronik_base_protocol::record_batch::{BatchHeader, Batches, Crc};
 use chronik_logic_data::fence_report::{Holder, Missing};
-use chronik_logic_data::replication::{RepairAnswer, RepairRequest};
+use chronik_logic_data::replication::{RepairAnswer, RepairRequest, SourceLog};
 
 use super::check_running;
 use super::found::{Found, is_lost_batch, is_whole};
+use super::offsets::Offsets;
 use crate::partition::Partition;
 use crate::partition::repair::source::Source;
 use crate::partition::replica::DamagedLog;
@@ -113,14 +114,9 @@ pub fn holders(partition: &Partition, damaged: &DamagedLog, missing: &Missing) -
 
         // Records of an earlier epoch are those of a deposed leader.
         let is_same_history = log.epoch >= damaged.epochs.epoch_for(first);
-        let has_more = || {
-            if log.is_damaged {
-                has_unidentified(source, partition, damaged, missing)
-            } else {
-                first < log.end
-            }
-        };
-        if is_same_history && has_more() {
+        let has_more =
+            if log.is_damaged { may_have_unidentified(&log, damaged, missing) } else { first < log.end };
+        if is_same_history && has_more {
             holders.push(Holder { broker: other.broker, log_end: Some(log.end), is_damaged: log.is_damaged });
         }
     }
@@ -128,17 +124,21 @@ pub fn holders(partition: &Partition, damaged: &DamagedLog, missing: &Missing) -
     holders
 }
 
-/// Whether a damaged replica can read missing records whose epoch is not known. It has sent the others already.
-fn has_unidentified(source: Source, partition: &Partition, damaged: &DamagedLog, missing: &Missing) -> bool {
+/// Whether a damaged replica may have missing records whose epoch is not known. It has sent the others already. A read would not
+/// tell: it can fail at an earlier batch, of which that replica has a second copy.
+fn may_have_unidentified(log: &SourceLog, damaged: &DamagedLog, missing: &Missing) -> bool {
     // Otherwise two damaged replicas would name each other again and again.
     if damaged.is_chosen {
         return false;
     }
 
-    let holes = missing.offsets.iter().filter(|offsets| !damaged.loss.knows_epoch_at(offsets.start));
-    let unknown_end = missing.is_end_unknown.then_some(missing.log_end);
-    let mut firsts = holes.map(|offsets| offsets.start).chain(unknown_end);
-    firsts.any(|first| {
-        ask(source, partition, first..first + 1).is_ok_and(|answer| !answer.batches.0.is_empty())
-    })
+    let holes = missing.offsets.iter().filter(|offsets| !damaged.loss.knows_epoch_at(offsets.start)).cloned();
+    let mut wanted = Offsets::default();
+    for offsets in holes.chain(missing.is_end_unknown.then_some(missing.log_end..Offset::MAX)) {
+        wanted.insert(offsets);
+    }
+    for lacking in log.holes.iter().cloned().chain(std::iter::once(log.end..Offset::MAX)) {
+        wanted.remove(lacking);
+    }
+    !wanted.is_empty()
 }

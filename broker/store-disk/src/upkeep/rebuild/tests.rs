@@ -57,8 +57,27 @@ impl Replicas for Other {
     ) -> Result<RepairAnswer, Box<dyn std::error::Error + Send + Sync>> {
         let batch =
             self.0.lock().unwrap().clone().filter(|_| request.offsets.contains(&1)).unwrap_or_default();
-        let log = SourceLog { end: 2, epoch: None, is_damaged: false };
+        let log = SourceLog { end: 2, epoch: None, is_damaged: false, holes: Vec::new() };
         Ok(RepairAnswer { batches: Blob(batch.into()), cleaned_to: (0, 0), log: Some(log) })
+    }
+}
+
+/// Broker 2, which is damaged and can read nothing. Its log ends at offset 9, and has these holes.
+struct Unreadable(Vec<std::ops::Range<Offset>>);
+
+impl Replicas for Unreadable {
+    fn others(&self, _: TopicIdPartition) -> Vec<OtherReplica> {
+        vec![OtherReplica { broker: BrokerId(2), is_in_sync: false, is_running: true }]
+    }
+
+    fn read(
+        &self,
+        _: BrokerId,
+        _: RepairRequest,
+    ) -> Result<RepairAnswer, Box<dyn std::error::Error + Send + Sync>> {
+        let log =
+            SourceLog { end: 9, epoch: Some(LeaderEpoch(i32::MAX)), is_damaged: true, holes: self.0.clone() };
+        Ok(RepairAnswer { batches: Blob(Bytes::new()), cleaned_to: (0, 0), log: Some(log) })
     }
 }
 
@@ -347,4 +366,21 @@ fn a_short_file_lacks_only_what_follows_its_end() {
     fixture.storage.restart();
     let report = fixture.rebuild(Ok(None)).unwrap();
     assert!(report.contains("lacks the records at offsets 4 to 4."), "{report}");
+}
+
+#[test]
+fn a_damaged_replica_is_named_unless_it_is_known_to_lack_the_records() {
+    let is_named = |holes: Vec<std::ops::Range<Offset>>| {
+        let mut fixture = Fixture::with_transactions();
+        fixture.flip_in_segment("<once>");
+        fixture.crash();
+        let partition = fixture.partition();
+        let _ = partition.disk.repairs.replicas.set(Box::new(Unreadable(holes)));
+
+        let damaged = partition.rebuilding().damaged_log().unwrap();
+        let missing = Missing { offsets: Vec::new(), log_end: 5, is_end_unknown: true, holders: Vec::new() };
+        !fetch::holders(&partition, &damaged, &missing).is_empty()
+    };
+    assert!(is_named(vec![2..3, 5..8]));
+    assert!(!is_named(vec![2..3, 5..9]));
 }
