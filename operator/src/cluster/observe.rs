@@ -22,7 +22,7 @@ use super::names::{self, COPYING, DISK_UUID, NEEDS_SHARE, Names};
 use super::observed::facts::{Answer, Facts, PodFacts, update_revision};
 use super::observed::members::Members;
 use super::observed::next_pod::NextPod;
-use super::observed::{disposable, fetch, marks, nodes, successor};
+use super::observed::{displacement, disposable, fetch, marks, nodes, successor};
 use super::plan::{Broker, Claim, ConfigVerdict, Input, Lease, Loss, LostDisk, Space, Spread, Wanted};
 use crate::broker::admin::{Admin, Maintenance, TierStatus};
 use crate::broker::kafka::{Kafka, KafkaError};
@@ -178,7 +178,7 @@ impl<'a> Observed<'a> {
             no_return: self.next_pod(pool, id).why_no_return().filter(|_| !has_outlived_claim),
             has_outlived_claim,
             is_node_down: node.is_some_and(|node| !nodes::is_ready(node)),
-            displaced_by: self.next_pod(pool, id).displaced_by(),
+            displaced_by: displacement::displaced_by(&self.next_pod(pool, id)),
             will_share_node,
             pod,
             pod_name,

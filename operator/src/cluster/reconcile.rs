@@ -152,7 +152,7 @@ async fn reconcile_cluster(
     let members = members::resolve(&mut cluster, &names, &facts);
     inventory::read(&ctx.client, &mut facts).await?;
     spread::read_empty_domains(&ctx.client, &cluster, &names, &mut facts).await?;
-    searches.advance(&ctx.client, &cluster, &names, &mut facts).await?;
+    searches.advance(&ctx.client, &cluster, &names, &members, &mut facts).await?;
     let security = secrets::maintain(ctx, &cluster, &names, &mut facts).await?;
     let outcome = Outcome { security, ..Outcome::default() };
     let mut reconciler = Reconciler { ctx, cluster, members, names, facts, read_at, outcome };

@@ -8,6 +8,7 @@
 //! | `warnings` | reads the Events that explain a long wait |
 //! | `replacement`, `quotas` | check whether pods can be created |
 //! | `next_pod`, `selectors`, `spread`, `successor` | tell where a pod can run, and whether new claims would get volumes |
+//! | `displacement` | tells which brokers occupy the nodes of another |
 //! | `members` | tells which brokers run |
 //! | `nodes`, `disposable` | tell which nodes and which disks are lost |
 //! | `marks` | tells what the operator has recorded on the claims, and when that has ended |
@@ -16,6 +17,7 @@
 //! | `peer_tls` | tells the stage of TLS between brokers |
 //! | `foreign_claims` | keeps the claims of other clusters out of the facts |
 
+pub(crate) mod displacement;
 pub(crate) mod disposable;
 pub(crate) mod facts;
 pub(crate) mod fetch;

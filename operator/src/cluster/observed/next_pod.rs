@@ -7,8 +7,8 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 
-use super::facts::{Facts, NotRunning, PodFacts};
-use super::selectors::{is_selected, selects, untolerated_taint};
+use super::facts::Facts;
+use super::selectors::{is_selected, untolerated_taint};
 use super::{nodes, spread};
 use crate::cluster::names::{self, Names};
 use crate::cluster::quantity::millis;
@@ -83,35 +83,6 @@ impl NextPod<'_> {
         requests.into_iter().find(|(name, amount)| is_lacking(name, amount)).map(|(name, _)| name)
     }
 
-    /// The brokers that prevent the pod from being scheduled, by occupying the nodes that have its volumes and fit its pool: one
-    /// broker for each such node. Empty if the pod is not unschedulable, or if the cause may be another one.
-    pub fn displaced_by(&self) -> Vec<i32> {
-        let not_running = self.current().and_then(|pod| PodFacts::of(pod).not_running);
-        if !matches!(not_running, Some(NotRunning::Unschedulable(_))) {
-            return Vec::new();
-        }
-
-        // Without an anti-affinity or a limit per node, brokers only compete for CPU and memory, as every other pod does. Then a
-        // broker is only named if the pod has nowhere else to go.
-        let is_limited = !self.pool.shares_nodes() || self.pool.brokers_per_node.is_some();
-        if !is_limited && !self.has_local_volume() {
-            return Vec::new();
-        }
-
-        let mut others = Vec::new();
-        for node in
-            self.facts.nodes.values().filter(|node| self.is_accepted_by(node) && self.reaches_volumes(node))
-        {
-            // The highest id is named: a pool that shrinks loses that one first.
-            match self.competitors_on(node).last() {
-                Some(last) if !is_limited || !self.has_room_on(node) => others.push(*last),
-                // This node has room, so something else keeps the pod from being scheduled.
-                _ => return Vec::new(),
-            }
-        }
-        others
-    }
-
     /// Whether the current pod keeps other brokers from its node, and the next one will not.
     pub fn drops_anti_affinity(&self) -> bool {
         let apart =
@@ -125,15 +96,15 @@ impl NextPod<'_> {
             })
     }
 
-    fn current(&self) -> Option<&Pod> {
+    pub fn current(&self) -> Option<&Pod> {
         self.facts.pods.get(&self.names.pod(&self.pool.name, self.broker))
     }
 
-    fn is_accepted_by(&self, node: &Node) -> bool {
+    pub fn is_accepted_by(&self, node: &Node) -> bool {
         nodes::is_ready(node) && is_selected(node, self.pool) && untolerated_taint(node, self.pool).is_none()
     }
 
-    fn has_room_on(&self, node: &Node) -> bool {
+    pub fn has_room_on(&self, node: &Node) -> bool {
         match self.pool.brokers_per_node {
             Some(limit) => self.competitors_on(node).len() < usize::try_from(limit).unwrap_or(0),
             None => self.pool.shares_nodes() || self.competitors_on(node).is_empty(),
@@ -148,7 +119,7 @@ impl NextPod<'_> {
     }
 
     /// The other brokers that take up room on a node, in the order of their ids.
-    fn competitors_on(&self, node: &Node) -> Vec<i32> {
+    pub fn competitors_on(&self, node: &Node) -> Vec<i32> {
         let name = node.name_any();
         let is_there =
             |pod: &Pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.as_ref() == Some(&name));
@@ -164,18 +135,7 @@ impl NextPod<'_> {
             .collect()
     }
 
-    /// Whether the volumes of the claims can be mounted on a node. A claim without a volume may get one anywhere.
-    fn reaches_volumes(&self, node: &Node) -> bool {
-        let claims = self.names.claims(self.pool, self.broker);
-        let mut bound = claims.iter().filter_map(|claim| nodes::volume_name(self.facts.claims.get(claim)?));
-        bound.all(|name| {
-            let volume = self.facts.volumes.get(name);
-            volume
-                .is_some_and(|volume| nodes::affinity(volume).is_none_or(|selector| selects(selector, node)))
-        })
-    }
-
-    fn has_local_volume(&self) -> bool {
+    pub fn has_local_volume(&self) -> bool {
         self.names.claims(self.pool, self.broker).iter().any(|claim| {
             let volume = self
                 .facts
@@ -212,37 +172,6 @@ mod tests {
     use crate::cluster::observed::facts::testing::{container, pod};
     use crate::cluster::observed::nodes::testing::{HOST, facts, node, volume};
 
-    fn unschedulable() -> Pod {
-        let condition = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable"});
-        from_value(json!({"status": {"conditions": [condition]}})).unwrap()
-    }
-
-    #[test]
-    fn a_broker_is_displaced_only_by_one_on_a_node_that_it_could_use() {
-        let mut cluster = small();
-        cluster.spec.pools[0].replicas = 2;
-        let found = |host: &str, taint| {
-            let mut facts = facts(volume(HOST, host, "10Gi"), Some(node("True", taint)));
-            facts.pods.insert("demo-main-0".into(), unschedulable());
-            facts.pods.insert("demo-main-1".into(), pod(container(json!({"running": {}}))));
-            with_first(&cluster, &facts, |pod| pod.displaced_by())
-        };
-        assert_eq!(found("n1", None), [1]);
-        assert!(found("n2", None).is_empty());
-        assert!(found("n1", Some("node.kubernetes.io/unschedulable")).is_empty());
-    }
-
-    #[test]
-    fn a_broker_without_a_volume_is_displaced_from_any_node() {
-        let mut cluster = small();
-        cluster.spec.pools[0].replicas = 2;
-        let mut facts = facts(volume(HOST, "gone", "10Gi"), Some(node("True", None)));
-        facts.claims.insert("data-demo-main-0".into(), Default::default());
-        facts.pods.insert("demo-main-0".into(), unschedulable());
-        facts.pods.insert("demo-main-1".into(), pod(container(json!({"running": {}}))));
-        assert_eq!(with_first(&cluster, &facts, |pod| pod.displaced_by()), [1]);
-    }
-
     #[test]
     fn a_pod_returns_only_if_the_node_of_its_volume_takes_it() {
         let why = |key: &str, taint, change: fn(&mut Pool)| {
@@ -269,19 +198,5 @@ mod tests {
         assert!(why(HOST, None, elsewhere).contains("nodeSelector"));
         assert!(why(HOST, None, large).contains("less memory"));
         assert_eq!(why("topology.kubernetes.io/zone", None, elsewhere), "");
-    }
-
-    #[test]
-    fn only_a_full_node_displaces_a_broker_of_a_pool_with_a_limit() {
-        let mut cluster = small();
-        (cluster.spec.pools[0].replicas, cluster.spec.pools[0].brokers_per_node) = (3, Some(2));
-        let (names, pool) = (Names::of(&cluster, "cluster.local"), &cluster.spec.pools[0]);
-        let mut facts = facts(volume(HOST, "n1", "10Gi"), Some(node("True", None)));
-        facts.pods.insert("demo-main-0".into(), unschedulable());
-        assert_eq!(nodes::home(&names, &facts, pool, 0).as_deref(), Some("n1"));
-        for (id, expected) in [(1, vec![]), (2, vec![2])] {
-            facts.pods.insert(format!("demo-main-{id}"), pod(container(json!({"running": {}}))));
-            assert_eq!(with_first(&cluster, &facts, |pod| pod.displaced_by()), expected);
-        }
     }
 }

@@ -9,9 +9,10 @@ use kube::{Error, ResourceExt};
 
 use super::facts::Facts;
 use super::inventory::{self, Inventory, Query};
+use super::members::Members;
 use super::next_pod::NextPod;
 use super::successor::{self, FreeVolume};
-use super::{disposable, nodes, selectors};
+use super::{displacement, disposable, nodes, selectors};
 use crate::cluster::names::{self, Names};
 use crate::crd::ChronikCluster;
 
@@ -32,6 +33,8 @@ struct Search {
     free: Vec<FreeVolume>,
     has_ended_a_pass: bool,
     best: Option<Place>,
+    /// The free volumes on the nodes of other brokers, which tell whether it would help if one of these left.
+    beside_brokers: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -59,20 +62,24 @@ impl Searches {
         inventory: &impl Inventory,
         cluster: &ChronikCluster,
         names: &Names,
+        members: &Members,
         facts: &mut Facts,
     ) -> Result<(), Error> {
         let mut brokers = names::brokers(cluster);
-        brokers
-            .retain(|broker, pool| needs_search(&NextPod { cluster, names, facts, pool, broker: *broker }));
+        let is_shrinking = brokers.keys().any(|broker| !members.wanted.contains(broker));
+        brokers.retain(|broker, pool| {
+            let pod = NextPod { cluster, names, facts, pool, broker: *broker };
+            needs_other_node(&pod) || (is_shrinking && waits_for_free_volumes(&pod))
+        });
         self.0.retain(|broker, _| brokers.contains_key(broker));
 
         for (broker, pool) in brokers {
             let search = self.0.entry(broker).or_default();
-            search.read_best(inventory, facts).await?;
+            search.read_found(inventory, facts).await?;
 
             let pod = NextPod { cluster, names, facts, pool, broker };
             if successor::why_none(&pod).is_some() && search.read_pages(inventory, &pod).await? {
-                search.read_best(inventory, facts).await?;
+                search.read_found(inventory, facts).await?;
             }
             if !search.has_ended_a_pass {
                 facts.searching.insert(broker);
@@ -83,7 +90,7 @@ impl Searches {
 }
 
 /// Whether the replacement of a broker's volumes depends on another node.
-fn needs_search(pod: &NextPod<'_>) -> bool {
+fn needs_other_node(pod: &NextPod<'_>) -> bool {
     let NextPod { names, facts, pool, broker, .. } = *pod;
     if nodes::lost(names, facts, pool, broker).is_some() {
         return !pool.storage.disposable;
@@ -91,14 +98,20 @@ fn needs_search(pod: &NextPod<'_>) -> bool {
     disposable::drained_node(names, facts, pool, broker).is_some() && !successor::is_provisioned(pod)
 }
 
+fn waits_for_free_volumes(pod: &NextPod<'_>) -> bool {
+    displacement::is_unschedulable(pod)
+        && displacement::bound_volumes(pod).is_empty()
+        && !successor::is_provisioned(pod)
+}
+
 impl Search {
-    async fn read_best(&self, inventory: &impl Inventory, facts: &mut Facts) -> Result<(), Error> {
-        let Some(place) = &self.best else { return Ok(()) };
-        inventory::read_node(inventory, facts, &place.node).await?;
-        for name in &place.volumes {
-            facts
-                .volumes
-                .extend(inventory::volume(inventory, name).await?.map(|volume| (name.clone(), volume)));
+    async fn read_found(&self, inventory: &impl Inventory, facts: &mut Facts) -> Result<(), Error> {
+        if let Some(place) = &self.best {
+            inventory::read_node(inventory, facts, &place.node).await?;
+        }
+        let of_best = self.best.as_ref().map_or(&[][..], |place| &place.volumes);
+        for name in [of_best, &self.beside_brokers].concat() {
+            facts.volumes.extend(inventory::volume(inventory, &name).await?.map(|volume| (name, volume)));
         }
         Ok(())
     }
@@ -128,6 +141,11 @@ impl Search {
 
         if self.next.is_none() {
             self.stage = Stage::Nodes;
+            let occupied = pod.facts.nodes.values().filter(|node| !pod.has_room_on(node));
+            self.beside_brokers = occupied
+                .filter_map(|node| successor::volumes_on(node, &claims, &self.free))
+                .flatten()
+                .collect();
         }
         Ok(())
     }
@@ -150,7 +168,7 @@ impl Search {
         let better = complete.or(example.map(|node| Place { node: node.name_any(), volumes: Vec::new() }));
 
         if self.next.is_none() {
-            *self = Search { has_ended_a_pass: true, best: self.best.take(), ..Search::default() };
+            (self.stage, self.free, self.has_ended_a_pass) = (Stage::Volumes, Vec::new(), true);
         }
         let is_better = better.is_some();
         self.best = better.or(self.best.take());

@@ -118,8 +118,8 @@ pub fn volumes_on(node: &Node, claims: &[NewClaim], free: &[FreeVolume]) -> Opti
     Some(names)
 }
 
-/// Why none of the nodes in the facts can take a broker with new volumes.
-pub fn why_none(pod: &NextPod<'_>) -> Option<String> {
+/// Whether new claims would get volumes on a node, as far as the facts have free ones.
+pub fn would_get_volumes(pod: &NextPod<'_>, node: &Node) -> bool {
     let claims = static_claims(pod);
     let free: Vec<FreeVolume> = pod
         .facts
@@ -127,11 +127,17 @@ pub fn why_none(pod: &NextPod<'_>) -> Option<String> {
         .values()
         .filter_map(|volume| FreeVolume::of(volume, &pod.names.namespace, &claims))
         .collect();
+    volumes_on(node, &claims, &free).is_some()
+}
+
+/// Why none of the nodes in the facts can take a broker with new volumes.
+pub fn why_none(pod: &NextPod<'_>) -> Option<String> {
     let nodes: Vec<&Node> = pod.facts.nodes.values().filter(|node| pod.fits(node)).collect();
-    if nodes.iter().any(|node| volumes_on(node, &claims, &free).is_some()) {
+    if nodes.iter().any(|node| would_get_volumes(pod, node)) {
         return None;
     }
 
+    let claims = static_claims(pod);
     let is_missing = |class: &&String| {
         !class.is_empty()
             && pod.facts.storage_classes.as_ref().is_some_and(|classes| !classes.contains_key(*class))

@@ -17,7 +17,7 @@ use crate::cluster::observed::facts::{
 use crate::cluster::observed::foreign_claims::VOLUME_CONFLICT;
 use crate::cluster::observed::next_pod::NextPod;
 use crate::cluster::observed::successor::is_default;
-use crate::cluster::observed::{disposable, marks, nodes, racks, replacement};
+use crate::cluster::observed::{displacement, disposable, marks, nodes, racks, replacement};
 use crate::cluster::plan::{ConfigVerdict, why_not_stop};
 use crate::crd::cluster::{BrokerStatus, Operation, OperationKind, Pool, Step};
 
@@ -477,7 +477,7 @@ fn taken_by(input: &Input<'_>, id: i32) -> Option<i32> {
     let pool = names::brokers(input.cluster).remove(&id)?;
     recorded_disk(input.names, input.facts, pool, id)?;
     let pod = NextPod { cluster: input.cluster, names: input.names, facts: input.facts, pool, broker: id };
-    let [other] = pod.displaced_by()[..] else {
+    let [other] = displacement::displaced_by(&pod)[..] else {
         return None;
     };
     let is_removable = other > id || names::broker_ids(pool).all(|own| own != other);
