@@ -168,6 +168,7 @@ impl<'a> Observed<'a> {
             .find_map(|listener| address::advertised(names, facts, listener, pool, id, node?).err());
         // The current pod keeps other brokers off its node, but its replacement will not.
         let will_share_node = self.next_pod(pool, id).drops_anti_affinity();
+        let awaits_new_disk = marks::awaits_new_disk(self.cluster, names, facts, pool, id);
         let has_outlived_claim = storage::has_outlived_claim(names, facts, pool, id);
         let claims =
             names.claims(pool, id).iter().filter_map(|name| facts.claims.get(name)).map(claim).collect();
@@ -191,9 +192,9 @@ impl<'a> Observed<'a> {
             // Why its records would be lost if its pod stopped: one of its claims is marked for deletion.
             at_risk: storage::at_risk(names, facts, pool, id),
             member: facts.member(id).cloned(),
-            joining: !is_marked(DISK_UUID) && facts.member(id).is_none(),
+            joining: !is_marked(DISK_UUID) && facts.member(id).is_none() && !awaits_new_disk,
             has_disk: is_marked(DISK_UUID),
-            awaits_new_disk: marks::awaits_new_disk(names, facts, pool, id),
+            awaits_new_disk,
             is_copying: is_marked(COPYING),
             needs_share: is_marked(NEEDS_SHARE),
             plans_used,

@@ -72,12 +72,24 @@ pub fn is_half_replaced(names: &Names, facts: &Facts, pool: &Pool, broker: i32) 
 }
 
 /// Whether a broker that the cluster counts on has lost its data claim, and has yet to start on the new one.
-pub fn awaits_new_disk(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> bool {
+pub fn awaits_new_disk(
+    cluster: &ChronikCluster,
+    names: &Names,
+    facts: &Facts,
+    pool: &Pool,
+    broker: i32,
+) -> bool {
     // A claim without the label was made by a user, for an old volume.
     let is_new = |claim: &PersistentVolumeClaim| {
         claim.labels().contains_key(CLUSTER_LABEL) && !claim.annotations().contains_key(DISK_UUID)
     };
-    let is_needed = facts.member(broker).is_some_and(|member| member.voter || member.replicas > Some(0));
+    let is_needed = match facts.view() {
+        Some(_) => facts.member(broker).is_some_and(|member| member.voter || member.replicas > Some(0)),
+        None => {
+            let mut known = cluster.status.iter().flat_map(|status| &status.brokers);
+            known.any(|known| known.id == broker && known.partitions > Some(0))
+        }
+    };
     is_needed && facts.claims.get(&names.data_claim(&pool.name, broker)).is_none_or(is_new)
 }
 

@@ -236,8 +236,13 @@ fn check_min_isr(input: &Input<'_>, broker: &Broker, lost: &LostDisk) -> Result<
 /// Whether at least half of the voters have lost their disks. One with new claims counts until it has started on them.
 fn has_lost_majority(input: &Input<'_>) -> bool {
     // A survivor that has restarted without a majority cannot say who votes.
-    let votes =
-        |b: &&Broker| if input.feature_level.is_some() { b.is_voter() } else { b.may_vote && b.has_disk };
+    let votes = |b: &&Broker| {
+        if input.feature_level.is_some() {
+            b.is_voter()
+        } else {
+            b.may_vote && (b.has_disk || b.awaits_new_disk)
+        }
+    };
     let voters = || input.brokers.iter().filter(votes);
     let lost_voters = voters().filter(|voter| voter.lost.is_some() || voter.awaits_new_disk).count();
     lost_voters > 0 && lost_voters * 2 >= voters().count()

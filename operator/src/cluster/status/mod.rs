@@ -195,15 +195,15 @@ fn broker(input: &Input<'_>, pool: &Pool, id: i32) -> BrokerStatus {
         _ => "observer",
     });
 
+    // While no broker responds, only the status still knows who had replicas, and in which rack.
+    let mut known = input.cluster.status.iter().flat_map(|status| &status.brokers);
+    let last = known.find(|known| known.id == id).filter(|_| input.facts.view().is_none());
+
     BrokerStatus {
         id,
-        rack: match input.facts.view() {
-            Some(_) => member.and_then(|member| member.rack.clone()),
-            // The pod template depends on the racks, also while no broker responds.
-            None => last_rack(input.cluster, id),
-        },
+        rack: member.map_or(last.and_then(|last| last.rack.clone()), |member| member.rack.clone()),
         quorum: quorum.map(str::to_string),
-        partitions: member.and_then(|member| member.replicas),
+        partitions: member.map_or(last.and_then(|last| last.partitions), |member| member.replicas),
         // The time at which the loss was first noticed is carried over from the previous status.
         node_lost_at: lost.map(|_| nodes::lost_since(input.cluster, id).unwrap_or_else(|| input.now.clone())),
         pod: pod_name,
@@ -221,10 +221,6 @@ fn broker(input: &Input<'_>, pool: &Pool, id: i32) -> BrokerStatus {
             .and_then(|a| Some(a.cluster.as_ref()?.partitions.under_replicated)),
         config_hash: identity.map(|identity| identity.config_hash.clone()),
     }
-}
-
-fn last_rack(cluster: &ChronikCluster, id: i32) -> Option<String> {
-    cluster.status.as_ref()?.brokers.iter().find(|known| known.id == id)?.rack.clone()
 }
 
 /// The phase of a broker whose node is not lost, and the reason for it.
