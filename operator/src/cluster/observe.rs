@@ -214,7 +214,8 @@ impl<'a> Observed<'a> {
             .then(|| (Loss::HalfReplaced, String::new())))
         .or_else(|| Some((Loss::NodeLost, nodes::lost(names, facts, pool, id)?)))
         .or_else(|| Some((Loss::Drained, disposable::drained_node(names, facts, pool, id)?)))
-        .or_else(|| Some((Loss::Emptied, disposable::emptied_node(names, facts, pool, id)?)))?;
+        .or_else(|| Some((Loss::Emptied, disposable::emptied_node(names, facts, pool, id)?)))
+        .or_else(|| Some((Loss::NodeTaken, displacement::taken_node(&self.next_pod(pool, id))?)))?;
         Some(LostDisk {
             node,
             loss,

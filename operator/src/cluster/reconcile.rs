@@ -203,7 +203,8 @@ async fn report_failure(clusters: &Api<ChronikCluster>, cluster: &ChronikCluster
 impl Reconciler<'_> {
     /// Updates the placement of the pods. This continues while a cluster is paused.
     async fn update_placement(&mut self) -> Result<(), ReconcileError> {
-        let (mut changes, mut unplaced) = placement::changes(&self.cluster, &self.names, &self.facts);
+        let (mut changes, mut unplaced) =
+            placement::changes(&self.cluster, &self.names, &self.members, &self.facts);
         // Clients reject a broker whose certificate lacks the address that it advertises.
         for (id, pool) in names::brokers(&self.cluster) {
             let pod = self.names.pod(&pool.name, id);

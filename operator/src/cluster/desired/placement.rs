@@ -18,7 +18,9 @@ use crate::cluster::names::{
     PEER_PORT, PEERS, RACK,
 };
 use crate::cluster::observed::facts::{Facts, PodFacts, recorded_disk};
-use crate::cluster::observed::racks;
+use crate::cluster::observed::members::Members;
+use crate::cluster::observed::next_pod::NextPod;
+use crate::cluster::observed::{displacement, racks};
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::{Listener, Pool};
 
@@ -82,6 +84,7 @@ pub struct Change {
 pub fn changes(
     cluster: &ChronikCluster,
     names: &Names,
+    members: &Members,
     facts: &Facts,
 ) -> (Vec<Change>, BTreeMap<i32, String>) {
     let mut changes = Vec::new();
@@ -98,6 +101,14 @@ pub fn changes(
             if !found.placed {
                 blocked.insert(broker, "its listeners no longer match those of the cluster".to_string());
             }
+            continue;
+        }
+
+        // Without a placement it does not start, and can still give the node back.
+        if let Some(other) =
+            displacement::displaces(&NextPod { cluster, names, facts, pool, broker }, members)
+        {
+            blocked.insert(broker, format!("broker {other} needs its node"));
             continue;
         }
 
@@ -280,7 +291,7 @@ mod tests {
         let names = Names::of(&cluster, "cluster.local");
         let mut facts = facts(&cluster);
         facts.services.insert("demo-outside-0".into(), service(Some(31234)));
-        let (found, blocked) = changes(&cluster, &names, &facts);
+        let (found, blocked) = changes(&cluster, &names, &Members::default(), &facts);
         assert_eq!(blocked, BTreeMap::new());
         let expected = BTreeMap::from([
             (
@@ -299,10 +310,10 @@ mod tests {
         // Annotations that are up to date are not written again. Once a disk is recorded, an empty one is not accepted.
         let annotations = facts.pods.get_mut("demo-main-0").unwrap().annotations_mut();
         annotations.extend(expected.into_iter().map(|(k, v)| (k.to_string(), v)));
-        assert_eq!(changes(&cluster, &names, &facts).0, []);
+        assert_eq!(changes(&cluster, &names, &Members::default(), &facts).0, []);
         let known = json!({"metadata": {"name": "data-demo-main-0", "annotations": {DISK_UUID: "d"}}});
         facts.claims.insert("data-demo-main-0".into(), serde_json::from_value(known).unwrap());
-        let (found, _) = changes(&cluster, &names, &facts);
+        let (found, _) = changes(&cluster, &names, &Members::default(), &facts);
         assert_eq!(found[0].annotations, BTreeMap::from([(BOOTSTRAP, "forbidden".to_string())]));
     }
 
@@ -313,13 +324,13 @@ mod tests {
         let names = Names::of(&cluster, "cluster.local");
         let mut facts = facts(&cluster);
         facts.services.insert("demo-outside-0".into(), service(None));
-        let (found, blocked) = changes(&cluster, &names, &facts);
+        let (found, blocked) = changes(&cluster, &names, &Members::default(), &facts);
         assert_eq!(found, []);
         assert!(blocked[&0].contains("no node port"), "{blocked:?}");
         facts.nodes.clear();
-        assert!(changes(&cluster, &names, &facts).1[&0].contains("node n1"));
+        assert!(changes(&cluster, &names, &Members::default(), &facts).1[&0].contains("node n1"));
         facts.pods.get_mut("demo-main-0").unwrap().spec.as_mut().unwrap().node_name = None;
-        assert_eq!(changes(&cluster, &names, &facts), (vec![], BTreeMap::new()));
+        assert_eq!(changes(&cluster, &names, &Members::default(), &facts), (vec![], BTreeMap::new()));
     }
 
     #[test]
@@ -328,13 +339,13 @@ mod tests {
         let names = Names::of(&cluster, "cluster.local");
         let mut facts = facts(&cluster);
         cluster.spec.listeners[0].port = 9192;
-        let (found, blocked) = changes(&cluster, &names, &facts);
+        let (found, blocked) = changes(&cluster, &names, &Members::default(), &facts);
         assert_eq!(found, []);
         assert!(blocked[&0].contains("no longer"), "{blocked:?}");
         // With an address, the pod keeps serving there until it is replaced.
         let annotations = facts.pods.get_mut("demo-main-0").unwrap().annotations_mut();
         annotations.insert(ADVERTISED.to_string(), "INTERNAL://a:9092".to_string());
-        assert_eq!(changes(&cluster, &names, &facts), (vec![], BTreeMap::new()));
+        assert_eq!(changes(&cluster, &names, &Members::default(), &facts), (vec![], BTreeMap::new()));
     }
 
     #[test]

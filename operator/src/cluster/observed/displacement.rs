@@ -2,10 +2,12 @@
 
 use k8s_openapi::api::core::v1::Node;
 
-use super::facts::{NotRunning, PodFacts};
+use super::facts::{NotRunning, PodFacts, recorded_disk};
+use super::members::Members;
 use super::next_pod::NextPod;
 use super::selectors::selects;
-use super::{nodes, successor};
+use super::{marks, nodes, successor};
+use crate::cluster::names;
 
 /// One broker for each node that has the pod's volumes and fits its pool. Empty if the pod is not unschedulable, or if the cause may
 /// be another one.
@@ -27,6 +29,32 @@ pub fn displaced_by(pod: &NextPod<'_>) -> Vec<i32> {
         }
     }
     others
+}
+
+/// The broker that cannot return to its records, because this one, which has yet to start on a new disk, has taken its node.
+/// A broker that leaves has to give way instead.
+pub fn displaces(pod: &NextPod<'_>, members: &Members) -> Option<i32> {
+    let NextPod { cluster, names, facts, pool, broker } = *pod;
+    if !marks::awaits_new_disk(cluster, names, facts, pool, broker) {
+        return None;
+    }
+    let others = names::brokers(cluster)
+        .into_iter()
+        .filter(|(id, _)| members.wanted.contains(id))
+        .map(|(broker, pool)| NextPod { pool, broker, ..*pod });
+    let mut with_records =
+        others.filter(|other| recorded_disk(names, facts, other.pool, other.broker).is_some());
+    with_records
+        .find(|other| other.has_local_volume() && displaced_by(other) == [broker])
+        .map(|other| other.broker)
+}
+
+/// The node on which a broker has got new volumes, but cannot start on them, because another broker has returned to it.
+pub fn taken_node(pod: &NextPod<'_>) -> Option<String> {
+    let NextPod { cluster, names, facts, pool, broker } = *pod;
+    let is_taken =
+        marks::awaits_new_disk(cluster, names, facts, pool, broker) && !displaced_by(pod).is_empty();
+    is_taken.then(|| nodes::of_volumes(names, facts, pool, broker))?
 }
 
 pub fn is_unschedulable(pod: &NextPod<'_>) -> bool {

@@ -110,6 +110,7 @@ impl LostDisk {
             Loss::NodeLost => "bring the node back".to_string(),
             Loss::Drained => format!("run `kubectl uncordon {}` before the node is deleted", self.node),
             Loss::Emptied => "mount the old disk".to_string(),
+            Loss::NodeTaken => "delete its claims and its pod".to_string(),
             Loss::HalfReplaced => "bind the old volumes again".to_string(),
         }
     }
@@ -131,7 +132,7 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostDisk) -> Result<(), Obst
     let is_unregistered = input.has_quorum && broker.has_disk && broker.member.is_none();
     let mut checks = Vec::new();
     // A replacement that has begun is past these checks, and its disk cannot be used any more.
-    if lost.loss != Loss::HalfReplaced {
+    if !matches!(lost.loss, Loss::HalfReplaced | Loss::NodeTaken) {
         if !is_unregistered && !broker.is_disposable {
             checks.push(check_time(input, lost));
         }

@@ -162,17 +162,20 @@ fn evict(input: &Input<'_>, broker: &Broker) -> Option<Decision> {
     free_node(input, broker, OperationKind::ScaleDown, Cause::Evicted).filter(|_| is_safe)
 }
 
-/// Stops a new broker that cannot join, because it is on the node of a broker that the quorum needs.
+/// Stops a broker without records that has not joined, because it is on the node of one that the cluster needs.
 pub fn evict_joining(input: &Input<'_>) -> Decision {
-    let mut stuck = input.brokers.iter().filter(|b| b.joining && !b.is_ready());
-    stuck
-        .find_map(|broker| free_node(input, broker, OperationKind::ScaleUp, Cause::Broken))
-        .unwrap_or(Decision::Nothing)
+    let mut stuck = input.brokers.iter().filter(|b| (b.joining || b.awaits_new_disk) && !b.is_ready());
+    let evicted = stuck.find_map(|broker| {
+        let kind = if broker.joining { OperationKind::ScaleUp } else { OperationKind::ReplaceDisk };
+        free_node(input, broker, kind, Cause::Broken)
+    });
+    evicted.unwrap_or(Decision::Nothing)
 }
 
 fn free_node(input: &Input<'_>, broker: &Broker, kind: OperationKind, cause: Cause) -> Option<Decision> {
-    let is_displaced = |b: &&Broker| !b.leaving && !b.joining && b.displaced_by.contains(&broker.id);
-    let displaced = input.brokers.iter().find(is_displaced)?;
+    // Two brokers with new disks would take the node from each other in turn.
+    let has_priority = |b: &Broker| !b.leaving && !b.joining && (b.has_disk || !broker.awaits_new_disk);
+    let displaced = input.brokers.iter().find(|b| has_priority(b) && b.displaced_by.contains(&broker.id))?;
     let pod = broker.pod.as_ref().filter(|pod| !pod.terminating && broker.at_risk.is_none())?;
     (input.now.duration_since(pod.created?) >= EVICT_AFTER).then(|| {
         Decision::Delete(Delete {

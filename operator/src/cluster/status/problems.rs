@@ -156,13 +156,15 @@ fn pod_problems(input: &Input<'_>, pool: &Pool, id: i32) -> Vec<Problem> {
     problems
 }
 
-/// Whether the disk of a broker is drained, emptied or half replaced, rather than lost with its node.
+/// Whether the disk of a broker is drained, emptied, half replaced or out of reach, rather than lost with its node.
 fn has_unusable_disk(input: &Input<'_>, id: i32) -> bool {
     let Input { names, facts, .. } = *input;
     names::brokers(input.cluster).remove(&id).is_some_and(|pool| {
         let node = disposable::drained_node(names, facts, pool, id)
             .or(disposable::emptied_node(names, facts, pool, id));
+        let pod = NextPod { cluster: input.cluster, names, facts, pool, broker: id };
         marks::is_half_replaced(names, facts, pool, id)
+            || displacement::taken_node(&pod).is_some()
             || (node.is_some() && nodes::lost(names, facts, pool, id).is_none())
     })
 }
