@@ -25,6 +25,8 @@ use crate::crd::cluster::{BrokerStatus, Operation, OperationKind, Pool, Step};
 const GROWTH_MAX: SignedDuration = SignedDuration::from_mins(5);
 /// How long a running sidecar may be unready, or a new pod without its claims or its seccomp profile, until a user has to look at it.
 const SETTLING_MAX: SignedDuration = SignedDuration::from_mins(1);
+/// The StatefulSet controller creates the claims of a pod within this time.
+const CREATED_TOGETHER: SignedDuration = SignedDuration::from_secs(5);
 
 /// One problem, for the conditions Ready and Degraded.
 pub struct Problem {
@@ -400,6 +402,11 @@ fn why_not_running(input: &Input<'_>, id: i32, pod: &PodFacts) -> Option<Problem
         })
     };
 
+    if let NotRunning::Unschedulable(_) = not_running
+        && let Some(why) = why_claims_differ(input, id)
+    {
+        return Some(Problem::severe("VolumePending", format!("{name}: {why}")));
+    }
     match not_running {
         NotRunning::Image(why) => Some(Problem::severe("ImagePull", format!("{name}: {why}"))),
         NotRunning::Failing(why) if awaits_seccomp_profile(input, pod, why) => None,
@@ -417,6 +424,31 @@ fn why_not_running(input: &Input<'_>, id: i32, pod: &PodFacts) -> Option<Problem
         })),
         NotRunning::Waiting(_) => volume(),
     }
+}
+
+/// Why a broker cannot be scheduled of whose claims only one has a volume. That one keeps it from all other nodes.
+fn why_claims_differ(input: &Input<'_>, id: i32) -> Option<String> {
+    let pool = names::brokers(input.cluster).remove(&id)?;
+    let node = nodes::of_volumes(input.names, input.facts, pool, id)?;
+    let claims = input.names.claims(pool, id);
+    let is_unbound = |name: &&String| {
+        input.facts.claims.get(*name).is_some_and(|claim| nodes::volume_name(claim).is_none())
+    };
+    let unbound = claims.iter().find(is_unbound)?;
+
+    // Claims that were created together get their volumes one after the other.
+    let created = || {
+        claims
+            .iter()
+            .filter_map(|name| Some(input.facts.claims.get(name)?.metadata.creation_timestamp.as_ref()?.0))
+    };
+    if created().max()?.duration_since(created().min()?) < CREATED_TOGETHER {
+        return None;
+    }
+    Some(format!(
+        "PersistentVolumeClaim {unbound} has no volume, but its other claim has one on node {node}. Bind its old volume \
+         again or, if the other brokers have its records, delete both claims and the pod"
+    ))
 }
 
 /// The scheduler may learn of a new pod before its claims.
