@@ -184,6 +184,10 @@ impl Mix {
         let is_drawn = |fault: &&Fault| match fault {
             Fault::FailingStore => has_tier && one_in(2),
             Fault::MissingStoreUrl if !has_tier => false,
+            // It is left out beside unclean elections, and balancing is rare. The two have to meet in 1,000 seeds.
+            Fault::LostWalFile if mix.features.contains(&Feature::Balancing) => {
+                one_in(2) && mix.features.iter().all(|feature| feature.can_meet(**fault))
+            }
             fault => one_in(4) && mix.features.iter().all(|feature| feature.can_meet(**fault)),
         };
         while mix.faults.is_empty() {
