@@ -226,7 +226,7 @@ impl<'a> Actor<'a> {
 }
 
 /// The wait after a step has failed. A policy that forbids the step needs a person. Repeating a decommission that the brokers have refused is of no use.
-fn after_failure(decision: &Decision, operation: &Operation, e: &anyhow::Error) -> Decision {
+pub fn after_failure(decision: &Decision, operation: &Operation, e: &anyhow::Error) -> Decision {
     if let Decision::Act(Action::Begin(Maintenance::Decommission), _) = decision
         && let Some(AdminError::Refused { path, status, text }) = e.downcast_ref::<AdminError>()
         && *status == StatusCode::CONFLICT

@@ -1,7 +1,9 @@
 //! Brokers for the tests of the planner.
 
 mod disposable;
+mod histories;
 mod operations;
+mod planted;
 mod properties;
 mod roll;
 mod shared_nodes;

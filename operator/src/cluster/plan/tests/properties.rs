@@ -1,172 +1,261 @@
-//! Random histories of changes and faults. [`World`] rejects harmful steps, and each history has to end as its spec says.
+//! Random histories of changes and faults. [`World`] rejects harmful steps. Once the events stop, the cluster has to become ready,
+//! or to name what a person must do.
+
+use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner, contextualize_config};
 
-use super::world::{BROKERS_MAX, Snapshot, World};
+use super::world::{BROKERS_MAX, Bug, Denied, Harm, Help, Kind, Setup, Snapshot, World, ZONES};
 use super::*;
 
+/// Nodes are named by their broker.
 #[derive(Clone, Copy, Debug)]
-enum Event {
-    /// An operator that is killed does not write its status.
-    Reconcile {
-        is_killed: bool,
-    },
+pub enum Event {
+    /// Everybody takes so many steps.
+    Run(usize),
+    Reconcile,
     AdvancePod(usize),
-    AdvanceReplicas(usize),
+    Wait {
+        minutes: i64,
+    },
+
     Scale(usize),
-    NewImage,
-    AddNode,
-    Crash(usize),
-    LoseNode(usize),
-    NodeReturns(usize),
-    /// If the disruption budget allows it.
-    Evict(usize),
+    ChangeSettings,
+    ChangeSize,
+    SelectLabel(bool),
+    RequestRestart {
+        id: usize,
+        force: bool,
+    },
+
+    Cordon(usize),
+    Uncordon(usize),
+    /// A cordon, and an eviction if the disruption budget allows it.
+    Drain(usize),
     /// A drain that ignores the budget.
-    ForceEviction(usize),
+    ForceDrain(usize),
+    AddNode {
+        zone: usize,
+    },
+    DeleteNode(usize),
+    NodesReturn,
     EmptyDisk(usize),
+
+    Crash(usize),
+    FallBehind(usize),
+    DeletePod(usize),
+    DeleteClaim(usize, Kind),
+    DeleteClaimsAndPod(usize, &'static [Kind]),
+    CreateUnreplicatedTopic(usize),
+    Deny(Option<Denied>),
+    KillOperator {
+        after_writes: usize,
+    },
+    StartOperator,
     LeaseExpires,
     PersonTakesLease,
 }
 
-fn event() -> impl Strategy<Value = Event> {
-    let broker = || 0..BROKERS_MAX;
+/// Two events for the same broker are more telling than two for different ones.
+fn broker() -> impl Strategy<Value = usize> {
+    prop_oneof![Just(0), 0..BROKERS_MAX]
+}
+
+/// The events that change which brokers run.
+fn basic_event() -> impl Strategy<Value = Event> {
     prop_oneof![
-        60 => proptest::bool::weighted(0.2).prop_map(|is_killed| Event::Reconcile { is_killed }),
-        80 => broker().prop_map(Event::AdvancePod),
-        60 => broker().prop_map(Event::AdvanceReplicas),
-        3 => (3..=BROKERS_MAX).prop_map(Event::Scale),
-        3 => Just(Event::NewImage),
-        1 => Just(Event::AddNode),
-        4 => broker().prop_map(Event::Crash),
-        3 => broker().prop_map(Event::LoseNode),
-        2 => broker().prop_map(Event::NodeReturns),
-        10 => broker().prop_map(Event::Evict),
-        1 => broker().prop_map(Event::ForceEviction),
+        40 => (1..12usize).prop_map(Event::Run),
+        6 => Just(Event::Reconcile),
+        8 => broker().prop_map(Event::AdvancePod),
+        3 => Just(Event::Wait { minutes: 11 }),
+        5 => (3..=BROKERS_MAX).prop_map(Event::Scale),
+        5 => Just(Event::ChangeSettings),
+        5 => broker().prop_map(Event::Drain),
+        2 => broker().prop_map(Event::ForceDrain),
+        6 => (0..ZONES).prop_map(|zone| Event::AddNode { zone }),
+        4 => broker().prop_map(Event::DeleteNode),
+        1 => Just(Event::NodesReturn),
+        3 => broker().prop_map(Event::Crash),
+    ]
+}
+
+fn event() -> impl Strategy<Value = Event> {
+    let denied = [Denied::ClaimDeletions, Denied::WalDeletions, Denied::PodDeletions, Denied::PodCreations];
+    let kinds: [&'static [Kind]; 3] = [&[Kind::Data, Kind::Wal], &[Kind::Data], &[Kind::Wal]];
+    prop_oneof![
+        88 => basic_event(),
+        3 => broker().prop_map(Event::FallBehind),
+        1 => Just(Event::ChangeSize),
+        2 => any::<bool>().prop_map(Event::SelectLabel),
+        2 => (broker(), any::<bool>()).prop_map(|(id, force)| Event::RequestRestart { id, force }),
+        3 => broker().prop_map(Event::Cordon),
+        4 => broker().prop_map(Event::Uncordon),
         1 => broker().prop_map(Event::EmptyDisk),
-        4 => Just(Event::LeaseExpires),
+        2 => broker().prop_map(Event::DeletePod),
+        1 => broker().prop_map(|id| Event::DeleteClaim(id, Kind::Data)),
+        2 => (broker(), proptest::sample::select(kinds.to_vec())).prop_map(|(id, kinds)| Event::DeleteClaimsAndPod(id, kinds)),
+        1 => broker().prop_map(Event::CreateUnreplicatedTopic),
+        3 => proptest::option::weighted(0.7, proptest::sample::select(denied.to_vec())).prop_map(Event::Deny),
+        4 => (0..6usize).prop_map(|after_writes| Event::KillOperator { after_writes }),
+        6 => Just(Event::StartOperator),
+        1 => Just(Event::LeaseExpires),
         1 => Just(Event::PersonTakesLease),
     ]
 }
 
-/// A planted bug hides a fact from the planner, which has the effect of removing its check.
-type Bug = fn(&mut Broker, &mut Lease);
-
-struct History {
-    world: World,
-    last: Option<Operation>,
-    bug: Bug,
+fn setup() -> impl Strategy<Value = Setup> {
+    (3..=BROKERS_MAX, any::<[bool; 4]>()).prop_map(
+        |(replicas, [is_disposable, is_static, has_wal, is_spread])| Setup {
+            replicas,
+            is_disposable,
+            is_static,
+            has_wal,
+            is_spread,
+        },
+    )
 }
 
-impl History {
-    fn apply(&mut self, event: Event) -> Result<(), String> {
-        let world = &mut self.world;
-        match event {
-            Event::Reconcile { is_killed } => return self.reconcile(is_killed),
-            Event::AdvancePod(id) => world.advance_pod(id),
-            Event::AdvanceReplicas(id) => world.advance_replicas(id),
-            Event::Scale(replicas) => world.replicas = replicas,
-            Event::NewImage => world.version += 1,
-            Event::AddNode => world.nodes += 1,
-            Event::Crash(id) => world.crash(id),
-            Event::LoseNode(id) => world.set_lost(id, true),
-            Event::NodeReturns(id) => world.set_lost(id, false),
-            Event::Evict(id) => return self.evict(id),
-            Event::ForceEviction(id) => world.take_disk(id, Loss::Drained),
-            Event::EmptyDisk(id) => world.take_disk(id, Loss::Emptied),
-            Event::LeaseExpires => world.lease = Lease::Free,
-            Event::PersonTakesLease => world.lease = Lease::Taken("person".into()),
+pub fn apply(world: &mut World, event: Event) -> Result<(), Harm> {
+    match event {
+        Event::Run(rounds) => return (0..rounds).try_for_each(|_| world.run_round()),
+        Event::Reconcile => return world.reconcile(),
+        Event::AdvancePod(id) => world.advance_pod(id),
+        Event::Wait { minutes } => world.now += SignedDuration::from_mins(minutes),
+        Event::Scale(replicas) => world.pool().replicas = replicas as i32,
+        Event::ChangeSettings => world.version += 1,
+        Event::ChangeSize => world.set_size(2),
+        Event::SelectLabel(selects) => world.select_label(selects),
+        Event::RequestRestart { id, force } => world.request_restart(id, force),
+        Event::Cordon(id) => world.set_cordoned(id, true),
+        Event::Uncordon(id) => world.set_cordoned(id, false),
+        Event::Drain(id) => {
+            world.set_cordoned(id, true);
+            // The manual asks for drains only while the operator runs.
+            if world.operator.writes_left.is_none() {
+                world.reconcile()?;
+                if world.operator.is_disruptable {
+                    return world.evict(id);
+                }
+            }
         }
-        Ok(())
+        Event::ForceDrain(id) => {
+            world.set_cordoned(id, true);
+            world.delete_pod(id);
+        }
+        Event::AddNode { zone } => world.kubernetes.add_node(zone),
+        Event::DeleteNode(id) => world.delete_node(id),
+        Event::NodesReturn => _ = world.return_nodes(),
+        Event::EmptyDisk(id) => world.empty_disk(id),
+        Event::Crash(id) => world.crash(id),
+        Event::FallBehind(id) => world.brokers.fall_behind(id),
+        Event::DeletePod(id) => world.delete_pod(id),
+        Event::DeleteClaim(id, kind) => world.kubernetes.delete_claim(id, kind),
+        Event::DeleteClaimsAndPod(id, kinds) => world.delete_claims_and_pod(id, kinds),
+        Event::CreateUnreplicatedTopic(id) => world.brokers.create_unreplicated_topic(id),
+        Event::Deny(denied) => world.kubernetes.denied = denied,
+        Event::KillOperator { after_writes } => world.operator.writes_left = Some(after_writes),
+        Event::StartOperator => world.operator.writes_left = None,
+        Event::LeaseExpires => world.lease = Lease::Free,
+        Event::PersonTakesLease => world.lease = Lease::Taken("person".into()),
+    }
+    Ok(())
+}
+
+/// Runs without further events, and lets all deadlines pass. Returns the reasons for which the cluster was `Degraded` before those.
+fn wait(world: &mut World) -> Result<BTreeSet<String>, Harm> {
+    let reasons = world.run_until_still()?;
+    for minutes in [2, 11, 61] {
+        if !world.is_settled() {
+            world.now += SignedDuration::from_mins(minutes);
+            world.run_until_still()?;
+        }
+    }
+    Ok(reasons)
+}
+
+/// After the last event, nobody but a person who follows the status helps.
+fn finish(world: &mut World) -> Result<(), Harm> {
+    (world.operator.writes_left, world.lease) = (None, Lease::Free);
+    // The first reconciliations still show what the events have done.
+    let was_disturbed = world.is_shrinking() || world.kubernetes.denied.is_some();
+    (0..2).try_for_each(|_| world.run_round())?;
+    let first = world.condition("Degraded").map(|degraded| degraded.reason.clone());
+
+    let mut alarms = wait(world)?;
+    if world.is_settled() {
+        // The others describe the present, or come from the passing of time.
+        let is_expected =
+            |reason: &String| ["ProducersRejected", "VolumeCannotGrow", "Stalled"].contains(&&**reason);
+        alarms.retain(|reason| !was_disturbed && Some(reason) != first.as_ref() && !is_expected(reason));
+        return if alarms.is_empty() { Ok(()) } else { Err(format!("Degraded without need: {alarms:?}")) };
     }
 
-    /// The brokers as the planner sees them, and its decision.
-    fn plan(&self) -> (Vec<Broker>, Decision) {
-        let (mut brokers, mut lease) = (self.world.brokers(), self.world.lease.clone());
-        brokers.iter_mut().for_each(|broker| (self.bug)(broker, &mut lease));
-        let (now, last, spread) = (self.world.now, self.last.as_ref(), Some(Ok(self.world.spread())));
-        let under_min_isr = self.world.under_min_isr();
-        let usual = input(&brokers, &ConfigVerdict::Valid);
-        let decision = decide(&Input { now, last, lease, spread, under_min_isr, ..usual });
-        (brokers, decision)
-    }
-
-    fn evict(&mut self, id: usize) -> Result<(), String> {
-        if !self.world.is_disposable {
+    for _ in 0..20 {
+        if world.waits_for_leaving_broker() {
+            return Err("waits for the node of a leaving broker".to_string());
+        }
+        match world.follow_advice() {
+            Help::Given => _ = wait(world)?,
+            Help::Disaster => return Ok(()),
+            Help::NoRemedy => break,
+        }
+        if world.is_settled() {
             return Ok(());
         }
-        let (brokers, decision) = self.plan();
-        if disruptable(&brokers, &decision, Unavoidable::Proceed) { self.world.evict(id) } else { Ok(()) }
     }
+    Err(format!("names no remedy: {:?}", world.condition("Degraded").map(|degraded| &degraded.message)))
+}
 
-    fn reconcile(&mut self, is_killed: bool) -> Result<(), String> {
-        self.world.now += SignedDuration::from_mins(3);
-        let (_, decision) = self.plan();
-        if !is_killed {
-            self.last = decision.operation().cloned();
-        }
-        self.world.carry_out(&decision, is_killed)
-    }
-
-    /// Runs without further faults. Returns whether everything has come to its end.
-    fn settle(&mut self) -> Result<bool, String> {
-        for _ in 0..150 {
-            self.reconcile(false)?;
-            if self.last.is_none() && self.world.is_settled() {
-                return Ok(true);
-            }
-            for id in 0..BROKERS_MAX {
-                self.world.advance_pod(id);
-                self.world.advance_replicas(id);
-            }
-        }
-        Ok(false)
-    }
-
-    fn run(&mut self, events: Vec<Event>) -> Result<(), String> {
-        events.into_iter().chain([Event::LeaseExpires]).try_for_each(|event| self.apply(event))?;
-        // Without enough nodes, the user takes the new brokers back.
-        if !self.settle()? && self.world.lacks_nodes() {
-            self.world.replicas = 3;
-        }
-        // The only reasons for an endless wait: records that are nowhere but on lost nodes, and drained disks that are needed.
-        let needs_disks = |world: &World| {
-            world.has_offline_partitions() || (world.is_disposable && world.under_min_isr() > 0)
-        };
-        if !self.settle()? && self.last.is_some() && needs_disks(&self.world) {
-            (0..BROKERS_MAX).for_each(|id| self.world.set_lost(id, false));
-        }
-        if self.settle()? { Ok(()) } else { Err(format!("never ends: {:?} in {:?}", self.last, self.world)) }
-    }
+pub fn run(setup: Setup, bug: Bug, events: &[Event]) -> Result<World, Harm> {
+    let mut world = World::new(setup);
+    world.operator.bug = bug;
+    events.iter().try_for_each(|event| apply(&mut world, *event))?;
+    finish(&mut world)?;
+    Ok(world)
 }
 
 /// The different states that a random history passes through.
 pub fn snapshots() -> impl Strategy<Value = Vec<Snapshot>> {
-    (3..=BROKERS_MAX, proptest::collection::vec(event(), 0..300)).prop_map(|(replicas, events)| {
-        let mut history = History { world: World::new(replicas), last: None, bug: |_, _| () };
-        let mut snapshots = vec![history.world.snapshot()];
+    (setup(), proptest::collection::vec(basic_event(), 0..30)).prop_map(|(setup, events)| {
+        let mut world = World::new(setup);
+        let mut snapshots = vec![world.snapshot()];
         for event in events {
-            history.apply(event).unwrap();
-            snapshots.push(history.world.snapshot());
+            let (event, times) =
+                if let Event::Run(rounds) = event { (Event::Run(1), rounds) } else { (event, 1) };
+            for _ in 0..times {
+                apply(&mut world, event).unwrap();
+                snapshots.push(world.snapshot());
+            }
         }
         snapshots.dedup();
         snapshots
     })
 }
 
+/// Which histories a search tries.
+#[derive(Clone, Copy)]
+pub struct Aim {
+    pub setup: fn(Setup) -> Setup,
+    pub has: fn(&Event) -> bool,
+}
+
+impl Aim {
+    pub const ANYTHING: Aim = Aim { setup: |setup| setup, has: |_| true };
+}
+
 /// The first failure that mentions `harm`.
-fn search(harm: &str, bug: Bug, is_disposable: bool, cases: u32, max_shrink_iters: u32) -> Option<String> {
-    let config = Config { cases, max_shrink_iters, failure_persistence: None, ..Config::default() };
-    let histories = (3..=BROKERS_MAX, proptest::collection::vec(event(), 0..300));
-    let result = TestRunner::new(config).run(&histories, |(replicas, events)| {
-        let mut world = World::new(replicas);
-        world.is_disposable = is_disposable;
-        match (History { world, last: None, bug }).run(events) {
-            // A planted bug may do other harm first.
-            Err(failure) if failure.contains(harm) => Err(TestCaseError::fail(failure)),
-            _ => Ok(()),
-        }
-    });
+pub fn search(harm: &str, bug: Bug, aim: Aim, config: Config) -> Option<String> {
+    let histories =
+        (setup().prop_map(aim.setup), proptest::collection::vec(event().prop_filter("aim", aim.has), 0..30));
+    let result = TestRunner::new(Config { failure_persistence: None, max_local_rejects: u32::MAX, ..config })
+        .run(&histories, |(setup, events)| {
+            match run(setup, bug, &events) {
+                // A planted bug may do other harm first.
+                Err(failure) if failure.contains(harm) => Err(TestCaseError::fail(failure)),
+                _ => Ok(()),
+            }
+        });
     result.err().map(|failure| failure.to_string().split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
@@ -174,57 +263,9 @@ fn search(harm: &str, bug: Bug, is_disposable: bool, cases: u32, max_shrink_iter
 fn no_step_does_harm_and_every_operation_ends() {
     const ANY_HARM: &str = "";
     // Unlike the macro `proptest!`, a `TestRunner` does not read `PROPTEST_CASES`.
-    let cases = contextualize_config(Config::with_cases(chronik_rig::level::cases(1000))).cases;
-    for is_disposable in [false, true] {
-        assert_eq!(search(ANY_HARM, |_, _| (), is_disposable, cases, 2000), None);
-    }
-}
-
-#[test]
-fn planted_bugs_are_caught() {
-    fn pretend_done(broker: &mut Broker) {
-        broker.progress = Some(Ok(Progress { done: true, ..Progress::default() }));
-    }
-    let bugs: [(&str, Bug); 9] = [
-        ("restarted while a pod waits for a node", |b, _| {
-            if b.joining {
-                b.pod.get_or_insert_with(|| pod(b.id, "new")).node = Some(String::new());
-            }
-        }),
-        ("never ends", |b, _| b.displaced_by.clear()),
-        ("below min ISR", |b, _| {
-            if !b.is_decommissioning() {
-                b.pre_restart = Some(Ok(safe()));
-                pretend_done(b);
-            }
-        }),
-        ("two brokers down", |b, _| {
-            if b.pod.is_none() && !b.leaving && b.is_draining() {
-                (b.joining, b.pod) = (true, Some(PodFacts { ready: false, ..pod(b.id, "new") }));
-            }
-        }),
-        ("retired with replicas", |b, _| {
-            if !b.retired {
-                pretend_done(b);
-            }
-        }),
-        ("a claim deleted under a live pod", |b, _| b.pod = b.pod.take().filter(|_| !b.retired)),
-        ("records lost", |b, _| b.disk_loss = Some(Ok(safe()))),
-        ("without the lease", |_, lease| {
-            if matches!(lease, Lease::Taken(_)) {
-                *lease = Lease::Ours(1);
-            }
-        }),
-        ("never ends", |b, _| b.claims.iter_mut().for_each(|claim| claim.replaced_with.clear())),
-    ];
-    for (harm, bug) in bugs {
-        // The search ends at the first failure, which for some bugs takes hundreds of histories.
-        assert!(search(harm, bug, false, 20_000, 0).is_some(), "{harm}");
-    }
-}
-
-#[test]
-fn a_drained_disk_that_counts_as_lost_is_caught() {
-    let bug: Bug = |b, _| b.lost.iter_mut().for_each(|lost| lost.loss = Loss::NodeLost);
-    assert!(search("a drained disk given up below min ISR", bug, true, 20_000, 0).is_some());
+    let config = contextualize_config(Config {
+        max_shrink_iters: 2000,
+        ..Config::with_cases(chronik_rig::level::cases(1000))
+    });
+    assert_eq!(search(ANY_HARM, Bug::default(), Aim::ANYTHING, config), None);
 }

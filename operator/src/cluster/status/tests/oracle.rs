@@ -7,9 +7,6 @@ use super::*;
 use crate::broker::admin::{PartitionCounts, PartitionReason, SafetyCheck};
 use crate::cluster::plan::tests::{MIN_IN_SYNC, Snapshot, snapshots};
 
-/// The brokers with the lowest ids vote.
-const VOTERS: usize = 3;
-
 /// What Kubernetes adds to a snapshot.
 #[derive(Clone, Debug)]
 struct Pods {
@@ -24,7 +21,8 @@ fn pods() -> impl Strategy<Value = Pods> {
 }
 
 fn has_quorum(world: &Snapshot, without: Option<usize>) -> bool {
-    (0..VOTERS).filter(|id| world.running[*id] && Some(*id) != without).count() * 2 > VOTERS
+    world.voters.iter().filter(|id| world.running[**id] && Some(**id) != without).count() * 2
+        > world.voters.len()
 }
 
 fn takes_records(world: &Snapshot, without: Option<usize>) -> bool {
@@ -40,7 +38,7 @@ fn metadata(world: &Snapshot) -> admin::Cluster {
     let broker = |&id: &usize| ClusterBroker {
         id: id as i32,
         fenced: is_current && !world.running[id],
-        voter: id < VOTERS,
+        voter: world.voters.contains(&id),
         ..ClusterBroker::default()
     };
     let count = |is_counted: fn(usize, usize) -> bool| {

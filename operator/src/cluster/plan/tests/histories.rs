@@ -1,0 +1,132 @@
+//! Histories that have gone wrong, with what has to come of each.
+
+use super::properties::Event::*;
+use super::properties::{Event, apply, run};
+use super::world::{Bug, Denied, Kind, Setup, World};
+
+const CLOUD: Setup =
+    Setup { replicas: 3, is_disposable: true, is_static: false, has_wal: false, is_spread: false };
+
+/// The world when nothing changes any more, before a person has helped. With that help, it has to become ready.
+fn after(setup: Setup, events: &[Event]) -> World {
+    run(setup, Bug::default(), events).unwrap();
+    let mut world = World::new(setup);
+    events.iter().try_for_each(|event| apply(&mut world, *event)).unwrap();
+    for event in [Run(30), Wait { minutes: 2 }, Run(30)] {
+        apply(&mut world, event).unwrap();
+    }
+    world
+}
+
+fn assert_degraded(world: &World, reason: &str, words: &[&str]) {
+    let degraded = world.condition("Degraded").expect("it is not Degraded");
+    assert!(
+        degraded.reason == reason && words.iter().all(|words| degraded.message.contains(words)),
+        "{degraded:?}"
+    );
+}
+
+fn has_its_first_disk(world: &World, id: usize) -> bool {
+    let disk = |world: &World| world.kubernetes.volume(id, Kind::Data).and_then(|volume| volume.disk);
+    disk(world) == disk(&World::new(world.kubernetes.setup))
+}
+
+#[test]
+fn a_change_waits_for_a_cordoned_node_and_a_forced_restart_keeps_its_disk() {
+    let world = after(CLOUD, &[Cordon(0), ChangeSettings]);
+    assert_degraded(&world, "RestartBlocked", &["kubectl uncordon"]);
+    assert_eq!(world.snapshot().running, [true; 3]);
+
+    let world = after(CLOUD, &[Cordon(0), AddNode { zone: 0 }, RequestRestart { id: 0, force: true }]);
+    assert_degraded(&world, "Unschedulable", &["kubectl uncordon"]);
+    assert!(has_its_first_disk(&world, 0));
+}
+
+#[test]
+fn a_failed_replacement_deletes_no_claim_later() {
+    let failed = [Deny(Some(Denied::ClaimDeletions)), ForceDrain(0), Run(9), Uncordon(0), Deny(None), Run(9)];
+    let events = [&failed[..], &[CreateUnreplicatedTopic(0), DeleteClaimsAndPod(0, &[Kind::Wal])]].concat();
+    assert!(has_its_first_disk(&after(Setup { has_wal: true, ..CLOUD }, &events), 0));
+}
+
+#[test]
+fn a_replacement_is_completed_wherever_the_operator_is_killed() {
+    for after_writes in 0..8 {
+        let events = [
+            AddNode { zone: 0 },
+            ForceDrain(0),
+            KillOperator { after_writes },
+            Run(9),
+            Uncordon(0),
+            StartOperator,
+        ];
+        assert!(after(Setup { has_wal: true, ..CLOUD }, &events).is_settled(), "{after_writes}");
+    }
+}
+
+#[test]
+fn a_new_disk_waits_for_a_node_in_its_zone() {
+    let spread = Setup { is_spread: true, ..CLOUD };
+    // Broker 0 has the newest node, which is in zone 2.
+    let lost = [AddNode { zone: 1 }, DeleteNode(0), Run(20)];
+    assert_eq!(after(spread, &lost).snapshot().running, [false, true, true]);
+    assert!(after(spread, &[&lost[..], &[AddNode { zone: 2 }]].concat()).is_settled());
+}
+
+#[test]
+fn a_drained_disk_stays_until_a_static_volume_is_free() {
+    let setup = Setup { is_static: true, ..CLOUD };
+    let world = after(setup, &[Drain(0)]);
+    assert_degraded(&world, "ReplacementBlocked", &["add a node", "kubectl uncordon"]);
+    assert!(has_its_first_disk(&world, 0));
+    assert!(after(setup, &[Drain(0), Run(9), AddNode { zone: 0 }]).is_settled());
+}
+
+#[test]
+fn a_second_loss_is_a_lost_quorum_and_an_uncordon_ends_it() {
+    let both = [Drain(0), Run(9), DeleteNode(0), ForceDrain(1), Run(9)];
+    assert_degraded(
+        &after(CLOUD, &both),
+        "ReplacementBlocked",
+        &["kubectl uncordon", "kubectl chronik recover"],
+    );
+
+    // The broker without records is the first to get that node.
+    let world = after(CLOUD, &[&both[..], &[Uncordon(1)]].concat());
+    assert_eq!(world.snapshot().running, [false, true, true]);
+    assert!(has_its_first_disk(&world, 1));
+}
+
+#[test]
+fn a_scale_down_frees_the_node_that_a_new_disk_needs() {
+    assert!(after(Setup { replicas: 4, ..CLOUD }, &[Drain(0), Run(9), Scale(3)]).is_settled());
+}
+
+#[test]
+fn a_claim_does_not_wait_for_a_node_that_is_gone() {
+    let selected = [Drain(0), Run(9), AddNode { zone: 0 }, AdvancePod(0)];
+    assert!(after(CLOUD, &[&selected[..], &[DeleteNode(0), AddNode { zone: 0 }]].concat()).is_settled());
+}
+
+#[test]
+fn a_waiting_broker_costs_the_same_in_a_large_kubernetes() {
+    let most_reads = |nodes: usize| {
+        let mut world = World::new(Setup { is_static: true, ..CLOUD });
+        world.add_nodes_of_others(nodes, 5);
+        apply(&mut world, Drain(0)).unwrap();
+        let reads: Vec<(usize, usize)> =
+            (0..60).map(|_| world.run_round().map(|()| world.operator.reads).unwrap()).collect();
+        assert_degraded(&world, "ReplacementBlocked", &["add a node"]);
+
+        // It is the last of both lists.
+        apply(&mut world, AddNode { zone: 0 }).unwrap();
+        apply(&mut world, Run(120)).unwrap();
+        assert!(world.is_settled());
+        (
+            reads.iter().map(|(requests, _)| *requests).max().unwrap(),
+            reads.iter().map(|(_, objects)| *objects).max().unwrap(),
+        )
+    };
+    let ((few_requests, _), (requests, objects)) = (most_reads(50), most_reads(5000));
+    assert!(requests <= few_requests && objects < 1300, "{requests} requests for {objects} objects");
+}
