@@ -4,11 +4,13 @@ mod admission;
 mod adoption;
 mod conditions;
 mod deletion;
+mod disks;
 mod disturbances;
 mod fields;
 mod growth;
 mod hygiene;
 mod install;
+mod large_kubernetes;
 mod lockdown;
 mod mending;
 mod node_pools;
@@ -83,7 +85,7 @@ macro_rules! scenario {
 const SHORT: usize = 11;
 
 /// All scenarios, in the order in which they run. Those that start further nodes come late.
-pub const ALL: [Scenario; 28] = [
+pub const ALL: [Scenario; 30] = [
     scenario!(install, "both charts by helm; clients inside and outside; helm test"),
     scenario!(profiles, "WAL profiles of topics and clusters change live; another cluster notices nothing"),
     scenario!(disturbances, "restarts, a killed pod, a killed node, a killed operator, under load"),
@@ -115,12 +117,14 @@ pub const ALL: [Scenario; 28] = [
         "rewritten images, injected containers, several quotas, and a volume that cannot be mounted"
     ),
     scenario!(node_pools, "all nodes are replaced under load, in three ways; no last copy is deleted"),
+    scenario!(disks, "cordons, denied deletions, late nodes and a scale-down meet disposable disks"),
     scenario!(quickstart, "the one command, with a stand-in for kind; a client through forwarded ports"),
     scenario!(
         release,
         "helm upgrade from the previous release by the manual, under load; a wrong DNS domain heals"
     ),
     scenario!(upgrade, "from older charts, operator and broker; nothing restarts unasked"),
+    scenario!(large_kubernetes, "the operator's memory and requests beside 5,000 nodes and 25,000 volumes"),
 ];
 
 /// What became of a scenario.

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::Figures;
 use super::traffic::Traffic;
-use crate::stage::api::{condition, items, text};
+use crate::stage::api::text;
 use crate::stage::cluster::{Cluster, LIMIT};
 use crate::stage::wait::until;
 use crate::stage::{Stage, kafka, manifest, nodes};
@@ -24,6 +24,7 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
     let pool = &mut three["spec"]["pools"][0];
     pool["replicas"] = json!(3);
     pool["storage"] = json!({"storageClassName": CLASS, "size": "10Gi", "disposable": true});
+    replace_class(stage, &manifest::storage_class(CLASS)).await?;
     for node in BLUE {
         add_node(stage, node).await?;
     }
@@ -52,14 +53,14 @@ async fn replace_nodes(cluster: Cluster<'_>, traffic: &mut Traffic<'_>) -> Resul
     for (old, new) in BLUE.into_iter().zip(GREEN) {
         let surge = async {
             add_node(stage, new).await?;
-            drain(stage, old).await?;
+            stage.drain(old).await?;
             delete_node(stage, old).await
         };
         traffic.step(&format!("new names: n{old} becomes n{new}"), surge).await?;
     }
     for node in GREEN {
         let recreate = async {
-            drain(stage, node).await?;
+            stage.drain(node).await?;
             delete_node(stage, node).await?;
             add_node(stage, node).await
         };
@@ -68,10 +69,12 @@ async fn replace_nodes(cluster: Cluster<'_>, traffic: &mut Traffic<'_>) -> Resul
 
     // A broker that is still starting would need a new node before the first drain.
     traffic.step("the last copy ends", cluster.wait_settled_on(0..3)).await?;
+    // Without a provisioner, a drained disk would be kept until a volume is free.
+    replace_class(stage, &manifest::provisioned_class(CLASS)).await?;
     stage.kubectl(&["cordon", "n5", "n6", "n7"]).await?;
     for (old, new) in GREEN.into_iter().zip(BLUE) {
         let autoscale = async {
-            drain(stage, old).await?;
+            stage.drain(old).await?;
             wait_for_unbound_claim(cluster).await?;
             add_node(stage, new).await
         };
@@ -82,7 +85,8 @@ async fn replace_nodes(cluster: Cluster<'_>, traffic: &mut Traffic<'_>) -> Resul
         for node in GREEN {
             delete_node(stage, node).await?;
         }
-        cluster.wait_voters(3).await.map(drop)
+        cluster.wait_voters(3).await?;
+        replace_class(stage, &manifest::storage_class(CLASS)).await
     };
     traffic.step("the last copy ends; old nodes deleted", end).await
 }
@@ -92,7 +96,6 @@ async fn add_node(stage: &Stage, node: u32) -> Result<()> {
     let path = stage.kubernetes.volume(&format!("nvme-{node}"))?;
     // The volume comes first. The scheduler sometimes misses one that appears after its node, and tries again only after 5 minutes.
     let name = format!("nvme-{node}-{}", k8s_openapi::jiff::Timestamp::now().as_millisecond());
-    stage.apply(&manifest::storage_class(CLASS)).await?;
     stage.apply(&manifest::local_volume(&name, CLASS, node, &path)).await?;
 
     stage.start_nodes(&[node])?;
@@ -100,15 +103,16 @@ async fn add_node(stage: &Stage, node: u32) -> Result<()> {
     stage.ensure_nodes(&[node]).await
 }
 
-async fn drain(stage: &Stage, node: u32) -> Result<()> {
-    stage.kubectl(&["drain", &format!("n{node}"), "--ignore-daemonsets", "--force"]).await.map(drop)
-}
-
 /// The node ends, and its disk with it.
 async fn delete_node(stage: &Stage, node: u32) -> Result<()> {
-    stage.kill_node(node)?;
-    std::fs::remove_dir_all(stage.kubernetes.volume(&format!("nvme-{node}.disk"))?)?;
-    stage.delete("", "node", &format!("n{node}"), LIMIT).await
+    stage.delete_node(node).await?;
+    Ok(std::fs::remove_dir_all(stage.kubernetes.volume(&format!("nvme-{node}.disk"))?)?)
+}
+
+/// The provisioner of a class cannot be changed.
+async fn replace_class(stage: &Stage, class: &Value) -> Result<()> {
+    stage.kubectl(&["delete", "storageclass", CLASS, "--ignore-not-found"]).await?;
+    stage.apply(class).await
 }
 
 /// What makes an autoscaler add a node.
@@ -140,7 +144,7 @@ async fn mounted(cluster: Cluster<'_>, node: &str) -> Result<Mounted> {
 
 async fn empty_disk(cluster: Cluster<'_>) -> Result<()> {
     let Mounted { pod, node, path, disk, uuid } = mounted(cluster, "n2").await?;
-    let claims = claims(cluster).await?;
+    let claims = cluster.claims().await?;
     cluster.stage.kubernetes.unmount(node, &path)?;
     std::fs::rename(&disk, disk.with_extension("old"))?;
     std::fs::create_dir(&disk)?;
@@ -154,7 +158,7 @@ async fn empty_disk(cluster: Cluster<'_>) -> Result<()> {
     })
     .await?;
     cluster.wait_settled_on(0..3).await?;
-    keeps(cluster, &claims).await
+    cluster.keeps_claims(&claims).await
 }
 
 async fn unmounted_disk(cluster: Cluster<'_>) -> Result<()> {
@@ -163,7 +167,7 @@ async fn unmounted_disk(cluster: Cluster<'_>) -> Result<()> {
     cluster.kubectl(&["delete", "pod", &pod]).await?;
     println!(
         "   {}",
-        wait_degraded(cluster, "DiskNotMounted", "does not seem to be mounted on node n3").await?
+        cluster.wait_degraded("DiskNotMounted", "does not seem to be mounted on node n3").await?
     );
     ensure!(std::fs::read_dir(&path)?.next().is_none(), "the broker has written to the node's own disk");
 
@@ -179,59 +183,36 @@ async fn unmounted_disk(cluster: Cluster<'_>) -> Result<()> {
 
 /// A provider ignores the disruption budget.
 async fn two_nodes(cluster: Cluster<'_>) -> Result<String> {
-    let claims = claims(cluster).await?;
+    let claims = cluster.claims().await?;
     let (one, other) = (cluster.broker("node", "n2").await?, cluster.broker("node", "n3").await?);
     cluster.stage.kubectl(&["cordon", "n2", "n3"]).await?;
     cluster.kubectl(&["delete", "pod", text(&one, "/pod"), text(&other, "/pod")]).await?;
-    let why = wait_degraded(cluster, "ReplacementBlocked", "is drained; the metadata quorum has no majority")
+    let why = cluster
+        .wait_degraded("ReplacementBlocked", "is drained; the metadata quorum has no majority")
         .await?;
 
     cluster.stage.kubectl(&["uncordon", "n2", "n3"]).await?;
     cluster.wait_settled_on(0..3).await?;
-    keeps(cluster, &claims).await?;
+    cluster.keeps_claims(&claims).await?;
     Ok(why)
 }
 
 async fn unreplicated_topic(cluster: Cluster<'_>) -> Result<String> {
-    let claims = claims(cluster).await?;
+    let claims = cluster.claims().await?;
     let bootstrap = cluster.bootstrap("outside").await?;
     kafka::create_topic(&bootstrap, "scratch", 3).await?;
     let broker = cluster.broker("node", "n2").await?;
     cluster.stage.kubectl(&["cordon", "n2"]).await?;
-    println!("   {}", wait_degraded(cluster, "DrainBlocked", "it has only one replica").await?);
+    println!("   {}", cluster.wait_degraded("DrainBlocked", "it has only one replica").await?);
     cluster.cannot_evict(text(&broker, "/pod")).await?;
 
     cluster.patch(json!({"restart": manifest::restart()})).await?;
     cluster.wait_operation("Restart", "its node is cordoned").await?;
 
     cluster.kubectl(&["delete", "pod", text(&broker, "/pod")]).await?;
-    let why = wait_degraded(cluster, "ReplacementBlocked", "it has only one replica").await?;
+    let why = cluster.wait_degraded("ReplacementBlocked", "it has only one replica").await?;
     cluster.stage.kubectl(&["uncordon", "n2"]).await?;
     cluster.wait_settled_on(0..3).await?;
-    keeps(cluster, &claims).await?;
+    cluster.keeps_claims(&claims).await?;
     Ok(why)
-}
-
-async fn wait_degraded(cluster: Cluster<'_>, reason: &str, words: &str) -> Result<String> {
-    until(format!("Degraded with {reason}"), LIMIT, || async {
-        let degraded = condition(&cluster.object().await?, "Degraded");
-        ensure!(degraded.reason == reason && degraded.message.contains(words), "it is {degraded}");
-        Ok(degraded.message)
-    })
-    .await
-}
-
-/// The UIDs of the claims, and whether they are being deleted.
-async fn claims(cluster: Cluster<'_>) -> Result<Value> {
-    let all = cluster.list("pvc").await?;
-    Ok(all
-        .iter()
-        .map(|claim| json!([claim["metadata"]["uid"], claim["metadata"]["deletionTimestamp"]]))
-        .collect())
-}
-
-async fn keeps(cluster: Cluster<'_>, before: &Value) -> Result<()> {
-    let now = claims(cluster).await?;
-    ensure!(now == *before && items(&now, "").len() == 3, "the claims {before} became {now}");
-    Ok(())
 }

@@ -1,11 +1,11 @@
 //! Reads objects from the Kubernetes API as plain JSON, as a user sees them.
 
 use anyhow::{Context, Result, bail};
-use kube::api::{GetParams, ListParams};
+use kube::api::{GetParams, ListParams, PostParams};
 use kube::core::Request;
 use serde_json::Value;
 
-/// A read-only client for the Kubernetes API.
+/// A client for the Kubernetes API.
 #[derive(Clone)]
 pub struct Api {
     client: kube::Client,
@@ -63,6 +63,13 @@ impl Api {
     pub async fn get(&self, kind: &str, namespace: &str, name: &str) -> Result<Value> {
         let found = self.find(kind, namespace, name).await?;
         found.with_context(|| format!("{kind} {namespace}/{name} does not exist"))
+    }
+
+    /// Creates an object without a namespace. For thousands of them, kubectl is too slow.
+    pub async fn create(&self, kind: &str, object: &Value) -> Result<()> {
+        let request =
+            Request::new(path(kind, "")?).create(&PostParams::default(), serde_json::to_vec(object)?)?;
+        self.client.request_text(request).await.map(drop).with_context(|| format!("creating a {kind}"))
     }
 
     /// All objects of a kind, or those with a label (`name=value`).

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -249,6 +249,48 @@ impl Cluster<'_> {
             Ok(causes)
         })
         .await
+    }
+
+    /// Waits until the cluster is Degraded for this reason, with these words. Returns the message.
+    pub async fn wait_degraded(&self, reason: &str, words: &str) -> Result<String> {
+        until(format!("Degraded with {reason}"), LIMIT, || async {
+            let degraded = condition(&self.object().await?, "Degraded");
+            ensure!(degraded.reason == reason && degraded.message.contains(words), "it is {degraded}");
+            Ok(degraded.message)
+        })
+        .await
+    }
+
+    /// Waits until the operator has reconciled clusters so many more times, to show that it does not do something. Returns its count.
+    pub async fn wait_reconciliations(&self, more: u32) -> Result<f64> {
+        let count = || async {
+            let operator = self.stage.operator_pods().await?.into_iter().next().context("no operator")?;
+            let metrics =
+                crate::http::fetch_metrics(&format!("{}:8080", text(&operator, "/status/podIP"))).await?;
+            anyhow::Ok(metrics.sum("chronik_operator_reconciles_total", &[("kind", "cluster")]))
+        };
+        let wanted = count().await? + f64::from(more);
+        until(format!("{more} reconciliations"), LIMIT, || async {
+            let now = count().await?;
+            ensure!(now >= wanted, "{} are missing", wanted - now);
+            Ok(now)
+        })
+        .await
+    }
+
+    /// The UIDs of the claims, and whether they are being deleted.
+    pub async fn claims(&self) -> Result<Vec<Value>> {
+        let all = self.list("pvc").await?;
+        Ok(all
+            .iter()
+            .map(|claim| json!([claim["metadata"]["uid"], claim["metadata"]["deletionTimestamp"]]))
+            .collect())
+    }
+
+    pub async fn keeps_claims(&self, before: &[Value]) -> Result<()> {
+        let now = self.claims().await?;
+        ensure!(now == before && now.len() >= 3, "the claims {before:?} became {now:?}");
+        Ok(())
     }
 
     pub async fn wait_ready(&self) -> Result<Value> {

@@ -22,6 +22,26 @@ pub fn storage_class(name: &str) -> Value {
     })
 }
 
+/// A StorageClass whose volumes are created on demand.
+pub fn provisioned_class(name: &str) -> Value {
+    let mut class = storage_class(name);
+    class["provisioner"] = json!("e2e.chronik.io/local");
+    class
+}
+
+/// An admission policy that denies the deletion of claims in a namespace.
+pub fn denied_claim_deletions(name: &str, namespace: &str) -> Value {
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["DELETE"], "resources": ["persistentvolumeclaims"]});
+    let object = |kind: &str, spec: Value| json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": name}, "spec": spec});
+    let policy =
+        json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "false"}]});
+    let namespaces = json!({"matchLabels": {"kubernetes.io/metadata.name": namespace}});
+    let binding = json!({"policyName": name, "validationActions": ["Deny"], "matchResources": {"namespaceSelector": namespaces}});
+    let items =
+        [object("ValidatingAdmissionPolicy", policy), object("ValidatingAdmissionPolicyBinding", binding)];
+    json!({"apiVersion": "v1", "kind": "List", "items": items})
+}
+
 /// A local volume on a node.
 pub fn local_volume(name: &str, class: &str, node: u32, path: &Path) -> Value {
     let on_node = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [format!("n{node}")]});

@@ -7,6 +7,7 @@ pub mod kafka;
 pub mod load;
 pub mod manifest;
 pub mod nodes;
+pub mod provisioner;
 pub mod wait;
 
 use std::path::{Path, PathBuf};
@@ -421,7 +422,7 @@ impl Stage {
     /// Cleans up after a failure, so that the next scenario is not affected: starts killed nodes and deletes the
     /// scenario's volumes and namespaces.
     pub async fn recover(&self) -> Result<()> {
-        for node in self.api.list("node", "", None).await? {
+        for node in self.api.list("node", "", Some(&format!("!{}", nodes::FOREIGN))).await? {
             let usable = r#"{"spec": {"unschedulable": null, "taints": null}}"#;
             self.kubectl(&["patch", "node", text(&node, "/metadata/name"), "-p", usable]).await?;
         }

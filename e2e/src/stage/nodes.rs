@@ -14,6 +14,9 @@ use super::wait::{s, until};
 /// How often the nodes are checked. A node is always not ready for longer than this.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The label of Node objects that no machine stands behind.
+pub const FOREIGN: &str = "e2e.chronik.io/foreign";
+
 impl Stage {
     /// Starts those of these nodes that do not run.
     pub fn start_nodes(&self, nodes: &[u32]) -> Result<()> {
@@ -43,6 +46,16 @@ impl Stage {
     pub fn kill_node(&self, node: u32) -> Result<()> {
         self.nodes.expect(&format!("n{node}"));
         tokio::task::block_in_place(|| self.kubernetes.kill_node(node))
+    }
+
+    pub async fn drain(&self, node: u32) -> Result<()> {
+        self.kubectl(&["drain", &format!("n{node}"), "--ignore-daemonsets", "--force"]).await.map(drop)
+    }
+
+    /// Kills a node, and deletes its Node object.
+    pub async fn delete_node(&self, node: u32) -> Result<()> {
+        self.kill_node(node)?;
+        self.delete("", "node", &format!("n{node}"), s(240)).await
     }
 
     /// Waits until Kubernetes tries to delete a pod of a dead node.
@@ -81,7 +94,7 @@ impl NodeWatch {
         let task = watch.clone();
         tokio::spawn(async move {
             loop {
-                if let Ok(nodes) = api.list("node", "", None).await {
+                if let Ok(nodes) = api.list("node", "", Some(&format!("!{FOREIGN}"))).await {
                     for node in &nodes {
                         let ready = condition(node, "Ready");
                         task.check(text(node, "/metadata/name"), ready.status == "True", &ready.to_string());
