@@ -303,7 +303,7 @@ impl Status {
             "cluster": self.members.cluster_id,
             "controller": self.controller(),
             "problems": self.problems(),
-            "fenced_replicas": Vec::from_iter(self.fences.iter().map(FenceReport::to_string)),
+            "fenced_replicas": self.fences.iter().map(FenceReport::to_string).collect::<Vec<_>>(),
             "risks": self.risks(),
             // Scripts depend on these names.
             "nodes": self.brokers("NODE").json(),
