@@ -33,7 +33,7 @@ fn wait_for_new_disk(input: &Input<'_>, broker: &Broker) -> Option<Decision> {
     let wait = |step, why| Some(input.wait(OperationKind::ReplaceDisk, broker.id, step, why));
     // Where a disk is lost now, that broker reports it.
     let is_reported = input.brokers.iter().any(|other| other.lost.is_some() && !other.leaving);
-    if has_lost_majority(input) && !is_reported {
+    if has_lost_majority(input) && !is_reported && !is_alone(input, broker) {
         return wait(Step::Blocked, vec![no_majority(input)]);
     }
 
@@ -118,8 +118,7 @@ impl LostDisk {
 
 /// Checks that the volumes of `broker` can be replaced now. The error is an obstacle that a user has to remove, if there is one.
 fn check(input: &Input<'_>, broker: &Broker, lost: &LostDisk) -> Result<(), Obstacle> {
-    // Brokers that are `joining` have never been part of the cluster, so they have no copies of its records.
-    let is_alone = input.brokers.iter().all(|other| other.id == broker.id || other.joining);
+    let is_alone = is_alone(input, broker);
     check_policy(input, lost, is_alone)?;
     // If the broker is alone, the user has accepted the loss of everything, so no majority of the voters has to survive.
     if !is_alone && has_lost_majority(input) {
@@ -156,6 +155,11 @@ fn check(input: &Input<'_>, broker: &Broker, lost: &LostDisk) -> Result<(), Obst
     let (mut blocked, pending): (Vec<Obstacle>, Vec<Obstacle>) =
         checks.into_iter().filter_map(Result::err).partition(|obstacle| obstacle.step == Step::Blocked);
     blocked.pop().or(pending.into_iter().next()).map_or(Ok(()), Err)
+}
+
+/// Brokers that are `joining` have never been part of the cluster, so they have no copies of its records.
+fn is_alone(input: &Input<'_>, broker: &Broker) -> bool {
+    input.brokers.iter().all(|other| other.id == broker.id || other.joining)
 }
 
 /// The spec has to allow the replacement.
@@ -300,8 +304,9 @@ fn check_records_survive(input: &Input<'_>, broker: &Broker, lost: &LostDisk) ->
         lost.remedy(),
         broker.id
     );
-    // A broker with a new disk can restore the quorum, but has no records that the others lack.
+    // A broker with a new disk can restore the quorum, but has no records that the others lack. Until the lost one is fenced, the
+    // voters may be electing a controller.
     let is_quorum_recovering = answer.blocking.is_empty()
-        && input.brokers.iter().any(|other| other.is_copying || other.is_starting());
+        && (!broker.is_fenced() || input.brokers.iter().any(|other| other.is_copying || other.is_starting()));
     if is_quorum_recovering { lost.pending(&why) } else { lost.unless_starting(input, &why) }
 }
