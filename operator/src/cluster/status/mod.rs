@@ -1,8 +1,10 @@
-//! Computes the status of a cluster from the observed state and the results of the reconciliation. `problems` finds what the
+//! Computes the status of a cluster from the observed state and the results of the reconciliation. `problems` and `pods` find what the
 //! conditions Ready and Degraded report, and `stalled` gives progress a deadline; `availability` and `redundancy` compute their
 //! conditions. Pure functions.
 
 mod availability;
+mod pods;
+mod problem;
 mod problems;
 mod redundancy;
 mod stalled;
@@ -12,8 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronik_logic_data::health::Fault;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::ResourceExt;
+use pods::why_node_down;
+use problem::Problem;
 pub use problems::LASTING_BLOCKERS;
-use problems::{Problem, describe, problems, why_node_down};
+use problems::{describe, problems};
 
 use super::apply;
 use super::apply::live;

@@ -4,7 +4,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::SignedDuration;
 
 use super::Input;
-use super::problems::{Problem, awaits_new_node};
+use super::pods::awaits_new_node;
+use super::problem::Problem;
 use crate::crd::cluster::{OperationKind, Step};
 
 const DEADLINE: SignedDuration = SignedDuration::from_mins(5);
