@@ -137,8 +137,13 @@ impl<'a> Observed<'a> {
     /// The revision that the pod of a broker should have.
     fn revision(&self, pool: &Pool, id: i32) -> Option<String> {
         let set = self.facts.stateful_sets.get(&self.names.stateful_set(&pool.name))?;
+        let has_no_volume = || displacement::bound_volumes(&self.next_pod(pool, id)).is_empty();
+        let is_kept = |pod| {
+            template::is_kept(self.cluster, set, pod)
+                || (template::keeps_rack(self.cluster, set, pod) && has_no_volume())
+        };
         match self.facts.pods.get(&self.names.pod(&pool.name, id)) {
-            Some(pod) if template::is_kept(self.cluster, set, pod) => PodFacts::of(pod).revision,
+            Some(pod) if is_kept(pod) => PodFacts::of(pod).revision,
             _ => update_revision(set).map(str::to_string),
         }
     }

@@ -27,7 +27,7 @@ use super::observed::members::Members;
 use super::observed::peer_tls::PeerTls;
 use super::observed::search::Searches;
 use super::observed::{
-    disposable, fetch, inventory, marks, members, replacement, shared_nodes, spread, warnings,
+    displacement, disposable, fetch, inventory, marks, members, replacement, shared_nodes, spread, warnings,
 };
 use super::plan::{self, ConfigVerdict, Decision, Lease, Plan};
 use super::probe::Probe;
@@ -592,6 +592,7 @@ impl Reconciler<'_> {
             image,
             disruptable,
             released_pods: &self.outcome.released_pods,
+            pools_held_by_racks: displacement::pools_held_by_racks(&self.cluster, &self.names, &self.facts),
             peer_tls: PeerTls::wanted(&self.cluster, &self.facts),
             options: &self.ctx.options,
         }

@@ -43,6 +43,8 @@ pub struct Input<'a> {
     pub disruptable: bool,
     /// The pods of a node that may all be evicted, since one of its brokers is down already.
     pub released_pods: &'a [String],
+    /// The pools whose next pods get no `minDomains` from the operator, since one of them could not return to its volume.
+    pub pools_held_by_racks: Vec<String>,
     /// Whether the disruption budget also applies to pods that are not ready.
     pub protects_unready_pods: bool,
     /// Whether the brokers listen on IPv6 as well as IPv4.

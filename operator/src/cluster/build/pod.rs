@@ -25,7 +25,6 @@ use crate::cluster::names::{
     PEER_ADDRESS, PEER_PORT, PEER_TLS, PEERS, RACK, SPEC_HASH, TEMPLATE_VERSION, TLS_DIR, TOKEN_KEY, WAL,
     has_peer_port,
 };
-use crate::cluster::observed::racks;
 use crate::crd::cluster::{PodTemplate, Pool, ProbeTiming, Role, SeccompType};
 
 /// The user and group of the broker's image.
@@ -64,7 +63,7 @@ pub fn template(input: &Input<'_>, pool: &Pool, config_hash: &str) -> PodTemplat
             tolerations: Some(pool.tolerations.clone()).filter(|tolerations| !tolerations.is_empty()),
             priority_class_name: pool.priority_class_name.clone(),
             affinity: Some(scheduling::affinity(input.names, pool)),
-            topology_spread_constraints: scheduling::spread(input.cluster, input.names, pool),
+            topology_spread_constraints: scheduling::spread(input, pool),
             security_context: Some(pod_security(input, &custom)),
             dns_policy: custom.dns_policy.map(|policy| policy.name().to_string()),
             dns_config: custom.dns_config.clone(),
@@ -98,7 +97,7 @@ fn metadata(input: &Input<'_>, pool: &Pool, config_hash: &str) -> ObjectMeta {
         template::account_hash(&input.cluster.spec.service_account_annotations),
     );
     annotations.insert(TEMPLATE_VERSION.to_string(), template::VERSION.to_string());
-    if let Some(count) = racks::added_min_domains(input.cluster, pool) {
+    if let Some(count) = scheduling::min_domains(input, pool) {
         annotations.insert(MIN_DOMAINS.to_string(), count.to_string());
     }
     if input.peer_tls.is_on() {

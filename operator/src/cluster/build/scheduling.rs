@@ -5,9 +5,9 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
+use super::Input;
 use crate::cluster::names::{HOSTNAME_LABEL, Names};
 use crate::cluster::observed::racks::{self, DO_NOT_SCHEDULE};
-use crate::crd::ChronikCluster;
 use crate::crd::cluster::Pool;
 
 /// More nodes than any Kubernetes cluster has.
@@ -36,10 +36,12 @@ pub fn affinity(names: &Names, pool: &Pool) -> Affinity {
 }
 
 /// The pool's constraints, and its limit for each node.
-pub fn spread(cluster: &ChronikCluster, names: &Names, pool: &Pool) -> Option<Vec<TopologySpreadConstraint>> {
-    let own =
-        || LabelSelector { match_labels: Some(names.pool_selector(&pool.name)), ..LabelSelector::default() };
-    let mut constraints = racks::constraints(cluster, pool);
+pub fn spread(input: &Input<'_>, pool: &Pool) -> Option<Vec<TopologySpreadConstraint>> {
+    let own = || LabelSelector {
+        match_labels: Some(input.names.pool_selector(&pool.name)),
+        ..LabelSelector::default()
+    };
+    let mut constraints = racks::constraints(input.cluster, pool, min_domains(input, pool));
     // With fewer nodes than `minDomains`, the scheduler measures the skew against an empty node, which makes it a limit.
     constraints.extend(pool.brokers_per_node.map(|limit| TopologySpreadConstraint {
         topology_key: HOSTNAME_LABEL.to_string(),
@@ -53,4 +55,9 @@ pub fn spread(cluster: &ChronikCluster, names: &Names, pool: &Pool) -> Option<Ve
         constraint.label_selector.get_or_insert_with(own);
     }
     Some(constraints).filter(|constraints| !constraints.is_empty())
+}
+
+/// What the operator adds to the pool's constraint for racks.
+pub fn min_domains(input: &Input<'_>, pool: &Pool) -> Option<i32> {
+    racks::added_min_domains(input.cluster, pool).filter(|_| !input.pools_held_by_racks.contains(&pool.name))
 }

@@ -149,6 +149,7 @@ fn built_with(cluster: &ChronikCluster, change: impl FnOnce(&mut Input<'_>)) -> 
         image: &image,
         disruptable: true,
         released_pods: &[],
+        pools_held_by_racks: Vec::new(),
         protects_unready_pods: false,
         listens_on_ipv6: listens_on_ipv6(&cluster.spec, &options, &Default::default()),
         options: &options,

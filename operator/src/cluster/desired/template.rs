@@ -55,25 +55,35 @@ fn annotation<'a>(set: &'a StatefulSet, name: &str) -> Option<&'a String> {
 
 /// Whether a pod differs from its StatefulSet only by what the operator adds, and can do its job as it is.
 pub fn is_kept(cluster: &ChronikCluster, set: &StatefulSet, pod: &Pod) -> bool {
-    let is_same = |name: &str| pod.annotations().get(name) == annotation(set, name);
+    let found = PodFacts::of(pod);
+    let can_stay = if is_same(set, pod, TEMPLATE_VERSION) {
+        // That number only matters to the scheduler.
+        !is_same(set, pod, MIN_DOMAINS) && found.node.is_some()
+    } else {
+        found.not_running.is_none()
+    };
+    can_stay && has_same_spec(cluster, set, pod)
+}
+
+/// Whether a pod differs from its StatefulSet only by a `minDomains` that the template lacks for the sake of another broker.
+pub fn keeps_rack(cluster: &ChronikCluster, set: &StatefulSet, pod: &Pod) -> bool {
+    pod.annotations().contains_key(MIN_DOMAINS)
+        && annotation(set, MIN_DOMAINS).is_none()
+        && has_same_spec(cluster, set, pod)
+}
+
+fn is_same(set: &StatefulSet, pod: &Pod, name: &str) -> bool {
+    pod.annotations().get(name) == annotation(set, name)
+}
+
+fn has_same_spec(cluster: &ChronikCluster, set: &StatefulSet, pod: &Pod) -> bool {
     // Older operators did not write this hash.
     let accounts = pod.annotations().get(ACCOUNT_HASH).zip(annotation(set, ACCOUNT_HASH));
     let broker = pod.spec.iter().flat_map(|spec| &spec.containers).filter(|c| c.name == CONTAINER);
     let accepts_peers =
         broker.flat_map(|c| c.ports.iter().flatten()).any(|port| port.container_port == PEER_PORT);
-    let found = PodFacts::of(pod);
-    let can_stay = if is_same(TEMPLATE_VERSION) {
-        // That number only matters to the scheduler.
-        !is_same(MIN_DOMAINS) && found.node.is_some()
-    } else {
-        found.not_running.is_none()
-    };
-
-    can_stay
-        && is_same(SPEC_HASH)
+    [SPEC_HASH, RESTARTED_AT, PEER_TLS].iter().all(|name| is_same(set, pod, name))
         && accounts.is_none_or(|(has, wanted)| has == wanted)
-        && is_same(RESTARTED_AT)
-        && is_same(PEER_TLS)
         && !has_other_peer_address(set, pod)
         && (accepts_peers || names::brokers(cluster).len() == 1)
 }

@@ -2,12 +2,13 @@
 
 use k8s_openapi::api::core::v1::Node;
 
-use super::facts::{NotRunning, PodFacts, recorded_disk};
+use super::facts::{Facts, NotRunning, PodFacts, recorded_disk};
 use super::members::Members;
 use super::next_pod::NextPod;
 use super::selectors::selects;
-use super::{marks, nodes, successor};
-use crate::cluster::names;
+use super::{marks, nodes, racks, successor};
+use crate::cluster::names::{self, Names};
+use crate::crd::ChronikCluster;
 
 /// One broker for each node that has the pod's volumes and fits its pool. Empty if the pod is not unschedulable, or if the cause may
 /// be another one.
@@ -57,6 +58,26 @@ pub fn taken_node(pod: &NextPod<'_>) -> Option<String> {
     is_taken.then(|| nodes::of_volumes(names, facts, pool, broker))?
 }
 
+/// The pools in which the `minDomains` that the operator adds would keep a broker from the node of its records. While a rack has no
+/// node, it allows no second pod in any other.
+pub fn pools_held_by_racks(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Vec<String> {
+    let is_held = |pod: NextPod<'_>| {
+        let has_node =
+            pod.current().map(PodFacts::of).is_some_and(|pod| pod.node.is_some() && !pod.terminating);
+        let own =
+            nodes::of_volumes(names, facts, pod.pool, pod.broker).and_then(|name| facts.nodes.get(&name));
+        !has_node
+            && own.is_some_and(|node| pod.is_accepted_by(node) && pod.has_room_on(node) && !pod.fits(node))
+    };
+    let pools = cluster.spec.pools.iter().filter(|pool| racks::added_min_domains(cluster, pool).is_some());
+    pools
+        .filter(|pool| {
+            names::broker_ids(pool).any(|broker| is_held(NextPod { cluster, names, facts, pool, broker }))
+        })
+        .map(|pool| pool.name.clone())
+        .collect()
+}
+
 pub fn is_unschedulable(pod: &NextPod<'_>) -> bool {
     matches!(pod.current().and_then(|pod| PodFacts::of(pod).not_running), Some(NotRunning::Unschedulable(_)))
 }
@@ -88,7 +109,6 @@ mod tests {
 
     use super::*;
     use crate::cluster::build::tests::small;
-    use crate::cluster::names::Names;
     use crate::cluster::observed::facts::testing::{container, pod};
     use crate::cluster::observed::next_pod::testing::with_first;
     use crate::cluster::observed::nodes::testing::{HOST, facts, node, volume};

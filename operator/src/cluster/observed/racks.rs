@@ -18,11 +18,15 @@ pub fn label(cluster: &ChronikCluster) -> &str {
     cluster.spec.rack_label.as_deref().unwrap_or("topology.kubernetes.io/zone")
 }
 
-/// The pool's constraints, with the `minDomains` that the operator adds.
-pub fn constraints(cluster: &ChronikCluster, pool: &Pool) -> Vec<TopologySpreadConstraint> {
+/// The pool's constraints, with this `minDomains` where the operator adds one.
+pub fn constraints(
+    cluster: &ChronikCluster,
+    pool: &Pool,
+    min_domains: Option<i32>,
+) -> Vec<TopologySpreadConstraint> {
     let mut constraints = pool.topology_spread_constraints.clone();
     for constraint in constraints.iter_mut().filter(|constraint| lacks_min_domains(cluster, constraint)) {
-        constraint.min_domains = added_min_domains(cluster, pool);
+        constraint.min_domains = min_domains;
     }
     constraints
 }
@@ -74,7 +78,8 @@ mod tests {
         let min_domains = |change: fn(&mut TopologySpreadConstraint)| {
             let mut cluster = spread_over(&["a", "b", "c", "a"]);
             change(&mut cluster.spec.pools[0].topology_spread_constraints[0]);
-            constraints(&cluster, &cluster.spec.pools[0])[0].min_domains
+            let pool = &cluster.spec.pools[0];
+            constraints(&cluster, pool, added_min_domains(&cluster, pool))[0].min_domains
         };
         assert_eq!(min_domains(|_| ()), Some(3));
         assert_eq!(min_domains(|one| one.min_domains = Some(1)), Some(1));

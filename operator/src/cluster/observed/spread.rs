@@ -24,17 +24,19 @@ pub struct Constraint<'a> {
 
 /// The required constraints of a pool that count only pods of this cluster. The others cannot be judged.
 pub fn constraints<'a>(cluster: &ChronikCluster, names: &Names, pool: &'a Pool) -> Vec<Constraint<'a>> {
-    let judged = racks::constraints(cluster, pool).into_iter().filter_map(|rule| {
-        let selector = match &rule.label_selector {
-            None => names.pool_selector(&pool.name).into_iter().collect(),
-            Some(own) if own.match_labels.as_ref()?.get(CLUSTER_LABEL) == Some(&names.cluster) => {
-                own.clone().try_into().ok()?
-            }
-            Some(_) => return None,
-        };
-        let is_judged = rule.when_unsatisfiable == DO_NOT_SCHEDULE && rule.match_label_keys.is_none();
-        is_judged.then_some(Constraint { pool, rule, selector })
-    });
+    let judged = racks::constraints(cluster, pool, racks::added_min_domains(cluster, pool))
+        .into_iter()
+        .filter_map(|rule| {
+            let selector = match &rule.label_selector {
+                None => names.pool_selector(&pool.name).into_iter().collect(),
+                Some(own) if own.match_labels.as_ref()?.get(CLUSTER_LABEL) == Some(&names.cluster) => {
+                    own.clone().try_into().ok()?
+                }
+                Some(_) => return None,
+            };
+            let is_judged = rule.when_unsatisfiable == DO_NOT_SCHEDULE && rule.match_label_keys.is_none();
+            is_judged.then_some(Constraint { pool, rule, selector })
+        });
     judged.collect()
 }
 

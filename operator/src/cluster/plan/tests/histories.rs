@@ -74,6 +74,14 @@ fn a_new_disk_waits_for_a_node_in_its_zone() {
 }
 
 #[test]
+fn a_zone_without_nodes_keeps_no_other_broker_from_its_volume() {
+    // Brokers 0 and 3 are in zone 0, and broker 1 is alone in zone 2.
+    let events = [AddNode { zone: 1 }, DeleteNode(1), Run(20), DeletePod(0)];
+    let world = after(Setup { replicas: 4, is_spread: true, ..CLOUD }, &events);
+    assert_eq!(world.snapshot().running, [true, false, true, true]);
+}
+
+#[test]
 fn a_drained_disk_stays_until_a_static_volume_is_free() {
     let setup = Setup { is_static: true, ..CLOUD };
     let world = after(setup, &[Drain(0)]);

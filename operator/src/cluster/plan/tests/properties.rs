@@ -195,6 +195,9 @@ fn finish(world: &mut World) -> Result<(), Harm> {
         if world.waits_for_leaving_broker() {
             return Err("waits for the node of a leaving broker".to_string());
         }
+        if world.is_held_by_racks() {
+            return Err("a broker is kept from its volume".to_string());
+        }
         match world.follow_advice() {
             Help::Given => _ = wait(world)?,
             Help::Disaster => return Ok(()),

@@ -21,7 +21,7 @@ use crate::cluster::observe::Observed;
 use crate::cluster::observed::facts::{Answers, Facts};
 use crate::cluster::observed::members::Members;
 use crate::cluster::observed::search::Searches;
-use crate::cluster::observed::{disposable, inventory, marks, members, racks, spread};
+use crate::cluster::observed::{displacement, disposable, inventory, marks, members, racks, spread};
 use crate::cluster::plan::{self, Action, Broker, ConfigVerdict, Decision, Input, Lease, Plan, Space, Write};
 use crate::cluster::quantity::millis;
 use crate::cluster::status;
@@ -254,12 +254,10 @@ impl World {
             }
         }
 
+        let is_held = !displacement::pools_held_by_racks(cluster, names, facts).is_empty();
+        let min_domains = racks::added_min_domains(cluster, pool).filter(|_| !is_held);
         let selects_label = !pool.node_selector.is_empty();
-        let template = Template {
-            version: self.version,
-            selects_label,
-            min_domains: racks::added_min_domains(cluster, pool),
-        };
+        let template = Template { version: self.version, selects_label, min_domains };
         let is_recreated =
             matches!(sizes.recreate.get(&names.stateful_set(POOL)), Some(Recreate::Delete { .. }));
         let set =

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::kubernetes::{Kind, Phase};
+use super::kubernetes::{Kind, Phase, Pod, Template};
 use super::{Harm, World};
 use crate::cluster::plan::{Action, Cause, Decision, Delete, Lease};
 
@@ -140,6 +140,19 @@ impl World {
 
     pub(super) fn check_racks(&self) -> Result<(), Harm> {
         check(!self.has_left_rack, "a broker has left its rack")
+    }
+
+    /// Whether only the `minDomains` of its pod keeps a broker from the node of its volume.
+    pub fn is_held_by_racks(&self) -> bool {
+        let kubernetes = &self.kubernetes;
+        let is_held = |(id, pod): (&usize, &Pod)| {
+            let Some(volume) = kubernetes.volume(*id, Kind::Data).filter(|_| pod.node.is_none()) else {
+                return false;
+            };
+            let takes = |template| kubernetes.takes_pod(volume.node, *id, template);
+            !takes(pod.template) && takes(Template { min_domains: None, ..pod.template })
+        };
+        kubernetes.denied.is_none() && kubernetes.pods.iter().any(is_held)
     }
 
     /// Whether a broker waits only for the node of one that the spec no longer has.
