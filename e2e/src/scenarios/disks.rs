@@ -88,6 +88,7 @@ async fn restart_on_cordoned_node(cluster: Cluster<'_>, figures: &Figures) -> Re
     running.retain(|name, _| *name == pod);
     cluster.stage.kubectl(&["cordon", "n2"]).await?;
     cluster.change(Change::Config).await?;
+    cluster.wait_operation("Roll", "its node is cordoned").await?;
     figures.add(cluster.wait_degraded("RestartBlocked", "kubectl uncordon n2").await?);
     cluster.still_runs(&running).await?;
 

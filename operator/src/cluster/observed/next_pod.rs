@@ -52,7 +52,7 @@ impl NextPod<'_> {
         };
         let or_move = if self.pool.storage.disposable { "drain the node" } else { "add another pool" };
         Some(format!(
-            "its next pod could not run on node {name}, which has its volume: {why}. To move the broker, {or_move}"
+            "its next pod could not run on node {name}, which has its volume: {why}. Correct that or, to move the broker, {or_move}"
         ))
     }
 

@@ -211,8 +211,12 @@ fn candidates(input: &Input<'_>) -> Vec<Decision> {
     }
 
     let mut candidates = vec![scale::evict_joining(input), roll::undrain(input, &roll)];
+    let is_roll_blocked = roll.operation().is_some_and(Operation::is_blocked);
     candidates.extend(disk::decide(input));
     candidates.extend([scale::feature_level(input), scale::down(input), roll, voters::decide(input), up]);
+    if !is_roll_blocked {
+        candidates.push(roll::blocked(input));
+    }
     candidates
 }
 

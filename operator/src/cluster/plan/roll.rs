@@ -84,6 +84,20 @@ pub fn decide(input: &Input<'_>) -> Decision {
     }
 }
 
+/// The first restart that is due and needs a person, whatever else [`decide`] waits for.
+pub fn blocked(input: &Input<'_>) -> Decision {
+    let mut candidates = input.brokers.iter().filter_map(|broker| candidate(input, broker));
+    let blocked = candidates.find_map(|one| {
+        let why = one
+            .broker
+            .no_return
+            .clone()
+            .filter(|_| !one.forced(input) && one.next_window(input).is_none())?;
+        Some(input.wait(one.cause.operation_type(), one.broker.id, Step::Blocked, vec![why]))
+    });
+    blocked.unwrap_or(Decision::Nothing)
+}
+
 /// An outdated pod whose broker is not running, and that can be replaced at once.
 fn broken_candidate<'c, 'a>(input: &Input<'_>, candidates: &'c [Candidate<'a>]) -> Option<&'c Candidate<'a>> {
     // A crashed broker restarts by itself. Its pod is not replaced while pods of the new template are failing, too.

@@ -116,6 +116,7 @@ fn a_restart_waits_while_the_pod_could_not_return_and_lets_a_drain_proceed() {
 
     brokers[2].pod = Some(pod(2, "old"));
     assert_eq!(deleted(&decide(&input(&brokers, &ConfigVerdict::Valid))).pod, "demo-main-2");
+    assert!(plan(&input(&brokers, &ConfigVerdict::Valid)).other_waits[0].is_blocked());
 
     let restart = Restart { requested_at: Time(now()), broker_ids: vec![0], force: true };
     let forced = Input { restart: Some(&restart), ..input(&brokers, &ConfigVerdict::Valid) };
