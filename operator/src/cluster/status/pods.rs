@@ -5,7 +5,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::problem::Problem;
 use super::{Input, POD_REFUSED, Why};
-use crate::cluster::names;
+use crate::cluster::names::{self, STOPPED_POD};
 use crate::cluster::observed::facts::{
     NotRunning, PodFacts, readiness_changed, recorded_disk, sidecar_unready_since,
 };
@@ -165,7 +165,16 @@ fn scheduling_advice(input: &Input<'_>, id: i32, message: &str) -> String {
     let Some(pool) = names::brokers(input.cluster).remove(&id) else { return String::new() };
     let node = nodes::of_volumes(input.names, input.facts, pool, id);
     if let Some(node) = node.filter(|node| nodes::is_cordoned(input.facts, node)) {
-        format!(" Its volume is on the cordoned node {node}: it starts after `kubectl uncordon {node}`")
+        let mut advice =
+            format!(" Its volume is on the cordoned node {node}: it starts after `kubectl uncordon {node}`");
+        if pool.storage.disposable && marks::is_stopped_by_operator(input.names, input.facts, pool, id) {
+            let claim = input.names.data_claim(&pool.name, id);
+            advice.push_str(&format!(
+                ". The operator has restarted it, which is no drain. To give it a new disk instead, run \
+                 `kubectl annotate pvc {claim} {STOPPED_POD}-`"
+            ));
+        }
+        advice
     } else if let Some(other) = taken_by(input, id) {
         format!(" Broker {other} has taken its node: lower replicas until broker {other} is removed")
     } else if pool.brokers_per_node.is_some() && message.contains("topology spread") {

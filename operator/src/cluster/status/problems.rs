@@ -275,6 +275,7 @@ fn describe_waits(input: &Input<'_>, operation: &Operation) -> String {
     if let Some(pool) = names::brokers(input.cluster).remove(&id).filter(|_| awaits_new_node(input, id)) {
         let pod = input.facts.pods.get(&input.names.pod(&pool.name, id)).map(PodFacts::of);
         if matches!(pod.and_then(|pod| pod.not_running), Some(NotRunning::Unschedulable(_))) {
+            message.truncate(message.trim_end_matches('.').len());
             message
                 .push_str("; unless an autoscaler does, add a node that fits the pod and can get a volume");
             if racks::added_min_domains(input.cluster, pool).is_some() {

@@ -38,7 +38,11 @@ fn a_change_waits_for_a_cordoned_node_and_a_forced_restart_keeps_its_disk() {
     assert_eq!(world.snapshot().running, [true; 3]);
 
     let world = after(CLOUD, &[Cordon(0), AddNode { zone: 0 }, RequestRestart { id: 0, force: true }]);
-    assert_degraded(&world, "Unschedulable", &["kubectl uncordon"]);
+    assert_degraded(
+        &world,
+        "Unschedulable",
+        &["kubectl uncordon", "annotate pvc data-demo-main-0 chronik.io/stopped-pod-"],
+    );
     assert!(has_its_first_disk(&world, 0));
 }
 
