@@ -45,9 +45,12 @@ pub fn displaces(pod: &NextPod<'_>, members: &Members) -> Option<i32> {
         .map(|(broker, pool)| NextPod { pool, broker, ..*pod });
     let mut with_records =
         others.filter(|other| recorded_disk(names, facts, other.pool, other.broker).is_some());
-    with_records
-        .find(|other| other.has_local_volume() && displaced_by(other) == [broker])
-        .map(|other| other.broker)
+    // The other pod may not even have been created again.
+    let is_in_the_way = |other: &NextPod<'_>| {
+        awaited_node(other)
+            .is_some_and(|node| !other.has_room_on(node) && other.competitors_on(node).contains(&broker))
+    };
+    with_records.find(is_in_the_way).map(|other| other.broker)
 }
 
 /// The node on which a broker has got new volumes, but cannot start on them, because another broker has returned to it.
@@ -61,14 +64,8 @@ pub fn taken_node(pod: &NextPod<'_>) -> Option<String> {
 /// The pools in which the `minDomains` that the operator adds would keep a broker from the node of its records. While a rack has no
 /// node, it allows no second pod in any other.
 pub fn pools_held_by_racks(cluster: &ChronikCluster, names: &Names, facts: &Facts) -> Vec<String> {
-    let is_held = |pod: NextPod<'_>| {
-        let has_node =
-            pod.current().map(PodFacts::of).is_some_and(|pod| pod.node.is_some() && !pod.terminating);
-        let own =
-            nodes::of_volumes(names, facts, pod.pool, pod.broker).and_then(|name| facts.nodes.get(&name));
-        !has_node
-            && own.is_some_and(|node| pod.is_accepted_by(node) && pod.has_room_on(node) && !pod.fits(node))
-    };
+    let is_held =
+        |pod: NextPod<'_>| awaited_node(&pod).is_some_and(|node| pod.has_room_on(node) && !pod.fits(node));
     let pools = cluster.spec.pools.iter().filter(|pool| racks::added_min_domains(cluster, pool).is_some());
     pools
         .filter(|pool| {
@@ -76,6 +73,12 @@ pub fn pools_held_by_racks(cluster: &ChronikCluster, names: &Names, facts: &Fact
         })
         .map(|pool| pool.name.clone())
         .collect()
+}
+
+/// The node of a broker's volumes, if it takes the broker's pod, but has none now.
+fn awaited_node<'a>(pod: &NextPod<'a>) -> Option<&'a Node> {
+    let node = pod.facts.nodes.get(&nodes::of_volumes(pod.names, pod.facts, pod.pool, pod.broker)?)?;
+    (!pod.has_node() && pod.is_accepted_by(node)).then_some(node)
 }
 
 pub fn is_unschedulable(pod: &NextPod<'_>) -> bool {

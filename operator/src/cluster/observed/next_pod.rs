@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 
-use super::facts::Facts;
+use super::facts::{Facts, PodFacts};
 use super::selectors::{is_selected, untolerated_taint};
 use super::{nodes, spread};
 use crate::cluster::names::{self, Names};
@@ -61,7 +61,7 @@ impl NextPod<'_> {
             Some("it does not match the pool's nodeSelector or affinity".to_string())
         } else if !self.has_room_on(node) {
             Some("antiAffinity or brokersPerNode does not allow the other brokers there".to_string())
-        } else if let Some(key) = self.violated_spread(node) {
+        } else if let Some(key) = self.violated_spread(node).filter(|_| self.do_all_have_nodes()) {
             Some(format!("the pool's topologySpreadConstraint for {key} does not allow it"))
         } else {
             let resource = self.lacking_resource(node)?;
@@ -109,6 +109,16 @@ impl NextPod<'_> {
             Some(limit) => self.competitors_on(node).len() < usize::try_from(limit).unwrap_or(0),
             None => self.pool.shares_nodes() || self.competitors_on(node).is_empty(),
         }
+    }
+
+    /// While a pod has none, its domain looks empty. No running broker is restarted then anyway.
+    fn do_all_have_nodes(&self) -> bool {
+        names::broker_ids(self.pool).all(|broker| NextPod { broker, ..*self }.has_node())
+    }
+
+    /// Whether the current pod is on a node, and stays there.
+    pub fn has_node(&self) -> bool {
+        self.current().map(PodFacts::of).is_some_and(|pod| pod.node.is_some() && !pod.terminating)
     }
 
     /// The label of a constraint that keeps the pod from a node.

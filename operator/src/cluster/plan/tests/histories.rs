@@ -110,6 +110,12 @@ fn a_second_loss_is_a_lost_quorum_and_an_uncordon_ends_it() {
 }
 
 #[test]
+fn a_waiting_broker_does_not_start_on_the_node_of_a_pod_that_is_being_recreated() {
+    let world = after(Setup { replicas: 5, ..CLOUD }, &[Drain(1), Run(9), DeletePod(0)]);
+    assert_eq!(world.snapshot().running, [true, false, true, true, true]);
+}
+
+#[test]
 fn a_scale_down_frees_the_node_that_a_new_disk_needs() {
     assert!(after(Setup { replicas: 4, ..CLOUD }, &[Drain(0), Run(9), Scale(3)]).is_settled());
 }
