@@ -173,8 +173,11 @@ pub fn evict_joining(input: &Input<'_>) -> Decision {
 }
 
 fn free_node(input: &Input<'_>, broker: &Broker, kind: OperationKind, cause: Cause) -> Option<Decision> {
-    // Two brokers with new disks would take the node from each other in turn.
-    let has_priority = |b: &Broker| !b.leaving && !b.joining && (b.has_disk || !broker.awaits_new_disk);
+    // Two brokers with new disks would take the node from each other in turn. One that leaves counts only if the quorum needs it.
+    let has_priority = |b: &Broker| {
+        let is_needed = !b.leaving || (broker.awaits_new_disk && !input.has_quorum);
+        is_needed && !b.joining && (b.has_disk || !broker.awaits_new_disk)
+    };
     let displaced = input.brokers.iter().find(|b| has_priority(b) && b.displaced_by.contains(&broker.id))?;
     let pod = broker.pod.as_ref().filter(|pod| !pod.terminating && broker.at_risk.is_none())?;
     (input.now.duration_since(pod.created?) >= EVICT_AFTER).then(|| {
