@@ -53,12 +53,20 @@ pub fn displaces(pod: &NextPod<'_>, members: &Members) -> Option<i32> {
     with_records.find(is_in_the_way).map(|other| other.broker)
 }
 
-/// The node on which a broker has got new volumes, but cannot start on them, because another broker has returned to it.
+/// The node on which a broker has got new volumes, but cannot start on them. Another broker has returned to it or, if a provisioner
+/// can create other volumes, it does not take the pod any more.
 pub fn taken_node(pod: &NextPod<'_>) -> Option<String> {
     let NextPod { cluster, names, facts, pool, broker } = *pod;
-    let is_taken =
-        marks::awaits_new_disk(cluster, names, facts, pool, broker) && !displaced_by(pod).is_empty();
-    is_taken.then(|| nodes::of_volumes(names, facts, pool, broker))?
+    let are_unused = marks::awaits_new_disk(cluster, names, facts, pool, broker)
+        && marks::are_created_together(names, facts, pool, broker);
+    if !are_unused || !is_unschedulable(pod) {
+        return None;
+    }
+
+    let name = nodes::of_volumes(names, facts, pool, broker)?;
+    let is_refused =
+        |node: &Node| nodes::is_ready(node) && !pod.is_accepted_by(node) && successor::is_provisioned(pod);
+    (facts.nodes.get(&name).is_some_and(is_refused) || !displaced_by(pod).is_empty()).then_some(name)
 }
 
 /// The pools in which the `minDomains` that the operator adds would keep a broker from the node of its records. While a rack has no

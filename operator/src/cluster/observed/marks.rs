@@ -2,6 +2,7 @@
 //! cause, so that it cannot justify a later step.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::jiff::SignedDuration;
 use kube::ResourceExt;
 
 use super::facts::{Facts, PodFacts};
@@ -10,6 +11,9 @@ use crate::cluster::names::{
 };
 use crate::crd::ChronikCluster;
 use crate::crd::cluster::Pool;
+
+/// The StatefulSet controller creates the claims of a pod within this time.
+const CREATED_TOGETHER: SignedDuration = SignedDuration::from_secs(5);
 
 /// A mark to remove.
 pub struct Ended<'a> {
@@ -91,6 +95,14 @@ pub fn awaits_new_disk(
         }
     };
     is_needed && facts.claims.get(&names.data_claim(&pool.name, broker)).is_none_or(is_new)
+}
+
+/// Whether all claims of a broker exist, and belong together. Otherwise, somebody has deleted only one of them.
+pub fn are_created_together(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> bool {
+    let created =
+        || claims(names, facts, pool, broker).filter_map(|claim| Some(claim.creation_timestamp()?.0));
+    let span = created().max().zip(created().min()).map(|(last, first)| last.duration_since(first));
+    created().count() == names.claims(pool, broker).len() && span.is_some_and(|span| span < CREATED_TOGETHER)
 }
 
 fn claims<'a>(

@@ -142,7 +142,7 @@ pub enum Loss {
     Emptied,
     /// The operator has deleted one of their claims, and others are left.
     HalfReplaced,
-    /// They are new and unused, and another broker has returned to their node.
+    /// They are new and unused, and their node has no place for the broker any more.
     NodeTaken,
 }
 
@@ -152,7 +152,7 @@ impl Loss {
             Loss::NodeLost => format!("node {node} is lost"),
             Loss::Drained => format!("node {node} is drained"),
             Loss::Emptied => format!("node {node} has an empty disk"),
-            Loss::NodeTaken => format!("its new volumes are on node {node}, which another broker needs"),
+            Loss::NodeTaken => format!("its new volumes are on node {node}, where it cannot run"),
             Loss::HalfReplaced => "the replacement of its volumes is not complete".to_string(),
         }
     }

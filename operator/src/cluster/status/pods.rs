@@ -16,8 +16,6 @@ use crate::crd::cluster::{Operation, OperationKind, Pool, Step};
 
 /// How long a running sidecar may be unready, or a new pod without its claims or its seccomp profile, until a user has to look at it.
 const SETTLING_MAX: SignedDuration = SignedDuration::from_mins(1);
-/// The StatefulSet controller creates the claims of a pod within this time.
-const CREATED_TOGETHER: SignedDuration = SignedDuration::from_secs(5);
 
 /// Why the pod of a broker is missing, does not run or is not ready, or could not be replaced.
 pub fn pod_problems(input: &Input<'_>, pool: &Pool, id: i32) -> Vec<Problem> {
@@ -124,12 +122,7 @@ fn why_claims_differ(input: &Input<'_>, id: i32) -> Option<String> {
     let unbound = claims.iter().find(is_unbound)?;
 
     // Claims that were created together get their volumes one after the other.
-    let created = || {
-        claims
-            .iter()
-            .filter_map(|name| Some(input.facts.claims.get(name)?.metadata.creation_timestamp.as_ref()?.0))
-    };
-    if created().max()?.duration_since(created().min()?) < CREATED_TOGETHER {
+    if marks::are_created_together(input.names, input.facts, pool, id) {
         return None;
     }
     Some(format!(

@@ -116,6 +116,19 @@ fn a_waiting_broker_does_not_start_on_the_node_of_a_pod_that_is_being_recreated(
 }
 
 #[test]
+fn unused_volumes_do_not_tie_a_broker_to_a_node_that_refuses_it() {
+    let placed = [Drain(0), Run(9), AddNode { zone: 0 }, AdvancePod(0), AdvancePod(0)];
+    let forced = [Cordon(0), RequestRestart { id: 0, force: true }, Run(3), AddNode { zone: 0 }];
+    assert!(after(CLOUD, &[&placed[..], &forced].concat()).is_settled());
+}
+
+#[test]
+fn a_leaving_voter_gets_its_node_back_if_the_quorum_needs_it() {
+    let setup = Setup { replicas: 5, has_wal: true, is_spread: true, ..CLOUD };
+    run(setup, Bug::default(), &[Drain(0), Run(11), DeleteNode(3), Scale(3)]).unwrap();
+}
+
+#[test]
 fn a_scale_down_frees_the_node_that_a_new_disk_needs() {
     assert!(after(Setup { replicas: 4, ..CLOUD }, &[Drain(0), Run(9), Scale(3)]).is_settled());
 }
@@ -124,6 +137,12 @@ fn a_scale_down_frees_the_node_that_a_new_disk_needs() {
 fn a_claim_does_not_wait_for_a_node_that_is_gone() {
     let selected = [Drain(0), Run(9), AddNode { zone: 0 }, AdvancePod(0)];
     assert!(after(CLOUD, &[&selected[..], &[DeleteNode(0), AddNode { zone: 0 }]].concat()).is_settled());
+}
+
+#[test]
+fn a_wal_volume_is_not_unused_because_its_data_claim_is_missing() {
+    let setup = Setup { is_disposable: false, has_wal: true, ..CLOUD };
+    run(setup, Bug::default(), &[ForceDrain(0), Run(9), DeleteClaim(0, Kind::Data), Run(3)]).unwrap();
 }
 
 #[test]
