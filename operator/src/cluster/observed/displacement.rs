@@ -24,6 +24,7 @@ pub fn displaced_by(pod: &NextPod<'_>) -> Vec<i32> {
     for node in pod.facts.nodes.values().filter(|node| pod.is_accepted_by(node) && has_volumes(pod, node)) {
         // The highest id is named: a pool that shrinks loses that one first.
         match pod.competitors_on(node).last() {
+            last if pod.violated_spread(node, last.copied()).is_some() => (),
             Some(last) if !is_limited || !pod.has_room_on(node) => others.push(*last),
             // This node has room, so something else keeps the pod from being scheduled.
             _ => return Vec::new(),

@@ -28,7 +28,7 @@ pub struct NextPod<'a> {
 impl NextPod<'_> {
     /// Whether the pod could run on this node, apart from its volumes.
     pub fn fits(&self, node: &Node) -> bool {
-        self.is_accepted_by(node) && self.has_room_on(node) && self.violated_spread(node).is_none()
+        self.is_accepted_by(node) && self.has_room_on(node) && self.violated_spread(node, None).is_none()
     }
 
     /// Why the broker could not start again if its pod were deleted, with the remedy. `None` if that pod has no node.
@@ -61,7 +61,7 @@ impl NextPod<'_> {
             Some("it does not match the pool's nodeSelector or affinity".to_string())
         } else if !self.has_room_on(node) {
             Some("antiAffinity or brokersPerNode does not allow the other brokers there".to_string())
-        } else if let Some(key) = self.violated_spread(node).filter(|_| self.do_all_have_nodes()) {
+        } else if let Some(key) = self.violated_spread(node, None).filter(|_| self.do_all_have_nodes()) {
             Some(format!("the pool's topologySpreadConstraint for {key} does not allow it"))
         } else {
             let resource = self.lacking_resource(node)?;
@@ -121,11 +121,12 @@ impl NextPod<'_> {
         self.current().map(PodFacts::of).is_some_and(|pod| pod.node.is_some() && !pod.terminating)
     }
 
-    /// The label of a constraint that keeps the pod from a node.
-    fn violated_spread(&self, node: &Node) -> Option<String> {
-        let pod = self.names.pod(&self.pool.name, self.broker);
+    /// The label of a constraint that keeps the pod from a node, even if the broker `leaving` of its pool has gone.
+    pub fn violated_spread(&self, node: &Node, leaving: Option<i32>) -> Option<String> {
+        let gone: Vec<String> =
+            leaving.into_iter().chain([self.broker]).map(|id| self.names.pod(&self.pool.name, id)).collect();
         let constraints = spread::constraints(self.cluster, self.names, self.pool);
-        constraints.iter().find(|one| !one.allows(self.facts, &pod, node)).map(|one| one.key().to_string())
+        constraints.iter().find(|one| !one.allows(self.facts, &gone, node)).map(|one| one.key().to_string())
     }
 
     /// The other brokers that take up room on a node, in the order of their ids.

@@ -49,7 +49,7 @@ pub async fn read_empty_domains(
 ) -> Result<(), Error> {
     for pool in &cluster.spec.pools {
         for constraint in constraints(cluster, names, pool) {
-            let counts = constraint.counts(facts, "");
+            let counts = constraint.counts(facts, &[]);
             if counts.values().any(|count| *count > constraint.rule.max_skew) {
                 let key = constraint.key().to_string();
                 let mut labels =
@@ -70,10 +70,10 @@ impl Constraint<'_> {
         &self.rule.topology_key
     }
 
-    /// Whether the successor of the pod with this name may run on a node.
-    pub fn allows(&self, facts: &Facts, pod: &str, node: &Node) -> bool {
+    /// Whether a pod may run on a node once those with the names in `without` are gone.
+    pub fn allows(&self, facts: &Facts, without: &[String], node: &Node) -> bool {
         let Some(own) = node.labels().get(self.key()) else { return false };
-        let mut counts = self.counts(facts, pod);
+        let mut counts = self.counts(facts, without);
         let count = *counts.entry(own.clone()).or_default();
 
         let has_all_domains =
@@ -82,8 +82,8 @@ impl Constraint<'_> {
         count + 1 - least <= self.rule.max_skew
     }
 
-    /// The pods in each domain that the facts have a node of, without the one with this name.
-    fn counts(&self, facts: &Facts, without: &str) -> BTreeMap<String, i32> {
+    /// The pods in each domain that the facts have a node of, without those with these names.
+    fn counts(&self, facts: &Facts, without: &[String]) -> BTreeMap<String, i32> {
         let counts_on = |pod: &Pod, node: &String| {
             pod.spec.as_ref().is_some_and(|spec| spec.node_name.as_ref() == Some(node))
                 && pod.metadata.deletion_timestamp.is_none()
@@ -93,7 +93,7 @@ impl Constraint<'_> {
         let mut counts = BTreeMap::new();
         for (name, node) in facts.nodes.iter().filter(|(_, node)| self.includes(node)) {
             let Some(domain) = node.labels().get(self.key()) else { continue };
-            let pods = facts.pods.iter().filter(|(own, pod)| *own != without && counts_on(pod, name));
+            let pods = facts.pods.iter().filter(|(own, pod)| !without.contains(own) && counts_on(pod, name));
             *counts.entry(domain.clone()).or_default() += i32::try_from(pods.count()).unwrap_or(0);
         }
         counts
@@ -134,7 +134,7 @@ mod tests {
         }
         constraints(&cluster, &names, &cluster.spec.pools[0])[0].allows(
             &facts,
-            "demo-main-0",
+            &["demo-main-0".to_string()],
             &facts.nodes["n0"],
         )
     }

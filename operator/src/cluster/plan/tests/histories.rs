@@ -146,6 +146,11 @@ fn a_wal_volume_is_not_unused_because_its_data_claim_is_missing() {
 }
 
 #[test]
+fn no_broker_is_evicted_from_a_zone_that_the_new_disk_may_not_use() {
+    run(Setup { replicas: 4, is_spread: true, ..CLOUD }, Bug::default(), &[Scale(3), DeleteNode(2)]).unwrap();
+}
+
+#[test]
 fn a_waiting_broker_costs_the_same_in_a_large_kubernetes() {
     let most_reads = |nodes: usize| {
         let mut world = World::new(Setup { is_static: true, ..CLOUD });
