@@ -63,11 +63,13 @@ pub fn has_unusable_disk(input: &Input<'_>, id: i32) -> bool {
 
 /// Whether a broker with new disposable volumes has yet to start. It may take an autoscaler minutes to add its node.
 pub fn awaits_new_node(input: &Input<'_>, id: i32) -> bool {
+    let Some(pool) = names::brokers(input.cluster).remove(&id) else { return false };
     let is_starting = |one: &Operation| {
         (one.kind, one.broker_id, one.step) == (OperationKind::ReplaceDisk, id, Step::Starting)
     };
-    input.operations().any(is_starting)
-        && names::brokers(input.cluster).get(&id).is_some_and(|pool| pool.storage.disposable)
+    pool.storage.disposable
+        && input.operations().any(is_starting)
+        && recorded_disk(input.names, input.facts, pool, id).is_none()
 }
 
 /// Why a broker is not running, if a user may have to do something about it.
@@ -168,8 +170,8 @@ fn scheduling_advice(input: &Input<'_>, id: i32, message: &str) -> String {
             ));
         }
         advice
-    } else if let Some(other) = taken_by(input, id) {
-        format!(" Broker {other} has taken its node: lower replicas until broker {other} is removed")
+    } else if let Some(advice) = why_node_taken(input, id) {
+        advice
     } else if pool.brokers_per_node.is_some() && message.contains("topology spread") {
         " Add a node, or raise brokersPerNode".to_string()
     } else if message.contains("anti-affinity") {
@@ -195,16 +197,23 @@ fn unready_sidecar(input: &Input<'_>, pod: &Pod) -> Option<Problem> {
     })
 }
 
-/// The newer broker on the only node where this one can run.
-fn taken_by(input: &Input<'_>, id: i32) -> Option<i32> {
+/// The advice for a broker with records if another one is on the only node where it can run.
+fn why_node_taken(input: &Input<'_>, id: i32) -> Option<String> {
     let pool = names::brokers(input.cluster).remove(&id)?;
     recorded_disk(input.names, input.facts, pool, id)?;
     let pod = NextPod { cluster: input.cluster, names: input.names, facts: input.facts, pool, broker: id };
-    let [other] = displacement::displaced_by(&pod)[..] else {
+    let [other] = displacement::displaced_by(&pod)[..] else { return None };
+    if ![id, other].iter().all(|id| input.members.wanted.contains(id)) {
         return None;
-    };
+    }
+
     let is_removable = other > id || names::broker_ids(pool).all(|own| own != other);
-    (is_removable && [id, other].iter().all(|id| input.members.wanted.contains(id))).then_some(other)
+    let remedy = if is_removable {
+        format!("lower replicas until broker {other} is removed, or replace the disk of one of the two")
+    } else {
+        "replace the disk of one of the two".to_string()
+    };
+    Some(format!(" Broker {other} has taken its node: {remedy}"))
 }
 
 /// Why the node of a pod does not run it. Kubernetes still shows the container of a dead node as running.

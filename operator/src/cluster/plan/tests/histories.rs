@@ -151,6 +151,17 @@ fn no_broker_is_evicted_from_a_zone_that_the_new_disk_may_not_use() {
 }
 
 #[test]
+fn a_copying_broker_that_cannot_return_does_not_wait_for_an_autoscaler() {
+    let events =
+        [DeleteClaimsAndPod(0, &[Kind::Data]), Run(6), RequestRestart { id: 0, force: true }, Cordon(0)];
+    assert_degraded(
+        &after(Setup { replicas: 4, is_spread: true, ..CLOUD }, &events),
+        "Unschedulable",
+        &["kubectl uncordon"],
+    );
+}
+
+#[test]
 fn a_waiting_broker_costs_the_same_in_a_large_kubernetes() {
     let most_reads = |nodes: usize| {
         let mut world = World::new(Setup { is_static: true, ..CLOUD });

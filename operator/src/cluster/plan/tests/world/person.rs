@@ -65,6 +65,7 @@ impl World {
         } else if says(&format!(": exit status 1: {MISMATCH}"))
             || says(": exit status 1: the volumes are empty")
             || says(" has no volume, but")
+            || says(": Unschedulable Broker ")
         {
             self.delete_claims_and_pod(id, &[Kind::Data, Kind::Wal]);
         }
