@@ -71,7 +71,8 @@ async fn replace_nodes(cluster: Cluster<'_>, traffic: &mut Traffic<'_>) -> Resul
     traffic.step("the last copy ends", cluster.wait_settled_on(0..3)).await?;
     // Without a provisioner, a drained disk would be kept until a volume is free.
     replace_class(stage, &manifest::provisioned_class(CLASS)).await?;
-    stage.kubectl(&["cordon", "n5", "n6", "n7"]).await?;
+    // The scheduler now expects a volume on any node, also on the operator's.
+    stage.kubectl(&["cordon", "n1", "n5", "n6", "n7"]).await?;
     for (old, new) in GREEN.into_iter().zip(BLUE) {
         let autoscale = async {
             stage.drain(old).await?;
@@ -86,6 +87,7 @@ async fn replace_nodes(cluster: Cluster<'_>, traffic: &mut Traffic<'_>) -> Resul
             delete_node(stage, node).await?;
         }
         cluster.wait_voters(3).await?;
+        stage.kubectl(&["uncordon", "n1"]).await?;
         replace_class(stage, &manifest::storage_class(CLASS)).await
     };
     traffic.step("the last copy ends; old nodes deleted", end).await
