@@ -24,7 +24,7 @@ use super::observed::members::Members;
 use super::observed::next_pod::NextPod;
 use super::observed::{displacement, disposable, fetch, marks, nodes, successor};
 use super::plan::{Broker, Claim, ConfigVerdict, Input, Lease, Loss, LostDisk, Space, Spread, Wanted};
-use crate::broker::admin::{Admin, Maintenance, TierStatus};
+use crate::broker::admin::{Admin, ClusterBroker, Maintenance, TierStatus};
 use crate::broker::kafka::{Kafka, KafkaError};
 use crate::context::REPORTER;
 use crate::crd::ChronikCluster;
@@ -113,8 +113,9 @@ impl<'a> Observed<'a> {
         refused: &BTreeMap<i32, String>,
     ) -> Vec<Broker> {
         let mut all = BTreeMap::new();
-        // A stopped broker without claims only has to be decommissioned and unregistered.
-        for member in self.facts.view().iter().flat_map(|view| &view.brokers).filter(|member| member.fenced) {
+        // A stopped broker without claims only has to be decommissioned and unregistered. Without a quorum, it is not fenced.
+        let is_stopped = |member: &&ClusterBroker| member.fenced || !self.facts.has_quorum();
+        for member in self.facts.view().iter().flat_map(|view| &view.brokers).filter(is_stopped) {
             let id = member.id;
             let member = Some(member.clone());
             all.insert(id, Broker { id, member, leaving: true, retired: true, ..Broker::default() });

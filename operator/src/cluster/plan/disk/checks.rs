@@ -184,7 +184,8 @@ pub fn has_lost_majority(input: &Input<'_>) -> bool {
         }
     };
     let voters = || input.brokers.iter().filter(votes);
-    let lost_voters = voters().filter(|voter| voter.lost.is_some() || voter.awaits_new_disk).count();
+    let lost_voters =
+        voters().filter(|voter| voter.lost.is_some() || voter.awaits_new_disk || voter.retired).count();
     lost_voters > 0 && lost_voters * 2 >= voters().count()
 }
 

@@ -162,6 +162,13 @@ fn a_copying_broker_that_cannot_return_does_not_wait_for_an_autoscaler() {
 }
 
 #[test]
+fn a_voter_that_has_left_with_its_disk_counts_as_lost() {
+    let lose = |id| DeleteClaimsAndPod(id, &[Kind::Data]);
+    let world = after(Setup { replicas: 5, ..CLOUD }, &[lose(4), lose(0), lose(1), Scale(3)]);
+    assert_degraded(&world, "NodeLost", &["kubectl chronik recover"]);
+}
+
+#[test]
 fn a_waiting_broker_costs_the_same_in_a_large_kubernetes() {
     let most_reads = |nodes: usize| {
         let mut world = World::new(Setup { is_static: true, ..CLOUD });

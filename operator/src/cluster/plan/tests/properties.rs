@@ -185,8 +185,9 @@ fn finish(world: &mut World) -> Result<(), Harm> {
     let mut alarms = wait(world)?;
     if world.is_settled() {
         // The others describe the present, or come from the passing of time.
-        let is_expected =
-            |reason: &String| ["ProducersRejected", "VolumeCannotGrow", "Stalled"].contains(&&**reason);
+        let is_expected = |reason: &String| {
+            ["ProducersRejected", "VolumeCannotGrow", "VolumeDeleted", "Stalled"].contains(&&**reason)
+        };
         alarms.retain(|reason| !was_disturbed && Some(reason) != first.as_ref() && !is_expected(reason));
         return if alarms.is_empty() { Ok(()) } else { Err(format!("Degraded without need: {alarms:?}")) };
     }

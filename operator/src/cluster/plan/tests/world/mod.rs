@@ -348,9 +348,10 @@ impl World {
         self.condition("Ready").is_some()
             && (0..self.wanted()).all(is_in_service)
             && self.brokers.members.len() == self.wanted()
-            && claims
-                .iter()
-                .all(|((id, _), claim)| *id < self.wanted() && claim.annotations.keys().all(is_unmarked))
+            && claims.iter().all(|((id, _), claim)| {
+                (*id < self.wanted() || self.kubernetes.denied.is_some())
+                    && claim.annotations.keys().all(is_unmarked)
+            })
             && self.brokers.partitions.iter().all(|p| p.in_sync == p.replicas)
             && self.lease == Lease::Free
     }

@@ -171,6 +171,7 @@ impl World {
             && is_free_to_move
             && !kubernetes.setup.is_static
             && kubernetes.denied.is_none()
+            && kubernetes.claims.values().all(|claim| !claim.is_deleting)
             && self.brokers.under_min_isr() == 0
             && (self.wanted()..kubernetes.replicas).any(would_get_node)
     }
