@@ -56,7 +56,9 @@ pub async fn run(stage: &Stage, figures: &Figures) -> Result<()> {
         now[0]["status"]["containerStatuses"] == operator["status"]["containerStatuses"],
         "the operator was restarted"
     );
-    stage.kubectl(&["uncordon", "n2"]).await?;
+
+    // After `kubectl uncordon`, the taint stays for minutes: the node controller is busy with the new nodes.
+    stage.make_schedulable("n2").await?;
     cluster.wait_ready().await?;
     stage.delete_namespace(NAMESPACE).await
 }

@@ -419,12 +419,18 @@ impl Stage {
         println!("   diagnostics: {}", dir.display());
     }
 
+    /// Uncordons a node and removes its taints.
+    pub async fn make_schedulable(&self, node: &str) -> Result<()> {
+        let schedulable = r#"{"spec": {"unschedulable": null, "taints": null}}"#;
+        self.kubectl(&["patch", "node", node, "-p", schedulable]).await?;
+        Ok(())
+    }
+
     /// Cleans up after a failure, so that the next scenario is not affected: starts killed nodes and deletes the
     /// scenario's volumes and namespaces.
     pub async fn recover(&self) -> Result<()> {
         for node in self.api.list("node", "", Some(&format!("!{}", nodes::FOREIGN))).await? {
-            let usable = r#"{"spec": {"unschedulable": null, "taints": null}}"#;
-            self.kubectl(&["patch", "node", text(&node, "/metadata/name"), "-p", usable]).await?;
+            self.make_schedulable(text(&node, "/metadata/name")).await?;
         }
         let killed: Result<Vec<u32>> = self.nodes.killed().iter().map(|name| nodes::number(name)).collect();
         self.ensure_nodes(&killed?).await?;
