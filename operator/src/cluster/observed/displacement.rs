@@ -59,7 +59,7 @@ pub fn displaces(pod: &NextPod<'_>, members: &Members) -> Option<i32> {
 pub fn taken_node(pod: &NextPod<'_>) -> Option<String> {
     let NextPod { cluster, names, facts, pool, broker } = *pod;
     let are_unused = marks::awaits_new_disk(cluster, names, facts, pool, broker)
-        && marks::are_created_together(names, facts, pool, broker);
+        && marks::are_as_new_as_data_claim(names, facts, pool, broker);
     if !are_unused || !is_unschedulable(pod) {
         return None;
     }

@@ -105,6 +105,15 @@ pub fn are_created_together(names: &Names, facts: &Facts, pool: &Pool, broker: i
     created().count() == names.claims(pool, broker).len() && span.is_some_and(|span| span < CREATED_TOGETHER)
 }
 
+/// Whether no claim of a broker is missing, or older than its data claim. An older WAL may have records, even if the data
+/// volume is unused.
+pub fn are_as_new_as_data_claim(names: &Names, facts: &Facts, pool: &Pool, broker: i32) -> bool {
+    let created = |claim: &String| Some(facts.claims.get(claim)?.creation_timestamp()?.0);
+    let Some(data) = created(&names.data_claim(&pool.name, broker)) else { return false };
+    let is_as_new = |claim| created(claim).is_some_and(|own| data.duration_since(own) < CREATED_TOGETHER);
+    names.claims(pool, broker).iter().all(is_as_new)
+}
+
 fn claims<'a>(
     names: &Names,
     facts: &'a Facts,

@@ -123,6 +123,13 @@ fn unused_volumes_do_not_tie_a_broker_to_a_node_that_refuses_it() {
 }
 
 #[test]
+fn a_wal_claim_that_is_newer_than_an_unused_data_claim_is_unused_too() {
+    let setup = Setup { replicas: 4, has_wal: true, is_spread: true, ..CLOUD };
+    let events = [DeleteNode(0), Run(10), DeletePod(2), DeleteClaimsAndPod(0, &[Kind::Wal])];
+    run(setup, Bug::default(), &events).unwrap();
+}
+
+#[test]
 fn a_leaving_voter_gets_its_node_back_if_the_quorum_needs_it() {
     let setup = Setup { replicas: 5, has_wal: true, is_spread: true, ..CLOUD };
     run(setup, Bug::default(), &[Drain(0), Run(11), DeleteNode(3), Scale(3)]).unwrap();
